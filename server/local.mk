@@ -102,6 +102,13 @@ server_libkmserver_la_SOURCES = \
 	server/backend/builtin/key_generate.c \
 	server/backend/builtin/key_import.c \
 	server/backend/builtin/derive_wrap.h \
+	server/backend/hsm.c \
+	server/backend/hsm.h \
+	server/backend/hsm_conf.c \
+	server/backend/hsm_conf.h \
+	server/backend/hsm_presets.def \
+	server/backend/hsm_record.c \
+	server/backend/hsm_record.h \
 	server/backend/key_cache.c \
 	server/backend/key_cache.h \
 	server/backend/keyring.c \
@@ -112,6 +119,7 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/ceremony/attest.h \
 	server/backend/pkcs11/ceremony/ceremony.c \
 	server/backend/pkcs11/ceremony/ceremony.h \
+	server/backend/pkcs11/ceremony/ceremony_private.h \
 	server/backend/pkcs11/ceremony/keyset_transfer.c \
 	server/backend/pkcs11/ceremony/signed_file.c \
 	server/backend/pkcs11/ceremony/signed_file.h \
@@ -122,45 +130,38 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/child/child.c \
 	server/backend/pkcs11/child/child.h \
 	server/backend/pkcs11/child/ec_pubkey_recover.c \
-	server/backend/pkcs11/child/fault.def \
 	server/backend/pkcs11/child/identify.c \
 	server/backend/pkcs11/child/key.c \
 	server/backend/pkcs11/child/key_create.c \
-	server/backend/pkcs11/child/keyset.c \
-	server/backend/pkcs11/child/keyset.h \
-	server/backend/pkcs11/child/keyset_check.c \
-	server/backend/pkcs11/child/library.c \
-	server/backend/pkcs11/child/library.h \
 	server/backend/pkcs11/child/objects.c \
-	server/backend/pkcs11/child/objects.h \
 	server/backend/pkcs11/child/operation.c \
 	server/backend/pkcs11/child/p11.c \
 	server/backend/pkcs11/child/p11.h \
-	server/backend/pkcs11/child/presets.c \
-	server/backend/pkcs11/child/presets.def \
 	server/backend/pkcs11/child/proxy_child.c \
+	server/backend/pkcs11/child/proxy_child.h \
 	server/backend/pkcs11/child/record.c \
 	server/backend/pkcs11/child/record_check.c \
 	server/backend/pkcs11/child/sandbox.c \
 	server/backend/pkcs11/child/sandbox.h \
 	server/backend/pkcs11/child/sandbox_files.c \
 	server/backend/pkcs11/child/wrap.c \
-	server/backend/pkcs11/ipc/async_queue.c \
-	server/backend/pkcs11/ipc/async_queue.h \
 	server/backend/pkcs11/ipc/channel.c \
 	server/backend/pkcs11/ipc/channel.h \
-	server/backend/pkcs11/ipc/mailbox.c \
-	server/backend/pkcs11/ipc/mailbox.h \
 	server/backend/pkcs11/parent/child_spawn.c \
 	server/backend/pkcs11/parent/child_spawn.h \
-	server/backend/pkcs11/parent/hsm.c \
-	server/backend/pkcs11/parent/hsm.h \
+	server/backend/pkcs11/parent/hsm_backend.c \
 	server/backend/pkcs11/parent/proxy.c \
 	server/backend/pkcs11/parent/proxy.h \
 	server/backend/pkcs11/parent/supervisor.c \
 	server/backend/pkcs11/parent/supervisor.h \
-	server/backend/pkcs11/parent/supervisor_call.c \
 	server/backend/pkcs11/parent/supervisor_private.h \
+	server/backend/pkcs11/parent/supervisor_request.c \
+	server/backend/pkcs11/token/fault.def \
+	server/backend/pkcs11/token/keyset.c \
+	server/backend/pkcs11/token/keyset.h \
+	server/backend/pkcs11/token/keyset_check.c \
+	server/backend/pkcs11/token/library.c \
+	server/backend/pkcs11/token/library.h \
 	server/backend/router.c \
 	server/backend/router.h \
 	server/backend/seal.c \

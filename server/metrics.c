@@ -3,7 +3,7 @@
 
 #include "config.h"
 
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/service/health.h"
 

@@ -9,6 +9,7 @@
 #include "common/util/log.h"
 #include "server/audit/audit.h"
 #include "server/backend/builtin/builtin.h"
+#include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/backend/secret_source.h"
 #include "server/disk/disk_full.h"

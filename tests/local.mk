@@ -10,7 +10,7 @@ manual_clock_ldflags = $(AM_LDFLAGS) -Wl,--wrap=km_now_ms,--wrap=km_boot_ms
 if HAVE_TEST_LIBS
 unit_programs += tests/unit/test_attr tests/unit/test_mech tests/unit/test_template tests/unit/test_builtin \
 	tests/unit/test_builtin_ec tests/unit/test_builtin_pqc tests/unit/test_builtin_rsa tests/unit/test_builtin_secret tests/unit/test_builtin_symmetric \
-	tests/unit/test_key_cache tests/unit/test_master_key tests/unit/test_tray
+	tests/unit/test_key_cache tests/unit/test_master_key
 endif
 tests_unit_test_attr_SOURCES = tests/unit/test_attr.c tests/unit/unit.h
 tests_unit_test_attr_LDADD = $(unit_libs)
@@ -38,8 +38,6 @@ tests_unit_test_builtin_secret_SOURCES = tests/unit/test_builtin_secret.c $(buil
 tests_unit_test_builtin_secret_LDADD = $(unit_libs)
 tests_unit_test_builtin_symmetric_SOURCES = tests/unit/test_builtin_symmetric.c $(builtin_fixture)
 tests_unit_test_builtin_symmetric_LDADD = $(unit_libs)
-tests_unit_test_tray_SOURCES = tests/unit/test_tray.c tests/unit/unit.h
-tests_unit_test_tray_LDADD = $(unit_libs)
 tests_unit_test_key_cache_SOURCES = tests/unit/test_key_cache.c tests/unit/unit.h
 tests_unit_test_key_cache_LDADD = $(unit_libs)
 tests_unit_test_master_key_SOURCES = tests/unit/test_master_key.c tests/unit/unit.h
@@ -53,9 +51,6 @@ tests_unit_test_p11_LDADD = $(unit_libs)
 tests_unit_test_hsm_faults_SOURCES = tests/unit/test_hsm_faults.c $(hsm_fixture)
 tests_unit_test_hsm_faults_LDADD = $(unit_libs)
 EXTRA_tests_unit_test_hsm_faults_DEPENDENCIES = tests/unit/bad_hsm.la
-EXTRA_PROGRAMS += tests/unit/bench_hsm
-tests_unit_bench_hsm_SOURCES = tests/unit/bench_hsm.c $(hsm_fixture)
-tests_unit_bench_hsm_LDADD = $(unit_libs)
 # an HSM's library that goes wrong
 check_LTLIBRARIES += tests/unit/bad_hsm.la
 tests_unit_bad_hsm_la_SOURCES = tests/unit/bad_hsm.c
@@ -433,7 +428,7 @@ check-hsm: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/hsm/shared || test $$? -eq 77
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/hsm/tpm || test $$? -eq 77
 	ROUNDS=$(or $(ROUNDS),1000) KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/hsm/run all
-bench: all tests/unit/bench_hsm
+bench: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/bench/run
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/bench/recovery
 

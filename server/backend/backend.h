@@ -148,6 +148,7 @@ struct km_backend_ops {
 };
 struct km_backend {
     const struct km_backend_ops *ops;
+    const struct km_hsm_ops *hsm_ops; /* see hsm.h; NULL unless this is an HSM's back end */
     struct km_keyring *keyring; /* owned by the built-in back end; NULL in an HSM's back end */
 };
 

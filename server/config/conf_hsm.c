@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The [hsm] section. A preset comes first and single quirks change it, whatever their order in the
- * file; so lines are collected and looked at together.
+ * Parses the [hsm] section of server.conf. The preset is applied first and individual quirks
+ * override it, regardless of their order in the file, so quirks are collected and applied at the
+ * end. Runs at startup, on one thread.
  */
 #include "server/config/conf_hsm.h"
 
@@ -33,7 +34,7 @@ static const char *number(unsigned *place, const char *value, unsigned min, unsi
     return NULL;
 }
 
-/* "name=value" at the end of a list. */
+/* Appends "name=value" to a NULL-terminated list. */
 static const char *append(char **list, const char *name, const char *value)
 {
     size_t n = 0;
@@ -69,7 +70,7 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
     if (!strcmp(name, "preset"))
         return keep(&hsm->preset, value, "the HSM's family");
     if (!strcmp(name, "cache"))
-        return number(&hsm->conf.cache, value, 16, 1000000, "a number of keys from 16 on");
+        return number(&hsm->conf.cache, value, 16, 1000000, "a number of keys from 16 to 1000000");
 
     if (!strcmp(name, "sessions"))
         return number(&hsm->conf.sessions, value, 1, KM_HSM_SESSIONS_MAX, "a number from 1 to 256");
@@ -78,7 +79,7 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
                       "a number of seconds from 1 to 1500");
     if (!strcmp(name, "min_hsms"))
         return number(&hsm->min_hsms, value, 1, 32,
-                      "a number of HSMs from 1 to 32, this one included");
+                      "a number of HSMs from 1 to 32, including this one");
     if (!strcmp(name, "unsupported")) {
         hsm->falls_back_to_builtin = !strcmp(value, "builtin");
         return hsm->falls_back_to_builtin || !strcmp(value, "refuse") ? NULL : "refuse or builtin";
@@ -110,17 +111,24 @@ static bool find_preset(struct km_conf_hsm *hsm, struct km_error *error)
     return false;
 }
 
+/* Returns the name of a required setting that is missing, or NULL. */
+static const char *find_missing(const struct km_conf_hsm *hsm)
+{
+    if (!hsm->library)
+        return "library";
+    if (!hsm->token)
+        return "token";
+    return hsm->pin ? NULL : "pin";
+}
+
 bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_error *error)
 {
-    const char *missing = !hsm->library ? "library"
-                          : !hsm->token ? "token"
-                          : !hsm->pin   ? "pin"
-                                        : NULL;
+    const char *missing = find_missing(hsm);
 
     if (!hsm->is_there)
         return true;
     if (missing) {
-        km_error_set(error, "hsm: %s: is missing, and the section needs it", missing);
+        km_error_set(error, "hsm: %s: is missing; the section requires it", missing);
         return false;
     }
 
@@ -139,7 +147,7 @@ bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_e
     }
 
     if (hsm->conf.quirks.mac == KM_HSM_MAC_RSA && hsm->conf.quirks.mode == KM_HSM_WRAP) {
-        km_error_set(error, "hsm: mac: rsa goes with native mode only");
+        km_error_set(error, "hsm: mac: rsa requires native mode");
         return false;
     }
 
@@ -175,12 +183,11 @@ const char *km_conf_hsm_limits(const struct km_conf_hsm *hsm)
     if (!hsm->is_there)
         return "";
     if (hsm->conf.quirks.mode == KM_HSM_NATIVE)
-        return "native mode: a new key exists once the HSMs have cloned it; the HSMs must do that "
-               "among themselves, "
-               "and are all of one family\n";
+        return "native mode: a new key is usable once the HSMs have cloned it; the HSMs must be of "
+               "one family and must clone keys themselves\n";
 
     return hsm->falls_back_to_builtin
-               ? "wrap mode: keys that the HSM does not wrap are kept by the built-in back end "
+               ? "wrap mode: keys that the HSM cannot wrap are stored by the built-in back end "
                  "(unsupported = builtin)\n"
-               : "wrap mode: keys that the HSM does not wrap are refused (unsupported = refuse)\n";
+               : "wrap mode: keys that the HSM cannot wrap are refused (unsupported = refuse)\n";
 }

@@ -8,7 +8,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/jobs/rewrap.h"
 #include "server/object/metadata.h"

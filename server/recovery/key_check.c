@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A built-in key is unsealed and loaded. An HSM key gets the check that a new key gets
- * (km_hsm_prove), which creates only session objects in the HSM.
+ * (km_hsm_check_key), which creates only session objects in the HSM.
  */
 #include "server/recovery/key_check.h"
 
@@ -10,6 +10,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/backend/builtin/builtin.h"
+#include "server/backend/hsm.h"
 #include "server/backend/keyring.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
@@ -147,7 +148,7 @@ static bool check_record(void *arg, const struct km_object *object)
     struct km_backend *backend = needs_hsm ? check->hsm : check->builtin;
 
     enum km_backend_result result = needs_hsm
-                                        ? km_hsm_prove(backend, &record, &error)
+                                        ? km_hsm_check_key(backend, &record, &error)
                                         : try_builtin(backend, object->class, &record, &error);
 
     if (result == KM_BE_OK) {

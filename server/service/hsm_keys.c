@@ -5,7 +5,7 @@
  */
 #include "server/service/hsm_keys.h"
 
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/service/call.h"

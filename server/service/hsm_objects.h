@@ -5,8 +5,7 @@
 #ifndef KM_SERVICE_HSM_OBJECTS_H
 #define KM_SERVICE_HSM_OBJECTS_H
 
-#include "server/backend/backend.h"
-#include "server/backend/pkcs11/child/objects.h"
+#include "server/backend/hsm.h"
 #include "server/service/call.h"
 
 /* In native mode, gives the draft of a new key its kml.CreationMark. Errors: KM_ERR_NOMEM. */

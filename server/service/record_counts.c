@@ -6,7 +6,7 @@
 #include "server/service/record_counts.h"
 
 #include "server/backend/keyring.h"
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 
 static bool count_keyset_record(void *arg, const struct km_object *object)
 {

@@ -6,7 +6,7 @@
  */
 #include "server/service/service.h"
 
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/net/listener.h"
 #include "server/service/call.h"

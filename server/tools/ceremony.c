@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The ceremony of an HSM's key sets (docs/hsm.md): what to do, in words for the operator; the HSM's
- * part is hsm/p11/hsm.h. What the cluster knows is asked of the running server, as that server.
+ * The operator's side of the key set ceremonies (docs/hsm.md): files, prompts and instructions.
+ * The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is requested from
+ * the running server, with that server's own certificate. One thread.
  */
 #include "server/config/conf.h"
 #include "server/tools/ceremony.h"
@@ -9,6 +10,7 @@
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 
 #include "common/client/client.h"
+#include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -27,13 +29,13 @@
 #define FILE_MAX (1024 * 1024)
 
 struct work {
-    const struct km_ceremony *ask;
+    const struct km_ceremony *options;
     struct km_server_conf conf;
-    struct km_hsm_party party;
+    struct km_hsm_credentials credentials;
     struct km_cluster_keysets cluster; /* empty unless the cluster has answered */
     bool is_online;
     struct km_error error;
-    char asks_so_pin[96];
+    char so_pin_prompt[96];
 };
 
 __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
@@ -99,13 +101,13 @@ static struct km_client *server(struct work *w)
     struct km_client *client = km_witness_courier(&self, w->conf.name, w->conf.address);
 
     if (!client)
-        failed("the server's certificate (%s) cannot be read", w->conf.certificate);
+        failed("cannot read the server certificate %s", w->conf.certificate);
     return client;
 }
 
-/* The answer, unless it is a refusal; NULL: it was said why. */
-static Kmw__Reply *ask(struct work *w, struct km_client *client, Kmw__Request *request,
-                       Kmw__Reply__ResultCase expected)
+/* Sends a request. Returns the reply, or prints an error and returns NULL. */
+static Kmw__Reply *send_request(struct work *w, struct km_client *client, Kmw__Request *request,
+                                Kmw__Reply__ResultCase expected)
 {
     Kmw__Reply *reply = NULL;
     enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
@@ -113,15 +115,15 @@ static Kmw__Reply *ask(struct work *w, struct km_client *client, Kmw__Request *r
     if (!err && reply->rv == CKR_OK && reply->result_case == expected)
         return reply;
 
-    failed("server %s at %s has to run for this, and be in touch with its cluster: %s",
+    failed("this command needs server %s at %s to be running and connected to its cluster: %s",
            w->conf.name, w->conf.address, err ? km_err_text(err) : reply->reason);
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);
     return NULL;
 }
 
-/* The running server's own HSM, or NULL. */
-static Kmw__Reply *ask_status(struct work *w)
+/* Returns a reply with the status of the running server's HSM, or NULL. */
+static Kmw__Reply *request_status(struct work *w)
 {
     Kmw__HsmCheck prove = KMW__HSM_CHECK__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -130,7 +132,8 @@ static Kmw__Reply *ask_status(struct work *w)
     request.op_case = KMW__REQUEST__OP_HSM_CHECK;
     request.hsm_check = &prove;
 
-    Kmw__Reply *reply = client ? ask(w, client, &request, KMW__REPLY__RESULT_HSM_CHECK) : NULL;
+    Kmw__Reply *reply =
+        client ? send_request(w, client, &request, KMW__REPLY__RESULT_HSM_CHECK) : NULL;
     km_client_free(client);
     return reply;
 }
@@ -147,8 +150,8 @@ static void notify_server(struct work *w)
         read_cluster(w);
 }
 
-/* Reads the key sets of the HSM and the log. False, with w->message set, if the server would refuse
- * the HSM. */
+/* Reads the key sets of the HSM and the log. Returns false and sets w->error if the server would
+ * refuse the HSM. */
 static bool check_hsm(struct work *w, struct km_keyset_list *ret_held)
 {
     read_cluster(w);
@@ -164,6 +167,7 @@ static bool check_hsm(struct work *w, struct km_keyset_list *ret_held)
 static int init(struct work *w)
 {
     struct km_keyset_list held;
+    unsigned existing = 0;
 
     if (!check_hsm(w, &held))
         return failed(
@@ -172,48 +176,50 @@ static int init(struct work *w)
                 ? " (the cluster has key sets; if all HSMs are lost, see keymoot hsm reset)"
                 : "");
 
-    enum km_err err = km_hsm_init(&w->conf.hsm.conf, &w->error);
-    if (err == KM_ERR_EXISTS) {
-        printf("Nothing to do: %s.\n", w->error.reason);
+    if (km_hsm_init(&w->conf.hsm.conf, &existing, &w->error))
+        return failed("%s", w->error.reason);
+
+    if (existing > 0) {
+        printf("Nothing to do: this HSM already has key set %u of cluster %s.\n", existing,
+               w->conf.cluster);
         return EXIT_SUCCESS;
     }
 
-    if (err)
-        return failed("%s", w->error.reason);
-
-    printf(
-        "Key set 1 is in the token %s: new keys of server %s live in this HSM now.\n%s\n",
-        w->conf.hsm.token, w->conf.name,
-        w->conf.hsm.conf.quirks.mode == KM_HSM_NATIVE
-            ? "Native mode: the others get it as they get keys, and use it at once. keymoot hsm "
-              "status shows that."
-            : "It is the only HSM that has it. On each other server with an HSM: keymoot hsm join");
+    printf("Key set 1 is in the token %s. Server %s now creates new keys in this HSM.\n"
+           "%s\n",
+           w->conf.hsm.token, w->conf.name,
+           w->conf.hsm.conf.quirks.mode == KM_HSM_NATIVE
+               ? "Native mode: the other HSMs receive the key set by cloning. Check this with "
+                 "keymoot hsm status."
+               : "No other HSM has this key set yet. Run keymoot hsm join on each other server "
+                 "with an HSM.");
     return EXIT_SUCCESS;
 }
 
 static int request(struct work *w)
 {
     char fingerprint[KM_HSM_FINGERPRINT_LEN];
-    char usual[KM_NAME_MAX + 16];
-    ProtobufCBinaryData made = {0, NULL};
-    const char *path = w->ask->out ? w->ask->out : usual;
+    char default_path[KM_NAME_MAX + 16];
+    ProtobufCBinaryData file = {0, NULL};
+    const char *path = w->options->out ? w->options->out : default_path;
 
-    snprintf(usual, sizeof(usual), "%s.request", w->conf.name);
-    if (km_hsm_request(&w->conf.hsm.conf, &w->party, &made, fingerprint, &w->error))
+    snprintf(default_path, sizeof(default_path), "%s.request", w->conf.name);
+    if (km_hsm_request(&w->conf.hsm.conf, &w->credentials, &file, fingerprint, &w->error))
         return failed("%s", w->error.reason);
 
-    bool is_written = write_file(path, &made);
-    free(made.data);
+    bool is_written = write_file(path, &file);
+    free(file.data);
     if (!is_written)
         return EXIT_FAILURE;
 
-    printf("%s asks for the cluster's key sets. Its fingerprint:\n\n    %s\n\n"
-           "1. Take the file to a server whose HSM has them, and there:\n"
+    printf("Wrote %s, a request for the cluster's key sets. Its fingerprint is:\n\n"
+           "    %s\n\n"
+           "1. Copy the file to a server whose HSM has the key sets, and run there:\n"
            "       keymoot hsm sponsor --config SERVER.CONF %s\n"
-           "   It asks for the fingerprint: type what stands here, not what came with the file.\n"
-           "2. Bring its answer back, and here:\n"
+           "   When prompted, type the fingerprint shown here, not one sent with the file.\n"
+           "2. Copy the resulting grant back, and run here:\n"
            "       keymoot hsm join --config %s %s.grant\n",
-           path, fingerprint, path, w->ask->config, w->conf.name);
+           path, fingerprint, path, w->options->config, w->conf.name);
     return EXIT_SUCCESS;
 }
 
@@ -222,29 +228,29 @@ static int join(struct work *w)
     ProtobufCBinaryData grant = {0, NULL};
     unsigned sets = 0;
 
-    if (!w->ask->in)
+    if (!w->options->in)
         return request(w);
-    if (!read_file(w->ask->in, &grant))
+    if (!read_file(w->options->in, &grant))
         return EXIT_FAILURE;
 
     read_cluster(w);
-    enum km_err err = km_hsm_join(&w->conf.hsm.conf, &w->party, &grant, &w->cluster.listed,
-                                  !w->ask->is_final, &sets, &w->error);
+    enum km_err err = km_hsm_join(&w->conf.hsm.conf, &w->credentials, &grant, &w->cluster.listed,
+                                  !w->options->is_final, &sets, &w->error);
     free(grant.data);
     if (err)
         return failed("%s", w->error.reason);
 
     notify_server(w);
     if (sets > 0)
-        printf("%u key set%s now in the token %s, too: server %s uses the cluster's HSM keys.\n",
+        printf("%u key set%s now in the token %s. Server %s can use the cluster's HSM keys.\n",
                sets, sets == 1 ? " is" : "s are", w->conf.hsm.token, w->conf.name);
     else
-        printf("The token %s has all of these key sets already.\n", w->conf.hsm.token);
+        printf("The token %s already has all of these key sets.\n", w->conf.hsm.token);
     return EXIT_SUCCESS;
 }
 
-/* Eight groups of five digits, however they were typed. False: they are not. */
-static bool tidy(const char *typed, char ret[KM_HSM_FINGERPRINT_LEN])
+/* Normalizes a typed fingerprint to eight groups of five digits. False if it is malformed. */
+static bool normalize_fingerprint(const char *typed, char ret[KM_HSM_FINGERPRINT_LEN])
 {
     size_t n = 0;
 
@@ -262,93 +268,94 @@ static bool tidy(const char *typed, char ret[KM_HSM_FINGERPRINT_LEN])
     return n + 1 == KM_HSM_FINGERPRINT_LEN;
 }
 
-static bool ask_fingerprint(struct work *w, const char *name, char ret[KM_HSM_FINGERPRINT_LEN])
+static bool read_fingerprint(struct work *w, const char *name, char ret[KM_HSM_FINGERPRINT_LEN])
 {
     char line[256] = "";
-    const char *typed = w->ask->fingerprint;
+    const char *typed = w->options->fingerprint;
 
     if (!typed) {
-        printf("Server %s asks for the cluster's key sets. Whoever gets them can use every key in "
-               "your HSMs.\n"
+        printf("Server %s requests the cluster's key sets, which give access to every key in your "
+               "HSMs.\n"
                "Type the fingerprint that `keymoot hsm join` shows on %s: ",
                name, name);
         fflush(stdout);
         typed = fgets(line, sizeof(line), stdin) ? line : "";
     }
 
-    if (tidy(typed, ret))
+    if (normalize_fingerprint(typed, ret))
         return true;
 
-    failed("a fingerprint is eight groups of five digits");
+    failed("invalid fingerprint: expected eight groups of five digits");
     return false;
 }
 
-/* Where the SO PIN comes from: a person types it, unless a script said. NULL: there is neither. */
+/* Returns the source of the SO PIN: --so-pin, or else a prompt on the terminal. NULL if there is
+ * neither. */
 static const char *so_pin(struct work *w)
 {
-    if (w->ask->so_pin || !isatty(STDIN_FILENO))
-        return w->ask->so_pin;
+    if (w->options->so_pin || !isatty(STDIN_FILENO))
+        return w->options->so_pin;
 
-    snprintf(w->asks_so_pin, sizeof(w->asks_so_pin), "terminal:SO PIN of the token %s",
+    snprintf(w->so_pin_prompt, sizeof(w->so_pin_prompt), "terminal:SO PIN of the token %s",
              w->conf.hsm.token);
-    return w->asks_so_pin;
+    return w->so_pin_prompt;
 }
 
-/* Who asks. False: it was said what is wrong with the request or its attestation. */
-static bool check_request(struct work *w, const ProtobufCBinaryData *asked,
-                          char ret_name[KM_NAME_MAX + 1])
+/* Verifies a request and its attestation, if any. Prints an error and returns false on failure. */
+static bool check_request(struct work *w, const ProtobufCBinaryData *request_file,
+                          struct km_hsm_request_info *ret)
 {
-    struct km_hsm_attestation files = {{0, NULL}, {0, NULL}},
-                              *attestation = w->ask->attestation ? &files : NULL;
-    char fingerprint[KM_HSM_FINGERPRINT_LEN];
-    bool is_good = !attestation || (read_file(w->ask->attestation, &files.chain) &&
-                                    read_file(w->ask->anchor, &files.anchors));
+    struct km_hsm_attestation files = {{0, NULL}, {0, NULL}};
+    struct km_hsm_attestation *attestation = w->options->attestation ? &files : NULL;
+    bool is_valid = !attestation || (read_file(w->options->attestation, &files.chain) &&
+                                     read_file(w->options->anchor, &files.anchors));
 
-    if (is_good && km_hsm_request_read(&w->conf.hsm.conf, &w->party, asked, attestation, ret_name,
-                                       fingerprint, &w->error)) {
-        failed("%s: %s", w->ask->in, w->error.reason);
-        is_good = false;
+    if (is_valid && km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, request_file,
+                                        attestation, ret, &w->error)) {
+        failed("%s: %s", w->options->in, w->error.reason);
+        is_valid = false;
     }
+    if (is_valid && attestation)
+        printf("The transport key is attested by %s.\n", ret->issuer);
 
-    if (is_good && attestation)
-        printf("The transport key is attested by %s.\n", w->error.reason);
     free(files.chain.data);
     free(files.anchors.data);
-    return is_good;
+    return is_valid;
 }
 
 static int sponsor(struct work *w)
 {
-    char name[KM_NAME_MAX + 1];
+    struct km_hsm_request_info info;
     char typed[KM_HSM_FINGERPRINT_LEN];
-    char usual[KM_NAME_MAX + 16];
-    ProtobufCBinaryData asked = {0, NULL};
+    char default_path[KM_NAME_MAX + 16];
+    ProtobufCBinaryData request_file = {0, NULL};
     ProtobufCBinaryData grant = {0, NULL};
     int code = EXIT_FAILURE;
 
-    if (!w->ask->attestation != !w->ask->anchor)
-        return failed("--attestation and --trust-anchor go together");
+    if (!w->options->attestation != !w->options->anchor)
+        return failed("--attestation and --trust-anchor must be used together");
 
     struct km_keyset_list held;
     if (!check_hsm(w, &held))
         return failed("%s", w->error.reason);
 
-    if (read_file(w->ask->in, &asked) && check_request(w, &asked, name) &&
-        ask_fingerprint(w, name, typed)) {
-        snprintf(usual, sizeof(usual), "%s.grant", name);
-        const char *path = w->ask->out ? w->ask->out : usual;
-        if (km_hsm_sponsor(&w->conf.hsm.conf, &w->party, &asked, typed, so_pin(w), &grant,
-                           &w->error))
+    if (read_file(w->options->in, &request_file) && check_request(w, &request_file, &info) &&
+        read_fingerprint(w, info.server, typed)) {
+        snprintf(default_path, sizeof(default_path), "%s.grant", info.server);
+        const char *path = w->options->out ? w->options->out : default_path;
+        if (km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &request_file, typed, so_pin(w),
+                           &grant, &w->error))
             failed("%s", w->error.reason);
         else if (write_file(path, &grant)) {
-            printf("%s holds the key sets for the HSM of server %s, and for no other. There:\n"
+            printf("Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
+                   "Copy it to that server, and run there:\n"
                    "    keymoot hsm join --config SERVER.CONF %s\n",
-                   path, name, path);
+                   path, info.server, path);
             code = EXIT_SUCCESS;
         }
     }
 
-    free(asked.data);
+    free(request_file.data);
     free(grant.data);
     return code;
 }
@@ -359,7 +366,7 @@ static bool is_rotating(const struct work *w, const struct km_keyset_list *held,
     const struct km_keyset_list *listed = &w->cluster.listed;
     unsigned current = km_keyset_list_newest(listed);
 
-    if (km_keyset_list_find(held, newest + 1)) /* the next one has begun */
+    if (km_keyset_list_find(held, newest + 1)) /* the next rotation has begun */
         return false;
     if (current == 0)
         return held->n > 1;
@@ -407,7 +414,7 @@ static int rotate(struct work *w)
 
 static int discard(struct work *w)
 {
-    if (!km_ceremony_discard(&w->conf, &w->ask->confirm, &w->error))
+    if (!km_ceremony_discard(&w->conf, &w->options->confirm, &w->error))
         return w->error.reason[0] != '\0' ? failed("%s", w->error.reason) : EXIT_FAILURE;
 
     w->is_online = true;
@@ -415,26 +422,26 @@ static int discard(struct work *w)
     return EXIT_SUCCESS;
 }
 
-/* --- looking --- */
+/* --- status --- */
 
 static int status(struct work *w)
 {
     w->is_online = km_cluster_keysets_read(&w->conf, true /* with_peers */, &w->cluster);
 
-    Kmw__Reply *reply = ask_status(w);
+    Kmw__Reply *reply = request_status(w);
     if (!reply)
         return EXIT_FAILURE;
 
     const Kmw__HsmStatus *hsm = reply->hsm_check;
     printf("server   %s: its HSM is %s%s%s\n", w->conf.name, hsm->state, hsm->reason[0] ? ": " : "",
            hsm->reason);
-    if (hsm->n_sets > 0) { /* else it was never reached */
+    if (hsm->n_sets > 0) { /* otherwise the HSM was never reached */
         printf("token    %s, serial %s (%s), %s mode\n", hsm->token, hsm->serial, hsm->model,
                hsm->mode);
         printf("key sets %u, the newest is %u", hsm->n_sets, hsm->newest_set);
         if (hsm->records_to_rewrap > 0)
             printf("; %" PRIu64 " keys are still under older ones", hsm->records_to_rewrap);
-        printf("\nloaded   %" PRIu64 " keys; the library's process was restarted %u times\n",
+        printf("\nloaded   %" PRIu64 " keys; the HSM process was restarted %u times\n",
                hsm->keys_loaded, hsm->restarts);
     }
 
@@ -444,11 +451,13 @@ static int status(struct work *w)
         km_cluster_keysets_print(&w->cluster, &held);
 
     if (hsm->peers_up + hsm->peers_unavailable == 0)
-        printf("others   none: new keys are proven on no second HSM, and are lost with this one\n");
+        printf("others   none: new keys are not checked on a second HSM, and are lost if this one "
+               "fails\n");
     else
-        printf("others   %u of %u work; a new key has to work on %u, this one included%s\n",
-               hsm->peers_up, hsm->peers_up + hsm->peers_unavailable, hsm->min_hsms,
-               hsm->peers_up + 1 < hsm->min_hsms ? ": none can be made now" : "");
+        printf(
+            "others   %u of %u available; a new key must work on %u HSMs, including this one%s\n",
+            hsm->peers_up, hsm->peers_up + hsm->peers_unavailable, hsm->min_hsms,
+            hsm->peers_up + 1 < hsm->min_hsms ? ": no keys can be created now" : "");
 
     kmw__reply__free_unpacked(reply, NULL);
     return EXIT_SUCCESS;
@@ -461,14 +470,14 @@ static int run_locked(struct work *w, int (*run)(struct work *w))
 {
     int code;
 
-    int fd = open(w->ask->config, O_RDONLY | O_CLOEXEC);
+    int fd = open(w->options->config, O_RDONLY | O_CLOEXEC);
 
     if (fd < 0)
-        return failed("cannot open %s: %s", w->ask->config, strerror(errno));
+        return failed("cannot open %s: %s", w->options->config, strerror(errno));
 
     if (flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
         code = failed("another keymoot hsm command is using %s; wait for it to finish",
-                      w->ask->config);
+                      w->options->config);
     else
         code = run(w);
 
@@ -484,7 +493,7 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     } commands[] = {{"init", init},       {"join", join},     {"sponsor", sponsor},
                     {"discard", discard}, {"rotate", rotate}, {"status", status}};
 
-    struct work w = {.ask = ceremony};
+    struct work w = {.options = ceremony};
     struct km_error error = {0};
     size_t i = 0;
 
@@ -496,14 +505,13 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     if (km_server_conf_read(ceremony->config, &w.conf, &error))
         return failed("%s", error.reason);
 
-    w.party = (struct km_hsm_party){w.conf.certificate, w.conf.key, w.conf.ca};
-    if (km_log_open("keymoot", "none", KM_LOG_ERROR)) /* what is wrong is said here, once */
+    w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};
+    if (km_log_open("keymoot", "none", KM_LOG_ERROR)) /* errors are printed by failed() */
         return failed("out of memory");
 
     int code;
     if (!w.conf.hsm.is_there)
-        code = failed("%s: there is no [hsm] section; docs/hsm.md has one for each family",
-                      ceremony->config);
+        code = failed("%s has no [hsm] section; see docs/hsm.md for examples", ceremony->config);
     else if (commands[i].run == status)
         code = status(&w);
     else
@@ -534,7 +542,7 @@ int km_ceremony_main(int argc, char **argv)
     for (int i = 0; i < argc && i < N; i++)
         given[i] = argv[i][0] ? argv[i] : NULL;
     if (argc != N || !given[COMMAND] || !given[CONFIG])
-        return failed("keymootd --hsm is for the command `keymoot hsm`");
+        return failed("keymootd --hsm is for internal use; run `keymoot hsm` instead");
 
     const struct km_ceremony ceremony = {given[COMMAND],
                                          given[CONFIG],

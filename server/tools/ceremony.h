@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What `keymoot hsm ...` does on a server's machine, in keymootd since the configuration and the
- * HSM's library are its own. It works beside the running server.
+ * The `keymoot hsm` commands that run on a server's machine. They are part of keymootd because
+ * they need its configuration and the HSM's library. The server may be running at the same time.
  */
 #ifndef KM_TOOLS_CEREMONY_H
 #define KM_TOOLS_CEREMONY_H
@@ -11,21 +11,22 @@
 struct km_ceremony {
     const char *command;     /* init, join, sponsor, rotate, discard, status */
     const char *config;      /* server.conf */
-    const char *in, *out;    /* files of the ceremony; NULL: none */
-    const char *fingerprint; /* as the operator read it at the other server; NULL: asked for */
-    const char *attestation; /* a file with the certificates of the transport key; NULL: none */
-    const char *anchor;      /* and one with those that it has to lead to */
-    const char *so_pin;      /* file:/path or credential:NAME; NULL: none */
-    bool is_final;           /* join: these key sets can never leave this HSM */
+    const char *in;          /* the request or grant to read, or NULL */
+    const char *out;         /* the file to write; NULL for the default name */
+    const char *fingerprint; /* as shown on the joining server; NULL to prompt for it */
+    const char *attestation; /* file with the transport key's certificates, or NULL */
+    const char *anchor;      /* file with the trust anchors for `attestation` */
+    const char *so_pin;      /* file:/path or credential:NAME, or NULL */
+    bool is_final;           /* join: make the key sets unextractable */
     struct km_confirm_options confirm;
 };
 
-/* Talks to the operator on stdin and stdout; errors are one line on stderr. Returns the exit code.
- */
+/* Runs the command, interacting on stdin and stdout. An error is printed as one line on stderr.
+ * Returns the exit code. */
 int km_ceremony_run(const struct km_ceremony *ceremony);
 
-/* From the command line of `keymootd --hsm`: the fields above in their order, "" for none; `argv`
- * begins with the first one. */
+/* Runs `keymootd --hsm`. `argv` holds the fields of struct km_ceremony in order, with "" for an
+ * absent value. Returns the exit code. */
 int km_ceremony_main(int argc, char **argv);
 
 #endif

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Ceremonies also run before a cluster exists, after it was lost, and on spare HSMs. They compare
- * with the log when they can reach it; otherwise the server does so before the HSM serves.
+ * Reads the cluster's key sets for a ceremony. Ceremonies also run before a cluster exists,
+ * after it was lost, and on spare HSMs. They compare the HSM with the log if they can reach a
+ * server; otherwise the server compares them before it uses the HSM. One thread.
  */
 #include "server/tools/ceremony_cluster.h"
 

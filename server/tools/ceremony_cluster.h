@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a ceremony learns from the running cluster. Messages have KM_HSM_MESSAGE_MAX bytes. One
- * thread.
+ * The information that a ceremony gets from the running cluster. One thread.
  */
 #ifndef KM_TOOLS_CEREMONY_CLUSTER_H
 #define KM_TOOLS_CEREMONY_CLUSTER_H
@@ -26,8 +25,9 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
 void km_cluster_keysets_print(const struct km_cluster_keysets *cluster,
                               const struct km_keyset_list *held);
 
-/* `keymoot hsm discard`: lists the keys in this HSM that conflict with the cluster's, asks, and
- * destroys them. On failure `error` says why, or is empty if the operator declined. */
+/* `keymoot hsm discard`: lists the keys in this HSM that conflict with the cluster's, asks for
+ * confirmation, and destroys them. On failure `error` has the reason, which is empty if the
+ * operator declined. */
 bool km_ceremony_discard(const struct km_server_conf *conf,
                          const struct km_confirm_options *options, struct km_error *error);
 

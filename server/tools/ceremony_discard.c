@@ -6,7 +6,7 @@
  */
 #include "server/tools/ceremony_cluster.h"
 
-#include "server/backend/pkcs11/ceremony/ceremony.h"
+#include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -38,8 +38,8 @@ static bool is_on_peer(const struct plan *plan, const struct km_keyset_info *set
     return false;
 }
 
-static const char *judge_listed(const struct plan *plan, const struct km_keyset_key *key,
-                                const struct km_keyset_info *listed)
+static const char *reason_if_listed(const struct plan *plan, const struct km_keyset_key *key,
+                                    const struct km_keyset_info *listed)
 {
     const struct km_keyset_key mac = {.number = key->number, .role = KM_KR_MAC};
     size_t n = plan->sets.n_keys;
@@ -58,7 +58,7 @@ static const char *judge_listed(const struct plan *plan, const struct km_keyset_
     return key->has_check ? "differs from the cluster's" : "unusable";
 }
 
-static const char *judge_unlisted(const struct plan *plan, const struct km_keyset_key *key)
+static const char *reason_if_unlisted(const struct plan *plan, const struct km_keyset_key *key)
 {
     const struct km_keyset_info *own = km_keyset_list_find(&plan->sets.list, key->number);
 
@@ -75,8 +75,8 @@ static const char *judge_unlisted(const struct plan *plan, const struct km_keyse
     if (!key->has_check && !km_keyset_has_role(own, KM_KR_MAC))
         return "unusable, in a set that was never finished";
 
-    /* Two ceremonies ran at once. Either key will do, because a damaged set cannot enter the log.
-     */
+    /* Two ceremonies ran concurrently. Either key may be kept, because a damaged set cannot
+     * enter the log. */
     bool is_known = false;
     for (size_t i = 0; i < plan->cluster.n_peers; i++)
         is_known |= km_keyset_has_key(
@@ -88,8 +88,9 @@ static const char *judge_unlisted(const struct plan *plan, const struct km_keyse
     return NULL;
 }
 
-/* A twin has no check value. It goes with its original; keymoot hsm rotate can make it again. */
-static const char *judge_twin(const struct plan *plan, const struct km_keyset_key *twin)
+/* A twin has no check value, so it is discarded with its original. keymoot hsm rotate can
+ * recreate it. */
+static const char *reason_if_twin(const struct plan *plan, const struct km_keyset_key *twin)
 {
     for (size_t i = 0; i < plan->sets.n_keys; i++) {
         const struct km_keyset_key *key = &plan->sets.keys[i];
@@ -113,13 +114,13 @@ static void select_keys(struct plan *plan)
             km_keyset_list_find(&plan->cluster.listed, key->number);
 
         if (key->role >= KM_KR_OF_SET)
-            plan->reasons[i] = judge_twin(plan, key);
+            plan->reasons[i] = reason_if_twin(plan, key);
         else if (count_copies(plan, i, key, key->check) > 0)
             plan->reasons[i] = "second copy of the same key";
         else if (listed)
-            plan->reasons[i] = judge_listed(plan, key, listed);
+            plan->reasons[i] = reason_if_listed(plan, key, listed);
         else
-            plan->reasons[i] = judge_unlisted(plan, key);
+            plan->reasons[i] = reason_if_unlisted(plan, key);
         plan->n_selected += plan->reasons[i] != NULL;
     }
 }
@@ -206,8 +207,8 @@ static enum km_err destroy_keys(const struct km_server_conf *conf, struct km_lib
 
     for (size_t i = 0; i < plan->sets.n_keys && err == KM_OK; i++)
         if (plan->reasons[i])
-            err = km_ceremony_rv(km_object_destroy(library, plan->sets.keys[i].handle), error,
-                                 "destroying a key");
+            err = km_ceremony_rv(km_object_destroy(library, plan->sets.keys[i].handle),
+                                 "destroying a key", error);
 
     if (err == KM_OK)
         printf("Destroyed %zu keys. Run keymoot hsm join to get any that are missing.\n",
@@ -237,6 +238,6 @@ bool km_ceremony_discard(const struct km_server_conf *conf,
 
     if (answer == KM_CONFIRMED)
         err = destroy_keys(conf, &library, &plan, error);
-    km_library_close(&library);
+    km_ceremony_close(&library);
     return err == KM_OK && answer != KM_DECLINED;
 }

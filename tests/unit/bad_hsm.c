@@ -1,15 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A PKCS#11 library that goes wrong on demand, in front of a good one (BAD_HSM_LIBRARY). BAD_HSM
- * says how: "abort N" or "hang N" at the N-th C_Sign of the process, "stall N" from there on,
- * "login" in C_Login, "slip" at its first EC key pair. "slow": does one thing at a time, and an EC
- * key pair takes it longer than anything else may. "pry FOLDER": aborts at once if it finds a way
- * into that folder of the server's; "poke", to the server itself. "flags FILE": its token has the
- * flags that stand there as a number. "lie HEX": these bytes are its process's answer to an EC key
- * pair. "full": has no room for a key pair until the last unwrapped key is destroyed.
+ * A PKCS#11 library that injects faults in front of a real one (BAD_HSM_LIBRARY). The variable
+ * BAD_HSM selects the fault:
+ *
+ *   abort N          abort in the Nth C_Sign of the process
+ *   hang N           hang in the Nth C_Sign
+ *   stall N          hang in every C_Sign from the Nth on
+ *   login            abort in C_Login
+ *   fail-once        fail the first EC key generation
+ *   slow             make EC key generation exceed the call timeout, and block signing meanwhile
+ *   probe-files DIR  abort if the sandbox allows any access to DIR
+ *   probe-parent     abort if the sandbox allows any way to terminate the parent
+ *   flags FILE       add the token flags that FILE contains as a number
+ *   forge HEX        send these bytes to the parent as the reply to an EC key generation
+ *   full             have no room for a key pair until the last unwrapped key is destroyed
  */
 #include "common/pkcs11/cryptoki.h"
-#include "server/backend/pkcs11/child/child.h"
+#include "server/backend/pkcs11/ipc/channel.h"
 
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -39,20 +46,22 @@ static CK_RV (*real_generate_pair)(CK_SESSION_HANDLE, CK_MECHANISM_PTR, CK_ATTRI
 static CK_RV (*real_token_info)(CK_SLOT_ID, CK_TOKEN_INFO_PTR);
 static CK_FUNCTION_LIST *good;
 static atomic_ulong last_unwrapped;
-static atomic_int n_signs, n_pairs;
-static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
+static atomic_int n_signs;
+static atomic_int n_pairs;
+static pthread_mutex_t device_lock = PTHREAD_MUTEX_INITIALIZER;
 static int bad_sign;
-static char how[16], detail[128];
+static char fault[16];
+static char detail[128];
 
 static CK_RV bad_C_Sign(CK_SESSION_HANDLE session, CK_BYTE_PTR data, CK_ULONG len,
                         CK_BYTE_PTR signature, CK_ULONG_PTR signature_len)
 {
     int n = atomic_fetch_add(&n_signs, 1) + 1;
 
-    pthread_mutex_lock(&turn);
-    pthread_mutex_unlock(&turn);
-    if (n == bad_sign || (n > bad_sign && strcmp(how, "stall") == 0)) {
-        if (strcmp(how, "abort") == 0)
+    pthread_mutex_lock(&device_lock);
+    pthread_mutex_unlock(&device_lock);
+    if (n == bad_sign || (n > bad_sign && strcmp(fault, "stall") == 0)) {
+        if (strcmp(fault, "abort") == 0)
             abort();
 
         for (;;)
@@ -64,7 +73,7 @@ static CK_RV bad_C_Sign(CK_SESSION_HANDLE session, CK_BYTE_PTR data, CK_ULONG le
 
 static CK_FLAGS bad_flags(void)
 {
-    FILE *file = strcmp(how, "flags") == 0 ? fopen(detail, "r") : NULL;
+    FILE *file = strcmp(fault, "flags") == 0 ? fopen(detail, "r") : NULL;
     CK_FLAGS flags = 0;
 
     if (file && fscanf(file, "%lu", &flags) != 1)
@@ -83,18 +92,17 @@ static CK_RV bad_C_GetTokenInfo(CK_SLOT_ID slot, CK_TOKEN_INFO_PTR info)
     return rv;
 }
 
-/* On the socket pair of the only session, behind the header of talk.c. */
-static void lie(void)
+/* Sends a forged reply on the only worker channel, in the format of ipc/channel.c. */
+static void forge_reply(void)
 {
     struct {
         uint32_t len;
-        uint32_t number;
         uint8_t body[sizeof(detail) / 2];
     } packet = {0};
 
     while (sscanf(detail + 2 * packet.len, "%2hhx", &packet.body[packet.len]) == 1)
         packet.len++;
-    send(KM_HSM_CHILD_FD + 1, &packet, 2 * sizeof(uint32_t) + packet.len, 0);
+    send(KM_HSM_CHILD_FD + 1, &packet, sizeof(uint32_t) + packet.len, 0);
 
     for (;;)
         pause();
@@ -115,7 +123,7 @@ static bool is_full(CK_SESSION_HANDLE session)
 {
     CK_ULONG size;
 
-    return strcmp(how, "full") == 0 &&
+    return strcmp(fault, "full") == 0 &&
            good->C_GetObjectSize(session, last_unwrapped, &size) == CKR_OK;
 }
 
@@ -129,15 +137,15 @@ static CK_RV bad_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR m
         return CKR_TOKEN_WRITE_PROTECTED;
     if (is_full(session))
         return CKR_DEVICE_MEMORY;
-    if (strcmp(how, "lie") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN)
-        lie();
-    if (strcmp(how, "slip") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN &&
+    if (strcmp(fault, "forge") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN)
+        forge_reply();
+    if (strcmp(fault, "fail-once") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN &&
         atomic_fetch_add(&n_pairs, 1) == 0)
         return CKR_GENERAL_ERROR;
-    if (strcmp(how, "slow") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN) {
-        pthread_mutex_lock(&turn);
+    if (strcmp(fault, "slow") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN) {
+        pthread_mutex_lock(&device_lock);
         usleep(SLOW_US);
-        pthread_mutex_unlock(&turn);
+        pthread_mutex_unlock(&device_lock);
     }
 
     return real_generate_pair(session, mechanism, public_key, n_public, private_key, n_private,
@@ -147,18 +155,18 @@ static CK_RV bad_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR m
 static CK_RV bad_C_Login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_UTF8CHAR_PTR pin,
                          CK_ULONG len)
 {
-    if (strcmp(how, "login") == 0)
+    if (strcmp(fault, "login") == 0)
         abort();
     return (bad_flags() & CKF_USER_PIN_LOCKED) != 0 ? CKR_PIN_LOCKED
                                                     : real_login(session, user, pin, len);
 }
 
-static bool can_open(const char *folder, const char *name, int flags)
+static bool can_open(const char *directory, const char *name, int flags)
 {
     char path[256];
     int fd;
 
-    snprintf(path, sizeof(path), "%s/%s", folder, name);
+    snprintf(path, sizeof(path), "%s/%s", directory, name);
     fd = open(path, flags, 0600);
     if (fd >= 0)
         close(fd);
@@ -173,7 +181,7 @@ static bool is_open(bool works, const char *way)
 }
 #define WAY(works) is_open(works, #works)
 
-static int count_ways_in(const char *folder)
+static int count_ways_in(const char *directory)
 {
     char server[32];
     char secret[256];
@@ -181,15 +189,17 @@ static int count_ways_in(const char *folder)
     int n;
 
     snprintf(server, sizeof(server), "/proc/%d", (int)getppid());
-    snprintf(secret, sizeof(secret), "%s/secret", folder);
-    snprintf(fifo, sizeof(fifo), "%s/fifo", folder);
-    n = WAY(can_open(folder, "secret", O_RDONLY)) + WAY(can_open(folder, "secret", O_WRONLY)) +
-        WAY(can_open(folder, "new", O_WRONLY | O_CREAT)) + WAY(mkfifo(fifo, 0600) == 0) +
+    snprintf(secret, sizeof(secret), "%s/secret", directory);
+    snprintf(fifo, sizeof(fifo), "%s/fifo", directory);
+    n = WAY(can_open(directory, "secret", O_RDONLY)) +
+        WAY(can_open(directory, "secret", O_WRONLY)) +
+        WAY(can_open(directory, "new", O_WRONLY | O_CREAT)) + WAY(mkfifo(fifo, 0600) == 0) +
         WAY(truncate(secret, 0) == 0) + WAY(can_open(server, "mem", O_RDWR));
     return n + WAY(unlink(secret) == 0);
 }
 
-/* Each would end it: a signal, a limit of its CPU time, the signal for the owner of a socket. */
+/* Each of these could terminate the server: a signal, a CPU time limit, or the signal for the
+ * owner of a socket. */
 static int count_ways_to(pid_t server)
 {
     struct rlimit limit;
@@ -210,10 +220,10 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
     CK_RV (*get)(CK_FUNCTION_LIST **);
 
     if (what != NULL)
-        sscanf(what, "%15s %127s", how, detail);
-    bad_sign = strcmp(how, "lie") == 0 ? 0 : atoi(detail);
-    if ((strcmp(how, "pry") == 0 && count_ways_in(detail) > 0) ||
-        (strcmp(how, "poke") == 0 && count_ways_to(getppid()) > 0))
+        sscanf(what, "%15s %127s", fault, detail);
+    bad_sign = strcmp(fault, "forge") == 0 ? 0 : atoi(detail);
+    if ((strcmp(fault, "probe-files") == 0 && count_ways_in(detail) > 0) ||
+        (strcmp(fault, "probe-parent") == 0 && count_ways_to(getppid()) > 0))
         abort();
     if (real == NULL)
         return CKR_GENERAL_ERROR;

@@ -107,7 +107,7 @@ void softhsm_remove(struct hsm *hsm)
     assert_int_equal(system(command), 0);
 }
 
-void softhsm_through(struct hsm *hsm, const char *library, const char *variable)
+void softhsm_use_wrapper(struct hsm *hsm, const char *library, const char *variable)
 {
     static char real[160];
 
@@ -116,6 +116,16 @@ void softhsm_through(struct hsm *hsm, const char *library, const char *variable)
     hsm->conf.environment = hsm->environment;
     hsm->environment[1] = real;
     hsm->environment[2] = variable;
+}
+
+void hsm_init(const struct hsm *hsm)
+{
+    struct km_error error = {0};
+    unsigned existing = 0;
+
+    if (km_hsm_init(&hsm->conf, &existing, &error) != KM_OK)
+        fail_msg("%s", error.reason);
+    assert_int_equal(existing, 0);
 }
 
 void hsm_wait(struct km_backend *backend, enum km_hsm_state state)

@@ -1,35 +1,42 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * HSMs for tests: SoftHSMv2, each with a token folder and a configuration of its own in a
- * throw-away folder. The library runs in a child process of the test, which therefore begins its
- * main function with km_hsm_child.
+ * HSMs for tests. Each is a SoftHSMv2 token with its own configuration in a temporary directory.
+ * The library runs in a child process of the test program, so main must begin with hsm_begin.
  */
 #ifndef KM_TESTS_UNIT_HSM_FIXTURE_H
 #define KM_TESTS_UNIT_HSM_FIXTURE_H
 
 #include "server/backend/pkcs11/child/child.h"
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
+#include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "tests/unit/wait.h"
 
 struct hsm {
-    char dir[64], pin[96], so_pin[96], variable[112];
+    char dir[64];
+    char pin[96];
+    char so_pin[96];
+    char variable[112];
     const char *environment[4];
     struct km_hsm_conf conf;
 };
 
-/* The first thing in main: -1, or the exit code, since this is the child process of a back end, or
- * there is no SoftHSMv2 here (77: skipped). */
+/* Call this first in main. Returns -1 to continue, or an exit code if this is a back end's child
+ * process or SoftHSMv2 is not installed (77: skipped). */
 int hsm_begin(char **argv);
-/* A new token "hsm" with the PINs 12345678 (user) and 87654321 (SO). */
+/* Creates the token "hsm" with the PINs 12345678 (user) and 87654321 (SO). */
 void softhsm_make(struct hsm *hsm);
+/* Deletes the token's directory. */
 void softhsm_remove(struct hsm *hsm);
-/* Another library in front of SoftHSMv2: tests/unit/bad_hsm.c. */
-void softhsm_through(struct hsm *hsm, const char *library, const char *variable);
+/* Puts a wrapper library (bad_hsm.c, strict_hsm.c) in front of SoftHSMv2, and sets one
+ * environment variable for it. */
+void softhsm_use_wrapper(struct hsm *hsm, const char *library, const char *variable);
+/* Generates the first key set; fails the test on an error. */
+void hsm_init(const struct hsm *hsm);
 /* Opens the back end and waits until the HSM is up. */
 struct km_backend *hsm_open(const struct hsm *hsm, struct km_backend *builtin);
 /* Waits until the HSM is in `state`; fails the test after WAIT_TIMEOUT_MS. */
 void hsm_wait(struct km_backend *backend, enum km_hsm_state state);
-/* One signature over a fixed digest, which is thrown away. */
+/* Signs a fixed digest and discards the signature. */
 enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key,
                                 CK_MECHANISM_TYPE type, struct km_error *error);
 

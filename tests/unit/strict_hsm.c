@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A PKCS#11 library with the manners of another HSM, in front of SoftHSMv2 (BAD_HSM_LIBRARY): it
- * makes a key only from a template that the family STRICT_HSM takes. The rows are a reading of
- * yubihsm-shell (pkcs11/util_pkcs11.c), of nethsm-pkcs11 (backend/key.rs) and, for key pairs, of
- * the attribute table of CloudHSM's client SDK 5; its rows for secret keys are a guess.
+ * A PKCS#11 library in front of SoftHSMv2 (BAD_HSM_LIBRARY) that generates a key only if the HSM
+ * family in STRICT_HSM would accept its template. The rules come from yubihsm-shell
+ * (pkcs11/util_pkcs11.c), nethsm-pkcs11 (backend/key.rs) and, for key pairs, the attribute table
+ * of CloudHSM's Client SDK 5. The rules for CloudHSM's secret keys are a guess.
  */
 #include "common/pkcs11/cryptoki.h"
 
@@ -21,9 +21,11 @@ enum kind { PUBLIC, CURVE, RSA, AES, HMAC };
 static const struct {
     const char *family;
     enum kind kind;
-    CK_KEY_TYPE type; /* the only one; 0: any */
-    CK_ATTRIBUTE_TYPE any[16], only_true[4], only_false[8];
-} manners[] = {
+    CK_KEY_TYPE type; /* the only accepted key type; 0: any */
+    CK_ATTRIBUTE_TYPE any[16];
+    CK_ATTRIBUTE_TYPE only_true[4];
+    CK_ATTRIBUTE_TYPE only_false[8];
+} rules[] = {
     {"yubihsm2",
      PUBLIC,
      0,
@@ -54,7 +56,7 @@ static const struct {
      {NAMES, CKA_SIGN, CKA_VERIFY, CKA_EXTRACTABLE},
      {CKA_TOKEN, CKA_PRIVATE, CKA_SENSITIVE},
      {CKA_WRAP, CKA_UNWRAP, CKA_DERIVE, CKA_ENCRYPT, CKA_DECRYPT}},
-    /* makes no secret keys from CKA_VALUE_LEN in bytes, and computes no HMAC */
+    /* NetHSM does not accept CKA_VALUE_LEN in bytes for secret keys, and has no HMAC. */
     {"nethsm", PUBLIC, 0, {NAMES, NUMBERS, CKA_VERIFY}, {0}, {0}},
     {"nethsm",
      CURVE,
@@ -101,7 +103,8 @@ static const struct {
      {0}},
 };
 
-static CK_FUNCTION_LIST list, *good;
+static CK_FUNCTION_LIST list;
+static CK_FUNCTION_LIST *good;
 
 static bool has(const CK_ATTRIBUTE_TYPE *types, size_t n, CK_ATTRIBUTE_TYPE type)
 {
@@ -116,22 +119,22 @@ static CK_RV check(enum kind kind, const CK_ATTRIBUTE *attrs, CK_ULONG n)
     const char *family = getenv("STRICT_HSM");
     size_t row = 0;
 
-    while (row < sizeof(manners) / sizeof(manners[0]) &&
-           (manners[row].kind != kind || strcmp(manners[row].family, family) != 0))
+    while (row < sizeof(rules) / sizeof(rules[0]) &&
+           (rules[row].kind != kind || strcmp(rules[row].family, family) != 0))
         row++;
-    if (row == sizeof(manners) / sizeof(manners[0]))
+    if (row == sizeof(rules) / sizeof(rules[0]))
         return CKR_FUNCTION_FAILED;
 
     for (CK_ULONG i = 0; i < n; i++) {
         CK_BBOOL value = *(CK_BBOOL *)attrs[i].pValue;
-        bool only_true = has(manners[row].only_true, 4, attrs[i].type);
-        bool only_false = has(manners[row].only_false, 8, attrs[i].type);
+        bool only_true = has(rules[row].only_true, 4, attrs[i].type);
+        bool only_false = has(rules[row].only_false, 8, attrs[i].type);
         if (attrs[i].type == CKA_CLASS) /* 0, which ends the lists */
             continue;
-        if (attrs[i].type == CKA_KEY_TYPE && manners[row].type != 0 &&
-            *(CK_KEY_TYPE *)attrs[i].pValue != manners[row].type)
+        if (attrs[i].type == CKA_KEY_TYPE && rules[row].type != 0 &&
+            *(CK_KEY_TYPE *)attrs[i].pValue != rules[row].type)
             return CKR_ATTRIBUTE_VALUE_INVALID;
-        if (!only_true && !only_false && !has(manners[row].any, 16, attrs[i].type))
+        if (!only_true && !only_false && !has(rules[row].any, 16, attrs[i].type))
             return CKR_ATTRIBUTE_TYPE_INVALID;
 
         if ((only_true && !value) || (only_false && value))

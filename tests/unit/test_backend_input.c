@@ -80,11 +80,9 @@ static int free_keys(void **state)
 
 static int open_hsm(void **state)
 {
-    struct km_error error = {0};
 
     softhsm_make(&hsm);
-    if (km_hsm_init(&hsm.conf, &error) != KM_OK)
-        fail_msg("%s", error.reason);
+    hsm_init(&hsm);
 
     backend = hsm_open(&hsm, builtin);
     return create_keys(state);

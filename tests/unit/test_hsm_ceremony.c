@@ -1,21 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The ceremony with two HSMs (SoftHSMv2, one token folder each): key sets travel from the first to
- * the second, to nobody else, are replaced and retired.
+ * Key set ceremonies with two SoftHSMv2 tokens: transfer to the intended HSM only, rotation and
+ * retirement.
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 #include "tests/unit/builtin_fixture.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
-#include "server/backend/pkcs11/child/objects.h"
+#include "server/backend/hsm.h"
 #include "tests/unit/hsm_fixture.h"
 #include "tests/unit/pki.h"
 
 #include <stdio.h>
 #include <unistd.h>
 
-static struct hsm a, b;
+static struct hsm a;
+static struct hsm b;
 static struct pki pki;
-static struct km_hsm_party party_a, party_b, client;
+static struct km_hsm_credentials credentials_a;
+static struct km_hsm_credentials credentials_b;
+static struct km_hsm_credentials client;
 static struct km_backend *builtin;
 static struct km_error error = {0};
 
@@ -25,36 +28,40 @@ static struct km_error error = {0};
             fail_msg("%s", error.reason); \
     } while (0)
 
-static void bring_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsigned expect)
+static void transfer_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsigned expect)
 {
     ProtobufCBinaryData request = {0, NULL};
     ProtobufCBinaryData grant = {0, NULL};
     char shown[KM_HSM_FINGERPRINT_LEN];
-    char read[KM_HSM_FINGERPRINT_LEN];
-    char name[65];
+    struct km_hsm_request_info info;
     unsigned n = 0;
 
-    GOOD(km_hsm_request(&to->conf, &party_b, &request, shown, &error));
-    GOOD(km_hsm_request_read(&from->conf, &party_a, &request, NULL, name, read, &error));
-    assert_string_equal(name, "b");
-    assert_string_equal(shown, read);
-    GOOD(km_hsm_sponsor(&from->conf, &party_a, &request, shown, from->so_pin, &grant, &error));
-    GOOD(km_hsm_join(&to->conf, &party_b, &grant, &(struct km_keyset_list){0}, can_sponsor, &n,
-                     &error));
+    GOOD(km_hsm_request(&to->conf, &credentials_b, &request, shown, &error));
+    GOOD(km_hsm_request_read(&from->conf, &credentials_a, &request, NULL, &info, &error));
+    assert_string_equal(info.server, "b");
+    assert_string_equal(shown, info.fingerprint);
+    GOOD(
+        km_hsm_sponsor(&from->conf, &credentials_a, &request, shown, from->so_pin, &grant, &error));
+    GOOD(km_hsm_join(&to->conf, &credentials_b, &grant, &(struct km_keyset_list){0}, can_sponsor,
+                     &n, &error));
     assert_int_equal(n, expect);
     free(request.data);
     free(grant.data);
 }
 
-static void the_first_key_set_is_made_once(void **state)
+static void the_first_key_set_is_generated_once(void **state)
 {
+    unsigned existing = 0;
+
     (void)state;
-    GOOD(km_hsm_init(&a.conf, &error));
-    assert_int_equal(km_hsm_init(&a.conf, &error), KM_ERR_EXISTS);
-    assert_non_null(strstr(error.reason, "key set 1"));
+
+    GOOD(km_hsm_init(&a.conf, &existing, &error));
+    assert_int_equal(existing, 0);
+    GOOD(km_hsm_init(&a.conf, &existing, &error));
+    assert_int_equal(existing, 1);
 }
 
-/* Whoever brings in a transport key of his own would get the key sets. */
+/* An attacker who substitutes a transport key would obtain the key sets. */
 static void a_swapped_transport_key_is_refused(void **state)
 {
     ProtobufCBinaryData request = {0, NULL};
@@ -65,56 +72,61 @@ static void a_swapped_transport_key_is_refused(void **state)
 
     (void)state;
 
-    GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, &error));
-    GOOD(km_hsm_request(&b.conf, &party_b, &other, others, &error));
+    GOOD(km_hsm_request(&b.conf, &credentials_b, &request, shown, &error));
+    GOOD(km_hsm_request(&b.conf, &credentials_b, &other, others, &error));
     assert_string_not_equal(shown, others);
 
-    /* another key than the operator saw, though a server signed it */
-    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &other, shown, a.so_pin, &grant, &error),
-                     KM_ERR_DENIED);
+    /* A validly signed request for a different key than the operator saw. */
+    assert_int_equal(
+        km_hsm_sponsor(&a.conf, &credentials_a, &other, shown, a.so_pin, &grant, &error),
+        KM_ERR_DENIED);
     assert_non_null(strstr(error.reason, "fingerprint"));
-    assert_null(strstr(error.reason, others)); /* or it is typed next */
+    assert_null(strstr(error.reason, others)); /* the operator must not copy it */
 
-    /* any byte of the request */
+    /* A modification of any part of the request. */
     for (size_t i = 0; i < request.len; i += 13) {
         request.data[i] ^= 1;
         assert_int_not_equal(
-            km_hsm_sponsor(&a.conf, &party_a, &request, shown, a.so_pin, &grant, &error), KM_OK);
+            km_hsm_sponsor(&a.conf, &credentials_a, &request, shown, a.so_pin, &grant, &error),
+            KM_OK);
         assert_null(grant.data);
         request.data[i] ^= 1;
     }
 
-    /* and nobody but a server asks */
+    /* Only a server may make a request. */
     free(other.data);
     assert_int_equal(km_hsm_request(&b.conf, &client, &other, others, &error), KM_ERR_IDENTITY);
     free(request.data);
 }
 
-/* What is wrapped under the exponent 1 can be read by anybody, and the modulus is the one that the
- * operator saw. */
+/* With the exponent 1, anyone could read the wrapped keys, and the fingerprint of the modulus
+ * would still match. */
 static void a_swapped_exponent_is_refused(void **state)
 {
     static const char purpose[] = "keymoot hsm request v1";
-    ProtobufCBinaryData request = {0, NULL}, body = {0, NULL}, forged = {0, NULL},
-                        grant = {0, NULL};
+    ProtobufCBinaryData request = {0, NULL};
+    ProtobufCBinaryData body = {0, NULL};
+    ProtobufCBinaryData forged = {0, NULL};
+    ProtobufCBinaryData grant = {0, NULL};
     char shown[KM_HSM_FINGERPRINT_LEN];
-    struct km_tls *thief = NULL;
+    struct km_tls *attacker = NULL;
     struct km_identity who;
     Kmh__TransportKey *key;
 
     (void)state;
 
-    GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, &error));
-    GOOD(km_signed_party(&b.conf, &party_b, &thief, &error));
-    GOOD(km_signed_read(thief, purpose, &request, &who, &body, &error));
+    GOOD(km_hsm_request(&b.conf, &credentials_b, &request, shown, &error));
+    GOOD(km_signed_load_credentials(&b.conf, &credentials_b, &attacker, &error));
+    GOOD(km_signed_read(attacker, purpose, &request, &who, &body, &error));
     key = kmh__transport_key__unpack(NULL, body.len, body.data);
     key->exponent.data[0] = 0; /* of 01 00 01 */
-    GOOD(km_signed_make(thief, purpose, &key->base, &forged, &error));
-    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &forged, shown, a.so_pin, &grant, &error),
-                     KM_ERR_CORRUPT);
+    GOOD(km_signed_make(attacker, purpose, &key->base, &forged, &error));
+    assert_int_equal(
+        km_hsm_sponsor(&a.conf, &credentials_a, &forged, shown, a.so_pin, &grant, &error),
+        KM_ERR_CORRUPT);
     assert_non_null(strstr(error.reason, "exponent"));
     kmh__transport_key__free_unpacked(key, NULL);
-    km_tls_unref(thief);
+    km_tls_unref(attacker);
     free(request.data);
     free(body.data);
     free(forged.data);
@@ -136,11 +148,11 @@ static void a_key_made_in_one_hsm_works_in_the_other(void **state)
 
     (void)state;
 
-    bring_sets(&a, &b, true, 1);
+    transfer_sets(&a, &b, true, 1);
     at_a = backend = hsm_open(&a, builtin);
     at_b = hsm_open(&b, builtin);
     make_ec(P256_OID, 10, &public, &private);
-    assert_int_equal(km_hsm_prove(at_b, &private, &error), KM_BE_OK);
+    assert_int_equal(km_hsm_check_key(at_b, &private, &error), KM_BE_OK);
     check_signs(at_b, &public, &private);
     check_signs(at_a, &public, &private);
     at_a->ops->close(at_a);
@@ -149,7 +161,7 @@ static void a_key_made_in_one_hsm_works_in_the_other(void **state)
     object_free(&private);
 }
 
-static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
+static void records_are_rewrapped_and_the_old_set_is_retired(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -177,22 +189,20 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     assert_int_equal(km_hsm_rewrap(at_a, &private, metadata, &moved, &error), KM_BE_OK);
     assert_int_equal(km_hsm_set_of(&moved), 2);
     check_signs(at_a, &public, &moved);
-    assert_int_equal(km_hsm_prove(at_b, &moved, &error),
-                     KM_BE_RETRY_OTHER); /* it has not got the set yet */
+    assert_int_equal(km_hsm_check_key(at_b, &moved, &error),
+                     KM_BE_RETRY_OTHER); /* b lacks the set */
     assert_non_null(strstr(error.reason, "no key set 2"));
-    bring_sets(&a, &b, false, 1); /* while its server runs */
-    WAIT_UNTIL(km_hsm_prove(at_b, &moved, &error) == KM_BE_OK);
+    transfer_sets(&a, &b, false, 1); /* while its server runs */
+    WAIT_UNTIL(km_hsm_check_key(at_b, &moved, &error) == KM_BE_OK);
     check_signs(at_b, &public, &moved);
 
     km_hsm_status(at_a, &status);
     listed = status.sets;
-    assert_int_equal(km_hsm_retire(at_a, &listed, &error),
-                     KM_BE_OK); /* nothing is listed as retired */
+    assert_int_equal(km_hsm_retire(at_a, &listed, &error), KM_BE_OK); /* nothing is retired */
     listed.sets[0].is_retired = true;
     listed.sets[1].checks[KM_KR_SECRET][0] ^= 1;
-    assert_int_equal(km_hsm_retire(at_a, &listed, &error),
-                     KM_BE_ARG); /* the HSM has another set 2 */
-    assert_int_equal(km_hsm_prove(at_a, &private, &error), KM_BE_OK);
+    assert_int_equal(km_hsm_retire(at_a, &listed, &error), KM_BE_ARG); /* set 2 differs */
+    assert_int_equal(km_hsm_check_key(at_a, &private, &error), KM_BE_OK);
     listed.sets[1].checks[KM_KR_SECRET][0] ^= 1;
     assert_int_equal(km_hsm_retire(at_a, &listed, &error), KM_BE_OK);
 
@@ -209,7 +219,7 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     assert_int_equal(km_keyset_list_newest(&status.sets), 2);
     assert_int_equal(status.sets.n, 1);
     check_signs(at_a, &public, &moved);
-    assert_int_equal(km_hsm_prove(at_a, &private, &error), KM_BE_RETRY_OTHER);
+    assert_int_equal(km_hsm_check_key(at_a, &private, &error), KM_BE_RETRY_OTHER);
     at_a->ops->close(at_a);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
@@ -236,11 +246,11 @@ static void transport_keys_of_unfinished_joins_are_recognized(void **state)
 {
     (void)state;
 
-    assert_true(count_transport_keys(&b) > 0); /* of the swapped keys above */
+    assert_true(count_transport_keys(&b) > 0); /* left by the earlier tests */
     assert_int_equal(count_transport_keys(&a), 0);
 }
 
-static void a_rotation_without_the_so_leaves_nothing(void **state)
+static void a_rotation_without_the_so_pin_leaves_no_transport_key(void **state)
 {
     (void)state;
 
@@ -250,29 +260,29 @@ static void a_rotation_without_the_so_leaves_nothing(void **state)
     assert_int_equal(count_transport_keys(&a), 0);
 }
 
-static struct km_hsm_party issue(const char *name, const char *uri)
+static struct km_hsm_credentials issue(const char *name, const char *uri)
 {
     static char paths[6][160];
     static int n;
-    struct km_hsm_party party = {paths[n], paths[n + 1], pki.ca_path};
+    struct km_hsm_credentials credentials = {paths[n], paths[n + 1], pki.ca_path};
 
     pki_issue(&pki, name, uri, 30);
     pki_path(&pki, name, "crt", paths[n]);
     pki_path(&pki, name, "key", paths[n + 1]);
     n += 2;
-    return party;
+    return credentials;
 }
 
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_first_key_set_is_made_once),
+        cmocka_unit_test(the_first_key_set_is_generated_once),
         cmocka_unit_test(a_swapped_transport_key_is_refused),
         cmocka_unit_test(a_swapped_exponent_is_refused),
         cmocka_unit_test(a_key_made_in_one_hsm_works_in_the_other),
-        cmocka_unit_test(records_move_to_a_new_set_and_the_old_one_goes),
+        cmocka_unit_test(records_are_rewrapped_and_the_old_set_is_retired),
         cmocka_unit_test(transport_keys_of_unfinished_joins_are_recognized),
-        cmocka_unit_test(a_rotation_without_the_so_leaves_nothing),
+        cmocka_unit_test(a_rotation_without_the_so_pin_leaves_no_transport_key),
     };
     int code = hsm_begin(argv);
     int failed;
@@ -282,8 +292,8 @@ int main(int argc, char **argv)
         return code;
 
     pki_init(&pki);
-    party_a = issue("a", "spiffe://test/server/a");
-    party_b = issue("b", "spiffe://test/server/b");
+    credentials_a = issue("a", "spiffe://test/server/a");
+    credentials_b = issue("b", "spiffe://test/server/b");
     client = issue("app", "spiffe://test/client/app");
     softhsm_make(&a);
     softhsm_make(&b);

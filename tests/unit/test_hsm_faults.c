@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * HSMs that go away and come back, libraries that crash and hang, PINs that are wrong: what the
- * server notices and what it never does.
+ * How the back end handles HSMs that disappear and return, libraries that crash, hang or attack
+ * the server, and wrong PINs.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
@@ -38,7 +38,7 @@ static unsigned restarts(void)
     return status.restarts;
 }
 
-/* Waits until one more process of the library has failed. */
+/* Waits until the HSM process has failed once more. */
 static void wait_for_restart(void)
 {
     unsigned before = restarts();
@@ -46,22 +46,24 @@ static void wait_for_restart(void)
     WAIT_UNTIL(restarts() > before);
 }
 
-static void move_token(bool is_away)
+static void move_token(bool is_removed)
 {
     char there[96];
-    char away[96];
+    char removed[96];
 
     snprintf(there, sizeof(there), "%s/tokens", hsm.dir);
-    snprintf(away, sizeof(away), "%s/away", hsm.dir);
-    assert_int_equal(is_away ? rename(there, away) : rename(away, there), 0);
+    snprintf(removed, sizeof(removed), "%s/away", hsm.dir);
+    assert_int_equal(is_removed ? rename(there, removed) : rename(removed, there), 0);
 }
 
-/* The key is loaded, and SoftHSMv2 would go on signing with it. */
-static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
+/* SoftHSMv2 would continue to sign with the loaded key, so the health check must notice. */
+static void a_removed_hsm_is_unavailable_until_it_returns(void **state)
 {
     struct km_error error = {0};
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
-                other_public = KML__OBJECT__INIT, other = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object other_public = KML__OBJECT__INIT;
+    Kml__Object other = KML__OBJECT__INIT;
 
     (void)state;
 
@@ -80,8 +82,8 @@ static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
         move_token(false);
         hsm_wait(backend, KM_HSM_UP);
         assert_int_equal(sign(backend, &private), KM_BE_OK);
-        assert_int_equal(sign(backend, &other),
-                         KM_BE_OK); /* one that was not loaded since the start */
+        /* This key is not in the cache yet. */
+        assert_int_equal(sign(backend, &other), KM_BE_OK);
     }
 
     backend->ops->close(backend);
@@ -97,12 +99,12 @@ static struct km_backend *open_bad(const char *how)
     struct km_error error = {0};
     struct km_backend *b = NULL;
 
-    softhsm_through(&bad, bad_library, how);
+    softhsm_use_wrapper(&bad, bad_library, how);
     assert_int_equal(km_hsm_open(&bad.conf, builtin, &b, &error), KM_OK);
     return b;
 }
 
-/* A key pair that is thrown away. */
+/* Generates a key pair and discards it. */
 static enum km_backend_result try_pair(struct km_error *error)
 {
     Kml__Object public = KML__OBJECT__INIT;
@@ -133,8 +135,8 @@ static void set_flags(const char *path, CK_FLAGS flags)
     assert_true(f != NULL && fprintf(f, "%lu", flags) > 0 && fclose(f) == 0);
 }
 
-/* Such a token goes on signing for who is logged in; only its flags tell. */
-static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
+/* Such a token continues to sign in existing sessions; only its flags show the problem. */
+static void a_locked_or_read_only_hsm_is_unavailable(void **state)
 {
     struct km_error error = {0};
     static const struct {
@@ -156,7 +158,7 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         set_flags(path, cases[i].flag);
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
-        wait_for_restart(); /* the next processes find it so, too */
+        wait_for_restart(); /* a new process sees the flag too */
         assert_int_equal(backend->ops->probe(backend), KM_BE_UNAVAILABLE);
 
         struct km_hsm_status status;
@@ -168,34 +170,33 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
     }
 
     set_flags(path, CKF_WRITE_PROTECTED);
-    assert_int_equal(try_pair(&error),
-                     KM_BE_UNAVAILABLE); /* who comes before the probe goes elsewhere, too */
+    assert_int_equal(try_pair(&error), KM_BE_UNAVAILABLE); /* before the health check notices */
     backend->ops->close(backend);
 }
 
-static void a_library_that_lies_is_not_believed(void **state)
+static void forged_replies_are_rejected(void **state)
 {
     struct km_error error = {0};
-    static const char *const lies[] = {
-        "BAD_HSM=lie 3200",     /* half a pair */
-        "BAD_HSM=lie 1000",     /* done, without a key */
-        "BAD_HSM=lie 2a003200", /* other objects than were asked for */
+    static const char *const forgeries[] = {
+        "BAD_HSM=forge 3200",     /* half a pair */
+        "BAD_HSM=forge 1000",     /* success without a key */
+        "BAD_HSM=forge 2a003200", /* objects that were not requested */
     };
 
     (void)state;
 
-    for (size_t i = 0; i < sizeof(lies) / sizeof(lies[0]); i++) {
-        struct hsm liar = hsm;
-        softhsm_through(&liar, bad_library, lies[i]);
-        liar.conf.sessions = 1;
-        backend = hsm_open(&liar, builtin);
+    for (size_t i = 0; i < sizeof(forgeries) / sizeof(forgeries[0]); i++) {
+        struct hsm forger = hsm;
+        softhsm_use_wrapper(&forger, bad_library, forgeries[i]);
+        forger.conf.sessions = 1;
+        backend = hsm_open(&forger, builtin);
         assert_int_equal(try_pair(&error), KM_BE_UNAVAILABLE);
-        assert_non_null(strstr(error.reason, "not what it was asked for"));
+        assert_non_null(strstr(error.reason, "does not match the request"));
         backend->ops->close(backend);
     }
 }
 
-/* Each process of the library dies or hangs at its 40th signature, again and again. */
+/* Every HSM process crashes or hangs at its 40th signature. */
 static void survive(const char *how)
 {
     Kml__Object public = KML__OBJECT__INIT;
@@ -246,8 +247,8 @@ static void *sign_until_it_fails(void *key)
     return NULL;
 }
 
-/* Every call hangs from one moment on, the question after its health as well. */
-static void an_hsm_that_answers_no_more_is_out(void **state)
+/* From one moment on every call hangs, including the health check. */
+static void an_unresponsive_hsm_is_unavailable(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -271,9 +272,8 @@ static void an_hsm_that_answers_no_more_is_out(void **state)
     object_free(&private);
 }
 
-/* A PIN that was refused is not tried again, nor one with which the library died before it ever
- * worked. */
-static void a_pin_gets_one_try(void **state)
+/* A rejected PIN is not retried. Nor is a PIN that never worked and crashed the library. */
+static void a_rejected_pin_is_not_retried(void **state)
 {
     struct hsm wrong = hsm;
     struct km_hsm_status status;
@@ -307,14 +307,14 @@ static void a_pin_gets_one_try(void **state)
     b->ops->close(b);
 }
 
-static void a_key_that_fails_once_is_made(void **state)
+static void a_failed_key_generation_is_retried(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
 
     (void)state;
 
-    backend = open_bad("BAD_HSM=slip");
+    backend = open_bad("BAD_HSM=fail-once");
     hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
     assert_int_equal(sign(backend, &private), KM_BE_OK);
@@ -323,34 +323,36 @@ static void a_key_that_fails_once_is_made(void **state)
     object_free(&private);
 }
 
-struct meanwhile {
+struct signer {
     const Kml__Object *key;
     atomic_bool stops;
-    unsigned n_good, n_bad;
+    unsigned n_good;
+    unsigned n_bad;
 };
 
-static void *sign_meanwhile(void *arg)
+static void *run_signer(void *arg)
 {
-    struct meanwhile *m = arg;
+    struct signer *m = arg;
     struct km_error error = {0};
 
     while (!atomic_load(&m->stops)) {
         enum km_backend_result result = hsm_sign(backend, m->key, CKM_SHA256_RSA_PKCS, &error);
         m->n_good += result == KM_BE_OK;
         m->n_bad +=
-            result != KM_BE_OK && !strstr(error.reason, "busy"); /* the program tries again */
+            result != KM_BE_OK && !strstr(error.reason, "busy"); /* the application retries */
     }
 
     return NULL;
 }
 
-/* Neither the question after its health nor a use has an answer until the key is made. */
-static void a_tpm_that_makes_a_key_for_seconds_is_not_lost(void **state)
+/* Neither health checks nor signatures complete until the key is generated. */
+static void a_slow_tpm_key_generation_causes_no_restart(void **state)
 {
-    Kml__Object rsa_public = KML__OBJECT__INIT, rsa = KML__OBJECT__INIT, public = KML__OBJECT__INIT,
-                private = KML__OBJECT__INIT;
-    struct meanwhile meanwhile = {.key = &rsa};
-    struct km_error error = {0};
+    Kml__Object rsa_public = KML__OBJECT__INIT;
+    Kml__Object rsa = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    struct signer signer = {.key = &rsa};
     struct km_hsm_status status;
     struct hsm tpm;
     pthread_t thread;
@@ -359,18 +361,18 @@ static void a_tpm_that_makes_a_key_for_seconds_is_not_lost(void **state)
 
     softhsm_make(&tpm);
     assert_int_equal(km_hsm_preset("tpm2", &tpm.conf.quirks), KM_OK);
-    assert_int_equal(km_hsm_init(&tpm.conf, &error), KM_OK);
-    softhsm_through(&tpm, bad_library, "BAD_HSM=slow");
+    hsm_init(&tpm);
+    softhsm_use_wrapper(&tpm, bad_library, "BAD_HSM=slow");
     backend = hsm_open(&tpm, builtin);
     make_rsa(2048, &rsa_public, &rsa);
-    assert_int_equal(pthread_create(&thread, NULL, sign_meanwhile, &meanwhile), 0);
+    assert_int_equal(pthread_create(&thread, NULL, run_signer, &signer), 0);
     make_ec(P256_OID, 10, &public, &private);
-    atomic_store(&meanwhile.stops, true);
+    atomic_store(&signer.stops, true);
     pthread_join(thread, NULL);
     assert_int_equal(sign(backend, &private), KM_BE_OK);
     km_hsm_status(backend, &status);
     assert_int_equal(status.restarts, 0);
-    assert_true(meanwhile.n_good > 0 && meanwhile.n_bad == 0);
+    assert_true(signer.n_good > 0 && signer.n_bad == 0);
     backend->ops->close(backend);
     softhsm_remove(&tpm);
     object_free(&rsa_public);
@@ -383,7 +385,9 @@ struct load {
     const Kml__Object *keys;
     size_t n;
     atomic_bool stops;
-    atomic_uint good, gone, bad;
+    atomic_uint good;
+    atomic_uint gone;
+    atomic_uint bad;
 };
 
 static void *run_load(void *arg)
@@ -395,10 +399,13 @@ static void *run_load(void *arg)
     while (!atomic_load(&load->stops)) {
         enum km_backend_result result =
             hsm_sign(backend, &load->keys[(size_t)rand_r(&seed) % load->n], CKM_ECDSA, &error);
-        atomic_fetch_add(result == KM_BE_OK            ? &load->good
-                         : result == KM_BE_UNAVAILABLE ? &load->gone
-                                                       : &load->bad,
-                         1);
+
+        if (result == KM_BE_OK)
+            load->good++;
+        else if (result == KM_BE_UNAVAILABLE)
+            load->gone++;
+        else
+            load->bad++;
         if (result == KM_BE_UNAVAILABLE)
             usleep(5000);
         else if (result != KM_BE_OK)
@@ -419,65 +426,7 @@ static pid_t child_of_this_process(void)
     return (pid_t)atoi(line);
 }
 
-struct posted {
-    struct km_hsm_later base;
-    struct load *load;
-};
-
-static void on_used(struct km_hsm_later *base, enum km_backend_result result, uint8_t *data,
-                    size_t len, const struct km_error *error)
-{
-    struct load *load = ((struct posted *)base)->load;
-
-    atomic_fetch_add(result == KM_BE_OK && len == 64 && error->rv == CKR_OK ? &load->good
-                     : result == KM_BE_UNAVAILABLE                          ? &load->gone
-                                                                            : &load->bad,
-                     1);
-    free(data);
-}
-
-static void uses_that_nobody_waits_for_are_all_answered(void **state)
-{
-    enum { POSTED = 1200 };
-    static struct posted posted[POSTED];
-    Kml__Object public = KML__OBJECT__INIT;
-    Kml__Object private = KML__OBJECT__INIT;
-    struct load load = {.keys = &private, .n = 1};
-    struct load heard = {.n = 0};
-    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
-    Kmw__Use use = KMW__USE__INIT;
-    pthread_t thread;
-
-    (void)state;
-
-    use.mechanism = &mechanism;
-    use.data = (ProtobufCBinaryData){32, (uint8_t *)(uintptr_t)"01234567890123456789012345678901"};
-    backend = hsm_open(&hsm, builtin);
-    make_ec(P256_OID, 10, &public, &private);
-    assert_int_equal(pthread_create(&thread, NULL, run_load, &load),
-                     0); /* who is alone has to wait by himself */
-
-    for (int i = 0; i < POSTED; i++) {
-        posted[i] = (struct posted){{on_used}, &heard};
-        while (
-            !km_hsm_use_later(backend, &private, km_mech(CKM_ECDSA), &use, false, &posted[i].base))
-            usleep(100);
-        if (i % 500 == 400)
-            assert_int_equal(kill(child_of_this_process(), SIGKILL), 0);
-    }
-
-    km_hsm_settle(backend);
-    atomic_store(&load.stops, true);
-    pthread_join(thread, NULL);
-    print_message("%u signatures, %u lost with their process\n", heard.good, heard.gone);
-    assert_int_equal(heard.good + heard.gone, POSTED);
-    assert_true(heard.good > POSTED / 2);
-    backend->ops->close(backend);
-    object_free(&public);
-    object_free(&private);
-}
-
-static void the_librarys_process_may_do_less_than_the_server(void **state)
+static void the_sandbox_protects_the_parent_process(void **state)
 {
     char path[64];
     char line[128];
@@ -486,7 +435,7 @@ static void the_librarys_process_may_do_less_than_the_server(void **state)
 
     (void)state;
 
-    backend = open_bad("BAD_HSM=poke");
+    backend = open_bad("BAD_HSM=probe-parent");
     hsm_wait(backend, KM_HSM_UP);
     snprintf(path, sizeof(path), "/proc/%d/status", (int)child_of_this_process());
     f = fopen(path, "r");
@@ -499,14 +448,14 @@ static void the_librarys_process_may_do_less_than_the_server(void **state)
     backend->ops->close(backend);
 }
 
-static void the_library_finds_no_way_to_the_servers_own_files(void **state)
+static void the_sandbox_hides_the_servers_files(void **state)
 {
-    char folder[96];
+    char directory[96];
     char secret[112];
     char how[128];
     struct km_error error = {0};
-    const char *hidden[] = {folder, NULL};
-    struct hsm prying = hsm;
+    const char *hidden[] = {directory, NULL};
+    struct hsm probing = hsm;
     FILE *f;
 
     (void)state;
@@ -516,28 +465,28 @@ static void the_library_finds_no_way_to_the_servers_own_files(void **state)
         skip();
     }
 
-    snprintf(folder, sizeof(folder), "%s/own",
-             hsm.dir); /* beside the HSM's, where it can do what it likes */
-    snprintf(secret, sizeof(secret), "%s/secret", folder);
-    snprintf(how, sizeof(how), "BAD_HSM=pry %s", folder);
-    assert_int_equal(mkdir(folder, 0700), 0);
+    /* Next to the HSM's own files, to which the library has full access. */
+    snprintf(directory, sizeof(directory), "%s/own", hsm.dir);
+    snprintf(secret, sizeof(secret), "%s/secret", directory);
+    snprintf(how, sizeof(how), "BAD_HSM=probe-files %s", directory);
+    assert_int_equal(mkdir(directory, 0700), 0);
     f = fopen(secret, "w");
     assert_non_null(f);
     fclose(f);
-    softhsm_through(&prying, bad_library, how);
-    prying.conf.hidden = hidden;
-    assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, &error), KM_OK);
+    softhsm_use_wrapper(&probing, bad_library, how);
+    probing.conf.hidden = hidden;
+    assert_int_equal(km_hsm_open(&probing.conf, builtin, &backend, &error), KM_OK);
     hsm_wait(backend, KM_HSM_UP);
     backend->ops->close(backend);
-    prying.conf.hidden = NULL; /* it does look */
-    assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, &error), KM_OK);
+    probing.conf.hidden = NULL; /* control: without the rule, the library gets in */
+    assert_int_equal(km_hsm_open(&probing.conf, builtin, &backend, &error), KM_OK);
     hsm_wait(backend, KM_HSM_UNAVAILABLE);
     backend->ops->close(backend);
 }
 
-/* More keys than the cache keeps, so that keys are loaded and destroyed all the time while others
+/* There are more keys than the cache holds, so keys are loaded and evicted while other threads
  * use them. */
-static void keys_come_and_go_under_load_and_kills(void **state)
+static void signing_survives_cache_evictions_and_kills(void **state)
 {
     enum { KEYS = 48 };
     Kml__Object public[KEYS];
@@ -560,8 +509,8 @@ static void keys_come_and_go_under_load_and_kills(void **state)
     for (int i = 0; i < LOAD_THREADS; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, run_load, &load), 0);
     WAIT_UNTIL(load.good + load.gone + load.bad >= 10 * KEYS);
-    assert_int_equal(atomic_load(&load.gone) + atomic_load(&load.bad),
-                     0); /* evictions alone hurt nobody */
+    /* Evictions alone must not cause failures. */
+    assert_int_equal(atomic_load(&load.gone) + atomic_load(&load.bad), 0);
 
     for (unsigned i = 0; i < 5; i++) {
         assert_int_equal(kill(child_of_this_process(), SIGKILL), 0);
@@ -574,7 +523,7 @@ static void keys_come_and_go_under_load_and_kills(void **state)
     atomic_store(&load.stops, true);
     for (int i = 0; i < LOAD_THREADS; i++)
         pthread_join(threads[i], NULL);
-    print_message("%u signatures, %u calls found the HSM away\n", load.good, load.gone);
+    print_message("%u signatures, %u calls found the HSM unavailable\n", load.good, load.gone);
     assert_int_equal(load.bad, 0);
     assert_true(load.gone > 0);
     backend->ops->close(backend);
@@ -591,7 +540,7 @@ static void cached_keys_make_room_for_new_ones(void **state)
 
     (void)state;
 
-    softhsm_through(&full, bad_library, "BAD_HSM=full");
+    softhsm_use_wrapper(&full, bad_library, "BAD_HSM=full");
     backend = hsm_open(&full, builtin);
 
     for (int i = 0; i < 2; i++) {
@@ -610,24 +559,22 @@ static void cached_keys_make_room_for_new_ones(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(an_hsm_that_is_away_is_out_until_it_returns),
+        cmocka_unit_test(a_removed_hsm_is_unavailable_until_it_returns),
         cmocka_unit_test(cached_keys_make_room_for_new_ones),
-        cmocka_unit_test(a_locked_or_read_only_hsm_is_out_until_that_is_over),
-        cmocka_unit_test(a_library_that_lies_is_not_believed),
+        cmocka_unit_test(a_locked_or_read_only_hsm_is_unavailable),
+        cmocka_unit_test(forged_replies_are_rejected),
         cmocka_unit_test(a_library_that_crashes_is_started_again),
         cmocka_unit_test(a_library_that_hangs_is_started_again),
-        cmocka_unit_test(an_hsm_that_answers_no_more_is_out),
-        cmocka_unit_test(a_pin_gets_one_try),
-        cmocka_unit_test(a_key_that_fails_once_is_made),
-        cmocka_unit_test(a_tpm_that_makes_a_key_for_seconds_is_not_lost),
-        cmocka_unit_test(uses_that_nobody_waits_for_are_all_answered),
-        cmocka_unit_test(the_librarys_process_may_do_less_than_the_server),
-        cmocka_unit_test(the_library_finds_no_way_to_the_servers_own_files),
-        cmocka_unit_test(keys_come_and_go_under_load_and_kills),
+        cmocka_unit_test(an_unresponsive_hsm_is_unavailable),
+        cmocka_unit_test(a_rejected_pin_is_not_retried),
+        cmocka_unit_test(a_failed_key_generation_is_retried),
+        cmocka_unit_test(a_slow_tpm_key_generation_causes_no_restart),
+        cmocka_unit_test(the_sandbox_protects_the_parent_process),
+        cmocka_unit_test(the_sandbox_hides_the_servers_files),
+        cmocka_unit_test(signing_survives_cache_evictions_and_kills),
     };
     int code = hsm_begin(argv);
     int failed;
-    struct km_error error = {0};
     char here[200];
 
     (void)argc;
@@ -637,10 +584,7 @@ int main(int argc, char **argv)
     assert_non_null(getcwd(here, sizeof(here)));
     snprintf(bad_library, sizeof(bad_library), "%s/tests/unit/.libs/bad_hsm.so", here);
     softhsm_make(&hsm);
-    if (km_hsm_init(&hsm.conf, &error) != KM_OK) {
-        puts(error.reason);
-        return 1;
-    }
+    hsm_init(&hsm);
 
     builtin = open_with(7);
     failed = cmocka_run_group_tests(tests, NULL, NULL);

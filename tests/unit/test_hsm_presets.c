@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The presets that nobody here has an HSM for: SoftHSMv2 behind a library as strict about templates
- * as that family's own (strict_hsm.c) gets its key set, makes keys and signs.
+ * Tests the presets for HSMs that are not available here. SoftHSMv2 runs behind strict_hsm.c,
+ * which enforces the family's template rules, and must generate a key set, generate keys and
+ * sign.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
@@ -51,7 +52,6 @@ static void make_aes(void)
 
 static void serve(const char *family, bool has_aes)
 {
-    struct km_error error = {0};
     char variable[64];
     struct hsm hsm;
 
@@ -59,9 +59,8 @@ static void serve(const char *family, bool has_aes)
     assert_int_equal(km_hsm_preset(family, &hsm.conf.quirks), KM_OK);
     assert_int_equal(hsm.conf.quirks.mode, KM_HSM_NATIVE);
     snprintf(variable, sizeof(variable), "STRICT_HSM=%s", family);
-    softhsm_through(&hsm, strict_library, variable);
-    if (km_hsm_init(&hsm.conf, &error) != KM_OK)
-        fail_msg("%s", error.reason);
+    softhsm_use_wrapper(&hsm, strict_library, variable);
+    hsm_init(&hsm);
 
     backend = hsm_open(&hsm, builtin);
     make_and_sign(CKM_ECDSA_SHA256);
@@ -79,7 +78,7 @@ static void a_yubihsm_2_makes_keys_from_our_templates(void **state)
     serve("yubihsm2", true);
 }
 
-static void a_nethsm_does_without_hmac(void **state)
+static void a_nethsm_works_without_hmac(void **state)
 {
     (void)state;
     serve("nethsm", false);
@@ -95,7 +94,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_yubihsm_2_makes_keys_from_our_templates),
-        cmocka_unit_test(a_nethsm_does_without_hmac),
+        cmocka_unit_test(a_nethsm_works_without_hmac),
         cmocka_unit_test(a_cloudhsm_makes_keys_from_our_templates),
     };
     int code = hsm_begin(argv);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys in an HSM (SoftHSMv2) through the back end that servers use: made, used, changed, taken in,
- * and refused when anything about their record was touched.
+ * The HSM back end with SoftHSMv2: generating, importing, using and changing keys, and rejecting
+ * modified records.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
@@ -36,11 +36,13 @@ static void keys_are_made_in_the_hsm_and_sign(void **state)
     object_free(&private);
 }
 
-/* Every byte of the record, with the key loaded, which must not help. */
-static void no_byte_of_a_record_can_change(void **state)
+/* Modifies every byte of the record while the key is cached. The cache must not hide a change. */
+static void any_modified_byte_of_a_record_is_detected(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, bare = KML__OBJECT__INIT,
-                cut;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object bare = KML__OBJECT__INIT;
+    Kml__Object cut;
     Kml__Metadata *metadata;
     char id[33];
     struct km_error error = {0};
@@ -58,10 +60,10 @@ static void no_byte_of_a_record_can_change(void **state)
         private.seal.data[i] ^= 0x10;
         enum km_backend_result result = hsm_sign(backend, &private, CKM_ECDSA, &error);
 
-        /* a record that names another key set may be one of another HSM */
+        /* A record that names another key set may be valid in another HSM. */
         assert_true(result == KM_BE_BAD_RECORD ||
                     (result == KM_BE_RETRY_OTHER && i > 32 && i < 40));
-        assert_non_null(strstr(error.reason, id)); /* it says which key */
+        assert_non_null(strstr(error.reason, id)); /* it names the key */
         private.seal.data[i] ^= 0x10;
     }
 
@@ -78,7 +80,7 @@ static void no_byte_of_a_record_can_change(void **state)
         assert_int_equal(hsm_sign(backend, &cut, CKM_ECDSA, &error), KM_BE_BAD_RECORD);
     }
 
-    bare.metadata = private.metadata; /* and a private key is never taken for a public one */
+    bare.metadata = private.metadata; /* a private key must not pass for a public one */
     assert_int_not_equal(hsm_sign(backend, &bare, CKM_ECDSA, &error), KM_BE_OK);
     assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_OK);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -104,7 +106,7 @@ static void import_at(struct km_backend *at, Kmw__Template *t, Kml__Object *ret)
     backend = before;
 }
 
-/* Both answer the same to the same. */
+/* Checks that both back ends compute the same result. */
 static void compare(const Kml__Object *here, const Kml__Object *there, struct call c)
 {
     struct km_backend *before = backend;
@@ -122,7 +124,7 @@ static void compare(const Kml__Object *here, const Kml__Object *there, struct ca
     free(other.out);
 }
 
-static void secret_keys_compute_what_they_do_elsewhere(void **state)
+static void secret_keys_match_the_builtin_back_end(void **state)
 {
     static const uint8_t iv[16] = "0123456789abcde";
     Kml__Object here = KML__OBJECT__INIT;
@@ -184,14 +186,14 @@ static void imported_keys_sign_in_the_hsm(void **state)
               &object);
     assert_int_equal(use_key(&object, &c), CKR_OK);
     assert_true(openssl_verifies(&object, "SHA256", "m", c.out, c.out_len, -1));
-    assert_int_equal(km_hsm_prove(backend, &object, &error), KM_BE_OK);
+    assert_int_equal(km_hsm_check_key(backend, &object, &error), KM_BE_OK);
     free(c.out);
     object_free(&object);
 }
 
-/* --- what changes --- */
+/* --- changing records --- */
 
-static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
+static void changed_metadata_needs_a_new_tag(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object old = KML__OBJECT__INIT;
@@ -225,8 +227,8 @@ static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
 static void equal_secrets_have_the_same_fingerprint(void **state)
 {
     struct km_error error = {0};
-    static const char a[] = "0123456789abcdef0123456789abcdef",
-                      b[] = "0123456789abcdef0123456789abcdeg";
+    static const char a[] = "0123456789abcdef0123456789abcdef";
+    static const char b[] = "0123456789abcdef0123456789abcdeg";
     uint8_t found[3][KM_SECRET_ID_LEN];
 
     (void)state;
@@ -270,16 +272,20 @@ static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
-/* Agreed secrets: read by the program, or kept by the HSM. */
-static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
+/* Derives a key that the application may read, and one that stays in the HSM. */
+static void ecdh_matches_the_builtin_back_end(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
-                peer_public = KML__OBJECT__INIT, peer = KML__OBJECT__INIT,
-                readable = KML__OBJECT__INIT, kept = KML__OBJECT__INIT, theirs = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object peer_public = KML__OBJECT__INIT;
+    Kml__Object peer = KML__OBJECT__INIT;
+    Kml__Object readable = KML__OBJECT__INIT;
+    Kml__Object kept = KML__OBJECT__INIT;
+    Kml__Object theirs = KML__OBJECT__INIT;
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     struct km_derivation d = {.mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
     struct km_backend *hsm_backend = backend;
-    Kml__Metadata *heads[3] = {NULL};
+    Kml__Metadata *templates[3] = {NULL};
     Kml__Metadata *point;
     struct km_secret a = KM_SECRET_EMPTY;
     struct km_secret b = KM_SECRET_EMPTY;
@@ -296,7 +302,7 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     backend = hsm_backend;
     param.kdf = CKD_SHA256_KDF;
 
-    for (int i = 0; i < 3; i++) { /* read here, kept here, read there */
+    for (int i = 0; i < 3; i++) { /* readable and sensitive in the HSM, then built-in */
         Kmw__Template *t = i == 1 ? TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 32),
                                          A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1),
                                          A_BOOL(CKA_SENSITIVE, 1), A_BOOL(CKA_EXTRACTABLE, 0))
@@ -304,22 +310,24 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
                                          A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_SENSITIVE, 0),
                                          A_BOOL(CKA_EXTRACTABLE, 1));
         assert_int_equal(new_metadata(t, KM_PHASE_DERIVE, CKM_ECDH1_DERIVE, CKO_SECRET_KEY,
-                                      &heads[i], NULL, NULL),
+                                      &templates[i], NULL, NULL),
                          CKR_OK);
     }
 
     point = metadata_of(&peer_public);
     param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
     d.base = &private;
-    assert_int_equal(backend->ops->derive(backend, &d, &heads[0], 1, &readable, &error), KM_BE_OK);
-    assert_int_equal(backend->ops->derive(backend, &d, &heads[1], 1, &kept, &error), KM_BE_OK);
+    assert_int_equal(backend->ops->derive(backend, &d, &templates[0], 1, &readable, &error),
+                     KM_BE_OK);
+    assert_int_equal(backend->ops->derive(backend, &d, &templates[1], 1, &kept, &error), KM_BE_OK);
     kml__metadata__free_unpacked(point, NULL);
     point = metadata_of(&public);
     param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
     d.base = &peer;
-    assert_int_equal(builtin->ops->derive(builtin, &d, &heads[2], 1, &theirs, &error), KM_BE_OK);
-    assert_string_equal(heads[0]->backend, "builtin");
-    assert_string_equal(heads[1]->backend, "hsm");
+    assert_int_equal(builtin->ops->derive(builtin, &d, &templates[2], 1, &theirs, &error),
+                     KM_BE_OK);
+    assert_string_equal(templates[0]->backend, "builtin");
+    assert_string_equal(templates[1]->backend, "hsm");
     assert_int_equal(builtin->ops->reveal(builtin, &readable, &a, &error), KM_BE_OK);
     assert_int_equal(builtin->ops->reveal(builtin, &theirs, &b, &error), KM_BE_OK);
     assert_int_equal(a.len, b.len);
@@ -330,7 +338,7 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     kml__metadata__free_unpacked(point, NULL);
 
     for (int i = 0; i < 3; i++)
-        kml__metadata__free_unpacked(heads[i], NULL);
+        kml__metadata__free_unpacked(templates[i], NULL);
     object_free(&public);
     object_free(&private);
     object_free(&peer_public);
@@ -340,21 +348,26 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     object_free(&theirs);
 }
 
-/* The built-in back end wraps, the HSM unwraps with the same key: for the program to read, and to
- * keep. */
-static void the_hsm_unwraps_what_others_wrapped(void **state)
+/* The built-in back end wraps a key, and the HSM unwraps it as a readable and as a sensitive
+ * key. */
+static void the_hsm_unwraps_keys_of_the_builtin_back_end(void **state)
 {
     static const char kek[] = "0123456789abcdef0123456789abcdef";
-    Kml__Object here = KML__OBJECT__INIT, there = KML__OBJECT__INIT, key = KML__OBJECT__INIT,
-                kept = KML__OBJECT__INIT, readable = KML__OBJECT__INIT, public = KML__OBJECT__INIT,
-                rsa = KML__OBJECT__INIT, taken = KML__OBJECT__INIT;
+    Kml__Object here = KML__OBJECT__INIT;
+    Kml__Object there = KML__OBJECT__INIT;
+    Kml__Object key = KML__OBJECT__INIT;
+    Kml__Object kept = KML__OBJECT__INIT;
+    Kml__Object readable = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object rsa = KML__OBJECT__INIT;
+    Kml__Object taken = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     const struct km_mech *mech = km_mech(CKM_AES_KEY_WRAP_KWP);
     struct km_backend *hsm_backend = backend;
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
     struct km_secret value = KM_SECRET_EMPTY;
     ProtobufCBinaryData wrapped = {0, NULL};
-    Kml__Metadata *heads[3] = {NULL};
+    Kml__Metadata *templates[3] = {NULL};
     struct km_error error = {0};
 
     (void)state;
@@ -376,23 +389,23 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
         Kmw__Template *t = TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
                                 A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, i == 0),
                                 A_BOOL(CKA_SENSITIVE, i == 0), A_BOOL(CKA_EXTRACTABLE, i == 1));
-        assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &heads[i], NULL, NULL), CKR_OK);
+        assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &templates[i], NULL, NULL), CKR_OK);
     }
 
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &kept, &error),
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[0], &kept, &error),
         KM_BE_OK);
-    assert_int_equal(km_metadata_ulong(heads[0], CKA_VALUE_LEN, 0), 24);
+    assert_int_equal(km_metadata_ulong(templates[0], CKA_VALUE_LEN, 0), 24);
     compare(&key, &kept, c);
-    assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[1], &readable, &error),
-        KM_BE_OK);
-    assert_string_equal(heads[1]->backend, "builtin");
+    assert_int_equal(backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[1],
+                                          &readable, &error),
+                     KM_BE_OK);
+    assert_string_equal(templates[1]->backend, "builtin");
     assert_int_equal(builtin->ops->reveal(builtin, &readable, &value, &error), KM_BE_OK);
     km_secret_free(&value);
     wrapped.data[9] ^= 1;
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &taken, &error),
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[0], &taken, &error),
         KM_BE_ARG);
     assert_int_equal(error.rv, CKR_WRAPPED_KEY_INVALID);
     free(wrapped.data);
@@ -406,16 +419,16 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     assert_int_equal(
         new_metadata(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA),
                           A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_EXTRACTABLE, 0)),
-                     KM_PHASE_UNWRAP, 0, 0, &heads[2], NULL, NULL),
+                     KM_PHASE_UNWRAP, 0, 0, &templates[2], NULL, NULL),
         CKR_OK);
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[2], &taken, &error),
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[2], &taken, &error),
         KM_BE_OK);
     check_signature(&public, &taken, CKM_SHA256_RSA_PKCS, 0, 0, -1);
     free(wrapped.data);
 
     for (int i = 0; i < 3; i++)
-        kml__metadata__free_unpacked(heads[i], NULL);
+        kml__metadata__free_unpacked(templates[i], NULL);
     object_free(&here);
     object_free(&there);
     object_free(&key);
@@ -426,8 +439,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     object_free(&taken);
 }
 
-/* Extractable keys leave wrapped, and come back: from the HSM to the built-in back end and the
- * other way round. */
+/* --- wrapping extractable keys --- */
 
 static void new_kek(struct km_backend *at, CK_ATTRIBUTE_TYPE role, Kml__Object *ret)
 {
@@ -463,8 +475,9 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
         size_t len;
     } curves[] = {{P256_OID, 10}, {P521_OID, 7}};
 
-    Kml__Object wraps = KML__OBJECT__INIT, unwraps = KML__OBJECT__INIT,
-                unwraps_there = KML__OBJECT__INIT;
+    Kml__Object wraps = KML__OBJECT__INIT;
+    Kml__Object unwraps = KML__OBJECT__INIT;
+    Kml__Object unwraps_there = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     (void)state;
 
@@ -473,8 +486,10 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
     new_kek(builtin, CKA_UNWRAP, &unwraps_there);
 
     for (size_t i = 0; i < 2; i++) {
-        Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
-                    back = KML__OBJECT__INIT, there = KML__OBJECT__INIT;
+        Kml__Object public = KML__OBJECT__INIT;
+        Kml__Object private = KML__OBJECT__INIT;
+        Kml__Object back = KML__OBJECT__INIT;
+        Kml__Object there = KML__OBJECT__INIT;
         struct km_backend *hsm_backend = backend;
         ProtobufCBinaryData wrapped = {0, NULL};
         struct km_error error = {0};
@@ -488,8 +503,8 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
             fail_msg("0x%lx: %s", error.rv, error.reason);
 
         unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped, TAKEN_EC, &back);
-        check_signature(&public, &back, CKM_ECDSA_SHA256, 0, 0,
-                        -1); /* by the public key that was recovered */
+        /* The public key of `back` was recovered from signatures. */
+        check_signature(&public, &back, CKM_ECDSA_SHA256, 0, 0, -1);
         unwrap_at(builtin, &unwraps_there, CKM_AES_KEY_WRAP_KWP, &none, &wrapped, TAKEN_EC, &there);
         backend = builtin;
         check_signature(&public, &there, CKM_ECDSA_SHA256, 0, 0, -1);
@@ -506,10 +521,13 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
     object_free(&unwraps_there);
 }
 
-static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
+static void an_unwrapped_key_that_may_not_sign_has_its_public_key(void **state)
 {
-    Kml__Object wraps = KML__OBJECT__INIT, unwraps = KML__OBJECT__INIT, public = KML__OBJECT__INIT,
-                private = KML__OBJECT__INIT, back = KML__OBJECT__INIT;
+    Kml__Object wraps = KML__OBJECT__INIT;
+    Kml__Object unwraps = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object back = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     ProtobufCBinaryData wrapped = {0, NULL};
     struct km_error error = {0};
@@ -535,7 +553,7 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
     assert_true(info->value.len > 0);
     assert_memory_equal(info->value.data, km_metadata_find(after, CKA_PUBLIC_KEY_INFO)->value.data,
                         info->value.len);
-    assert_int_equal(km_hsm_prove(backend, &back, &error), KM_BE_OK);
+    assert_int_equal(km_hsm_check_key(backend, &back, &error), KM_BE_OK);
     assert_int_not_equal(hsm_sign(backend, &back, CKM_ECDSA, &error), KM_BE_OK);
     kml__metadata__free_unpacked(before, NULL);
     kml__metadata__free_unpacked(after, NULL);
@@ -547,11 +565,15 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
     object_free(&back);
 }
 
-/* RSA_AES_KEY_WRAP, by which clouds take keys in; SoftHSMv2 has only its parts. */
-static void keys_go_from_the_hsm_to_the_holder_of_an_rsa_key(void **state)
+/* SoftHSMv2 supports only the two parts of CKM_RSA_AES_KEY_WRAP. */
+static void hsm_keys_are_wrapped_with_rsa_aes_key_wrap(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, to = KML__OBJECT__INIT,
-                at = KML__OBJECT__INIT, there = KML__OBJECT__INIT, back = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object to = KML__OBJECT__INIT;
+    Kml__Object at = KML__OBJECT__INIT;
+    Kml__Object there = KML__OBJECT__INIT;
+    Kml__Object back = KML__OBJECT__INIT;
     struct km_backend *hsm_backend = backend;
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     ProtobufCBinaryData wrapped = {0, NULL};
@@ -559,7 +581,7 @@ static void keys_go_from_the_hsm_to_the_holder_of_an_rsa_key(void **state)
 
     (void)state;
 
-    param.hash = CKM_SHA_1; /* all that SoftHSMv2 has */
+    param.hash = CKM_SHA_1; /* the only hash that SoftHSMv2 supports */
     param.mgf = CKG_MGF1_SHA1;
     param.bits = 256;
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
@@ -593,12 +615,13 @@ static void keys_go_from_the_hsm_to_the_holder_of_an_rsa_key(void **state)
     object_free(&back);
 }
 
-/* A data key that a program may read is the built-in back end's; the KEK is the HSM's all the same.
- */
-static void a_key_of_the_hsm_wraps_keys_from_outside(void **state)
+/* A data key of the built-in back end can be wrapped under a KEK in the HSM. */
+static void an_hsm_key_wraps_builtin_keys(void **state)
 {
-    Kml__Object wraps = KML__OBJECT__INIT, unwraps = KML__OBJECT__INIT, key = KML__OBJECT__INIT,
-                back = KML__OBJECT__INIT;
+    Kml__Object wraps = KML__OBJECT__INIT;
+    Kml__Object unwraps = KML__OBJECT__INIT;
+    Kml__Object key = KML__OBJECT__INIT;
+    Kml__Object back = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     ProtobufCBinaryData wrapped = {0, NULL};
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
@@ -624,10 +647,10 @@ static void a_key_of_the_hsm_wraps_keys_from_outside(void **state)
     object_free(&back);
 }
 
-static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
+static void an_hsm_key_derives_keys_by_encrypting_data(void **state)
 {
-    static const char value[] = "0123456789abcdef0123456789abcdef",
-                      text[] = "thirty-two bytes of a known text";
+    static const char value[] = "0123456789abcdef0123456789abcdef";
+    static const char text[] = "thirty-two bytes of a known text";
     static const uint8_t iv[16] = "0123456789abcde";
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
     struct km_backend *at[2] = {builtin, backend};
@@ -670,12 +693,14 @@ static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
     }
 }
 
-/* The KEK of extractable keys is another one, whose unwrap template lets them out; a key that gives
- * that up moves. */
-static void a_key_that_was_extractable_can_never_leave_again(void **state)
+/* Extractable keys have their own KEK. A key that becomes unextractable is rewrapped under the
+ * stricter one. */
+static void a_key_made_unextractable_cannot_be_wrapped(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, old = KML__OBJECT__INIT, new = KML__OBJECT__INIT,
-                wraps = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object old = KML__OBJECT__INIT;
+    Kml__Object new = KML__OBJECT__INIT;
+    Kml__Object wraps = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     Kml__Metadata *metadata;
     Kml__Metadata *next = NULL;
@@ -695,9 +720,10 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     new_kek(backend, CKA_WRAP, &wraps);
+    /* The HSM itself refuses, independently of the service's checks. */
     assert_int_equal(backend->ops->wrap(backend, &wraps, &new, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
                                         &out, &len, &error),
-                     KM_BE_DENIED); /* by the HSM, whatever the service thinks */
+                     KM_BE_DENIED);
     assert_int_equal(error.rv, CKR_KEY_UNEXTRACTABLE);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -708,10 +734,10 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
     object_free(&wraps);
 }
 
-/* --- what it cannot --- */
+/* --- unsupported keys --- */
 
 static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__Template *t,
-                   const char *why)
+                   const char *expected)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -727,14 +753,14 @@ static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__
     assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
                                             &public, &private, &error),
                      KM_BE_UNSUPPORTED);
-    if (strstr(error.reason, why) == NULL)
-        fail_msg("\"%s\" does not say \"%s\"", error.reason, why);
+    if (strstr(error.reason, expected) == NULL)
+        fail_msg("\"%s\" does not contain \"%s\"", error.reason, expected);
     if (public_metadata != NULL)
         kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
-static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)
+static void unsupported_keys_are_refused_with_a_reason(void **state)
 {
     CK_MECHANISM_INFO info;
 
@@ -749,7 +775,7 @@ static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)
     refuse(CKM_GENERIC_SECRET_KEY_GEN, NULL, TMPL(A_ULONG(CKA_VALUE_LEN, 20), A_BOOL(CKA_TOKEN, 1)),
            "multiple of 8");
 
-    /* and it says so before anybody tries */
+    /* The mechanism list reflects this. */
     assert_true(
         backend->ops->mechanism_info(backend, km_mech(CKM_EDDSA), &info)); /* for adopted keys */
     assert_false(
@@ -762,7 +788,7 @@ static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)
 
 /* --- native mode --- */
 
-/* SoftHSMv2 does not clone: copying the token's folder stands in for it. */
+/* SoftHSMv2 does not clone, so the test copies the token's directory. */
 static void a_native_key_works_where_the_hsms_cloned_it(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
@@ -779,7 +805,7 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
     softhsm_make(&first);
     softhsm_make(&second);
     first.conf.quirks.mode = second.conf.quirks.mode = KM_HSM_NATIVE;
-    assert_int_equal(km_hsm_init(&first.conf, &error), KM_OK);
+    hsm_init(&first);
     snprintf(command, sizeof(command), "rm -r %s/tokens && cp -r %s/tokens %s/", second.dir,
              first.dir, second.dir);
     assert_int_equal(system(command), 0);
@@ -787,12 +813,13 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
     other = hsm_open(&second, builtin);
     make_ec(P256_OID, 10, &public, &private);
     check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
-    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_RETRY_OTHER); /* not cloned yet */
+    assert_int_equal(km_hsm_check_key(other, &private, &error),
+                     KM_BE_RETRY_OTHER); /* not cloned yet */
     snprintf(command, sizeof(command), "cp -r %s/tokens %s/", first.dir, second.dir);
     assert_int_equal(system(command), 0);
-    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_OK);
+    assert_int_equal(km_hsm_check_key(other, &private, &error), KM_BE_OK);
     assert_int_equal(km_hsm_destroy(other, &private, &error), KM_BE_OK);
-    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_RETRY_OTHER);
+    assert_int_equal(km_hsm_check_key(other, &private, &error), KM_BE_RETRY_OTHER);
     assert_int_equal(km_hsm_destroy(other, &private, &error), KM_BE_OK); /* nothing to do */
     backend->ops->close(backend);
     other->ops->close(other);
@@ -805,12 +832,10 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
 
 static int open_in(enum km_hsm_mode mode)
 {
-    struct km_error error = {0};
 
     softhsm_make(&hsm);
     hsm.conf.quirks.mode = mode;
-    if (km_hsm_init(&hsm.conf, &error) != KM_OK)
-        fail_msg("%s", error.reason);
+    hsm_init(&hsm);
 
     backend = hsm_open(&hsm, builtin);
     return 0;
@@ -839,23 +864,23 @@ static int close_hsm(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest of_both_modes[] = {
-        cmocka_unit_test(secret_keys_compute_what_they_do_elsewhere),
-        cmocka_unit_test(the_hsm_unwraps_what_others_wrapped),
+        cmocka_unit_test(secret_keys_match_the_builtin_back_end),
+        cmocka_unit_test(the_hsm_unwraps_keys_of_the_builtin_back_end),
         cmocka_unit_test(an_extractable_key_leaves_the_hsm_wrapped_and_comes_back),
-        cmocka_unit_test(an_unwrapped_key_that_may_not_sign_has_its_public_half),
-        cmocka_unit_test(keys_go_from_the_hsm_to_the_holder_of_an_rsa_key),
-        cmocka_unit_test(a_key_of_the_hsm_wraps_keys_from_outside),
+        cmocka_unit_test(an_unwrapped_key_that_may_not_sign_has_its_public_key),
+        cmocka_unit_test(hsm_keys_are_wrapped_with_rsa_aes_key_wrap),
+        cmocka_unit_test(an_hsm_key_wraps_builtin_keys),
     };
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(keys_are_made_in_the_hsm_and_sign),
-        cmocka_unit_test(no_byte_of_a_record_can_change),
+        cmocka_unit_test(any_modified_byte_of_a_record_is_detected),
         cmocka_unit_test(imported_keys_sign_in_the_hsm),
-        cmocka_unit_test(a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more),
+        cmocka_unit_test(changed_metadata_needs_a_new_tag),
         cmocka_unit_test(equal_secrets_have_the_same_fingerprint),
-        cmocka_unit_test(ecdh_gives_the_same_secret_as_elsewhere),
-        cmocka_unit_test(data_encrypted_by_a_key_of_the_hsm_is_a_new_key),
-        cmocka_unit_test(a_key_that_was_extractable_can_never_leave_again),
-        cmocka_unit_test(what_the_hsm_cannot_keep_is_refused_with_a_reason),
+        cmocka_unit_test(ecdh_matches_the_builtin_back_end),
+        cmocka_unit_test(an_hsm_key_derives_keys_by_encrypting_data),
+        cmocka_unit_test(a_key_made_unextractable_cannot_be_wrapped),
+        cmocka_unit_test(unsupported_keys_are_refused_with_a_reason),
         cmocka_unit_test(a_native_key_works_where_the_hsms_cloned_it),
     };
     int code = hsm_begin(argv);

@@ -5,7 +5,7 @@
  * HSM pool. A request that is already on a blocking thread (for a strict token, for example)
  * stays there.
  */
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/service/operations.h"

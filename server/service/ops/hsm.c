@@ -7,7 +7,7 @@
 
 #include "common/util/log.h"
 #include "common/wire/message.h"
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/service/keygen_queue.h"
 #include "server/service/keyset_status.h"
@@ -39,7 +39,7 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
         return NULL;
 
     km_hsm_status(hsm, &status);
-    snprintf(model, sizeof(model), "%s %s %s", status.maker, status.model, status.firmware);
+    snprintf(model, sizeof(model), "%s %s %s", status.manufacturer, status.model, status.firmware);
     kmw__hsm_status__init(out);
     out->state = (char *)(uintptr_t)km_hsm_state_name(status.state);
     out->token = copy(call, status.label);
@@ -100,7 +100,7 @@ static enum km_flow execute_prove(struct km_call *call)
                                         object->metadata.len, NULL) != KM_OK)
             return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
 
-        enum km_backend_result result = km_hsm_prove(hsm, object, &error);
+        enum km_backend_result result = km_hsm_check_key(hsm, object, &error);
         if (result == KM_BE_UNAVAILABLE)
             return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
         if (result == KM_BE_RETRY_OTHER) /* who asked decides whether to ask again */

@@ -264,7 +264,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
     if (!members || !out->holders || !out->unknown)
         return no_memory(call);
 
-    enum km_backend_result own = km_hsm_prove(km_router_hsm(service->backend), record, &error);
+    enum km_backend_result own = km_hsm_check_key(km_router_hsm(service->backend), record, &error);
     if (!out->was_present || own != KM_BE_RETRY_OTHER)
         KM_STEP(km_call_local_hsm_result(call, own, &error));
 

@@ -11,7 +11,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 #include "server/object/metadata.h"
 #include "server/service/operations.h"
 #include "server/service/resolve.h"

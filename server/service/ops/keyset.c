@@ -3,7 +3,7 @@
  * Requests about the cluster's HSM key sets. Retirement is committed to the log before any HSM
  * destroys a key, and the state machine decides whether it is allowed (store_keyset.c).
  */
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/service/keyset_status.h"
 #include "server/service/operations.h"

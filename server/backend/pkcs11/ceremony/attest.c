@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Attestations that are chains of X.509 certificates, as Luna's public key confirmations are. Only
- * the anchors are believed: a root that comes along with the chain is the sender's. Makers' own
- * extensions are not read.
+ * Verifies attestations that are X.509 certificate chains, such as Luna's public key
+ * confirmations. Only the operator's trust anchors are trusted, never a root that is part of the
+ * chain. Vendor extensions are ignored. No state; any thread.
  */
 #include "server/backend/pkcs11/ceremony/attest.h"
 
@@ -29,12 +29,15 @@ static STACK_OF(X509) * read_pem(const ProtobufCBinaryData *file)
     BIO *bio = BIO_new_mem_buf(file->data, (int)file->len);
 
     STACK_OF(X509) *certs = sk_X509_new_null();
-    X509 *cert;
 
-    while (bio && certs &&
-           (cert = PEM_read_bio_X509(bio, NULL, NULL, "" /* asks for no passphrase */)))
+    while (bio && certs) {
+        X509 *cert = PEM_read_bio_X509(bio, NULL, NULL, "" /* no passphrase prompt */);
+        if (!cert)
+            break;
+
         if (sk_X509_push(certs, cert) <= 0)
             X509_free(cert);
+    }
     BIO_free(bio);
     return certs;
 }
@@ -49,12 +52,12 @@ static STACK_OF(X509) * read_certificates(const ProtobufCBinaryData *file)
 static bool has_number(const EVP_PKEY *key, const char *name, const ProtobufCBinaryData *number)
 {
     BIGNUM *wanted = BN_bin2bn(number->data, (int)number->len, NULL);
-    BIGNUM *there = NULL;
+    BIGNUM *actual = NULL;
     bool is_equal =
-        wanted && EVP_PKEY_get_bn_param(key, name, &there) == 1 && BN_cmp(wanted, there) == 0;
+        wanted && EVP_PKEY_get_bn_param(key, name, &actual) == 1 && BN_cmp(wanted, actual) == 0;
 
     BN_free(wanted);
-    BN_free(there);
+    BN_free(actual);
     return is_equal;
 }
 
@@ -62,9 +65,9 @@ static X509 *find_leaf(const STACK_OF(X509) * chain, const Kmh__TransportKey *ke
 {
     for (int i = 0; i < sk_X509_num(chain); i++) {
         X509 *cert = sk_X509_value(chain, i);
-        const EVP_PKEY *there = X509_get0_pubkey(cert);
-        if (there && has_number(there, OSSL_PKEY_PARAM_RSA_N, &key->modulus) &&
-            has_number(there, OSSL_PKEY_PARAM_RSA_E, &key->exponent))
+        const EVP_PKEY *actual = X509_get0_pubkey(cert);
+        if (actual && has_number(actual, OSSL_PKEY_PARAM_RSA_N, &key->modulus) &&
+            has_number(actual, OSSL_PKEY_PARAM_RSA_E, &key->exponent))
             return cert;
     }
 
@@ -72,7 +75,7 @@ static X509 *find_leaf(const STACK_OF(X509) * chain, const Kmh__TransportKey *ke
 }
 
 static enum km_err check_path(X509 *leaf, STACK_OF(X509) * chain, STACK_OF(X509) * anchors,
-                              struct km_error *error)
+                              char ret_issuer[KM_HSM_ISSUER_SIZE], struct km_error *error)
 {
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
     enum km_err err = KM_OK;
@@ -83,35 +86,38 @@ static enum km_err check_path(X509 *leaf, STACK_OF(X509) * chain, STACK_OF(X509)
     }
 
     X509_STORE_CTX_set0_trusted_stack(ctx, anchors);
-    X509_STORE_CTX_set_flags(
-        ctx, X509_V_FLAG_PARTIAL_CHAIN); /* an anchor may be one device's certificate */
+
+    /* An anchor may be the certificate of a single device. */
+    X509_STORE_CTX_set_flags(ctx, X509_V_FLAG_PARTIAL_CHAIN);
     if (X509_verify_cert(ctx) == 1)
-        X509_NAME_oneline(X509_get_issuer_name(leaf), error->reason, sizeof(error->reason));
+        X509_NAME_oneline(X509_get_issuer_name(leaf), ret_issuer, KM_HSM_ISSUER_SIZE);
     else
-        err = km_fail(error, KM_ERR_DENIED, "the attestation does not lead to the trust anchor: %s",
-                      X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
+        err =
+            km_fail(error, KM_ERR_DENIED, "the attestation does not chain to the trust anchor: %s",
+                    X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
 
     X509_STORE_CTX_free(ctx);
     return err;
 }
 
 enum km_err km_attestation_check(const struct km_hsm_attestation *attestation,
-                                 const Kmh__TransportKey *key, struct km_error *error)
+                                 const Kmh__TransportKey *key, char ret_issuer[KM_HSM_ISSUER_SIZE],
+                                 struct km_error *error)
 {
-    STACK_OF(X509) *chain = read_certificates(&attestation->chain),
-                   *anchors = read_certificates(&attestation->anchors);
+    STACK_OF(X509) *chain = read_certificates(&attestation->chain);
+    STACK_OF(X509) *anchors = read_certificates(&attestation->anchors);
     X509 *leaf = find_leaf(chain, key);
     enum km_err err;
 
     if (sk_X509_num(chain) <= 0 || sk_X509_num(anchors) <= 0)
-        err =
-            km_fail(error, KM_ERR_CORRUPT, "the %s has no certificates, in PEM or as PKCS#7 in DER",
-                    sk_X509_num(chain) <= 0 ? "attestation" : "trust anchor's file");
+        err = km_fail(error, KM_ERR_CORRUPT,
+                      "the %s contains no certificates; expected PEM, or PKCS#7 in DER",
+                      sk_X509_num(chain) <= 0 ? "attestation" : "trust anchor file");
     else if (!leaf)
-        err =
-            km_fail(error, KM_ERR_DENIED, "the attestation is for another key than the request's");
+        err = km_fail(error, KM_ERR_DENIED,
+                      "the attestation is for a different key than the one in the request");
     else
-        err = check_path(leaf, chain, anchors, error);
+        err = check_path(leaf, chain, anchors, ret_issuer, error);
 
     sk_X509_pop_free(chain, X509_free);
     sk_X509_pop_free(anchors, X509_free);

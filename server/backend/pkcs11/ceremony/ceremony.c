@@ -1,43 +1,68 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Ceremonies that generate key sets: init and rotate. They only add what is missing and never
- * destroy a key of a set, so repeating an interrupted one finishes it. They run beside the server
- * in their own process, because the SO and the user cannot be logged in at once.
+ * The ceremonies that generate key sets: init and rotate. They only add what is missing and
+ * never destroy a key of a set, so repeating an interrupted ceremony completes it. They run in
+ * their own single-threaded process, not in the server, because the SO and the user cannot be
+ * logged in at the same time.
  */
-#include "server/backend/pkcs11/ceremony/ceremony.h"
+#include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
 #include "server/backend/pkcs11/ceremony/transport_key.h"
+#include "server/backend/pkcs11/parent/proxy.h"
 
-#include <stdarg.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-enum km_err km_ceremony_rv(CK_RV rv, struct km_error *error, const char *what)
+static enum km_err err_of_fault(enum km_fault fault)
 {
-    enum km_fault fault = km_fault_of(rv);
+    switch (fault) {
+    case KM_FAULT_UNSUPPORTED:
+    case KM_FAULT_INPUT:
+        return KM_ERR_UNSUPPORTED;
+    case KM_FAULT_DENIED:
+        return KM_ERR_DENIED;
+    case KM_FAULT_FULL:
+        return KM_ERR_FULL;
+    default:
+        return KM_ERR_IO;
+    }
+}
 
+enum km_err km_ceremony_rv(CK_RV rv, const char *action, struct km_error *error)
+{
     if (rv == CKR_OK)
         return KM_OK;
-    return km_fail(error,
-                   fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_INPUT ? KM_ERR_UNSUPPORTED
-                   : fault == KM_FAULT_DENIED                               ? KM_ERR_DENIED
-                   : fault == KM_FAULT_FULL                                 ? KM_ERR_FULL
-                                                                            : KM_ERR_IO,
-                   "%s: the HSM says %s", what, km_fault_text(rv));
+    return km_fail(error, err_of_fault(km_fault_of(rv)), "%s: the HSM returned %s", action,
+                   km_fault_text(rv));
+}
+
+enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_library *ret,
+                                struct km_error *error)
+{
+    CK_FUNCTION_LIST *functions = NULL;
+
+    memset(ret, 0, sizeof(*ret));
+    enum km_err err = km_proxy_open(conf, &functions, error);
+    return err ? err : km_library_open(conf, functions, ret, error);
+}
+
+void km_ceremony_close(struct km_library *library)
+{
+    km_library_close(library);
+    km_proxy_close();
 }
 
 enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret,
                              struct km_keysets *ret_sets, struct km_error *error)
 {
-    enum km_err err = km_library_open(conf, ret, error);
+    enum km_err err = km_ceremony_connect(conf, ret, error);
 
     if (err == KM_OK)
         err = km_library_login(ret, CKU_USER, conf->pin, error);
     if (err == KM_OK)
-        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), error, "looking for key sets");
+        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), "looking for key sets", error);
     if (err != KM_OK)
-        km_library_close(ret);
+        km_ceremony_close(ret);
     return err;
 }
 
@@ -47,7 +72,7 @@ enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct
     if (km_keyset_list_newest(&sets->list) > 0)
         return KM_OK;
 
-    km_keysets_explain_none(sets, conf, error->reason);
+    km_keysets_explain_none(sets, conf, error);
     return KM_ERR_NOT_FOUND;
 }
 
@@ -63,7 +88,7 @@ enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset
         return err;
 
     *ret = sets.list;
-    km_library_close(&library);
+    km_ceremony_close(&library);
     return KM_OK;
 }
 
@@ -87,17 +112,18 @@ static enum km_err complete_set(struct km_library *library, struct km_keysets *s
         if (rv == CKR_OK)
             rv = km_keysets_find(library, NULL, sets);
         if (rv != CKR_OK)
-            return km_ceremony_rv(rv, error, "generating the key set");
+            return km_ceremony_rv(rv, "generating the key set", error);
     }
 
     if (km_keyset_get(sets, number, &set))
         return KM_OK;
 
-    km_keysets_explain_none(sets, library->conf, error->reason);
+    km_keysets_explain_none(sets, library->conf, error);
     return KM_ERR_CORRUPT;
 }
 
-enum km_err km_hsm_init(const struct km_hsm_conf *conf, struct km_error *error)
+enum km_err km_hsm_init(const struct km_hsm_conf *conf, unsigned *ret_existing,
+                        struct km_error *error)
 {
     struct km_library library;
     struct km_keysets sets;
@@ -107,16 +133,15 @@ enum km_err km_hsm_init(const struct km_hsm_conf *conf, struct km_error *error)
     if (err != KM_OK)
         return err;
 
-    unsigned newest = km_keyset_list_newest(&sets.list);
-    if (newest > 0)
-        err = km_fail(error, KM_ERR_EXISTS, "this HSM has key set %u of cluster %s already", newest,
-                      conf->cluster);
+    *ret_existing = km_keyset_list_newest(&sets.list);
+    if (*ret_existing > 0)
+        err = KM_OK;
     else if (sets.list.n > 0 && sets.list.sets[sets.list.n - 1].number > 1)
         err = km_ceremony_require_set(conf, &sets, error);
     else
         err = complete_set(&library, &sets, 1, error);
 
-    km_library_close(&library);
+    km_ceremony_close(&library);
     return err;
 }
 
@@ -144,8 +169,8 @@ static size_t find_missing_twins(const struct km_keysets *sets, unsigned number,
     return n;
 }
 
-/* Sends the KEKs from the HSM to itself, because only a new object can have another unwrap
- * template. */
+/* Transfers the KEKs from the HSM to itself, because the unwrap template of an existing object
+ * cannot be changed. */
 static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__TransportKey *transport,
                               const char *so_pin, unsigned number, struct km_error *error)
 {
@@ -171,9 +196,9 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
             rv = km_transport_unwrap(&library, private, &wrapped, false /* can_leave */, &twins[i]);
     }
 
-    km_library_close(&library);
-    return km_ceremony_rv(rv, error,
-                          "copying the old KEKs (only an HSM that may sponsor can rotate)");
+    km_ceremony_close(&library);
+    return km_ceremony_rv(
+        rv, "copying the old KEKs (an HSM that joined with --no-sponsor cannot rotate)", error);
 }
 
 /* Checks the preconditions, and generates `transport` if twins are missing. */
@@ -201,7 +226,7 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
             err = km_transport_generate(&library, KM_TRANSPORT_ROTATION, transport, error);
     }
 
-    km_library_close(&library);
+    km_ceremony_close(&library);
     return err;
 }
 
@@ -217,11 +242,11 @@ static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
     if (err != KM_OK)
         return err;
 
-    err = km_ceremony_rv(km_transport_clean(&library), error, "destroying the transport key");
+    err = km_ceremony_rv(km_transport_clean(&library), "destroying the transport key", error);
     if (err == KM_OK && number > 0)
         err = complete_set(&library, &sets, number, error);
 
-    km_library_close(&library);
+    km_ceremony_close(&library);
     return err;
 }
 

@@ -1,20 +1,88 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the files of the ceremony share. Messages have KM_HSM_MESSAGE_MAX bytes. One thread.
+ * Ceremonies: the operator's procedures that generate, transfer and rotate key sets (docs/hsm.md).
+ * Each function loads the library in a sandboxed child process, logs in, and closes it again. A
+ * server may be using the HSM at the same time. One thread.
+ *
+ * `so_pin` is a PIN source like conf->pin, and is required if conf->quirks.has_trusted. Errors:
+ * KM_ERR_CONF (library, token or PIN), KM_ERR_EXISTS, KM_ERR_NOT_FOUND, KM_ERR_DENIED, KM_ERR_FULL,
+ * KM_ERR_UNSUPPORTED (by the HSM), KM_ERR_CORRUPT (a malformed file), KM_ERR_IO (the HSM failed).
  */
 #ifndef KM_BACKEND_PKCS11_CEREMONY_CEREMONY_H
 #define KM_BACKEND_PKCS11_CEREMONY_CEREMONY_H
 
-#include "server/backend/pkcs11/child/keyset.h"
+#include "common/util/identity.h"
+#include "server/backend/hsm_conf.h"
 
-/* Writes the message and returns `err`. */
-/* KM_OK for CKR_OK; else what the HSM said to `what`. */
-enum km_err km_ceremony_rv(CK_RV rv, struct km_error *error, const char *what);
-/* The library, logged in as the user, and the key sets there are. Close with km_library_close. */
-enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret,
-                             struct km_keysets *ret_sets, struct km_error *error) KM_CHECKED;
-/* KM_ERR_NOT_FOUND, with the cause and the remedy, unless `sets` has a complete set. */
-enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets,
-                                    struct km_error *error) KM_CHECKED;
+#define KM_HSM_FINGERPRINT_LEN 48 /* eight groups of five digits, hyphens and a NUL */
+#define KM_HSM_ISSUER_SIZE 512
+
+/* The paths of this server's certificate and key and of the cluster's CA, all in PEM. */
+struct km_hsm_credentials {
+    const char *certificate;
+    const char *key;
+    const char *ca;
+};
+
+/* The contents of two files of X.509 certificates, in PEM or as PKCS#7 in DER. */
+struct km_hsm_attestation {
+    ProtobufCBinaryData chain;   /* the joining HSM's attestation of its transport key */
+    ProtobufCBinaryData anchors; /* the certificates that the operator trusts */
+};
+
+/* What the sponsor's operator needs to know about a request. */
+struct km_hsm_request_info {
+    char server[KM_NAME_MAX + 1];             /* the server that signed it */
+    char fingerprint[KM_HSM_FINGERPRINT_LEN]; /* of its transport key */
+    char issuer[KM_HSM_ISSUER_SIZE];          /* of the attestation, or empty */
+};
+
+/* Reads the check values of all key sets in the HSM. */
+enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret,
+                                struct km_error *error) KM_CHECKED;
+
+/* Generates key set 1, or completes it after an interruption, and sets `*ret_existing` to 0. If the
+ * HSM already has a complete set, changes nothing and sets `*ret_existing` to the newest one. */
+enum km_err km_hsm_init(const struct km_hsm_conf *conf, unsigned *ret_existing,
+                        struct km_error *error) KM_CHECKED;
+
+/* On the joining server: generates a transport key in the HSM, and returns a signed request and the
+ * fingerprint to display. The request is not secret. The caller frees ret_request->data. */
+enum km_err km_hsm_request(const struct km_hsm_conf *conf,
+                           const struct km_hsm_credentials *credentials,
+                           ProtobufCBinaryData *ret_request,
+                           char ret_fingerprint[KM_HSM_FINGERPRINT_LEN],
+                           struct km_error *error) KM_CHECKED;
+
+/* Verifies that a server of this cluster signed the request, and that `attestation` (may be NULL)
+ * is for its transport key. Does not use the HSM. */
+enum km_err km_hsm_request_read(const struct km_hsm_conf *conf,
+                                const struct km_hsm_credentials *credentials,
+                                const ProtobufCBinaryData *request,
+                                const struct km_hsm_attestation *attestation,
+                                struct km_hsm_request_info *ret, struct km_error *error) KM_CHECKED;
+
+/* On the sponsor: wraps every key set under the request's transport key. `fingerprint` is what the
+ * operator read on the joining server; KM_ERR_DENIED if the request's differs. The grant contains
+ * no plaintext secret. The caller frees ret_grant->data. */
+enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf,
+                           const struct km_hsm_credentials *credentials,
+                           const ProtobufCBinaryData *request, const char *fingerprint,
+                           const char *so_pin, ProtobufCBinaryData *ret_grant,
+                           struct km_error *error) KM_CHECKED;
+
+/* On the joining server: imports the keys that its HSM lacks and verifies their check values.
+ * Changes nothing if the grant conflicts with the HSM or with `listed`, the log's list (empty if
+ * unknown). Without `can_sponsor`, the keys can never leave this HSM. `*ret_sets` is the number of
+ * sets that were added or completed. */
+enum km_err km_hsm_join(const struct km_hsm_conf *conf,
+                        const struct km_hsm_credentials *credentials,
+                        const ProtobufCBinaryData *grant, const struct km_keyset_list *listed,
+                        bool can_sponsor, unsigned *ret_sets, struct km_error *error) KM_CHECKED;
+
+/* Creates whatever is missing of key set `number`, and of the twins (token/keyset.h) that
+ * km_hsm_rewrap needs for older sets. */
+enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
+                          struct km_error *error) KM_CHECKED;
 
 #endif

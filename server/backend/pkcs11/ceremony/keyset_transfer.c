@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key sets on their way to another HSM. The new HSM makes an RSA key pair and its server signs a
- * request with the public half; a sponsor's HSM wraps the sets to it; the sponsor's server signs
- * that, too, so that nobody can slip a key set of his own to a new HSM. Both signatures are by
- * certificates of the cluster's servers; the fingerprint that the operator carries by hand covers a
- * CA that was taken over.
+ * Transfers key sets to another HSM. The new HSM generates an RSA key pair, and its server signs
+ * a request that contains the public key. The sponsor's HSM wraps the key sets under that key,
+ * and the sponsor's server signs the resulting grant, so that an attacker cannot plant a key set
+ * in the new HSM. Both signatures are made with server certificates of the cluster. The
+ * fingerprint that the operator compares by hand protects against a compromised CA. One thread.
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
@@ -20,7 +20,8 @@
 
 /* --- the request --- */
 
-enum km_err km_hsm_request(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
+enum km_err km_hsm_request(const struct km_hsm_conf *conf,
+                           const struct km_hsm_credentials *credentials,
                            ProtobufCBinaryData *ret_request,
                            char ret_fingerprint[KM_HSM_FINGERPRINT_LEN], struct km_error *error)
 {
@@ -28,7 +29,7 @@ enum km_err km_hsm_request(const struct km_hsm_conf *conf, const struct km_hsm_p
     struct km_library library;
     struct km_keysets sets;
     struct km_tls *self = NULL;
-    enum km_err err = km_signed_party(conf, party, &self, error);
+    enum km_err err = km_signed_load_credentials(conf, credentials, &self, error);
 
     if (err != KM_OK)
         return err;
@@ -36,7 +37,7 @@ enum km_err km_hsm_request(const struct km_hsm_conf *conf, const struct km_hsm_p
     err = km_ceremony_open(conf, &library, &sets, error);
     if (err == KM_OK) {
         err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
-        km_library_close(&library);
+        km_ceremony_close(&library);
     }
 
     if (err == KM_OK)
@@ -50,8 +51,8 @@ enum km_err km_hsm_request(const struct km_hsm_conf *conf, const struct km_hsm_p
     return err;
 }
 
-/* The fingerprint is of the modulus alone, so the exponent is nobody's choice: 1 would leave the
- * key sets readable. */
+/* The fingerprint covers only the modulus, so the exponent must be fixed: an exponent of 1 would
+ * expose the key sets. */
 static bool is_transport_key(const Kmh__TransportKey *key)
 {
     size_t zeros = 0;
@@ -65,11 +66,11 @@ static bool is_transport_key(const Kmh__TransportKey *key)
 }
 
 static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *request,
-                                struct km_identity *ret_who, Kmh__TransportKey **ret,
+                                struct km_identity *ret_signer, Kmh__TransportKey **ret,
                                 struct km_error *error)
 {
     ProtobufCBinaryData body = {0, NULL};
-    enum km_err err = km_signed_read(self, REQUEST, request, ret_who, &body, error);
+    enum km_err err = km_signed_read(self, REQUEST, request, ret_signer, &body, error);
 
     if (err != KM_OK)
         return err;
@@ -84,30 +85,31 @@ static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *
     if (key)
         kmh__transport_key__free_unpacked(key, NULL);
     return km_fail(error, KM_ERR_CORRUPT,
-                   "the request has no transport key of %d bits and the exponent 65537",
+                   "the request does not contain a transport key with %d bits and exponent 65537",
                    KM_TRANSPORT_BITS);
 }
 
-enum km_err km_hsm_request_read(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
+enum km_err km_hsm_request_read(const struct km_hsm_conf *conf,
+                                const struct km_hsm_credentials *credentials,
                                 const ProtobufCBinaryData *request,
-                                const struct km_hsm_attestation *attestation, char *ret_name,
-                                char ret_fingerprint[KM_HSM_FINGERPRINT_LEN],
-                                struct km_error *error)
+                                const struct km_hsm_attestation *attestation,
+                                struct km_hsm_request_info *ret, struct km_error *error)
 {
     struct km_tls *self = NULL;
     Kmh__TransportKey *key = NULL;
-    struct km_identity who;
-    enum km_err err = km_signed_party(conf, party, &self, error);
+    struct km_identity signer;
+    enum km_err err = km_signed_load_credentials(conf, credentials, &self, error);
 
     if (err != KM_OK)
         return err;
 
-    err = read_request(self, request, &who, &key, error);
+    ret->issuer[0] = '\0';
+    err = read_request(self, request, &signer, &key, error);
     if (err == KM_OK && attestation)
-        err = km_attestation_check(attestation, key, error);
+        err = km_attestation_check(attestation, key, ret->issuer, error);
     if (err == KM_OK) {
-        snprintf(ret_name, KM_NAME_MAX + 1, "%s", who.name);
-        km_signed_fingerprint(&key->modulus, ret_fingerprint);
+        snprintf(ret->server, sizeof(ret->server), "%s", signer.name);
+        km_signed_fingerprint(&key->modulus, ret->fingerprint);
     }
 
     if (key)
@@ -177,17 +179,18 @@ static enum km_err make_grant(const struct km_hsm_conf *conf, const Kmh__Transpo
 
     err = km_ceremony_require_set(conf, &sets, error);
     if (err == KM_OK)
-        err = km_ceremony_rv(fill_grant(&library, &sets, transport, public, grant), error,
-                             "wrapping the key sets");
+        err = km_ceremony_rv(fill_grant(&library, &sets, transport, public, grant),
+                             "wrapping the key sets", error);
 
     CK_RV rv = km_transport_clean(&library);
     if (err == KM_OK)
-        err = km_ceremony_rv(rv, error, "destroying the transport key");
-    km_library_close(&library);
+        err = km_ceremony_rv(rv, "destroying the transport key", error);
+    km_ceremony_close(&library);
     return err;
 }
 
-enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
+enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf,
+                           const struct km_hsm_credentials *credentials,
                            const ProtobufCBinaryData *request, const char *fingerprint,
                            const char *so_pin, ProtobufCBinaryData *ret_grant,
                            struct km_error *error)
@@ -196,22 +199,22 @@ enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf, const struct km_hsm_p
     struct grant *grant = NULL;
     Kmh__TransportKey *key = NULL;
     struct km_tls *self = NULL;
-    struct km_identity who;
-    enum km_err err = km_signed_party(conf, party, &self, error);
+    struct km_identity signer;
+    enum km_err err = km_signed_load_credentials(conf, credentials, &self, error);
 
     if (err != KM_OK)
         return err;
 
-    err = read_request(self, request, &who, &key, error);
+    err = read_request(self, request, &signer, &key, error);
     if (err != KM_OK)
         goto out;
 
     km_signed_fingerprint(&key->modulus, actual);
-    if (!km_signed_is_same(fingerprint, actual)) {
-        err = km_fail(error, KM_ERR_DENIED,
-                      "the request's transport key has another fingerprint than the one that you "
-                      "gave: do not "
-                      "go on before you know why");
+    if (!km_signed_fingerprint_equals(fingerprint, actual)) {
+        err = km_fail(
+            error, KM_ERR_DENIED,
+            "the fingerprint of the request's transport key differs from the one you entered; the "
+            "request may have been replaced, so find the cause before you continue");
         goto out;
     }
 
@@ -267,7 +270,7 @@ static CK_RV import_key(struct km_library *library, CK_OBJECT_HANDLE transport,
     if (rv != CKR_OK)
         return rv;
 
-    /* After an error of the HSM the key stays: a running server may be using it already. */
+    /* Keep the key after an HSM error: a running server may already be using it. */
     rv = km_keyset_check_value(library, role, key.handle, key.check);
     if (rv != CKR_OK || km_keyset_has_key(set, role, key.check))
         return rv;
@@ -301,8 +304,8 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
             continue;
         if (transport == KM_NO_OBJECT)
             return km_fail(error, KM_ERR_NOT_FOUND,
-                           "the grant is for a transport key that is not in this HSM: make a new "
-                           "request and have that granted");
+                           "the grant is for a transport key that is not in this HSM; make a new "
+                           "request and take it to the sponsor");
 
         for (enum km_keyset_role role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++)
             if (km_keyset_has_role(set, role) && !km_keyset_has_role(own, role))
@@ -312,10 +315,11 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
 
     if (rv == CKR_OK && transport != KM_NO_OBJECT)
         rv = km_object_destroy(library, transport);
-    return km_ceremony_rv(rv, error, "importing the key sets");
+    return km_ceremony_rv(rv, "importing the key sets", error);
 }
 
-enum km_err km_hsm_join(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
+enum km_err km_hsm_join(const struct km_hsm_conf *conf,
+                        const struct km_hsm_credentials *credentials,
                         const ProtobufCBinaryData *grant, const struct km_keyset_list *listed,
                         bool can_sponsor, unsigned *ret_sets, struct km_error *error)
 {
@@ -324,13 +328,13 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf, const struct km_hsm_part
     struct km_tls *self = NULL;
     struct km_library library;
     struct km_keysets sets;
-    struct km_identity who;
-    enum km_err err = km_signed_party(conf, party, &self, error);
+    struct km_identity signer;
+    enum km_err err = km_signed_load_credentials(conf, credentials, &self, error);
 
     if (err != KM_OK)
         return err;
 
-    err = km_signed_read(self, GRANT, grant, &who, &body, error);
+    err = km_signed_read(self, GRANT, grant, &signer, &body, error);
     km_tls_unref(self);
     if (err != KM_OK)
         return err;
@@ -338,12 +342,12 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf, const struct km_hsm_part
     granted = kmh__grant__unpack(NULL, body.len, body.data);
     free(body.data);
     if (!granted)
-        return km_fail(error, KM_ERR_CORRUPT, "this is not a grant of key sets");
+        return km_fail(error, KM_ERR_CORRUPT, "the file is not a grant of key sets");
 
     err = km_ceremony_open(conf, &library, &sets, error);
     if (err == KM_OK) {
         err = import_grant(&library, &sets.list, granted, listed, can_sponsor, ret_sets, error);
-        km_library_close(&library);
+        km_ceremony_close(&library);
     }
 
     kmh__grant__free_unpacked(granted, NULL);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Files that one server signs and another one believes. A file says by whom and what for, so that a
- * request is never taken for a grant.
+ * Signs and verifies the files that servers exchange in a ceremony. The signature covers a
+ * purpose string, so a request can never pass for a grant. No state; any thread.
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
@@ -16,48 +16,70 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum km_err km_signed_party(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
-                            struct km_tls **ret, struct km_error *error)
+enum km_err km_signed_load_credentials(const struct km_hsm_conf *conf,
+                                       const struct km_hsm_credentials *credentials,
+                                       struct km_tls **ret, struct km_error *error)
 {
-    enum km_err err = km_tls_new(conf->cluster, party->certificate, party->key, party->ca,
-                                 true /* server */, ret, error);
+    enum km_err err = km_tls_new(conf->cluster, credentials->certificate, credentials->key,
+                                 credentials->ca, true /* server */, ret, error);
 
     if (err == KM_OK && (*ret)->self.role != KM_ROLE_SERVER) {
         km_tls_unref(*ret);
-        return km_fail(error, KM_ERR_CONF, "%s: is not a server's certificate", party->certificate);
+        return km_fail(error, KM_ERR_CONF, "%s is not a server certificate",
+                       credentials->certificate);
     }
 
     return err;
 }
 
-static bool signs(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose,
-                  const ProtobufCBinaryData *body, uint8_t **ret, size_t *ret_len)
+/* Returns the bytes that are signed: the purpose, a NUL and the body. The caller frees them. */
+static uint8_t *signed_text(const char *purpose, const ProtobufCBinaryData *body, size_t *ret_len)
 {
     size_t purpose_len = strlen(purpose) + 1;
-    size_t len = purpose_len + body->len;
-    uint8_t *text = malloc(len);
-    bool is_done = false;
+    uint8_t *text = malloc(purpose_len + body->len);
 
-    if (text) {
-        memcpy(text, purpose, purpose_len);
-        if (body->len > 0)
-            memcpy(text + purpose_len, body->data, body->len);
-        if (*ret) /* checks */
-            is_done = EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, key) == 1 &&
-                      EVP_DigestVerify(ctx, *ret, *ret_len, text, len) == 1;
-        else
-            is_done = EVP_DigestSignInit(ctx, NULL, NULL, NULL, key) == 1 &&
-                      EVP_DigestSign(ctx, NULL, ret_len, text, len) == 1 &&
-                      (*ret = malloc(*ret_len)) &&
-                      EVP_DigestSign(ctx, *ret, ret_len, text, len) == 1;
-    }
+    if (!text)
+        return NULL;
+
+    memcpy(text, purpose, purpose_len);
+    if (body->len > 0)
+        memcpy(text + purpose_len, body->data, body->len);
+    *ret_len = purpose_len + body->len;
+    return text;
+}
+
+/* Sets file->signature, which the caller frees, also on failure. */
+static bool sign(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose, Kmh__Signed *file)
+{
+    ProtobufCBinaryData *signature = &file->signature;
+    size_t len = 0;
+    uint8_t *text = signed_text(purpose, &file->body, &len);
+
+    if (text && EVP_DigestSignInit(ctx, NULL, NULL, NULL, key) == 1 &&
+        EVP_DigestSign(ctx, NULL, &signature->len, text, len) == 1)
+        signature->data = malloc(signature->len);
+    bool is_done =
+        signature->data && EVP_DigestSign(ctx, signature->data, &signature->len, text, len) == 1;
 
     free(text);
     ERR_clear_error();
     return is_done;
 }
 
-/* Adds the rest of this server's certificate file. The caller frees them, also on failure. */
+static bool verify(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose, const Kmh__Signed *file)
+{
+    size_t len = 0;
+    uint8_t *text = signed_text(purpose, &file->body, &len);
+    bool is_valid =
+        text && EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, key) == 1 &&
+        EVP_DigestVerify(ctx, file->signature.data, file->signature.len, text, len) == 1;
+
+    free(text);
+    return is_valid;
+}
+
+/* Adds the intermediate certificates from this server's certificate file. The caller frees them,
+ * also on failure. */
 static bool add_intermediates(struct km_tls *self, Kmh__Signed *file)
 {
     STACK_OF(X509) *chain = NULL;
@@ -94,10 +116,7 @@ enum km_err km_signed_make(struct km_tls *self, const char *purpose, const Proto
     file.body.data = malloc(file.body.len);
     if (ctx && len > 0 && file.body.data && add_intermediates(self, &file)) {
         protobuf_c_message_pack(body, file.body.data);
-        err = signs(ctx, SSL_CTX_get0_privatekey(self->ctx), purpose, &file.body,
-                    &file.signature.data, &file.signature.len)
-                  ? KM_OK
-                  : KM_ERR_CRYPTO;
+        err = sign(ctx, SSL_CTX_get0_privatekey(self->ctx), purpose, &file) ? KM_OK : KM_ERR_CRYPTO;
     }
 
     if (err == KM_OK) {
@@ -155,7 +174,7 @@ static bool is_of_cluster(struct km_tls *self, X509 *cert, const Kmh__Signed *fi
 }
 
 enum km_err km_signed_read(struct km_tls *self, const char *purpose,
-                           const ProtobufCBinaryData *data, struct km_identity *ret_who,
+                           const ProtobufCBinaryData *data, struct km_identity *ret_signer,
                            ProtobufCBinaryData *ret_body, struct km_error *error)
 {
     Kmh__Signed *file = kmh__signed__unpack(NULL, data->len, data->data);
@@ -165,20 +184,21 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
     enum km_err err = KM_OK;
 
     if (!cert || !ctx || file->signature.len == 0)
-        err = km_fail(error, KM_ERR_CORRUPT, "this is not a file of keymoot's HSM ceremony");
-    else if (!is_of_cluster(self, cert, file, ret_who))
+        err = km_fail(error, KM_ERR_CORRUPT,
+                      "the file is not a request or grant made by keymoot hsm");
+    else if (!is_of_cluster(self, cert, file, ret_signer))
         err = km_fail(error, KM_ERR_DENIED, "the file was not signed by a server of cluster %s",
                       self->cluster);
-    else if (km_is_revoked(ret_who->name, ret_who->tls_key))
+    else if (km_is_revoked(ret_signer->name, ret_signer->tls_key))
         err = km_fail(error, KM_ERR_DENIED,
                       "the file was signed with the revoked key of the removed server %s; a "
                       "successor needs a new key",
-                      ret_who->name);
-    else if (!signs(ctx, X509_get0_pubkey(cert), purpose, &file->body, &file->signature.data,
-                    &file->signature.len))
-        err = km_fail(error, KM_ERR_DENIED,
-                      "the file was changed after %s signed it, or is for another step",
-                      ret_who->uri);
+                      ret_signer->name);
+    else if (!verify(ctx, X509_get0_pubkey(cert), purpose, file))
+        err = km_fail(
+            error, KM_ERR_DENIED,
+            "the file was modified after %s signed it, or belongs to another step of the ceremony",
+            ret_signer->uri);
     if (err == KM_OK) {
         *ret_body = file->body;
         file->body = (ProtobufCBinaryData){0, NULL};
@@ -203,8 +223,7 @@ void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGE
                  (unsigned)hash[2 * i] << 8 | hash[2 * i + 1]);
 }
 
-/* People type with or without what stands between the digits. */
-bool km_signed_is_same(const char *a, const char *b)
+bool km_signed_fingerprint_equals(const char *a, const char *b)
 {
     for (;; a++, b++) {
         while (*a == '-' || *a == ' ')

@@ -1,29 +1,32 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Files of the ceremony, signed with a server's certificate. Messages have KM_HSM_MESSAGE_MAX
- * bytes. One thread.
+ * Ceremony files (requests and grants), signed with a server's TLS key.
  */
 #ifndef KM_BACKEND_PKCS11_CEREMONY_SIGNED_FILE_H
 #define KM_BACKEND_PKCS11_CEREMONY_SIGNED_FILE_H
 
 #include "common/wire/channel.h"
-#include "server/backend/pkcs11/ceremony/ceremony.h"
+#include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
-/* Certificate, key and CA of this server; km_tls_unref. Errors: km_tls_new's, KM_ERR_CONF (not a
- * server's). */
-enum km_err km_signed_party(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
-                            struct km_tls **ret, struct km_error *error) KM_CHECKED;
-/* Packs `body` and signs it for `purpose`. `ret`: malloc'ed. */
+/* Loads this server's certificate, key and CA. Release `*ret` with km_tls_unref. Errors: those
+ * of km_tls_new, KM_ERR_CONF (not a server certificate). */
+enum km_err km_signed_load_credentials(const struct km_hsm_conf *conf,
+                                       const struct km_hsm_credentials *credentials,
+                                       struct km_tls **ret, struct km_error *error) KM_CHECKED;
+/* Packs `body` and signs it for `purpose`. The caller frees ret->data. Errors: KM_ERR_NOMEM,
+ * KM_ERR_CRYPTO. */
 enum km_err km_signed_make(struct km_tls *self, const char *purpose, const ProtobufCMessage *body,
                            ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;
-/* The body of a file that a server of this cluster signed for `purpose`; malloc'ed. Errors:
- * KM_ERR_CORRUPT, KM_ERR_DENIED. */
+/* Verifies that a server of this cluster signed the file for `purpose`, and returns the signer
+ * and the body. The caller frees ret_body->data. Errors: KM_ERR_CORRUPT, KM_ERR_DENIED. */
 enum km_err km_signed_read(struct km_tls *self, const char *purpose,
-                           const ProtobufCBinaryData *data, struct km_identity *ret_who,
+                           const ProtobufCBinaryData *data, struct km_identity *ret_signer,
                            ProtobufCBinaryData *ret_body, struct km_error *error) KM_CHECKED;
 
-/* What an operator compares: 128 bits of the key's SHA-256, in groups of five digits. */
+/* Writes the fingerprint that the operator compares: 128 bits of the key's SHA-256, in groups of
+ * five digits. */
 void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGERPRINT_LEN]);
-bool km_signed_is_same(const char *a, const char *b);
+/* True if two fingerprints are equal, ignoring hyphens and spaces. */
+bool km_signed_fingerprint_equals(const char *a, const char *b);
 
 #endif

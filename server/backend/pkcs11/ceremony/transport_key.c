@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Whoever chooses the transport key gets the key sets. Where the HSM supports it, sets are
- * therefore wrapped only to a key that the SO has marked as trusted, and that key is destroyed
- * afterwards.
+ * Generates, imports and destroys transport keys. An attacker who can choose the transport key
+ * obtains the key sets. Where the HSM supports it, sets are therefore wrapped only under a key
+ * that the SO has marked as trusted, and that key is destroyed afterwards. One thread.
  */
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 
@@ -14,16 +14,18 @@
 
 #define FOUND_MAX 256
 
-struct transport_text {
+struct template_storage {
     enum km_transport_use use;
-    char label[160], id[112];
+    char label[160];
+    char id[112];
     CK_OBJECT_CLASS class;
     CK_KEY_TYPE type;
-    CK_ULONG bits, unwraps;
+    CK_ULONG bits;
+    CK_ULONG unwraps;
     CK_ATTRIBUTE unwrap[2];
 };
 
-static void name_transport(const struct km_hsm_conf *conf, struct transport_text *text,
+static void name_transport(const struct km_hsm_conf *conf, struct template_storage *text,
                            struct km_attrs *ret)
 {
     int label_len = snprintf(text->label, sizeof(text->label), "keymoot %s %s", conf->cluster,
@@ -34,7 +36,7 @@ static void name_transport(const struct km_hsm_conf *conf, struct transport_text
     km_attrs_bytes(ret, CKA_ID, text->id, (size_t)id_len);
 }
 
-/* The private half stays in the HSM and does nothing but unwrap secret keys that stay sensitive. */
+/* The private key stays in the HSM and can only unwrap sensitive secret keys. */
 static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
                        enum km_transport_use use, CK_OBJECT_HANDLE *ret_public,
                        CK_OBJECT_HANDLE *ret_private)
@@ -43,7 +45,8 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
     struct km_attrs public = {.n = 0};
     struct km_attrs private = {.n = 0};
     struct km_attrs unwrap = {.n = 0};
-    struct transport_text text = {.use = use, .bits = KM_TRANSPORT_BITS, .unwraps = CKO_SECRET_KEY};
+    struct template_storage text = {
+        .use = use, .bits = KM_TRANSPORT_BITS, .unwraps = CKO_SECRET_KEY};
 
     name_transport(library->conf, &text, &public);
     km_attrs_bool(&public, CKA_TOKEN, false);
@@ -91,7 +94,7 @@ static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
                       enum km_transport_use use, CK_OBJECT_CLASS class,
                       CK_OBJECT_HANDLE ret[FOUND_MAX], CK_ULONG *ret_n)
 {
-    struct transport_text text = {.use = use, .class = class};
+    struct template_storage text = {.use = use, .class = class};
     struct km_attrs attrs = {.n = 0};
 
     name_transport(library->conf, &text, &attrs);
@@ -99,12 +102,12 @@ static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
     return km_object_find(library, session, attrs.list, attrs.n, ret, FOUND_MAX, ret_n);
 }
 
-/* The public half as an object that key sets can be wrapped to. By the SO: trusted, on the token,
- * since SoftHSMv2 takes it in no other way. */
+/* Imports the public key as a wrapping key. A trusted key is created by the SO and as a token
+ * object, because SoftHSMv2 accepts it in no other way. */
 static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session,
                            const Kmh__TransportKey *key, bool is_trusted, CK_OBJECT_HANDLE *ret)
 {
-    struct transport_text text = {.class = CKO_PUBLIC_KEY, .type = CKK_RSA};
+    struct template_storage text = {.class = CKO_PUBLIC_KEY, .type = CKK_RSA};
     struct km_attrs attrs = {.n = 0};
 
     name_transport(library->conf, &text, &attrs);
@@ -127,7 +130,7 @@ static CK_RV generate(struct km_library *library, enum km_transport_use use, Kmh
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
     CK_OBJECT_HANDLE private = KM_NO_OBJECT;
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
 
     if (rv != CKR_OK)
         return rv;
@@ -138,7 +141,7 @@ static CK_RV generate(struct km_library *library, enum km_transport_use use, Kmh
     if (rv == CKR_OK)
         rv = read_number(library, session, public, CKA_PUBLIC_EXPONENT, &key->exponent);
 
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
     return rv;
 }
 
@@ -146,7 +149,7 @@ enum km_err km_transport_generate(struct km_library *library, enum km_transport_
                                   Kmh__TransportKey *key, struct km_error *error)
 {
     key->oaep_hash = library->conf->quirks.oaep_hash;
-    return km_ceremony_rv(generate(library, use, key), error, "generating a transport key");
+    return km_ceremony_rv(generate(library, use, key), "generating a transport key", error);
 }
 
 enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char *so_pin,
@@ -155,11 +158,11 @@ enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char
     if (so_pin || !conf->quirks.has_trusted)
         return KM_OK;
     return km_fail(error, KM_ERR_CONF,
-                   "this HSM wraps key sets to trusted keys only, which needs the SO PIN: --so-pin "
-                   "file:/path");
+                   "this HSM wraps key sets only under trusted keys, which requires the SO PIN; "
+                   "use --so-pin file:/path");
 }
 
-/* The SO's part, before the user logs in: the transport key, trusted. */
+/* Imports the transport key as the SO, marked as trusted. Must run before the user logs in. */
 static enum km_err trust(struct km_library *library, const Kmh__TransportKey *key,
                          const char *so_pin, CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
@@ -171,14 +174,14 @@ static enum km_err trust(struct km_library *library, const Kmh__TransportKey *ke
     if (err != KM_OK)
         return err;
 
-    rv = km_session_take(library, &session);
+    rv = km_library_session_take(library, &session);
     if (rv == CKR_OK) {
         rv = import_public(library, session, key, true, ret);
         library->f->C_Logout(session);
-        km_session_give(library, session, rv);
+        km_library_session_release(library, session, rv);
     }
 
-    return km_ceremony_rv(rv, error, "trusting the transport key");
+    return km_ceremony_rv(rv, "trusting the transport key", error);
 }
 
 enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key,
@@ -187,7 +190,7 @@ enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__Transpo
                               struct km_error *error)
 {
     CK_SESSION_HANDLE session;
-    enum km_err err = km_library_open(conf, ret, error);
+    enum km_err err = km_ceremony_connect(conf, ret, error);
     CK_RV rv;
 
     if (err == KM_OK && conf->quirks.has_trusted)
@@ -195,19 +198,19 @@ enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__Transpo
     if (err == KM_OK)
         err = km_library_login(ret, CKU_USER, conf->pin, error);
     if (err == KM_OK)
-        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), error, "looking for key sets");
+        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), "looking for key sets", error);
     if (err == KM_OK && !conf->quirks.has_trusted) {
-        rv = km_session_take(ret, &session);
+        rv = km_library_session_take(ret, &session);
         if (rv == CKR_OK) {
             rv = import_public(ret, session, key, false, ret_public);
-            km_session_give(ret, session, rv);
+            km_library_session_release(ret, session, rv);
         }
 
-        err = km_ceremony_rv(rv, error, "importing the transport key");
+        err = km_ceremony_rv(rv, "importing the transport key", error);
     }
 
     if (err != KM_OK)
-        km_library_close(ret);
+        km_ceremony_close(ret);
     return err;
 }
 
@@ -219,7 +222,7 @@ CK_RV km_transport_find(struct km_library *library, enum km_transport_use use,
     CK_ULONG n = 0;
 
     *ret = KM_NO_OBJECT;
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
     if (rv != CKR_OK)
         return rv;
 
@@ -233,7 +236,7 @@ CK_RV km_transport_find(struct km_library *library, enum km_transport_use use,
         free(actual.data);
     }
 
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
     return rv;
 }
 
@@ -244,13 +247,13 @@ static CK_RV destroy_all(struct km_library *library, enum km_transport_use use,
     CK_SESSION_HANDLE session;
     CK_ULONG n = 0;
 
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
 
     if (rv != CKR_OK)
         return rv;
 
     rv = find_all(library, session, use, class, found, &n);
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
 
     for (CK_ULONG i = 0; i < n && rv == CKR_OK; i++)
         rv = km_object_destroy(library, found[i]);
@@ -272,7 +275,7 @@ CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_
     CK_ULONG len = KM_TRANSPORT_WRAPPED_MAX;
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
 
     if (rv != CKR_OK)
         return rv;
@@ -280,7 +283,7 @@ CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_
     rv = library->f->C_WrapKey(session, &mechanism, public, key, wrapped->data, &len);
     if (rv == CKR_OK)
         wrapped->len = len;
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
     return rv;
 }
 
@@ -291,10 +294,10 @@ CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
     CK_RSA_PKCS_OAEP_PARAMS param;
     CK_MECHANISM mechanism = km_keyset_oaep(&param, library->conf->quirks.oaep_hash);
     struct km_attrs attrs = {.n = 0};
-    struct km_keyset_text text;
+    struct km_keyset_template_storage text;
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
 
     if (rv != CKR_OK)
         return rv;
@@ -302,6 +305,6 @@ CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
     km_keyset_template(library->conf, key->role, key->number, can_leave, &text, &attrs);
     rv = library->f->C_UnwrapKey(session, &mechanism, private, wrapped->data, wrapped->len,
                                  attrs.list, attrs.n, &key->handle);
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
     return rv;
 }

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Transport keys: RSA key pairs under which the keys of a set travel to another HSM or, for a
- * rotation, back into the same one. Messages have KM_HSM_MESSAGE_MAX bytes. One thread.
+ * Transport keys: RSA key pairs that wrap the keys of a set for transfer to another HSM or, in a
+ * rotation, back into the same one. One thread.
  */
 #ifndef KM_BACKEND_PKCS11_CEREMONY_TRANSPORT_KEY_H
 #define KM_BACKEND_PKCS11_CEREMONY_TRANSPORT_KEY_H
 
-#include "server/backend/pkcs11/ceremony/ceremony.h"
+#include "server/backend/pkcs11/ceremony/ceremony_private.h"
+#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 
 #define KM_TRANSPORT_BITS 3072

@@ -14,7 +14,7 @@
 #include <stdlib.h>
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
-#define SEARCH_MS 1000 /* less than the server waits for a key operation */
+#define SEARCH_MS 1000 /* less than the parent's timeout for a key operation */
 
 /* A use that a template restricts is not adopted, since keymoot would not know the restriction. */
 static const struct {
@@ -283,20 +283,21 @@ static CK_RV mirror_private_key(const struct km_hsm_object *key,
     return rv == CKR_OK ? copy_attribute(key, CKA_LABEL, metadata) : rv;
 }
 
-static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Call *call,
+static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Request *request,
                            Kmh__Description *description)
 {
     struct km_hsm_object public_object;
     EVP_PKEY *public_key = NULL;
 
-    CK_RV rv = km_private_identify(key, description->object, &call->data, &public_key);
+    CK_RV rv = km_private_identify(key, description->object, &request->data, &public_key);
 
     if (rv == CKR_OK)
         rv = km_pubkey_describe(public_key, description->object);
     if (rv == CKR_OK)
-        rv = new_metadata(CKO_PUBLIC_KEY, call->token_object->key_type, &description->public_key);
+        rv =
+            new_metadata(CKO_PUBLIC_KEY, request->token_object->key_type, &description->public_key);
     if (rv == CKR_OK)
-        rv = find_public_object(key, call->token_object, public_key, &public_object);
+        rv = find_public_object(key, request->token_object, public_key, &public_object);
     if (rv != CKR_OK)
         goto out;
 
@@ -348,7 +349,7 @@ static bool is_supported(const Kml__Metadata *metadata)
     return metadata->key_type == CKK_RSA;
 }
 
-static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Call *call,
+static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Request *request,
                           Kmh__Description *description)
 {
     Kml__Metadata *metadata = description->object;
@@ -364,7 +365,7 @@ static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Call *call
         return rv;
 
     if (metadata->class_ == CKO_PRIVATE_KEY) {
-        rv = describe_pair(key, call, description);
+        rv = describe_pair(key, request, description);
     } else {
         locator->check_value.len = KM_CHECK_VALUE_LEN;
         rv = km_secret_identify(key, metadata->key_type, &locator->check_method,
@@ -374,10 +375,10 @@ static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Call *call
     return rv == CKR_OK ? check_not_in_key_set(key, description) : rv;
 }
 
-static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call,
-                      struct km_answer *ret)
+static CK_RV describe(const struct km_hsm_object *object, const Kmh__Request *request,
+                      struct km_p11_reply *ret)
 {
-    const Kmw__HsmObject *listed = call->token_object;
+    const Kmw__HsmObject *listed = request->token_object;
     Kmh__Description description = KMH__DESCRIPTION__INIT;
     Kmh__Locator locator = KMH__LOCATOR__INIT;
     uint8_t check_value[KM_CHECK_VALUE_LEN];
@@ -394,18 +395,18 @@ static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call,
         locator.label = listed->cka_label;
         locator.check_value.data = check_value;
         description.locator = &locator;
-        rv = describe_key(object, call, &description);
+        rv = describe_key(object, request, &description);
     }
 
     if (rv == CKR_OK)
-        rv = km_answer_pack(ret, &description.base);
+        rv = km_p11_reply_pack(ret, &description.base);
     kml__metadata__free_unpacked(description.object, NULL);
     kml__metadata__free_unpacked(description.public_key, NULL);
     return rv;
 }
 
-enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                       struct km_error *error)
+enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request,
+                                       struct km_p11_reply *ret, struct km_error *error)
 {
     static const struct {
         CK_RV rv;
@@ -423,10 +424,12 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, stru
 
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = call->token_object ? km_session_take(&p11->library, &session) : CKR_ARGUMENTS_BAD;
+    CK_RV rv = request->token_object ? km_library_session_take(&p11->library, &session)
+                                     : CKR_ARGUMENTS_BAD;
     if (rv == CKR_OK) {
-        rv = describe(&(struct km_hsm_object){p11, session, call->token_object->handle}, call, ret);
-        km_session_give(&p11->library, session, rv);
+        rv = describe(&(struct km_hsm_object){p11, session, request->token_object->handle}, request,
+                      ret);
+        km_library_session_release(&p11->library, session, rv);
     }
 
     for (size_t i = 0; i < COUNT(refusals); i++)
@@ -434,13 +437,13 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, stru
             return km_p11_refuse(rv, refusals[i].reason, error);
 
     km_error_set(error, "cannot read the object: %s", km_fault_text(rv));
-    return km_p11_judge(p11, rv, "reading the object", KM_BE_DENIED, error);
+    return km_p11_map_error(p11, rv, "reading the object", KM_BE_DENIED, error);
 }
 
 /* --- the record --- */
 
-/* A rescued native key keeps its fingerprint, the hash of its id, so that a revocation still
- * applies. */
+/* An adopted key that keymoot once created in native mode keeps its fingerprint, the hash of its
+ * id, so that a revocation still applies. */
 static bool put_fingerprint(struct km_p11 *p11, Kml__Metadata *metadata,
                             const ProtobufCBinaryData *packed)
 {
@@ -455,26 +458,26 @@ static bool put_fingerprint(struct km_p11 *p11, Kml__Metadata *metadata,
     return is_done;
 }
 
-enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                    struct km_error *error)
+enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Request *request,
+                                    struct km_p11_reply *ret, struct km_error *error)
 {
     CK_SESSION_HANDLE session;
     struct km_keyset set;
 
-    if (!call->metadata)
+    if (!request->metadata)
         return KM_BE_ARG;
-    if (!put_fingerprint(p11, call->metadata, &call->data))
+    if (!put_fingerprint(p11, request->metadata, &request->data))
         return KM_BE_NO_MEMORY;
 
     CK_RV rv = CKR_WRAPPING_KEY_HANDLE_INVALID;
-    if (km_p11_set(p11, call->number, &set))
-        rv = km_session_take(&p11->library, &session);
+    if (km_p11_get_keyset(p11, request->number, &set))
+        rv = km_library_session_take(&p11->library, &session);
 
     if (rv == CKR_OK) {
-        rv = km_record_make(p11, session, &set, call->metadata, KMH__SEAL__FORM__ADOPTED,
-                            &call->data, &ret->object);
-        km_session_give(&p11->library, session, rv);
+        rv = km_record_make(p11, session, &set, request->metadata, KMH__SEAL__FORM__ADOPTED,
+                            &request->data, &ret->object);
+        km_library_session_release(&p11->library, session, rv);
     }
 
-    return km_p11_judge(p11, rv, "sealing a record", KM_BE_UNAVAILABLE, error);
+    return km_p11_map_error(p11, rv, "sealing a record", KM_BE_UNAVAILABLE, error);
 }

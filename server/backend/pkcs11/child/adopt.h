@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The child process's side of objects.h. Any thread. Errors are the HSM's and CKR_HOST_MEMORY.
+ * Listing, identifying and adopting token objects in the child process. Any thread. Errors are
+ * the HSM's and CKR_HOST_MEMORY.
  */
 #ifndef KM_BACKEND_PKCS11_CHILD_ADOPT_H
 #define KM_BACKEND_PKCS11_CHILD_ADOPT_H
@@ -24,8 +25,11 @@ struct km_object_names {
     uint8_t label[KM_OBJECT_NAME_MAX];
 };
 
-/* The calls behind km_hsm_list, km_hsm_remove, km_hsm_describe and km_hsm_adopt. */
-km_p11_op km_p11_list, km_p11_remove, km_p11_describe, km_p11_adopt;
+/* The handlers for km_hsm_list, km_hsm_remove, km_hsm_describe and km_hsm_adopt. */
+km_p11_op km_p11_list;
+km_p11_op km_p11_remove;
+km_p11_op km_p11_describe;
+km_p11_op km_p11_adopt;
 
 /* --- objects.c --- */
 
@@ -44,8 +48,8 @@ CK_RV km_object_names_read(const struct km_hsm_object *object, struct km_object_
  */
 CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmObject *listed);
 
-/* Packs `message` into the answer's data. */
-CK_RV km_answer_pack(struct km_answer *answer, const ProtobufCMessage *message);
+/* Packs `message` into the reply's data. */
+CK_RV km_p11_reply_pack(struct km_p11_reply *reply, const ProtobufCMessage *message);
 
 /* --- identify.c --- */
 

@@ -1,18 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The child process. Threads take a call from a socket pair, do it and answer. It ends when the
- * server closes the pairs or dies, and mends nothing: an HSM that went away gets a new process.
+ * The main loop of the child process. It enters the sandbox, loads the library, and runs one
+ * thread per channel, which receives a request, executes it and replies. The process exits when
+ * the parent closes the channels or dies. It never recovers from an HSM failure; the supervisor
+ * replaces it.
  */
 #include "server/backend/pkcs11/child/child.h"
 
 #include "server/backend/pkcs11/child/p11.h"
 #include "server/backend/pkcs11/child/sandbox.h"
 #include "server/backend/pkcs11/ipc/channel.h"
-#include "server/backend/pkcs11/parent/proxy.h"
+#include "server/backend/pkcs11/child/proxy_child.h"
 
-#include "common/util/log.h"
-
-#include <fcntl.h>
+#include <assert.h>
+#include <dlfcn.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,77 +22,79 @@
 
 #define CHANNELS_MAX 512
 
-static atomic_uint n_active; /* workers that have a call now */
-
 struct worker {
     struct km_p11 *p11;
-    struct km_talk talk;
+    struct km_ipc_channel channel;
     pthread_t thread;
 };
 
-/* --- answering --- */
+/* --- serving requests --- */
 
-static void wipe_secrets(Kmh__Call *call)
+static void wipe_secrets(Kmh__Request *request)
 {
-    for (size_t i = 0; i < call->n_secrets; i++)
-        km_wipe(call->secrets[i]->value.data, call->secrets[i]->value.len);
-    if (call->data.len > 0)
-        km_wipe(call->data.data, call->data.len);
-    if (call->use && call->use->data.len > 0)
-        km_wipe(call->use->data.data, call->use->data.len);
+    for (size_t i = 0; i < request->n_secrets; i++)
+        km_wipe(request->secrets[i]->value.data, request->secrets[i]->value.len);
+    if (request->data.len > 0)
+        km_wipe(request->data.data, request->data.len);
+    if (request->use && request->use->data.len > 0)
+        km_wipe(request->use->data.data, request->use->data.len);
 }
 
-static bool answer(struct km_talk *talk, struct km_answer *reply)
+static bool send_reply(struct km_ipc_channel *channel, struct km_p11_reply *reply)
 {
-    bool is_sent = km_talk_send(talk, &reply->message.base) == KM_OK;
+    bool is_sent = km_ipc_send(channel, &reply->message.base) == KM_OK;
 
-    km_answer_clear(reply);
+    km_p11_reply_clear(reply);
     return is_sent;
 }
 
-static Kmh__Call *next_call(struct km_talk *talk)
+static Kmh__Request *next_request(struct km_ipc_channel *channel)
 {
     ProtobufCMessage *message = NULL;
 
-    return km_talk_receive(talk, &kmh__call__descriptor, &message) == KM_OK ? (Kmh__Call *)message
-                                                                            : NULL;
+    return km_ipc_receive(channel, &kmh__request__descriptor, &message) == KM_OK
+               ? (Kmh__Request *)message
+               : NULL;
 }
 
-static void *serve(void *arg)
+static void serve(struct km_p11 *p11, struct km_ipc_channel *channel)
 {
-    struct worker *worker = arg;
-    struct km_answer reply;
-    bool goes_on = true;
+    struct km_p11_reply reply;
+    bool is_open = true;
 
-    while (goes_on) {
-        Kmh__Call *call = next_call(&worker->talk);
-        if (!call)
+    while (is_open) {
+        Kmh__Request *request = next_request(channel);
+        if (!request)
             break;
 
-        atomic_fetch_add(&n_active, 1);
-        km_p11_call(worker->p11, call, &reply);
-        wipe_secrets(call);
-        kmh__call__free_unpacked(call, NULL);
-        goes_on = answer(&worker->talk, &reply);
-        km_talk_hurry(&worker->talk, atomic_fetch_sub(&n_active, 1) == 1);
+        km_p11_execute(p11, request, &reply);
+        wipe_secrets(request);
+        kmh__request__free_unpacked(request, NULL);
+        is_open = send_reply(channel, &reply);
     }
+}
 
+static void *worker_main(void *arg)
+{
+    struct worker *worker = arg;
+
+    serve(worker->p11, &worker->channel);
     return NULL;
 }
 
 /* --- opening --- */
 
-static bool reply_opened(struct km_talk *talk, enum km_err err, struct km_error *error)
+static bool reply_opened(struct km_ipc_channel *channel, enum km_err err, struct km_error *error)
 {
-    struct km_answer reply;
+    struct km_p11_reply reply;
 
     memset(&reply, 0, sizeof(reply));
-    kmh__answer__init(&reply.message);
+    kmh__reply__init(&reply.message);
     reply.message.result = err == KM_OK ? KM_BE_OK : KM_BE_UNAVAILABLE;
     reply.message.is_pin_refused = err == KM_ERR_DENIED;
     if (err != KM_OK)
         reply.message.reason = error->reason;
-    return answer(talk, &reply);
+    return send_reply(channel, &reply);
 }
 
 /* Copies a list to `*storage`, ends it with NULL, and advances `*storage`. */
@@ -141,122 +144,140 @@ static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
     return lists;
 }
 
-static void serve_proxy(struct km_talk *parent, const struct km_hsm_conf *conf)
+/* Sets the library's environment and loads it. The caller closes `*ret_handle` unless it is NULL.
+ */
+static enum km_err load_library(const struct km_hsm_conf *conf, void **ret_handle,
+                                CK_FUNCTION_LIST **ret, struct km_error *error)
 {
-    struct km_error error = {0};
-    struct km_library library;
-    enum km_err err = km_library_load(conf, &library, &error);
+    CK_RV (*get_functions)(CK_FUNCTION_LIST **);
 
-    if (reply_opened(parent, err, &error) && !err)
-        km_proxy_serve(parent, library.f);
-}
+    assert(km_sandbox_is_entered());
 
-/* Two calls: if the process dies in the second one, the server knows that a PIN was on its way. */
-static struct km_p11 *open_hsm(struct km_talk *keeper, const struct km_hsm_conf *conf)
-{
-    struct km_error error = {0};
-    struct km_p11 *p11 = NULL;
-    Kmh__Call *login;
-    enum km_err err = km_p11_open(conf, &p11, &error);
+    for (const char *const *pair = conf->environment; *pair; pair++) {
+        const char *value = strchr(*pair, '=');
+        char name[128];
 
-    if (!reply_opened(keeper, err, &error) || err != KM_OK)
-        return NULL;
+        if (!value || value == *pair || (size_t)(value - *pair) >= sizeof(name))
+            return km_fail(error, KM_ERR_CONF,
+                           "environment of the HSM's library: expected NAME=value");
 
-    login = next_call(keeper);
-    if (login)
-        err = km_p11_login(p11, &error);
-    if (login && reply_opened(keeper, err, &error) && err == KM_OK) {
-        kmh__call__free_unpacked(login, NULL);
-        return p11;
+        memcpy(name, *pair, (size_t)(value - *pair));
+        name[value - *pair] = '\0';
+        setenv(name, value + 1, 1);
     }
 
-    if (login)
-        kmh__call__free_unpacked(login, NULL);
-    km_p11_close(p11);
-    return NULL;
+    *ret_handle = dlopen(conf->library, RTLD_NOW | RTLD_LOCAL);
+    if (!*ret_handle)
+        return km_fail(error, KM_ERR_CONF, "the HSM's library cannot be loaded: %s", dlerror());
+
+    *(void **)&get_functions = dlsym(*ret_handle, "C_GetFunctionList");
+    if (!get_functions || get_functions(ret) != CKR_OK)
+        return km_fail(error, KM_ERR_CONF, "%s is not a PKCS#11 library", conf->library);
+
+    return KM_OK;
 }
 
-/* One for each pair, and more that share the last one. */
-static struct worker *hire(const struct km_talk *control, unsigned n_pairs, unsigned n)
+/* Logging in is a separate request, so that the parent knows whether a crash may have used up a
+ * PIN attempt. */
+static bool log_in(struct km_ipc_channel *control, struct km_p11 *p11)
 {
-    struct worker *workers = calloc(n, sizeof(*workers));
+    struct km_error error = {0};
+    Kmh__Request *request = next_request(control);
 
-    for (unsigned i = 0; workers && i < n; i++) {
-        int last = KM_HSM_CHILD_FD + (int)n_pairs - 1;
-        km_talk_init(&workers[i].talk,
-                     i < n_pairs ? KM_HSM_CHILD_FD + (int)i : fcntl(last, F_DUPFD_CLOEXEC, last));
-        if (i > 0 && i < n_pairs - 1)
-            km_trays_init(&workers[i].talk.trays, last + 1, i, true /* child */);
-    }
+    if (!request)
+        return false;
+    kmh__request__free_unpacked(request, NULL);
 
-    if (workers)
-        workers[0].talk = *control;
-    return workers;
+    enum km_err err = km_p11_login(p11, &error);
+    return reply_opened(control, err, &error) && !err;
 }
 
-/* Until the server closes the pairs, which it does with all of them together. One worker that hangs
- * in the library gets the process killed. */
-static void work(struct km_p11 *p11, struct worker *workers, unsigned n)
+/* Serves the control channel on this thread and each other channel on its own, until the parent
+ * closes them. If a worker hangs in the library, the parent kills the process. */
+static bool run_workers(struct km_p11 *p11, struct km_ipc_channel *control, unsigned n_workers)
 {
-    unsigned started = 0;
+    struct worker *workers = calloc(n_workers + 1, sizeof(*workers));
+    unsigned n_started = 0;
 
-    for (; started < n; started++) {
-        workers[started].p11 = p11;
-        if (started > 0 &&
-            pthread_create(&workers[started].thread, NULL, serve, &workers[started]) != 0)
+    if (!workers)
+        return false;
+
+    for (; n_started < n_workers; n_started++) {
+        struct worker *worker = &workers[n_started];
+
+        worker->p11 = p11;
+        km_ipc_init(&worker->channel, KM_HSM_CHILD_FD + 1 + (int)n_started);
+        if (pthread_create(&worker->thread, NULL, worker_main, worker) != 0)
             break;
     }
 
-    if (started == n)
-        serve(&workers[0]);
+    if (n_started == n_workers)
+        serve(p11, control);
 
-    while (started > 1)
-        pthread_join(workers[--started].thread, NULL);
+    for (unsigned i = 0; i < n_started; i++) {
+        pthread_join(workers[i].thread, NULL);
+        km_ipc_fini(&workers[i].channel);
+    }
+
+    free(workers);
+    return n_started == n_workers;
 }
 
-static int run(unsigned n_pairs)
+static bool serve_backend(struct km_ipc_channel *control, const struct km_hsm_conf *conf,
+                          CK_FUNCTION_LIST *functions, unsigned n_workers)
 {
-    struct km_talk control;
     struct km_error error = {0};
-    const char **lists = NULL;
-    struct km_hsm_conf conf;
     struct km_p11 *p11 = NULL;
-    struct worker *workers;
-    Kmh__Call *first;
+    enum km_err err = km_p11_open(conf, functions, &p11, &error);
 
-    km_talk_init(&control, KM_HSM_CHILD_FD);
-    first = next_call(&control);
-    if (first && first->conf)
-        lists = read_conf(first->conf, &conf);
-    if (lists) {
-        enum km_err err = km_sandbox_enter(&conf, &error);
+    bool is_ok = reply_opened(control, err, &error) && !err && log_in(control, p11) &&
+                 run_workers(p11, control, n_workers);
 
-        if (err)
-            reply_opened(&control, err, &error);
-        else if (first->conf->is_proxy)
-            serve_proxy(&control, &conf);
-        else
-            p11 = open_hsm(&control, &conf);
-    }
+    km_p11_close(p11);
+    return is_ok;
+}
 
-    if (p11) {
-        unsigned n = n_pairs - 1 + first->conf->hands;
-        workers = hire(&control, n_pairs, n);
-        if (workers)
-            work(p11, workers, n);
+static bool serve_library(struct km_ipc_channel *control, const struct km_hsm_conf *conf,
+                          bool is_proxy, unsigned n_workers)
+{
+    struct km_error error = {0};
+    CK_FUNCTION_LIST *functions = NULL;
+    void *handle = NULL;
+    bool is_ok = false;
 
-        km_p11_close(p11);
-        for (unsigned i = 0; workers && i < n; i++)
-            km_talk_fini(&workers[i].talk);
-        free(workers);
-    } else {
-        km_talk_fini(&control);
-    }
+    enum km_err err = km_sandbox_enter(conf, &error);
+    if (!err)
+        err = load_library(conf, &handle, &functions, &error);
 
+    if (err)
+        reply_opened(control, err, &error);
+    else if (!is_proxy)
+        is_ok = serve_backend(control, conf, functions, n_workers);
+    else if (reply_opened(control, KM_OK, &error))
+        km_proxy_serve(control, functions);
+
+    if (handle)
+        dlclose(handle);
+    return is_ok;
+}
+
+static int run(unsigned n_channels)
+{
+    struct km_ipc_channel control;
+    struct km_hsm_conf conf;
+
+    km_ipc_init(&control, KM_HSM_CHILD_FD);
+
+    Kmh__Request *first = next_request(&control);
+    const char **lists = first && first->conf ? read_conf(first->conf, &conf) : NULL;
+    bool is_ok = lists && serve_library(&control, &conf, first->conf->is_proxy, n_channels - 1);
+
+    /* The socket stays open until the process exits, which is how the parent detects the exit. */
+    control.fd = -1;
+    km_ipc_fini(&control);
     free(lists);
-    if (first)
-        kmh__call__free_unpacked(first, NULL);
-    return p11 ? EXIT_SUCCESS : EXIT_FAILURE;
+    kmh__request__free_unpacked(first, NULL);
+    return is_ok ? EXIT_SUCCESS : EXIT_FAILURE;
 }
 
 int km_hsm_child(char **argv)
@@ -269,12 +290,11 @@ int km_hsm_child(char **argv)
 
     n = argv[2] ? strtoul(argv[2], &end, 10) : 0;
     if (n == 0 || n > CHANNELS_MAX || *end != '\0') {
-        fprintf(stderr, "%s is what keymootd starts for an HSM's library, not for people\n",
-                KM_HSM_CHILD);
+        fprintf(stderr, "%s is for internal use by keymootd\n", KM_HSM_CHILD);
         return 2;
     }
 
     signal(SIGPIPE, SIG_IGN);
-    signal(SIGINT, SIG_IGN); /* of a terminal, for the server */
+    signal(SIGINT, SIG_IGN); /* ^C at a terminal is for the parent */
     return run((unsigned)n);
 }

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Proves the public key of a private key that entered the HSM wrapped. For EC, PKCS#11 has no way
- * to ask for it, but a signature leaves two candidates (SEC 1 v2 4.1.6), and a second one leaves
- * one. For RSA, the HSM reports whatever the wrapped key claimed, so a signature has to confirm it.
+ * Determines the public key of a private key that was unwrapped in the HSM. For EC, PKCS#11
+ * cannot report it, but one signature narrows it to two candidates (SEC 1 v2 4.1.6), and a
+ * second signature to one. For RSA, the HSM reports whatever the wrapped key contained, so a
+ * signature must confirm it. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -18,7 +19,8 @@
 #define POINT_MAX 133
 
 struct proof {
-    uint8_t digest[DIGEST_LEN], signature[SIGNATURE_MAX];
+    uint8_t digest[DIGEST_LEN];
+    uint8_t signature[SIGNATURE_MAX];
     EC_POINT *keys[2];
 };
 
@@ -26,10 +28,10 @@ struct proof {
 static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_CTX *ctx)
 {
     const BIGNUM *n = EC_GROUP_get0_order(group);
-    BIGNUM *r = BN_bin2bn(proof->signature, (int)half, NULL),
-           *e = BN_bin2bn(proof->digest, DIGEST_LEN, NULL);
-    BIGNUM *s = BN_bin2bn(proof->signature + half, (int)half, NULL),
-           *inverse = BN_mod_inverse(NULL, r, n, ctx);
+    BIGNUM *r = BN_bin2bn(proof->signature, (int)half, NULL);
+    BIGNUM *s = BN_bin2bn(proof->signature + half, (int)half, NULL);
+    BIGNUM *e = BN_bin2bn(proof->digest, DIGEST_LEN, NULL);
+    BIGNUM *inverse = BN_mod_inverse(NULL, r, n, ctx);
     EC_POINT *point = EC_POINT_new(group);
     bool is_done = r && s && e && inverse && point && BN_mod_mul(s, s, inverse, n, ctx) == 1 &&
                    BN_mod_mul(e, e, inverse, n, ctx) == 1 && BN_mod_sub(e, n, e, n, ctx) == 1;
@@ -68,10 +70,10 @@ static CK_RV sign_challenge(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_MECHANI
     rv = p11->library.f->C_SignInit(session, &mechanism, key);
     if (rv == CKR_OK)
         rv = p11->library.f->C_Sign(session, ret_challenge, DIGEST_LEN, ret_signature, &actual_len);
-    km_operation_session_give(&p11->library, session, rv);
+    km_operation_session_release(&p11->library, session, rv);
 
     bool has_wrong_len = rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && actual_len != len);
-    if (has_wrong_len || (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11))) {
+    if (has_wrong_len || (km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11))) {
         km_error_set(error, "the wrapped private key is invalid: the HSM cannot sign with it");
         return CKR_WRAPPED_KEY_INVALID;
     }

@@ -30,7 +30,7 @@ struct output {
     CK_ULONG len;
 };
 
-/* True if the HSM works, but will not do this with this key. */
+/* True if the HSM works but refuses this operation with this key. */
 static bool is_refusal(CK_RV rv)
 {
     enum km_fault fault = km_fault_of(rv);
@@ -62,11 +62,11 @@ static CK_RV operate(const struct km_hsm_object *key, CK_ATTRIBUTE_TYPE use, CK_
         return rv;
 
     ret->len = sizeof(ret->data);
-    rv = km_p11_name_full(key->p11, init(session, &mechanism, key->handle));
+    rv = km_p11_detect_full_tpm(key->p11, init(session, &mechanism, key->handle));
     if (rv == CKR_OK)
         rv = run(session, input, len, ret->data, &ret->len);
 
-    km_operation_session_give(library, session, rv);
+    km_operation_session_release(library, session, rv);
     return rv;
 }
 
@@ -160,7 +160,8 @@ CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint
         if (methods[i].is_aes != (type == CKK_AES))
             continue;
 
-        /* A passing fault must not select another method: the key would get another fingerprint. */
+        /* A transient error must not select another method, which would change the key's
+         * fingerprint. */
         CK_RV rv = compute_check_value(key, &methods[i], ret);
         if (!is_refusal(rv)) {
             *ret_method = i;
@@ -490,7 +491,7 @@ CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metad
     CK_RV rv = metadata->class_ == CKO_SECRET_KEY ? match_secret(key, locator, ret)
                                                   : match_private(key, metadata, ret);
 
-    if (is_refusal(rv) || (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(key->p11)))
+    if (is_refusal(rv) || (km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(key->p11)))
         return CKR_OK;
     return rv;
 }

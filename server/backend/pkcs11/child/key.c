@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * From a record to a key in the HSM. Loaded keys are session objects, extractable only if their
- * record says so; the cache shares them by reference, and the last reference sends them to the
- * graves, since destroying one may take as long as a network does and must not happen under the
- * cache's locks.
+ * Loads a record's key into the HSM. Unwrapped keys are session objects, extractable only if
+ * their record says so. The cache shares them by reference count. When the last reference is
+ * released, the key is put on the `evicted` list, because destroying it may take a network round
+ * trip and must not happen under the cache's locks. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -14,36 +14,38 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-static CK_KEY_TYPE type_there(CK_KEY_TYPE type)
+static CK_KEY_TYPE hsm_key_type(CK_KEY_TYPE type)
 {
     return km_key_type_is_asymmetric(type) || type == CKK_AES ? type
                                                               : CKK_GENERIC_SECRET; /* HMAC keys */
 }
 
-/* What a key of the type can be used for at all: HSMs refuse to be told of the rest, even that it
- * is not wanted. */
+/* Returns the usage attributes that apply to the key type, terminated by 0. HSMs reject the
+ * others, even with the value false. */
 static const CK_ATTRIBUTE_TYPE *uses_of(CK_KEY_TYPE type)
 {
-    static const CK_ATTRIBUTE_TYPE of_rsa[] = {CKA_SIGN, CKA_DECRYPT, CKA_UNWRAP, 0},
-                                   of_curves[] = {CKA_SIGN, CKA_DERIVE, 0},
-                                   of_hmac[] = {CKA_SIGN, CKA_VERIFY, CKA_DERIVE, 0},
-                                   of_aes[] = {CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN,   CKA_VERIFY,
+    static const CK_ATTRIBUTE_TYPE of_rsa[] = {CKA_SIGN, CKA_DECRYPT, CKA_UNWRAP, 0};
+    static const CK_ATTRIBUTE_TYPE of_curves[] = {CKA_SIGN, CKA_DERIVE, 0};
+    static const CK_ATTRIBUTE_TYPE of_hmac[] = {CKA_SIGN, CKA_VERIFY, CKA_DERIVE, 0};
+    static const CK_ATTRIBUTE_TYPE of_aes[] = {CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN,   CKA_VERIFY,
                                                CKA_WRAP,    CKA_UNWRAP,  CKA_DERIVE, 0};
 
-    return type == CKK_RSA                   ? of_rsa
-           : type == CKK_AES                 ? of_aes
-           : km_key_type_is_asymmetric(type) ? of_curves
-                                             : of_hmac;
+    if (type == CKK_RSA)
+        return of_rsa;
+    if (type == CKK_AES)
+        return of_aes;
+    return km_key_type_is_asymmetric(type) ? of_curves : of_hmac;
 }
 
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
-                     enum km_key_fate fate, struct km_key_text *text, struct km_attrs *ret)
+                     enum km_key_disposition disposition, struct km_key_template_storage *text,
+                     struct km_attrs *ret)
 {
     bool signs = km_metadata_bool(metadata, CKA_SIGN, false) ||
                  km_metadata_bool(metadata, CKA_SIGN_RECOVER, false);
 
     text->class = metadata->class_;
-    text->key_type = type_there(metadata->key_type);
+    text->key_type = hsm_key_type(metadata->key_type);
     km_attrs_ulong(ret, CKA_CLASS, &text->class);
     km_attrs_ulong(ret, CKA_KEY_TYPE, &text->key_type);
     km_attrs_bool(ret, CKA_TOKEN, is_token);
@@ -54,25 +56,26 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
     }
 
     km_attrs_bool(ret, CKA_PRIVATE,
-                  is_token || fate != KM_KF_STAYS || !conf->quirks.encrypts_private);
-    km_attrs_bool(ret, CKA_SENSITIVE, fate != KM_KF_READ);
+                  is_token || disposition != KM_DISPOSITION_KEEP || !conf->quirks.encrypts_private);
+    km_attrs_bool(ret, CKA_SENSITIVE, disposition != KM_DISPOSITION_READ);
     km_attrs_bool(ret, CKA_EXTRACTABLE,
-                  fate != KM_KF_STAYS || km_metadata_bool(metadata, CKA_EXTRACTABLE, false) ||
+                  disposition != KM_DISPOSITION_KEEP ||
+                      km_metadata_bool(metadata, CKA_EXTRACTABLE, false) ||
                       (is_token && conf->quirks.clones_by_export));
 
     for (const CK_ATTRIBUTE_TYPE *use = uses_of(text->key_type); *use != 0; use++)
         km_attrs_bool(ret, *use,
-                      *use == CKA_SIGN ? signs || fate == KM_KF_ASKED
+                      *use == CKA_SIGN ? signs || disposition == KM_DISPOSITION_SIGN_AND_WRAP
                                        : km_metadata_bool(metadata, *use, false));
 }
 
-enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved)
+enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool for_rewrap)
 {
     bool is_private = metadata->class_ == CKO_PRIVATE_KEY;
 
     if (km_metadata_bool(metadata, CKA_EXTRACTABLE, false))
         return is_private ? KM_KR_PRIVATE_OPEN : KM_KR_SECRET_OPEN;
-    if (is_moved)
+    if (for_rewrap)
         return is_private ? KM_KR_PRIVATE_TWIN : KM_KR_SECRET_TWIN;
 
     return is_private ? KM_KR_PRIVATE : KM_KR_SECRET;
@@ -80,68 +83,70 @@ enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved)
 
 CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                         const Kml__Metadata *metadata, const ProtobufCBinaryData *wrapped,
-                        bool is_moved, CK_OBJECT_HANDLE *ret)
+                        bool for_rewrap, CK_OBJECT_HANDLE *ret)
 {
     const struct km_hsm_quirks *quirks = &p11->library.conf->quirks;
     CK_MECHANISM mechanism = {quirks->wrap_mechanism, NULL, 0};
     struct km_attrs attrs = {.n = 0};
-    struct km_key_text text;
+    struct km_key_template_storage text;
 
-    km_key_template(p11->library.conf, metadata, false, is_moved ? KM_KF_WRAPPED : KM_KF_STAYS,
-                    &text, &attrs);
+    km_key_template(p11->library.conf, metadata, false,
+                    for_rewrap ? KM_DISPOSITION_WRAP : KM_DISPOSITION_KEEP, &text, &attrs);
     text.len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     if (quirks->wants_value_len && text.len > 0)
         km_attrs_ulong(&attrs, CKA_VALUE_LEN, &text.len);
     return p11->library.f->C_UnwrapKey(session, &mechanism,
-                                       set->keys[km_record_kek(metadata, is_moved)], wrapped->data,
-                                       wrapped->len, attrs.list, attrs.n, ret);
+                                       set->keys[km_record_kek(metadata, for_rewrap)],
+                                       wrapped->data, wrapped->len, attrs.list, attrs.n, ret);
 }
 
-/* --- graves --- */
+/* --- deferred destruction --- */
 
 static void on_release(void *arg, unsigned long handle)
 {
     struct km_p11 *p11 = arg;
 
-    pthread_mutex_lock(&p11->graves_lock);
-    if (p11->n_graves == p11->max_graves) {
-        size_t max = p11->max_graves > 0 ? 2 * p11->max_graves : 64;
-        CK_OBJECT_HANDLE *grown = realloc(p11->graves, max * sizeof(*grown));
+    pthread_mutex_lock(&p11->evicted_lock);
+    if (p11->n_evicted == p11->evicted_capacity) {
+        size_t max = p11->evicted_capacity > 0 ? 2 * p11->evicted_capacity : 64;
+        CK_OBJECT_HANDLE *grown = realloc(p11->evicted, max * sizeof(*grown));
         if (grown) {
-            p11->graves = grown;
-            p11->max_graves = max;
+            p11->evicted = grown;
+            p11->evicted_capacity = max;
         }
     }
 
-    if (p11->n_graves < p11->max_graves) /* else it stays until the library is closed */
-        p11->graves[p11->n_graves++] = handle;
-    pthread_mutex_unlock(&p11->graves_lock);
+    /* Without memory for the list, the key stays in the HSM until the library is finalized. */
+    if (p11->n_evicted < p11->evicted_capacity)
+        p11->evicted[p11->n_evicted++] = handle;
+    pthread_mutex_unlock(&p11->evicted_lock);
 }
 
-void km_p11_bury(struct km_p11 *p11)
+void km_p11_destroy_evicted(struct km_p11 *p11)
 {
-    CK_OBJECT_HANDLE *graves;
+    CK_OBJECT_HANDLE *evicted;
     CK_SESSION_HANDLE session;
     size_t n;
 
-    pthread_mutex_lock(&p11->graves_lock);
-    graves = p11->graves;
-    n = p11->n_graves;
-    p11->graves = NULL;
-    p11->n_graves = p11->max_graves = 0;
-    pthread_mutex_unlock(&p11->graves_lock);
-    if (n > 0 && km_session_take(&p11->library, &session) == CKR_OK) {
+    pthread_mutex_lock(&p11->evicted_lock);
+    evicted = p11->evicted;
+    n = p11->n_evicted;
+    p11->evicted = NULL;
+    p11->n_evicted = 0;
+    p11->evicted_capacity = 0;
+    pthread_mutex_unlock(&p11->evicted_lock);
+    if (n > 0 && km_library_session_take(&p11->library, &session) == CKR_OK) {
         for (size_t i = 0; i < n; i++)
-            p11->library.f->C_DestroyObject(session, graves[i]);
-        km_session_give(&p11->library, session, CKR_OK);
+            p11->library.f->C_DestroyObject(session, evicted[i]);
+        km_library_session_release(&p11->library, session, CKR_OK);
     }
 
-    free(graves);
+    free(evicted);
 }
 
 /* --- loading --- */
 
-/* Native mode: the token object with this CKA_ID. */
+/* Finds the token object with this CKA_ID (native mode). */
 static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
                          const Kml__Metadata *metadata, const ProtobufCBinaryData *id,
                          CK_OBJECT_HANDLE *ret)
@@ -163,7 +168,7 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__M
                    const Kmh__Seal *seal, CK_OBJECT_HANDLE *ret)
 {
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_session_take(&p11->library, &session);
+    CK_RV rv = km_library_session_take(&p11->library, &session);
 
     if (rv != CKR_OK)
         return rv;
@@ -174,7 +179,7 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__M
     else
         rv = km_p11_unwrap_key(p11, session, set, metadata, &seal->key, false, ret);
 
-    km_session_give(&p11->library, session, rv);
+    km_library_session_release(&p11->library, session, rv);
     return rv;
 }
 
@@ -187,8 +192,8 @@ static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
     return rv == CKR_OK && key != KM_NO_OBJECT ? p11->library.f->C_DestroyObject(session, key) : rv;
 }
 
-enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                      struct km_error *error)
+enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Request *request,
+                                      struct km_p11_reply *ret, struct km_error *error)
 {
     enum km_backend_result result;
     CK_SESSION_HANDLE session;
@@ -199,30 +204,32 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
 
     (void)ret;
     error->rv = CKR_ARGUMENTS_BAD;
-    if (!call->object || !km_hsm_is_native(call->object))
+    if (!request->object || !km_hsm_is_native(request->object))
         return KM_BE_ARG;
 
-    km_key_cache_evict(p11->cache, call->object);
-    result = km_record_open(p11, call->object, &seal, &set, error);
+    km_key_cache_evict(p11->cache, request->object);
+    result = km_record_open(p11, request->object, &seal, &set, error);
     if (result != KM_BE_OK)
         return result;
 
-    metadata = kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data);
-    rv = metadata ? km_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
+    metadata =
+        kml__metadata__unpack(NULL, request->object->metadata.len, request->object->metadata.data);
+    rv = metadata ? km_library_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
         rv = destroy_native(p11, session, metadata, &seal->key);
-        if (rv != CKR_OK) /* another HSM's destroying it may have been cloned at the same time */
+        /* The same destruction may have been cloned from another HSM at that moment. */
+        if (rv != CKR_OK)
             rv = destroy_native(p11, session, metadata, &seal->key);
-        km_session_give(&p11->library, session, rv);
+        km_library_session_release(&p11->library, session, rv);
     }
 
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
     kmh__seal__free_unpacked(seal, NULL);
-    return km_p11_judge(p11, rv, "destroying a key", KM_BE_DENIED, error);
+    return km_p11_map_error(p11, rv, "destroying a key", KM_BE_DENIED, error);
 }
 
-/* Makes what is known about the key without asking the HSM. */
+/* Creates the cache entry from the metadata, without calling the HSM. */
 static struct km_loaded_key *describe(struct km_p11 *p11, const Kml__Metadata *metadata,
                                       const Kmh__Seal *seal, CK_OBJECT_HANDLE handle)
 {
@@ -233,7 +240,10 @@ static struct km_loaded_key *describe(struct km_p11 *p11, const Kml__Metadata *m
         return NULL;
 
     key->param_set = km_metadata_param_set(metadata);
-    key->len = key->param_set ? key->param_set->secret_len : modulus ? modulus->value.len : 0;
+    if (key->param_set)
+        key->len = key->param_set->secret_len;
+    else
+        key->len = modulus ? modulus->value.len : 0;
     key->has_ancestors = metadata->n_ancestors > 0;
     key->handle = handle;
     key->on_release =
@@ -258,7 +268,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
         return KM_BE_OK;
     }
 
-    km_p11_bury(p11);
+    km_p11_destroy_evicted(p11);
     result = km_record_open(p11, object, &seal, &set, error);
     if (result != KM_BE_OK)
         return result;
@@ -267,16 +277,16 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     if (km_fault_of(rv) == KM_FAULT_FULL) {
         km_key_cache_evict_idle(p11->cache, 0);
-        km_p11_bury(p11);
+        km_p11_destroy_evicted(p11);
         rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     }
 
     if (rv == CKR_OK && handle == KM_NO_OBJECT) {
-        km_error_set(error, "this HSM has not got the key (yet)");
+        km_error_set(error, "this HSM does not have the key, or has not received it yet");
         error->rv = CKR_KEY_HANDLE_INVALID;
         result = KM_BE_RETRY_OTHER;
     } else if (rv != CKR_OK) {
-        result = km_p11_judge(p11, rv, "loading a key", KM_BE_BAD_RECORD, error);
+        result = km_p11_map_error(p11, rv, "loading a key", KM_BE_BAD_RECORD, error);
     } else {
         key = describe(p11, metadata, seal, handle);
         result = key ? KM_BE_OK : KM_BE_NO_MEMORY;

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * New keys of an HSM: generated, imported, derived, unwrapped, moved to another key set. In wrap
- * mode all of them are session objects that live for a moment: wrapped, put into a record and
- * destroyed. The first use loads them by the way that every other use takes.
+ * Creates the records of new HSM keys: generated, imported, derived, or rewrapped under another
+ * key set. In wrap mode a new key is a short-lived session object that is wrapped into a record
+ * and destroyed; its first use loads it like any other key. Runs in the child process, on any
+ * thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -16,17 +17,17 @@
 #include <string.h>
 
 #define WRAPPED_MAX 16384
-#define VALUE_MAX 4096 /* bytes of an attribute that is read */
-#define SEMIBLOCK 8    /* wrapped keys come back in multiples of it */
+#define VALUE_MAX 4096 /* bytes of an attribute */
+#define SEMIBLOCK 8    /* the length of a wrapped key is a multiple of this */
 
 bool km_p11_is_native(const struct km_p11 *p11)
 {
     return p11->library.conf->quirks.mode == KM_HSM_NATIVE;
 }
 
-enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, struct km_error *error)
+enum km_backend_result km_p11_refuse(CK_RV rv, const char *reason, struct km_error *error)
 {
-    km_error_set(error, "%s", why);
+    km_error_set(error, "%s", reason);
     error->rv = rv;
     return KM_BE_UNSUPPORTED;
 }
@@ -36,24 +37,35 @@ bool km_p11_is_readable(const Kml__Metadata *metadata)
     return metadata->class_ != CKO_PRIVATE_KEY && km_metadata_is_readable(metadata);
 }
 
-const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Metadata *metadata)
+/* Returns the rule that the key violates, or NULL. */
+static const char *violated_rule(const struct km_p11 *p11, const Kml__Metadata *metadata)
 {
     if (metadata->class_ != CKO_PRIVATE_KEY && metadata->class_ != CKO_SECRET_KEY)
-        return "an HSM keeps private and secret keys only";
+        return "an HSM stores only private and secret keys";
     if (km_metadata_is_readable(metadata))
-        return "an HSM keeps no key that programs may read";
+        return "an HSM does not store keys whose value applications may read";
     if (metadata->is_session && km_p11_is_native(p11))
-        return "an HSM in native mode keeps no session keys";
+        return "an HSM in native mode does not store session keys";
     if (km_metadata_ulong(metadata, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
-        return "an HSM keeps secrets whose length is a multiple of 8 only";
+        return "an HSM stores only secret keys whose length is a multiple of 8 bytes";
 
     return NULL;
 }
 
-/* --- a key in the HSM becomes a record --- */
+bool km_p11_can_store(const struct km_p11 *p11, const Kml__Metadata *metadata,
+                      struct km_error *error)
+{
+    const char *rule = violated_rule(p11, metadata);
 
-/* Equal secrets wrap equally under one KEK, so all fingerprints come from KM_KR_SECRET, even if the
- * record uses another. It is the stricter KEK: what it unwraps is unextractable. */
+    if (rule)
+        km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT, "%s", rule);
+    return !rule;
+}
+
+/* --- building the record of an HSM key --- */
+
+/* Wrapping is deterministic under one KEK, so all fingerprints use KM_KR_SECRET, even if the
+ * record uses another KEK. It is the stricter one: keys that it unwraps are unextractable. */
 static bool needs_wrap_for_fingerprint(const Kml__Metadata *metadata)
 {
     return metadata->secret_id.len == KM_SECRET_ID_REQUESTED &&
@@ -89,12 +101,13 @@ CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
                                          &(ProtobufCBinaryData){len, wrapped}, ret);
 }
 
-CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                  Kml__Metadata *metadata, CK_OBJECT_HANDLE key, Kml__Object *ret)
+CK_RV km_p11_seal_and_test(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                           const struct km_keyset *set, Kml__Metadata *metadata,
+                           CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
     CK_RV rv = km_p11_seal(p11, session, set, metadata, key, ret);
 
-    return rv == CKR_OK ? km_record_try(p11, ret, NULL, key) : rv;
+    return rv == CKR_OK ? km_record_test(p11, ret, NULL, key) : rv;
 }
 
 CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
@@ -153,11 +166,11 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_attrs public_attrs = {.n = 0};
     struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
-    struct km_key_text text;
+    struct km_key_template_storage text;
     CK_RV rv;
 
-    km_attrs_bool(&public_attrs, CKA_VERIFY,
-                  true); /* and a session object, where the HSM has those */
+    /* CKA_TOKEN is left out, so the public key is a session object if the HSM supports those. */
+    km_attrs_bool(&public_attrs, CKA_VERIFY, true);
     if (mech->key_type == CKK_RSA) {
         km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
         if (exponent)
@@ -168,7 +181,8 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
     }
 
     km_key_template(p11->library.conf, metadata, km_p11_is_native(p11),
-                    km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED, &text, &attrs);
+                    km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &text,
+                    &attrs);
     rv = p11->library.f->C_GenerateKeyPair(session, &mechanism, public_attrs.list, public_attrs.n,
                                            attrs.list, attrs.n, &public, ret);
     if (rv != CKR_OK)
@@ -187,33 +201,35 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
         mech->key_type == CKK_AES ? CKM_AES_KEY_GEN : CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     struct km_attrs attrs = {.n = 0};
-    struct km_key_text text;
+    struct km_key_template_storage text;
     CK_RV rv;
 
     km_key_template(p11->library.conf, metadata, km_p11_is_native(p11),
-                    km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED, &text, &attrs);
+                    km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &text,
+                    &attrs);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     rv = p11->library.f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
     return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata) : rv;
 }
 
-/* That the HSM cannot wrap such a key is our way of keeping it, nothing that the program asked for:
- * it gets `rv`. */
-static enum km_backend_result not_kept(enum km_backend_result result, CK_RV rv,
-                                       struct km_error *error)
+/* Wrapping is how keymoot stores the key, not something that the application requested. If the
+ * HSM cannot wrap the key, the application therefore gets `rv` instead of the HSM's error. */
+static enum km_backend_result hide_wrap_error(enum km_backend_result result, CK_RV rv,
+                                              struct km_error *error)
 {
     if (result == KM_BE_UNSUPPORTED)
         error->rv = rv;
     return result;
 }
 
-/* Destroys what was only on its way into a record, or came to nothing. */
-static void clear_away(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                       CK_RV rv)
+/* Releases the session, and destroys `key` unless it is a native key that was stored
+ * successfully. */
+static void finish_creation(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+                            CK_RV rv)
 {
     if (key != KM_NO_OBJECT && (!km_p11_is_native(p11) || rv != CKR_OK))
         p11->library.f->C_DestroyObject(session, key);
-    km_session_give(&p11->library, session, rv);
+    km_library_session_release(&p11->library, session, rv);
 }
 
 static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech *mech,
@@ -222,63 +238,62 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
                                        struct km_error *error)
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
-    const char *why = km_p11_obstacle(p11, metadata);
     CK_SESSION_HANDLE session;
     struct km_keyset set;
     CK_RV rv;
 
-    if (why)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
-    if (!km_p11_set(p11, set_number, &set))
-        return km_p11_judge(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "making a key", KM_BE_UNAVAILABLE,
-                            error);
+    if (!km_p11_can_store(p11, metadata, error))
+        return KM_BE_UNSUPPORTED;
+    if (!km_p11_get_keyset(p11, set_number, &set))
+        return km_p11_map_error(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "generating a key",
+                                KM_BE_UNAVAILABLE, error);
 
-    rv = km_session_take(&p11->library, &session);
+    rv = km_library_session_take(&p11->library, &session);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "making a key", KM_BE_UNAVAILABLE, error);
+        return km_p11_map_error(p11, rv, "generating a key", KM_BE_UNAVAILABLE, error);
 
-    for (int tries = 0; tries < 2;
-         tries++) { /* SoftHSMv2 2.6.1 fails now and then under load (its issue 573) */
+    /* SoftHSMv2 2.6.1 fails sporadically under load (SoftHSMv2 issue 573). */
+    for (int tries = 0; tries < 2; tries++) {
         rv = public_metadata ? generate_pair(p11, session, mech, public_metadata, metadata, &key)
                              : generate_secret(p11, session, mech, metadata, &key);
-        if (km_fault_of(rv) != KM_FAULT_UNCLEAR || key != KM_NO_OBJECT)
+        if (km_fault_of(rv) != KM_FAULT_AMBIGUOUS || key != KM_NO_OBJECT)
             break;
     }
 
     if (key == KM_NO_OBJECT)
-        rv = km_p11_name_full(p11, rv);
+        rv = km_p11_detect_full_tpm(p11, rv);
     if (rv == CKR_OK)
-        rv = km_p11_keep(p11, session, &set, metadata, key, ret);
+        rv = km_p11_seal_and_test(p11, session, &set, metadata, key, ret);
 
-    clear_away(p11, session, key, rv);
-    return not_kept(km_p11_judge(p11, rv, "making a key", KM_BE_UNSUPPORTED, error),
-                    CKR_MECHANISM_INVALID, error);
+    finish_creation(p11, session, key, rv);
+    return hide_wrap_error(km_p11_map_error(p11, rv, "generating a key", KM_BE_UNSUPPORTED, error),
+                           CKR_MECHANISM_INVALID, error);
 }
 
-enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                       struct km_error *error)
+enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Request *request,
+                                       struct km_p11_reply *ret, struct km_error *error)
 {
-    const struct km_mech *mech = km_mech(call->mechanism);
+    const struct km_mech *mech = km_mech(request->mechanism);
     bool is_pair = mech && (mech->flags & CKF_GENERATE_KEY_PAIR) != 0;
     enum km_backend_result result;
 
     error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !call->metadata || is_pair != (call->public_metadata != NULL))
+    if (!mech || !request->metadata || is_pair != (request->public_metadata != NULL))
         return KM_BE_ARG;
 
-    result = generate(p11, mech, call->number, call->public_metadata, call->metadata, &ret->object,
-                      error);
+    result = generate(p11, mech, request->number, request->public_metadata, request->metadata,
+                      &ret->object, error);
     if (result != KM_BE_OK || !is_pair)
         return result;
-    if (km_metadata_string(&call->public_metadata->backend, "hsm") == KM_OK &&
-        km_metadata_pack(call->public_metadata, &ret->public_object.metadata) == KM_OK)
+    if (km_metadata_string(&request->public_metadata->backend, "hsm") == KM_OK &&
+        km_metadata_pack(request->public_metadata, &ret->public_object.metadata) == KM_OK)
         return KM_BE_OK;
 
     return KM_BE_NO_MEMORY;
 }
 
-bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
-                     size_t oid_len)
+bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
+                         size_t oid_len)
 {
     const struct km_mech *generator =
         km_mech(mech->key_type == CKK_EC_EDWARDS ? CKM_EC_EDWARDS_KEY_PAIR_GEN
@@ -289,13 +304,15 @@ bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8
     struct km_error error = {0};
     bool can = false;
 
-    if (km_p11_is_native(p11)) /* it would stay there; that the mechanism is listed has to do */
+    /* A trial key would stay in the HSM, so trust the mechanism list. */
+    if (km_p11_is_native(p11))
         return true;
     if (km_metadata_new(&public_metadata) == KM_OK && km_metadata_new(&metadata) == KM_OK &&
         km_metadata_put(public_metadata, CKA_EC_PARAMS, oid, oid_len) == KM_OK) {
         public_metadata->class_ = CKO_PUBLIC_KEY;
         metadata->class_ = CKO_PRIVATE_KEY;
-        public_metadata->key_type = metadata->key_type = mech->key_type;
+        public_metadata->key_type = mech->key_type;
+        metadata->key_type = mech->key_type;
         can = generate(p11, generator, 0, public_metadata, metadata, &object, &error) == KM_BE_OK;
     }
 
@@ -320,14 +337,14 @@ static void add_from_metadata(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE t
 }
 
 CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
-                    const Kmw__Template *secrets, bool is_token, enum km_key_fate fate,
-                    CK_OBJECT_HANDLE *ret)
+                    const Kmw__Template *secrets, bool is_token,
+                    enum km_key_disposition disposition, CK_OBJECT_HANDLE *ret)
 {
     const struct km_param_set *param_set = km_metadata_param_set(metadata);
     struct km_attrs attrs = {.n = 0};
-    struct km_key_text text;
+    struct km_key_template_storage text;
 
-    km_key_template(p11->library.conf, metadata, is_token, fate, &text, &attrs);
+    km_key_template(p11->library.conf, metadata, is_token, disposition, &text, &attrs);
     if (metadata->key_type == CKK_RSA) {
         add_from_metadata(metadata, CKA_MODULUS, &attrs);
         add_from_metadata(metadata, CKA_PUBLIC_EXPONENT, &attrs);
@@ -349,108 +366,111 @@ void km_p11_secrets_free(Kmw__Template *t)
         kmw__template__free_unpacked(t, NULL);
 }
 
-/* `secret` is what km_key_import and km_value_encode make. */
-static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number,
-                                      Kml__Metadata *metadata, const struct km_secret *secret,
-                                      Kml__Object *ret, struct km_error *error)
+/* `secret` is the output of km_key_import or km_value_encode. */
+static enum km_backend_result import_secret(struct km_p11 *p11, unsigned set_number,
+                                            Kml__Metadata *metadata, const struct km_secret *secret,
+                                            Kml__Object *ret, struct km_error *error)
 {
     Kmw__Template *secrets = kmw__template__unpack(NULL, secret->len, secret->data);
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
-    const char *why = km_p11_obstacle(p11, metadata);
     CK_SESSION_HANDLE session;
     struct km_keyset set;
     CK_RV rv = secrets ? CKR_OK : CKR_HOST_MEMORY;
 
-    if (rv == CKR_OK && !why)
-        rv = km_p11_set(p11, set_number, &set) ? km_session_take(&p11->library, &session)
-                                               : CKR_WRAPPING_KEY_HANDLE_INVALID;
-    if (rv == CKR_OK && !why) {
+    if (!km_p11_can_store(p11, metadata, error)) {
+        km_p11_secrets_free(secrets);
+        return KM_BE_UNSUPPORTED;
+    }
+
+    if (rv == CKR_OK && !km_p11_get_keyset(p11, set_number, &set))
+        rv = CKR_WRAPPING_KEY_HANDLE_INVALID;
+    if (rv == CKR_OK)
+        rv = km_library_session_take(&p11->library, &session);
+    if (rv == CKR_OK) {
         rv = km_p11_create(p11, session, metadata, secrets, km_p11_is_native(p11),
-                           km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED, &key);
+                           km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &key);
         if (rv == CKR_OK)
-            rv = km_p11_keep(p11, session, &set, metadata, key, ret);
-        clear_away(p11, session, key, rv);
+            rv = km_p11_seal_and_test(p11, session, &set, metadata, key, ret);
+        finish_creation(p11, session, key, rv);
     }
 
     km_p11_secrets_free(secrets);
-    if (why)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
-
-    return not_kept(km_p11_judge(p11, rv, "taking in a key", KM_BE_UNSUPPORTED, error),
-                    CKR_TEMPLATE_INCONSISTENT, error);
+    return hide_wrap_error(km_p11_map_error(p11, rv, "importing a key", KM_BE_UNSUPPORTED, error),
+                           CKR_TEMPLATE_INCONSISTENT, error);
 }
 
-enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     enum km_backend_result result = KM_BE_ARG;
 
     error->rv = CKR_TEMPLATE_INCOMPLETE;
-    if (call->metadata)
-        error->rv = km_key_import(&p11->crypto, call->metadata, call->secrets, call->n_secrets,
-                                  &secret, error);
+    if (request->metadata)
+        error->rv = km_key_import(&p11->crypto, request->metadata, request->secrets,
+                                  request->n_secrets, &secret, error);
     if (error->rv == CKR_OK)
-        result = take_in(p11, call->number, call->metadata, &secret, &ret->object, error);
+        result =
+            import_secret(p11, request->number, request->metadata, &secret, &ret->object, error);
 
     km_secret_free(&secret);
     return result;
 }
 
-/* --- the same key in another record --- */
+/* --- resealing and rewrapping --- */
 
-/* Unwrapped so that it can be wrapped again, wrapped under what `to` and the metadata of `call`
- * say. */
-static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to,
-                  const Kml__Metadata *old, const Kmh__Seal *seal, const Kmh__Call *call,
-                  Kml__Object *ret)
+/* Unwraps the key so that it can be wrapped again, and wraps it under the KEK that `to` and the
+ * request's metadata select. */
+static CK_RV rewrap(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to,
+                    const Kml__Metadata *old, const Kmh__Seal *seal, const Kmh__Request *request,
+                    Kml__Object *ret)
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_session_take(&p11->library, &session);
+    CK_RV rv = km_library_session_take(&p11->library, &session);
 
     if (rv != CKR_OK)
         return rv;
 
     rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
     if (rv == CKR_OK)
-        rv = km_p11_seal(p11, session, to, call->metadata, key, ret);
-    clear_away(p11, session, key, rv);
-    return rv == CKR_OK ? km_record_try(p11, ret, call->object, KM_NO_OBJECT) : rv;
+        rv = km_p11_seal(p11, session, to, request->metadata, key, ret);
+    finish_creation(p11, session, key, rv);
+    return rv == CKR_OK ? km_record_test(p11, ret, request->object, KM_NO_OBJECT) : rv;
 }
 
-/* The wrapped key stays as it is; only the tag is new. */
-static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh__Seal *seal,
-                      Kml__Metadata *metadata, Kml__Object *ret)
+/* Computes a new tag and leaves the wrapped key unchanged. */
+static CK_RV retag(struct km_p11 *p11, const struct km_keyset *set, const Kmh__Seal *seal,
+                   Kml__Metadata *metadata, Kml__Object *ret)
 {
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_session_take(&p11->library, &session);
+    CK_RV rv = km_library_session_take(&p11->library, &session);
 
     if (rv == CKR_OK) {
         rv = km_record_make(p11, session, set, metadata, seal->form, &seal->key, ret);
-        km_session_give(&p11->library, session, rv);
+        km_library_session_release(&p11->library, session, rv);
     }
 
-    return rv == CKR_OK ? km_record_try(p11, ret, NULL, KM_NO_OBJECT) : rv;
+    return rv == CKR_OK ? km_record_test(p11, ret, NULL, KM_NO_OBJECT) : rv;
 }
 
-/* The record of `call`, proved, and its metadata. */
-static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call,
+/* Authenticates the request's record and unpacks its metadata. */
+static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Request *request,
                                        Kml__Metadata **ret_metadata, Kmh__Seal **ret_seal,
                                        struct km_keyset *ret_set, struct km_error *error)
 {
     enum km_backend_result result;
 
     error->rv = CKR_ARGUMENTS_BAD;
-    if (!call->object || !call->metadata)
+    if (!request->object || !request->metadata)
         return KM_BE_ARG;
 
-    result = km_record_open(p11, call->object, ret_seal, ret_set, error);
+    result = km_record_open(p11, request->object, ret_seal, ret_set, error);
     if (result != KM_BE_OK)
         return result;
 
     *ret_metadata =
-        kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data);
+        kml__metadata__unpack(NULL, request->object->metadata.len, request->object->metadata.data);
     if (*ret_metadata)
         return KM_BE_OK;
 
@@ -458,11 +478,10 @@ static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call
     return KM_BE_NO_MEMORY;
 }
 
-enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
-    bool is_adopted = call->object && km_hsm_is_adopted(call->object);
-    const char *why = call->metadata && !is_adopted ? km_p11_obstacle(p11, call->metadata) : NULL;
+    bool is_adopted = request->object && km_hsm_is_adopted(request->object);
     enum km_backend_result result;
     Kmh__Seal *seal = NULL;
     struct km_keyset set;
@@ -470,54 +489,57 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
     bool is_native;
     CK_RV rv = CKR_OK;
 
-    if (why)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
+    if (request->metadata && !is_adopted && !km_p11_can_store(p11, request->metadata, error))
+        return KM_BE_UNSUPPORTED;
 
-    result = open_old(p11, call, &old, &seal, &set, error);
+    result = open_old(p11, request, &old, &seal, &set, error);
     if (result != KM_BE_OK)
         return result;
 
     is_native = seal->form == KMH__SEAL__FORM__NATIVE;
-    if (is_native && !km_bytes_are_equal(&seal->key, &call->metadata->id))
-        result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys",
+    if (is_native && !km_bytes_are_equal(&seal->key, &request->metadata->id))
+        result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode cannot copy keys",
                                error);
     else if (is_native || is_adopted ||
-             (km_record_kek(old, false) == km_record_kek(call->metadata, false) &&
-              !needs_wrap_for_fingerprint(call->metadata)))
-        rv = tag_anew(p11, &set, seal, call->metadata, &ret->object);
+             (km_record_kek(old, false) == km_record_kek(request->metadata, false) &&
+              !needs_wrap_for_fingerprint(request->metadata)))
+        rv = retag(p11, &set, seal, request->metadata, &ret->object);
     else /* the old record is extractable, so its key can be wrapped again */
-        rv = move(p11, &set, &set, old, seal, call, &ret->object);
+        rv = rewrap(p11, &set, &set, old, seal, request, &ret->object);
 
     kmh__seal__free_unpacked(seal, NULL);
     kml__metadata__free_unpacked(old, NULL);
-    return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_UNAVAILABLE, error)
-                              : result;
+    return result == KM_BE_OK
+               ? km_p11_map_error(p11, rv, "sealing a record", KM_BE_UNAVAILABLE, error)
+               : result;
 }
 
-enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
     struct km_keyset from;
     struct km_keyset to;
     Kmh__Seal *seal = NULL;
     Kml__Metadata *old;
     CK_RV rv;
-    enum km_backend_result result = open_old(p11, call, &old, &seal, &from, error);
+    enum km_backend_result result = open_old(p11, request, &old, &seal, &from, error);
 
     if (result != KM_BE_OK)
         return result;
-    if (!km_p11_set(p11, call->number, &to) ||
+    if (!km_p11_get_keyset(p11, request->number, &to) ||
         (seal->form == KMH__SEAL__FORM__RFC5649 &&
          from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
         km_error_set(error,
-                     "records of key set %u are moved by the HSM where the newer one was made",
+                     "records of key set %u can be rewrapped only by the HSM on which keymoot hsm "
+                     "rotate ran",
                      from.number);
         result = KM_BE_RETRY_OTHER;
     } else {
         rv = seal->form != KMH__SEAL__FORM__RFC5649
-                 ? tag_anew(p11, &to, seal, call->metadata, &ret->object)
-                 : move(p11, &from, &to, old, seal, call, &ret->object);
-        result = km_p11_judge(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, error);
+                 ? retag(p11, &to, seal, request->metadata, &ret->object)
+                 : rewrap(p11, &from, &to, old, seal, request, &ret->object);
+        result =
+            km_p11_map_error(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, error);
     }
 
     kmh__seal__free_unpacked(seal, NULL);
@@ -525,18 +547,18 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
     return result;
 }
 
-/* --- from other keys --- */
+/* --- deriving --- */
 
-/* A value that was made here becomes what the metadata wants: the program's to read, or a key of
- * the HSM. */
-static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call,
-                                        struct km_secret *value, struct km_answer *ret,
-                                        struct km_error *error)
+/* Returns a derived value in the reply if the application may read it, and otherwise imports it
+ * into the HSM. */
+static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *request,
+                                              struct km_secret *value, struct km_p11_reply *ret,
+                                              struct km_error *error)
 {
     struct km_secret sealed = KM_SECRET_EMPTY;
     enum km_backend_result result;
 
-    if (km_p11_is_readable(call->metadata) || call->metadata->class_ == CKO_DATA) {
+    if (km_p11_is_readable(request->metadata) || request->metadata->class_ == CKO_DATA) {
         ret->message.data.data = malloc(value->len);
         if (!ret->message.data.data)
             return KM_BE_NO_MEMORY;
@@ -546,19 +568,19 @@ static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call,
         return KM_BE_OK;
     }
 
-    error->rv = km_secret_describe(&p11->crypto, value, call->metadata);
+    error->rv = km_secret_describe(&p11->crypto, value, request->metadata);
     if (error->rv == CKR_OK)
         error->rv = km_value_encode(value, &sealed);
-    result = error->rv == CKR_OK
-                 ? take_in(p11, call->number, call->metadata, &sealed, &ret->object, error)
-                 : KM_BE_ARG;
+    result = error->rv == CKR_OK ? import_secret(p11, request->number, request->metadata, &sealed,
+                                                 &ret->object, error)
+                                 : KM_BE_ARG;
     km_secret_free(&sealed);
     return result;
 }
 
-/* Derives in the HSM and reads what came out: as many bytes as `ret` has. */
-static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded_key *base,
-                          CK_MECHANISM *mechanism, struct km_secret *ret)
+/* Derives a key in the HSM and reads its value, which must have ret->len bytes. */
+static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
+                           CK_MECHANISM *mechanism, struct km_secret *ret)
 {
     static const CK_ULONG class = CKO_SECRET_KEY;
     static const CK_ULONG type = CKK_GENERIC_SECRET;
@@ -567,7 +589,7 @@ static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded_key *base,
     CK_ULONG len = ret->len;
     CK_SESSION_HANDLE session;
     CK_ATTRIBUTE value;
-    CK_RV rv = km_session_take(&p11->library, &session);
+    CK_RV rv = km_library_session_take(&p11->library, &session);
 
     if (rv != CKR_OK)
         return rv;
@@ -587,12 +609,13 @@ static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded_key *base,
     if (key != KM_NO_OBJECT)
         p11->library.f->C_DestroyObject(session, key);
 
-    km_session_give(&p11->library, session, rv);
-    return km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11) ? CKR_MECHANISM_PARAM_INVALID
-                                                                      : rv;
+    km_library_session_release(&p11->library, session, rv);
+    return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11)
+               ? CKR_MECHANISM_PARAM_INVALID
+               : rv;
 }
 
-/* The shared secret, out of the HSM: every key derivation function is computed here. */
+/* The shared secret leaves the HSM, because all key derivation functions are computed here. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error)
 {
@@ -605,7 +628,7 @@ CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const s
     if (!base->param_set)
         return CKR_KEY_TYPE_INCONSISTENT;
 
-    /* Not every HSM checks this, and points of other curves reveal the private key (SP
+    /* Not every HSM checks this, and points on other curves reveal the private key (NIST SP
      * 800-56A 5.6.2.3). */
     if (!point || (base->key_type == CKK_EC && !km_ec_point_is_valid(base->param_set, point))) {
         km_error_set(error, "%s: public_data must be an uncompressed point on the key's curve",
@@ -617,7 +640,7 @@ CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const s
     if (km_secret_new(ret, base->param_set->secret_len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    return derive_there(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
+    return derive_in_hsm(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
 }
 
 static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded_key *base,
@@ -636,64 +659,65 @@ static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded_key *base,
     if (km_secret_new(ret, data->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    return derive_there(p11, base,
-                        is_cbc ? &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)}
-                               : &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)},
-                        ret);
+    return derive_in_hsm(p11, base,
+                         is_cbc ? &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)}
+                                : &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)},
+                         ret);
 }
 
-/* The new key's bytes from what the HSM made. */
+/* Computes the new key's value from the HSM's output. */
 static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param,
-                    const struct km_secret *made, const Kml__Metadata *metadata,
+                    const struct km_secret *derived, const Kml__Metadata *metadata,
                     struct km_secret *ret)
 {
-    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, made->len);
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, derived->len);
 
-    if (len == 0 || len > KM_DERIVED_MAX || (mech->scheme != KM_MS_ECDH && len > made->len))
+    if (len == 0 || len > KM_DERIVED_MAX || (mech->scheme != KM_MS_ECDH && len > derived->len))
         return CKR_KEY_SIZE_RANGE;
     if (km_secret_new(ret, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
     if (mech->scheme == KM_MS_ECDH)
-        return km_ecdh_finish(made, param, ret);
+        return km_ecdh_finish(derived, param, ret);
 
-    memcpy(ret->data, made->data, len);
+    memcpy(ret->data, derived->data, len);
     return CKR_OK;
 }
 
-enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
-    struct km_secret made = KM_SECRET_EMPTY;
+    struct km_secret derived = KM_SECRET_EMPTY;
     struct km_secret value = KM_SECRET_EMPTY;
-    const struct km_mech *mech = km_mech(call->mechanism);
+    const struct km_mech *mech = km_mech(request->mechanism);
     struct km_loaded_key *base = NULL;
     enum km_backend_result result;
     CK_RV rv;
 
     error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !call->object || !call->metadata || !call->param)
+    if (!mech || !request->object || !request->metadata || !request->param)
         return KM_BE_ARG;
     if (mech->scheme != KM_MS_ECDH && mech->scheme != KM_MS_ENCRYPT_DATA)
-        return km_p11_refuse(CKR_MECHANISM_INVALID,
-                             "keys of an HSM derive by ECDH and CKM_AES_..._ENCRYPT_DATA only",
-                             error);
+        return km_p11_refuse(
+            CKR_MECHANISM_INVALID,
+            "HSM keys support derivation only with ECDH and CKM_AES_..._ENCRYPT_DATA", error);
 
-    result = km_p11_load(p11, call->object, &base, error);
+    result = km_p11_load(p11, request->object, &base, error);
     if (result != KM_BE_OK)
         return result;
 
     if (mech->scheme == KM_MS_ECDH)
-        rv = km_p11_agree(p11, base, mech, call->param, &made, error);
+        rv = km_p11_agree(p11, base, mech, request->param, &derived, error);
     else
-        rv = encrypt_data(p11, base, mech, call->param, &made);
+        rv = encrypt_data(p11, base, mech, request->param, &derived);
     km_loaded_key_release(base);
-    result = km_p11_judge(p11, rv, "deriving a key", KM_BE_ARG, error);
+    result = km_p11_map_error(p11, rv, "deriving a key", KM_BE_ARG, error);
     if (result == KM_BE_OK) {
-        error->rv = finish(mech, call->param, &made, call->metadata, &value);
-        result = error->rv == CKR_OK ? hand_over(p11, call, &value, ret, error) : KM_BE_ARG;
+        error->rv = finish(mech, request->param, &derived, request->metadata, &value);
+        result =
+            error->rv == CKR_OK ? deliver_derived(p11, request, &value, ret, error) : KM_BE_ARG;
     }
 
     km_secret_free(&value);
-    km_secret_free(&made);
+    km_secret_free(&derived);
     return result;
 }

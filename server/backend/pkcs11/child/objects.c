@@ -1,88 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lists and removes token objects, and recognizes keymoot's own by their names:
- *
- *                    CKA_ID                     CKA_LABEL
- *     key set        keymoot:CLUSTER            keymoot CLUSTER NUMBER ROLE
- *     transport key  keymoot:CLUSTER:transport  keymoot CLUSTER transport
- *     native key     the object id              keymoot CLUSTER key HISTORY INDEX TIME
- *
- * No state; any thread.
+ * Lists and removes token objects. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/adopt.h"
 
 #include "common/util/clock.h"
 #include "server/object/metadata.h"
 
-#include <ctype.h>
-#include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define ID_PREFIX "keymoot:"
 #define FIND_STEP 256
 #define PAGE_OBJECTS 256
 #define PAGE_MS 500 /* a slow HSM returns shorter pages */
-
-/* --- names --- */
-
-size_t km_native_label(const char *cluster, const Kml__CreationMark *mark,
-                       char ret[KM_NATIVE_LABEL_SIZE])
-{
-    if (!mark)
-        return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE, "keymoot %s key", cluster);
-
-    return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE,
-                            "keymoot %s key %016" PRIx64 " %" PRIu64 " %" PRIu64, cluster,
-                            mark->history, mark->index, mark->time_s);
-}
-
-static void copy_text(const ProtobufCBinaryData *bytes, char ret[KM_NATIVE_LABEL_SIZE])
-{
-    size_t len = bytes->len < KM_NATIVE_LABEL_SIZE ? bytes->len : KM_NATIVE_LABEL_SIZE - 1;
-
-    if (len > 0)
-        memcpy(ret, bytes->data, len);
-    ret[len] = '\0';
-}
-
-enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
-                              Kml__CreationMark *ret_mark)
-{
-    Kml__CreationMark mark = KML__CREATION_MARK__INIT;
-    char text[KM_NATIVE_LABEL_SIZE];
-    char transport_id[KM_NATIVE_LABEL_SIZE];
-    char owner[65];
-    char word[16];
-
-    if (ret_mark)
-        *ret_mark = mark;
-
-    copy_text(&object->id, text);
-    snprintf(transport_id, sizeof(transport_id), ID_PREFIX "%s:transport", cluster);
-    if (strcmp(text, transport_id) == 0)
-        return KM_CREATOR_TRANSPORT;
-    if (strncmp(text, ID_PREFIX, strlen(ID_PREFIX)) == 0)
-        return KM_CREATOR_RESERVED;
-
-    copy_text(&object->cka_label, text);
-    int fields = sscanf(text, "keymoot%*1[ ]%64s %15s %16" SCNx64 " %19" SCNu64 " %19" SCNu64,
-                        owner, word, &mark.history, &mark.index, &mark.time_s);
-    if (fields < 2)
-        return KM_CREATOR_FOREIGN;
-    if (isdigit((unsigned char)word[0]) || strcmp(word, "transport") == 0)
-        return KM_CREATOR_RESERVED;
-    if (strcmp(word, "key") != 0)
-        return KM_CREATOR_FOREIGN;
-    if (strcmp(owner, cluster) != 0 || object->id.len != KM_OBJECT_ID_LEN ||
-        object->class_ == CKO_CERTIFICATE)
-        return KM_CREATOR_RESERVED;
-
-    if (ret_mark && fields == 5)
-        *ret_mark = mark;
-    return KM_CREATOR_NATIVE;
-}
 
 /* --- reading --- */
 
@@ -203,9 +133,9 @@ CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmO
     return is_same && km_object_flag(object, CKA_TOKEN) ? CKR_OK : CKR_OBJECT_HANDLE_INVALID;
 }
 
-CK_RV km_answer_pack(struct km_answer *answer, const ProtobufCMessage *message)
+CK_RV km_p11_reply_pack(struct km_p11_reply *reply, const ProtobufCMessage *message)
 {
-    ProtobufCBinaryData *data = &answer->message.data;
+    ProtobufCBinaryData *data = &reply->message.data;
 
     data->data = malloc(protobuf_c_message_get_packed_size(message) + 1);
     if (!data->data)
@@ -215,10 +145,10 @@ CK_RV km_answer_pack(struct km_answer *answer, const ProtobufCMessage *message)
     return CKR_OK;
 }
 
-/* --- calls --- */
+/* --- requests --- */
 
 static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t after,
-                       struct km_answer *ret)
+                       struct km_p11_reply *ret)
 {
     Kmw__HsmListReply page = KMW__HSM_LIST_REPLY__INIT;
     Kmw__HsmObject *objects[PAGE_OBJECTS];
@@ -243,7 +173,7 @@ static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t a
         rv = km_object_names_read(&(struct km_hsm_object){p11, session, handles[i]}, names);
         if (rv == CKR_OK)
             objects[page.n_objects++] = &names->message;
-        else if (rv == CKR_OBJECT_HANDLE_INVALID || km_p11_is_well(p11))
+        else if (rv == CKR_OBJECT_HANDLE_INVALID || km_p11_is_healthy(p11))
             rv = CKR_OK;
 
         if (page.n_objects == PAGE_OBJECTS || km_now_ms() >= deadline_ms)
@@ -251,43 +181,44 @@ static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t a
     }
 
     if (rv == CKR_OK)
-        rv = km_answer_pack(ret, &page.base);
+        rv = km_p11_reply_pack(ret, &page.base);
     free(handles);
     free(storage);
     return rv;
 }
 
-enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                   struct km_error *error)
+enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Request *request,
+                                   struct km_p11_reply *ret, struct km_error *error)
 {
     CK_SESSION_HANDLE session;
-    CK_RV rv = call->token_object ? km_session_take(&p11->library, &session) : CKR_ARGUMENTS_BAD;
+    CK_RV rv = request->token_object ? km_library_session_take(&p11->library, &session)
+                                     : CKR_ARGUMENTS_BAD;
 
     if (rv == CKR_OK) {
-        rv = list_page(p11, session, call->token_object->handle, ret);
-        km_session_give(&p11->library, session, rv);
+        rv = list_page(p11, session, request->token_object->handle, ret);
+        km_library_session_release(&p11->library, session, rv);
     }
 
-    return km_p11_judge(p11, rv, "listing objects", KM_BE_DENIED, error);
+    return km_p11_map_error(p11, rv, "listing objects", KM_BE_DENIED, error);
 }
 
-enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
     struct km_hsm_object object = {.p11 = p11};
-    CK_RV rv =
-        call->token_object ? km_session_take(&p11->library, &object.session) : CKR_ARGUMENTS_BAD;
+    CK_RV rv = request->token_object ? km_library_session_take(&p11->library, &object.session)
+                                     : CKR_ARGUMENTS_BAD;
 
     (void)ret;
     if (rv == CKR_OK) {
-        object.handle = call->token_object->handle;
-        rv = km_object_check_listed(&object, call->token_object);
+        object.handle = request->token_object->handle;
+        rv = km_object_check_listed(&object, request->token_object);
         if (rv == CKR_OK)
             rv = p11->library.f->C_DestroyObject(object.session, object.handle);
-        km_session_give(&p11->library, object.session, rv);
+        km_library_session_release(&p11->library, object.session, rv);
     }
 
     if (rv == CKR_OBJECT_HANDLE_INVALID)
         return km_p11_refuse(rv, "the object has changed or is gone; repeat the command", error);
-    return km_p11_judge(p11, rv, "destroying an object", KM_BE_DENIED, error);
+    return km_p11_map_error(p11, rv, "destroying an object", KM_BE_DENIED, error);
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One operation with a key in the HSM. What surrounds the key is done here: hashes, the DigestInfo
- * of PKCS#1 v1.5, so HSMs need only the bare mechanisms, and the same ones for every hash.
+ * Cryptographic operations with a key in the HSM, and the list of supported mechanisms. Hashing
+ * and the DigestInfo of PKCS#1 v1.5 are computed here, so an HSM needs only the raw mechanisms,
+ * whatever the hash. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -10,13 +11,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define OUT_EXTRA \
-    1024 /* bytes that a result may be longer than the input: signatures, padding, tags */
+#define OUT_EXTRA 1024 /* bytes by which a result may exceed its input */
 #define INFO_MAX 1024
-#define MECHS_MAX 1024 /* that an HSM lists */
+#define MECHS_MAX 1024 /* in an HSM's mechanism list */
 
-/* The mechanism behind `mech` in an HSM, or CK_UNAVAILABLE_INFORMATION. */
-static CK_MECHANISM_TYPE bare(const struct km_hsm_conf *conf, const struct km_mech *mech)
+/* Returns the HSM's mechanism that implements `mech`, or CK_UNAVAILABLE_INFORMATION. */
+static CK_MECHANISM_TYPE hsm_mechanism(const struct km_hsm_conf *conf, const struct km_mech *mech)
 {
     switch (mech->scheme) {
     case KM_MS_PKCS1:
@@ -63,13 +63,14 @@ static CK_MECHANISM_TYPE bare(const struct km_hsm_conf *conf, const struct km_me
     }
 }
 
-CK_RV km_p11_plan(const struct km_hsm_conf *conf, const struct km_mech *mech,
-                  const Kmw__Mechanism *param, bool is_part, struct km_plan *ret)
+CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km_mech *mech,
+                                 const Kmw__Mechanism *param, bool is_part,
+                                 struct km_p11_mechanism *ret)
 {
     CK_MECHANISM *m = &ret->mechanism;
 
     memset(ret, 0, sizeof(*ret));
-    m->mechanism = bare(conf, mech);
+    m->mechanism = hsm_mechanism(conf, mech);
     if (m->mechanism == CK_UNAVAILABLE_INFORMATION)
         return CKR_MECHANISM_INVALID;
 
@@ -104,7 +105,7 @@ CK_RV km_p11_plan(const struct km_hsm_conf *conf, const struct km_mech *mech,
         m->pParameter = param->iv.data;
         m->ulParameterLen = param->iv.len;
         return CKR_OK;
-    case KM_MS_MESSAGE: /* HSMs of PKCS#11 2.40 know plain Ed25519 only */
+    case KM_MS_MESSAGE: /* PKCS#11 2.40 HSMs support only pure Ed25519 */
         m->pParameter = NULL;
         return param->context.len == 0 && !param->is_prehashed ? CKR_OK
                                                                : CKR_MECHANISM_PARAM_INVALID;
@@ -118,7 +119,7 @@ CK_RV km_p11_plan(const struct km_hsm_conf *conf, const struct km_mech *mech,
     }
 }
 
-/* What goes into the HSM: the message, its hash, or that in a DigestInfo. */
+/* Computes the HSM's input: the message, its hash, or the hash in a DigestInfo. */
 static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__Use *use, uint8_t buffer[INFO_MAX],
                         const uint8_t **ret, size_t *ret_len)
@@ -140,7 +141,7 @@ static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded_key *ke
         memcpy(buffer + len, *ret, *ret_len);
         *ret = buffer;
         *ret_len += len;
-    } else if (mech->scheme == KM_MS_RAW) { /* a number as long as the modulus */
+    } else if (mech->scheme == KM_MS_RAW) { /* left-padded to the length of the modulus */
         if (*ret_len > key->len || key->len > INFO_MAX)
             return CKR_DATA_LEN_RANGE;
 
@@ -154,15 +155,15 @@ static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded_key *ke
         *ret = buffer;
     }
 
-    if (mech->scheme == KM_MS_ECDSA &&
-        *ret_len > key->len) /* the leftmost bits count (PKCS#11 v3.2 6.3.12) */
+    /* Only the leftmost bits are used (PKCS#11 v3.2 6.3.12). */
+    if (mech->scheme == KM_MS_ECDSA && *ret_len > key->len)
         *ret_len = key->len;
     return CKR_OK;
 }
 
 static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                 struct km_plan *plan, const Kmw__Use *use, const uint8_t *data, size_t len,
-                 uint8_t *out, CK_ULONG *out_len)
+                 struct km_p11_mechanism *translated, const Kmw__Use *use, const uint8_t *data,
+                 size_t len, uint8_t *out, CK_ULONG *out_len)
 {
     const CK_FUNCTION_LIST *f = p11->library.f;
     CK_BYTE *in = (CK_BYTE *)(uintptr_t)data;
@@ -170,20 +171,21 @@ static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
 
     switch (use->operation) {
     case KMW__USE__OPERATION__SIGN:
-        rv = f->C_SignInit(session, &plan->mechanism, key);
-        return rv == CKR_OK ? f->C_Sign(session, in, len, out, out_len) : km_p11_name_full(p11, rv);
+        rv = f->C_SignInit(session, &translated->mechanism, key);
+        return rv == CKR_OK ? f->C_Sign(session, in, len, out, out_len)
+                            : km_p11_detect_full_tpm(p11, rv);
     case KMW__USE__OPERATION__VERIFY:
-        rv = f->C_VerifyInit(session, &plan->mechanism, key);
+        rv = f->C_VerifyInit(session, &translated->mechanism, key);
         *out_len = 0;
         return rv == CKR_OK ? f->C_Verify(session, in, len, use->signature.data, use->signature.len)
                             : rv;
     case KMW__USE__OPERATION__ENCRYPT:
-        rv = f->C_EncryptInit(session, &plan->mechanism, key);
+        rv = f->C_EncryptInit(session, &translated->mechanism, key);
         return rv == CKR_OK ? f->C_Encrypt(session, in, len, out, out_len) : rv;
     case KMW__USE__OPERATION__DECRYPT:
-        rv = f->C_DecryptInit(session, &plan->mechanism, key);
+        rv = f->C_DecryptInit(session, &translated->mechanism, key);
         return rv == CKR_OK ? f->C_Decrypt(session, in, len, out, out_len)
-                            : km_p11_name_full(p11, rv);
+                            : km_p11_detect_full_tpm(p11, rv);
     default:
         return CKR_FUNCTION_NOT_SUPPORTED;
     }
@@ -197,10 +199,11 @@ static CK_RV apply(struct km_p11 *p11, const struct km_loaded_key *key, const st
     uint8_t *out = NULL;
     CK_SESSION_HANDLE session;
     const uint8_t *data;
-    struct km_plan plan;
+    struct km_p11_mechanism translated;
     CK_ULONG out_len;
     size_t len;
-    CK_RV rv = km_p11_plan(p11->library.conf, mech, use->mechanism, use->is_part, &plan);
+    CK_RV rv = km_p11_translate_mechanism(p11->library.conf, mech, use->mechanism, use->is_part,
+                                          &translated);
 
     if (rv == CKR_OK)
         rv = make_input(p11, key, mech, use, buffer, &data, &len);
@@ -211,9 +214,9 @@ static CK_RV apply(struct km_p11 *p11, const struct km_loaded_key *key, const st
     out = malloc(out_len);
     rv = out ? km_operation_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
-        rv = run(p11, session, key->handle, &plan, use, len > 0 ? data : nothing, len, out,
+        rv = run(p11, session, key->handle, &translated, use, len > 0 ? data : nothing, len, out,
                  &out_len);
-        km_operation_session_give(&p11->library, session, rv);
+        km_operation_session_release(&p11->library, session, rv);
     }
 
     if (rv == CKR_OK && out_len > 0)
@@ -223,85 +226,86 @@ static CK_RV apply(struct km_p11 *p11, const struct km_loaded_key *key, const st
     return rv;
 }
 
-/* A well HSM that has only a general error to say means the data. */
-static CK_RV wrong_data(Kmw__Use__Operation operation)
+/* A general error from a healthy HSM means that the input was invalid. */
+static CK_RV invalid_input_rv(Kmw__Use__Operation operation)
 {
-    return operation == KMW__USE__OPERATION__DECRYPT  ? CKR_ENCRYPTED_DATA_INVALID
-           : operation == KMW__USE__OPERATION__VERIFY ? CKR_SIGNATURE_INVALID
-                                                      : CKR_DATA_LEN_RANGE;
+    if (operation == KMW__USE__OPERATION__DECRYPT)
+        return CKR_ENCRYPTED_DATA_INVALID;
+    return operation == KMW__USE__OPERATION__VERIFY ? CKR_SIGNATURE_INVALID : CKR_DATA_LEN_RANGE;
 }
 
-enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                  struct km_error *error)
+enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Request *request,
+                                  struct km_p11_reply *ret, struct km_error *error)
 {
-    const struct km_mech *mech = km_mech(call->mechanism);
+    const struct km_mech *mech = km_mech(request->mechanism);
     struct km_loaded_key *key = NULL;
     enum km_backend_result result;
     CK_RV rv = CKR_OK;
 
-    if (!mech || !call->object || !call->use || !call->use->mechanism) {
+    if (!mech || !request->object || !request->use || !request->use->mechanism) {
         error->rv = CKR_MECHANISM_INVALID;
         return KM_BE_ARG;
     }
 
-    for (int round = 0; round < 2;
-         round++) { /* a handle or a session that went stale costs one more */
-        result = km_p11_load(p11, call->object, &key, error);
+    /* Retry once after a stale key handle or session. */
+    for (int round = 0; round < 2; round++) {
+        result = km_p11_load(p11, request->object, &key, error);
         if (result != KM_BE_OK)
             return result;
 
         rv = km_mech_accepts_key_type(mech, key->key_type)
-                 ? apply(p11, key, mech, call->use, &ret->message.data)
+                 ? apply(p11, key, mech, request->use, &ret->message.data)
                  : CKR_KEY_TYPE_INCONSISTENT;
         km_loaded_key_release(key);
         if (km_fault_of(rv) == KM_FAULT_STALE_KEY)
-            km_key_cache_evict(p11->cache, call->object);
+            km_key_cache_evict(p11->cache, request->object);
         else if (km_fault_of(rv) != KM_FAULT_STALE_SESSION)
             break;
     }
 
-    if (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11))
-        rv = wrong_data(call->use->operation);
-    return km_p11_judge(p11, rv, "using a key", KM_BE_UNAVAILABLE, error);
+    if (km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11))
+        rv = invalid_input_rv(request->use->operation);
+    return km_p11_map_error(p11, rv, "using a key", KM_BE_UNAVAILABLE, error);
 }
 
-/* --- what there is --- */
+/* --- supported mechanisms --- */
 
-/* HSMs list mechanisms that make keys which they cannot wrap: Ed25519 in SoftHSMv2. One is made and
- * wrapped to see. */
-static bool can_keep(struct km_p11 *p11, const struct km_mech *mech)
+/* Some HSMs generate keys that they cannot wrap, as SoftHSMv2 does with Ed25519. A trial key
+ * shows whether this one can. Signature mechanisms are exempt, because adopted keys need no
+ * wrapping. */
+static bool can_store(struct km_p11 *p11, const struct km_mech *mech)
 {
-    static const CK_KEY_TYPE doubtful[] = {CKK_EC_EDWARDS, CKK_EC_MONTGOMERY};
+    static const CK_KEY_TYPE needs_trial[] = {CKK_EC_EDWARDS, CKK_EC_MONTGOMERY};
     static const char *const oids[] = {"\x06\x03\x2b\x65\x70", "\x06\x03\x2b\x65\x6e"};
 
-    for (size_t i = 0; i < sizeof(doubtful) / sizeof(doubtful[0]); i++)
-        if (mech->key_type == doubtful[i] &&
-            !(mech->flags & CKF_SIGN)) /* adopted keys need no wrapping */
-            return km_p11_can_make(p11, mech, (const uint8_t *)oids[i], 5);
+    for (size_t i = 0; i < sizeof(needs_trial) / sizeof(needs_trial[0]); i++)
+        if (mech->key_type == needs_trial[i] && !(mech->flags & CKF_SIGN))
+            return km_p11_can_generate(p11, mech, (const uint8_t *)oids[i], 5);
 
     return true;
 }
 
-/* Public halves are used here in software: verifying and encrypting needs nothing of the HSM. */
-static CK_FLAGS flags_of(const struct km_mech *mech, CK_FLAGS there)
+/* Combines our flags with the HSM's. Public key operations run in software and need no HSM
+ * support. */
+static CK_FLAGS flags_of(const struct km_mech *mech, CK_FLAGS hsm_flags)
 {
-    CK_FLAGS flags = mech->flags & there;
+    CK_FLAGS flags = mech->flags & hsm_flags;
     CK_FLAGS made = CKF_GENERATE | CKF_GENERATE_KEY_PAIR;
 
-    if (!km_p11_wraps_by(mech))
+    if (!km_p11_can_wrap_with(mech))
         flags &= ~(CK_FLAGS)CKF_WRAP;
     if (km_key_type_is_asymmetric(mech->key_type) && flags != 0)
         flags |= mech->flags & (CKF_VERIFY | CKF_ENCRYPT | CKF_VERIFY_RECOVER | CKF_MESSAGE_VERIFY);
     if ((flags & CKF_SIGN) != 0)
         flags |= mech->flags & (CKF_SIGN_RECOVER | CKF_MESSAGE_SIGN | CKF_MULTI_MESSAGE);
-    if ((mech->flags & made) != 0 && (there & made) != 0)
+    if ((mech->flags & made) != 0 && (hsm_flags & made) != 0)
         flags |= mech->flags & made;
-    return flags != 0 ? flags | (mech->flags &
-                                 (CKF_EC_F_P | CKF_EC_OID | CKF_EC_CURVENAME | CKF_EC_UNCOMPRESS))
-                      : 0;
+    if (flags != 0)
+        flags |= mech->flags & (CKF_EC_F_P | CKF_EC_OID | CKF_EC_CURVENAME | CKF_EC_UNCOMPRESS);
+    return flags;
 }
 
-/* Libraries may log each question after another mechanism as an error. */
+/* Some libraries log an error for each query about a mechanism that they do not list. */
 static bool is_listed(const CK_MECHANISM_TYPE *list, CK_ULONG n, CK_MECHANISM_TYPE type)
 {
     for (CK_ULONG i = 0; i < n; i++)
@@ -310,41 +314,41 @@ static bool is_listed(const CK_MECHANISM_TYPE *list, CK_ULONG n, CK_MECHANISM_TY
     return false;
 }
 
-enum km_backend_result km_p11_offers(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+enum km_backend_result km_p11_mechanisms(struct km_p11 *p11, Kmh__Request *request,
+                                         struct km_p11_reply *ret, struct km_error *error)
 {
-    CK_MECHANISM_TYPE there[MECHS_MAX];
-    CK_ULONG n_there = MECHS_MAX;
+    CK_MECHANISM_TYPE hsm_list[MECHS_MAX];
+    CK_ULONG n_hsm_list = MECHS_MAX;
     size_t n;
     const struct km_mech *mechs = km_mechs(&n);
-    Kmh__Offer **offers = calloc(n, sizeof(*offers));
+    Kmh__Mechanism **mechanisms = calloc(n, sizeof(*mechanisms));
 
-    (void)call;
-    ret->message.offers = offers;
-    error->rv = p11->library.f->C_GetMechanismList(p11->library.slot, there, &n_there);
+    (void)request;
+    ret->message.mechanisms = mechanisms;
+    error->rv = p11->library.f->C_GetMechanismList(p11->library.slot, hsm_list, &n_hsm_list);
     if (error->rv != CKR_OK)
-        return km_p11_judge(p11, error->rv, "listing mechanisms", KM_BE_UNAVAILABLE, error);
+        return km_p11_map_error(p11, error->rv, "listing mechanisms", KM_BE_UNAVAILABLE, error);
 
-    for (size_t i = 0; i < n && offers; i++) {
-        CK_MECHANISM_TYPE type = bare(p11->library.conf, &mechs[i]);
+    for (size_t i = 0; i < n && mechanisms; i++) {
+        CK_MECHANISM_TYPE type = hsm_mechanism(p11->library.conf, &mechs[i]);
         CK_MECHANISM_INFO info;
-        Kmh__Offer *offer;
-        if (!is_listed(there, n_there, type) || (mechs[i].flags & CKF_DIGEST) != 0 ||
+        Kmh__Mechanism *entry;
+        if (!is_listed(hsm_list, n_hsm_list, type) || (mechs[i].flags & CKF_DIGEST) != 0 ||
             p11->library.f->C_GetMechanismInfo(p11->library.slot, type, &info) != CKR_OK ||
-            flags_of(&mechs[i], info.flags) == 0 || !can_keep(p11, &mechs[i]))
+            flags_of(&mechs[i], info.flags) == 0 || !can_store(p11, &mechs[i]))
             continue;
 
-        offer = malloc(sizeof(*offer));
-        if (!offer)
+        entry = malloc(sizeof(*entry));
+        if (!entry)
             return KM_BE_NO_MEMORY;
 
-        kmh__offer__init(offer);
-        offer->mechanism = mechs[i].type;
-        offer->flags = flags_of(&mechs[i], info.flags);
-        offer->min = mechs[i].min; /* the HSM's own numbers come in whatever unit its maker chose */
-        offer->max = mechs[i].max;
-        offers[ret->message.n_offers++] = offer;
+        kmh__mechanism__init(entry);
+        entry->mechanism = mechs[i].type;
+        entry->flags = flags_of(&mechs[i], info.flags);
+        entry->min = mechs[i].min; /* vendors report key sizes in different units */
+        entry->max = mechs[i].max;
+        mechanisms[ret->message.n_mechanisms++] = entry;
     }
 
-    return offers ? KM_BE_OK : KM_BE_NO_MEMORY;
+    return mechanisms ? KM_BE_OK : KM_BE_NO_MEMORY;
 }

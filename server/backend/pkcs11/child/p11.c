@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Where the HSM's library is: opens it, takes calls, says what the HSM's answers mean, and knows
- * whether it is well. An HSM that went away is not mended here: the process ends and a new one
- * starts from the beginning, which is the only thing that works with every library.
+ * Opens the HSM in the child process, dispatches requests, maps the library's errors to back-end
+ * results, and checks the HSM's health. A failed HSM is not recovered here: the process exits
+ * and the supervisor starts a new one, which is the only method that works with every library.
+ * Any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -20,10 +21,10 @@
 #include <time.h>
 
 #define CACHE_KEYS 4096
-#define LOOK_MS 1000       /* between two looks for key sets that were not there */
-#define LOOK_AGAIN_MS 5000 /* between two looks for new ones that no record has named yet */
+#define SCAN_MIN_MS 1000    /* minimum interval between scans for a missing key set */
+#define SCAN_PERIOD_MS 5000 /* interval between periodic scans for new key sets */
 #define NONCE_LEN 32
-#define TURN_MS 1000 /* for a TPM that is busy; less than the server waits for an answer */
+#define TPM_WAIT_MS 1000 /* wait for a busy TPM; less than the parent's timeout */
 
 /* --- key sets --- */
 
@@ -43,7 +44,7 @@ static bool is_set_intact(struct km_p11 *p11, const struct km_keyset *set)
     uint8_t check[KM_KEYSET_CHECK_LEN];
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_session_take(&p11->library, &session);
+    CK_RV rv = km_library_session_take(&p11->library, &session);
 
     if (rv != CKR_OK)
         return false;
@@ -51,20 +52,20 @@ static bool is_set_intact(struct km_p11 *p11, const struct km_keyset *set)
     for (int role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++)
         if (set->keys[role] != KM_NO_OBJECT)
             rv = p11->library.f->C_GetAttributeValue(session, set->keys[role], &attr, 1);
-    km_session_give(&p11->library, session, rv);
+    km_library_session_release(&p11->library, session, rv);
 
     if (rv == CKR_OK)
         rv = km_keyset_check_value(&p11->library, KM_KR_MAC, set->keys[KM_KR_MAC], check);
     return rv == CKR_OK && memcmp(check, set->id, sizeof(check)) == 0;
 }
 
-static CK_RV look_for_sets(struct km_p11 *p11)
+static CK_RV scan_keysets(struct km_p11 *p11)
 {
     struct km_keysets found;
 
     pthread_mutex_lock(&p11->scan_lock);
     CK_RV rv = km_keysets_find(&p11->library, &p11->sets, &found);
-    atomic_store(&p11->looked_ms, km_now_ms());
+    atomic_store(&p11->scanned_ms, km_now_ms());
 
     if (rv == CKR_OK) {
         pthread_rwlock_wrlock(&p11->lock);
@@ -76,56 +77,60 @@ static CK_RV look_for_sets(struct km_p11 *p11)
     return rv;
 }
 
-bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret)
+bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *ret)
 {
     if (get_set(p11, number, ret))
         return true;
-    if (km_now_ms() < atomic_load(&p11->looked_ms) + LOOK_MS)
+    if (km_now_ms() < atomic_load(&p11->scanned_ms) + SCAN_MIN_MS)
         return false;
 
-    return look_for_sets(p11) == CKR_OK && get_set(p11, number, ret);
+    return scan_keysets(p11) == CKR_OK && get_set(p11, number, ret);
 }
 
 /* --- health --- */
 
-/* A session key goes on signing in SoftHSMv2 when its token is gone, so it proves nothing; these
- * do. NULL: none. */
-static const char *find_trouble(struct km_p11 *p11)
+/* Tests the token and its key set. A cached key would not do: SoftHSMv2 continues to sign with a
+ * session key after its token has been removed. */
+static bool check_health(struct km_p11 *p11, struct km_error *error)
 {
-    static const char *const sick = "the HSM does not answer as it should";
     struct km_keyset set;
     CK_TOKEN_INFO info;
 
-    if (!get_set(p11, 0, &set) ||
-        p11->library.f->C_GetTokenInfo(p11->library.slot, &info) != CKR_OK)
-        return sick;
-    if (km_token_trouble(&info))
-        return km_token_trouble(&info);
+    if (get_set(p11, 0, &set) &&
+        p11->library.f->C_GetTokenInfo(p11->library.slot, &info) == CKR_OK) {
+        if (km_library_check_token(&info, error) != KM_OK)
+            return false;
+        if (is_set_intact(p11, &set))
+            return true;
+    }
 
-    return is_set_intact(p11, &set) ? NULL : sick;
+    km_error_set(error, "the HSM failed its health check");
+    return false;
 }
 
-bool km_p11_is_well(struct km_p11 *p11)
+bool km_p11_is_healthy(struct km_p11 *p11)
 {
-    return !find_trouble(p11);
+    return check_health(p11, NULL);
 }
 
-CK_RV km_p11_name_full(const struct km_p11 *p11, CK_RV rv)
+CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv)
 {
-    /* If it is the first call of a process, it is something else. */
-    return km_fault_of(rv) == KM_FAULT_UNCLEAR && atomic_load(&p11->has_served) ? CKR_DEVICE_MEMORY
-                                                                                : rv;
+    /* If the TPM has not served a request in this process yet, it cannot be full. */
+    return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && atomic_load(&p11->has_served)
+               ? CKR_DEVICE_MEMORY
+               : rv;
 }
 
-enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *what,
-                                    enum km_backend_result if_well, struct km_error *error)
+enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
+                                        enum km_backend_result if_healthy, struct km_error *error)
 {
     enum km_backend_result result;
 
     if (rv == KM_CKR_RECORD_FAILED) {
         km_error_set(
-            error, "%s: the new record does not load as the same key in this HSM, and was dropped",
-            what);
+            error,
+            "%s: the new record was discarded because it does not load as the same key in this HSM",
+            action);
         error->rv = CKR_FUNCTION_FAILED;
         return KM_BE_BAD_RECORD;
     }
@@ -135,20 +140,19 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
         error->rv = CKR_OK;
         return KM_BE_OK;
     case KM_FAULT_INPUT:
-        if (rv == CKR_ARGUMENTS_BAD) { /* all arguments but these are ours */
+        if (rv == CKR_ARGUMENTS_BAD) { /* keymoot chose all other arguments */
             rv = CKR_MECHANISM_PARAM_INVALID;
-            km_error_set(error, "%s: the HSM does not take these parameters of the mechanism",
-                         what);
+            km_error_set(error, "%s: the HSM does not accept these mechanism parameters", action);
         }
 
         error->rv = rv;
         return KM_BE_ARG;
-    case KM_FAULT_STALE_KEY: /* loaded anew and stale again: an HSM that is about to be found away,
-                                never the program's fault */
+    case KM_FAULT_STALE_KEY:
+        /* Stale again after a reload: the HSM is failing, and the application is not at fault. */
         result = KM_BE_RETRY_OTHER;
         break;
-    case KM_FAULT_UNCLEAR:
-        result = km_p11_is_well(p11) ? if_well : KM_BE_UNAVAILABLE;
+    case KM_FAULT_AMBIGUOUS:
+        result = km_p11_is_healthy(p11) ? if_healthy : KM_BE_UNAVAILABLE;
         break;
     case KM_FAULT_FULL:
         result = rv == CKR_HOST_MEMORY ? KM_BE_NO_MEMORY : KM_BE_NO_SPACE;
@@ -165,11 +169,11 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
     }
 
     error->rv = rv;
-    km_error_set(error, "%s: the HSM says %s", what, km_fault_text(rv));
+    km_error_set(error, "%s: the HSM returned %s", action, km_fault_text(rv));
     return result;
 }
 
-/* --- calls that need nothing of the other files --- */
+/* --- status and maintenance requests --- */
 
 static char *text_of(const CK_UTF8CHAR *padded, size_t size)
 {
@@ -178,32 +182,29 @@ static char *text_of(const CK_UTF8CHAR *padded, size_t size)
     return strndup((const char *)padded, size);
 }
 
-static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+static enum km_backend_result status(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
     const CK_TOKEN_INFO *token = &p11->library.token;
-    const char *trouble;
     char firmware[16];
 
-    (void)call;
-    km_p11_bury(p11);
-    trouble = find_trouble(p11);
-    if (trouble) {
-        km_error_set(error, "%s", trouble);
+    (void)request;
+    km_p11_destroy_evicted(p11);
+    if (!check_health(p11, error)) {
         error->rv = CKR_DEVICE_ERROR;
         return KM_BE_UNAVAILABLE;
     }
 
-    if (km_now_ms() >=
-        atomic_load(&p11->looked_ms) + LOOK_AGAIN_MS) /* perhaps a join or a rotation brought one */
-        (void)look_for_sets(p11);
+    /* A join or a rotation may have added a key set. */
+    if (km_now_ms() >= atomic_load(&p11->scanned_ms) + SCAN_PERIOD_MS)
+        (void)scan_keysets(p11);
     snprintf(firmware, sizeof(firmware), "%u.%u", token->firmwareVersion.major,
              token->firmwareVersion.minor);
     ret->message.status = &ret->status;
     ret->status.label = text_of(token->label, sizeof(token->label));
     ret->status.serial = text_of(token->serialNumber, sizeof(token->serialNumber));
     ret->status.model = text_of(token->model, sizeof(token->model));
-    ret->status.maker = text_of(token->manufacturerID, sizeof(token->manufacturerID));
+    ret->status.manufacturer = text_of(token->manufacturerID, sizeof(token->manufacturerID));
     ret->status.firmware = strdup(firmware);
     ret->status.loaded = km_key_cache_count(p11->cache);
     pthread_rwlock_rdlock(&p11->lock);
@@ -212,38 +213,39 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
     return KM_BE_OK;
 }
 
-static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+static enum km_backend_result forget(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
-    Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len,
-                                                                   call->object->metadata.data)
-                                           : NULL;
+    Kml__Metadata *metadata = request->object
+                                  ? kml__metadata__unpack(NULL, request->object->metadata.len,
+                                                          request->object->metadata.data)
+                                  : NULL;
 
     (void)ret;
     (void)error;
-    if (call->object)
-        km_key_cache_evict(p11->cache, call->object);
+    if (request->object)
+        km_key_cache_evict(p11->cache, request->object);
     if (metadata && metadata->id.len == 16 && !metadata->is_session)
         km_key_cache_evict_descendants(p11->cache, metadata->id.data);
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
 
-    km_p11_bury(p11);
+    km_p11_destroy_evicted(p11);
     return KM_BE_OK;
 }
 
-static enum km_backend_result rescan(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+static enum km_backend_result rescan(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
-    CK_RV rv = look_for_sets(p11);
+    CK_RV rv = scan_keysets(p11);
 
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "looking for key sets", KM_BE_RETRY_OTHER, error);
-    return status(p11, call, ret, error);
+        return km_p11_map_error(p11, rv, "looking for key sets", KM_BE_RETRY_OTHER, error);
+    return status(p11, request, ret, error);
 }
 
-static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+static enum km_backend_result retire(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
     struct km_keyset_list listed;
     struct km_keysets sets;
@@ -252,7 +254,7 @@ static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct
     CK_RV rv = km_keysets_find(&p11->library, NULL, &sets);
     pthread_mutex_unlock(&p11->scan_lock);
 
-    km_keyset_list_decode(call->listed, &listed);
+    km_keyset_list_decode(request->listed, &listed);
     unsigned current = km_keyset_list_newest(&listed);
     if (rv == CKR_OK && !km_keyset_list_has(&sets.list, km_keyset_list_find(&listed, current))) {
         km_error_set(error, "this HSM lacks key set %u; run keymoot hsm join", current);
@@ -263,42 +265,42 @@ static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct
     if (rv == CKR_OK)
         rv = km_keysets_destroy_retired(&p11->library, &sets, &listed);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "destroying a key set", KM_BE_DENIED, error);
+        return km_p11_map_error(p11, rv, "destroying a key set", KM_BE_DENIED, error);
 
-    return rescan(p11, call, ret, error);
+    return rescan(p11, request, ret, error);
 }
 
-static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call,
-                                          struct km_answer *ret, struct km_error *error)
+static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Request *request,
+                                          struct km_p11_reply *ret, struct km_error *error)
 {
     ProtobufCBinaryData *data = &ret->message.data;
     CK_SESSION_HANDLE session;
     CK_RV rv;
 
-    if (call->number == 0)
+    if (request->number == 0)
         return KM_BE_OK;
 
-    data->data = malloc(call->number);
-    rv = data->data ? km_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
+    data->data = malloc(request->number);
+    rv = data->data ? km_library_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
-        data->len = call->number;
+        data->len = request->number;
         rv = p11->library.f->C_GenerateRandom(session, data->data, data->len);
-        km_session_give(&p11->library, session, rv);
+        km_library_session_release(&p11->library, session, rv);
     }
 
-    return km_p11_judge(p11, rv, "making random bytes", KM_BE_UNAVAILABLE, error);
+    return km_p11_map_error(p11, rv, "generating random bytes", KM_BE_UNAVAILABLE, error);
 }
 
-/* --- proving --- */
+/* --- checking a record --- */
 
-/* What a key of this type signs a nonce with, or NULL: loading it has to do. */
+/* Returns the mechanism with which the key signs a nonce, or NULL if it can only be loaded. */
 static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
 {
     if (metadata->class_ != CKO_PRIVATE_KEY || !km_metadata_bool(metadata, CKA_SIGN, false))
         return NULL;
-    return km_mech(metadata->key_type == CKK_RSA  ? CKM_SHA256_RSA_PKCS
-                   : metadata->key_type == CKK_EC ? CKM_ECDSA_SHA256
-                                                  : CKM_EDDSA);
+    if (metadata->key_type == CKK_RSA)
+        return km_mech(CKM_SHA256_RSA_PKCS);
+    return km_mech(metadata->key_type == CKK_EC ? CKM_ECDSA_SHA256 : CKM_EDDSA);
 }
 
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
@@ -316,26 +318,30 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
         public->param_set = km_metadata_param_set(metadata);
         public->len = public->param_set ? public->param_set->secret_len
                                         : (size_t)EVP_PKEY_get_size(public->pkey);
-        rv = (metadata->key_type == CKK_RSA ? km_rsa_use
-              : metadata->key_type == CKK_EC
-                  ? km_ec_use
-                  : km_message_use)(&p11->crypto, public, mech, &use, &nothing, &len);
+
+        if (metadata->key_type == CKK_RSA)
+            rv = km_rsa_use(&p11->crypto, public, mech, &use, &nothing, &len);
+        else if (metadata->key_type == CKK_EC)
+            rv = km_ec_use(&p11->crypto, public, mech, &use, &nothing, &len);
+        else
+            rv = km_message_use(&p11->crypto, public, mech, &use, &nothing, &len);
     }
 
     km_loaded_key_release(public);
     return rv == CKR_OK;
 }
 
-enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                    struct km_error *error)
+enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *request,
+                                        struct km_p11_reply *ret, struct km_error *error)
 {
     static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
-    Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len,
-                                                                   call->object->metadata.data)
-                                           : NULL;
-    /* Loading an adopted key proves it. */
+    Kml__Metadata *metadata = request->object
+                                  ? kml__metadata__unpack(NULL, request->object->metadata.len,
+                                                          request->object->metadata.data)
+                                  : NULL;
+    /* Loading an adopted key already verifies its content. */
     const struct km_mech *mech =
-        metadata && !km_hsm_is_adopted(call->object) ? signing_mech(metadata) : NULL;
+        metadata && !km_hsm_is_adopted(request->object) ? signing_mech(metadata) : NULL;
     struct km_loaded_key *key = NULL;
     enum km_backend_result result;
     Kmw__Use use = KMW__USE__INIT;
@@ -345,18 +351,18 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
     if (!metadata)
         return KM_BE_ARG;
 
-    km_key_cache_evict(p11->cache, call->object); /* a loaded key proves nothing about the record */
-    result = km_p11_load(p11, call->object, &key, error);
+    km_key_cache_evict(p11->cache, request->object); /* the record must be loaded afresh */
+    result = km_p11_load(p11, request->object, &key, error);
     km_loaded_key_release(key);
     if (result == KM_BE_OK && mech && RAND_bytes(nonce, sizeof(nonce)) == 1) {
         use.mechanism = &plain;
         use.data = (ProtobufCBinaryData){sizeof(nonce), nonce};
-        call->use = &use;
-        call->mechanism = mech->type;
-        result = km_p11_use(p11, call, ret, error);
-        call->use = NULL;
+        request->use = &use;
+        request->mechanism = mech->type;
+        result = km_p11_use(p11, request, ret, error);
+        request->use = NULL;
         if (result == KM_BE_OK && !km_p11_verifies(p11, metadata, mech, &use, &ret->message.data)) {
-            km_error_set(error, "the key in the HSM is not the one that its record describes");
+            km_error_set(error, "the key in the HSM does not match its record");
             result = KM_BE_BAD_RECORD;
         }
     }
@@ -365,84 +371,83 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
     return result;
 }
 
-/* --- the table --- */
+/* --- dispatching --- */
 
 static km_p11_op *const ops[] = {
-    [KMH__CALL__OP__LIST] = km_p11_list,     [KMH__CALL__OP__DESCRIBE] = km_p11_describe,
-    [KMH__CALL__OP__ADOPT] = km_p11_adopt,   [KMH__CALL__OP__REMOVE] = km_p11_remove,
-    [KMH__CALL__OP__STATUS] = status,        [KMH__CALL__OP__OFFERS] = km_p11_offers,
-    [KMH__CALL__OP__USE] = km_p11_use,       [KMH__CALL__OP__GENERATE] = km_p11_generate,
-    [KMH__CALL__OP__IMPORT] = km_p11_import, [KMH__CALL__OP__RESEAL] = km_p11_reseal,
-    [KMH__CALL__OP__REWRAP] = km_p11_rewrap, [KMH__CALL__OP__PROVE] = km_p11_prove,
-    [KMH__CALL__OP__DERIVE] = km_p11_derive, [KMH__CALL__OP__UNWRAP] = km_p11_unwrap,
-    [KMH__CALL__OP__WRAP] = km_p11_wrap,     [KMH__CALL__OP__FORGET] = forget,
-    [KMH__CALL__OP__RANDOM] = make_random,   [KMH__CALL__OP__DESTROY] = km_p11_destroy,
-    [KMH__CALL__OP__RETIRE] = retire,        [KMH__CALL__OP__RESCAN] = rescan,
+    [KMH__REQUEST__OP__LIST] = km_p11_list,     [KMH__REQUEST__OP__DESCRIBE] = km_p11_describe,
+    [KMH__REQUEST__OP__ADOPT] = km_p11_adopt,   [KMH__REQUEST__OP__REMOVE] = km_p11_remove,
+    [KMH__REQUEST__OP__STATUS] = status,        [KMH__REQUEST__OP__MECHANISMS] = km_p11_mechanisms,
+    [KMH__REQUEST__OP__USE] = km_p11_use,       [KMH__REQUEST__OP__GENERATE] = km_p11_generate,
+    [KMH__REQUEST__OP__IMPORT] = km_p11_import, [KMH__REQUEST__OP__RESEAL] = km_p11_reseal,
+    [KMH__REQUEST__OP__REWRAP] = km_p11_rewrap, [KMH__REQUEST__OP__CHECK_KEY] = km_p11_check_key,
+    [KMH__REQUEST__OP__DERIVE] = km_p11_derive, [KMH__REQUEST__OP__UNWRAP] = km_p11_unwrap,
+    [KMH__REQUEST__OP__WRAP] = km_p11_wrap,     [KMH__REQUEST__OP__FORGET] = forget,
+    [KMH__REQUEST__OP__RANDOM] = make_random,   [KMH__REQUEST__OP__DESTROY] = km_p11_destroy,
+    [KMH__REQUEST__OP__RETIRE] = retire,        [KMH__REQUEST__OP__RESCAN] = rescan,
 };
 
-/* Other calls wait for a TPM here and not in its library, where a health check or a use that waits
- * for a new key would pass for one that hangs. */
-static bool take_turn(struct km_p11 *p11, Kmh__Call__Op op)
+/* Serializes requests to a TPM. They wait here instead of in the library, where a request that
+ * is queued behind a key generation would appear to hang. */
+static bool lock_tpm(struct km_p11 *p11, Kmh__Request__Op op)
 {
-    struct timespec until = km_clock_after(CLOCK_REALTIME, TURN_MS);
+    struct timespec until = km_clock_after(CLOCK_REALTIME, TPM_WAIT_MS);
 
-    if (op == KMH__CALL__OP__STATUS)
-        return pthread_mutex_trylock(&p11->turn) == 0;
-    if (op == KMH__CALL__OP__GENERATE)
-        return pthread_mutex_lock(&p11->turn) == 0;
+    if (op == KMH__REQUEST__OP__STATUS)
+        return pthread_mutex_trylock(&p11->tpm_lock) == 0;
+    if (op == KMH__REQUEST__OP__GENERATE)
+        return pthread_mutex_lock(&p11->tpm_lock) == 0;
 
-    return pthread_mutex_timedlock(&p11->turn, &until) == 0;
+    return pthread_mutex_timedlock(&p11->tpm_lock, &until) == 0;
 }
 
-static enum km_backend_result call_tpm(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                       struct km_error *error)
+static enum km_backend_result execute_on_tpm(struct km_p11 *p11, Kmh__Request *request,
+                                             struct km_p11_reply *ret, struct km_error *error)
 {
     enum km_backend_result result;
 
-    if (!take_turn(p11, call->op)) {
-        km_error_set(error, "the TPM is busy with another call");
-        return call->op == KMH__CALL__OP__STATUS ? KM_BE_OK : KM_BE_RETRY_OTHER;
+    if (!lock_tpm(p11, request->op)) {
+        km_error_set(error, "the TPM is busy with another request");
+        return request->op == KMH__REQUEST__OP__STATUS ? KM_BE_OK : KM_BE_RETRY_OTHER;
     }
 
-    result = ops[call->op](p11, call, ret, error);
-    pthread_mutex_unlock(&p11->turn);
+    result = ops[request->op](p11, request, ret, error);
+    pthread_mutex_unlock(&p11->tpm_lock);
     if (result == KM_BE_NO_SPACE) {
-        km_error_set(error,
-                     "the TPM has no place left for another key, and its library starts anew");
+        km_error_set(error, "the TPM has no room for another key; restarting its library");
         return KM_BE_UNAVAILABLE;
     }
 
     if (result == KM_BE_OK &&
-        (call->op == KMH__CALL__OP__USE || call->op == KMH__CALL__OP__GENERATE))
+        (request->op == KMH__REQUEST__OP__USE || request->op == KMH__REQUEST__OP__GENERATE))
         atomic_store(&p11->has_served, true);
     return result;
 }
 
-void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret)
+void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_reply *ret)
 {
     struct km_error *error = &ret->error;
 
-    kmh__answer__init(&ret->message);
+    kmh__reply__init(&ret->message);
     kml__object__init(&ret->public_object);
     kml__object__init(&ret->object);
     kmh__status__init(&ret->status);
     *error = (struct km_error){0};
-    if ((size_t)call->op >= sizeof(ops) / sizeof(ops[0]) || !ops[call->op]) {
+    if ((size_t)request->op >= sizeof(ops) / sizeof(ops[0]) || !ops[request->op]) {
         ret->message.result = KM_BE_UNSUPPORTED;
         return;
     }
 
-    ret->message.result =
-        (p11->library.conf->quirks.is_tpm ? call_tpm : ops[call->op])(p11, call, ret, error);
-    if (ret->message.result ==
-        KM_BE_NO_SPACE) { /* one client's cached keys must not keep the HSM full */
+    ret->message.result = (p11->library.conf->quirks.is_tpm ? execute_on_tpm : ops[request->op])(
+        p11, request, ret, error);
+    /* One client's cached keys must not keep the HSM full. */
+    if (ret->message.result == KM_BE_NO_SPACE) {
         km_key_cache_evict_idle(p11->cache, 0);
-        km_p11_bury(p11);
+        km_p11_destroy_evicted(p11);
     }
 
-    if (call->object &&
-        km_fault_of(error->rv) == KM_FAULT_STALE_KEY) /* a new copy has another handle */
-        km_key_cache_evict(p11->cache, call->object);
+    /* If the key is copied to this HSM again, it has a different handle. */
+    if (request->object && km_fault_of(error->rv) == KM_FAULT_STALE_KEY)
+        km_key_cache_evict(p11->cache, request->object);
     ret->message.rv = error->rv;
     ret->message.reason = error->reason;
     if (ret->object.metadata.len > 0)
@@ -451,32 +456,33 @@ void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret)
         ret->message.public_object = &ret->public_object;
 }
 
-void km_answer_clear(struct km_answer *answer)
+void km_p11_reply_clear(struct km_p11_reply *reply)
 {
-    if (answer->message.data.data)
-        km_wipe(answer->message.data.data, answer->message.data.len);
-    free(answer->message.data.data);
-    free(answer->object.metadata.data);
-    free(answer->object.seal.data);
-    free(answer->public_object.metadata.data);
+    if (reply->message.data.data)
+        km_wipe(reply->message.data.data, reply->message.data.len);
+    free(reply->message.data.data);
+    free(reply->object.metadata.data);
+    free(reply->object.seal.data);
+    free(reply->public_object.metadata.data);
 
-    for (size_t i = 0; i < answer->message.n_offers; i++)
-        free(answer->message.offers[i]);
-    free(answer->message.offers);
-    if (answer->message.status) {
-        free(answer->status.label);
-        free(answer->status.serial);
-        free(answer->status.model);
-        free(answer->status.maker);
-        free(answer->status.firmware);
+    for (size_t i = 0; i < reply->message.n_mechanisms; i++)
+        free(reply->message.mechanisms[i]);
+    free(reply->message.mechanisms);
+    if (reply->message.status) {
+        free(reply->status.label);
+        free(reply->status.serial);
+        free(reply->status.model);
+        free(reply->status.manufacturer);
+        free(reply->status.firmware);
     }
 
-    memset(answer, 0, offsetof(struct km_answer, key_sets));
+    memset(reply, 0, offsetof(struct km_p11_reply, key_sets));
 }
 
 /* --- opening --- */
 
-enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, struct km_error *error)
+enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
+                        struct km_p11 **ret, struct km_error *error)
 {
     struct km_p11 *p11 = calloc(1, sizeof(*p11));
     enum km_err err;
@@ -487,12 +493,12 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, str
 
     pthread_rwlock_init(&p11->lock, NULL);
     pthread_mutex_init(&p11->scan_lock, NULL);
-    pthread_mutex_init(&p11->graves_lock, NULL);
-    pthread_mutex_init(&p11->turn, NULL);
+    pthread_mutex_init(&p11->evicted_lock, NULL);
+    pthread_mutex_init(&p11->tpm_lock, NULL);
     p11->cache = km_key_cache_new(conf->cache > 0 ? conf->cache : CACHE_KEYS);
     err = p11->cache ? km_algorithms_open(&p11->crypto) : KM_ERR_NOMEM;
     if (err == KM_OK)
-        err = km_library_open(conf, &p11->library, error);
+        err = km_library_open(conf, functions, &p11->library, error);
     if (err == KM_OK) {
         *ret = p11;
         return KM_OK;
@@ -507,19 +513,21 @@ enum km_err km_p11_login(struct km_p11 *p11, struct km_error *error)
     const struct km_hsm_conf *conf = p11->library.conf;
     enum km_err err = km_library_login(&p11->library, CKU_USER, conf->pin, error);
 
+    /* An unreadable PIN needs an operator, just as a wrong one does. */
+    if (err == KM_ERR_CONF)
+        return KM_ERR_DENIED;
     if (err != KM_OK)
-        return err == KM_ERR_CONF
-                   ? KM_ERR_DENIED
-                   : err; /* a PIN that cannot be read is a matter for the operator, too */
-    if (look_for_sets(p11) != CKR_OK) {
-        km_error_set(error, "the HSM does not show its objects");
+        return err;
+
+    if (scan_keysets(p11) != CKR_OK) {
+        km_error_set(error, "cannot search the HSM for key sets");
         return KM_ERR_IO;
     }
 
     if (km_keyset_list_newest(&p11->sets.list) > 0)
         return KM_OK;
 
-    km_keysets_explain_none(&p11->sets, conf, error->reason);
+    km_keysets_explain_none(&p11->sets, conf, error);
     return KM_ERR_NOT_FOUND;
 }
 
@@ -529,12 +537,12 @@ void km_p11_close(struct km_p11 *p11)
         return;
 
     km_key_cache_free(p11->cache);
-    free(p11->graves); /* session objects end with the library */
+    free(p11->evicted); /* session objects end with the library */
     km_library_close(&p11->library);
     km_algorithms_close(&p11->crypto);
     pthread_rwlock_destroy(&p11->lock);
     pthread_mutex_destroy(&p11->scan_lock);
-    pthread_mutex_destroy(&p11->graves_lock);
-    pthread_mutex_destroy(&p11->turn);
+    pthread_mutex_destroy(&p11->evicted_lock);
+    pthread_mutex_destroy(&p11->tpm_lock);
     free(p11);
 }

@@ -1,22 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Inside the back end for HSMs: what runs where the library is. The child process hands in calls
- * (child.c); tests do it in their own process.
+ * The internals of the HSM back end that run in the child process. Unless stated otherwise, any
+ * thread may call these functions, and a CK_RV is the HSM's error or CKR_HOST_MEMORY.
  *
- *     p11.c     opening, the table of calls, what an HSM's answer means, health
- *     record.c  a seal: what is in it, the tag that proves it
- *     key.c     from a record to a key in the HSM, and its cache
- *     make.c    new keys, imported, derived, moved to another key set
- *     wrap.c    C_WrapKey and C_UnwrapKey
- *     use.c     one operation with a key; which mechanisms an HSM offers
+ *   p11.c           opening, dispatching, error mapping, health checks
+ *   record.c        the format and authentication of records
+ *   record_check.c  the test of a new record
+ *   key.c           loading a record's key into the HSM, and the key cache
+ *   key_create.c    generating, importing, deriving and rewrapping keys
+ *   wrap.c          C_WrapKey and C_UnwrapKey
+ *   operation.c     cryptographic operations, and the supported mechanisms
  */
 #ifndef KM_BACKEND_PKCS11_CHILD_P11_H
 #define KM_BACKEND_PKCS11_CHILD_P11_H
 
 #include "server/backend/builtin/crypto.h"
 #include "server/backend/key_cache.h"
-#include "server/backend/pkcs11/child/keyset.h"
-#include "server/backend/pkcs11/child/objects.h"
+#include "server/backend/pkcs11/token/keyset.h"
+#include "server/backend/hsm_record.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 #include "server/object/hsm_seal_format.h"
 
@@ -24,101 +25,127 @@ struct km_p11 {
     struct km_library library;
     struct km_algorithms crypto;
     struct km_key_cache *cache;
-    pthread_rwlock_t lock; /* of `sets` */
-    pthread_mutex_t
-        scan_lock; /* serializes km_keysets_find and changes of `sets`; taken before `lock` */
+    pthread_rwlock_t lock; /* protects `sets` */
+    /* Serializes km_keysets_find and changes of `sets`. Taken before `lock`. */
+    pthread_mutex_t scan_lock;
     struct km_keysets sets;
-    atomic_llong looked_ms; /* when the sets were last looked for */
-    pthread_mutex_t
-        graves_lock; /* of keys that left the cache and wait to be destroyed outside of its locks */
-    CK_OBJECT_HANDLE *graves;
-    size_t n_graves, max_graves;
-    pthread_mutex_t turn;   /* of a TPM: whose call it does */
-    atomic_bool has_served; /* a TPM has made or used a key since this process began */
+    atomic_llong scanned_ms; /* time of the last scan for key sets */
+
+    /* Keys that were evicted from the cache and are destroyed later, outside its locks. */
+    pthread_mutex_t evicted_lock;
+    CK_OBJECT_HANDLE *evicted;
+    size_t n_evicted;
+    size_t evicted_capacity;
+
+    pthread_mutex_t tpm_lock; /* held while a TPM executes a request */
+    atomic_bool has_served;   /* a TPM has generated or used a key in this process */
 };
 
-/* Opens library and token; `conf` must live as long. `error`: KM_HSM_MESSAGE_MAX bytes. Errors:
- * km_library_open's. */
-enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret,
-                        struct km_error *error) KM_CHECKED;
-/* Logs in and finds the key sets. Errors: KM_ERR_DENIED (the PIN is refused or cannot be read:
- * never try again), KM_ERR_IO, KM_ERR_NOT_FOUND (no key set). */
+/* Initializes the library and finds the token. `conf` must outlive `*ret`. Errors: KM_ERR_NOMEM,
+ * those of km_library_open. */
+enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
+                        struct km_p11 **ret, struct km_error *error) KM_CHECKED;
+/* Logs in and finds the key sets. Errors: KM_ERR_DENIED (the PIN is wrong or unreadable, and
+ * must not be retried), KM_ERR_IO, KM_ERR_NOT_FOUND (no key set). */
 enum km_err km_p11_login(struct km_p11 *p11, struct km_error *error) KM_CHECKED;
+/* Finalizes the library and frees `p11`, which may be NULL. */
 void km_p11_close(struct km_p11 *p11);
 
-/* What a call answers. Its memory is malloc'ed; km_answer_clear wipes and frees it. */
-struct km_answer {
-    Kmh__Answer message;
-    Kml__Object public_object, object;
+/* A reply and its storage. km_p11_reply_clear wipes and frees what it points to. */
+struct km_p11_reply {
+    Kmh__Reply message;
+    Kml__Object public_object;
+    Kml__Object object;
     Kmh__Status status;
     struct km_error error; /* holds the text of message.reason */
-    struct km_keyset_message
-        key_sets; /* of `status`; last, because it is large and needs no clearing */
+    /* Storage for `status`. It comes last because it is large and needs no clearing. */
+    struct km_keyset_message key_sets;
 };
-/* Does one call. `call` may be changed: heads are completed in place. */
-void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret);
-void km_answer_clear(struct km_answer *answer);
+/* Executes one request and fills `ret`. The metadata in the request is completed in place. */
+void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_reply *ret);
+/* Wipes and frees the contents of `reply`. */
+void km_p11_reply_clear(struct km_p11_reply *reply);
 
-typedef enum km_backend_result km_p11_op(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                         struct km_error *error);
-km_p11_op km_p11_use, km_p11_offers, km_p11_generate, km_p11_import, km_p11_reseal, km_p11_rewrap,
-    km_p11_prove, km_p11_derive, km_p11_wrap, km_p11_unwrap, km_p11_destroy;
+/* A request handler. backend.h and hsm.h describe the operations. */
+typedef enum km_backend_result km_p11_op(struct km_p11 *p11, Kmh__Request *request,
+                                         struct km_p11_reply *ret, struct km_error *error);
+km_p11_op km_p11_use;
+km_p11_op km_p11_mechanisms;
+km_p11_op km_p11_generate;
+km_p11_op km_p11_import;
+km_p11_op km_p11_reseal;
+km_p11_op km_p11_rewrap;
+km_p11_op km_p11_check_key;
+km_p11_op km_p11_derive;
+km_p11_op km_p11_wrap;
+km_p11_op km_p11_unwrap;
+km_p11_op km_p11_destroy;
 
-/* What `rv` means to the service, with a reason; `what` was tried. For a general error the HSM is
- * asked whether it is well: then it is `if_well`. */
-enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *what,
-                                    enum km_backend_result if_well, struct km_error *error);
-/* A general error of a call that has nothing but a key to go wrong with: a TPM may have no place
- * left for another key, and its library no name for that. Then it is CKR_DEVICE_MEMORY, for which a
- * new process helps. */
-CK_RV km_p11_name_full(const struct km_p11 *p11, CK_RV rv);
-/* Token there and neither locked nor read-only, key set there, and it computes what it should. */
-bool km_p11_is_well(struct km_p11 *p11);
-/* A copy of the set (0: the newest). Unknown ones are looked for, at most once a second. False:
- * there is none. */
-bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
+/* Maps `rv` to a back-end result and sets `error`. `action` describes what was attempted. An
+ * ambiguous error triggers a health check, and maps to `if_healthy` if the HSM passes it. */
+enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
+                                        enum km_backend_result if_healthy, struct km_error *error);
+/* A TPM's library reports a general error when the TPM has no room for another key. For a call
+ * in which only the key can be the cause, this turns such an error into CKR_DEVICE_MEMORY, which
+ * leads to a restart of the process. Other values are returned unchanged. */
+CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv);
+/* True if the token is present, neither locked nor read-only, and its newest key set works. */
+bool km_p11_is_healthy(struct km_p11 *p11);
+/* Copies key set `number` (0: the newest). A missing set triggers a scan, at most once a second.
+ * False if the HSM does not have it. */
+bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
 
-/* record.c. The tag is 32 bytes, made in the HSM. */
 /* Sets the fingerprint of `metadata`, if it asks for one, to a hash of `key`: the secret wrapped
  * under KM_KR_SECRET, or its id in native mode. False if hashing or allocation fails. */
 bool km_record_put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
                              const ProtobufCBinaryData *key);
-/* Makes the record of a key that is wrapped (or a token object's id): packs the metadata. `ret` is
- * malloc'ed. */
+/* Builds a record from `metadata` and `key`, which is the wrapped key or identifies a token
+ * object. The HSM computes its tag. The caller frees both fields of `ret`. */
 CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                      Kml__Metadata *metadata, Kmh__Seal__Form form, const ProtobufCBinaryData *key,
                      Kml__Object *ret);
-/* Reads a seal, proves nothing. NULL: it is none. Free with kmh__seal__free_unpacked. */
+/* Decodes a seal without authenticating it. NULL if it is malformed. Free it with
+ * kmh__seal__free_unpacked. */
 Kmh__Seal *km_record_read(const Kml__Object *object);
-/* Whether the record is what was made: reads it and asks the HSM. On KM_BE_OK `ret` is the seal and
- * `ret_set` its key set. */
+/* Authenticates a record in the HSM. On KM_BE_OK, `*ret` is its seal, which the caller frees,
+ * and `ret_set` is its key set. */
 enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object,
                                       Kmh__Seal **ret, struct km_keyset *ret_set,
                                       struct km_error *error);
 
-/* key.c. What becomes of a key in the HSM: used there; wrapped, then destroyed; the same after it
- * has signed (which proves its public key); read, then destroyed. */
-enum km_key_fate { KM_KF_STAYS, KM_KF_WRAPPED, KM_KF_ASKED, KM_KF_READ };
-struct km_key_text {
-    CK_ULONG class, key_type, len;
+/* What will happen to a key that is created in the HSM. */
+enum km_key_disposition {
+    KM_DISPOSITION_KEEP,          /* it is used there */
+    KM_DISPOSITION_WRAP,          /* it is wrapped, then destroyed */
+    KM_DISPOSITION_SIGN_AND_WRAP, /* likewise, but first it signs, so that its public key can be
+                                     determined */
+    KM_DISPOSITION_READ,          /* its value is read, then it is destroyed */
+};
+/* Storage for the values of a template. */
+struct km_key_template_storage {
+    CK_ULONG class;
+    CK_ULONG key_type;
+    CK_ULONG len;
     char label[KM_NATIVE_LABEL_SIZE];
 };
-/* What the HSM's key may do, as the metadata says. The template points into `text` and `metadata`.
- * Token objects (native mode) are found by the metadata's id. */
+/* Appends the attributes of the key that `metadata` describes to `ret`. The template points into
+ * `text` and `metadata`. A token object (native mode) gets the object id as its CKA_ID. */
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
-                     enum km_key_fate fate, struct km_key_text *text, struct km_attrs *ret);
-/* A reference to the record's key in the HSM (km_loaded_key_release). */
+                     enum km_key_disposition disposition, struct km_key_template_storage *text,
+                     struct km_attrs *ret);
+/* Returns the record's key from the cache, or loads it. Release it with km_loaded_key_release. */
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,
                                    struct km_loaded_key **ret, struct km_error *error);
-/* The KEK of a record with this metadata. `is_moved`: the one that unwraps it so that it can be
+/* Returns the KEK for a record with this metadata. With `for_rewrap`, returns the one that
+ * unwraps the key so that it can be wrapped again. */
+enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool for_rewrap);
+/* Unwraps the key of an authenticated record as a session object. With `for_rewrap`, it can be
  * wrapped again. */
-enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved);
-/* Unwraps the key of an opened record: a session object. `is_moved`: it can be wrapped again. */
 CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                         const Kml__Metadata *metadata, const ProtobufCBinaryData *wrapped,
-                        bool is_moved, CK_OBJECT_HANDLE *ret);
-/* use.c. What an HSM is asked for. */
-struct km_plan {
+                        bool for_rewrap, CK_OBJECT_HANDLE *ret);
+/* A mechanism for the HSM, with storage for its parameters. */
+struct km_p11_mechanism {
     CK_MECHANISM mechanism;
     union {
         CK_RSA_PKCS_PSS_PARAMS pss;
@@ -127,52 +154,56 @@ struct km_plan {
         CK_GCM_PARAMS gcm;
     } param;
 };
-/* `param` must live as long as `ret`. Errors: CKR_MECHANISM_INVALID, CKR_MECHANISM_PARAM_INVALID.
- */
-CK_RV km_p11_plan(const struct km_hsm_conf *conf, const struct km_mech *mech,
-                  const Kmw__Mechanism *param, bool is_part, struct km_plan *ret);
+/* Translates `mech` and `param` for the HSM. `param` must outlive `ret`. Errors:
+ * CKR_MECHANISM_INVALID, CKR_MECHANISM_PARAM_INVALID. */
+CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km_mech *mech,
+                                 const Kmw__Mechanism *param, bool is_part,
+                                 struct km_p11_mechanism *ret);
 
-/* make.c. Whether the HSM makes and wraps keys over this curve. */
-bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
-                     size_t oid_len);
+/* True if the HSM can generate and wrap keys on the curve `oid`. Generates a trial key. */
+bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
+                         size_t oid_len);
+/* True in native mode. */
 bool km_p11_is_native(const struct km_p11 *p11);
-/* KM_BE_UNSUPPORTED with `rv` and the reason. */
-enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, struct km_error *error);
-/* Why the HSM could not keep a key as the metadata says it is; NULL: it can. */
-const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Metadata *metadata);
-/* Programs may read such a key, so its value is the built-in back end's. */
+/* Sets `error` to `rv` and the reason, and returns KM_BE_UNSUPPORTED. */
+enum km_backend_result km_p11_refuse(CK_RV rv, const char *reason, struct km_error *error);
+/* True if the HSM can store a key with this metadata. Otherwise sets `error`. */
+bool km_p11_can_store(const struct km_p11 *p11, const Kml__Metadata *metadata,
+                      struct km_error *error);
+/* True if applications may read the key's value, so that the built-in back end stores it. */
 bool km_p11_is_readable(const Kml__Metadata *metadata);
-/* Makes the record of `key` under `set` without trying it. `ret` is malloc'ed. */
+/* Builds the record of `key` under `set` without testing it. The caller frees both fields of
+ * `ret`. */
 CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                   Kml__Metadata *metadata, CK_OBJECT_HANDLE key, Kml__Object *ret);
-/* km_p11_seal followed by km_record_try. */
-CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                  Kml__Metadata *metadata, CK_OBJECT_HANDLE key, Kml__Object *ret);
-/* A key of these secret attributes, for `fate`. */
+/* km_p11_seal followed by km_record_test. */
+CK_RV km_p11_seal_and_test(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                           const struct km_keyset *set, Kml__Metadata *metadata,
+                           CK_OBJECT_HANDLE key, Kml__Object *ret);
+/* Creates a key in the HSM from its secret attributes. */
 CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
-                    const Kmw__Template *secrets, bool is_token, enum km_key_fate fate,
-                    CK_OBJECT_HANDLE *ret);
-/* An attribute of an object in the HSM into the metadata; what the HSM does not tell is left out.
- */
+                    const Kmw__Template *secrets, bool is_token,
+                    enum km_key_disposition disposition, CK_OBJECT_HANDLE *ret);
+/* Copies an attribute of an HSM object to `metadata`. A missing or sensitive attribute is
+ * skipped. */
 CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
                        CK_ATTRIBUTE_TYPE type, Kml__Metadata *metadata);
-/* CKA_CHECK_VALUE, unless the template said that none is wanted. */
+/* Adds CKA_CHECK_VALUE to `metadata`, unless the template suppressed it. */
 CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                              Kml__Metadata *metadata);
 /* ECDH between `base` and the point in `param`, without a KDF. The caller frees `ret`, also on
  * failure. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error);
-/* Unpacks what km_key_import makes; km_p11_secrets_free wipes it. */
+/* Wipes and frees an unpacked template of secret attributes. `t` may be NULL. */
 void km_p11_secrets_free(Kmw__Template *t);
 
-/* record_try.c. Loads a new record from its bytes, bypassing the cache, and shows that it holds the
- * same key as `predecessor` or, if that is NULL, as the object `original`. With neither, only the
- * tag is verified. On failure, frees and empties `record`. Errors: KM_CKR_RECORD_FAILED, the HSM's.
- */
-CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,
-                    CK_OBJECT_HANDLE original);
-#define KM_CKR_RECORD_FAILED (CKR_VENDOR_DEFINED | 0x4B4D0001) /* ends in km_p11_judge */
+/* Loads a new record from its bytes, bypassing the cache, and checks that it holds the same key
+ * as `predecessor` or, if that is NULL, as the object `original`. With neither, only the tag is
+ * verified. On failure, frees and empties `record`. Errors: KM_CKR_RECORD_FAILED, the HSM's. */
+CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,
+                     CK_OBJECT_HANDLE original);
+#define KM_CKR_RECORD_FAILED (CKR_VENDOR_DEFINED | 0x4B4D0001) /* consumed by km_p11_map_error */
 /* Finds or unwraps the key of an opened record, with the uses that `metadata` permits. `*ret` is
  * KM_NO_OBJECT if the token object is missing. The caller destroys an unwrapped key. */
 CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata,
@@ -181,9 +212,10 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__M
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
                      const Kmw__Use *signed_use, const ProtobufCBinaryData *signature);
 
-/* wrap.c. Whether keys leave an HSM by this mechanism, provided that it offers it. */
-bool km_p11_wraps_by(const struct km_mech *mech);
-/* recover.c. CKA_EC_POINT (bare) of an EC private key that may sign, into `ret`. */
+/* True if keymoot wraps keys in an HSM with this mechanism, provided that the HSM supports it. */
+bool km_p11_can_wrap_with(const struct km_mech *mech);
+/* Recovers the public point of an EC private key that may sign, and adds it to `ret` as
+ * CKA_EC_POINT, without DER encoding. */
 CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
                       const struct km_param_set *param_set, Kml__Metadata *ret,
                       struct km_error *error);
@@ -192,7 +224,8 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
 CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key,
                             struct km_error *error);
 
-/* Destroys the keys that were dropped since; not under any lock. */
-void km_p11_bury(struct km_p11 *p11);
+/* Destroys the keys that were evicted from the cache. Must not be called under the cache's
+ * locks. */
+void km_p11_destroy_evicted(struct km_p11 *p11);
 
 #endif

@@ -1,13 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The child's side of the proxy. The calls come from the parent and are trusted. One thread.
+ * The child's side of the PKCS#11 proxy (parent/proxy.h). The calls come from the parent and are
+ * trusted. One thread.
  */
-#include "server/backend/pkcs11/parent/proxy.h"
+#include "server/backend/pkcs11/child/proxy_child.h"
+
+#include "common/util/secret.h"
 
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 #include "server/util/arena.h"
 
-/* Returns NULL if memory is short. The template points into `from` and `arena`. */
+/* Returns NULL if allocation fails. The template points into `from` and `arena`. */
 static CK_ATTRIBUTE *decode_template(struct km_arena *arena, Kmh__ProxyAttribute **from, size_t n)
 {
     CK_ATTRIBUTE *attrs = km_arena_array(arena, n + 1, sizeof(*attrs));
@@ -145,19 +148,19 @@ static CK_RV execute(CK_FUNCTION_LIST *library, struct km_arena *arena, const Km
     return rv;
 }
 
-void km_proxy_serve(struct km_talk *channel, CK_FUNCTION_LIST *library)
+void km_proxy_serve(struct km_ipc_channel *channel, CK_FUNCTION_LIST *library)
 {
     ProtobufCMessage *message = NULL;
     enum km_err err = KM_OK;
 
-    while (!err && km_talk_receive(channel, &kmh__proxy_call__descriptor, &message) == KM_OK) {
+    while (!err && km_ipc_receive(channel, &kmh__proxy_call__descriptor, &message) == KM_OK) {
         Kmh__ProxyCall *call = (Kmh__ProxyCall *)message;
         Kmh__ProxyResult result = KMH__PROXY_RESULT__INIT;
         struct km_arena arena;
 
         km_arena_init(&arena);
         result.rv = execute(library, &arena, call, &result);
-        err = km_talk_send(channel, &result.base);
+        err = km_ipc_send(channel, &result.base);
 
         km_arena_fini(&arena);
         km_wipe(call->input.data, call->input.len); /* may be a PIN */

@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Records of keys in HSMs. A seal is
+ * Builds and authenticates the records of HSM keys. Runs in the child process, on any thread. A
+ * seal consists of:
  *
- *     byte 0       format, 2
- *     byte 1..32   tag
- *     ...          packed kmh.Seal: key set, form, the wrapped key
+ *   byte 0       the format, 2
+ *   bytes 1-32   the tag
+ *   the rest     a packed kmh.Seal: key set, form and wrapped key
  *
- * The tag is HMAC-SHA-256 (or what stands in for it, keyset.c), under the set's MAC key inside the
- * HSM, of "keymoot hsm record v1" and the SHA-256 of the cluster's name, of the packed metadata and
- * of the packed kmh.Seal. So usage flags, policy, label, public part, key set and the wrapped key
- * belong together, byte for byte, and nothing is unwrapped before that was checked. The salt by
- * which the cache finds keys is the tag here.
+ * The HSM computes the tag with the set's MAC key (km_keyset_mac) over "keymoot hsm record v1"
+ * and the SHA-256 hashes of the cluster name, the packed metadata and the packed kmh.Seal. The
+ * tag thus binds the usage flags, label, public key, key set and wrapped key together. Nothing
+ * is unwrapped before the tag is verified. The key cache also uses the tag to look up keys.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -99,58 +99,13 @@ Kmh__Seal *km_record_read(const Kml__Object *object)
     return km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
 }
 
-unsigned km_hsm_set_of(const Kml__Object *object)
-{
-    Kmh__Seal *seal = km_record_read(object);
-    unsigned set = seal ? seal->set : 0;
-
-    if (seal)
-        kmh__seal__free_unpacked(seal, NULL);
-    return set;
-}
-
-static bool has_form(const Kml__Object *object, Kmh__Seal__Form form)
-{
-    Kmh__Seal *seal = km_record_read(object);
-    bool is_match = seal && seal->form == form;
-
-    kmh__seal__free_unpacked(seal, NULL);
-    return is_match;
-}
-
-bool km_hsm_is_native(const Kml__Object *object)
-{
-    return has_form(object, KMH__SEAL__FORM__NATIVE);
-}
-
-bool km_hsm_is_adopted(const Kml__Object *object)
-{
-    return has_form(object, KMH__SEAL__FORM__ADOPTED);
-}
-
-bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
-{
-    if (!mech || mech->key_type != CKK_RSA)
-        return false;
-
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
-    if (!metadata)
-        return false;
-
-    bool is_unwrapped =
-        metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
-    kml__metadata__free_unpacked(metadata, NULL);
-    return is_unwrapped;
-}
-
-/* Names the key by its id, as `keymoot` shows it. */
+/* Sets an error that names the key by its id, as `keymoot` displays it. */
 static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result,
-                                     const char *why, unsigned set, struct km_error *error)
+                                     const char *reason, unsigned set, struct km_error *error)
 {
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
-    char id[2 * KM_OBJECT_ID_LEN + 1] = "with a broken metadata";
+    char id[2 * KM_OBJECT_ID_LEN + 1] = "with malformed metadata";
     char number[16] = "";
 
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN)
@@ -160,7 +115,7 @@ static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_
     if (set > 0)
         snprintf(number, sizeof(number), " %u", set);
 
-    km_error_set(error, "the record of key %s %s%s", id, why, number);
+    km_error_set(error, "the record of key %s %s%s", id, reason, number);
     return result;
 }
 
@@ -177,10 +132,10 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
     if (number == 0) {
         if (seal)
             kmh__seal__free_unpacked(seal, NULL);
-        return refuse(object, KM_BE_BAD_RECORD, "has no seal of an HSM", 0, error);
+        return refuse(object, KM_BE_BAD_RECORD, "has no HSM seal", 0, error);
     }
 
-    if (!km_p11_set(p11, number, ret_set)) {
+    if (!km_p11_get_keyset(p11, number, ret_set)) {
         kmh__seal__free_unpacked(seal, NULL);
         return refuse(object, KM_BE_RETRY_OTHER, "cannot be opened: this HSM has no key set",
                       number, error);
@@ -189,15 +144,15 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
     if (!km_bytes_are_equal(&seal->set_id,
                             &(ProtobufCBinaryData){sizeof(ret_set->id), ret_set->id})) {
         kmh__seal__free_unpacked(seal, NULL);
-        return refuse(object, KM_BE_BAD_RECORD, "was changed, or this HSM has a different key set",
+        return refuse(object, KM_BE_BAD_RECORD, "was modified, or this HSM has a different key set",
                       number, error);
     }
 
-    rv = km_session_take(&p11->library, &session);
+    rv = km_library_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
         rv = make_tag(p11, session, ret_set, &object->metadata, object->seal.data + 1 + KM_TAG_LEN,
                       object->seal.len - 1 - KM_TAG_LEN, tag);
-        km_session_give(&p11->library, session, rv);
+        km_library_session_release(&p11->library, session, rv);
     }
 
     if (rv == CKR_OK && CRYPTO_memcmp(tag, object->seal.data + 1, KM_TAG_LEN) == 0) {
@@ -207,7 +162,7 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
 
     kmh__seal__free_unpacked(seal, NULL);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "proving a record", KM_BE_UNAVAILABLE, error);
+        return km_p11_map_error(p11, rv, "authenticating a record", KM_BE_UNAVAILABLE, error);
 
-    return refuse(object, KM_BE_BAD_RECORD, "was changed: its tag does not fit", 0, error);
+    return refuse(object, KM_BE_BAD_RECORD, "was modified: its tag does not match", 0, error);
 }

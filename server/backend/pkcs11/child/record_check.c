@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tries a new record before it leaves the HSM's process: after that, the original key or the old
- * record is gone. A private key signs and its public key verifies. A secret key must compute the
- * same result as the original. Where the HSM cannot do that with the key, loading it has to
- * suffice; RFC 5649 unwrapping checks its integrity.
+ * Tests a new record before it leaves the child process, because the original key or the old
+ * record is destroyed afterwards. A private key signs and its public key verifies. A secret key
+ * must compute the same result as the original. If the HSM cannot do that with the key, it is
+ * only loaded; RFC 5649 unwrapping checks its integrity. Any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -137,7 +137,7 @@ static CK_RV respond(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJEC
         rv = (signs ? f->C_Sign : f->C_Encrypt)(session, challenge, CHALLENGE_LEN, ret->data,
                                                 &ret->len);
 
-    km_operation_session_give(&p11->library, session, rv);
+    km_operation_session_release(&p11->library, session, rv);
     return rv;
 }
 
@@ -194,8 +194,8 @@ static CK_RV compare(struct km_p11 *p11, const Kml__Object *record, const Kml__O
         rv = load(p11, record, &key);
     if (rv != CKR_OK || test_mechanism(metadata) == 0)
         goto out;
-    if (!key.is_temporary &&
-        key.handle == original) /* a native record leads to the object itself */
+    /* A native record refers to the original object itself. */
+    if (!key.is_temporary && key.handle == original)
         goto out;
 
     if (metadata->class_ == CKO_PRIVATE_KEY) {
@@ -215,8 +215,8 @@ out:
     return rv;
 }
 
-CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,
-                    CK_OBJECT_HANDLE original)
+CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,
+                     CK_OBJECT_HANDLE original)
 {
     bool has_new_key_bytes = predecessor || original != KM_NO_OBJECT;
 
@@ -231,7 +231,7 @@ CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *
     kml__object__init(record);
 
     enum km_fault fault = km_fault_of(rv);
-    if (fault == KM_FAULT_INPUT || (fault == KM_FAULT_UNCLEAR && km_p11_is_well(p11)))
+    if (fault == KM_FAULT_INPUT || (fault == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11)))
         return KM_CKR_RECORD_FAILED;
 
     return rv;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The process restrictions of the sandbox. The seccomp filter is a deny list, because an allow list
- * would break the next vendor's library.
+ * The process restrictions of the sandbox. The seccomp filter is a deny list, because an allow
+ * list would break libraries that have not been tested. Runs before the child process has
+ * threads.
  */
 #define _GNU_SOURCE /* F_SETOWN_EX */
 #include "server/backend/pkcs11/child/sandbox.h"
@@ -59,8 +60,8 @@ static const int forbidden[] = {
     SYS_keyctl,
     SYS_add_key,
     SYS_request_key,
-    SYS_io_uring_setup, /* what goes through a ring passes no filter */
-    SYS_truncate,       /* by name, which Landlock sees from Linux 6.2 on only */
+    SYS_io_uring_setup, /* io_uring operations bypass seccomp */
+    SYS_truncate,       /* Landlock covers it only since Linux 6.2 */
 
     /* Landlock does not restrict changes of modes, owners and ACLs, which would open a key file to
        other users. */
@@ -82,10 +83,10 @@ static const int forbidden[] = {
     NR_REMOVEXATTRAT,
 };
 
-/* To this process only, which is their first argument. */
+/* Allowed only if the first argument is this process. */
 static const int signals[] = {SYS_kill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo};
-/* With these as their second argument, the kernel sends the signal: to a descriptor's owner, or for
- * a typed ^C. */
+/* With these commands as the second argument, the kernel itself sends a signal: to the owner of
+ * a descriptor, or for an injected ^C. */
 static const struct {
     int call;
     uint32_t command;
@@ -94,7 +95,8 @@ static const struct {
     {SYS_ioctl, SIOCSPGRP}, {SYS_ioctl, TIOCSTI},
 };
 
-/* libseccomp refuses the calls of other architectures, x32 among them, which have other numbers. */
+/* libseccomp also denies the system calls of other architectures, including x32, whose numbers
+ * differ. */
 static bool restrict_calls(void)
 {
     const uint32_t deny = SCMP_ACT_ERRNO(EPERM);
@@ -109,11 +111,13 @@ static bool restrict_calls(void)
         rc = seccomp_rule_add(filter, deny, signals[i], 1,
                               SCMP_A0(SCMP_CMP_NE, (scmp_datum_t)getpid()));
 
-    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]) && rc == 0;
-         i++) /* the kernel reads 32 bits */
+    /* The kernel reads only the low 32 bits of the command. */
+    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]) && rc == 0; i++)
         rc = seccomp_rule_add(filter, deny, commands[i].call, 1,
                               SCMP_A1(SCMP_CMP_MASKED_EQ, UINT32_MAX, commands[i].command));
-    if (rc == 0) /* of another process, which a limit can end */
+
+    /* Lowering another process's limits could terminate it. */
+    if (rc == 0)
         rc = seccomp_rule_add(filter, deny, SYS_prlimit64, 1, SCMP_A0(SCMP_CMP_NE, 0));
     if (rc == 0)
         rc = seccomp_load(filter);
@@ -123,8 +127,8 @@ static bool restrict_calls(void)
     return rc == 0;
 }
 
-/* Vendors' libraries run as anybody, so nothing but root's access to other users' files can be
- * missed. */
+/* Vendors' libraries work for unprivileged users. A server that runs as root keeps only access
+ * to other users' files and the right to lock memory. */
 static bool drop_capabilities(void)
 {
     const uint32_t kept = 1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK;

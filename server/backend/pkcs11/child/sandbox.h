@@ -7,11 +7,11 @@
 #ifndef KM_BACKEND_PKCS11_CHILD_SANDBOX_H
 #define KM_BACKEND_PKCS11_CHILD_SANDBOX_H
 
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 
-/* Confines this process and its descendants for good. Call it before the process has threads or
- * secrets. `error` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_UNSUPPORTED if a part of the
- * sandbox cannot be set up; with conf->is_sandbox_optional that is only logged. */
+/* Confines this process and its descendants permanently. Call it before the process has threads
+ * or secrets. Errors: KM_ERR_UNSUPPORTED if a part of the sandbox cannot be set up; with
+ * conf->is_sandbox_optional that is only logged. */
 enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *error) KM_CHECKED;
 
 /* True if km_sandbox_enter has succeeded in this process. */

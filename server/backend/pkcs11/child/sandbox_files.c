@@ -182,8 +182,8 @@ static bool are_siblings(const char *a, const char *b)
     return strncmp(a, b, directory_len) == 0 && !strchr(b + directory_len, '/');
 }
 
-/* The configuration does not name every secret: think of the previous master key, the CA's key, or
- * data.old. */
+/* The configuration does not name every secret. Examples are the previous master key, the CA's
+ * key and data.old. */
 static bool is_likely_secret(const struct rules *rules, const char *hidden, const char *path,
                              const struct stat *file)
 {
@@ -203,8 +203,8 @@ static enum protection protection_of(const struct rules *rules, const char *path
         const char *name = rules->paths[i].name;
         enum protection protection = UNPROTECTED;
 
-        /* A rule applies to the inode, so a rule for a hard link would open the protected file too.
-         */
+        /* A rule applies to the inode, so a rule for a hard link would expose the protected
+         * file. */
         if (strcmp(name, path) == 0 || (S_ISREG(file->st_mode) && is_same_file(name, file)))
             protection = rules->paths[i].protection;
         else if (continues_with(name, path, '/'))
@@ -243,9 +243,8 @@ static bool allow_file(const struct rules *rules, char *path, int fd)
         rule.allowed_access &= FILE_RIGHTS | RIGHT_TRUNCATE;
 
     /* EBADFD: a file of an internal file system, which Landlock does not restrict. */
-    return syscall(SYS_landlock_add_rule, rules->ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0) ==
-               0 ||
-           errno == EBADFD;
+    long rc = syscall(SYS_landlock_add_rule, rules->ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0);
+    return rc == 0 || errno == EBADFD;
 }
 
 /* An entry that cannot be opened gets no rule, and so stays inaccessible. */
@@ -270,7 +269,7 @@ static bool allow_entries(const struct rules *rules, char *directory)
     bool is_ok = true;
 
     if (listing) {
-        for (struct dirent *entry; is_ok && (entry = readdir(listing));)
+        for (struct dirent *entry = readdir(listing); is_ok && entry; entry = readdir(listing))
             if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
                 is_ok = allow_entry(rules, directory, entry->d_name, strlen(entry->d_name));
 

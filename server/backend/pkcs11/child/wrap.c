@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_WrapKey and C_UnwrapKey inside the HSM. Which key may go out under which other one is the
- * service's to say; here a wrapped key leaves, and never a value. RSA_AES_KEY_WRAP, by which clouds
- * take keys in, is put together from the two mechanisms that it consists of, so HSMs need not know
- * it.
+ * C_WrapKey and C_UnwrapKey inside the HSM. The service decides which key may be wrapped under
+ * which; wrapping never returns a plaintext value. CKM_RSA_AES_KEY_WRAP, which cloud services
+ * use for key import, is composed from its two underlying mechanisms, so the HSM need not
+ * support it. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -13,26 +13,26 @@
 #include <stdlib.h>
 
 #define WRAPPED_MAX 16384
-#define UNWRAP_MAX \
-    2560 /* bytes; RSA-4096 needs 2400. Longer numbers could keep the HSM busy for minutes */
-#define VALUE_MAX 4096 /* bytes of a value that is read */
-#define SEMIBLOCK 8    /* wrapped keys are longer by it */
+/* Bytes. RSA-4096 needs 2400, and longer numbers could keep the HSM busy for minutes. */
+#define UNWRAP_MAX 2560
+#define VALUE_MAX 4096 /* bytes of a readable key */
+#define SEMIBLOCK 8    /* the overhead of AES key wrap */
 
-/* A key that is in the HSM for one operation: a loaded one, or one made for it. */
-struct guest {
+/* A key for one operation: either from the cache, or a temporary object. */
+struct operand {
     CK_OBJECT_HANDLE handle;
     struct km_loaded_key *loaded;
 };
 
-static void release(struct km_p11 *p11, CK_SESSION_HANDLE session, struct guest *guest)
+static void release(struct km_p11 *p11, CK_SESSION_HANDLE session, struct operand *operand)
 {
-    if (!guest->loaded && guest->handle != KM_NO_OBJECT)
-        p11->library.f->C_DestroyObject(session, guest->handle);
-    km_loaded_key_release(guest->loaded);
+    if (!operand->loaded && operand->handle != KM_NO_OBJECT)
+        p11->library.f->C_DestroyObject(session, operand->handle);
+    km_loaded_key_release(operand->loaded);
 }
 
-static enum km_backend_result load(struct km_p11 *p11, const Kml__Object *object, struct guest *ret,
-                                   struct km_error *error)
+static enum km_backend_result load(struct km_p11 *p11, const Kml__Object *object,
+                                   struct operand *ret, struct km_error *error)
 {
     enum km_backend_result result = km_p11_load(p11, object, &ret->loaded, error);
 
@@ -41,20 +41,22 @@ static enum km_backend_result load(struct km_p11 *p11, const Kml__Object *object
     return result;
 }
 
-static const CK_ULONG secret_class = CKO_SECRET_KEY, public_class = CKO_PUBLIC_KEY, aes = CKK_AES,
-                      rsa = CKK_RSA;
+static const CK_ULONG secret_class = CKO_SECRET_KEY;
+static const CK_ULONG public_class = CKO_PUBLIC_KEY;
+static const CK_ULONG aes = CKK_AES;
+static const CK_ULONG rsa = CKK_RSA;
 
-/* --- wrapping */
+/* --- wrapping --- */
 
-bool km_p11_wraps_by(const struct km_mech *mech)
+bool km_p11_can_wrap_with(const struct km_mech *mech)
 {
     return mech->scheme == KM_MS_KW || mech->scheme == KM_MS_KWP || mech->scheme == KM_MS_OAEP ||
            mech->scheme == KM_MS_PKCS1 || mech->scheme == KM_MS_RSA_AES_WRAP;
 }
 
-/* The public key of a record without a seal. */
-static CK_RV bring_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Object *object,
-                          struct guest *ret)
+/* Imports an RSA public key from its record as a session object. */
+static CK_RV import_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Object *object,
+                           struct operand *ret)
 {
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
@@ -81,25 +83,25 @@ static CK_RV bring_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const K
     return rv;
 }
 
-/* A key that the built-in back end keeps: its attributes came with the call. */
-static CK_RV bring_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kmh__Call *call,
-                          struct guest *ret)
+/* Imports a key of the built-in back end, whose secret attributes are in the request. */
+static CK_RV import_builtin(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                            const Kmh__Request *request, struct operand *ret)
 {
-    Kmw__Template *secrets = kmw__template__unpack(NULL, call->data.len, call->data.data);
+    Kmw__Template *secrets = kmw__template__unpack(NULL, request->data.len, request->data.data);
     CK_RV rv = CKR_HOST_MEMORY;
 
-    if (secrets && call->metadata->class_ == CKO_SECRET_KEY &&
-        km_metadata_ulong(call->metadata, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
-        rv = CKR_KEY_SIZE_RANGE; /* SoftHSMv2 would add zeros */
+    if (secrets && request->metadata->class_ == CKO_SECRET_KEY &&
+        km_metadata_ulong(request->metadata, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
+        rv = CKR_KEY_SIZE_RANGE; /* SoftHSMv2 would pad it with zeros */
     else if (secrets)
-        rv = km_p11_create(p11, session, call->metadata, secrets, false /* token */, KM_KF_WRAPPED,
-                           &ret->handle);
+        rv = km_p11_create(p11, session, request->metadata, secrets, false /* token */,
+                           KM_DISPOSITION_WRAP, &ret->handle);
 
     km_p11_secrets_free(secrets);
     return rv;
 }
 
-/* The AES key between the RSA pair and the key (PKCS#11 v3.2 6.1.23). */
+/* Builds the template of the temporary AES key of CKM_RSA_AES_KEY_WRAP (PKCS#11 v3.2 6.1.23). */
 static void describe_temporary(struct km_attrs *attrs, bool wraps)
 {
     km_attrs_ulong(attrs, CKA_CLASS, &secret_class);
@@ -116,15 +118,15 @@ static void describe_temporary(struct km_attrs *attrs, bool wraps)
     km_attrs_bool(attrs, CKA_VERIFY, false);
 }
 
-static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struct km_plan *oaep,
-                          CK_ULONG bits, CK_OBJECT_HANDLE with, CK_OBJECT_HANDLE key, uint8_t *ret,
-                          CK_ULONG *ret_len)
+static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                          struct km_p11_mechanism *oaep, CK_ULONG bits, CK_OBJECT_HANDLE with,
+                          CK_OBJECT_HANDLE key, uint8_t *ret, CK_ULONG *ret_len)
 {
     CK_FUNCTION_LIST *f = p11->library.f;
     CK_MECHANISM generate = {CKM_AES_KEY_GEN, NULL, 0};
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
     CK_ULONG len = bits / 8;
-    CK_ULONG metadata_len = *ret_len;
+    CK_ULONG head_len = *ret_len;
     CK_ULONG tail_len;
     CK_OBJECT_HANDLE temporary = KM_NO_OBJECT;
     struct km_attrs attrs = {.n = 0};
@@ -134,11 +136,11 @@ static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struct 
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     rv = f->C_GenerateKey(session, &generate, attrs.list, attrs.n, &temporary);
     if (rv == CKR_OK)
-        rv = f->C_WrapKey(session, &oaep->mechanism, with, temporary, ret, &metadata_len);
+        rv = f->C_WrapKey(session, &oaep->mechanism, with, temporary, ret, &head_len);
     if (rv == CKR_OK) {
-        tail_len = *ret_len - metadata_len;
-        rv = f->C_WrapKey(session, &kwp, temporary, key, ret + metadata_len, &tail_len);
-        *ret_len = metadata_len + tail_len;
+        tail_len = *ret_len - head_len;
+        rv = f->C_WrapKey(session, &kwp, temporary, key, ret + head_len, &tail_len);
+        *ret_len = head_len + tail_len;
     }
 
     if (temporary != KM_NO_OBJECT)
@@ -152,13 +154,14 @@ static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
 {
     CK_ULONG len = WRAPPED_MAX;
     uint8_t *out = malloc(len);
-    struct km_plan plan;
-    CK_RV rv = out ? km_p11_plan(p11->library.conf, mech, param, false, &plan) : CKR_HOST_MEMORY;
+    struct km_p11_mechanism translated;
+    CK_RV rv = out ? km_p11_translate_mechanism(p11->library.conf, mech, param, false, &translated)
+                   : CKR_HOST_MEMORY;
 
     if (rv == CKR_OK)
         rv = mech->scheme == KM_MS_RSA_AES_WRAP
-                 ? wrap_rsa_aes(p11, session, &plan, param->bits, with, key, out, &len)
-                 : p11->library.f->C_WrapKey(session, &plan.mechanism, with, key, out, &len);
+                 ? wrap_rsa_aes(p11, session, &translated, param->bits, with, key, out, &len)
+                 : p11->library.f->C_WrapKey(session, &translated.mechanism, with, key, out, &len);
     if (rv == CKR_OK)
         *ret = (ProtobufCBinaryData){len, out};
     else
@@ -166,46 +169,48 @@ static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
     return rv;
 }
 
-enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                   struct km_error *error)
+enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
+                                   struct km_p11_reply *ret, struct km_error *error)
 {
-    const struct km_mech *mech = km_mech(call->mechanism);
-    struct guest with = {KM_NO_OBJECT, NULL};
-    struct guest key = {KM_NO_OBJECT, NULL};
+    const struct km_mech *mech = km_mech(request->mechanism);
+    struct operand with = {KM_NO_OBJECT, NULL};
+    struct operand key = {KM_NO_OBJECT, NULL};
     enum km_backend_result result = KM_BE_OK;
     CK_SESSION_HANDLE session;
     CK_RV rv;
 
     error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !call->object || !call->param || (!call->other && !call->metadata))
+    if (!mech || !request->object || !request->param || (!request->other && !request->metadata))
         return KM_BE_ARG;
-    if (!km_p11_wraps_by(mech))
-        return km_p11_refuse(CKR_MECHANISM_INVALID, "an HSM wraps by AES key wrap and RSA only",
+    if (!km_p11_can_wrap_with(mech))
+        return km_p11_refuse(CKR_MECHANISM_INVALID,
+                             "HSM keys can be wrapped only with AES key wrap and RSA mechanisms",
                              error);
 
-    rv = km_session_take(&p11->library, &session);
+    rv = km_library_session_take(&p11->library, &session);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "wrapping a key", KM_BE_UNAVAILABLE, error);
-    if (call->object->seal.len > 0)
-        result = load(p11, call->object, &with, error);
+        return km_p11_map_error(p11, rv, "wrapping a key", KM_BE_UNAVAILABLE, error);
+    if (request->object->seal.len > 0)
+        result = load(p11, request->object, &with, error);
     else
-        rv = bring_public(p11, session, call->object, &with);
-    if (result == KM_BE_OK && rv == CKR_OK && call->other)
-        result = load(p11, call->other, &key, error);
+        rv = import_public(p11, session, request->object, &with);
+    if (result == KM_BE_OK && rv == CKR_OK && request->other)
+        result = load(p11, request->other, &key, error);
     else if (result == KM_BE_OK && rv == CKR_OK)
-        rv = bring_secret(p11, session, call, &key);
+        rv = import_builtin(p11, session, request, &key);
     if (result == KM_BE_OK && rv == CKR_OK)
-        rv = wrap(p11, session, mech, call->param, with.handle, key.handle, &ret->message.data);
+        rv = wrap(p11, session, mech, request->param, with.handle, key.handle, &ret->message.data);
 
     release(p11, session, &with);
     release(p11, session, &key);
-    km_session_give(&p11->library, session, rv);
-    return result == KM_BE_OK ? km_p11_judge(p11, rv, "wrapping a key", KM_BE_ARG, error) : result;
+    km_library_session_release(&p11->library, session, rv);
+    return result == KM_BE_OK ? km_p11_map_error(p11, rv, "wrapping a key", KM_BE_ARG, error)
+                              : result;
 }
 
-/* --- unwrapping */
+/* --- unwrapping --- */
 
-/* The value of a key that the program may read. */
+/* Reads the value of a key that the application may read. */
 static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                         ProtobufCBinaryData *ret)
 {
@@ -222,8 +227,8 @@ static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT
     return rv;
 }
 
-/* Adds the public key, which signatures by `key` must prove. The template must not contradict it.
- */
+/* Adds the public key to `metadata`, after confirming it with signatures by `key`. The template
+ * must not contradict it. */
 static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                               Kml__Metadata *metadata, struct km_error *error)
 {
@@ -270,8 +275,8 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
                              CK_ULONG len, Kml__Metadata *metadata, struct km_error *error)
 {
     if (len == 0) {
-        km_error_set(error, "the HSM does not tell how long the unwrapped key is: the template "
-                            "needs CKA_VALUE_LEN");
+        km_error_set(error, "the HSM does not report the length of the unwrapped key; add "
+                            "CKA_VALUE_LEN to the template");
         return CKR_TEMPLATE_INCOMPLETE;
     }
 
@@ -285,7 +290,8 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
                : CKR_HOST_MEMORY;
 }
 
-/* The HSM forgets how long a secret is; a first record of it tells. */
+/* The HSM may not report the length of an unwrapped secret key, so it is taken from a
+ * preliminary record. */
 static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
                               const struct km_keyset *set, CK_OBJECT_HANDLE key,
                               Kml__Metadata *metadata, struct km_error *error)
@@ -312,19 +318,20 @@ static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
     return rv;
 }
 
-static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struct km_plan *oaep,
-                            const struct km_loaded_key *with, const ProtobufCBinaryData *wrapped,
-                            struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
+static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                            struct km_p11_mechanism *oaep, const struct km_loaded_key *with,
+                            const ProtobufCBinaryData *wrapped, struct km_attrs *attrs,
+                            CK_OBJECT_HANDLE *ret)
 {
     CK_FUNCTION_LIST *f = p11->library.f;
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
     CK_OBJECT_HANDLE temporary = KM_NO_OBJECT;
-    struct km_attrs between = {.n = 0};
+    struct km_attrs temporary_attrs = {.n = 0};
     CK_RV rv;
 
-    describe_temporary(&between, false);
+    describe_temporary(&temporary_attrs, false);
     rv = f->C_UnwrapKey(session, &oaep->mechanism, with->handle, wrapped->data, with->len,
-                        between.list, between.n, &temporary);
+                        temporary_attrs.list, temporary_attrs.n, &temporary);
     if (rv == CKR_OK)
         rv = f->C_UnwrapKey(session, &kwp, temporary, wrapped->data + with->len,
                             wrapped->len - with->len, attrs->list, attrs->n, ret);
@@ -333,18 +340,18 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struc
     return rv;
 }
 
-/* One C_UnwrapKey of a program. */
+/* The arguments of an application's C_UnwrapKey. */
 struct unwrapping {
     const struct km_mech *mech;
     const struct km_loaded_key *with;
-    Kmh__Call *call;
+    Kmh__Request *request;
 };
 
 static CK_RV check_wrapped_len(const struct unwrapping *u, struct km_error *error)
 {
     size_t rsa_len = u->mech->scheme == KM_MS_RSA_AES_WRAP ? u->with->len : 0;
 
-    if (u->call->data.len > rsa_len && u->call->data.len <= rsa_len + UNWRAP_MAX)
+    if (u->request->data.len > rsa_len && u->request->data.len <= rsa_len + UNWRAP_MAX)
         return CKR_OK;
 
     km_error_set(error, "a wrapped key for an HSM must be %zu to %zu bytes", rsa_len + 1,
@@ -352,56 +359,57 @@ static CK_RV check_wrapped_len(const struct unwrapping *u, struct km_error *erro
     return CKR_WRAPPED_KEY_LEN_RANGE;
 }
 
-static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                           const struct unwrapping *u, enum km_key_fate fate, CK_OBJECT_HANDLE *ret,
-                           struct km_error *error)
+static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                           const struct unwrapping *u, enum km_key_disposition disposition,
+                           CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
-    const ProtobufCBinaryData *wrapped = &u->call->data;
+    const ProtobufCBinaryData *wrapped = &u->request->data;
     struct km_attrs attrs = {.n = 0};
-    struct km_key_text text;
-    struct km_plan plan;
-    CK_RV rv = km_p11_plan(p11->library.conf, u->mech, u->call->param, false, &plan);
+    struct km_key_template_storage text;
+    struct km_p11_mechanism translated;
+    CK_RV rv = km_p11_translate_mechanism(p11->library.conf, u->mech, u->request->param, false,
+                                          &translated);
 
     if (rv == CKR_OK)
         rv = check_wrapped_len(u, error);
     if (rv != CKR_OK)
         return rv;
 
-    km_key_template(p11->library.conf, u->call->metadata, fate == KM_KF_STAYS /* token */, fate,
-                    &text, &attrs);
+    km_key_template(p11->library.conf, u->request->metadata,
+                    disposition == KM_DISPOSITION_KEEP /* token */, disposition, &text, &attrs);
     rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
-             ? unwrap_rsa_aes(p11, session, &plan, u->with, wrapped, &attrs, ret)
-             : p11->library.f->C_UnwrapKey(session, &plan.mechanism, u->with->handle, wrapped->data,
-                                           wrapped->len, attrs.list, attrs.n, ret);
-    return km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11) ? CKR_WRAPPED_KEY_INVALID
-                                                                      : rv;
+             ? unwrap_rsa_aes(p11, session, &translated, u->with, wrapped, &attrs, ret)
+             : p11->library.f->C_UnwrapKey(session, &translated.mechanism, u->with->handle,
+                                           wrapped->data, wrapped->len, attrs.list, attrs.n, ret);
+    return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11) ? CKR_WRAPPED_KEY_INVALID
+                                                                           : rv;
 }
 
-/* Bytes of a secret that stays in the HSM: what that says; where it has forgotten, what follows
- * from the wrapped key, or else the template's word. 0: nobody tells. */
+/* Returns the length in bytes of a native secret key: as the HSM reports it, else as it follows
+ * from the wrapped key, else from the template. 0 if it is unknown. */
 static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, CK_OBJECT_HANDLE key)
 {
-    bool is_aes = u->call->metadata->key_type == CKK_AES; /* needs no padding */
+    bool is_aes = u->request->metadata->key_type == CKK_AES; /* needs no padding */
     CK_ULONG len = 0;
     CK_ATTRIBUTE attr = {CKA_VALUE_LEN, &len, sizeof(len)};
 
     if (p11->library.f->C_GetAttributeValue(session, key, &attr, 1) == CKR_OK && len > 0)
         return len;
     if (u->mech->scheme == KM_MS_KW || (u->mech->scheme == KM_MS_KWP && is_aes))
-        return u->call->data.len - SEMIBLOCK;
+        return u->request->data.len - SEMIBLOCK;
     if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
-        return u->call->data.len - u->with->len - SEMIBLOCK;
+        return u->request->data.len - u->with->len - SEMIBLOCK;
 
-    return km_metadata_ulong(u->call->metadata, CKA_VALUE_LEN, 0);
+    return km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
 }
 
 static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
                              const struct unwrapping *u, CK_OBJECT_HANDLE key,
                              struct km_error *error)
 {
-    struct guest signer = {KM_NO_OBJECT, NULL};
-    Kml__Metadata *metadata = u->call->metadata;
+    struct operand signer = {KM_NO_OBJECT, NULL};
+    Kml__Metadata *metadata = u->request->metadata;
     CK_RV rv;
 
     if (metadata->class_ != CKO_PRIVATE_KEY)
@@ -410,8 +418,8 @@ static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
     if (km_metadata_bool(metadata, CKA_SIGN, false))
         return describe_private(p11, session, key, metadata, error);
 
-    rv = bring_wrapped(p11, session, u, KM_KF_ASKED, &signer.handle,
-                       error); /* the one that stays may not sign */
+    /* The stored key may not sign, so unwrap a temporary copy that may. */
+    rv = unwrap_in_hsm(p11, session, u, KM_DISPOSITION_SIGN_AND_WRAP, &signer.handle, error);
     if (rv == CKR_OK)
         rv = describe_private(p11, session, signer.handle, metadata, error);
     release(p11, session, &signer);
@@ -425,69 +433,69 @@ static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_keyset set;
     CK_RV rv;
 
-    if (!km_p11_set(p11, u->call->number, &set))
+    if (!km_p11_get_keyset(p11, u->request->number, &set))
         return CKR_WRAPPING_KEY_HANDLE_INVALID;
 
     rv = km_p11_is_native(p11)
              ? describe_native(p11, session, u, key, error)
-             : describe_wrapped(p11, session, &set, key, u->call->metadata, error);
-    return rv == CKR_OK ? km_p11_keep(p11, session, &set, u->call->metadata, key, ret) : rv;
+             : describe_wrapped(p11, session, &set, key, u->request->metadata, error);
+    return rv == CKR_OK ? km_p11_seal_and_test(p11, session, &set, u->request->metadata, key, ret)
+                        : rv;
 }
 
-static enum km_key_fate fate_of(const struct km_p11 *p11, const Kml__Metadata *metadata)
+static enum km_key_disposition disposition_of(const struct km_p11 *p11,
+                                              const Kml__Metadata *metadata)
 {
     if (km_p11_is_readable(metadata))
-        return KM_KF_READ;
+        return KM_DISPOSITION_READ;
     if (km_p11_is_native(p11))
-        return KM_KF_STAYS;
+        return KM_DISPOSITION_KEEP;
 
-    return metadata->class_ == CKO_PRIVATE_KEY ? KM_KF_ASKED : KM_KF_WRAPPED;
+    return metadata->class_ == CKO_PRIVATE_KEY ? KM_DISPOSITION_SIGN_AND_WRAP : KM_DISPOSITION_WRAP;
 }
 
 static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
-                    struct km_answer *ret, struct km_error *error)
+                    struct km_p11_reply *ret, struct km_error *error)
 {
-    enum km_key_fate fate = fate_of(p11, u->call->metadata);
-    struct guest key = {KM_NO_OBJECT, NULL};
-    CK_RV rv = bring_wrapped(p11, session, u, fate, &key.handle, error);
+    enum km_key_disposition disposition = disposition_of(p11, u->request->metadata);
+    struct operand key = {KM_NO_OBJECT, NULL};
+    CK_RV rv = unwrap_in_hsm(p11, session, u, disposition, &key.handle, error);
 
     if (rv == CKR_OK)
-        rv = fate == KM_KF_READ
+        rv = disposition == KM_DISPOSITION_READ
                  ? read_value(p11, session, key.handle, &ret->message.data)
                  : unwrap_into_record(p11, session, u, key.handle, &ret->object, error);
-    if (fate != KM_KF_STAYS || rv != CKR_OK)
+    if (disposition != KM_DISPOSITION_KEEP || rv != CKR_OK)
         release(p11, session, &key);
     return rv;
 }
 
-enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     struct km_error *error)
+enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
+                                     struct km_p11_reply *ret, struct km_error *error)
 {
-    const struct km_mech *mech = km_mech(call->mechanism);
+    const struct km_mech *mech = km_mech(request->mechanism);
     struct km_loaded_key *with = NULL;
     CK_SESSION_HANDLE session;
     enum km_backend_result result;
-    const char *why;
     CK_RV rv;
 
     error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !call->object || !call->metadata || !call->param)
+    if (!mech || !request->object || !request->metadata || !request->param)
         return KM_BE_ARG;
 
-    why = km_p11_is_readable(call->metadata) ? NULL : km_p11_obstacle(p11, call->metadata);
-    if (why)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
+    if (!km_p11_is_readable(request->metadata) && !km_p11_can_store(p11, request->metadata, error))
+        return KM_BE_UNSUPPORTED;
 
-    result = km_p11_load(p11, call->object, &with, error);
+    result = km_p11_load(p11, request->object, &with, error);
     if (result != KM_BE_OK)
         return result;
 
-    rv = km_session_take(&p11->library, &session);
+    rv = km_library_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
-        rv = unwrap(p11, session, &(struct unwrapping){mech, with, call}, ret, error);
-        km_session_give(&p11->library, session, rv);
+        rv = unwrap(p11, session, &(struct unwrapping){mech, with, request}, ret, error);
+        km_library_session_release(&p11->library, session, rv);
     }
 
     km_loaded_key_release(with);
-    return km_p11_judge(p11, rv, "unwrapping a key", KM_BE_ARG, error);
+    return km_p11_map_error(p11, rv, "unwrapping a key", KM_BE_ARG, error);
 }

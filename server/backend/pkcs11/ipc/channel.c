@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A header and a packed message, each way in one system call where it fits; longer ones in packets
- * that the receiver has room for. The buffers may hold secrets, so what was used of them is wiped.
+ * A message is a 32-bit length in host byte order, followed by the packed protobuf. It is sent
+ * as one packet if it fits, and otherwise as several. Messages may contain secrets, so the
+ * buffer is wiped after each one. One thread per channel.
  */
-#define _GNU_SOURCE /* dup3 */
 #include "server/backend/pkcs11/ipc/channel.h"
 
 #include "common/util/sanitize.h"
@@ -11,63 +11,47 @@
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/time.h>
 #include <unistd.h>
 
-#define HEADER sizeof(struct header)
-#define BUFFER_MIN KM_PACKET_MAX
-#define BUFFER_KEPT (1u << 20)
-#define PACKET_MAX 65536        /* after the first one, which fits into BUFFER_MIN */
-#define STALL_MAX_MS 4000       /* within one message */
-#define MESSAGE_MAX (80u << 20) /* over the longest message that a program may have signed */
+#define HEADER sizeof(uint32_t)
+#define BUFFER_MIN 8192         /* also the limit for the first packet of a message */
+#define BUFFER_KEPT (1u << 20)  /* a larger buffer is freed after use */
+#define PACKET_MAX 65536        /* the limit for later packets */
+#define STALL_MAX_MS 4000       /* total waiting time within one message */
+#define MESSAGE_MAX (80u << 20) /* more than the largest input that an application may sign */
 
-_Static_assert(KM_TRAY_MAX <= BUFFER_MIN, "a message from a tray fits into every buffer");
-
-struct header {
-    uint32_t len, number;
-};
-
-void km_talk_init(struct km_talk *talk, int fd)
+void km_ipc_init(struct km_ipc_channel *channel, int fd)
 {
-    *talk = (struct km_talk){.fd = fd};
+    *channel = (struct km_ipc_channel){.fd = fd};
 }
 
-void km_talk_fini(struct km_talk *talk)
+void km_ipc_fini(struct km_ipc_channel *channel)
 {
-    if (talk->fd >= 0)
-        close(talk->fd);
-    km_trays_fini(&talk->trays);
-    free(talk->buffer);
-    *talk = (struct km_talk){.fd = -1};
+    if (channel->fd >= 0)
+        close(channel->fd);
+    free(channel->buffer);
+    *channel = (struct km_ipc_channel){.fd = -1};
 }
 
-void km_talk_renew(struct km_talk *talk, int fd)
-{
-    while (dup3(fd, talk->fd, O_CLOEXEC) < 0 && errno == EINTR)
-        ;
-    close(fd);
-    talk->patience = 0;
-}
-
-void km_talk_patience(struct km_talk *talk, unsigned ms)
+void km_ipc_set_timeout(struct km_ipc_channel *channel, unsigned ms)
 {
     struct timeval t = {ms / 1000, (suseconds_t)(ms % 1000) * 1000};
 
-    if (talk->patience != ms)
-        setsockopt(talk->fd, SOL_SOCKET, SO_RCVTIMEO, &t, sizeof(t));
-    talk->patience = ms;
+    if (channel->timeout_ms != ms)
+        setsockopt(channel->fd, SOL_SOCKET, SO_RCVTIMEO, &t, sizeof(t));
+    channel->timeout_ms = ms;
 }
 
-/* Nothing is in the buffer when it grows but what was received, which moves along. */
-static enum km_err need(struct km_talk *talk, size_t size, size_t used)
+/* Grows the buffer to `size` bytes, keeping the first `used`. */
+static enum km_err reserve(struct km_ipc_channel *channel, size_t size, size_t used)
 {
     uint8_t *grown;
 
-    if (size <= talk->size)
+    if (size <= channel->size)
         return KM_OK;
     if (size > MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
@@ -77,141 +61,110 @@ static enum km_err need(struct km_talk *talk, size_t size, size_t used)
     if (!grown)
         return KM_ERR_NOMEM;
     if (used > 0) {
-        memcpy(grown, talk->buffer, used);
-        km_wipe(talk->buffer, used);
+        memcpy(grown, channel->buffer, used);
+        km_wipe(channel->buffer, used);
     }
 
-    free(talk->buffer);
-    talk->buffer = grown;
-    talk->size = size;
+    free(channel->buffer);
+    channel->buffer = grown;
+    channel->size = size;
     return KM_OK;
 }
 
-static void clean(struct km_talk *talk, size_t used)
+static void wipe_buffer(struct km_ipc_channel *channel, size_t used)
 {
-    km_wipe(talk->buffer, used);
-    if (talk->size <= BUFFER_KEPT)
+    km_wipe(channel->buffer, used);
+    if (channel->size <= BUFFER_KEPT)
         return;
 
-    free(talk->buffer);
-    talk->buffer = NULL;
-    talk->size = 0;
+    free(channel->buffer);
+    channel->buffer = NULL;
+    channel->size = 0;
 }
 
-enum km_err km_talk_send(struct km_talk *talk, const ProtobufCMessage *message)
+enum km_err km_ipc_send(struct km_ipc_channel *channel, const ProtobufCMessage *message)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
     size_t done = 0;
-    struct header header = {(uint32_t)len, talk->number};
-    enum km_err err = need(talk, HEADER + len, 0);
+    uint32_t header = (uint32_t)len;
+    enum km_err err = reserve(channel, HEADER + len, 0);
 
     if (err != KM_OK)
         return err;
 
-    memcpy(talk->buffer, &header, HEADER);
-    protobuf_c_message_pack(message, talk->buffer + HEADER);
-    if (km_trays_put(&talk->trays, talk->buffer, HEADER + len))
-        done = HEADER + len;
+    memcpy(channel->buffer, &header, HEADER);
+    protobuf_c_message_pack(message, channel->buffer + HEADER);
 
     while (done < HEADER + len && err == KM_OK) {
         size_t left = HEADER + len - done;
         size_t max = done == 0 ? BUFFER_MIN : PACKET_MAX;
-        ssize_t n = send(talk->fd, talk->buffer + done, left < max ? left : max, MSG_NOSIGNAL);
+        ssize_t n =
+            send(channel->fd, channel->buffer + done, left < max ? left : max, MSG_NOSIGNAL);
         if (n > 0)
             done += (size_t)n;
         else if (errno != EINTR)
             err = KM_ERR_CLOSED;
     }
 
-    clean(talk, HEADER + len);
+    wipe_buffer(channel, HEADER + len);
     return err;
 }
 
-void km_talk_hurry(struct km_talk *talk, bool is_alone)
+/* Reads one whole message into the buffer. `*ret_used` is set also on failure. */
+static enum km_err fill(struct km_ipc_channel *channel, size_t *ret_used)
 {
-    talk->is_alone = is_alone;
-}
-
-static enum km_err fill(struct km_talk *talk, size_t *ret_used)
-{
-    struct header header = {0, 0};
-    enum km_err err = need(talk, BUFFER_MIN, 0);
+    enum km_err err = reserve(channel, BUFFER_MIN, 0);
     unsigned stalled_ms = 0;
+    uint32_t len = 0;
 
     *ret_used = 0;
-    while (err == KM_OK && (*ret_used < HEADER || *ret_used < HEADER + header.len)) {
-        ssize_t n = *ret_used == 0 && talk->is_alone
-                        ? (ssize_t)km_trays_watch(&talk->trays, talk->buffer)
-                        : 0;
-        if (n == 0)
-            n = recv(talk->fd, talk->buffer + *ret_used, talk->size - *ret_used, 0);
+    while (err == KM_OK && *ret_used < HEADER + (uint64_t)len) {
+        ssize_t n = recv(channel->fd, channel->buffer + *ret_used, channel->size - *ret_used, 0);
+
         if (n < 0 && errno == EINTR)
             continue;
-        if (n < 0 && errno == EAGAIN &&
-            *ret_used > 0) { /* a timeout now would lose the first packets */
-            stalled_ms += talk->patience;
+        if (n < 0 && errno == EAGAIN) {
+            if (*ret_used == 0)
+                return KM_ERR_TIMEOUT;
+
+            /* Returning a timeout now would lose the packets that were already read. */
+            stalled_ms += channel->timeout_ms;
             if (stalled_ms >= STALL_MAX_MS)
                 return KM_ERR_PROTO;
             continue;
         }
-
         if (n <= 0)
-            return n < 0 && (errno == EAGAIN || errno == EWOULDBLOCK) ? KM_ERR_TIMEOUT
-                                                                      : KM_ERR_CLOSED;
+            return KM_ERR_CLOSED;
 
         *ret_used += (size_t)n;
-        if (*ret_used >= HEADER && header.len == 0) {
-            memcpy(&header, talk->buffer, HEADER);
-            err = need(talk, HEADER + header.len, *ret_used);
+        if (*ret_used >= HEADER && len == 0) {
+            memcpy(&len, channel->buffer, HEADER);
+            err = len > MESSAGE_MAX ? KM_ERR_TOO_LARGE : reserve(channel, HEADER + len, *ret_used);
         }
     }
 
-    talk->number = header.number;
-    return err == KM_OK && *ret_used != HEADER + header.len ? KM_ERR_PROTO : err;
+    return err == KM_OK && *ret_used != HEADER + len ? KM_ERR_PROTO : err;
 }
 
-enum km_err km_talk_receive(struct km_talk *talk, const ProtobufCMessageDescriptor *type,
-                            ProtobufCMessage **ret)
+enum km_err km_ipc_receive(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type,
+                           ProtobufCMessage **ret)
 {
     size_t used;
-    enum km_err err = fill(talk, &used);
+    enum km_err err = fill(channel, &used);
 
     if (err == KM_OK) {
-        *ret = protobuf_c_message_unpack(type, NULL, used - HEADER, talk->buffer + HEADER);
+        *ret = protobuf_c_message_unpack(type, NULL, used - HEADER, channel->buffer + HEADER);
         err = *ret ? KM_OK : KM_ERR_PROTO;
     }
 
     /* The text in an answer comes from the vendor's library. */
-    if (err == KM_OK && type == &kmh__answer__descriptor && km_sanitize_message(*ret) != KM_OK) {
+    if (err == KM_OK && type == &kmh__reply__descriptor && km_sanitize_message(*ret) != KM_OK) {
         protobuf_c_message_free_unpacked(*ret, NULL);
         *ret = NULL;
         err = KM_ERR_PROTO;
     }
 
     if (used > 0)
-        clean(talk, used);
+        wipe_buffer(channel, used);
     return err;
-}
-
-bool km_packet_pack(struct km_packet *packet, const ProtobufCMessage *message)
-{
-    size_t len = protobuf_c_message_get_packed_size(message);
-
-    if (len > sizeof(packet->body))
-        return false;
-
-    packet->len = (uint32_t)protobuf_c_message_pack(message, packet->body);
-    return true;
-}
-
-bool km_packet_send(struct km_packet *packet, int fd)
-{
-    size_t len = HEADER + packet->len;
-    ssize_t n;
-
-    do
-        n = send(fd, packet, len, MSG_DONTWAIT | MSG_NOSIGNAL);
-    while (n < 0 && errno == EINTR);
-    km_wipe(packet, len);
-    return n == (ssize_t)len;
 }

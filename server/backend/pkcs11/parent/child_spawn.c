@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The child is a fresh execution, so it has none of the parent's memory. This file decides what
- * else it inherits. Any thread.
+ * Starts the child process with exec, so that it has none of the parent's memory. This file
+ * decides which descriptors and environment variables it inherits. Any thread.
  */
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
 #include "server/backend/pkcs11/parent/child_spawn.h"
 
-#include "server/backend/pkcs11/child/child.h"
+#include "server/backend/pkcs11/ipc/channel.h"
 
 #include <fcntl.h>
 #include <fnmatch.h>
@@ -47,7 +47,8 @@ static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, 
     int spare = KM_HSM_CHILD_FD;
     int rc = 0;
 
-    /* A descriptor may occupy the place of another, so all move to spare numbers first. */
+    /* A source descriptor may have the target number of another, so move all to spare numbers
+     * first. */
     for (unsigned i = 0; i < n; i++)
         if (fds[i] >= spare)
             spare = fds[i] + 1;
@@ -65,8 +66,7 @@ static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, 
     return rc;
 }
 
-int km_child_spawn(const char *program, const int *fds, unsigned n_fds, unsigned n_pairs,
-                   pid_t *ret_pid)
+int km_child_spawn(const char *program, const int *fds, unsigned n_fds, pid_t *ret_pid)
 {
     char number[16];
     char *argv[] = {(char *)"keymootd", (char *)KM_HSM_CHILD, number, NULL};
@@ -74,7 +74,7 @@ int km_child_spawn(const char *program, const int *fds, unsigned n_fds, unsigned
     size_t n_variables = 0;
     posix_spawn_file_actions_t actions;
 
-    snprintf(number, sizeof(number), "%u", n_pairs);
+    snprintf(number, sizeof(number), "%u", n_fds);
     for (char **variable = environ; *variable && n_variables < VARIABLES_MAX; variable++)
         if (is_inherited(*variable))
             variables[n_variables++] = *variable;
@@ -101,15 +101,14 @@ Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
     message.token = (char *)(uintptr_t)conf->token;
     message.pin = (char *)(uintptr_t)conf->pin;
     message.environment = (char **)(uintptr_t)conf->environment;
-
     while (conf->environment && conf->environment[message.n_environment])
         message.n_environment++;
 
     message.hidden = (char **)(uintptr_t)conf->hidden;
     while (conf->hidden && conf->hidden[message.n_hidden])
         message.n_hidden++;
-    message.read_only = (char **)(uintptr_t)conf->read_only;
 
+    message.read_only = (char **)(uintptr_t)conf->read_only;
     while (conf->read_only && conf->read_only[message.n_read_only])
         message.n_read_only++;
     message.is_sandbox_optional = conf->is_sandbox_optional;

@@ -1,22 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Starts the child process (child.h), for a server and for the administrative commands alike.
+ * Starts the child process (child/child.h), for a server or for a ceremony.
  */
 #ifndef KM_BACKEND_PKCS11_PARENT_CHILD_SPAWN_H
 #define KM_BACKEND_PKCS11_PARENT_CHILD_SPAWN_H
 
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 
 #include <sys/types.h>
 
-/* Executes `program` (NULL: this program) as the child. It gets copies of the `n_fds` descriptors,
- * of which the first `n_pairs` are sockets, standard error, and a minimal environment. The child is
- * killed when the calling thread ends. Returns 0 or an errno value. */
-int km_child_spawn(const char *program, const int *fds, unsigned n_fds, unsigned n_pairs,
-                   pid_t *ret_pid);
+/* Executes `program` (NULL: this program) as the child. It inherits copies of the `n_fds`
+ * channel sockets, standard error, and a minimal environment. The child is killed when the
+ * calling thread ends. Returns 0 or an errno value. */
+int km_child_spawn(const char *program, const int *fds, unsigned n_fds, pid_t *ret_pid);
 
-/* Returns a deep copy of `conf` as the child's first message needs it, or NULL if memory is short.
+/* Returns a deep copy of `conf` for the first request to the child, or NULL if allocation fails.
  * Free it with kmh__conf__free_unpacked. */
 Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf);
 

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The calling side of the proxy. The library controls the child, so no length in a result is used
- * before it has been compared with the caller's buffer.
+ * The calling side of the PKCS#11 proxy. The library controls the child, so no length in a
+ * result is used before it has been compared with the caller's buffer. One thread.
  */
 #include "server/backend/pkcs11/parent/proxy.h"
 
-#include "server/backend/pkcs11/child/library.h"
+#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/pkcs11/token/library.h"
 #include "server/backend/pkcs11/parent/child_spawn.h"
 
 #include <assert.h>
@@ -17,10 +18,10 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define ATTRIBUTES_MAX (4 * KM_TEMPLATE_MAX) /* of one call, including nested ones */
+#define ATTRIBUTES_MAX (4 * KM_TEMPLATE_MAX) /* per call, including nested ones */
 
 /* Global, because PKCS#11 functions have no context argument. */
-static struct km_talk channel = {.fd = -1};
+static struct km_ipc_channel channel = {.fd = -1};
 static pid_t child;
 
 /* The arguments of any function. See ProxyCall in hsm.proto. */
@@ -130,13 +131,13 @@ static bool copy_output(const struct arguments *args, CK_ULONG capacity,
     return true;
 }
 
-/* Returns the child's reply, or NULL if the child has died or sent something else. */
+/* Returns the child's reply, or NULL if the child has died or the reply is malformed. */
 static void *exchange(const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type)
 {
     ProtobufCMessage *reply = NULL;
 
-    if (km_talk_send(&channel, request) != KM_OK ||
-        km_talk_receive(&channel, reply_type, &reply) != KM_OK)
+    if (km_ipc_send(&channel, request) != KM_OK ||
+        km_ipc_receive(&channel, reply_type, &reply) != KM_OK)
         return NULL;
     return reply;
 }
@@ -408,16 +409,16 @@ static int start_child(const char *program)
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
         return errno;
 
-    km_talk_init(&channel, pair[0]);
+    km_ipc_init(&channel, pair[0]);
 
-    int rc = km_child_spawn(program, &pair[1], 1 /* n_fds */, 1 /* n_pairs */, &child);
+    int rc = km_child_spawn(program, &pair[1], 1 /* n_fds */, &child);
     close(pair[1]);
     return rc;
 }
 
 static enum km_err load_in_child(const struct km_hsm_conf *conf, struct km_error *error)
 {
-    Kmh__Call request = KMH__CALL__INIT;
+    Kmh__Request request = KMH__REQUEST__INIT;
 
     request.conf = km_child_conf(conf);
     int rc = request.conf ? start_child(conf->program) : ENOMEM;
@@ -428,17 +429,18 @@ static enum km_err load_in_child(const struct km_hsm_conf *conf, struct km_error
     }
 
     request.conf->is_proxy = true;
-    Kmh__Answer *answer = exchange(&request.base, &kmh__answer__descriptor);
+    Kmh__Reply *reply = exchange(&request.base, &kmh__reply__descriptor);
     kmh__conf__free_unpacked(request.conf, NULL);
-    if (!answer) {
-        km_error_set(error, "%s: the library ended its process while it was loaded", conf->library);
+    if (!reply) {
+        km_error_set(error, "%s: the library crashed or exited while it was being loaded",
+                     conf->library);
         return KM_ERR_IO;
     }
 
-    enum km_err err = answer->result == KM_BE_OK ? KM_OK : KM_ERR_CONF;
+    enum km_err err = reply->result == KM_BE_OK ? KM_OK : KM_ERR_CONF;
     if (err)
-        km_error_set(error, "%s", answer->reason);
-    kmh__answer__free_unpacked(answer, NULL);
+        km_error_set(error, "%s", reply->reason);
+    kmh__reply__free_unpacked(reply, NULL);
     return err;
 }
 
@@ -465,5 +467,5 @@ void km_proxy_close(void)
     }
 
     child = 0;
-    km_talk_fini(&channel);
+    km_ipc_fini(&channel);
 }

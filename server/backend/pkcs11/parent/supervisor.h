@@ -1,49 +1,46 @@
 /* SPDX-License-Identifier: Apache-2.0
+ * Supervises the child process: starts it, checks the HSM's health, and replaces the process when
+ * it or the HSM fails. While the HSM is up, each request borrows one of the process's channels.
  *
- * The server's side of the child process: starts it, asks after the HSM's health, ends it when it
- * or the HSM is gone, and starts the next one. While the HSM is up, callers borrow socket pairs.
- *
- *     STARTING ──── opened, logged in ────► UP ◄──────────────┐
- *        │                                   │ dead, hung,    │ opened,
- *        │ cannot be reached                 │ sick, slow     │ logged in
- *        └──────────────► AWAY ◄─────────────┘ ───────────────┘
- *                          │ the PIN is refused, or a login that never worked ended the process
- *                          └────► STOPPED
+ *     STARTING ---- logged in ----> UP <------------------+
+ *        |                          | crashed, hung,      | new process,
+ *        | not reachable            | unhealthy or slow   | logged in
+ *        +-------------------> UNAVAILABLE ---------------+
+ *                                   | PIN rejected, or a crash during a login that never worked
+ *                                   +---> STOPPED
  */
 #ifndef KM_BACKEND_PKCS11_PARENT_SUPERVISOR_H
 #define KM_BACKEND_PKCS11_PARENT_SUPERVISOR_H
 
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm.h"
 
-struct km_keeper;
+struct km_supervisor;
 
-/* Copies `conf` and starts the keeper's thread. Errors: KM_ERR_NOMEM, KM_ERR_IO. */
-enum km_err km_keeper_new(const struct km_hsm_conf *conf, struct km_keeper **ret) KM_CHECKED;
+/* Copies `conf` and starts the supervisor thread. Errors: KM_ERR_NOMEM, KM_ERR_IO. */
+enum km_err km_supervisor_new(const struct km_hsm_conf *conf,
+                              struct km_supervisor **ret) KM_CHECKED;
+
 /* See km_hsm_interrupt. */
-void km_keeper_interrupt(struct km_keeper *keeper);
-/* No call may be under way. */
-void km_keeper_free(struct km_keeper *keeper);
+void km_supervisor_interrupt(struct km_supervisor *supervisor);
 
-/* One call; any thread. NULL: the HSM is away, busy or did not answer in time; `error`
- * says why. The answer is malloc'ed: km_keeper_release wipes and frees it. */
-Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call,
-                            struct km_error *error);
-void km_keeper_release(Kmh__Answer *answer);
-/* The same without waiting: `heard` gets the answer, which becomes its own, on a thread that hears
- * all of them and may not be held up (post.c).
- * False: it was not sent. So it is when too many are under way, and when it would be the only one,
- * since a thread that waits for nothing else hears sooner; unless `is_one_of_many`. */
-typedef void km_heard_fn(void *arg, Kmh__Answer *answer);
-bool km_keeper_post(struct km_keeper *keeper, const Kmh__Call *call, bool is_one_of_many,
-                    km_heard_fn *heard, void *arg);
-/* Whether the process is well and has nothing to do. */
-bool km_keeper_is_at_rest(struct km_keeper *keeper);
-/* Returns once nobody waits for such an answer. */
-void km_keeper_settle(struct km_keeper *keeper);
+/* Ends the child process and frees `supervisor` (may be NULL). No request may be in flight. */
+void km_supervisor_free(struct km_supervisor *supervisor);
 
-void km_keeper_status(struct km_keeper *keeper, struct km_hsm_status *ret);
-/* What the HSM does with a mechanism, as it was when it was last reached; false: nothing. */
-bool km_keeper_offers(struct km_keeper *keeper, CK_MECHANISM_TYPE type, CK_MECHANISM_INFO *ret);
+/* Sends a request and waits for the reply; any thread. Returns NULL if the HSM is unavailable, busy
+ * or too slow. Sets error->reason in that case, and if the reply has a reason. */
+Kmh__Reply *km_supervisor_request(struct km_supervisor *supervisor, const Kmh__Request *request,
+                                  struct km_error *error);
+
+/* Wipes and frees a reply, which may be NULL. */
+void km_supervisor_release(Kmh__Reply *reply);
+
+/* Copies the last known status. Does not block. */
+void km_supervisor_status(struct km_supervisor *supervisor, struct km_hsm_status *ret);
+
+/* Returns the mechanism's flags and key sizes as of the last time that the HSM was opened, or false
+ * if it is not supported. Does not block. */
+bool km_supervisor_mechanism_info(struct km_supervisor *supervisor, CK_MECHANISM_TYPE type,
+                                  CK_MECHANISM_INFO *ret);
 
 #endif

@@ -1,13 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key sets in an HSM: token objects with the CKA_ID "keymoot:CLUSTER" and a label that says number
- * and role. What each role may do is a row of `roles` in keyset.c, the same for a key that is made
- * and for one that comes from another HSM.
+ * Key sets in an HSM: token objects with the CKA_ID "keymoot:CLUSTER" and a label that contains
+ * the set's number and the key's role. The table `roles` in keyset.c defines what each role may
+ * do, for generated keys and for keys imported from another HSM.
+ *
+ * A twin is a copy of a KEK whose unwrap template lets keys be wrapped again. It is created by a
+ * rotation, and is needed to move records to the new set.
  */
-#ifndef KM_BACKEND_PKCS11_CHILD_KEYSET_H
-#define KM_BACKEND_PKCS11_CHILD_KEYSET_H
+#ifndef KM_BACKEND_PKCS11_TOKEN_KEYSET_H
+#define KM_BACKEND_PKCS11_TOKEN_KEYSET_H
 
-#include "server/backend/pkcs11/child/library.h"
+#include "server/backend/pkcs11/token/library.h"
 #include "server/object/hsm_seal_format.h"
 
 #define KM_KEYSET_KEYS_MAX (KM_KEYSETS_MAX * KM_KR_COUNT)
@@ -24,8 +27,8 @@ struct km_keyset_key {
 /* All key sets in an HSM, complete or not. */
 struct km_keysets {
     struct km_keyset_list list;
-    struct km_keyset_key
-        keys[KM_KEYSET_KEYS_MAX]; /* in the order of destruction: twins, MAC key, KEKs */
+    /* In the order of destruction: twins, MAC key, KEKs. */
+    struct km_keyset_key keys[KM_KEYSET_KEYS_MAX];
     size_t n_keys;
 };
 
@@ -36,15 +39,16 @@ struct km_keyset {
     CK_OBJECT_HANDLE keys[KM_KR_COUNT]; /* or KM_NO_OBJECT */
 };
 
-/* Finds the cluster's sets and computes their check values. `previous` is the last result for this
- * library, or NULL; it bridges sporadic errors. One thread at a time. Errors: the HSM's. */
+/* Finds the cluster's sets and computes their check values. `previous` is the last result for
+ * this library, or NULL; its check values are reused after a transient error. One thread at a
+ * time. Errors: the HSM's. */
 CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous,
                       struct km_keysets *ret);
 /* Fills `ret` with a complete set; number 0 selects the newest. False if there is none. */
 bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_keyset *ret);
-/* Writes why `sets` has no complete set, and the remedy, to `ret` (KM_HSM_MESSAGE_MAX bytes). */
+/* Sets `error` to the reason why `sets` has no complete set, and the remedy. */
 void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf,
-                             char *ret);
+                             struct km_error *error);
 /* Returns the last word of the role's label. */
 const char *km_keyset_role_name(enum km_keyset_role role);
 /* Returns the role that a twin is a copy of; any other role is returned unchanged. */
@@ -60,17 +64,23 @@ CK_RV km_keyset_prepare_checks(struct km_library *library);
 /* Returns RSA-OAEP with `hash` (SHA-1 or SHA-256). The result points to `param`. */
 CK_MECHANISM km_keyset_oaep(CK_RSA_PKCS_OAEP_PARAMS *param, CK_MECHANISM_TYPE hash);
 
-/* What a key of `role` is: for C_GenerateKey and C_UnwrapKey. `can_leave`: it can be wrapped for
- * another HSM. The template points into `text`. */
-struct km_keyset_text {
-    char label[160], id[96];
+/* Storage for the values of a template. */
+struct km_keyset_template_storage {
+    char label[160];
+    char id[96];
     CK_ATTRIBUTE unwrap[4];
     CK_MECHANISM_TYPE mechanism;
-    CK_ULONG class, key_type, len, unwrap_class;
+    CK_ULONG class;
+    CK_ULONG key_type;
+    CK_ULONG len;
+    CK_ULONG unwrap_class;
 };
+/* Appends the attributes of a key of `role` to `ret`, for C_GenerateKey and C_UnwrapKey. With
+ * `can_leave`, the key can be wrapped for another HSM. The template points into `text`. */
 void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
-                        bool can_leave, struct km_keyset_text *text, struct km_attrs *ret);
-/* The authenticating key's answer to `text`: 32 bytes that nobody has who cannot use the key. */
+                        bool can_leave, struct km_keyset_template_storage *text,
+                        struct km_attrs *ret);
+/* Computes the MAC of `text` with the set's MAC key. Errors: the HSM's. */
 CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session,
                     const struct km_keyset *set, const void *text, size_t len,
                     uint8_t ret[KM_TAG_LEN]);

@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What HSMs disagree about: presets by family, and each quirk by its name. Constant; any thread.
+ * Looks up the quirks of an HSM family, and sets individual quirks by name. No state; any
+ * thread.
  */
-#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/hsm_conf.h"
+
+#include "common/pkcs11/cryptoki.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -11,20 +14,14 @@ static const struct preset {
     const char *name;
     struct km_hsm_quirks quirks;
 } presets[] = {
-#define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, \
-                      exports, software, tpm, source)                                             \
-    {name,                                                                                        \
-     {KM_HSM_##mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, KM_HSM_MAC_##mac, \
-      exports, software, tpm}},
-#include "server/backend/pkcs11/child/presets.def"
+#define KM_HSM_PRESET(name, ...) {name, {__VA_ARGS__}},
+#include "server/backend/hsm_presets.def"
 #undef KM_HSM_PRESET
 };
 
 static const char *const names[] = {
-#define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, \
-                      exports, software, tpm, source)                                             \
-    name,
-#include "server/backend/pkcs11/child/presets.def"
+#define KM_HSM_PRESET(name, ...) name,
+#include "server/backend/hsm_presets.def"
 #undef KM_HSM_PRESET
     NULL,
 };
@@ -76,13 +73,14 @@ const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
     if (strcmp(name, "tpm") == 0)
         return set_bool(&quirks->is_tpm, value);
     if (strcmp(name, "mac") == 0) {
-        if (strcmp(value, "generic") != 0 && strcmp(value, "typed") != 0 &&
-            strcmp(value, "rsa") != 0)
+        if (strcmp(value, "generic") == 0)
+            quirks->mac = KM_HSM_MAC_GENERIC;
+        else if (strcmp(value, "typed") == 0)
+            quirks->mac = KM_HSM_MAC_TYPED;
+        else if (strcmp(value, "rsa") == 0)
+            quirks->mac = KM_HSM_MAC_RSA;
+        else
             return "generic, typed or rsa";
-
-        quirks->mac = value[0] == 'g'   ? KM_HSM_MAC_GENERIC
-                      : value[0] == 't' ? KM_HSM_MAC_TYPED
-                                        : KM_HSM_MAC_RSA;
         return NULL;
     }
 
@@ -112,6 +110,5 @@ const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
     }
 
     return "mode, wrap_mechanism, oaep_hash, value_len, unwrap_template, trusted, "
-           "encrypts_private, mac, "
-           "clones_by_export, software or tpm";
+           "encrypts_private, mac, clones_by_export, software or tpm";
 }

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key sets: found, made, destroyed. A KEK for each class of keys, since one with an unwrap template
- * for private keys cannot be fooled into unwrapping a private key as a readable secret; and others
- * for extractable keys, so that no unwrap template lets the rest out.
+ * Finds, generates and destroys key sets. Private and secret keys have separate KEKs, because a
+ * KEK whose unwrap template requires a private key cannot be tricked into unwrapping one as a
+ * readable secret. Extractable keys have their own KEKs, so that the unwrap templates of the
+ * others can forbid extraction. No state; any thread.
  */
-#include "server/backend/pkcs11/child/keyset.h"
+#include "server/backend/pkcs11/token/keyset.h"
 
 #include "server/backend/builtin/crypto.h"
 
@@ -20,8 +21,8 @@
 
 static const struct {
     const char *name;
-    CK_OBJECT_CLASS unwraps; /* 0: is no KEK */
-    bool is_open;            /* what it unwraps can be wrapped again */
+    CK_OBJECT_CLASS unwraps; /* 0 if the key is not a KEK */
+    bool is_open;            /* keys that it unwraps can be wrapped again */
     bool wraps;
 } roles[KM_KR_COUNT] = {
     [KM_KR_PRIVATE] = {"private", CKO_PRIVATE_KEY, false, true},
@@ -36,7 +37,8 @@ static const struct {
 static const struct {
     CK_OBJECT_CLASS class;
     CK_KEY_TYPE type;
-    CK_MECHANISM_TYPE makes, signs;
+    CK_MECHANISM_TYPE generator;
+    CK_MECHANISM_TYPE signs;
     bool has_len; /* CKA_VALUE_LEN */
 } macs[] = {
     [KM_HSM_MAC_GENERIC] = {CKO_SECRET_KEY, CKK_GENERIC_SECRET, CKM_GENERIC_SECRET_KEY_GEN,
@@ -52,7 +54,8 @@ static int id_of(const struct km_hsm_conf *conf, char *ret, size_t size)
 }
 
 void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
-                        bool can_leave, struct km_keyset_text *text, struct km_attrs *ret)
+                        bool can_leave, struct km_keyset_template_storage *text,
+                        struct km_attrs *ret)
 {
     bool is_kek = roles[role].unwraps != 0;
     struct km_attrs unwrap = {.n = 0};
@@ -72,7 +75,7 @@ void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role
     km_attrs_bool(ret, CKA_SENSITIVE, true);
     km_attrs_bool(ret, CKA_EXTRACTABLE, can_leave);
     km_attrs_bool(ret, CKA_SIGN, !is_kek);
-    if (conf->quirks.mode == KM_HSM_NATIVE) /* where HSMs refuse attributes that they do not know */
+    if (conf->quirks.mode == KM_HSM_NATIVE) /* some of these HSMs reject unknown attributes */
         return;
 
     km_attrs_bool(ret, CKA_WRAP, roles[role].wraps);
@@ -186,7 +189,7 @@ static bool recall_check_value(const struct km_keysets *previous, struct km_keys
     return false;
 }
 
-/* Fails if the HSM is at fault. A key that is at fault is left without a check value. */
+/* Fails if the HSM is at fault. A defective key is left without a check value. */
 static CK_RV add_check_value(struct km_library *library, const struct km_keysets *previous,
                              struct km_keyset_key *key)
 {
@@ -199,7 +202,7 @@ static CK_RV add_check_value(struct km_library *library, const struct km_keysets
 
     rv = km_keyset_check_value(library, key->role, key->handle, key->check);
     enum km_fault fault = km_fault_of(rv);
-    if (fault == KM_FAULT_GONE || fault == KM_FAULT_STALE_SESSION || fault == KM_FAULT_FULL)
+    if (fault == KM_FAULT_UNAVAILABLE || fault == KM_FAULT_STALE_SESSION || fault == KM_FAULT_FULL)
         return rv;
 
     key->has_check = rv == CKR_OK;
@@ -232,12 +235,12 @@ CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previ
     memset(ret, 0, sizeof(*ret));
     ret->list.mode = library->conf->quirks.mode;
 
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
     if (rv != CKR_OK)
         return rv;
 
     rv = find_keys(library, session, ret);
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
 
     qsort(ret->keys, ret->n_keys, sizeof(ret->keys[0]), compare_keys);
     for (size_t i = 0; i < ret->n_keys && rv == CKR_OK; i++) {
@@ -270,13 +273,13 @@ bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_key
 }
 
 void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf,
-                             char *ret)
+                             struct km_error *error)
 {
     if (sets->list.n == 0) {
-        snprintf(ret, KM_HSM_MESSAGE_MAX,
-                 "the HSM has no keys of cluster %s: run keymoot hsm init (the first HSM) or "
-                 "keymoot hsm join",
-                 conf->cluster);
+        km_error_set(error,
+                     "the HSM has no keys of cluster %s: run keymoot hsm init (the first HSM) or "
+                     "keymoot hsm join",
+                     conf->cluster);
         return;
     }
 
@@ -290,10 +293,10 @@ void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_
         problem = "was made in wrap mode; set mode = wrap in [hsm] and restart";
     else if (km_keyset_is_complete(set, KM_HSM_NATIVE))
         problem = "was made in native mode; set mode = native in [hsm] and restart";
-    snprintf(ret, KM_HSM_MESSAGE_MAX, "key set %u in this HSM %s", set->number, problem);
+    km_error_set(error, "key set %u in this HSM %s", set->number, problem);
 }
 
-/* --- making and destroying --- */
+/* --- generating and destroying --- */
 
 static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
                        CK_MECHANISM *mechanism, struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
@@ -318,11 +321,10 @@ static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session,
     static const CK_ULONG len = KEY_LEN;
     const struct km_hsm_quirks *quirks = &library->conf->quirks;
     int mac = quirks->mac;
-    CK_MECHANISM mechanism = {role == KM_KR_MAC ? macs[mac].makes : CKM_AES_KEY_GEN, NULL, 0};
-    bool can_leave =
-        quirks->mode == KM_HSM_WRAP || quirks->clones_by_export; /* to the other HSMs */
+    CK_MECHANISM mechanism = {role == KM_KR_MAC ? macs[mac].generator : CKM_AES_KEY_GEN, NULL, 0};
+    bool can_leave = quirks->mode == KM_HSM_WRAP || quirks->clones_by_export;
     struct km_attrs attrs = {.n = 0};
-    struct km_keyset_text text;
+    struct km_keyset_template_storage text;
 
     km_keyset_template(library->conf, role, number, can_leave, &text, &attrs);
     if (text.class == CKO_PRIVATE_KEY)
@@ -338,7 +340,7 @@ CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *se
     CK_SESSION_HANDLE session;
     CK_OBJECT_HANDLE key;
 
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
 
     if (rv != CKR_OK)
         return rv;
@@ -350,7 +352,7 @@ CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *se
             rv = make_key(library, session, role, number, &key);
     }
 
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
     return rv;
 }
 

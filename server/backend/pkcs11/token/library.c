@@ -1,17 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Loading an HSM's library, finding its token, logging in, sessions. Slots are found by the token's
- * label or serial, since their numbers change when an HSM comes back.
+ * Initializes an HSM's library, finds its token, logs in and pools sessions. The slot is found
+ * by the token's label or serial number, because slot numbers change when an HSM reconnects. Any
+ * thread.
  */
-#include "server/backend/pkcs11/child/library.h"
-
-#include "server/backend/pkcs11/child/sandbox.h"
-#include "server/backend/pkcs11/parent/proxy.h"
+#include "server/backend/pkcs11/token/library.h"
 #include "server/backend/secret_source.h"
 
 #include <assert.h>
-#include <dlfcn.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -24,7 +20,7 @@ static const struct {
     const char *name;
 } faults[] = {
 #define KM_FAULT(rv, fault) {rv, KM_FAULT_##fault, #rv},
-#include "server/backend/pkcs11/child/fault.def"
+#include "server/backend/pkcs11/token/fault.def"
 #undef KM_FAULT
 };
 
@@ -50,37 +46,7 @@ const char *km_fault_text(CK_RV rv)
 
 /* --- opening --- */
 
-enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library,
-                            struct km_error *error)
-{
-    CK_RV (*get)(CK_FUNCTION_LIST **);
-
-    assert(km_sandbox_is_entered());
-
-    for (const char *const *pair = conf->environment; pair && *pair; pair++) {
-        const char *value = strchr(*pair, '=');
-        char name[128];
-        if (!value || value == *pair || (size_t)(value - *pair) >= sizeof(name))
-            return km_fail(error, KM_ERR_CONF,
-                           "environment of the HSM's library: expected NAME=value");
-
-        memcpy(name, *pair, (size_t)(value - *pair));
-        name[value - *pair] = '\0';
-        setenv(name, value + 1, 1);
-    }
-
-    library->handle = dlopen(conf->library, RTLD_NOW | RTLD_LOCAL);
-    if (!library->handle)
-        return km_fail(error, KM_ERR_CONF, "the HSM's library cannot be loaded: %s", dlerror());
-
-    *(void **)&get = dlsym(library->handle, "C_GetFunctionList");
-    if (!get || get(&library->f) != CKR_OK)
-        return km_fail(error, KM_ERR_CONF, "%s: is not a PKCS#11 library", conf->library);
-
-    return KM_OK;
-}
-
-/* PKCS#11 pads texts with blanks. */
+/* PKCS#11 pads text fields with blanks. */
 static bool is_text(const CK_UTF8CHAR *padded, size_t size, const char *text)
 {
     size_t len = strlen(text);
@@ -108,7 +74,7 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
     int n_found = 0;
 
     if (rv != CKR_OK)
-        return km_fail(error, KM_ERR_IO, "the HSM does not list its tokens: %s", km_fault_text(rv));
+        return km_fail(error, KM_ERR_IO, "cannot list the HSM's tokens: %s", km_fault_text(rv));
 
     for (CK_ULONG i = 0; i < n; i++) {
         CK_TOKEN_INFO info;
@@ -128,58 +94,48 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
                    n_found == 0 ? "no" : "more than one", library->conf->token, n);
 }
 
-enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret,
-                            struct km_error *error)
+enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
+                            struct km_library *ret, struct km_error *error)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
-    enum km_err err;
-    CK_RV rv;
 
     memset(ret, 0, sizeof(*ret));
     ret->conf = conf;
+    ret->f = functions;
     pthread_mutex_init(&ret->lock, NULL);
-    if (km_sandbox_is_entered())
-        err = km_library_load(conf, ret, error);
-    else
-        err = km_proxy_open(conf, &ret->f, error);
-    if (err != KM_OK)
-        return err;
 
-    rv = ret->f->C_Initialize(&args);
+    CK_RV rv = ret->f->C_Initialize(&args);
     if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
-        return km_fail(error, KM_ERR_IO, "the HSM's library does not start: %s", km_fault_text(rv));
-
+        return km_fail(error, KM_ERR_IO, "cannot initialize the HSM's library: %s",
+                       km_fault_text(rv));
     ret->is_initialized = true;
-    err = find_slot(ret, error);
-    if (err == KM_OK && km_token_trouble(&ret->token))
-        return km_fail(error, KM_ERR_IO, "%s", km_token_trouble(&ret->token));
 
-    return err;
+    enum km_err err = find_slot(ret, error);
+    return err ? err : km_library_check_token(&ret->token, error);
 }
 
 void km_library_close(struct km_library *library)
 {
+    if (!library->f)
+        return;
+
     if (library->is_initialized)
         library->f->C_Finalize(NULL);
-    if (library->handle)
-        dlclose(library->handle);
-    else if (library->f)
-        km_proxy_close();
 
     pthread_mutex_destroy(&library->lock);
     memset(library, 0, sizeof(*library));
 }
 
-const char *km_token_trouble(const CK_TOKEN_INFO *info)
+enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *error)
 {
     if ((info->flags & CKF_ERROR_STATE) != 0)
-        return "the HSM failed its self-test";
+        return km_fail(error, KM_ERR_IO, "the HSM failed its self-test");
     if ((info->flags & CKF_USER_PIN_LOCKED) != 0)
-        return "the HSM's PIN is locked";
+        return km_fail(error, KM_ERR_IO, "the HSM's PIN is locked");
     if ((info->flags & CKF_WRITE_PROTECTED) != 0)
-        return "the HSM is read-only";
+        return km_fail(error, KM_ERR_IO, "the HSM is read-only");
 
-    return NULL;
+    return KM_OK;
 }
 
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
@@ -200,28 +156,29 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     if ((library->token.flags & flags[user].locked) != 0)
         return km_fail(error, KM_ERR_DENIED, "the HSM's %s is locked", who);
     if ((library->token.flags & flags[user].last) != 0)
-        return km_fail(
-            error, KM_ERR_DENIED,
-            "the HSM allows one more try of its %s before it locks: log in by hand first", who);
+        return km_fail(error, KM_ERR_DENIED,
+                       "one more wrong attempt would lock the HSM's %s; log in with another tool "
+                       "first to reset the counter",
+                       who);
 
     err = km_pin_read(source, &pin, error);
     if (err != KM_OK)
         return KM_ERR_CONF;
 
-    rv = km_session_take(library, &session);
+    rv = km_library_session_take(library, &session);
     if (rv == CKR_OK) {
         rv = library->f->C_Login(session, user, pin.data, pin.len);
-        km_session_give(library, session, CKR_OK);
+        km_library_session_release(library, session, CKR_OK);
     }
 
     km_secret_free(&pin);
     if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN)
         return KM_OK;
     if (km_fault_of(rv) == KM_FAULT_PIN)
-        return km_fail(error, KM_ERR_DENIED, "the HSM refuses the %s of %s: %s", who, source,
+        return km_fail(error, KM_ERR_DENIED, "the HSM rejected the %s from %s: %s", who, source,
                        km_fault_text(rv));
 
-    return km_fail(error, KM_ERR_IO, "the HSM's login fails: %s", km_fault_text(rv));
+    return km_fail(error, KM_ERR_IO, "cannot log in to the HSM: %s", km_fault_text(rv));
 }
 
 /* --- sessions --- */
@@ -253,12 +210,12 @@ static void pool_give(struct km_library *library, struct km_session_pool *pool,
     pthread_mutex_unlock(&library->lock);
 }
 
-CK_RV km_session_take(struct km_library *library, CK_SESSION_HANDLE *ret)
+CK_RV km_library_session_take(struct km_library *library, CK_SESSION_HANDLE *ret)
 {
     return pool_take(library, &library->sessions, ret);
 }
 
-void km_session_give(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last)
+void km_library_session_release(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last)
 {
     if (km_fault_of(last) != KM_FAULT_STALE_SESSION)
         pool_give(library, &library->sessions, session);
@@ -269,13 +226,13 @@ CK_RV km_operation_session_take(struct km_library *library, CK_SESSION_HANDLE *r
     return pool_take(library, &library->operation_sessions, ret);
 }
 
-/* PKCS#11 says that a failure ends the operation, but libraries return early on bad arguments. */
-void km_operation_session_give(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last)
+/* PKCS#11 specifies that a failure ends the operation, but libraries return early on bad
+ * arguments. An invalid session is not closed, because its handle may have been reused. */
+void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last)
 {
     if (last == CKR_OK || last == CKR_SIGNATURE_INVALID)
         pool_give(library, &library->operation_sessions, session);
-    else if (last != CKR_SESSION_HANDLE_INVALID &&
-             last != CKR_SESSION_CLOSED) /* handles may be reused */
+    else if (last != CKR_SESSION_HANDLE_INVALID && last != CKR_SESSION_CLOSED)
         library->f->C_CloseSession(session);
 }
 
@@ -300,13 +257,13 @@ CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object)
 {
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
 
     if (rv != CKR_OK)
         return rv;
 
     rv = library->f->C_DestroyObject(session, object);
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
     return rv == CKR_OBJECT_HANDLE_INVALID ? CKR_OK : rv;
 }
 

@@ -5,7 +5,7 @@
  * value is a truncated hash of the result, and is the same in any vendor's HSM. CKA_CHECK_VALUE is
  * not used: it is optional and has only three bytes.
  */
-#include "server/backend/pkcs11/child/keyset.h"
+#include "server/backend/pkcs11/token/keyset.h"
 
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
@@ -75,7 +75,7 @@ CK_RV km_keyset_prepare_checks(struct km_library *library)
     if (library->reference_key != KM_NO_OBJECT)
         return CKR_OK;
 
-    CK_RV rv = km_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
     if (rv != CKR_OK)
         return rv;
 
@@ -90,12 +90,12 @@ CK_RV km_keyset_prepare_checks(struct km_library *library)
     struct km_attrs with_value = attrs;
     km_attrs_bytes(&with_value, CKA_VALUE, reference, REFERENCE_LEN);
     rv = library->f->C_CreateObject(session, with_value.list, with_value.n, &key);
-    if (rv != CKR_OK && km_fault_of(rv) != KM_FAULT_GONE)
+    if (rv != CKR_OK && km_fault_of(rv) != KM_FAULT_UNAVAILABLE)
         rv = unwrap_reference(library, session, &attrs, &key);
     if (rv == CKR_OK)
         library->reference_key = key;
 
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
     return rv;
 }
 
@@ -110,7 +110,8 @@ static CK_RV mac_reference(struct km_library *library, CK_SESSION_HANDLE session
     if (rv != CKR_OK)
         return rv;
 
-    /* A library may store a new object before its value. That state must not pass for a key. */
+    /* A library may store a new object before its value. Such an object must not be accepted as
+     * a key. */
     if (!HMAC(EVP_sha256(), "", 0, reference, REFERENCE_LEN, with_empty_key, NULL))
         return CKR_HOST_MEMORY;
 
@@ -129,7 +130,7 @@ CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role
     CK_RV rv = role == KM_KR_MAC ? CKR_OK : km_keyset_prepare_checks(library);
 
     if (rv == CKR_OK)
-        rv = km_session_take(library, &session);
+        rv = km_library_session_take(library, &session);
     if (rv != CKR_OK)
         return rv;
 
@@ -138,7 +139,7 @@ CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role
     else
         rv = library->f->C_WrapKey(session, &wrap, key, library->reference_key, result, &len);
 
-    km_session_give(library, session, rv);
+    km_library_session_release(library, session, rv);
     if (rv != CKR_OK)
         return rv;
 

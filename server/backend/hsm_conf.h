@@ -1,0 +1,81 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The configuration of an HSM back end, and the presets for HSM families. Any thread.
+ */
+#ifndef KM_BACKEND_HSM_CONF_H
+#define KM_BACKEND_HSM_CONF_H
+
+#include "common/util/error.h"
+#include "server/object/keyset_list.h"
+
+#include <stdbool.h>
+
+#define KM_HSM_SESSIONS 16            /* the default of km_hsm_conf.sessions */
+#define KM_HSM_SESSIONS_MAX 256       /* its maximum */
+#define KM_HSM_GENERATE_TIMEOUT_S 300 /* the default of km_hsm_conf.generate_timeout_s */
+
+/* How an HSM authenticates records. */
+enum km_hsm_mac {
+    KM_HSM_MAC_GENERIC, /* HMAC-SHA-256 with a generic secret key */
+    KM_HSM_MAC_TYPED,   /* HMAC-SHA-256 with a key of type CKK_SHA256_HMAC */
+    KM_HSM_MAC_RSA,     /* the hash of a (deterministic) PKCS#1 v1.5 signature; native mode only */
+};
+
+/* The differences between HSM families. hsm_presets.def has a row for each family. The quoted names
+ * are the settings in [hsm] that override a preset. */
+struct km_hsm_quirks {
+    /* "mode": an enum km_hsm_mode, "wrap" or "native". */
+    int mode;
+    /* "wrap_mechanism": the HSM's mechanism number for RFC 5649; 0x210b in the standard. */
+    unsigned long wrap_mechanism;
+    /* "oaep_hash": the hash for key set transport, "sha1" or "sha256". */
+    unsigned long oaep_hash;
+    /* "value_len": templates that unwrap secret keys need CKA_VALUE_LEN. */
+    bool wants_value_len;
+    /* "unwrap_template": the HSM enforces CKA_UNWRAP_TEMPLATE. */
+    bool has_unwrap_template;
+    /* "trusted": the HSM can restrict the wrapping of KEKs to keys that the SO marked CKA_TRUSTED.
+     */
+    bool has_trusted;
+    /* "encrypts_private": the HSM decrypts a CKA_PRIVATE key for each use. Unwrapped session keys,
+     * which no other process can see, are then created without that attribute. */
+    bool encrypts_private;
+    /* "mac": an enum km_hsm_mac, "generic", "typed" or "rsa". */
+    int mac;
+    /* "clones_by_export": only CKA_EXTRACTABLE keys can be copied to other HSMs, so native keys get
+     * that attribute in the HSM. What applications may do with them does not change. */
+    bool clones_by_export;
+    /* "software": the library computes on this machine's CPUs and does not wait for a device. */
+    bool is_software;
+    /* "tpm": the device executes one request at a time, needs seconds to generate a key, and frees
+     * a key's slot only when the library's process exits. */
+    bool is_tpm;
+};
+
+/* The lists are terminated by NULL, and may be NULL. */
+struct km_hsm_conf {
+    const char *cluster;            /* the cluster's name, which each record's tag covers */
+    const char *library;            /* absolute path of the vendor's PKCS#11 library */
+    const char *token;              /* the token's label, or "serial:NUMBER" */
+    const char *pin;                /* source of the user PIN: "file:/path" or "credential:NAME" */
+    const char *const *environment; /* "NAME=value" for the library */
+    struct km_hsm_quirks quirks;
+    unsigned cache;               /* keys that stay loaded in the HSM; 0: 4096 */
+    unsigned sessions;            /* concurrent requests; 0: the default */
+    unsigned generate_timeout_s;  /* a longer key generation counts as hung; 0: the default */
+    const char *const *hidden;    /* paths that the library can neither read nor change */
+    const char *const *read_only; /* paths that it cannot change */
+    bool is_sandbox_optional;     /* load the library even if the kernel cannot confine it */
+    const char *program;          /* the executable of the child process; NULL: this program */
+};
+
+/* Returns the quirks of an HSM family, such as "softhsm". Errors: KM_ERR_NOT_FOUND. */
+enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret) KM_CHECKED;
+
+/* Returns the names of all presets, terminated by NULL; static storage. */
+const char *const *km_hsm_presets(void);
+
+/* Sets one quirk by name. Returns NULL, or static text that describes the expected input. */
+const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value);
+
+#endif

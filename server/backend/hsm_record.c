@@ -1,0 +1,128 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads the form and key set of an HSM record, and recognizes keymoot's token objects by their
+ * names:
+ *
+ *                    CKA_ID                     CKA_LABEL
+ *     key set        keymoot:CLUSTER            keymoot CLUSTER NUMBER ROLE
+ *     transport key  keymoot:CLUSTER:transport  keymoot CLUSTER transport
+ *     native key     the object id              keymoot CLUSTER key HISTORY INDEX TIME
+ *
+ * No state; any thread.
+ */
+#include "server/backend/hsm_record.h"
+
+#include "server/object/metadata.h"
+
+#include <ctype.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#define ID_PREFIX "keymoot:"
+
+/* --- records --- */
+
+unsigned km_hsm_set_of(const Kml__Object *object)
+{
+    Kmh__Seal *seal = km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
+    unsigned set = seal ? seal->set : 0;
+
+    if (seal)
+        kmh__seal__free_unpacked(seal, NULL);
+    return set;
+}
+
+static bool has_form(const Kml__Object *object, Kmh__Seal__Form form)
+{
+    Kmh__Seal *seal = km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
+    bool is_match = seal && seal->form == form;
+
+    kmh__seal__free_unpacked(seal, NULL);
+    return is_match;
+}
+
+bool km_hsm_is_native(const Kml__Object *object)
+{
+    return has_form(object, KMH__SEAL__FORM__NATIVE);
+}
+
+bool km_hsm_is_adopted(const Kml__Object *object)
+{
+    return has_form(object, KMH__SEAL__FORM__ADOPTED);
+}
+
+bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
+{
+    if (!mech || mech->key_type != CKK_RSA)
+        return false;
+
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    if (!metadata)
+        return false;
+
+    bool is_unwrapped =
+        metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
+    kml__metadata__free_unpacked(metadata, NULL);
+    return is_unwrapped;
+}
+
+/* --- names --- */
+
+size_t km_native_label(const char *cluster, const Kml__CreationMark *mark,
+                       char ret[KM_NATIVE_LABEL_SIZE])
+{
+    if (!mark)
+        return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE, "keymoot %s key", cluster);
+
+    return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE,
+                            "keymoot %s key %016" PRIx64 " %" PRIu64 " %" PRIu64, cluster,
+                            mark->history, mark->index, mark->time_s);
+}
+
+static void copy_text(const ProtobufCBinaryData *bytes, char ret[KM_NATIVE_LABEL_SIZE])
+{
+    size_t len = bytes->len < KM_NATIVE_LABEL_SIZE ? bytes->len : KM_NATIVE_LABEL_SIZE - 1;
+
+    if (len > 0)
+        memcpy(ret, bytes->data, len);
+    ret[len] = '\0';
+}
+
+enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
+                              Kml__CreationMark *ret_mark)
+{
+    Kml__CreationMark mark = KML__CREATION_MARK__INIT;
+    char text[KM_NATIVE_LABEL_SIZE];
+    char transport_id[KM_NATIVE_LABEL_SIZE];
+    char owner[65];
+    char word[16];
+
+    if (ret_mark)
+        *ret_mark = mark;
+
+    copy_text(&object->id, text);
+    snprintf(transport_id, sizeof(transport_id), ID_PREFIX "%s:transport", cluster);
+    if (strcmp(text, transport_id) == 0)
+        return KM_CREATOR_TRANSPORT;
+    if (strncmp(text, ID_PREFIX, strlen(ID_PREFIX)) == 0)
+        return KM_CREATOR_RESERVED;
+
+    copy_text(&object->cka_label, text);
+    int fields = sscanf(text, "keymoot%*1[ ]%64s %15s %16" SCNx64 " %19" SCNu64 " %19" SCNu64,
+                        owner, word, &mark.history, &mark.index, &mark.time_s);
+    if (fields < 2)
+        return KM_CREATOR_FOREIGN;
+    if (isdigit((unsigned char)word[0]) || strcmp(word, "transport") == 0)
+        return KM_CREATOR_RESERVED;
+    if (strcmp(word, "key") != 0)
+        return KM_CREATOR_FOREIGN;
+    if (strcmp(owner, cluster) != 0 || object->id.len != KM_OBJECT_ID_LEN ||
+        object->class_ == CKO_CERTIFICATE)
+        return KM_CREATOR_RESERVED;
+
+    if (ret_mark && fields == 5)
+        *ret_mark = mark;
+    return KM_CREATOR_NATIVE;
+}

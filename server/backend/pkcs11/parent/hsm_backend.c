@@ -1,0 +1,688 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The HSM back end in the server process. Each operation is a blocking request to the child
+ * process, whose replies are not trusted because the vendor's library runs there. Public keys
+ * and readable keys are delegated to the built-in back end. Any thread.
+ */
+#include "server/backend/hsm.h"
+
+#include "server/backend/pkcs11/parent/supervisor.h"
+#include "server/object/metadata.h"
+#include "server/store/store.h"
+
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+struct hsm {
+    struct km_backend base;
+    struct km_backend *builtin; /* borrowed */
+    struct km_supervisor *supervisor;
+    struct km_store *_Atomic store; /* borrowed; NULL: the key sets are not compared */
+    bool is_software;
+};
+
+static struct hsm *of(struct km_backend *backend)
+{
+    return (struct hsm *)backend;
+}
+
+static enum km_backend_result unsupported(struct km_error *error, const char *reason)
+{
+    error->rv = CKR_FUNCTION_FAILED;
+    km_error_set(error, "%s", reason);
+    return KM_BE_UNSUPPORTED;
+}
+
+/* Reads the HSM's status and compares its key sets with the log's. `ret_listed` is empty without a
+ * store. */
+static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keyset_list *ret_listed)
+{
+    struct km_store *store = h->store;
+    struct km_error error = {0};
+
+    ret_listed->n = 0;
+    km_supervisor_status(h->supervisor, ret);
+    if (!store)
+        return;
+
+    km_store_keysets(store, ret_listed);
+    if (ret->state != KM_HSM_UP)
+        return;
+
+    if (ret_listed->n == 0) {
+        ret->state = KM_HSM_STARTING;
+        snprintf(ret->reason, sizeof(ret->reason), "its key set is not in the log yet");
+    } else if (!km_keyset_list_admits(&ret->sets, ret_listed, &error)) {
+        snprintf(ret->reason, sizeof(ret->reason), "%s", error.reason);
+        ret->state = KM_HSM_REFUSED;
+    }
+}
+
+/* True if the HSM's key sets allow a call; otherwise sets the reason. A call that creates a record
+ * under the current set passes `ret_set` and receives its number. */
+static bool admit(struct hsm *h, uint32_t *ret_set, struct km_error *error)
+{
+    struct km_hsm_status status;
+    struct km_keyset_list listed;
+
+    if (!h->store)
+        return true;
+
+    read_status(h, &status, &listed);
+    if (status.state != KM_HSM_UP) {
+        km_error_set(error, "the HSM is %s: %s", km_hsm_state_name(status.state), status.reason);
+        return false;
+    }
+
+    if (!ret_set)
+        return true;
+
+    *ret_set = km_keyset_list_newest(&listed);
+    if (km_keyset_list_has(&status.sets, km_keyset_list_find(&listed, *ret_set)))
+        return true;
+
+    km_error_set(error, "this HSM lacks key set %u; run keymoot hsm join", *ret_set);
+    return false;
+}
+
+/* Moves an object out of a reply. */
+static void take_object(Kml__Object *from, Kml__Object *ret)
+{
+    kml__object__init(ret);
+    ret->metadata = from->metadata;
+    ret->seal = from->seal;
+    from->metadata = from->seal = (ProtobufCBinaryData){0, NULL};
+}
+
+/* Replaces `metadata` with the version that the child completed, by swapping the contents of the
+ * two allocations. False if the reply has no metadata or that of another object. */
+static bool take_metadata(const Kml__Object *object, Kml__Metadata *metadata)
+{
+    if (!object)
+        return false;
+
+    Kml__Metadata *made = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    if (!made)
+        return false;
+
+    Kml__Metadata old = *metadata;
+    bool is_same = km_bytes_are_equal(&made->id, &metadata->id) &&
+                   km_bytes_are_equal(&made->token, &metadata->token) &&
+                   made->class_ == metadata->class_;
+    if (is_same) {
+        *metadata = *made;
+        *made = old;
+    }
+
+    kml__metadata__free_unpacked(made, NULL);
+    return is_same;
+}
+
+/* Sends a request that creates the object `metadata` and, unless it is NULL, `public_metadata`.
+ * If `ret_value` is not NULL, the child may return bytes there instead of an object. */
+static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request,
+                                            Kml__Metadata *public_metadata, Kml__Metadata *metadata,
+                                            Kml__Object *ret_public, Kml__Object *ret,
+                                            ProtobufCBinaryData *ret_value, struct km_error *error)
+{
+    Kmh__Reply *reply;
+    enum km_backend_result result;
+
+    request->public_metadata = public_metadata;
+    request->metadata = metadata;
+
+    bool needs_current_set = ret && request->op != KMH__REQUEST__OP__RESEAL;
+    error->rv = CKR_DEVICE_ERROR;
+    if (!admit(h, needs_current_set ? &request->number : NULL, error))
+        return KM_BE_UNAVAILABLE;
+
+    reply = km_supervisor_request(h->supervisor, request, error);
+    if (reply && reply->result == KM_BE_NO_SPACE) {
+        /* The child has now emptied its key cache, so a second attempt may succeed. */
+        km_supervisor_release(reply);
+        reply = km_supervisor_request(h->supervisor, request, error);
+    }
+
+    if (!reply) {
+        error->rv = CKR_DEVICE_ERROR;
+        return KM_BE_UNAVAILABLE;
+    }
+
+    result = (enum km_backend_result)reply->result;
+    error->rv = reply->rv;
+    if (result != KM_BE_OK)
+        goto out;
+    if (ret_value && reply->data.len > 0) {
+        *ret_value = reply->data;
+        reply->data = (ProtobufCBinaryData){0, NULL};
+    } else if (ret && take_metadata(reply->object, metadata) &&
+               (!public_metadata || take_metadata(reply->public_object, public_metadata))) {
+        take_object(reply->object, ret);
+        if (public_metadata)
+            take_object(reply->public_object, ret_public);
+    } else {
+        km_error_set(error, "the reply of the HSM process does not match the request");
+        error->rv = CKR_DEVICE_ERROR;
+        result = KM_BE_UNAVAILABLE;
+    }
+
+out:
+    km_supervisor_release(reply);
+    return result;
+}
+
+/* --- struct km_backend_ops --- */
+
+static enum km_backend_result hsm_generate(struct km_backend *backend, const struct km_mech *mech,
+                                           Kml__Metadata *public_metadata, Kml__Metadata *metadata,
+                                           Kml__Object *ret_public, Kml__Object *ret_secret,
+                                           struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+
+    request.op = KMH__REQUEST__OP__GENERATE;
+    request.mechanism = mech->type;
+    return create_object(of(backend), &request, public_metadata, metadata, ret_public, ret_secret,
+                         NULL, error);
+}
+
+static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metadata *metadata,
+                                         Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
+                                         struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+
+    request.op = KMH__REQUEST__OP__IMPORT;
+    request.secrets = (Kml__Attr **)(uintptr_t)secrets;
+    request.n_secrets = n;
+    return create_object(of(backend), &request, NULL, metadata, NULL, ret, NULL, error);
+}
+
+static enum km_backend_result rebuild_record(struct km_backend *backend, Kmh__Request__Op op,
+                                             const Kml__Object *old, const Kml__Metadata *metadata,
+                                             Kml__Object *ret, struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+    enum km_backend_result result = KM_BE_NO_MEMORY;
+    Kml__Metadata *copy = NULL;
+
+    request.op = op;
+    request.object = (Kml__Object *)(uintptr_t)old;
+    if (km_metadata_dup(metadata, &copy) != KM_OK)
+        return result;
+
+    result = create_object(of(backend), &request, NULL, copy, NULL, ret, NULL, error);
+    kml__metadata__free_unpacked(copy, NULL);
+    return result;
+}
+
+static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old,
+                                         const Kml__Metadata *metadata, Kml__Object *ret,
+                                         struct km_error *error)
+{
+    return rebuild_record(backend, KMH__REQUEST__OP__RESEAL, old, metadata, ret, error);
+}
+
+static enum km_backend_result hsm_rewrap(struct km_backend *backend, const Kml__Object *old,
+                                         const Kml__Metadata *metadata, Kml__Object *ret,
+                                         struct km_error *error)
+{
+    return rebuild_record(backend, KMH__REQUEST__OP__REWRAP, old, metadata, ret, error);
+}
+
+static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__Object *object,
+                                         struct km_secret *ret, struct km_error *error)
+{
+    (void)backend;
+    (void)object;
+    (void)ret;
+    return unsupported(error, "the value of an HSM key cannot be read");
+}
+
+static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                               CK_MECHANISM_INFO *ret)
+{
+    return km_supervisor_mechanism_info(of(backend)->supervisor, mech->type, ret);
+}
+
+static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Object *object,
+                                      const struct km_mech *mech, const Kmw__Use *use,
+                                      uint8_t **ret, size_t *ret_len, struct km_error *error)
+{
+    struct hsm *h = of(backend);
+    Kmh__Request request = KMH__REQUEST__INIT;
+
+    if (object->seal.len == 0) /* a public key */
+        return h->builtin->ops->use(h->builtin, object, mech, use, ret, ret_len, error);
+
+    request.op = KMH__REQUEST__OP__USE;
+    request.mechanism = mech->type;
+    request.object = (Kml__Object *)(uintptr_t)object;
+    request.use = (Kmw__Use *)(uintptr_t)use;
+
+    Kmh__Reply *reply =
+        admit(h, NULL, error) ? km_supervisor_request(h->supervisor, &request, error) : NULL;
+    enum km_backend_result result =
+        reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
+
+    error->rv = reply ? reply->rv : CKR_DEVICE_ERROR;
+    if (result == KM_BE_OK) {
+        *ret = reply->data.data;
+        *ret_len = reply->data.len;
+        reply->data = (ProtobufCBinaryData){0, NULL};
+    }
+
+    km_supervisor_release(reply);
+    return result;
+}
+
+static void hsm_interrupt(struct km_backend *backend)
+{
+    km_supervisor_interrupt(of(backend)->supervisor);
+}
+
+/* Stores a value that the application may read in the built-in back end. Frees `value`. */
+static enum km_backend_result store_readable(struct hsm *h, ProtobufCBinaryData *value,
+                                             Kml__Metadata *metadata, Kml__Object *ret,
+                                             struct km_error *error)
+{
+    Kml__Attr attr = KML__ATTR__INIT;
+    Kml__Attr *secrets[] = {&attr};
+    enum km_backend_result result;
+
+    attr.type = CKA_VALUE;
+    attr.value = *value;
+    result = h->builtin->ops->import(h->builtin, metadata, secrets, 1, ret, error);
+    km_wipe(value->data, value->len);
+    free(value->data);
+    return result;
+}
+
+static enum km_backend_result create_from_key(struct hsm *h, Kmh__Request *request,
+                                              Kml__Metadata *metadata, Kml__Object *ret,
+                                              struct km_error *error)
+{
+    ProtobufCBinaryData value = {0, NULL};
+    enum km_backend_result result =
+        create_object(h, request, NULL, metadata, NULL, ret, &value, error);
+
+    return result == KM_BE_OK && value.len > 0 ? store_readable(h, &value, metadata, ret, error)
+                                               : result;
+}
+
+static enum km_backend_result hsm_derive(struct km_backend *backend, const struct km_derivation *d,
+                                         Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
+                                         struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+
+    if (!d->base || d->other || n != 1 || metadata[0]->class_ == CKO_DATA)
+        return unsupported(error, "an HSM can derive only a single key from a single HSM key");
+
+    request.op = KMH__REQUEST__OP__DERIVE;
+    request.mechanism = d->mech->type;
+    request.object = (Kml__Object *)(uintptr_t)d->base;
+    request.param = (Kmw__Mechanism *)(uintptr_t)d->param;
+    return create_from_key(of(backend), &request, metadata[0], ret, error);
+}
+
+/* A key of the built-in back end is imported into the HSM temporarily and wrapped there. */
+static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Object *with,
+                                       const Kml__Object *key, const struct km_mech *mech,
+                                       const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
+                                       struct km_error *error)
+{
+    struct hsm *h = of(backend);
+    struct km_secret secrets = KM_SECRET_EMPTY;
+    ProtobufCBinaryData wrapped = {0, NULL};
+    Kmh__Request request = KMH__REQUEST__INIT;
+    enum km_backend_result result = KM_BE_OK;
+    Kml__Metadata *metadata = NULL;
+
+    request.op = KMH__REQUEST__OP__WRAP;
+    request.mechanism = mech->type;
+    request.object = (Kml__Object *)(uintptr_t)with;
+    request.param = (Kmw__Mechanism *)(uintptr_t)param;
+    if (km_hsm_set_of(key) != 0) {
+        request.other = (Kml__Object *)(uintptr_t)key;
+    } else {
+        metadata = kml__metadata__unpack(NULL, key->metadata.len, key->metadata.data);
+        result =
+            metadata ? h->builtin->ops->reveal(h->builtin, key, &secrets, error) : KM_BE_NO_MEMORY;
+        request.data = (ProtobufCBinaryData){secrets.len, secrets.data};
+    }
+
+    if (result == KM_BE_OK)
+        result = create_object(h, &request, NULL, metadata, NULL, NULL, &wrapped, error);
+    if (result == KM_BE_OK) {
+        *ret = wrapped.data;
+        *ret_len = wrapped.len;
+    }
+
+    km_secret_free(&secrets);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
+    return result;
+}
+
+/* Whether the HSM may have decrypted the wrapped key before it refused it. */
+static bool may_depend_on_plaintext(enum km_backend_result result, CK_RV rv)
+{
+    return result == KM_BE_ARG || result == KM_BE_DENIED || rv == CKR_KEY_NOT_WRAPPABLE;
+}
+
+static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__Object *with,
+                                         const struct km_mech *mech, const Kmw__Mechanism *param,
+                                         const ProtobufCBinaryData *wrapped,
+                                         Kml__Metadata *metadata, Kml__Object *ret,
+                                         struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+    enum km_backend_result result;
+
+    request.op = KMH__REQUEST__OP__UNWRAP;
+    request.mechanism = mech->type;
+    request.object = (Kml__Object *)(uintptr_t)with;
+    request.param = (Kmw__Mechanism *)(uintptr_t)param;
+    request.data = *wrapped;
+    result = create_from_key(of(backend), &request, metadata, ret, error);
+
+    if (!km_unwrap_is_malleable(mech) || !may_depend_on_plaintext(result, error->rv))
+        return result;
+
+    error->rv = km_unwrap_refusal(error);
+    return KM_BE_ARG;
+}
+
+static enum km_backend_result
+hsm_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
+                const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
+                Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len, struct km_error *error)
+{
+    struct km_backend *builtin = of(backend)->builtin; /* a public key */
+
+    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret,
+                                     ret_ciphertext, ret_len, error);
+}
+
+static enum km_backend_result
+hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
+                const struct km_mech *mech, const Kmw__Mechanism *param,
+                const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
+                struct km_error *error)
+{
+    (void)backend;
+    (void)private_key;
+    (void)mech;
+    (void)param;
+    (void)ciphertext;
+    (void)metadata;
+    (void)ret;
+    return unsupported(error, "HSM keys do not support decapsulation");
+}
+
+/* A failure is harmless: a restarted child has an empty cache. */
+static void hsm_evict(struct km_backend *backend, const Kml__Object *object)
+{
+    struct km_error error = {0};
+    Kmh__Request request = KMH__REQUEST__INIT;
+
+    request.op = KMH__REQUEST__OP__FORGET;
+    request.object = (Kml__Object *)(uintptr_t)object;
+    km_supervisor_release(km_supervisor_request(of(backend)->supervisor, &request, &error));
+}
+
+/* PINs and tickets must be verifiable on servers without an HSM. */
+static enum km_backend_result hsm_mac(struct km_backend *backend, const char *purpose,
+                                      const uint8_t *data, size_t len, uint8_t ret[32])
+{
+    struct km_backend *builtin = of(backend)->builtin;
+
+    return builtin->ops->mac(builtin, purpose, data, len, ret);
+}
+
+static enum km_backend_result hsm_random(struct km_backend *backend, uint8_t *ret, size_t len)
+{
+    struct km_error error = {0};
+    Kmh__Request request = KMH__REQUEST__INIT;
+    enum km_backend_result result;
+    Kmh__Reply *reply;
+
+    request.op = KMH__REQUEST__OP__RANDOM;
+    request.number = (uint32_t)len;
+    reply = km_supervisor_request(of(backend)->supervisor, &request, &error);
+    result = reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
+    if (result == KM_BE_OK && reply->data.len != len)
+        result = KM_BE_UNAVAILABLE;
+    if (result == KM_BE_OK && len > 0)
+        memcpy(ret, reply->data.data, len);
+
+    km_supervisor_release(reply);
+    return result;
+}
+
+static enum km_backend_result hsm_probe(struct km_backend *backend)
+{
+    struct km_hsm_status status;
+
+    km_hsm_status(backend, &status);
+
+    return status.state == KM_HSM_UP ? KM_BE_OK : KM_BE_UNAVAILABLE;
+}
+
+static void hsm_close(struct km_backend *backend)
+{
+    struct hsm *h = of(backend);
+
+    if (!h)
+        return;
+
+    km_supervisor_free(h->supervisor);
+    free(h);
+}
+
+static const struct km_backend_ops ops = {
+    .class = "hsm",
+    .close = hsm_close,
+    .mechanism_info = hsm_mechanism_info,
+    .generate = hsm_generate,
+    .import = hsm_import,
+    .reseal = hsm_reseal,
+    .reveal = hsm_reveal,
+    .use = hsm_use,
+    .derive = hsm_derive,
+    .wrap = hsm_wrap,
+    .unwrap = hsm_unwrap,
+    .encapsulate = hsm_encapsulate,
+    .decapsulate = hsm_decapsulate,
+    .evict = hsm_evict,
+    .mac = hsm_mac,
+    .random = hsm_random,
+    .probe = hsm_probe,
+};
+
+/* --- token objects --- */
+
+/* Sends a request whose reply contains a packed message of `type` (NULL: none). */
+static enum km_backend_result query(struct km_backend *backend, const Kmh__Request *request,
+                                    const ProtobufCMessageDescriptor *type,
+                                    ProtobufCAllocator *allocator, void **ret,
+                                    struct km_error *error)
+{
+    Kmh__Reply *reply = km_supervisor_request(of(backend)->supervisor, request, error);
+    enum km_backend_result result =
+        reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
+
+    if (result == KM_BE_OK && type) {
+        *ret = protobuf_c_message_unpack(type, allocator, reply->data.len, reply->data.data);
+        if (!*ret)
+            result = KM_BE_NO_MEMORY;
+    }
+
+    km_supervisor_release(reply);
+    return result;
+}
+
+static enum km_backend_result hsm_list(struct km_backend *backend, uint64_t after,
+                                       ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
+                                       struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
+    void *page = NULL;
+
+    cursor.handle = after;
+    request.op = KMH__REQUEST__OP__LIST;
+    request.token_object = &cursor;
+
+    enum km_backend_result result =
+        query(backend, &request, &kmw__hsm_list_reply__descriptor, allocator, &page, error);
+    *ret = page;
+    return result;
+}
+
+static enum km_backend_result hsm_describe(struct km_backend *backend,
+                                           const Kmw__HsmAdopt *adoption,
+                                           ProtobufCAllocator *allocator, Kmh__Description **ret,
+                                           struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+    void *description = NULL;
+
+    request.op = KMH__REQUEST__OP__DESCRIBE;
+    request.token_object = adoption->object;
+    request.data = adoption->public_key;
+
+    enum km_backend_result result =
+        query(backend, &request, &kmh__description__descriptor, allocator, &description, error);
+    *ret = description;
+    return result;
+}
+
+static enum km_backend_result hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata,
+                                        const ProtobufCBinaryData *locator, Kml__Object *ret,
+                                        struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+
+    request.op = KMH__REQUEST__OP__ADOPT;
+    request.data = *locator;
+    return create_object(of(backend), &request, NULL, metadata, NULL, ret, NULL, error);
+}
+
+static enum km_backend_result hsm_remove(struct km_backend *backend, Kmw__HsmObject *object,
+                                         struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+
+    request.op = KMH__REQUEST__OP__REMOVE;
+    request.token_object = object;
+    return query(backend, &request, NULL, NULL, NULL, error);
+}
+
+/* --- status and key sets --- */
+
+static bool hsm_is_software(struct km_backend *backend)
+{
+    return of(backend)->is_software;
+}
+
+static void hsm_status(struct km_backend *backend, struct km_hsm_status *ret)
+{
+    struct km_keyset_list listed;
+
+    read_status(of(backend), ret, &listed);
+}
+
+static void hsm_follow_log(struct km_backend *backend, struct km_store *store)
+{
+    of(backend)->store = store;
+}
+
+/* Sends a request whose reply consists only of a result. */
+static enum km_backend_result request_result(struct km_backend *backend, Kmh__Request__Op op,
+                                             const Kml__Object *object, Kmw__HsmKeySets *listed,
+                                             struct km_error *error)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+    enum km_backend_result result;
+    Kmh__Reply *reply;
+
+    request.op = op;
+    request.object = (Kml__Object *)(uintptr_t)object;
+    request.listed = listed;
+    reply = km_supervisor_request(of(backend)->supervisor, &request, error);
+    result = reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
+    km_supervisor_release(reply);
+    return result;
+}
+
+static void hsm_rescan(struct km_backend *backend)
+{
+    struct km_error error = {0};
+
+    request_result(backend, KMH__REQUEST__OP__RESCAN, NULL, NULL, &error);
+}
+
+static enum km_backend_result
+hsm_retire(struct km_backend *backend, const struct km_keyset_list *listed, struct km_error *error)
+{
+    struct km_keyset_message storage;
+
+    return request_result(backend, KMH__REQUEST__OP__RETIRE, NULL,
+                          km_keyset_list_encode(listed, &storage), error);
+}
+
+static enum km_backend_result hsm_check_key(struct km_backend *backend, const Kml__Object *object,
+                                            struct km_error *error)
+{
+    return request_result(backend, KMH__REQUEST__OP__CHECK_KEY, object, NULL, error);
+}
+
+static enum km_backend_result hsm_destroy(struct km_backend *backend, const Kml__Object *object,
+                                          struct km_error *error)
+{
+    return km_hsm_is_native(object)
+               ? request_result(backend, KMH__REQUEST__OP__DESTROY, object, NULL, error)
+               : KM_BE_OK;
+}
+
+/* --- opening --- */
+
+static const struct km_hsm_ops hsm_ops = {
+    .status = hsm_status,
+    .is_software = hsm_is_software,
+    .follow_log = hsm_follow_log,
+    .interrupt = hsm_interrupt,
+    .rescan = hsm_rescan,
+    .check_key = hsm_check_key,
+    .rewrap = hsm_rewrap,
+    .retire = hsm_retire,
+    .destroy = hsm_destroy,
+    .list = hsm_list,
+    .describe = hsm_describe,
+    .adopt = hsm_adopt,
+    .remove = hsm_remove,
+};
+
+enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *builtin,
+                        struct km_backend **ret, struct km_error *error)
+{
+    struct hsm *h = calloc(1, sizeof(*h));
+    enum km_err err = h ? km_supervisor_new(conf, &h->supervisor) : KM_ERR_NOMEM;
+
+    if (err != KM_OK) {
+        km_error_set(error, "cannot start the HSM supervisor: %s", km_err_text(err));
+        free(h);
+        return err;
+    }
+
+    h->base.ops = &ops;
+    h->base.hsm_ops = &hsm_ops;
+    h->builtin = builtin;
+    h->is_software = conf->quirks.is_software;
+    *ret = &h->base;
+    return KM_OK;
+}

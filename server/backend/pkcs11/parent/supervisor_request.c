@@ -1,0 +1,383 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Sends requests to the child process, each on a channel of its own. A late reply means that the
+ * library hangs, unless a key generation explains it. In that case the request fails early, so
+ * that the client can try another server, and the reply is discarded when it arrives. Any
+ * thread.
+ */
+#include "server/backend/pkcs11/parent/supervisor_private.h"
+
+#include "common/util/clock.h"
+#include "common/util/log.h"
+
+#include <poll.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+/* The timeout grows with the input, or an application could force a restart with a long message. */
+#define BYTES_PER_MS 4096
+#define LONG_REQUEST_MS 60000 /* for requests that check an RSA key or take many steps */
+#define WAIT_MS 2000          /* for an idle channel */
+
+#define BUSY_REASON "the HSM is busy generating a key"
+
+/* Requires the lock. */
+static bool accepts_requests(const struct km_supervisor *supervisor)
+{
+    return supervisor->status.state == KM_HSM_UP && !supervisor->status.is_busy;
+}
+
+/* Requires the lock. */
+static bool has_idle_channel(const struct km_supervisor *supervisor)
+{
+    return accepts_requests(supervisor) && supervisor->n_idle > 0 && supervisor->n_busy < BUSY_MAX;
+}
+
+static void take_idle(struct km_supervisor *supervisor, struct km_ipc_channel *ret,
+                      unsigned *ret_generation)
+{
+    *ret = supervisor->idle[--supervisor->n_idle];
+    supervisor->busy[supervisor->n_busy++] = ret->fd;
+    *ret_generation = supervisor->generation;
+}
+
+static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel *ret,
+                         unsigned *ret_generation, struct km_error *error)
+{
+    struct timespec until = km_clock_after(CLOCK_MONOTONIC, WAIT_MS);
+    bool is_there;
+    int rc = 0;
+
+    pthread_mutex_lock(&supervisor->lock);
+    while (accepts_requests(supervisor) && supervisor->n_idle == 0 && rc == 0)
+        rc = pthread_cond_timedwait(&supervisor->free, &supervisor->lock, &until);
+    is_there = has_idle_channel(supervisor);
+    if (is_there)
+        take_idle(supervisor, ret, ret_generation);
+    else if (supervisor->status.is_busy)
+        km_error_set(error, BUSY_REASON);
+    else
+        km_error_set(error, "the HSM is %s%s",
+                     supervisor->status.state == KM_HSM_UP ? "busy" : "unavailable: ",
+                     supervisor->status.reason);
+
+    pthread_mutex_unlock(&supervisor->lock);
+    return is_there;
+}
+
+/* Asks the supervisor thread to replace the process, for the reason in `error`. Requires the lock.
+ */
+static void report_failure(struct km_supervisor *supervisor, unsigned generation,
+                           const struct km_error *error)
+{
+    if (generation != supervisor->generation || supervisor->failure.reason[0] != '\0')
+        return;
+
+    km_error_set(&supervisor->failure, "%s",
+                 error->reason[0] != '\0' ? error->reason : "a request failed");
+    pthread_cond_signal(&supervisor->wake);
+}
+
+/* Requires the lock. */
+static void remove_busy(struct km_supervisor *supervisor, int fd)
+{
+    size_t i = 0;
+
+    while (supervisor->busy[i] != fd)
+        i++;
+    supervisor->busy[i] = supervisor->busy[--supervisor->n_busy];
+}
+
+static void return_channel(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
+                           unsigned generation, bool is_good, const struct km_error *error)
+{
+    bool is_kept;
+
+    pthread_mutex_lock(&supervisor->lock);
+    remove_busy(supervisor, channel->fd);
+    is_kept = is_good && generation == supervisor->generation;
+    if (is_kept) {
+        supervisor->idle[supervisor->n_idle++] = *channel;
+        pthread_cond_signal(&supervisor->free);
+    } else {
+        report_failure(supervisor, generation, error);
+        km_ipc_fini(channel);
+    }
+    pthread_mutex_unlock(&supervisor->lock);
+}
+
+/* Returns the timeout in milliseconds for any request but a key generation. */
+static unsigned timeout_of(const Kmh__Request *request)
+{
+    Kmh__Request__Op op = request->op;
+
+    /* Checking a client's RSA key takes about as long as generating one. */
+    if (op == KMH__REQUEST__OP__IMPORT || op == KMH__REQUEST__OP__UNWRAP)
+        return LONG_REQUEST_MS;
+
+    /* These search the whole token. */
+    if (op == KMH__REQUEST__OP__LIST || op == KMH__REQUEST__OP__DESCRIBE)
+        return LONG_REQUEST_MS;
+
+    /* These may sign with such a key, or make dozens of PKCS#11 calls. */
+    if (op == KMH__REQUEST__OP__REWRAP || op == KMH__REQUEST__OP__RESEAL ||
+        op == KMH__REQUEST__OP__RETIRE)
+        return LONG_REQUEST_MS;
+    if (!request->use)
+        return REQUEST_MS;
+    if (km_hsm_may_be_slow(request->object, km_mech(request->mechanism)))
+        return LONG_REQUEST_MS;
+
+    return REQUEST_MS +
+           (unsigned)((request->use->data.len + request->use->mechanism->aad.len) / BYTES_PER_MS);
+}
+
+static void explain(enum km_err err, const Kmh__Reply *reply, struct km_error *error)
+{
+    if (err == KM_ERR_BUSY)
+        km_error_set(error, BUSY_REASON);
+    else if (err != KM_OK)
+        km_error_set(error, "the HSM process %s",
+                     err == KM_ERR_TIMEOUT ? "did not respond in time" : "crashed or exited");
+    else if (reply->reason[0] != '\0')
+        km_error_set(error, "%s", reply->reason);
+}
+
+/* --- requests that a key generation blocks --- */
+
+static void abandon(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
+                    unsigned generation, unsigned timeout_ms)
+{
+    pthread_mutex_lock(&supervisor->lock);
+    remove_busy(supervisor, channel->fd);
+    if (generation == supervisor->generation)
+        supervisor->abandoned[supervisor->n_abandoned++] =
+            (struct abandoned_request){*channel, km_now_ms(), timeout_ms};
+    else
+        km_ipc_fini(channel);
+    pthread_mutex_unlock(&supervisor->lock);
+}
+
+/* Takes an abandoned channel whose reply has arrived or is overdue. */
+static bool take_abandoned(struct km_supervisor *supervisor, struct km_ipc_channel *ret)
+{
+    bool is_taken = false;
+
+    pthread_mutex_lock(&supervisor->lock);
+    for (size_t i = 0; i < supervisor->n_abandoned && !is_taken && supervisor->n_busy < BUSY_MAX;
+         i++) {
+        struct abandoned_request *request = &supervisor->abandoned[i];
+        struct pollfd readable = {.fd = request->channel.fd, .events = POLLIN};
+        bool is_overdue =
+            !km_supervisor_is_generating_slowly(supervisor) &&
+            km_now_ms() > MAX(request->since_ms, supervisor->unblocked_ms) + request->timeout_ms;
+
+        is_taken = poll(&readable, 1, 0) > 0 || is_overdue;
+        if (is_taken) {
+            *ret = request->channel;
+            supervisor->busy[supervisor->n_busy++] = ret->fd;
+            *request = supervisor->abandoned[--supervisor->n_abandoned];
+        }
+    }
+
+    pthread_mutex_unlock(&supervisor->lock);
+    return is_taken;
+}
+
+void km_supervisor_recover_abandoned(struct km_supervisor *supervisor)
+{
+    struct km_ipc_channel channel;
+
+    while (take_abandoned(supervisor, &channel)) {
+        Kmh__Reply *reply = NULL;
+        struct km_error error = {0};
+        enum km_err err = km_supervisor_receive(&channel, SLICE_MS, &reply);
+
+        explain(err, reply, &error);
+        return_channel(supervisor, &channel, supervisor->generation, err == KM_OK, &error);
+        km_supervisor_release(reply);
+    }
+}
+
+/* Returns a deep copy, or NULL if allocation fails. */
+static Kmh__Request *copy_request(const Kmh__Request *request)
+{
+    uint8_t *packed = malloc(kmh__request__get_packed_size(request));
+
+    if (!packed)
+        return NULL;
+
+    Kmh__Request *copy = kmh__request__unpack(NULL, kmh__request__pack(request, packed), packed);
+    free(packed);
+    return copy;
+}
+
+/* A busy HSM keeps its process and its objects, so the removal of a destroyed key must not be lost.
+ */
+static void defer_removal(struct km_supervisor *supervisor, const Kmh__Request *request,
+                          struct km_error *error)
+{
+    if (request->op != KMH__REQUEST__OP__FORGET && request->op != KMH__REQUEST__OP__DESTROY)
+        return;
+
+    Kmh__Request *copy = copy_request(request);
+
+    pthread_mutex_lock(&supervisor->lock);
+    if (copy && supervisor->status.state == KM_HSM_UP && supervisor->n_deferred < DEFERRED_MAX) {
+        supervisor->deferred[supervisor->n_deferred++] = copy;
+        copy = NULL;
+        km_error_set(error, "the HSM is busy; the server will try again when it is free");
+    }
+
+    pthread_mutex_unlock(&supervisor->lock);
+    kmh__request__free_unpacked(copy, NULL);
+}
+
+/* Takes a deferred removal and a channel for it, without waiting. NULL if either is missing. */
+static Kmh__Request *take_deferred(struct km_supervisor *supervisor, struct km_ipc_channel *ret,
+                                   unsigned *ret_generation)
+{
+    Kmh__Request *request = NULL;
+
+    pthread_mutex_lock(&supervisor->lock);
+    if (supervisor->n_deferred > 0 && has_idle_channel(supervisor)) {
+        request = supervisor->deferred[--supervisor->n_deferred];
+        take_idle(supervisor, ret, ret_generation);
+    }
+    pthread_mutex_unlock(&supervisor->lock);
+    return request;
+}
+
+void km_supervisor_send_deferred(struct km_supervisor *supervisor)
+{
+    int64_t deadline_ms = km_now_ms() + SLICE_MS;
+
+    while (km_now_ms() < deadline_ms) {
+        struct km_error error = {0};
+        Kmh__Reply *reply = NULL;
+        struct km_ipc_channel channel;
+        unsigned generation;
+
+        Kmh__Request *request = take_deferred(supervisor, &channel, &generation);
+        if (!request)
+            return;
+
+        enum km_err err = km_supervisor_exchange(&channel, request, SLICE_MS, &reply);
+        kmh__request__free_unpacked(request, NULL);
+
+        /* Waiting longer would delay the health checks. */
+        if (err == KM_ERR_TIMEOUT) {
+            abandon(supervisor, &channel, generation, LONG_REQUEST_MS);
+            return;
+        }
+
+        explain(err, reply, &error);
+        return_channel(supervisor, &channel, generation,
+                       err == KM_OK && reply->result != KM_BE_UNAVAILABLE, &error);
+        km_supervisor_release(reply);
+    }
+}
+
+/* --- waiting for a reply --- */
+
+/* Errors: as km_ipc_receive; KM_ERR_BUSY if the caller should give up although the reply may
+ * still arrive. */
+static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
+                            const Kmh__Request *request, unsigned timeout_ms, Kmh__Reply **ret)
+{
+    enum km_err err = km_supervisor_exchange(channel, request, SLICE_MS, ret);
+
+    for (unsigned waited_ms = SLICE_MS; err == KM_ERR_TIMEOUT; waited_ms += SLICE_MS) {
+        bool is_late = waited_ms >= timeout_ms;
+
+        pthread_mutex_lock(&supervisor->lock);
+        bool is_blocked = supervisor->status.is_busy ||
+                          (is_late && km_supervisor_is_generating_slowly(supervisor));
+        bool is_interrupted = supervisor->is_interrupted && waited_ms >= REQUEST_MS;
+        pthread_mutex_unlock(&supervisor->lock);
+
+        if (is_interrupted || (is_blocked && request->op != KMH__REQUEST__OP__GENERATE))
+            return KM_ERR_BUSY;
+        if (is_late)
+            break;
+        err = km_supervisor_receive(channel, SLICE_MS, ret);
+    }
+
+    return err;
+}
+
+static enum km_err generate(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
+                            const Kmh__Request *request, Kmh__Reply **ret)
+{
+    unsigned timeout_s = supervisor->conf.generate_timeout_s;
+    struct running_generation self = {.start_ms = km_now_ms()};
+
+    pthread_mutex_lock(&supervisor->lock);
+    TAILQ_INSERT_TAIL(&supervisor->generating, &self, link);
+    pthread_mutex_unlock(&supervisor->lock);
+
+    enum km_err err = exchange(supervisor, channel, request, 1000 * timeout_s, ret);
+    if (err == KM_ERR_TIMEOUT)
+        km_log(KM_LOG_ERROR,
+               "the HSM %s generated no key within %u s; if it needs longer, raise "
+               "generate_timeout_s in [hsm]",
+               supervisor->conf.token, timeout_s);
+
+    pthread_mutex_lock(&supervisor->lock);
+    if (supervisor->status.is_busy || km_supervisor_is_generating_slowly(supervisor))
+        supervisor->unblocked_ms = km_now_ms();
+    TAILQ_REMOVE(&supervisor->generating, &self, link);
+    if (TAILQ_EMPTY(&supervisor->generating))
+        supervisor->status.is_busy = false;
+
+    pthread_mutex_unlock(&supervisor->lock);
+    return err;
+}
+
+void km_supervisor_interrupt(struct km_supervisor *supervisor)
+{
+    pthread_mutex_lock(&supervisor->lock);
+    supervisor->is_interrupted = true;
+    pthread_mutex_unlock(&supervisor->lock);
+}
+
+Kmh__Reply *km_supervisor_request(struct km_supervisor *supervisor, const Kmh__Request *request,
+                                  struct km_error *error)
+{
+    Kmh__Reply *reply = NULL;
+    struct km_ipc_channel channel;
+    unsigned generation;
+    enum km_err err;
+
+    error->reason[0] = '\0';
+    if (!take_channel(supervisor, &channel, &generation, error)) {
+        defer_removal(supervisor, request, error);
+        return NULL;
+    }
+
+    if (request->op == KMH__REQUEST__OP__GENERATE)
+        err = generate(supervisor, &channel, request, &reply);
+    else
+        err = exchange(supervisor, &channel, request, timeout_of(request), &reply);
+    if (err == KM_ERR_BUSY) {
+        explain(err, NULL, error);
+        abandon(supervisor, &channel, generation, timeout_of(request));
+        return NULL;
+    }
+
+    explain(err, reply, error);
+    if (reply)
+        km_supervisor_take_status(supervisor, reply->status);
+    return_channel(supervisor, &channel, generation,
+                   err == KM_OK && reply->result != KM_BE_UNAVAILABLE, error);
+    return reply;
+}
+
+void km_supervisor_release(Kmh__Reply *reply)
+{
+    if (!reply)
+        return;
+    if (reply->data.len > 0)
+        km_wipe(reply->data.data, reply->data.len);
+    kmh__reply__free_unpacked(reply, NULL);
+}

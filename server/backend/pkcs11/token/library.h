@@ -1,0 +1,103 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A loaded PKCS#11 library with one token and its sessions. The child process uses it directly,
+ * and the ceremonies through the proxy. Any thread may call. A session belongs to one thread at
+ * a time, because some libraries crash otherwise.
+ *
+ * There are two session pools. Ordinary sessions own the session objects that they created, so
+ * they are never closed. Operation sessions process clients' data and own nothing, so one can be
+ * closed if a failure may have left its operation active.
+ */
+#ifndef KM_BACKEND_PKCS11_TOKEN_LIBRARY_H
+#define KM_BACKEND_PKCS11_TOKEN_LIBRARY_H
+
+#include "server/backend/hsm.h"
+
+#include <pthread.h>
+
+#define KM_SESSIONS_MAX 1024 /* idle sessions per pool */
+#define KM_NO_OBJECT ((CK_OBJECT_HANDLE)0)
+
+/* The classes of errors; see fault.def. */
+enum km_fault {
+    KM_FAULT_NONE,
+    KM_FAULT_INPUT, /* the caller's input is invalid */
+    KM_FAULT_STALE_KEY,
+    KM_FAULT_STALE_SET,
+    KM_FAULT_STALE_SESSION,
+    KM_FAULT_UNAVAILABLE,
+    KM_FAULT_AMBIGUOUS,
+    KM_FAULT_FULL,
+    KM_FAULT_PIN,
+    KM_FAULT_UNSUPPORTED,
+    KM_FAULT_DENIED,
+};
+
+/* Returns the class of a library's return value. */
+enum km_fault km_fault_of(CK_RV rv);
+/* Returns the name of `rv` if fault.def lists it, else its number in a thread-local buffer. */
+const char *km_fault_text(CK_RV rv);
+
+struct km_session_pool {
+    CK_SESSION_HANDLE idle[KM_SESSIONS_MAX];
+    size_t n_idle;
+};
+
+struct km_library {
+    const struct km_hsm_conf *conf;
+    CK_FUNCTION_LIST *f;
+    CK_SLOT_ID slot;
+    CK_TOKEN_INFO token;
+    CK_OBJECT_HANDLE reference_key; /* see keyset_check.c; KM_NO_OBJECT until it is needed */
+    bool is_initialized;
+    pthread_mutex_t lock; /* protects both pools */
+    struct km_session_pool sessions;
+    struct km_session_pool operation_sessions;
+};
+
+/* Initializes the library whose function list is `functions`, and finds the token. `conf` must
+ * outlive `ret`. Call km_library_close also on failure. Errors: KM_ERR_NOT_FOUND (no such token),
+ * KM_ERR_IO (the HSM failed, or see km_library_check_token). */
+enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
+                            struct km_library *ret, struct km_error *error) KM_CHECKED;
+/* Finalizes the library. Does nothing to a zeroed struct. */
+void km_library_close(struct km_library *library);
+/* Checks that the token's flags (PKCS#11 v3.2 3.2) allow its use. Errors: KM_ERR_IO. */
+enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *error) KM_CHECKED;
+/* Logs in with the PIN from `source`, without retrying. Errors: KM_ERR_DENIED (the PIN is wrong
+ * or locked, or one more failure would lock it), KM_ERR_CONF (it cannot be read), KM_ERR_IO. */
+enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
+                             struct km_error *error) KM_CHECKED;
+
+/* Takes a read-write session for the exclusive use of this thread. */
+CK_RV km_library_session_take(struct km_library *library, CK_SESSION_HANDLE *ret);
+/* Returns the session to the pool, unless `last`, its last result, shows that it is unusable. */
+void km_library_session_release(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last);
+/* Takes a session for one C_Sign, C_Verify, C_Encrypt or C_Decrypt. It must not create objects. */
+CK_RV km_operation_session_take(struct km_library *library, CK_SESSION_HANDLE *ret);
+/* Returns the session to the pool, or closes it if the operation failed with `last`. */
+void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE session,
+                                  CK_RV last);
+
+/* Finds up to `max` objects that match the template. */
+CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs,
+                     CK_ULONG n, CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n);
+
+/* Destroys an object. It is not an error if the object no longer exists, as happens in HSMs that
+ * clone. */
+CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object);
+
+/* Builds a template of up to KM_TEMPLATE_MAX attributes. */
+#define KM_TEMPLATE_MAX 32
+struct km_attrs {
+    CK_ATTRIBUTE list[KM_TEMPLATE_MAX];
+    CK_ULONG n;
+};
+/* Appends a byte string. `value` is borrowed. */
+void km_attrs_bytes(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const void *value, size_t len);
+/* Appends a CK_BBOOL. */
+void km_attrs_bool(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, bool value);
+/* Appends a CK_ULONG. `value` is borrowed. */
+void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const CK_ULONG *value);
+
+#endif
