@@ -17,7 +17,7 @@ static bool take_event(CK_SLOT_ID *ret)
 
     km_module_lock();
     for (size_t i = 0; i < km_token_table.n_tokens && !is_found; i++) {
-        struct km_token_state *token = km_token_table.tokens[i];
+        struct km_token_entry *token = km_token_table.tokens[i];
         is_found = token->has_event;
         token->has_event = false;
         if (is_found)

@@ -12,7 +12,7 @@
 
 #define GENERATION_ATTEMPTS_MAX 3 /* at a token whose PIN is changed again and again */
 
-CK_USER_TYPE km_login_user(const struct km_token_state *token)
+CK_USER_TYPE km_login_user(const struct km_token_entry *token)
 {
     CK_USER_TYPE user;
 
@@ -22,7 +22,7 @@ CK_USER_TYPE km_login_user(const struct km_token_state *token)
     return user;
 }
 
-CK_RV km_login_send(struct km_token_state *token, CK_USER_TYPE user, Kmw__Request *request,
+CK_RV km_login_send(struct km_token_entry *token, CK_USER_TYPE user, Kmw__Request *request,
                     uint64_t *generation, enum km_remote_kind kind, Kmw__Reply__ResultCase expected,
                     Kmw__Reply **ret)
 {
@@ -43,7 +43,7 @@ CK_RV km_login_send(struct km_token_state *token, CK_USER_TYPE user, Kmw__Reques
 }
 
 /* `*ret_generation`: of the PIN that it was tried at. */
-static CK_RV send_login(struct km_token_state *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
+static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
                         CK_ULONG pin_len, uint64_t *ret_generation, Kmw__Reply **ret)
 {
     Kmw__Login op = KMW__LOGIN__INIT;
@@ -69,7 +69,7 @@ static CK_RV send_login(struct km_token_state *token, CK_USER_TYPE user, const C
     return rv;
 }
 
-CK_RV km_login_again(struct km_token_state *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
+CK_RV km_login_again(struct km_token_entry *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
                      CK_ULONG pin_len)
 {
     Kmw__Reply *reply = NULL;
@@ -88,7 +88,7 @@ CK_RV km_login_again(struct km_token_state *token, CK_USER_TYPE user, const CK_U
 }
 
 /* What can be refused without asking. Under km_module_lock. */
-static CK_RV check(const struct km_token_state *token, CK_USER_TYPE user)
+static CK_RV check(const struct km_token_entry *token, CK_USER_TYPE user)
 {
     KM_REQUIRE(token->login.user != user, CKR_USER_ALREADY_LOGGED_IN);
     KM_REQUIRE(token->login.user == KM_USER_NONE, CKR_USER_ANOTHER_ALREADY_LOGGED_IN);
@@ -97,7 +97,7 @@ static CK_RV check(const struct km_token_state *token, CK_USER_TYPE user)
     return CKR_OK;
 }
 
-static CK_RV log_in(struct km_token_state *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
+static CK_RV log_in(struct km_token_entry *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
                     CK_ULONG pin_len)
 {
     Kmw__Reply *reply = NULL;
@@ -185,7 +185,7 @@ static bool is_private_object_of(const struct km_object_entry *object, const voi
 CK_RV C_Logout(CK_SESSION_HANDLE hSession)
 {
     KM_SESSION(session, hSession);
-    struct km_token_state *token = session->token;
+    struct km_token_entry *token = session->token;
     bool was_logged_in;
 
     km_module_lock();

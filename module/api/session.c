@@ -6,7 +6,7 @@
 #include "module/api/guard.h"
 #include "module/core/token_list.h"
 
-static CK_RV open_session(struct km_token_state *token, CK_FLAGS flags, CK_SESSION_HANDLE *ret)
+static CK_RV open_session(struct km_token_entry *token, CK_FLAGS flags, CK_SESSION_HANDLE *ret)
 {
     struct km_session *session;
 
@@ -22,7 +22,7 @@ static CK_RV open_session(struct km_token_state *token, CK_FLAGS flags, CK_SESSI
 CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication, CK_NOTIFY Notify,
                     CK_SESSION_HANDLE_PTR phSession)
 {
-    struct km_token_state *token = NULL;
+    struct km_token_entry *token = NULL;
     CK_RV rv;
 
     KM_ENTER();
@@ -58,7 +58,7 @@ CK_RV C_CloseSession(CK_SESSION_HANDLE hSession)
 
 CK_RV C_CloseAllSessions(CK_SLOT_ID slotID)
 {
-    struct km_token_state *token = NULL;
+    struct km_token_entry *token = NULL;
 
     KM_ENTER();
     KM_TRY(km_tokens_get(slotID, &token));

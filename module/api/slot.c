@@ -43,7 +43,7 @@ CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PT
 
 CK_RV C_GetSlotInfo(CK_SLOT_ID slotID, CK_SLOT_INFO *pInfo)
 {
-    struct km_token_state *token = NULL;
+    struct km_token_entry *token = NULL;
 
     KM_ENTER();
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
@@ -56,7 +56,7 @@ CK_RV C_GetSlotInfo(CK_SLOT_ID slotID, CK_SLOT_INFO *pInfo)
 }
 
 /* Under km_module_lock. */
-static void fill_token_info(const struct km_token_state *token, CK_TOKEN_INFO *info)
+static void fill_token_info(const struct km_token_entry *token, CK_TOKEN_INFO *info)
 {
     const Kmw__TokenInfo *known = token->info;
 
@@ -79,7 +79,7 @@ static void fill_token_info(const struct km_token_state *token, CK_TOKEN_INFO *i
 
 CK_RV C_GetTokenInfo(CK_SLOT_ID slotID, CK_TOKEN_INFO *pInfo)
 {
-    struct km_token_state *token = NULL;
+    struct km_token_entry *token = NULL;
 
     KM_ENTER();
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
@@ -94,7 +94,7 @@ CK_RV C_GetTokenInfo(CK_SLOT_ID slotID, CK_TOKEN_INFO *pInfo)
 CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList,
                          CK_ULONG_PTR pulCount)
 {
-    struct km_token_state *token = NULL;
+    struct km_token_entry *token = NULL;
     CK_MECHANISM_TYPE *types;
     size_t n;
     CK_RV rv = CKR_OK;
@@ -119,7 +119,7 @@ CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList
 
 CK_RV C_GetMechanismInfo(CK_SLOT_ID slotID, CK_MECHANISM_TYPE type, CK_MECHANISM_INFO *pInfo)
 {
-    struct km_token_state *token = NULL;
+    struct km_token_entry *token = NULL;
     const struct km_mech *mech = km_mech(type);
     CK_MECHANISM_INFO info;
 

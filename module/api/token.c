@@ -22,7 +22,7 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     Kmw__TokenInit op = KMW__TOKEN_INIT__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    struct km_token_state *token = NULL;
+    struct km_token_entry *token = NULL;
     char label[32 + 1];
     bool has_sessions;
 
@@ -78,7 +78,7 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
  * that the answer brings. Where that fails, its sessions are public ones; the PIN is changed all
  * the same, so the call has not failed.
  */
-static void stay_logged_in(struct km_token_state *token, CK_USER_TYPE user, const Kmw__Reply *reply,
+static void stay_logged_in(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__Reply *reply,
                            const CK_UTF8CHAR *pin, CK_ULONG pin_len)
 {
     CK_RV rv = CKR_OK;

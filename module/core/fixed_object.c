@@ -96,7 +96,7 @@ static Kmw__Object *new_object(CK_OBJECT_CLASS class, CK_ULONG number)
     return object;
 }
 
-static CK_RV find_one(struct km_token_state *token, struct km_find *find, CK_OBJECT_CLASS class,
+static CK_RV find_one(struct km_token_entry *token, struct km_find *find, CK_OBJECT_CLASS class,
                       CK_ULONG number)
 {
     Kmw__Object *object = new_object(class, number);
@@ -119,7 +119,7 @@ static CK_RV find_one(struct km_token_state *token, struct km_find *find, CK_OBJ
     return km_find_add(find, handle);
 }
 
-CK_RV km_fixed_objects_find(struct km_token_state *token, struct km_find *find)
+CK_RV km_fixed_objects_find(struct km_token_entry *token, struct km_find *find)
 {
     CK_OBJECT_CLASS class = km_attr_ulong(find->template->attrs, find->template->n_attrs, CKA_CLASS,
                                           CK_UNAVAILABLE_INFORMATION);

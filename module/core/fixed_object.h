@@ -11,7 +11,7 @@
 
 /* Appends the handles of those that `find->template` describes. Mechanisms are found only if it
  * names their class. Without locks. CKR_HOST_MEMORY. */
-CK_RV km_fixed_objects_find(struct km_token_state *token, struct km_find *find);
+CK_RV km_fixed_objects_find(struct km_token_entry *token, struct km_find *find);
 
 /* Whether `cached` shows one of them. */
 bool km_is_fixed_object(const struct km_cached_object *cached);

@@ -41,7 +41,7 @@ struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle)
     return object;
 }
 
-struct km_object_entry *km_object_entry_by_id(const struct km_token_state *token,
+struct km_object_entry *km_object_entry_by_id(const struct km_token_entry *token,
                                               const uint8_t id[KM_ID_LEN])
 {
     struct km_object_entry *object;
@@ -87,7 +87,7 @@ void km_object_entry_set_cached(struct km_object_entry *object, struct km_cached
 }
 
 /* Issues a handle for an object that has none. Returns NULL if out of memory. */
-static struct km_object_entry *add_entry(struct km_token_state *token, CK_SESSION_HANDLE session,
+static struct km_object_entry *add_entry(struct km_token_entry *token, CK_SESSION_HANDLE session,
                                          const uint8_t id[KM_ID_LEN])
 {
     struct km_object_entry *object = calloc(1, sizeof(*object));
@@ -118,7 +118,7 @@ static struct km_object_entry *add_entry(struct km_token_state *token, CK_SESSIO
     return object;
 }
 
-CK_OBJECT_HANDLE km_object_entry_put(struct km_token_state *token, CK_SESSION_HANDLE session,
+CK_OBJECT_HANDLE km_object_entry_put(struct km_token_entry *token, CK_SESSION_HANDLE session,
                                      struct km_cached_object *cached)
 {
     const uint8_t *id = cached->object->id.data;
@@ -156,7 +156,7 @@ void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *objec
     }
 }
 
-void km_object_entry_each_session_object(const struct km_token_state *token,
+void km_object_entry_each_session_object(const struct km_token_entry *token,
                                          void (*each)(struct km_object_entry *object, void *arg),
                                          void *arg)
 {
@@ -170,7 +170,7 @@ static bool is_private_session_object(const struct km_object_entry *object, cons
     return object->session != 0 && object->token == token && object->is_private;
 }
 
-void km_login_expired(struct km_token_state *token)
+void km_login_expired(struct km_token_entry *token)
 {
     km_login_drop(token);
     km_object_entry_drop_if(is_private_session_object, token);
@@ -243,7 +243,7 @@ static void release_operations(struct km_session *session)
     session->operations = NULL;
 }
 
-struct km_session *km_session_new(struct km_token_state *token, CK_FLAGS flags)
+struct km_session *km_session_new(struct km_token_entry *token, CK_FLAGS flags)
 {
     struct km_session *session = calloc(1, sizeof(*session));
 
@@ -304,12 +304,12 @@ void km_session_close(struct km_session *session)
     if (session->has_objects)
         drop_session_objects(session->handle);
 
-    km_token_state_remove_session(session->token, session->flags & CKF_RW_SESSION);
+    km_token_entry_remove_session(session->token, session->flags & CKF_RW_SESSION);
     if (session->refs == 0)
         free_session(session);
 }
 
-void km_session_close_all(const struct km_token_state *token)
+void km_session_close_all(const struct km_token_entry *token)
 {
     struct km_session *next;
 

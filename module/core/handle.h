@@ -29,7 +29,7 @@
 /* What an object handle refers to. */
 struct km_object_entry {
     CK_OBJECT_HANDLE handle;
-    struct km_token_state *token;
+    struct km_token_entry *token;
     CK_SESSION_HANDLE session; /* the session that owns it; 0 for a token object */
     uint8_t id[KM_ID_LEN];
     bool is_private;
@@ -48,14 +48,14 @@ struct km_object_entry {
 /* Returns the handle of the object in `cached`, issuing one if the object has none, and stores a
  * new reference to `cached`. `session` is 0 for a token object. Returns CK_INVALID_HANDLE if out of
  * memory. */
-CK_OBJECT_HANDLE km_object_entry_put(struct km_token_state *token, CK_SESSION_HANDLE session,
+CK_OBJECT_HANDLE km_object_entry_put(struct km_token_entry *token, CK_SESSION_HANDLE session,
                                      struct km_cached_object *cached);
 
 /* Returns the entry for `handle`, or NULL. It is valid until the module lock is released. */
 struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle);
 
 /* As km_object_entry_get, but by token and object id. */
-struct km_object_entry *km_object_entry_by_id(const struct km_token_state *token,
+struct km_object_entry *km_object_entry_by_id(const struct km_token_entry *token,
                                               const uint8_t id[KM_ID_LEN]);
 
 /* Replaces the entry's attributes with a new reference to `cached`, which may be NULL. */
@@ -70,13 +70,13 @@ void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *objec
 
 /* Calls `each`, which must not drop entries, for every session object of `token`. Fixed objects are
  * left out. */
-void km_object_entry_each_session_object(const struct km_token_state *token,
+void km_object_entry_each_session_object(const struct km_token_entry *token,
                                          void (*each)(struct km_object_entry *object, void *arg),
                                          void *arg);
 
 /* Logs out because a server refused the ticket, and drops the private session objects, whose seals
  * are bound to that login. Handles of token objects stay valid. */
-void km_login_expired(struct km_token_state *token);
+void km_login_expired(struct km_token_entry *token);
 
 /* --- searches; these need the session's lock instead of the module lock --- */
 
@@ -110,7 +110,7 @@ bool km_find_has_returned(const struct km_find *find, CK_OBJECT_HANDLE handle);
 struct km_session {
     /* Constant. */
     CK_SESSION_HANDLE handle;
-    struct km_token_state *token;
+    struct km_token_entry *token;
     CK_FLAGS flags;
 
     /* Protected by the module lock. */
@@ -128,7 +128,7 @@ struct km_session {
 };
 
 /* Opens a session on `token`. Returns NULL if out of memory. */
-struct km_session *km_session_new(struct km_token_state *token, CK_FLAGS flags);
+struct km_session *km_session_new(struct km_token_entry *token, CK_FLAGS flags);
 
 /* Returns the session for `handle`, or NULL. It is valid until the module lock is released. */
 struct km_session *km_session_get(CK_SESSION_HANDLE handle);
@@ -138,7 +138,7 @@ struct km_session *km_session_get(CK_SESSION_HANDLE handle);
 void km_session_close(struct km_session *session);
 
 /* Closes all sessions of `token`, or of every token if `token` is NULL. */
-void km_session_close_all(const struct km_token_state *token);
+void km_session_close_all(const struct km_token_entry *token);
 
 /* Looks up a session and locks it. The caller is inside the fork barrier and holds no lock. Errors:
  * CKR_SESSION_HANDLE_INVALID, CKR_HOST_MEMORY. */

@@ -86,7 +86,7 @@ static enum km_log_level level_of(CK_RV rv, bool is_change)
 
 /* Token versions repeat after a restore. An offset per history keeps objects that were cached
  * before it from passing as current. */
-static void note_version(struct km_token_state *token, Kmw__Reply *reply)
+static void note_version(struct km_token_entry *token, Kmw__Reply *reply)
 {
     if (!token || reply->token_version == 0)
         return;
@@ -112,7 +112,7 @@ static CK_RV sanitize_rv(CK_RV rv)
 }
 
 /* Sends a complete request. */
-static CK_RV send_request(struct km_token_state *token, Kmw__Request *request,
+static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
                           Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     Kmw__Reply *reply = NULL;
@@ -143,7 +143,7 @@ static CK_RV send_request(struct km_token_state *token, Kmw__Request *request,
 
 /* A copy of the token's ticket, so that no lock is held while it travels. `*ret_user`
  * KM_USER_NONE: there is none. */
-static CK_RV copy_ticket(struct km_token_state *token, struct km_buffer *ret,
+static CK_RV copy_ticket(struct km_token_entry *token, struct km_buffer *ret,
                          CK_USER_TYPE *ret_user, bool *ret_is_old)
 {
     CK_RV rv;
@@ -158,7 +158,7 @@ static CK_RV copy_ticket(struct km_token_state *token, struct km_buffer *ret,
     return rv;
 }
 
-static bool is_ticket(const struct km_token_state *token, const struct km_buffer *ticket)
+static bool is_ticket(const struct km_token_entry *token, const struct km_buffer *ticket)
 {
     return token->login.user != KM_USER_NONE && token->login.ticket_len == ticket->len &&
            memcmp(token->login.ticket, ticket->data, ticket->len) == 0;
@@ -166,7 +166,7 @@ static bool is_ticket(const struct km_token_state *token, const struct km_buffer
 
 /* Asks for a younger ticket. CKR_USER_NOT_LOGGED_IN: the old one is dead, and the login is gone
  * unless there is a new one already. */
-static CK_RV renew(struct km_token_state *token, CK_USER_TYPE user, const struct km_buffer *ticket)
+static CK_RV renew(struct km_token_entry *token, CK_USER_TYPE user, const struct km_buffer *ticket)
 {
     Kmw__TicketRenew op = KMW__TICKET_RENEW__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -195,7 +195,7 @@ static CK_RV renew(struct km_token_state *token, CK_USER_TYPE user, const struct
 
 /* Sends with the login's ticket. Asks again with a new ticket when the old one is dead but could be
  * renewed. */
-static CK_RV send_logged_in(struct km_token_state *token, Kmw__Request *request,
+static CK_RV send_logged_in(struct km_token_entry *token, Kmw__Request *request,
                             Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     struct km_buffer ticket = {0};
@@ -236,7 +236,7 @@ out:
 
 /* --- changes --- */
 
-static CK_RV register_client(struct km_token_state *token)
+static CK_RV register_client(struct km_token_entry *token)
 {
     Kmw__ClientRegister op = KMW__CLIENT_REGISTER__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -333,7 +333,7 @@ static void end_change(const Kmw__Change *change, CK_RV rv)
     pthread_mutex_unlock(&changes.lock);
 }
 
-static CK_RV send_change(struct km_token_state *token, Kmw__Request *request,
+static CK_RV send_change(struct km_token_entry *token, Kmw__Request *request,
                          Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     Kmw__Change change = KMW__CHANGE__INIT;
@@ -351,7 +351,7 @@ static CK_RV send_change(struct km_token_state *token, Kmw__Request *request,
     return rv == CKR_FUNCTION_REJECTED ? CKR_DEVICE_ERROR : rv;
 }
 
-CK_RV km_remote_call(struct km_token_state *token, Kmw__Request *request, enum km_remote_kind kind,
+CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum km_remote_kind kind,
                      Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     if (token)
@@ -383,7 +383,7 @@ CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret)
 
 /* A server says that it is gone, or good for nothing any more: a session object whose ancestor is.
  */
-static void forget_object(struct km_token_state *token, const struct km_cached_object *cached)
+static void forget_object(struct km_token_entry *token, const struct km_cached_object *cached)
 {
     struct km_object_entry *object;
 
@@ -441,7 +441,7 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
 }
 
 /* Remembers what an ObjectGet brought. */
-static CK_RV cache_object(struct km_token_state *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply,
+static CK_RV cache_object(struct km_token_entry *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply,
                           struct km_cached_object **ret)
 {
     struct km_object_entry *object;
@@ -465,7 +465,7 @@ static CK_RV cache_object(struct km_token_state *token, CK_OBJECT_HANDLE handle,
     return CKR_OK;
 }
 
-static CK_RV fetch_object(struct km_token_state *token, CK_OBJECT_HANDLE handle,
+static CK_RV fetch_object(struct km_token_entry *token, CK_OBJECT_HANDLE handle,
                           const uint8_t id[KM_ID_LEN], struct km_cached_object **ret)
 {
     Kmw__Key key = KMW__KEY__INIT;
@@ -499,7 +499,7 @@ static CK_RV fetch_object(struct km_token_state *token, CK_OBJECT_HANDLE handle,
 enum age { AGE_ANY, AGE_KNOWN_TO_EXIST, AGE_SAME_VERSION, AGE_NONE };
 
 /* Under km_module_lock. */
-static bool is_current(const struct km_token_state *token, const struct km_cached_object *cached,
+static bool is_current(const struct km_token_entry *token, const struct km_cached_object *cached,
                        enum age age)
 {
     int64_t now = km_boot_ms();
@@ -523,7 +523,7 @@ static bool is_current(const struct km_token_state *token, const struct km_cache
 static CK_RV get_object(struct km_session *session, CK_OBJECT_HANDLE handle, enum age age,
                         struct km_cached_object **ret)
 {
-    struct km_token_state *token = session->token;
+    struct km_token_entry *token = session->token;
     struct km_object_entry *object;
     uint8_t id[KM_ID_LEN];
     bool is_hidden;

@@ -30,7 +30,7 @@ enum km_remote_kind {
  * change are filled in here. Renews a ticket that is past key_class of its life; a ticket that a
  * server calls dead makes the token's sessions public. CK_RV of the answer, or by km_err_rv when
  * there is none. */
-CK_RV km_remote_call(struct km_token_state *token, Kmw__Request *request, enum km_remote_kind kind,
+CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum km_remote_kind kind,
                      Kmw__Reply__ResultCase expected, Kmw__Reply **ret);
 void km_reply_free(Kmw__Reply *reply);
 

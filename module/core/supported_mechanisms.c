@@ -35,7 +35,7 @@ void km_supported_mechanisms_set(Kmw__TokenListReply *list)
     take_list(&general, list);
 }
 
-void km_supported_mechanisms_fetch(struct km_token_state *token, bool force_refresh)
+void km_supported_mechanisms_fetch(struct km_token_entry *token, bool force_refresh)
 {
     Kmw__Reply *reply = NULL;
     bool is_wanted;
@@ -80,7 +80,7 @@ static CK_FLAGS remove_flags(CK_FLAGS flags, CK_FLAGS unsupported)
 }
 
 /* Under km_module_lock. */
-static bool is_supported(const struct km_token_state *token, const struct km_mech *mech,
+static bool is_supported(const struct km_token_entry *token, const struct km_mech *mech,
                          CK_MECHANISM_INFO *ret)
 {
     bool is_hsm = token && token->info && token->info->in_hsm && token->supported.n > 0;
@@ -102,7 +102,7 @@ static bool is_supported(const struct km_token_state *token, const struct km_mec
     return (ret->flags & REMOTE_FLAGS) && ret->ulMinKeySize <= ret->ulMaxKeySize;
 }
 
-CK_RV km_supported_mechanism_info(const struct km_token_state *token, const struct km_mech *mech,
+CK_RV km_supported_mechanism_info(const struct km_token_entry *token, const struct km_mech *mech,
                                   CK_MECHANISM_INFO *ret)
 {
     bool is_there;
@@ -113,7 +113,7 @@ CK_RV km_supported_mechanism_info(const struct km_token_state *token, const stru
     return is_there ? CKR_OK : CKR_MECHANISM_INVALID;
 }
 
-size_t km_supported_mechanisms_list(const struct km_token_state *token, CK_MECHANISM_TYPE *ret)
+size_t km_supported_mechanisms_list(const struct km_token_entry *token, CK_MECHANISM_TYPE *ret)
 {
     CK_MECHANISM_INFO info;
     const struct km_mech *mechs;

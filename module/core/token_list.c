@@ -54,9 +54,9 @@ CK_RV km_tokens_refresh(int64_t age_ms)
     return rv;
 }
 
-CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_state **ret)
+CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_entry **ret)
 {
-    struct km_token_state *token;
+    struct km_token_entry *token;
     bool is_listed;
 
     km_module_lock();

@@ -14,7 +14,7 @@ CK_RV km_tokens_refresh(int64_t age_ms);
 
 /* Returns the token in `slot`, fetching the list first if the slot is unknown. Errors:
  * CKR_SLOT_ID_INVALID, or as km_tokens_refresh. */
-CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_state **ret);
+CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_entry **ret);
 
 /* Reinitializes this file's lock in a forked child, before any other thread of the child uses it.
  */

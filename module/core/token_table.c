@@ -13,7 +13,7 @@
 
 struct km_token_table km_token_table = {.listed_ms = INT64_MIN};
 
-void km_login_drop(struct km_token_state *token)
+void km_login_drop(struct km_token_entry *token)
 {
     if (token->login.ticket)
         km_wipe(token->login.ticket, token->login.ticket_len);
@@ -21,7 +21,7 @@ void km_login_drop(struct km_token_state *token)
     token->login = (struct km_login_state){.user = KM_USER_NONE};
 }
 
-CK_RV km_login_set(struct km_token_state *token, CK_USER_TYPE user, const Kmw__LoginReply *reply)
+CK_RV km_login_set(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__LoginReply *reply)
 {
     uint8_t *ticket = malloc(reply->ticket.len + 1);
 
@@ -40,7 +40,7 @@ CK_RV km_login_set(struct km_token_state *token, CK_USER_TYPE user, const Kmw__L
     return CKR_OK;
 }
 
-void km_token_state_remove_session(struct km_token_state *token, bool is_read_write)
+void km_token_entry_remove_session(struct km_token_entry *token, bool is_read_write)
 {
     token->n_sessions--;
     if (is_read_write)
@@ -51,15 +51,15 @@ void km_token_state_remove_session(struct km_token_state *token, bool is_read_wr
 
 static int compare_tokens(const void *a, const void *b)
 {
-    const struct km_token_state *x = *(struct km_token_state *const *)a;
-    const struct km_token_state *y = *(struct km_token_state *const *)b;
+    const struct km_token_entry *x = *(struct km_token_entry *const *)a;
+    const struct km_token_entry *y = *(struct km_token_entry *const *)b;
 
     if (x->is_free != y->is_free)
         return x->is_free ? 1 : -1;
     return (x->slot > y->slot) - (x->slot < y->slot);
 }
 
-struct km_token_state *km_token_table_find(CK_SLOT_ID slot)
+struct km_token_entry *km_token_table_find(CK_SLOT_ID slot)
 {
     for (size_t i = 0; i < km_token_table.n_tokens; i++)
         if (km_token_table.tokens[i]->slot == slot)
@@ -68,16 +68,16 @@ struct km_token_state *km_token_table_find(CK_SLOT_ID slot)
 }
 
 /* Returns the entry for `slot`, adding one if necessary; NULL if out of memory. */
-static struct km_token_state *put_slot(CK_SLOT_ID slot)
+static struct km_token_entry *put_slot(CK_SLOT_ID slot)
 {
-    struct km_token_state *token = km_token_table_find(slot);
-    struct km_token_state **grown;
+    struct km_token_entry *token = km_token_table_find(slot);
+    struct km_token_entry **grown;
 
     if (token)
         return token;
 
     grown = reallocarray(km_token_table.tokens, km_token_table.n_tokens + 1,
-                         sizeof(struct km_token_state *));
+                         sizeof(struct km_token_entry *));
     if (!grown)
         return NULL;
 
@@ -96,7 +96,7 @@ static struct km_token_state *put_slot(CK_SLOT_ID slot)
 static void mark_events(void)
 {
     for (size_t i = 0; i < km_token_table.n_tokens; i++) {
-        struct km_token_state *token = km_token_table.tokens[i];
+        struct km_token_entry *token = km_token_table.tokens[i];
         bool is_present = token->is_listed && !token->is_free;
 
         if (km_token_table.has_baseline && is_present != token->was_present)
@@ -117,7 +117,7 @@ void km_token_table_reset_events(void)
 CK_RV km_token_table_merge(Kmw__TokenListReply *list)
 {
 
-    struct km_token_state *token;
+    struct km_token_entry *token;
 
     for (size_t i = 0; i < list->n_tokens; i++)
         if (list->tokens[i]->id.len != KM_ID_LEN)
@@ -151,7 +151,7 @@ CK_RV km_token_table_merge(Kmw__TokenListReply *list)
         token->is_listed = true;
     }
 
-    qsort(km_token_table.tokens, km_token_table.n_tokens, sizeof(struct km_token_state *),
+    qsort(km_token_table.tokens, km_token_table.n_tokens, sizeof(struct km_token_entry *),
           compare_tokens);
     km_token_table.listed_ms = km_boot_ms();
     mark_events();

@@ -36,7 +36,7 @@ struct km_object_entry;
 
 /* A slot and its token. An entry is never freed. `slot`, and `id` once the token is initialized, do
  * not change and may be read without the module lock. */
-struct km_token_state {
+struct km_token_entry {
     CK_SLOT_ID slot;
     uint8_t id[KM_ID_LEN];
     bool is_free;     /* the slot for the next new token: present but not initialized */
@@ -59,7 +59,7 @@ struct km_token_state {
 };
 
 struct km_token_table {
-    struct km_token_state **tokens; /* ordered by slot, with the free slot last */
+    struct km_token_entry **tokens; /* ordered by slot, with the free slot last */
     size_t n_tokens;
     int64_t listed_ms; /* when the list was fetched (km_boot_ms); INT64_MIN forces a new fetch */
     bool has_baseline; /* a list has arrived since C_Initialize, so differences are events */
@@ -68,7 +68,7 @@ struct km_token_table {
 extern struct km_token_table km_token_table;
 
 /* Returns the entry for `slot`, or NULL. */
-struct km_token_state *km_token_table_find(CK_SLOT_ID slot);
+struct km_token_entry *km_token_table_find(CK_SLOT_ID slot);
 
 /* Updates the table from a server's list, takes ownership of the TokenInfos in `list`, and records
  * slot events. Errors: CKR_DEVICE_ERROR for a malformed list, CKR_HOST_MEMORY. */
@@ -78,12 +78,12 @@ CK_RV km_token_table_merge(Kmw__TokenListReply *list);
 void km_token_table_reset_events(void);
 
 /* Accounts for a closed session. Closing the token's last session logs out. */
-void km_token_state_remove_session(struct km_token_state *token, bool is_read_write);
+void km_token_entry_remove_session(struct km_token_entry *token, bool is_read_write);
 
 /* Records a login and copies its ticket. Errors: CKR_HOST_MEMORY, with the login unchanged. */
-CK_RV km_login_set(struct km_token_state *token, CK_USER_TYPE user, const Kmw__LoginReply *reply);
+CK_RV km_login_set(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__LoginReply *reply);
 
 /* Wipes the ticket and marks the token as not logged in. */
-void km_login_drop(struct km_token_state *token);
+void km_login_drop(struct km_token_entry *token);
 
 #endif
