@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One request at one server, or at two. A reply that is later than 99 of 100 usually means that its
- * server is stopped, cut off or overrun, so a second one gets the same bytes, and the first answer
- * wins. For a use that costs a computation; a change has its number, so it is done once whoever
- * proposes it first (design D9). The connection whose reply is still due is kept: the reply is
- * read, and thrown away, before it is used again.
+ * One attempt at a request: sends it on a connection, reads the reply and acts on the verdict.
  *
- * No threads: this one waits for both sockets. A forked child may go on with what it inherited
- * (pool.h).
+ * Requests are hedged. If the reply is slower than the 99th percentile, the server is probably
+ * stopped, cut off or overloaded, so the same bytes go to a second server and the first answer
+ * wins. For a key operation this costs one extra computation. A change carries a number, so it
+ * is executed once whichever server proposes it. The slower connection returns to the pool,
+ * which discards its reply before reusing it.
+ *
+ * Runs on the calling thread, which polls both sockets.
  */
 #include "common/client/attempt.h"
 
@@ -22,11 +23,18 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define RETRY_OTHER_AVOID_MS 50 /* a server that is not fresh or busy is tried last for so long */
-#define BATCH_US \
-    250 /* what a server needs for one: while others are on the way, it works on more */
-#define NEXT_HEDGE_MS 30 /* after which another one is tried, if the second was of no use */
-#define POLL_MS 250      /* between two Progress requests */
+/* How long a server that replied RETRY_OTHER or BUSY is tried last. */
+#define RETRY_OTHER_AVOID_MS 50
+
+/* Approximate server time per batch. One more batch may be in flight per BATCH_US of round-trip
+ * time. */
+#define BATCH_US 250
+
+/* The delay before hedging again, if the second server did not answer the request. */
+#define NEXT_HEDGE_MS 30
+
+/* The interval between Progress requests. */
+#define POLL_MS 250
 #define POLL_LEN_MAX 64
 
 static int64_t earlier(int64_t a, int64_t b)
@@ -34,7 +42,7 @@ static int64_t earlier(int64_t a, int64_t b)
     return a < b ? a : b;
 }
 
-/* --- the request --- */
+/* --- sending --- */
 
 static enum km_err send_part(struct km_conn *conn, const uint8_t *part, size_t len, bool has_more,
                              int64_t until)
@@ -45,7 +53,7 @@ static enum km_err send_part(struct km_conn *conn, const uint8_t *part, size_t l
     return err != KM_OK ? err : km_sp_send(&conn->sp, frame, frame_len, until);
 }
 
-/* The next part of the reply. KM_ERR_TIMEOUT: it can still come. */
+/* Receives the next part of the reply. After KM_ERR_TIMEOUT it may be called again. */
 static enum km_err receive_part(struct km_conn *conn, int64_t until, const uint8_t **ret,
                                 size_t *ret_len, bool *ret_has_more)
 {
@@ -57,8 +65,8 @@ static enum km_err receive_part(struct km_conn *conn, int64_t until, const uint8
                         : km_channel_open(conn->channel, frame, len, ret, ret_len, ret_has_more);
 }
 
-/* Sends all parts of the request and does not wait for the reply. `*ret_is_sent`: the last part may
- * have arrived. */
+/* Sends all parts of the request without waiting for the reply. `*ret_is_sent` is set if the
+ * server may have received the last part. */
 static enum km_err send_request(struct km_outgoing_request *call, struct km_conn *conn,
                                 int64_t until, bool *ret_is_sent)
 {
@@ -80,11 +88,12 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
             return KM_ERR_PROTO;
     }
 
-    *ret_is_sent = true; /* whatever happens from here on: the kernel may have taken all of it */
+    /* Even if sending fails, the kernel may have accepted every byte. */
+    *ret_is_sent = true;
     return send_part(conn, call->bytes + at, call->len - at, false, until);
 }
 
-/* --- the reply --- */
+/* --- receiving --- */
 
 static enum km_err unpack(const uint8_t *data, size_t len, Kmw__Reply **ret)
 {
@@ -105,7 +114,7 @@ static enum km_err unpack(const uint8_t *data, size_t len, Kmw__Reply **ret)
     return KM_OK;
 }
 
-/* The whole reply, whose first part is here. */
+/* Given the first part of a reply, receives the remaining parts and unpacks it. */
 static enum km_err receive_whole_reply(struct km_conn *conn, int64_t until, const uint8_t *part,
                                        size_t part_len, bool has_more, Kmw__Reply **ret)
 {
@@ -123,7 +132,8 @@ static enum km_err receive_whole_reply(struct km_conn *conn, int64_t until, cons
             goto out;
         }
 
-        if (len + part_len > cap) { /* no realloc: it would leave a copy behind that nobody wipes */
+        /* realloc could leave behind a copy that is never wiped. */
+        if (len + part_len > cap) {
             cap = 2 * (len + part_len) + KM_PART_MAX;
             uint8_t *more = malloc(cap);
             if (!more) {
@@ -161,7 +171,7 @@ out:
     return err;
 }
 
-/* --- what came of it --- */
+/* --- results --- */
 
 static void raise_index(struct km_outgoing_request *call, uint64_t index)
 {
@@ -180,7 +190,7 @@ static const char *connection_error_text(const struct km_conn *conn, enum km_err
     return km_err_text(err);
 }
 
-/* What the server made of it; takes `reply` unless ANSWERED. */
+/* Acts on the reply's verdict. Frees `reply` unless the result is KM_ATTEMPT_ANSWERED. */
 static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, unsigned server,
                                              Kmw__Reply *reply)
 {
@@ -208,7 +218,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
         km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         break;
     case KMW__REPLY__VERDICT__RETRY_OTHER:
-        km_failures_add(&call->failures, server, KM_ERR_NOT_FRESH, "sent us elsewhere: %s",
+        km_failures_add(&call->failures, server, KM_ERR_NOT_FRESH, "unavailable: %s",
                         reply->reason);
         call->needs_hsm |= reply->lacks_hsm;
         if (reply->lacks_key) {
@@ -230,7 +240,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
     return outcome;
 }
 
-/* The connection failed with `err`; it is closed. */
+/* Records that `conn` failed with `err`, and closes it. */
 static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
                                               struct km_conn *conn, enum km_err err, bool is_sent,
                                               bool *ret_is_broken)
@@ -246,9 +256,8 @@ static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
     return is_sent && !call->is_retryable ? KM_ATTEMPT_FAILED : KM_ATTEMPT_RETRY;
 }
 
-/* Reads the reply that has started_ms to come, or comes until `until`. `conn` is used up or given
- * back, unless
- * `*ret_is_late`: nothing has come by then. */
+/* Waits for the reply until `until`, then closes `conn` or returns it to the pool. If nothing
+ * has arrived by the earlier time `late_at`, it sets `*ret_is_late` and the caller keeps `conn`. */
 static enum km_attempt_result receive_reply(struct km_outgoing_request *call, struct km_conn *conn,
                                             int64_t late_at, int64_t until, Kmw__Reply **ret,
                                             bool *ret_is_broken, bool *ret_is_late)
@@ -280,11 +289,11 @@ static enum km_attempt_result receive_reply(struct km_outgoing_request *call, st
     return outcome;
 }
 
-/* --- a second server --- */
+/* --- hedging --- */
 
-/* A connection to another server than `first`: one that was not tried yet, else one that was of no
- * use, which may have changed (a new leader is fresh within an election). NULL: there is none, or
- * `first` has something to say. */
+/* Returns a connection to a server other than that of `first`. Untried servers are preferred,
+ * but one that has failed may have recovered, for example after an election. Returns NULL if
+ * there is none or if `first` becomes readable. */
 static struct km_conn *hedge_connection(struct km_outgoing_request *call,
                                         const struct km_conn *first)
 {
@@ -301,7 +310,7 @@ static struct km_conn *hedge_connection(struct km_outgoing_request *call,
             continue;
 
         conn = km_pool_take(call->pool, server);
-        if (conn || km_pool_dial(call->pool, server, -1 /* nobody */, call->deadline, &first->sp,
+        if (conn || km_pool_dial(call->pool, server, -1 /* second */, call->deadline, &first->sp,
                                  &call->failures, &conn) == KM_OK)
             return conn;
     }
@@ -309,7 +318,7 @@ static struct km_conn *hedge_connection(struct km_outgoing_request *call,
     return NULL;
 }
 
-/* Sends the request to one more server. NULL: to nobody. */
+/* Sends the request to another server and returns that connection, or NULL. */
 static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct km_conn *first,
                                   int64_t until, enum km_attempt_result *ret)
 {
@@ -319,13 +328,13 @@ static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct
 
     if (!conn)
         return NULL;
-    if (!km_sp_is_idle(&first->sp)) { /* it answered while we were dialing */
+    if (!km_sp_is_idle(&first->sp)) { /* the first server replied meanwhile */
         km_pool_put(call->pool, conn);
         return NULL;
     }
 
     call->tried |= 1u << conn->server;
-    km_log(KM_LOG_DEBUG, "a reply is late_at: a second server is tried, too");
+    km_log(KM_LOG_DEBUG, "reply is late; hedging with a second server");
 
     enum km_err err = send_request(call, conn, until, &is_sent);
     if (err == KM_OK)
@@ -335,7 +344,7 @@ static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct
     return NULL;
 }
 
-/* The first answer of two. `first` has not answered in time. */
+/* Sends the request to a second server because `first` is late, and waits for either to answer. */
 static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_conn *first,
                                     int64_t until, Kmw__Reply **ret)
 {
@@ -346,7 +355,7 @@ static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_
 
     conns[1] = send_hedge(call, first, until, &outcome);
     while (outcome == KM_ATTEMPT_RETRY && (conns[0] || conns[1])) {
-        if (!conns[0]) { /* now the second one is waited for */
+        if (!conns[0]) { /* only the second connection is left */
             conns[0] = conns[1];
             conns[1] = NULL;
         }

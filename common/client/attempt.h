@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One packed request on its way, private to the courier: client.c decides which servers are asked,
- * ask.c talks to them.
+ * The state of a request in flight, private to the client. client.c chooses the servers and
+ * attempt.c communicates with them.
  */
 #ifndef KM_COMMON_CLIENT_ATTEMPT_H
 #define KM_COMMON_CLIENT_ATTEMPT_H
@@ -9,43 +9,48 @@
 #include "common/client/hedging.h"
 #include "common/client/pool.h"
 
-enum km_attempt_result { KM_ATTEMPT_ANSWERED, KM_ATTEMPT_RETRY, KM_ATTEMPT_FAILED };
+enum km_attempt_result {
+    KM_ATTEMPT_ANSWERED, /* a server has answered */
+    KM_ATTEMPT_RETRY,    /* another server may be tried */
+    KM_ATTEMPT_FAILED,   /* it may have been executed and must not be repeated */
+};
 
 struct km_outgoing_request {
     struct km_pool *pool;
     struct km_hedging *hedging;
-    _Atomic uint64_t *index; /* highest log index seen */
-    uint8_t *bytes;          /* the packed request; may hold a PIN, wiped by who made it */
+    _Atomic uint64_t *index; /* the highest log index that the client has seen */
+    uint8_t *bytes;          /* the packed request; client.c wipes it, since it may hold a PIN */
     size_t len;
     size_t n_servers;
-    int64_t deadline;
-    unsigned attempt_ms;
-    unsigned kind;        /* for the hedging */
+    int64_t deadline;     /* of the whole call (km_now_ms) */
+    unsigned attempt_ms;  /* the timeout of one attempt */
+    unsigned kind;        /* groups requests of similar cost, for hedging and batching */
     uint64_t progress_id; /* of a request that may be slow; otherwise 0 */
     int64_t progress_end; /* no progress extends the wait beyond this time */
     bool has_progressed;  /* an attempt has reported progress */
     bool is_retryable;
-    bool is_change;          /* goes through the log */
-    bool may_hedge;          /* a second server may be asked while the first has not answered */
-    bool needs_hsm;          /* a server without one was of no use, or the caller knows */
-    bool may_have_executed;  /* a server may have taken it without our knowing the outcome */
-    uint32_t tried;          /* servers that were asked in this round, a bit for each; */
-    uint32_t replied;        /* of these, those that answered anything, */
-    uint32_t without_quorum; /* and those that said that they have lost the majority, */
-    uint32_t without_hsm;    /* or that they have no HSM now */
-    uint32_t without_key;    /* servers whose HSM is known to lack the request's key */
-    unsigned
-        concurrency; /* Reply.concurrency, and what else can be on the way; set with ANSWERED */
+    bool is_change;         /* it goes through the Raft log */
+    bool may_hedge;         /* it may be sent to a second server while the first is pending */
+    bool needs_hsm;         /* set by the caller, or after a server reported lacks_hsm */
+    bool may_have_executed; /* a server may have executed it without our seeing the result */
 
-    unsigned server;     /* that sent the last reply, */
-    uint64_t server_key; /* and the first bytes of its key's fingerprint */
+    /* Sets of servers, one bit each. A round tries every server once and resets the first four. */
+    uint32_t tried;          /* it was sent to them */
+    uint32_t replied;        /* they sent any reply */
+    uint32_t without_quorum; /* they reported lacks_majority */
+    uint32_t without_hsm;    /* they reported lacks_hsm */
+    uint32_t without_key;    /* their HSM lacks the request's key; kept across rounds */
+    unsigned concurrency;    /* Reply.concurrency, scaled by the round-trip time */
+
+    unsigned server;     /* the server that sent the last reply */
+    uint64_t server_key; /* the first bytes of the fingerprint of its TLS key */
     struct km_failures failures;
 };
 
-/* Sends the request on `conn`, which is used up or given back, and, when the reply is late, to a
- * second server as well: the first answer wins.
- * `*ret_is_broken`: the connection broke without an answer and nobody else was asked. */
-enum km_attempt_result km_attempt_run(struct km_outgoing_request *ask, struct km_conn *conn,
+/* Sends the request on `conn` and waits for the reply, hedging if that is allowed. Takes
+ * ownership of `conn`. On KM_ATTEMPT_ANSWERED the caller frees `*ret`. `*ret_is_broken` is set
+ * if the connection broke and no second server was involved. */
+enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn,
                                       Kmw__Reply **ret, bool *ret_is_broken);
 
 #endif

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The queue and its messages. A entry belongs to its own thread until it is in queue, to the lock
- * while it is, and to who leads from then on until its semaphore is raised. Who leads always comes
- * back, since its requests have deadlines; so only those who are still in queue look at the clock.
+ * The batch queue. The calling thread owns an entry until it is queued. While it is queued, the
+ * queue's lock protects it. Once it is part of a batch, the batch's leader owns it until it
+ * posts the entry's semaphore. A leader always finishes, because its request has a deadline, so
+ * only queued entries need a timeout. Any thread.
  */
 #define _GNU_SOURCE /* sem_clockwait */
 #include "common/client/batch.h"
@@ -25,18 +26,19 @@ void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned kind,
                                     unsigned concurrency)
 {
     atomic_uint *known = &queue->concurrency[kind % KM_HEDGING_KINDS];
-    if (atomic_load_explicit(known, memory_order_relaxed) !=
-        concurrency) /* seldom written: all threads read it */
+
+    /* All threads read this value, so it is written only when it changes. */
+    if (atomic_load_explicit(known, memory_order_relaxed) != concurrency)
         atomic_store_explicit(known, concurrency, memory_order_relaxed);
 }
 
 static void wake(struct km_batch_entry *entry, enum km_batch_role role)
 {
     entry->role = role;
-    sem_post(&entry->wakeup); /* from here on it may be gone */
+    sem_post(&entry->wakeup); /* the entry's owner may free it from now on */
 }
 
-/* False: it is not in queue any more. */
+/* Removes `entry` from the queue. Returns false if a leader has already taken it. */
 static bool dequeue(struct km_batch_queue *queue, const struct km_batch_entry *entry)
 {
     pthread_mutex_lock(&queue->lock);
@@ -88,12 +90,12 @@ enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned ki
 
     pthread_mutex_lock(&queue->lock);
     queue->n_requests++;
-    if (queue->n_requests >
-        concurrency * 5 / 2) /* with fewer, waiting for others costs more than a message does */
+
+    /* With few requests, waiting for a batch costs more than it saves. The lower threshold adds
+     * hysteresis, because threads that were answered together soon return together. */
+    if (queue->n_requests > concurrency * 5 / 2)
         queue->is_batching = true;
-    else if (queue->n_requests <=
-             (concurrency + 1) /
-                 2) /* not at once: threads that were answered together are back soon */
+    else if (queue->n_requests <= (concurrency + 1) / 2)
         queue->is_batching = false;
 
     bool may_send = !queue->is_batching || queue->n_messages < concurrency;
@@ -116,7 +118,8 @@ enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned ki
     return entry->role;
 }
 
-/* Takes those who go next out of the queue; NULL: nobody. With the lock. */
+/* Removes the next batch from the queue and returns its leader, or NULL if none may be sent. The
+ * caller holds the lock. */
 static struct km_batch_entry *next_message(struct km_batch_queue *queue)
 {
     struct km_batch_entry *leader = queue->first;
@@ -173,7 +176,7 @@ enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret, si
     return KM_OK;
 }
 
-/* NULL: this one asks by itself. */
+/* Returns the reply, or NULL if the request must be sent again on its own. */
 static Kmw__Reply *unpack(const ProtobufCBinaryData *message)
 {
     Kmw__Reply *reply = kmw__reply__unpack(NULL, message->len, message->data);

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One call: the same packed request to one server after another until one has answered it, or the
- * deadline has passed. A server that answers "elsewhere" or "busy" has not done it, one that breaks
- * off may have; either way the request names its change, so that asking again is harmless. Thread:
- * any, no lock here; a forked child may go on with what it inherited (pool.h).
+ * Executes a call: sends the same packed request to one server after another until one answers
+ * or the deadline passes. A server that replies RETRY_OTHER or BUSY has not executed the
+ * request, but one whose connection breaks may have. Retrying is safe in both cases, because a
+ * change carries a number by which the servers recognize it. Any thread; this file has no locks.
  */
 #define _GNU_SOURCE /* program_invocation_short_name */
 #include "common/client/client_private.h"
@@ -24,19 +24,26 @@
 #include <time.h>
 #include <unistd.h>
 
-#define PAUSE_FIRST_MS 5 /* after a round in which no server helped; doubles */
+/* The pause after a round in which no server answered. It doubles up to PAUSE_MAX_MS. */
+#define PAUSE_FIRST_MS 5
 #define PAUSE_MAX_MS 50
-#define BATCH_WAIT_MS \
-    100 /* in queue at most: those in front are late, and have asked a second server */
-#define SERVER_LIST_TIMEOUT_MS \
-    500 /* for the list of servers, which waits for better times if nobody has it */
-#define TRANSFER_BYTES_PER_MS 8192 /* there and back, of a long message on a busy machine */
 
-/* --- life */
+/* The longest wait in the batch queue. */
+#define BATCH_WAIT_MS 100
+
+/* The timeout for fetching the list of servers, which a later call can repeat. */
+#define SERVER_LIST_TIMEOUT_MS 500
+
+/* A conservative transfer rate, used to extend the timeout of long messages. */
+#define TRANSFER_BYTES_PER_MS 8192
+
+/* --- creation and destruction --- */
 
 static const char *file_of(const struct km_client_conf *conf, int i)
 {
-    return i == 0 ? conf->certificate : i == 1 ? conf->key : conf->ca;
+    const char *const files[N_FILES] = {conf->certificate, conf->key, conf->ca};
+
+    return files[i];
 }
 
 static bool stat_files(const struct km_client_conf *conf, struct stat stamps[N_FILES])
@@ -62,10 +69,9 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
     struct km_tls *tls = NULL;
     enum km_err err;
 
-    /* In a host process nothing of ours may run at its exit, and its openssl.cnf is not about us.
-     */
+    /* OpenSSL must neither register an exit handler in the application nor load its openssl.cnf. */
     if (OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1) {
-        km_error_set(error, "OpenSSL cannot be initialised");
+        km_error_set(error, "cannot initialize OpenSSL");
         return KM_ERR_TLS;
     }
 
@@ -83,8 +89,7 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
 
     km_hedging_init(&client->hedging);
 
-    /* the pool borrows it there; taken over at the end, so that a failure leaves the caller's alone
-     */
+    /* The pool borrows this copy. The caller's is cleared only on success. */
     client->conf = *conf;
     client->membership.n_configured = conf->n_servers;
     err = km_pool_new(&client->conf, tls, &client->pool);
@@ -104,8 +109,8 @@ out:
     return err;
 }
 
-/* Takes renewed certificates if they can be read; a process that gave up its rights goes on with
- * the old ones. */
+/* Loads the certificates again if their files have changed. If they cannot be read, for example
+ * after the process dropped its privileges, the old ones stay in use. */
 static void reload_certificates(struct km_client *client)
 {
     struct stat stamps[N_FILES];
@@ -123,7 +128,7 @@ static void reload_certificates(struct km_client *client)
         return;
     if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
                    &tls, &error) != KM_OK) {
-        km_log(KM_LOG_DEBUG, "renewed certificates are not taken: %s", error.reason);
+        km_log(KM_LOG_DEBUG, "cannot load the renewed certificates: %s", error.reason);
         return;
     }
 
@@ -158,9 +163,9 @@ uint64_t km_client_index(const struct km_client *client)
     return atomic_load_explicit(&client->index, memory_order_relaxed);
 }
 
-/* One server that hangs must not eat the whole call: there is time for another, unless the caller
- * knows that one is busy for long, or the message of `len` bytes is: begun again elsewhere, it
- * would take as long. */
+/* Returns the timeout of one attempt. By default it is at most half of the call's timeout, which
+ * leaves time for another server, plus the transfer time for `len` bytes. A nonzero `wanted_ms`
+ * overrides that. */
 static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms, size_t len)
 {
     unsigned share = conf->timeout_ms / 2;
@@ -172,10 +177,11 @@ static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms
     return wanted_ms < conf->timeout_ms ? wanted_ms : conf->timeout_ms;
 }
 
-/* --- going from server to server */
+/* --- failover --- */
 
-/* Asks `server`: on an idle connection, and if that turns out to be dead, at once on a new one.
- * `second` may win the race. */
+/* Sends the request to `server` on an idle connection, or on a new one if there is none or it
+ * has broken. While connecting, the server `second` (-1 for none) may be used instead if it is
+ * faster. */
 static enum km_attempt_result try_server(struct km_client *client, struct km_outgoing_request *call,
                                          unsigned server, int second, Kmw__Reply **ret)
 {
@@ -191,7 +197,8 @@ static enum km_attempt_result try_server(struct km_client *client, struct km_out
                 return outcome;
         }
 
-        km_pool_clear(client->pool, (int)server); /* restarted: the other idle ones are as dead */
+        /* The server has probably restarted, so its other idle connections are broken too. */
+        km_pool_clear(client->pool, (int)server);
     }
 
     int64_t deadline = km_now_ms() + client->conf.connect_timeout_ms;
@@ -208,7 +215,7 @@ static enum km_attempt_result try_server(struct km_client *client, struct km_out
     return outcome;
 }
 
-/* Every server once. */
+/* Runs one round, which tries each server at most once. */
 static enum km_attempt_result try_each_server(struct km_client *client,
                                               struct km_outgoing_request *call, Kmw__Reply **ret)
 {
@@ -216,7 +223,10 @@ static enum km_attempt_result try_each_server(struct km_client *client,
     unsigned order[KM_SERVERS_MAX];
 
     km_pool_order(client->pool, call->needs_hsm, call->without_key, order);
-    call->tried = call->replied = call->without_quorum = call->without_hsm = 0;
+    call->tried = 0;
+    call->replied = 0;
+    call->without_quorum = 0;
+    call->without_hsm = 0;
 
     for (size_t k = 0; k < n; k++) {
         if (call->tried & (1u << order[k]))
@@ -232,7 +242,7 @@ static enum km_attempt_result try_each_server(struct km_client *client,
     return KM_ATTEMPT_RETRY;
 }
 
-/* True if each server refused us, or we it, for a reason that waiting does not mend. */
+/* True if every server failed with a certificate or version error, which a retry cannot fix. */
 static bool is_refused_by_all(const struct km_client *client,
                               const struct km_outgoing_request *call)
 {
@@ -246,14 +256,15 @@ static bool is_refused_by_all(const struct km_client *client,
     return true;
 }
 
-/* Every server that can be reached has lost the majority. A change would wait for its deadline in
- * vain; a use is worth waiting for. */
+/* True if the request is a change and every reachable server has lost the quorum. The change
+ * then fails at once, whereas a key operation is retried until its deadline. */
 static bool has_lost_quorum(const struct km_outgoing_request *call, const Kmw__Request *request)
 {
     return request->change && call->without_quorum != 0 && call->without_quorum == call->replied;
 }
 
-/* Who asks what HSMs can do does not wait for one to come back, as a use of a key does. */
+/* True if the request asks for the HSMs' mechanisms and no reachable server has an HSM. Unlike a
+ * key operation, it does not wait for an HSM to return. */
 static bool has_no_hsm_to_query(const struct km_outgoing_request *call, const Kmw__Request *request)
 {
     return request->op_case == KMW__REQUEST__OP_TOKEN_LIST && call->without_hsm != 0 &&
@@ -266,7 +277,7 @@ static void pause_ms(int64_t ms)
 
     km_fork_barrier_suspend();
     if (ms > 0)
-        (void)nanosleep(&left, NULL); /* a signal of the host's cuts it short, no harm */
+        (void)nanosleep(&left, NULL); /* a signal only shortens the pause */
     km_fork_barrier_resume();
 }
 
@@ -299,8 +310,8 @@ static void log_attempts(enum km_log_level level, const struct km_client *client
     km_log(level, "%s: %s: %s", name_of(request), what, text);
 }
 
-/* A program may try again a thousand times a second as long as an outage lasts: one failure in a
- * second is an error in its log, which says how many others there were. */
+/* Logs a failed call. During an outage an application may retry very often, so at most one
+ * failure per second is logged as an error, with a count of the others. */
 static void log_failure(struct km_client *client, const struct km_outgoing_request *call,
                         const Kmw__Request *request, bool is_expected)
 {
@@ -316,15 +327,16 @@ static void log_failure(struct km_client *client, const struct km_outgoing_reque
 
     unsigned n = is_logged ? atomic_exchange(&client->n_suppressed, 0) : 0;
     if (n > 0) {
-        snprintf(more, sizeof(more), "%s (%u more calls failed since the last line like this)",
-                 what, n);
+        snprintf(more, sizeof(more), "%s (%u more calls failed since the previous message)", what,
+                 n);
         what = more;
     }
 
     log_attempts(is_logged ? KM_LOG_ERROR : KM_LOG_DEBUG, client, call, request, what);
 }
 
-/* Requests of like effort: the same operation with the same mechanism on about as much data. */
+/* Returns a number shared by requests of similar cost: the same operation and mechanism, and
+ * about the same size. */
 static unsigned kind_of(const Kmw__Request *request, size_t len)
 {
     unsigned kind = (unsigned)request->op_case;
@@ -349,14 +361,16 @@ static enum km_err pack(struct km_client *client, struct km_outgoing_request *ca
     request->program = client->program;
     request->uid = (uint32_t)getuid();
     request->progress_id = call->progress_id;
-    request->timeout_ms = UINT32_MAX; /* as long as any: it depends on the length */
+
+    /* The timeout depends on the length, so measure with its longest encoding. */
+    request->timeout_ms = UINT32_MAX;
     call->len = kmw__request__get_packed_size(request);
     request->timeout_ms = call->attempt_ms = attempt_ms(&client->conf, wanted_ms, call->len);
     call->bytes = call->len > KM_MESSAGE_MAX ? NULL : malloc(call->len);
     if (call->bytes)
         call->len = kmw__request__pack(request, call->bytes);
 
-    request->program = program; /* ours is not the caller's to free */
+    request->program = program; /* the caller must not free the client's string */
     request->timeout_ms = wanted_ms;
     if (call->len > KM_MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
@@ -410,7 +424,7 @@ static bool carries_pin(const Kmw__Request *request)
     }
 }
 
-/* Until it is answered or that is hopeless. */
+/* Runs rounds until a server answers, the deadline passes or retrying is pointless. */
 static enum km_attempt_result send_with_retries(struct km_client *client,
                                                 struct km_outgoing_request *call,
                                                 const Kmw__Request *request, Kmw__Reply **ret)
@@ -429,7 +443,7 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
     }
 }
 
-/* --- together with others (batch.h) */
+/* --- batching (batch.h) --- */
 
 static bool may_batch(const struct km_outgoing_request *call, const Kmw__Request *request)
 {
@@ -438,7 +452,7 @@ static bool may_batch(const struct km_outgoing_request *call, const Kmw__Request
            request->use->context_pin.len == 0 && call->without_key == 0;
 }
 
-/* Asks every server once for all of them. */
+/* Sends the leader's batch, trying each server once, and distributes the replies. */
 static void send_batch(struct km_client *client, struct km_outgoing_request *call,
                        struct km_batch_queue *queue, struct km_batch_entry *entry)
 {
@@ -481,8 +495,9 @@ static enum km_attempt_result send_through_queue(struct km_client *client,
     enum km_attempt_result outcome = send_with_retries(client, call, request, ret);
     if (role == KM_BATCH_LEADER)
         km_batch_queue_leave(queue, &entry);
-    if (outcome == KM_ATTEMPT_ANSWERED &&
-        (*ret)->rv == 0 /* CKR_OK: a refusal tells nothing of the effort */)
+
+    /* A reply with an error says nothing about the cost of the operation. */
+    if (outcome == KM_ATTEMPT_ANSWERED && (*ret)->rv == 0)
         km_batch_queue_set_concurrency(queue, call->kind, call->concurrency);
     return outcome;
 }
@@ -497,8 +512,8 @@ static enum km_attempt_result send_call(struct km_client *client, struct km_outg
     if (!queue)
         return send_with_retries(client, call, request, ret);
 
-    /* Others have this thread's request in hand, or wait for it: a program that cancels it does so
-     * afterwards. */
+    /* Other threads hold pointers to this thread's entry or wait for it, so cancellation is
+     * deferred. */
     (void)pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before);
 
     enum km_attempt_result outcome = send_through_queue(client, call, queue, request, ret);
@@ -524,8 +539,8 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     enum km_attempt_result outcome;
     Kmw__Reply *reply = NULL;
 
-    /* What programs send_call may be computed twice; what operators send_call, and what takes a
-     * server seconds, is left where it is. */
+    /* Reads and numbered changes are safe to send twice. Other administrative requests, and
+     * requests with their own timeout, are not hedged. */
     call.may_hedge = is_retryable && request->timeout_ms == 0 && client->conf.n_servers > 1 &&
                      (request->change || request->op_case < KMW__REQUEST__OP_CLUSTER_STATUS);
     if (km_request_may_be_slow(request)) {
@@ -551,7 +566,7 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     if (outcome == KM_ATTEMPT_ANSWERED) {
         for (size_t i = 0; i < client->conf.n_servers; i++) {
             if (call.failures.n[i] > 0) {
-                log_attempts(KM_LOG_INFO, client, &call, request, "answered, but not at once");
+                log_attempts(KM_LOG_INFO, client, &call, request, "succeeded after retrying");
                 break;
             }
         }
@@ -569,7 +584,8 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     if (has_lost_quorum(&call, request))
         return KM_ERR_NOT_LEADER;
 
-    return is_refused_by_all(client, &call) ? KM_ERR_TLS
-           : km_now_ms() >= call.deadline   ? KM_ERR_TIMEOUT
-                                            : KM_ERR_NET;
+    if (is_refused_by_all(client, &call))
+        return KM_ERR_TLS;
+
+    return km_now_ms() >= call.deadline ? KM_ERR_TIMEOUT : KM_ERR_NET;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * client.conf: the table of its keys. Read once per C_Initialize or command. Any thread.
+ * The keys of client.conf and their defaults. Any thread.
  */
 #include "common/client/client.h"
 
@@ -14,7 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* name = zone host:port */
+/* Parses a line of [servers]: name = zone host:port */
 static const char *each_server(void *target, const char *name, const char *value)
 {
     struct km_client_conf *conf = target;
@@ -39,12 +39,12 @@ static const char *each_server(void *target, const char *name, const char *value
     return NULL;
 }
 
-/* fingerprint = name */
+/* Parses a line of [revoked]: fingerprint = name */
 static const char *each_revoked(void *target, const char *fingerprint, const char *name)
 {
     uint8_t key[KM_TLS_KEY_LEN];
 
-    (void)target; /* revocations hold for the whole process */
+    (void)target; /* revocations apply to the whole process */
     if (strlen(fingerprint) != 2 * sizeof(key) || !km_hex_decode(fingerprint, key, sizeof(key)) ||
         !km_is_name(name))
         return "<64 hexadecimal digits> = <server name>, as printed by `keymoot cluster remove`";
@@ -54,25 +54,26 @@ static const char *each_revoked(void *target, const char *fingerprint, const cha
 }
 
 #define AT(field) offsetof(struct km_client_conf, field)
-/* one row, one line */
-/* clang-format off */
+
+#define SETTING(field, type) \
+    .section = "default", .key = #field, .kind = (type), .offset = AT(field)
+
 static const struct km_conf_row rows[] = {
-    {.section = "default", .key = "cluster", .kind = KM_CONF_STRING, .offset = AT(cluster), .is_required = true},
-    {.section = "default", .key = "zone", .kind = KM_CONF_STRING, .offset = AT(zone)},
-    {.section = "default", .key = "certificate", .kind = KM_CONF_PATH, .offset = AT(certificate), .is_required = true},
-    {.section = "default", .key = "key", .kind = KM_CONF_PATH, .offset = AT(key), .is_required = true},
-    {.section = "default", .key = "ca", .kind = KM_CONF_PATH, .offset = AT(ca), .is_required = true},
-    {.section = "default", .key = "log", .kind = KM_CONF_STRING, .offset = AT(log), .init = "stderr"},
-    {.section = "default", .key = "log_level", .kind = KM_CONF_CHOICE, .offset = AT(log_level), .choices = "error|warn|info|debug", .init = "warn"},
-    {.section = "default", .key = "sha1_signatures", .kind = KM_CONF_BOOL, .offset = AT(sha1_signatures), .init = "no"},
-    {.section = "default", .key = "timeout_ms", .kind = KM_CONF_UINT, .offset = AT(timeout_ms), .min = 100, .max = 600000, .init = "10000"},
-    {.section = "default", .key = "connect_timeout_ms", .kind = KM_CONF_UINT, .offset = AT(connect_timeout_ms), .min = 10, .max = 60000, .init = "1000"},
-    {.section = "default", .key = "attempt_timeout_ms", .kind = KM_CONF_UINT, .offset = AT(attempt_timeout_ms), .min = 10, .max = 600000, .init = "3000"},
+    {SETTING(cluster, KM_CONF_STRING), .is_required = true},
+    {SETTING(zone, KM_CONF_STRING)},
+    {SETTING(certificate, KM_CONF_PATH), .is_required = true},
+    {SETTING(key, KM_CONF_PATH), .is_required = true},
+    {SETTING(ca, KM_CONF_PATH), .is_required = true},
+    {SETTING(log, KM_CONF_STRING), .init = "stderr"},
+    {SETTING(log_level, KM_CONF_CHOICE), .choices = "error|warn|info|debug", .init = "warn"},
+    {SETTING(sha1_signatures, KM_CONF_BOOL), .init = "no"},
+    {SETTING(timeout_ms, KM_CONF_UINT), .min = 100, .max = 600000, .init = "10000"},
+    {SETTING(connect_timeout_ms, KM_CONF_UINT), .min = 10, .max = 60000, .init = "1000"},
+    {SETTING(attempt_timeout_ms, KM_CONF_UINT), .min = 10, .max = 600000, .init = "3000"},
     {.section = "servers", .kind = KM_CONF_SECTION, .is_required = true, .each = each_server},
     {.section = "revoked", .kind = KM_CONF_SECTION, .each = each_revoked},
     {0},
 };
-/* clang-format on */
 
 enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
                                 struct km_error *error)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What client.c and client_servers.c share.
+ * The client's state, shared by client.c and client_servers.c.
  */
 #ifndef KM_COMMON_CLIENT_CLIENT_PRIVATE_H
 #define KM_COMMON_CLIENT_CLIENT_PRIVATE_H
@@ -12,14 +12,15 @@
 
 #define PROGRAM_MAX 64
 
+/* What the client has learned about the cluster's members. */
 struct km_membership {
     size_t n_configured;
     atomic_bool has_contact;    /* some server has answered a call */
     _Atomic int64_t checked_ms; /* end of the last km_client_check_servers; 0: never */
-    _Atomic pid_t updater_pid;  /* the process in which a thread is updating the list of servers */
+    _Atomic pid_t updater_pid;  /* the process that is updating the list of servers, or 0 */
     struct {
-        _Atomic uint64_t version; /* Reply.members_version when this server's list was fetched */
-        _Atomic uint64_t key;     /* km_outgoing_request.server_key at that time */
+        _Atomic uint64_t version; /* Reply.members_version when its list was fetched */
+        _Atomic uint64_t key;     /* its TLS key (server_key in attempt.h) at that time */
         bool is_unlisted;         /* missing from the last list */
     } servers[KM_SERVERS_MAX];
 };
@@ -31,23 +32,23 @@ struct km_client {
     struct km_pool *pool;
     _Atomic uint64_t index;
     _Atomic int64_t logged_ms;     /* when a failed call was last logged */
-    _Atomic unsigned n_suppressed; /* those since then */
+    _Atomic unsigned n_suppressed; /* failures since then that were not logged */
     struct km_membership membership;
     struct km_hedging hedging;
     struct km_key_routes routes;
     char program[PROGRAM_MAX];
-    struct stat stamps[N_FILES]; /* of the files that pool's certificates came from */
+    struct stat stamps[N_FILES]; /* of the certificate files when they were loaded */
 };
 
 struct km_list_query {
-    unsigned server;   /* to ask; on return, the one that answered */
-    int second;        /* to ask as well if `server` is late; -1: none */
-    uint32_t answered; /* a bit for each server whose list the caller has already */
-    bool may_wait;     /* otherwise a slow server gets only a fraction of a second */
+    unsigned server;   /* the server to query; on return, the one that answered */
+    int second;        /* the server to hedge with, or -1 */
+    uint32_t answered; /* one bit for each server whose list the caller already has */
+    bool may_wait;     /* use the full attempt timeout instead of a short one */
 };
 
-/* Asks once for a ServerListReply. Returns the answer, which may be a refusal and which the caller
- * frees, or NULL. */
+/* Makes one attempt to fetch a ServerListReply. Returns NULL if there was no answer. Otherwise
+ * the caller frees the reply, which may carry an error. */
 Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query *query);
 
 /* Fetches servers and revocations from the server that answered `call`, if `version`

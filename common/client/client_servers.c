@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a client learns about the cluster's members. Any list may come from a removed server, so a
- * list only adds addresses and changes the order in which servers are asked. Only a signed notice
- * excludes a server, and nothing that one server says keeps the client from hearing another. Any
- * thread.
+ * Tracks the cluster's members. A list of servers may come from a server that has been removed,
+ * so a list can only add addresses and change the order in which servers are tried. Only a
+ * signed revocation notice excludes a server. No reply from one server can stop the client from
+ * querying another. Any thread.
  */
 #include "common/client/client_private.h"
 
@@ -15,10 +15,10 @@
 #include <stdio.h>
 #include <string.h>
 
-#define UNLISTED_AVOID_MS \
-    (24 * 3600 * 1000) /* a server that is missing from the list is asked last for this long */
+/* How long a server that is missing from the list is tried last. */
+#define UNLISTED_AVOID_MS (24 * 3600 * 1000)
 #define CHECK_VALID_MS 1000
-#define NOTICES_MAX 1024 /* the newest ones in a list */
+#define NOTICES_MAX 1024 /* only the newest notices of a list are read */
 
 static int find_server(const struct km_client_conf *conf, const Kmw__Server *server)
 {
@@ -48,7 +48,7 @@ static int add_server(struct km_client_conf *conf, const Kmw__Server *from)
     snprintf(server->address, sizeof(server->address), "%s", from->address);
     conf->n_servers = n + 1;
 
-    km_log(KM_LOG_INFO, "the cluster has a server %s at %s now", server->name, server->address);
+    km_log(KM_LOG_INFO, "discovered server %s at %s", server->name, server->address);
     return (int)n;
 }
 
@@ -185,16 +185,16 @@ void km_client_check_servers(struct km_client *client)
     if (n < 2 || (checked_ms != 0 && km_boot_ms() - checked_ms < CHECK_VALID_MS))
         return;
 
-    /* In the first round each server races the next one, so that a frozen server does not delay a
-     * login. */
+    /* In the first round each query is hedged with the next server, so that a frozen server does
+     * not delay a login. */
     km_pool_order(client->pool, false /* needs_hsm */, 0 /* without_key */, order);
 
     for (size_t i = 0; i < n; i++)
         check_server(client, order[i], i + 1 < n ? (int)order[i + 1] : -1, false /* may_wait */,
                      &answers);
 
-    /* Unless the whole cluster is down, the losers get another chance. A new process knows least
-     * and waits longer. */
+    /* Unless the whole cluster is down, query the remaining servers again. The first check of a
+     * process waits longer, because it knows of no revocations yet. */
     if (answers.n_names > 0 || known->has_contact)
         for (unsigned i = 0; i < n; i++)
             check_server(client, i, -1 /* second */, checked_ms == 0 && i < known->n_configured,

@@ -1,17 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The 99th percentile without keeping samples: an estimate that rises by a 16th when a reply took
- * longer and falls by a 1600th when it did not rests where one in a hundred takes longer.
+ * Estimates the 99th percentile of the latency without storing samples. The estimate rises by
+ * 1/16 when a reply is slower than it and falls by 1/1600 otherwise, so it settles where one
+ * reply in a hundred is slower. Any thread; lock-free.
  */
 #include "common/client/hedging.h"
 
-#define UNIT 1024u     /* of p99, per ms */
-#define USE_MIN_MS 10u /* what a busy machine's scheduler costs anybody now and then */
-#define USE_MAX_MS \
-    150u /* so that a server that stops costs no more, however slow the replies were */
+#include <sys/param.h>
+
+#define UNIT 1024u /* units of p99 per millisecond */
+
+/* Bounds on the hedging delay. The minimum allows for scheduling delays on a busy machine. The
+ * maximum limits the time lost to a stopped server. UNKNOWN applies before the first reply. */
+#define USE_MIN_MS 10u
+#define USE_MAX_MS 150u
 #define USE_UNKNOWN_MS 100u
 #define CHANGE_MIN_MS 150u
 #define CHANGE_UNKNOWN_MS 250u
+#define SAMPLE_MAX_MS 1000000
 #define CREDIT_MAX (256 * KM_HEDGING_BUDGET)
 
 void km_hedging_init(struct km_hedging *hedging)
@@ -25,7 +31,7 @@ void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_m
 {
     atomic_uint *p99 = &hedging->p99[kind % KM_HEDGING_KINDS];
     unsigned now = atomic_load_explicit(p99, memory_order_relaxed);
-    unsigned took = took_ms < 0 ? 0 : took_ms > 1000000 ? 1000000 * UNIT : (unsigned)took_ms * UNIT;
+    unsigned took = (unsigned)MIN(MAX(took_ms, 0), SAMPLE_MAX_MS) * UNIT;
     int credit = atomic_load_explicit(&hedging->credit, memory_order_relaxed);
 
     if (now == 0)
@@ -45,12 +51,12 @@ unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind, bo
     unsigned ms =
         atomic_load_explicit(&hedging->p99[kind % KM_HEDGING_KINDS], memory_order_relaxed) / UNIT;
 
+    if (ms == 0)
+        return is_change ? CHANGE_UNKNOWN_MS : USE_UNKNOWN_MS;
     if (is_change)
-        return ms == 0 ? CHANGE_UNKNOWN_MS : ms < CHANGE_MIN_MS ? CHANGE_MIN_MS : ms;
-    return ms == 0           ? USE_UNKNOWN_MS
-           : ms < USE_MIN_MS ? USE_MIN_MS
-           : ms > USE_MAX_MS ? USE_MAX_MS
-                             : ms;
+        return MAX(ms, CHANGE_MIN_MS);
+
+    return MIN(MAX(ms, USE_MIN_MS), USE_MAX_MS);
 }
 
 bool km_hedging_try_spend(struct km_hedging *hedging)

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * How long replies take, and from when on one is late: later than 99 of 100 of its kind. A second
- * server is asked then, within a budget, so that servers that are all slow do not get twice the
- * work on top. Any thread, no locks; a lost update does no harm.
+ * The hedging policy, which decides when a request is also sent to a second server: when its
+ * reply is slower than the 99th percentile for its kind. A budget limits the extra requests, so
+ * that the load does not double when all servers are slow. Any thread; there are no locks, and a
+ * lost update is harmless.
  */
 #ifndef KM_COMMON_CLIENT_HEDGING_H
 #define KM_COMMON_CLIENT_HEDGING_H
@@ -12,22 +13,28 @@
 #include <stdint.h>
 
 #define KM_HEDGING_KINDS 64
-#define KM_HEDGING_BUDGET                                                                       \
-    32 /* one request in so many may be sent twice, with a reserve for the moment when a server \
-          goes */
+
+/* One request in this many may be hedged. Unused credit accumulates, up to a limit, for the burst
+ * that follows a server's failure. */
+#define KM_HEDGING_BUDGET 32
 
 struct km_hedging {
-    atomic_uint p99[KM_HEDGING_KINDS]; /* 1/1024 ms; 0: none seen yet */
+    atomic_uint p99[KM_HEDGING_KINDS]; /* in 1/1024 ms; 0 before the first reply */
     atomic_int credit;                 /* in 1/KM_HEDGING_BUDGET of a request */
 };
 
+/* Starts with no estimates and a full budget. */
 void km_hedging_init(struct km_hedging *hedging);
-/* A request was answered after `took_ms`. `kind`: any number that requests of like effort share. */
+
+/* Records the latency of an answered request. `kind` is any number that requests of similar cost
+ * share. */
 void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_ms);
-/* After how many ms a reply is late. Changes go through the log, which stands still when leaders
- * change: more servers would not help then. */
+
+/* Returns how long to wait for a reply before hedging. Changes wait longer, because the log
+ * pauses during an election and a second server would not help. */
 unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind, bool is_change);
-/* Takes one second request out of the budget; false: it is spent. */
+
+/* Takes one hedged request from the budget. Returns false if the budget is exhausted. */
 bool km_hedging_try_spend(struct km_hedging *hedging);
 
 #endif

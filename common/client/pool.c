@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Gets a call its connection. A server counts as reached when it has greeted: a stopped process
- * still accepts TCP connections, its kernel does that. Thread: any; locks are held for a few
- * instructions, never during I/O.
+ * The connection pool. A server counts as reachable only once it has sent the SP greeting,
+ * because the kernel accepts TCP connections even for a stopped process. Any thread; the lock is
+ * never held while waiting.
  */
 #include "common/client/process_state.h"
 
@@ -19,27 +19,41 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
 #define ADDRESSES_MAX 4
 #define RESOLVE_AGAIN_MS 10000
 #define AVOID_FIRST_MS 100
+#define AVOID_DOUBLINGS_MAX 5
 #define AVOID_MAX_MS 2000
-#define FIRST_CONNECT_MS \
-    250                /* for the first connection of a call to a server, if there are others */
-#define NO_HSM_MS 1000 /* how long a server without a working HSM is not asked for keys of one */
-#define LATE_POINTS \
-    4 /* for a reply that came after another server's; one in time takes a point away */
-#define LATE_MAX 16          /* points that make a server one to avoid */
-#define DISCARD_WAIT_MS 5000 /* how long a reply that is not wanted any more is waited for */
-#define AGE_MARGIN_S 60      /* given up that much before the server would */
+
+/* The timeout of a call's first connection attempt to a server, if there are other servers. */
+#define FIRST_CONNECT_MS 250
+
+/* How long a server without a working HSM is tried last for requests that need one. */
+#define NO_HSM_MS 1000
+
+/* A server gains LATE_POINTS when a hedged request overtakes it and loses one point for each
+ * answer. At LATE_MAX points it is avoided. */
+#define LATE_POINTS 4
+#define LATE_MAX 16
+
+/* How long a connection is kept while it waits for a reply that will be discarded. */
+#define DISCARD_WAIT_MS 5000
+
+/* A connection is retired this long before the server would close it. */
+#define AGE_MARGIN_S 60
 
 struct server {
-    atomic_llong avoid_until, no_hsm_until;
-    atomic_uint n_failures; /* in a row */
+    atomic_llong avoid_until;
+    atomic_llong no_hsm_until;
+    atomic_uint n_failures; /* consecutive */
     atomic_int lateness;
-    /* Written once under `is_resolving`, replaced by a newer answer the same way. */
+
+    /* The resolved addresses. After km_pool_new, `addr` and `addr_len` are protected by the lock
+     * of the process state. */
     struct sockaddr_storage addr[ADDRESSES_MAX];
     socklen_t addr_len[ADDRESSES_MAX];
     atomic_uint n_addrs;
@@ -49,20 +63,20 @@ struct server {
 
 struct km_pool {
     const struct km_client_conf *conf;
-    _Atomic(struct km_tls *) tls; /* swapped under the process's lock */
+    _Atomic(struct km_tls *) tls; /* replaced under the lock of `process` */
     _Atomic(struct km_process_state *) process;
     struct server servers[KM_SERVERS_MAX];
 };
 
-/* --- addresses */
+/* --- addresses --- */
 
 static void resolve(struct server *server, const char *address)
 {
     char host[256];
     const char *port;
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
-                             .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST},
-                    *found = NULL;
+                             .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST};
+    struct addrinfo *found = NULL;
 
     if (!km_address_split(address, host, sizeof(host), &port))
         return;
@@ -87,8 +101,8 @@ static void resolve(struct server *server, const char *address)
     atomic_store(&server->resolved_at, km_now_ms());
 }
 
-/* An address of `server` to try, the next one after each failure. Names are looked up again while
- * nothing answers there. */
+/* Chooses an address of server `i`, moving to the next one after each failure. A host name is
+ * resolved again if connections keep failing. */
 static bool pick_address(struct km_pool *pool, unsigned i, struct sockaddr_storage *ret,
                          socklen_t *ret_len)
 {
@@ -125,7 +139,7 @@ static bool pick_address(struct km_pool *pool, unsigned i, struct sockaddr_stora
     return n > 0;
 }
 
-/* --- life */
+/* --- creation and destruction --- */
 
 enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls, struct km_pool **ret)
 {
@@ -154,8 +168,8 @@ void km_pool_free(struct km_pool *pool)
     if (!pool)
         return;
 
-    (void)km_process_state_get(
-        &pool->process); /* in a child: the parent's connections are not ours to end */
+    /* In a forked child, this first detaches the parent's connections. */
+    (void)km_process_state_get(&pool->process);
     km_process_state_free(pool->process);
     km_tls_unref(pool->tls);
     free(pool);
@@ -192,15 +206,15 @@ struct km_tls *km_pool_tls(struct km_pool *pool)
     return tls;
 }
 
-/* --- what is known about servers */
+/* --- server health --- */
 
 void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
                      const char *format, ...)
 {
     va_list args;
 
-    /* The last attempt of a call is often cut short by the call's own deadline: what was wrong
-     * before says more. */
+    /* The call's deadline often cuts the last attempt short, so an earlier cause is more
+     * informative than a timeout. */
     if (err != KM_ERR_TIMEOUT || failures->n[server] == 0) {
         va_start(args, format);
         vsnprintf(failures->reason[server], sizeof(failures->reason[server]), format, args);
@@ -214,12 +228,14 @@ void km_failures_add(struct km_failures *failures, unsigned server, enum km_err 
 void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms)
 {
     struct server *s = &pool->servers[server];
-    unsigned failures = ms > 0 ? 0 : atomic_fetch_add(&s->n_failures, 1);
-    unsigned backoff = failures >= 5 ? AVOID_MAX_MS : AVOID_FIRST_MS << failures;
 
-    atomic_store(&s->avoid_until, km_now_ms() + (ms > 0                   ? ms
-                                                 : backoff < AVOID_MAX_MS ? backoff
-                                                                          : AVOID_MAX_MS));
+    if (ms == 0) {
+        unsigned n_failures = atomic_fetch_add(&s->n_failures, 1);
+
+        ms = MIN(AVOID_FIRST_MS << MIN(n_failures, AVOID_DOUBLINGS_MAX), AVOID_MAX_MS);
+    }
+
+    atomic_store(&s->avoid_until, km_now_ms() + ms);
 }
 
 void km_pool_note_success(struct km_pool *pool, unsigned server)
@@ -241,25 +257,30 @@ void km_pool_note_no_hsm(struct km_pool *pool, unsigned server)
 
 void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, unsigned *ret)
 {
-    enum { NEAR, FAR, AVOIDED, KEYLESS, N_CLASSES };
+    enum { NEAR, FAR, AVOIDED, WITHOUT_KEY, N_CLASSES };
     const struct km_client_conf *conf = pool->conf;
 
-    /* processes start_dial at different servers */
+    /* The offset spreads processes over the servers. */
     unsigned n = (unsigned)conf->n_servers;
     unsigned at = 0;
     unsigned offset = (unsigned)km_cached_pid();
     unsigned char class[KM_SERVERS_MAX];
     int64_t now = km_now_ms();
 
-    for (unsigned i = 0; i < n; i++) { /* once: other threads change avoid_until meanwhile */
+    /* Classify each server only once, because other threads may change avoid_until. */
+    for (unsigned i = 0; i < n; i++) {
         bool is_near = conf->zone && strcmp(conf->zone, conf->servers[i].zone) == 0;
         bool lacks_hsm = needs_hsm && atomic_load_explicit(&pool->servers[i].no_hsm_until,
                                                            memory_order_relaxed) > now;
         bool is_avoided = lacks_hsm || atomic_load_explicit(&pool->servers[i].avoid_until,
                                                             memory_order_relaxed) > now;
-        class[i] = is_avoided ? AVOIDED : is_near ? NEAR : FAR;
+
         if (without_key & (1u << i))
-            class[i] = KEYLESS;
+            class[i] = WITHOUT_KEY;
+        else if (is_avoided)
+            class[i] = AVOIDED;
+        else
+            class[i] = is_near ? NEAR : FAR;
     }
 
     for (unsigned char c = 0; c < N_CLASSES; c++) {
@@ -273,7 +294,7 @@ void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, u
     assert(at == n);
 }
 
-/* --- connections */
+/* --- idle connections --- */
 
 static bool is_expired_or_revoked(const struct km_conn *conn, int64_t now)
 {
@@ -282,13 +303,14 @@ static bool is_expired_or_revoked(const struct km_conn *conn, int64_t now)
            peer->not_after < (long long)time(NULL) || km_is_revoked(peer->name, peer->tls_key);
 }
 
-/* A reply that nobody waits for any more, and that has not come yet. */
+/* True if the connection is still waiting for a reply that will be discarded. */
 static bool is_reply_pending(const struct km_conn *conn, int64_t now)
 {
     return conn->discard_until > now && km_sp_is_idle(&conn->sp);
 }
 
-/* Reads a reply that was due and forgets it: the next request may go out then. */
+/* Reads and discards a pending reply, if there is one. Returns false if the connection is
+ * unusable. */
 static bool discard_pending_reply(struct km_conn *conn, int64_t now)
 {
     const uint8_t *frame;
@@ -400,22 +422,28 @@ struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool)
     return process ? &process->batch_queue : NULL;
 }
 
-/* --- opening */
+/* --- new connections --- */
 
-/* A connection under way to one server. */
+/* A connection attempt to one server. */
 struct dial {
     unsigned server;
     struct km_conn *conn;
 };
 
+/* Describes a failure to connect. `sys_errno` is 0 if the server closed the connection. */
+static const char *connect_error_text(enum km_err err, int sys_errno)
+{
+    if (err != KM_ERR_NET)
+        return km_err_text(err);
+    return sys_errno != 0 ? strerror(sys_errno) : "closed by the server";
+}
+
 static void fail_dial(struct km_pool *pool, struct dial *dial, enum km_err err,
                       struct km_failures *failures)
 {
     int sys_errno = !dial->conn ? 0 : dial->conn->sp.sys_errno;
-    const char *reason = err == KM_ERR_NET && sys_errno != 0 ? strerror(sys_errno)
-                         : err == KM_ERR_NET                 ? "closed at once"
-                         : err == KM_ERR_PROTO               ? "no keymoot server there"
-                                                             : km_err_text(err);
+    const char *reason =
+        err == KM_ERR_PROTO ? "not a keymoot server" : connect_error_text(err, sys_errno);
 
     km_failures_add(failures, dial->server, err, "%s", reason);
     km_pool_avoid(pool, dial->server, 0);
@@ -459,7 +487,8 @@ static enum km_err advance_dial(struct dial *dial, short revents)
     return km_sp_advance(&dial->conn->sp);
 }
 
-/* Runs one or two dials until one is greeted, or `watched` has something to say. */
+/* Runs one or two connection attempts until one receives the greeting or `watched` becomes
+ * readable. */
 static enum km_err race_dials(struct km_pool *pool, struct dial dials[2], bool has_second,
                               int64_t deadline, const struct km_sp *watched,
                               struct km_failures *failures, struct km_conn **ret)
@@ -473,9 +502,10 @@ static enum km_err race_dials(struct km_pool *pool, struct dial dials[2], bool h
     while (dials[0].conn || dials[1].conn) {
         int64_t now = km_now_ms();
         if (now >= deadline) {
+            err = KM_ERR_TIMEOUT;
             for (int i = 0; i < 2; i++)
                 if (dials[i].conn)
-                    fail_dial(pool, &dials[i], err = KM_ERR_TIMEOUT, failures);
+                    fail_dial(pool, &dials[i], err, failures);
             break;
         }
 
@@ -495,16 +525,17 @@ static enum km_err race_dials(struct km_pool *pool, struct dial dials[2], bool h
 
         int64_t until = has_second && race_at < deadline ? race_at : deadline;
         km_fork_barrier_suspend();
-        (void)poll(fds, 3, until > now ? (int)(until - now) : 0); /* EINTR: looked at again */
+        (void)poll(fds, 3, until > now ? (int)(until - now) : 0); /* the loop handles EINTR */
         km_fork_barrier_resume();
         if (fds[2].revents != 0)
             return KM_ERR_BUSY;
 
         for (int i = 0; i < 2; i++) {
             enum km_err failure = advance_dial(&dials[i], fds[i].revents);
-            if (failure != KM_OK)
-                fail_dial(pool, &dials[i], err = failure, failures);
-            else if (dials[i].conn && dials[i].conn->sp.state == KM_SP_OPEN) {
+            if (failure != KM_OK) {
+                err = failure;
+                fail_dial(pool, &dials[i], err, failures);
+            } else if (dials[i].conn && dials[i].conn->sp.state == KM_SP_OPEN) {
                 *ret = dials[i].conn;
                 dials[i].conn = NULL;
                 return KM_OK;
@@ -515,7 +546,7 @@ static enum km_err race_dials(struct km_pool *pool, struct dial dials[2], bool h
     return err;
 }
 
-/* The TLS handshake on a greeted connection, unless `watched` has something to say. */
+/* Performs the TLS handshake. Returns KM_ERR_BUSY if `watched` becomes readable first. */
 static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t deadline,
                              const struct km_sp *watched, struct km_failures *failures)
 {
@@ -545,8 +576,9 @@ static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t
         err = km_channel_handshake(conn->channel, in, in_len, &out, &out_len, &is_done);
         if (err != KM_OK) {
             km_failures_add(failures, conn->server, err, "%s", km_channel_reason(conn->channel));
-            if (out_len >
-                0) /* so that the server can log what we found wrong; its answer does not matter */
+
+            /* Send the alert, so that the server can log the cause. Its reply is irrelevant. */
+            if (out_len > 0)
                 (void)!km_sp_exchange(&conn->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + 1, &in,
                                       &in_len, &is_sent);
             goto out;
@@ -565,11 +597,8 @@ static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t
     if (err == KM_ERR_BUSY)
         goto out;
     if (err != KM_OK) {
-        int sys_errno = conn->sp.sys_errno;
         km_failures_add(failures, conn->server, err, "TLS handshake: %s",
-                        err == KM_ERR_NET
-                            ? (sys_errno != 0 ? strerror(sys_errno) : "closed by the server")
-                            : km_err_text(err));
+                        connect_error_text(err, conn->sp.sys_errno));
         goto out;
     }
 
@@ -592,12 +621,10 @@ enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64
                          const struct km_sp *watched, struct km_failures *failures,
                          struct km_conn **ret)
 {
-    /* A stopped server must not hold up a call that others can answer; one that is only far away
-     * gets more time with each try. */
-    int64_t connect_deadline =
-        km_now_ms() + ((int64_t)FIRST_CONNECT_MS << (failures->n[first] < KM_CONNECT_DOUBLINGS_MAX
-                                                         ? failures->n[first]
-                                                         : KM_CONNECT_DOUBLINGS_MAX));
+    /* Start with a short timeout, so that a stopped server does not delay a call that another
+     * can answer. Double it with each attempt, so that a distant server is eventually reached. */
+    unsigned doublings = MIN(failures->n[first], KM_CONNECT_DOUBLINGS_MAX);
+    int64_t connect_deadline = km_now_ms() + ((int64_t)FIRST_CONNECT_MS << doublings);
     if (pool->conf->n_servers > 1 && connect_deadline < deadline)
         deadline = connect_deadline;
 
@@ -608,7 +635,7 @@ enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64
     for (int i = 0; i < 2; i++) {
         if (dials[i].conn && err != KM_ERR_BUSY) {
             km_failures_add(failures, dials[i].server, KM_ERR_TIMEOUT,
-                            "slow to greet, another was faster");
+                            "another server connected sooner");
             km_pool_avoid(pool, dials[i].server, 0);
         }
 

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Fork. Host programs fork at any moment, with other threads inside our calls; the child must not
- * touch the parent's TLS connections (one nonce used twice gives the key away), nor wait for a lock
- * whose holder does not exist there. So everything that a lock protects lives in a process that
- * names its process. A child makes its own, and of the inherited one uses only what is sound
- * without the lock: the list of descriptors (atomics), and the rest if nobody held the lock at the
- * fork.
+ * Fork safety of the connection pool. An application may fork while other threads are inside the
+ * client. The child must not use the parent's TLS connections, which would reuse nonces, and
+ * must not wait for a lock whose holder it does not have.
+ *
+ * Everything that the pool's lock protects is therefore in a structure that is tagged with a
+ * pid, and a child creates its own. From the inherited one it uses the list of descriptors,
+ * which is atomic, and the rest only if the lock was free at the time of the fork. Any thread.
  */
 #include "common/client/process_state.h"
 
@@ -93,7 +94,8 @@ atomic_int *km_process_state_add_fd(struct km_process_state *process, int fd)
     }
 }
 
-/* Closes what `old` had open in the parent, and takes over its tickets if they are sound. */
+/* Closes the descriptors that the parent had open, and takes over its TLS tickets if `old` is
+ * consistent. */
 static void inherit(struct km_process_state *process, struct km_process_state *old)
 {
     bool is_consistent = pthread_mutex_trylock(&old->lock) == 0;
@@ -118,7 +120,7 @@ static void inherit(struct km_process_state *process, struct km_process_state *o
     }
 
     if (!is_consistent)
-        return; /* torn at the fork: left where it is */
+        return; /* `old` was being modified during the fork, so it is leaked */
 
     for (int i = 0; i < KM_SERVERS_MAX; i++) {
         for (struct km_conn *conn = old->idle[i]; conn; conn = conn->next)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The half of a pool that belongs to one process: lock, idle connections, tickets and the list of
- * open descriptors.
+ * The part of a connection pool that belongs to one process and is replaced after fork().
+ * Private to pool.c. Any thread.
  */
 #ifndef KM_COMMON_CLIENT_PROCESS_STATE_H
 #define KM_COMMON_CLIENT_PROCESS_STATE_H
@@ -22,28 +22,30 @@ struct km_fd_block {
 
 struct km_process_state {
     pid_t pid;
-    pthread_mutex_t lock; /* idle, n_idle, ticket, generation */
+    pthread_mutex_t lock; /* protects idle, n_idle, ticket and generation */
     struct km_conn *idle[KM_SERVERS_MAX];
     unsigned n_idle[KM_SERVERS_MAX];
     SSL_SESSION *ticket[KM_SERVERS_MAX];
     unsigned generation[KM_SERVERS_MAX];
     struct km_batch_queue batch_queue;
-    struct km_fd_block fds; /* written without the lock, so that it can be trusted in a child */
+    struct km_fd_block fds; /* updated without the lock, so that a child can always read it */
 };
 
-/* A process for this process; NULL: out of memory. */
+/* Returns an empty state for this process, or NULL if out of memory. */
 struct km_process_state *km_process_state_new(void);
+
+/* Closes the idle connections and frees `process`, which may be NULL. */
 void km_process_state_free(struct km_process_state *process);
 
-/* This process's process in `*at`, made anew if what is there was inherited through fork. NULL: out
- * of memory. */
+/* Returns the state in `*at`, replacing it first if it was inherited through fork(). Returns
+ * NULL if out of memory. */
 struct km_process_state *km_process_state_get(_Atomic(struct km_process_state *) *at);
 
-/* Remembers an open descriptor; NULL: out of memory. */
+/* Records an open descriptor and returns its slot, or NULL if out of memory. */
 atomic_int *km_process_state_add_fd(struct km_process_state *process, int fd);
 
-/* Frees a connection: forgets the descriptor first and closes it then, so that a child never closes
- * a number that is somebody else's by now. */
+/* Closes and frees a connection, which may be NULL. Its slot is cleared before the descriptor is
+ * closed, so that a child never closes a number that has been reused. */
 void km_conn_free(struct km_conn *conn);
 
 #endif

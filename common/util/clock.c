@@ -1,4 +1,7 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Thin wrappers around clock_gettime. No state; any thread.
+ */
 #include "common/util/clock.h"
 
 static int64_t read_ms(clockid_t clock)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The clocks in milliseconds, and the moment until which a condition waits.
+ * Clocks in milliseconds, and absolute times for timed waits. Any thread.
  */
 #ifndef KM_COMMON_UTIL_CLOCK_H
 #define KM_COMMON_UTIL_CLOCK_H
@@ -8,21 +8,19 @@
 #include <stdint.h>
 #include <time.h>
 
-/* Milliseconds since some moment; stands while the machine sleeps (CLOCK_MONOTONIC). For waits and
- * deadlines. */
+/* Returns CLOCK_MONOTONIC, which stops while the machine is suspended. Use it for timeouts. */
 int64_t km_now_ms(void);
 
-/* Milliseconds since the machine started, its sleep included (CLOCK_BOOTTIME). For what must not
- * outlive a time. */
+/* Returns CLOCK_BOOTTIME, which includes suspended time. Use it for anything that must expire. */
 int64_t km_boot_ms(void);
 
-/* Milliseconds since 1970 (CLOCK_REALTIME); can jump. For what people read. */
+/* Returns CLOCK_REALTIME, the time since 1970, which can jump. Use it for timestamps. */
 uint64_t km_utc_ms(void);
 
-/* The moment `ms` milliseconds from now, by the clock that pthread_cond_timedwait() was told to
- * use. */
+/* Returns the time `ms` from now on `clock`, for pthread_cond_timedwait. */
 struct timespec km_clock_after(clockid_t clock, uint64_t ms);
-/* The moment at which a clock above says `ms`, for the same. */
+
+/* Converts a value of one of the clocks above to a timespec. */
 struct timespec km_clock_at(int64_t ms);
 
 #endif

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Configuration files. NCONF turns text into values (quotes, escapes, continued lines) but keeps no
- * line numbers, lets a later value replace an earlier one in silence, includes other files and
- * expands environment variables. So the text is scanned first: that gives each key its line and
- * refuses what would surprise; then the table decides, in file order, and NCONF is asked for the
- * values. OpenSSL's own configuration is not touched. Any thread.
+ * Reads configuration files with OpenSSL's NCONF, which handles quotes, escapes and continuation
+ * lines. NCONF keeps no line numbers, silently accepts duplicate keys, includes other files and
+ * expands variables. The text is therefore scanned first, to record each key's line and to
+ * refuse those features. Each key is then checked against the caller's table, in file order.
+ * OpenSSL's own configuration is not affected. Any thread.
  */
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
@@ -22,7 +22,7 @@
 
 #define FILE_MAX (1u << 20) /* bytes of a configuration file */
 #define NAME_LEN_MAX 128    /* bytes of a key or section name */
-#define FOUND_MAX 80        /* bytes of what was found that an error repeats */
+#define FOUND_MAX 80        /* bytes of the offending text that an error quotes */
 
 struct entry {
     char section[NAME_LEN_MAX + 1];
@@ -68,7 +68,7 @@ static enum km_err fail_value(struct reader *r, const struct entry *e, const cha
     return fail(r, e->line, e->section, e->name, value[0] != '\0' ? found : "nothing", expected);
 }
 
-/* Appends `word` to a list "a, b, c" as far as there is room. */
+/* Appends `word` to a comma-separated list, truncating it at `len` bytes. */
 static void list_add(char *list, size_t len, const char *word, size_t word_len)
 {
     size_t used = strlen(list);
@@ -76,7 +76,7 @@ static void list_add(char *list, size_t len, const char *word, size_t word_len)
              (int)word_len, word);
 }
 
-/* --- the text: lines, sections and names --- */
+/* --- scanning --- */
 
 static enum km_err read_text(struct reader *r)
 {
@@ -99,15 +99,14 @@ static enum km_err read_text(struct reader *r)
     }
 
     if (n > FILE_MAX) {
-        km_error_set(r->error, "%s: is larger than %u bytes, so no configuration", r->path,
-                     FILE_MAX);
+        km_error_set(r->error, "%s: the file is larger than %u bytes", r->path, FILE_MAX);
         err = KM_ERR_CONF;
         goto out;
     }
 
     r->text[n] = '\0';
     if (strlen(r->text) != n) {
-        km_error_set(r->error, "%s: holds a NUL byte, so it is no text", r->path);
+        km_error_set(r->error, "%s: not a text file (it contains a NUL byte)", r->path);
         err = KM_ERR_CONF;
         goto out;
     }
@@ -130,7 +129,7 @@ static size_t name_length(const char *text)
     return strspn(text, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-");
 }
 
-/* Ends `line` where NCONF would see a comment; false when it holds a variable outside quotes. */
+/* Truncates `line` at a comment. Returns false if it contains an unquoted variable. */
 static bool cut_comment(char *line)
 {
     for (char *p = line; *p != '\0'; p++) {
@@ -167,8 +166,7 @@ static enum km_err add_entry(struct reader *r, const char *section, const char *
     return KM_OK;
 }
 
-/* One logical line: blank, [section] or name = value. `section` is the current one and may change.
- */
+/* Scans one logical line: blank, [section] or name = value. A header updates `section`. */
 static enum km_err scan_line(struct reader *r, char *line, unsigned number,
                              char section[NAME_LEN_MAX + 1])
 {
@@ -204,14 +202,14 @@ static enum km_err scan_line(struct reader *r, char *line, unsigned number,
         equals++;
     if (*p == '.')
         return fail(r, number, section, "", line,
-                    "name = value (directives such as .include have no place here)");
+                    "name = value (directives such as .include are not supported)");
     if (len == 0 || len > NAME_LEN_MAX || *equals != '=')
         return fail(r, number, section, "", line, "name = value");
     if (!is_plain) {
         *equals = '\0';
         p[len] = '\0';
         return fail(r, number, section, p, "a variable",
-                    "the value itself ($ as a plain sign is written \\$)");
+                    "a literal value (write \\$ for a dollar sign)");
     }
 
     for (size_t i = 0; i < r->n_entries; i++) {
@@ -219,16 +217,16 @@ static enum km_err scan_line(struct reader *r, char *line, unsigned number,
         if (strcmp(e->section, section) == 0 && strlen(e->name) == len &&
             strncmp(e->name, p, len) == 0) {
             char expected[64];
-            snprintf(expected, sizeof(expected), "it once: it stands in line %u already", e->line);
+            snprintf(expected, sizeof(expected), "it only once (first set on line %u)", e->line);
             p[len] = '\0';
-            return fail(r, number, section, p, "the key a second time", expected);
+            return fail(r, number, section, p, "a duplicate key", expected);
         }
     }
 
     return add_entry(r, section, p, len, number);
 }
 
-/* A line that ends in one backslash goes on in the next one; the rule is NCONF's. */
+/* As in NCONF, a line is continued if it ends with a single backslash. */
 static bool is_continued(const char *line, size_t len)
 {
     return len > 0 && line[len - 1] == '\\' && (len == 1 || line[len - 2] != '\\');
@@ -322,7 +320,7 @@ static enum km_err set_path(struct reader *r, void *field, const char *value)
 
     snprintf(copy, sizeof(copy), "%s", r->path);
     if (!realpath(dirname(copy), directory)) {
-        km_error_set(r->error, "%s: its directory cannot be read: %s", r->path, strerror(errno));
+        km_error_set(r->error, "%s: cannot resolve its directory: %s", r->path, strerror(errno));
         return KM_ERR_IO;
     }
 
@@ -358,7 +356,7 @@ static bool bool_parse(const char *value, bool *ret)
     return false;
 }
 
-/* The number of the choice that `value` is, or -1 with all of them listed in `ret_expected`. */
+/* Returns the index of `value` among `choices`, or -1 with the choices listed in `ret_expected`. */
 static int choice_parse(const char *value, const char *choices, char *ret_expected, size_t len)
 {
     snprintf(ret_expected, len, "one of ");
@@ -383,7 +381,7 @@ static enum km_err set_value(struct reader *r, const struct km_conf_row *row, co
 
     switch (row->kind) {
     case KM_CONF_STRING:
-        return value[0] == '\0' ? fail_value(r, e, value, "a text") : set_string(field, value);
+        return value[0] == '\0' ? fail_value(r, e, value, "a string") : set_string(field, value);
     case KM_CONF_PATH:
         return value[0] == '\0' ? fail_value(r, e, value, "a file name")
                                 : set_path(r, field, value);
@@ -402,7 +400,7 @@ static enum km_err set_value(struct reader *r, const struct km_conf_row *row, co
     }
     }
 
-    assert(!"a kind of value that conf.h does not name");
+    assert(!"unknown km_conf_kind");
     return KM_ERR_CONF;
 }
 
@@ -461,7 +459,7 @@ static bool is_given(const struct reader *r, const struct km_conf_row *row,
     return false;
 }
 
-/* Defaults, and what is missing. */
+/* Applies the defaults and reports missing required keys. */
 static enum km_err set_absent(struct reader *r)
 {
     for (const struct km_conf_row *row = r->rows; row->section; row++) {
@@ -470,7 +468,7 @@ static enum km_err set_absent(struct reader *r)
             continue;
         if (row->is_required)
             return fail(r, line, row->section, row->key ? row->key : "", "nothing",
-                        row->key ? "this key: it is required"
+                        row->key ? "a value (this key is required)"
                                  : "at least one name = value in this section");
         if (!row->init || row->kind == KM_CONF_SECTION)
             continue;
@@ -479,7 +477,7 @@ static enum km_err set_absent(struct reader *r)
         snprintf(e.section, sizeof(e.section), "%s", row->section);
         snprintf(e.name, sizeof(e.name), "%s", row->key);
         enum km_err err = set_value(r, row, &e, row->init);
-        assert(err != KM_ERR_CONF); /* the table's own default */
+        assert(err != KM_ERR_CONF); /* a default in the table must be valid */
         if (err != KM_OK)
             return err;
     }
@@ -509,7 +507,7 @@ static enum km_err set_given(struct reader *r)
 
         const char *value = NCONF_get_string(r->conf, e->section, e->name);
         if (!value)
-            return fail(r, e->line, e->section, e->name, "a line that OpenSSL reads otherwise",
+            return fail(r, e->line, e->section, e->name, "a line that OpenSSL parses differently",
                         "name = value");
 
         enum km_err err = set_value(r, row, e, value);
@@ -549,19 +547,17 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
 
     clear(rows, target);
     km_error_set(error, "%s: %s", path, km_err_text(KM_ERR_NOMEM));
-    if ((err = read_text(&r)) != KM_OK)
-        goto out;
-    if ((err = scan_text(&r)) != KM_OK)
-        goto out;
-    if ((err = load(&r)) != KM_OK)
-        goto out;
-    if ((err = set_given(&r)) != KM_OK)
-        goto out;
 
-    if ((err = set_absent(&r)) != KM_OK)
-        goto out;
+    err = read_text(&r);
+    if (err == KM_OK)
+        err = scan_text(&r);
+    if (err == KM_OK)
+        err = load(&r);
+    if (err == KM_OK)
+        err = set_given(&r);
+    if (err == KM_OK)
+        err = set_absent(&r);
 
-out:
     if (err != KM_OK)
         km_conf_fini(rows, target);
     NCONF_free(r.conf);

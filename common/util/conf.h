@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Configuration: OpenSSL's .conf format read with NCONF, against a table that names every key that
- * may stand there. A mistake is reported as file, line, section, key and what was expected, and
- * nothing is half read.
+ * Reads a file in OpenSSL's .conf format into a struct, using a table of the allowed keys. An
+ * error names the file, line, section and key, and what was expected. Any thread.
  */
 #ifndef KM_COMMON_UTIL_CONF_H
 #define KM_COMMON_UTIL_CONF_H
@@ -14,12 +13,11 @@
 
 enum km_conf_kind {
     KM_CONF_STRING,  /* char *, freed by km_conf_fini */
-    KM_CONF_PATH,    /* char *, an absolute path, or one relative to the file's folder (stored
-                        absolute) */
+    KM_CONF_PATH,    /* char *; made absolute, relative to the file's directory */
     KM_CONF_UINT,    /* unsigned, within [min, max] */
     KM_CONF_BOOL,    /* bool: yes/no, true/false, on/off */
     KM_CONF_CHOICE,  /* int: index into `choices`, a "|"-separated list */
-    KM_CONF_SECTION, /* every key of the section: handed to `each` in file order */
+    KM_CONF_SECTION, /* any key of the section; passed to `each` in file order */
 };
 
 struct km_conf_row {
@@ -30,16 +28,16 @@ struct km_conf_row {
     bool is_required;
     unsigned min, max;   /* KM_CONF_UINT */
     const char *choices; /* KM_CONF_CHOICE */
-    const char *init;    /* text of the default, parsed like a value; NULL: 0 / NULL */
-    /* KM_CONF_SECTION: called for each name = value; returns NULL, or what was expected instead
-     * (static text). */
+    const char *init;    /* the default, parsed like a value; NULL leaves the field zero */
+    /* KM_CONF_SECTION: called for each name = value. Returns NULL on success, or a static
+     * description of what was expected, which becomes part of the error. */
     const char *(*each)(void *target, const char *name, const char *value);
 };
 
-/* Reads `path` into `target` by the table `rows` (ended by a row with section NULL). On failure
- * `target` holds nothing to free and `error` says "FILE:LINE: [section] key: found ..., expected
- * ...". Unknown sections and keys and doubled keys are errors. Errors: KM_ERR_CONF, KM_ERR_IO
- * (cannot be read), KM_ERR_NOMEM. */
+/* Reads `path` into `target` using `rows`, which ends with a row whose section is NULL. Unknown
+ * sections, unknown keys and duplicate keys are errors. On failure `target` holds nothing to
+ * free, and the reason has the form "FILE:LINE: [section] key: found ..., expected ...". Errors:
+ * KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target,
                          struct km_error *error) KM_CHECKED;
 
@@ -47,8 +45,8 @@ enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void 
 enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target,
                                 struct km_error *error) KM_CHECKED;
 
-/* Frees the strings that the table's rows put into `target` and zeroes them. Sections are the
- * caller's. */
+/* Frees the strings in `target` and zeroes the table's fields. The caller frees whatever its
+ * `each` functions allocated. */
 void km_conf_fini(const struct km_conf_row *rows, void *target);
 
 #endif

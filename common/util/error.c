@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The error table spelled out: texts and CK_RVs by number. No state.
+ * The texts of the error codes, and the functions that fill struct km_error. No state; any
+ * thread.
  */
 #include "common/util/error.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Errors: one table. A row is the name, what a person reads, and the CK_RV that a program gets if
- * nothing nearer to the operation chose a better one.
+ * Error codes and the reasons that accompany them. Each row of KM_ERRORS is a code and its text.
+ * common/pkcs11/error_rv.h maps the codes to CK_RV.
  */
 #ifndef KM_COMMON_UTIL_ERROR_H
 #define KM_COMMON_UTIL_ERROR_H
@@ -62,11 +62,11 @@ enum km_err km_fail(struct km_error *error, enum km_err err, const char *format,
 unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
-/* The text of `err`, never NULL; static storage. */
+/* Returns the text of `err`, a static string. */
 const char *km_err_text(enum km_err err);
 
-/* Empties OpenSSL's queue of errors of this thread, as ERR_clear_error does; that costs 0.3 us with
- * nothing in it, too, which counts where a request takes 60. */
+/* Clears this thread's OpenSSL error queue. It is faster than ERR_clear_error if the queue is
+ * empty. */
 void km_openssl_clear_errors(void);
 
 #endif

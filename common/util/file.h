@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Atomic and durable file operations. Any thread. On failure, `error`
- * names the path and the cause.
+ * Atomic and durable file operations. On failure, `error` names the path and the cause. Any
+ * thread.
  */
 #ifndef KM_COMMON_UTIL_FILE_H
 #define KM_COMMON_UTIL_FILE_H

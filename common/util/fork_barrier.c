@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The fork gate: a count of the threads inside, and a flag that keeps them out. Entering and
- * leaving cost one atomic operation each; the mutex is for those who must wait. No rwlock: its
- * owner is a thread's number, which changes in the child. Invariant: n_inside is 0 between hold and
- * release, since who counts itself in looks at the flag afterwards, and the forking_thread looks at
- * the count after raising the flag.
+ * The fork barrier is a count of the threads inside and a flag that closes it. Entering and
+ * leaving take one atomic operation each; the mutex is used only for waiting. A pthread rwlock
+ * would not work, because it records its owner's thread id, which changes in the child.
+ *
+ * No thread is inside while the barrier is closed: an entering thread increments the count and
+ * then reads the flag, while the forking thread sets the flag and then reads the count. Any
+ * thread.
  */
 #define _GNU_SOURCE /* MADV_WIPEONFORK */
 #include "common/util/fork_barrier.h"
@@ -19,14 +21,16 @@
 
 static atomic_uint n_inside;
 static atomic_bool is_closed;
-static pthread_t forking_thread; /* while is_closed */
+static pthread_t forking_thread; /* valid while is_closed */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t changed = PTHREAD_COND_INITIALIZER;
-static __thread bool is_inside, is_suspended;
+static __thread bool is_inside;
+static __thread bool is_suspended;
 
-static _Atomic pid_t no_cache; /* never written */
-static _Atomic(_Atomic pid_t *)
-    pid_cache; /* the kernel clears it in each child; `no_cache`: it does not */
+/* pid_cache points to a page that the kernel zeroes in every child, or to no_cache, which stays
+ * 0, if the kernel lacks MADV_WIPEONFORK. */
+static _Atomic pid_t no_cache;
+static _Atomic(_Atomic pid_t *) pid_cache;
 
 static void notify_waiters(void)
 {
@@ -41,17 +45,17 @@ static void decrement_inside(void)
         notify_waiters();
 }
 
-/* False: it is this thread that forks, and another library's fork handler calls the module in the
- * middle of it. */
+/* Waits until the barrier opens. Returns false at once if this is the forking thread, which
+ * happens when another library's fork handler calls the module. */
 static bool wait_until_open(void)
 {
-    bool is_other = true;
-
     pthread_mutex_lock(&lock);
-    while (is_closed && (is_other = !pthread_equal(forking_thread, pthread_self())))
+    while (is_closed && !pthread_equal(forking_thread, pthread_self()))
         pthread_cond_wait(&changed, &lock);
+
+    bool is_forking_thread = is_closed && pthread_equal(forking_thread, pthread_self());
     pthread_mutex_unlock(&lock);
-    return is_other;
+    return !is_forking_thread;
 }
 
 void km_fork_barrier_enter(void)
@@ -106,7 +110,7 @@ void km_fork_barrier_lock(pthread_mutex_t *mutex)
 void km_fork_barrier_close(void)
 {
     pthread_mutex_lock(&lock);
-    while (is_closed) /* another thread forks, too */
+    while (is_closed) /* another thread is forking */
         pthread_cond_wait(&changed, &lock);
     forking_thread = pthread_self();
     is_closed = true;
@@ -133,15 +137,16 @@ void km_fork_barrier_reset(void)
 
 static _Atomic pid_t *map_pid_cache(void)
 {
-    _Atomic pid_t *none = NULL, *page = mmap(NULL, sizeof(*page), PROT_READ | PROT_WRITE,
-                                             MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    _Atomic pid_t *none = NULL;
+    _Atomic pid_t *page =
+        mmap(NULL, sizeof(*page), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 
     if (page != MAP_FAILED && madvise(page, sizeof(*page), MADV_WIPEONFORK) == 0 &&
         atomic_compare_exchange_strong(&pid_cache, &none, page))
         return page;
     if (page != MAP_FAILED)
         munmap(page, sizeof(*page));
-    if (!none) /* no other thread was faster */
+    if (!none) /* no other thread has set the cache */
         (void)atomic_compare_exchange_strong(&pid_cache, &none, &no_cache);
     return pid_cache;
 }

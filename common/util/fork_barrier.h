@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * fork() waits for threads that are inside this library, but never for a network: else a child
- * could inherit a lock of OpenSSL's (its random generator's, its tables') in the hands of a thread
- * that it does not have, and hang in its first handshake.
+ * Makes fork() wait for threads that are running inside the module. Otherwise a child could
+ * inherit an OpenSSL lock held by a thread that it does not have, and hang in its first
+ * handshake.
  *
- * A thread is inside between enter and leave; around whatever may block it steps out (wait,
- * resume). Only the module does any of this: where nobody entered (the CLI, tests) all of it is a
- * comparison. Any thread.
+ * A thread is inside between enter and leave. It suspends around anything that may block, so
+ * fork() never waits for the network. Only the module enters; in other programs, suspend and
+ * resume do nothing. Any thread.
  */
 #ifndef KM_COMMON_UTIL_FORK_BARRIER_H
 #define KM_COMMON_UTIL_FORK_BARRIER_H
@@ -14,28 +14,34 @@
 #include <pthread.h>
 #include <sys/types.h>
 
-/* This thread is inside, until leave. Not recursive. */
+/* Marks this thread as inside, first waiting for any fork in progress. Not recursive. */
 void km_fork_barrier_enter(void);
+
+/* Marks this thread as outside. */
 void km_fork_barrier_leave(void);
 
-/* This thread is about to block: on a socket, a sleep, a lock that is held while others block. No
- * effect if it is not inside. */
+/* Leaves temporarily, before blocking on a socket, a sleep or a long-held lock. Does nothing if
+ * this thread is not inside. */
 void km_fork_barrier_suspend(void);
-/* And goes on, once no fork is under way. errno is kept. */
+
+/* Re-enters after km_fork_barrier_suspend, waiting for any fork in progress. Preserves errno. */
 void km_fork_barrier_resume(void);
 
 /* Locks a mutex that another thread may hold across a request to a server. A fork is not delayed
  * while this thread waits for the mutex. */
 void km_fork_barrier_lock(pthread_mutex_t *mutex);
 
-/* For pthread_atfork: waits until nobody is inside and keeps everybody out; lets them in again; and
- * in a child, or what turned out to be one, forgets the threads that it does not have. */
+/* The prepare handler for pthread_atfork: keeps threads from entering and waits until none is
+ * inside. */
 void km_fork_barrier_close(void);
+
+/* The parent handler for pthread_atfork: lets threads enter again. */
 void km_fork_barrier_open(void);
+
+/* In a child, opens the barrier and forgets the parent's threads. */
 void km_fork_barrier_reset(void);
 
-/* getpid, but the kernel is asked once in each process: a system call costs as much as all else
- * that a call of ours does besides its cryptography. */
+/* Returns getpid(), with only one system call per process. */
 pid_t km_cached_pid(void);
 
 #endif

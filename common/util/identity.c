@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The one reader of identities: a URI of exactly the form spiffe://<cluster>/<role>/<name>, and
- * certificates that hold exactly one. Everything else is refused, so that two programs never read
- * two identities out of one certificate. No state; any thread.
+ * Parses identities. A certificate must contain exactly one URI, of the form
+ * spiffe://<cluster>/<role>/<name>. Anything else is refused, so that two programs can never
+ * read different identities from one certificate. No state; any thread.
  */
 #include "common/util/identity.h"
 #include "common/util/sanitize.h"
@@ -39,7 +39,7 @@ enum km_err km_role_parse(const char *text, enum km_role *ret)
     return KM_ERR_IDENTITY;
 }
 
-/* Takes the name at `*text` up to `end` into `ret` and moves behind `end`. */
+/* Copies the name at `*text`, up to the character `end`, to `ret` and advances past `end`. */
 static bool take_name(const char **text, char end, char ret[KM_NAME_MAX + 1])
 {
     const char *stop = strchr(*text, end);
@@ -94,8 +94,9 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
     const ASN1_IA5STRING *uri = NULL;
 
     ERR_set_mark();
-    GENERAL_NAMES *names = X509_get_ext_d2i(cert, NID_subject_alt_name, NULL,
-                                            NULL); /* NULL for two SAN extensions too */
+
+    /* The result is also NULL if the extension occurs twice. */
+    GENERAL_NAMES *names = X509_get_ext_d2i(cert, NID_subject_alt_name, NULL, NULL);
 
     for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
         const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
@@ -109,7 +110,7 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
     if (!uri)
         goto out;
 
-    /* ASN.1 strings may hold NULs; what follows one must not be hidden from us. */
+    /* An ASN.1 string may contain a NUL, which would hide the rest of the URI. */
     int len = ASN1_STRING_length(uri);
     char text[KM_IDENTITY_MAX];
     if (len <= 0 || len >= (int)sizeof(text) || memchr(ASN1_STRING_get0_data(uri), 0, (size_t)len))

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Who a certificate speaks for: exactly one URI SAN, spiffe://<cluster>/<role>/<name>. CN is never
- * used.
+ * The identity in a certificate: its only URI subject alternative name,
+ * spiffe://<cluster>/<role>/<name>. The common name is never used. Any thread.
  */
 #ifndef KM_COMMON_UTIL_IDENTITY_H
 #define KM_COMMON_UTIL_IDENTITY_H
@@ -11,11 +11,11 @@
 #include <openssl/x509.h>
 #include <stdint.h>
 
-#define KM_NAME_MAX 64      /* bytes of a cluster's, role's or member's name, without the end */
-#define KM_IDENTITY_MAX 224 /* bytes of a whole URI, with the end */
+#define KM_NAME_MAX 64      /* bytes of a cluster, role or member name, excluding the NUL */
+#define KM_IDENTITY_MAX 224 /* bytes of a URI, including the NUL */
 #define KM_TLS_KEY_LEN 32   /* bytes of the fingerprint of a certificate's key */
 
-/* role, its word in the URI */
+/* The roles of callers: the enum's suffix and the word in the URI. */
 #define KM_ROLES(X)     \
     X(SERVER, "server") \
     X(CLIENT, "client") \
@@ -30,22 +30,22 @@ struct km_identity {
     char cluster[KM_NAME_MAX + 1];
     enum km_role role;
     char name[KM_NAME_MAX + 1];
-    char uri[KM_IDENTITY_MAX]; /* the whole, as it stands in the certificate */
-    long long not_after;       /* seconds since 1970; 0 when it did not come from a certificate */
-    uint8_t tls_key[KM_TLS_KEY_LEN]; /* SHA-256 of the subjectPublicKey; zero likewise */
+    char uri[KM_IDENTITY_MAX];       /* the complete URI */
+    long long not_after;             /* seconds since 1970; 0 if not from a certificate */
+    uint8_t tls_key[KM_TLS_KEY_LEN]; /* SHA-256 of the subjectPublicKey, or zeros */
 };
 
-/* Reads `uri`. Names must pass km_is_name. Errors: KM_ERR_IDENTITY. */
+/* Parses `uri`. Each name must satisfy km_is_name. Errors: KM_ERR_IDENTITY. */
 enum km_err km_identity_parse(const char *uri, struct km_identity *ret) KM_CHECKED;
 
-/* Reads the identity in `cert`. Errors: KM_ERR_IDENTITY when there is not exactly one URI SAN of
- * the right form. */
+/* Reads the identity in `cert`. Errors: KM_ERR_IDENTITY unless it has exactly one URI, of the
+ * right form. */
 enum km_err km_identity_of(X509 *cert, struct km_identity *ret) KM_CHECKED;
 
-/* The role's word ("client"); static storage. */
+/* Returns the role's word, such as "client", as a static string. */
 const char *km_role_text(enum km_role role);
 
-/* The role that `text` names. Errors: KM_ERR_IDENTITY. */
+/* Parses a role's word. Errors: KM_ERR_IDENTITY. */
 enum km_err km_role_parse(const char *text, enum km_role *ret) KM_CHECKED;
 
 #endif

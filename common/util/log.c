@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Messages to a person. The module logs from inside other people's processes, also in a child that
- * was forked while another thread was logging: so there is no lock here, nor any function of libc
- * that takes one (syslog(), gmtime_r()). A line is made on the stack and leaves in one write. The
- * target is an immutable record behind an atomic pointer; replaced ones stay in a list, since
- * another thread may still be reading them. Any thread.
+ * Logging. The module may log in a child that was forked while another thread was logging, so
+ * this file takes no lock and calls no libc function that does, such as syslog or gmtime_r. A
+ * line is built on the stack and written at once. The target is an immutable record behind an
+ * atomic pointer. Replaced records are never freed, because another thread may still be reading
+ * them. Any thread.
  */
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -111,7 +111,7 @@ enum km_err km_log_level_parse(const char *text, enum km_log_level *ret_level)
     return KM_ERR_ARG;
 }
 
-/* UTC, from the days since 1970 by hand: gmtime_r() takes libc's time zone lock. */
+/* Formats the current UTC time. The date is computed here because gmtime_r takes a lock. */
 static int put_time(char *out, size_t len)
 {
     struct timespec now;
@@ -127,14 +127,14 @@ static int put_time(char *out, size_t len)
     long day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     long shifted = (5 * day_of_year + 2) / 153;
     long month = shifted < 10 ? shifted + 3 : shifted - 9;
-    long day = day_of_year - (153 * shifted + 2) / 5 + 1,
-         year = year_of_era + era * 400 + (month <= 2);
+    long day = day_of_year - (153 * shifted + 2) / 5 + 1;
+    long year = year_of_era + era * 400 + (month <= 2);
 
     return snprintf(out, len, "%04ld-%02ld-%02ldT%02ld:%02ld:%02ld.%03ldZ ", year, month, day,
                     second / 3600, second / 60 % 60, second % 60, now.tv_nsec / 1000000);
 }
 
-/* Logging never fails its caller: what cannot be written is lost. */
+/* Write errors are ignored, so that logging never fails. */
 static void write_whole(int fd, const char *line, size_t len)
 {
     while (len > 0) {
@@ -159,8 +159,8 @@ static void write_file(const char *path, const char *line, size_t len)
     close(fd);
 }
 
-/* Straight to the daemon's socket: libc's syslog() has a lock, and one identifier that belongs to
- * the host program. */
+/* Writes directly to the syslog socket. syslog() takes a lock and uses the application's
+ * identifier. */
 static void write_syslog(const char *line, size_t len)
 {
     const struct sockaddr_un address = {.sun_family = AF_UNIX, .sun_path = "/dev/log"};
@@ -185,7 +185,10 @@ void km_log(enum km_log_level level, const char *format, ...)
         return;
 
     int saved_errno = errno;
-    char line[LINE_MAX_LEN], *p = line, *end = line + sizeof(line) - 1 /* newline */;
+    char line[LINE_MAX_LEN];
+    char *p = line;
+    char *end = line + sizeof(line) - 1; /* leaves room for the newline */
+
     if (target->sink == SINK_SYSLOG)
         p += snprintf(p, (size_t)(end - p), "<%d>%.64s[%ld]: ", levels[level].priority,
                       target->program, (long)getpid());

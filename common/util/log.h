@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One-line messages to a person: to stderr, syslog or a file. Never a secret; bytes from the
- * network are printed with control characters replaced. Thread-safe, and safe to use in a child
- * after fork.
+ * One-line log messages to stderr, syslog or a file. Callers must never log a secret. Control
+ * characters are replaced, so text from the network may be logged. Thread-safe, and safe in a
+ * forked child.
  */
 #ifndef KM_COMMON_UTIL_LOG_H
 #define KM_COMMON_UTIL_LOG_H
@@ -11,20 +11,20 @@
 
 enum km_log_level { KM_LOG_ERROR, KM_LOG_WARN, KM_LOG_INFO, KM_LOG_DEBUG };
 
-/* Sends messages up to `level` to `target`: "stderr" (the default), "syslog", "none" or an absolute
- * file name (opened for each message with O_APPEND, so that it can be rotated and no descriptor is
- * held in a host process). `program` prefixes each line. Both strings are copied. Errors:
- * KM_ERR_ARG when the target or the level is unknown. */
+/* Sends messages up to `level` to `target`: "stderr" (the default), "syslog", "none" or an
+ * absolute path. A file is opened for each message, so it can be rotated and no descriptor stays
+ * open in the application. `program` prefixes each line. Both strings are copied. Errors:
+ * KM_ERR_ARG for an invalid target or level, KM_ERR_NOMEM. */
 enum km_err km_log_open(const char *program, const char *target,
                         enum km_log_level level) KM_CHECKED;
 
-/* Changes the level only (SIGHUP). */
+/* Changes the level and keeps the target. */
 void km_log_set_level(enum km_log_level level);
 
-/* "error", "warn", "info" or "debug" to its level. Errors: KM_ERR_ARG. */
+/* Parses "error", "warn", "info" or "debug". Errors: KM_ERR_ARG. */
 enum km_err km_log_level_parse(const char *text, enum km_log_level *ret_level) KM_CHECKED;
 
-/* Writes one line. A message above the level costs one comparison. */
+/* Writes one line, unless `level` is above the current level. Preserves errno. */
 void km_log(enum km_log_level level, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Logs an error and evaluates to `result`: return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s",

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Secrets in memory of their own: whole pages between two pages that nobody may touch, locked, left
- * out of core dumps, wiped before they are unmapped. Not MADV_WIPEONFORK or MADV_DONTFORK: the
- * module keeps its TLS key in one of these and a forked child of its host goes on using it (nginx,
- * PostgreSQL); locks are not inherited, so there it may be swapped out. Any thread; one secret
- * belongs to one thread at a time.
+ * Each secret has its own mapping between two guard pages. It is locked, excluded from core
+ * dumps and wiped before it is unmapped.
+ *
+ * MADV_WIPEONFORK and MADV_DONTFORK are not used, because forked children of applications such
+ * as nginx and PostgreSQL continue to use the module's secrets. Memory locks are not inherited,
+ * so a child's copy may be swapped out. Any thread; one thread at a time uses a secret.
  */
 #include "common/util/secret.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Plaintext secrets: locked pages, left out of core dumps, wiped on free, moved and never copied. A
- * secret is heap memory of its own (mmap), so its neighbours are guard pages of nobody else's data.
+ * Memory for plaintext secrets: locked, excluded from core dumps, surrounded by guard pages and
+ * wiped when freed. Move a secret with km_secret_take instead of copying it.
  */
 #ifndef KM_COMMON_UTIL_SECRET_H
 #define KM_COMMON_UTIL_SECRET_H
@@ -33,11 +33,11 @@ struct km_secret km_secret_take(struct km_secret *from);
 /* True if both have the same content. The time taken depends only on their lengths. */
 bool km_secret_equal(const struct km_secret *a, const struct km_secret *b);
 
-/* Wipes and frees; `secret` is empty afterwards. Freeing an empty secret is fine. */
+/* Wipes and frees the content, if any, and leaves `secret` empty. */
 void km_secret_free(struct km_secret *secret);
 
-/* Wipes `len` bytes at `data` in a way the compiler keeps; for copies that a library forced on us.
- */
+/* Wipes `len` bytes of ordinary memory in a way that the compiler cannot remove. `data` may be
+ * NULL. */
 void km_wipe(void *data, size_t len);
 
 #endif

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One TLS 1.3 connection whose records travel in frames, without a socket. Two invariants: nothing
- * is believed that TLS does not protect (the kind byte in front of a frame is repeated inside it,
- * so nobody on the way can cut a message short or join two), and a frame is whole records, all of
- * them used up. One thread at a time; the caller locks.
+ * A TLS 1.3 connection whose records are carried in frames instead of on a socket. Nothing
+ * outside TLS is trusted: a frame's kind byte is repeated in the plaintext, so an attacker
+ * cannot truncate or join messages. A frame must consist of whole records, and all of them must
+ * be consumed. One thread at a time.
  */
 #include "common/wire/tls.h"
 
@@ -17,15 +17,15 @@
 #include <string.h>
 #include <time.h>
 
-/* Frames, in Wireshark's eyes: kind, then (first frame of a client) magic and version, then TLS
+/* A frame is a kind byte, then (in a client's first frame) the magic and version, then TLS
  * records. */
 enum kind { KM_FRAME_HANDSHAKE = 1, KM_FRAME_DATA = 2, KM_FRAME_MORE = 3 };
 static const uint8_t magic[] = {'K', 'M', 'T', KM_FRAME_VERSION};
 
 #define RECORD_HEADER_LEN 5u       /* type, version, length */
 #define RECORD_MAX (16384u + 256u) /* RFC 8446 5.2 */
-#define PLAIN_KEPT 4096u           /* bytes of buffer that an idle channel keeps */
-#define SMALL_PART_MAX 2048u       /* sealed from the stack */
+#define PLAIN_KEPT 4096u           /* the largest buffer that an idle channel keeps */
+#define SMALL_PART_MAX 2048u       /* parts up to this size are encrypted from the stack */
 
 static enum km_err refuse(struct km_channel *channel, enum km_err err, const char *reason)
 {
@@ -35,7 +35,7 @@ static enum km_err refuse(struct km_channel *channel, enum km_err err, const cha
     return err;
 }
 
-/* OpenSSL said no, maybe because verify_cb told it so; then the reason stands already. */
+/* Records an OpenSSL failure. If verify_cb caused it, the reason is already set. */
 static enum km_err refuse_tls(struct km_channel *channel, const char *what)
 {
     enum km_err err = channel->state == KM_CH_FAILED ? KM_ERR_IDENTITY : KM_ERR_TLS;
@@ -46,7 +46,7 @@ static enum km_err refuse_tls(struct km_channel *channel, const char *what)
     if (channel->reason[0] == '\0')
         snprintf(channel->reason, sizeof(channel->reason), "%s%s%s: %s", channel->claimed_uri,
                  channel->claimed_uri[0] != '\0' ? ": " : "", what,
-                 text ? text : "closed by the other end");
+                 text ? text : "closed by the peer");
     ERR_clear_error();
     return err;
 }
@@ -70,7 +70,7 @@ enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
         return refuse(channel, KM_ERR_IDENTITY, "not a server's certificate");
     if (!channel->tls->is_server && strcmp(id.name, channel->expect) != 0)
         return refuse(channel, KM_ERR_IDENTITY,
-                      "certificate of another server than the one asked for");
+                      "certificate of another server than the one configured");
     if (!channel->tls->is_server && km_is_revoked(id.name, id.tls_key))
         return refuse(channel, KM_ERR_IDENTITY,
                       "revoked certificate of a removed server; a successor needs a new key");
@@ -110,7 +110,7 @@ enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SE
     else
         SSL_set_connect_state(channel->ssl);
     if (resume && SSL_set_session(channel->ssl, resume) != 1)
-        ERR_clear_error(); /* a full handshake will do */
+        ERR_clear_error(); /* fall back to a full handshake */
 
     *ret = channel;
     return KM_OK;
@@ -133,8 +133,8 @@ void km_channel_free(struct km_channel *channel)
     if (!channel)
         return;
 
-    /* No close_notify is sent; without this OpenSSL would take the session for a broken one and
-     * spoil its ticket. */
+    /* No close_notify is sent. Without this call, OpenSSL would consider the session broken and
+     * invalidate its ticket. */
     if (channel->ssl)
         SSL_set_shutdown(channel->ssl, SSL_SENT_SHUTDOWN | SSL_RECEIVED_SHUTDOWN);
     SSL_free(channel->ssl);
@@ -151,7 +151,7 @@ void km_channel_keep_buffers(struct km_channel *channel)
     SSL_clear_mode(channel->ssl, SSL_MODE_RELEASE_BUFFERS);
 }
 
-/* Starts the frame that goes out next. */
+/* Starts the next outgoing frame. */
 static enum km_err begin_frame(struct km_channel *channel, enum kind kind)
 {
     struct km_frame_io *io = &channel->io;
@@ -192,30 +192,32 @@ static bool are_records(const uint8_t *data, size_t len)
     return true;
 }
 
-/* Points the BIO at the records of a frame of the handshake. */
+/* Validates a handshake frame and makes its records the BIO's input. */
 static enum km_err take_handshake(struct km_channel *channel, const uint8_t *in, size_t in_len)
 {
     if (in_len < 1 || in_len > KM_FRAME_MAX || in[0] != KM_FRAME_HANDSHAKE)
         return refuse(channel, KM_ERR_PROTO, "not a handshake frame");
 
-    in++, in_len--;
+    in++;
+    in_len--;
     if (channel->tls->is_server && !channel->is_begun) {
         if (in_len < sizeof(magic) || memcmp(in, magic, sizeof(magic) - 1) != 0)
             return refuse(channel, KM_ERR_PROTO, "not a keymoot client");
         if (in[sizeof(magic) - 1] != KM_FRAME_VERSION)
-            return refuse(channel, KM_ERR_VERSION, "client speaks another version of frames");
-        in += sizeof(magic), in_len -= sizeof(magic);
+            return refuse(channel, KM_ERR_VERSION, "client uses an unsupported frame version");
+        in += sizeof(magic);
+        in_len -= sizeof(magic);
     }
 
     if (!are_records(in, in_len))
-        return refuse(channel, KM_ERR_PROTO, "broken TLS records");
+        return refuse(channel, KM_ERR_PROTO, "malformed TLS records");
 
     channel->io.in = in;
     channel->io.in_len = in_len;
     return KM_OK;
 }
 
-/* One step of OpenSSL's handshake; what it wrote is in io.out also when it failed (an alert). */
+/* Runs one step of the handshake. The output is in io.out; after a failure it may be an alert. */
 static enum km_err step(struct km_channel *channel, bool *ret_done)
 {
     int n = SSL_do_handshake(channel->ssl);
@@ -226,10 +228,10 @@ static enum km_err step(struct km_channel *channel, bool *ret_done)
         if (err != KM_OK)
             return err;
         if (channel->io.in_len > 0)
-            return refuse(channel, KM_ERR_PROTO, "more than the handshake in its frame");
+            return refuse(channel, KM_ERR_PROTO, "unexpected data after the handshake");
 
-        /* A client does not know yet whether it was let in: the server's answer to its last flight
-         * tells. */
+        /* The client learns whether its certificate was accepted only from the server's next
+         * frame. */
         channel->state = channel->tls->is_server ? KM_CH_OPEN : KM_CH_CONFIRM;
         *ret_done = channel->tls->is_server;
         return KM_OK;
@@ -243,7 +245,7 @@ static enum km_err step(struct km_channel *channel, bool *ret_done)
     return KM_OK;
 }
 
-/* The client's last step: the server's tickets, or its refusal. */
+/* The client's last step: processes the server's session tickets or its alert. */
 static enum km_err confirm(struct km_channel *channel, bool *ret_done)
 {
     uint8_t byte;
@@ -337,8 +339,8 @@ enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, siz
 
     plain[0] = (uint8_t)kind;
     if (len > 0)
-        memcpy(plain + 1, data,
-               len); /* not into channel->plain: `data` may be the message just opened */
+        /* channel->plain cannot be the buffer here, because `data` may point into it. */
+        memcpy(plain + 1, data, len);
     km_openssl_clear_errors();
     if (SSL_write_ex(channel->ssl, plain, 1 + len, &written) != 1)
         err = refuse_tls(channel, "cannot encrypt");
@@ -358,7 +360,8 @@ enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, siz
 static enum km_err decrypt(struct km_channel *channel, size_t frame_len)
 {
     wipe_plain(channel);
-    enum km_err err = reserve_plain(channel, frame_len); /* what is inside is always shorter */
+    enum km_err err =
+        reserve_plain(channel, frame_len); /* the plaintext is shorter than its frame */
     if (err != KM_OK)
         return err;
 
@@ -375,7 +378,7 @@ static enum km_err decrypt(struct km_channel *channel, size_t frame_len)
 
         if (SSL_get_error(channel->ssl, 0) == SSL_ERROR_WANT_READ && channel->io.in_len == 0)
             return KM_OK;
-        return refuse_tls(channel, "message refused");
+        return refuse_tls(channel, "cannot decrypt");
     }
 }
 
@@ -388,7 +391,7 @@ enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, si
         (frame[0] != KM_FRAME_DATA && frame[0] != KM_FRAME_MORE))
         return refuse(channel, KM_ERR_PROTO, "not a data frame");
     if (!are_records(frame + 1, frame_len - 1))
-        return refuse(channel, KM_ERR_PROTO, "broken TLS records");
+        return refuse(channel, KM_ERR_PROTO, "malformed TLS records");
 
     channel->io.in = frame + 1;
     channel->io.in_len = frame_len - 1;
@@ -399,7 +402,7 @@ enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, si
     if (err != KM_OK)
         return err;
     if (channel->plain_len < 1 || channel->plain[0] != frame[0])
-        return refuse(channel, KM_ERR_PROTO, "frame kind was changed on the way");
+        return refuse(channel, KM_ERR_PROTO, "frame kind was modified in transit");
 
     *ret_data = channel->plain + 1;
     *ret_len = channel->plain_len - 1;

@@ -1,19 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The TLS 1.3 channel inside nng messages (design D2): one TLS connection per nng pipe over memory
- * BIOs. This file knows nothing of sockets: it turns plaintext into the payload of the next message
- * and back, so the blocking client, the server's listener, the peers and the tests use the same
- * code. Frames are described in PROTOCOL.md.
+ * TLS 1.3 inside nng messages, with one TLS connection per nng pipe. A channel has no socket: it
+ * converts between plaintext and frames, so clients, listeners and peers share this code. One
+ * thread at a time uses a channel.
  *
- * Frame (the SP payload after the REQ id): 1 byte kind, then TLS records.
- *   KM_FRAME_HANDSHAKE  either direction until the handshake is done; the first one of a client
- * starts with the magic "KMT" and the frame version KM_FRAME_DATA       one whole protobuf message,
- * or its last part KM_FRAME_MORE       a part of a message that goes on; answered by an empty
- * KM_FRAME_DATA ("go on") so that no nng message is ever larger than KM_FRAME_MAX, before or after
- * authentication. The plaintext of DATA and MORE frames starts with the kind once more, which makes
- * it authentic.
+ * A frame is the body of one nng message: a kind byte followed by TLS records (see PROTOCOL.md).
  *
- * A channel is used by one thread at a time.
+ *   KM_FRAME_HANDSHAKE  the handshake; a client's first frame starts with "KMT" and the version
+ *   KM_FRAME_DATA       a whole protobuf message, or its last part
+ *   KM_FRAME_MORE       any other part; the receiver acknowledges it with an empty DATA frame
+ *
+ * Splitting messages keeps every nng message within KM_FRAME_MAX, before and after
+ * authentication. The plaintext of DATA and MORE frames repeats the kind byte to authenticate
+ * it.
  */
 #ifndef KM_COMMON_WIRE_CHANNEL_H
 #define KM_COMMON_WIRE_CHANNEL_H
@@ -26,76 +25,79 @@
 #include <stdint.h>
 
 #define KM_FRAME_VERSION 1
-#define KM_FRAME_MAX                                                                            \
-    (64u * 1024)                 /* bytes of one nng message's body at most, kind byte included \
-                                  */
-#define KM_PART_MAX (60u * 1024) /* plaintext bytes in one frame at most */
-#define KM_MESSAGE_MAX \
-    (68u * 1024 * 1024)           /* plaintext bytes of one authenticated message at most */
-#define KM_CHANNEL_AGE_MAX_S 3600 /* no connection lives longer */
+#define KM_FRAME_MAX (64u * 1024)          /* bytes per frame, including the kind byte */
+#define KM_PART_MAX (60u * 1024)           /* plaintext bytes per frame */
+#define KM_MESSAGE_MAX (68u * 1024 * 1024) /* plaintext bytes per message */
+#define KM_CHANNEL_AGE_MAX_S 3600          /* the lifetime of a connection */
 
-/* Certificates and trust of one side. Immutable once made: SIGHUP makes a new one. Reference
- * counted. */
+/* The certificate, private key and trusted CA of one endpoint. It is immutable and reference
+ * counted; reloading the files creates a new one. */
 struct km_tls;
 
-/* Reads certificate chain, private key (PEM; the key must not be readable by others) and trusted
- * CA. `cluster` is the only cluster whose identities are accepted. `is_server` tells which side's
- * role this end plays in handshakes. TLS 1.3 only; X25519MLKEM768 is preferred where OpenSSL has
- * it; both sides present certificates. Errors: KM_ERR_IO, KM_ERR_TLS, KM_ERR_IDENTITY; `error` says
- * which file and why. The caller frees with km_tls_unref. */
+/* Reads the certificate chain, the private key and the trusted CA from PEM files. The key file
+ * must not be accessible to other users. Only identities of `cluster` are accepted, and
+ * `is_server` selects this endpoint's side of the handshake. Both sides must present
+ * certificates; X25519MLKEM768 is preferred if OpenSSL has it. The caller frees `*ret` with
+ * km_tls_unref. Errors: KM_ERR_IO, KM_ERR_TLS, KM_ERR_IDENTITY, KM_ERR_NOMEM. */
 enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *key_path,
                        const char *ca_path, bool is_server, struct km_tls **ret,
                        struct km_error *error) KM_CHECKED;
+
+/* Adds a reference and returns `tls`. Any thread. */
 struct km_tls *km_tls_ref(struct km_tls *tls);
+
+/* Drops a reference, and frees `tls` with the last one. `tls` may be NULL. Any thread. */
 void km_tls_unref(struct km_tls *tls);
 
-/* The identity of this end's own certificate; borrowed. */
+/* Returns the identity in this endpoint's own certificate. It lives as long as `tls`. */
 const struct km_identity *km_tls_self(const struct km_tls *tls);
 
 struct km_channel;
 
-/* A new channel on `tls` (referenced). A client passes `expect_server`, the name that the server's
- * certificate must carry (role server, same cluster), and may pass a `resume` session; a server
- * passes NULL for both. The caller frees with km_channel_free. */
+/* Creates a channel that holds a reference to `tls`. A client passes `expect_server`, the name
+ * that the server's certificate must have, and may pass a session to `resume`. A server passes
+ * NULL for both. Errors: KM_ERR_NOMEM. */
 enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SESSION *resume,
                            struct km_channel **ret) KM_CHECKED;
+
+/* Wipes and frees a channel, which may be NULL. Nothing is sent to the peer. */
 void km_channel_free(struct km_channel *channel);
 
-/* A server's channel gives its memory for records (34 KB) back after each message. This one keeps
- * it from now on, which saves wiping and getting it anew each time. */
+/* By default a server's channel releases its record buffers (34 KB) after each message. This
+ * makes it keep them, which is faster for a busy connection. */
 void km_channel_keep_buffers(struct km_channel *channel);
 
-/* Feeds the frame `in` (NULL, 0: nothing yet, the client's first step) to the handshake and returns
- * the frame to send, if any (`*ret_len` 0: none). `*ret_frame` is borrowed until the next call.
- * `*ret_done` tells that both ends have authenticated each other: at a server with its last frame
- * to send, at a client once the server's answer to its own last frame is in (nothing to send then).
- * Errors: KM_ERR_TLS, KM_ERR_IDENTITY, KM_ERR_PROTO, KM_ERR_VERSION; km_channel_reason says why.
- * `*ret_len` > 0 on failure: an alert that tells the other end why, to be sent before closing. */
+/* Advances the handshake with the received frame `in`, which is NULL in a client's first step.
+ * If `*ret_len` is not 0, the caller sends `*ret_frame`, which is valid until the next call;
+ * after a failure it is an alert to send before closing. `*ret_done` is set when both sides are
+ * authenticated: on a server together with its last frame, and on a client when that frame has
+ * arrived. Errors: KM_ERR_TLS, KM_ERR_IDENTITY, KM_ERR_PROTO, KM_ERR_VERSION, KM_ERR_NOMEM; see
+ * km_channel_reason. */
 enum km_err km_channel_handshake(struct km_channel *channel, const uint8_t *in, size_t in_len,
                                  const uint8_t **ret_frame, size_t *ret_len,
                                  bool *ret_done) KM_CHECKED;
 
-/* Encrypts `len` bytes (at most KM_PART_MAX) of a message into one frame; `has_more` when the
- * message goes on.
- * `*ret_frame` is borrowed until the next call. */
+/* Encrypts at most KM_PART_MAX bytes of a message into one frame, which is valid until the next
+ * call. `has_more` means that further parts follow. Errors: KM_ERR_TLS, KM_ERR_NOMEM. */
 enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, size_t len,
                             bool has_more, const uint8_t **ret_frame, size_t *ret_len) KM_CHECKED;
 
-/* Decrypts one frame into a part of a message, borrowed until the next call. Errors: KM_ERR_PROTO,
- * KM_ERR_TLS. */
+/* Decrypts a frame into one part of a message, which is valid until the next call. Errors:
+ * KM_ERR_PROTO, KM_ERR_TLS, KM_ERR_NOMEM. */
 enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, size_t frame_len,
                             const uint8_t **ret_data, size_t *ret_len,
                             bool *ret_has_more) KM_CHECKED;
 
-/* The authenticated other end; NULL before the handshake is done. Borrowed. */
+/* Returns the authenticated peer, or NULL unless the channel is open. It lives as long as
+ * `channel`. */
 const struct km_identity *km_channel_peer(const struct km_channel *channel);
 
-/* The other end as far as it is known, also after a refused handshake ("" if unknown), and why the
- * last call failed. */
+/* Returns why the channel failed, prefixed with the identity that the peer claimed if that is
+ * known. Before a failure it returns only that identity, or "". */
 const char *km_channel_reason(const struct km_channel *channel);
 
-/* The newest resumption ticket received, or NULL; the caller frees with SSL_SESSION_free. Client
- * side. */
+/* On a client, returns the latest session ticket, or NULL. The caller frees it with
+ * SSL_SESSION_free. */
 SSL_SESSION *km_channel_take_session(struct km_channel *channel);
 
 #endif

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The keys of removed servers. A process has one set of them, which only grows and which forked
- * children inherit. No channel is opened to a server whose key is in it. Lock-free; any thread.
+ * The keys of removed servers. Each process has one set of them, which only grows and which
+ * forked children inherit. No channel is opened to a server whose key is in the set. Lock-free;
+ * any thread.
  *
- * Clients learn of revocations through notices that an operator has signed. A server's word is not
- * enough: a removed server could then revoke the remaining ones first.
+ * Clients learn of revocations from notices that an operator has signed. They do not trust a
+ * server's own claim, because a removed server could then revoke the remaining ones.
  */
 #ifndef KM_COMMON_WIRE_REVOCATION_H
 #define KM_COMMON_WIRE_REVOCATION_H

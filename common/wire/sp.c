@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The module lives in other people's processes, which fork and exit as they like; libnng may not be
- * used there. So this is the little that a client needs of the SP protocols: one socket, one
- * request in flight. Small messages cost one send and one receive call. Invariant: between two
- * exchanges no byte of the other end is unread. Thread: the caller's.
+ * A minimal client for nng's wire protocol (SP), with one socket and one request in flight. The
+ * module cannot use libnng, which starts threads and aborts in a forked child. Between two
+ * exchanges no received byte is left unread. Runs on the calling thread.
  */
 #include "common/wire/sp.h"
 
@@ -19,12 +18,13 @@
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/time.h>
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
 
-#define BUF_MIN 4096u /* room for a usual reply, so that one recv fetches it */
+#define BUF_MIN 4096u /* enough for a typical reply in one recv */
 #define SLACK_MS 20u
 #define ID_LAST 0x80000000u
 
@@ -59,8 +59,10 @@ bool km_address_split(const char *address, char *host, size_t host_len, const ch
         return false;
 
     size_t len = (size_t)(colon - address);
-    if (address[0] == '[' && colon[-1] == ']')
-        address++, len -= 2;
+    if (address[0] == '[' && colon[-1] == ']') {
+        address++;
+        len -= 2;
+    }
     if (len == 0 || len >= host_len)
         return false;
 
@@ -85,7 +87,7 @@ enum km_err km_sp_dial(struct km_sp *sp, const struct sockaddr *addr, socklen_t 
     if (sp->fd < 0)
         return net_failure(sp, errno);
 
-    /* Failure of this one costs speed, nothing else. */
+    /* A failure here only affects latency. */
     (void)setsockopt(sp->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
     if (connect(sp->fd, addr, addr_len) != 0 && errno != EINPROGRESS && errno != EINTR) {
         int sys_errno = errno;
@@ -116,7 +118,7 @@ static enum km_err send_greeting(struct km_sp *sp)
     ssize_t n = send(sp->fd, km_sp_greeting_req, KM_SP_GREETING_LEN, MSG_NOSIGNAL);
     if (n < 0 && (errno == EAGAIN || errno == EINTR || errno == ENOTCONN))
         return KM_OK;
-    if (n != KM_SP_GREETING_LEN) /* a fresh socket always has room for 8 bytes */
+    if (n != KM_SP_GREETING_LEN) /* a new socket always has room for 8 bytes */
         return net_failure(sp, n < 0 ? errno : EIO);
 
     sp->state = KM_SP_GREETING;
@@ -160,9 +162,8 @@ enum km_err km_sp_advance(struct km_sp *sp)
     return KM_OK;
 }
 
-/* Bounds the next recv by `deadline`. Usual exchanges all ask for about the same, and find it set
- * already; a wait that ends early is found out by the caller, who comes back, and one that ends
- * SLACK_MS late does no harm. */
+/* Sets SO_RCVTIMEO for `deadline`. To save a system call, a similar value that is already set is
+ * kept: the caller retries after an early timeout, and SLACK_MS of lateness is harmless. */
 static enum km_err set_receive_timeout(struct km_sp *sp, int64_t deadline)
 {
     int64_t left = deadline - km_now_ms();
@@ -184,7 +185,7 @@ static enum km_err set_receive_timeout(struct km_sp *sp, int64_t deadline)
     return KM_OK;
 }
 
-/* Until the socket takes more. */
+/* Waits until the socket is writable. */
 static enum km_err wait_until_writable(const struct km_sp *sp, int64_t deadline)
 {
     struct pollfd at = {.fd = sp->fd, .events = POLLOUT};
@@ -194,7 +195,7 @@ static enum km_err wait_until_writable(const struct km_sp *sp, int64_t deadline)
         return KM_ERR_TIMEOUT;
 
     km_fork_barrier_suspend();
-    (void)poll(&at, 1, left > INT_MAX ? INT_MAX : (int)left); /* whatever it says: sending tells */
+    (void)poll(&at, 1, left > INT_MAX ? INT_MAX : (int)left); /* the next send reports any error */
     km_fork_barrier_resume();
     return KM_OK;
 }
@@ -307,7 +308,7 @@ enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, 
 
     km_sp_put_id(id, sp->request_id);
 
-    /* More than the one reply that we asked for, or another one. */
+    /* Refuse extra bytes and replies to other requests. */
     if (sp->n_received != whole || memcmp(sp->buf + KM_SP_LENGTH_LEN, id, KM_SP_ID_LEN) != 0)
         return KM_ERR_PROTO;
 
@@ -320,7 +321,8 @@ enum km_err km_sp_exchange(struct km_sp *sp, const uint8_t *data, size_t len, si
                            int64_t deadline, const uint8_t **ret, size_t *ret_len,
                            bool *ret_is_sent)
 {
-    *ret_is_sent = true; /* whatever happens from here on: the kernel may have taken all of it */
+    /* Even if sending fails, the kernel may have accepted every byte. */
+    *ret_is_sent = true;
     enum km_err err = km_sp_send(sp, data, len, deadline);
     return err != KM_OK ? err : km_sp_receive(sp, reply_max, deadline, ret, ret_len);
 }
@@ -333,10 +335,7 @@ int km_sp_wait_readable(const struct km_sp *first, const struct km_sp *second, i
     for (;;) {
         int64_t left = deadline - km_now_ms();
         km_fork_barrier_suspend();
-        int n = poll(fds, 2,
-                     left > INT_MAX ? INT_MAX
-                     : left > 0     ? (int)left
-                                    : 0); /* EINTR: looked at again */
+        int n = poll(fds, 2, (int)MIN(MAX(left, 0), INT_MAX)); /* the loop handles EINTR */
         km_fork_barrier_resume();
         if (n > 0)
             return fds[0].revents != 0 ? 0 : 1;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Certificates and trust of one side of a channel, read once and immutable from then on, so that
- * they outlive chroot, fork and a change of user. Nothing here is global: a host process may have
- * its own OpenSSL beside ours. Any thread.
+ * The TLS context of one endpoint. Its files are read once, so it keeps working after chroot,
+ * fork or a change of user. Nothing here is global, because the application may use OpenSSL too.
+ * Any thread.
  */
 #include "common/wire/tls.h"
 
@@ -27,21 +27,24 @@
 #define VERIFY_DEPTH 4
 #define CIPHERS "TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256"
 
-/* What a caller wants to be told; filled by fail(). */
+/* Returns the text of OpenSSL's latest error. */
 static const char *last_reason(void)
 {
     const char *text = ERR_reason_error_string(ERR_peek_last_error());
     return text ? text : "unreadable";
 }
 
-/* Never ask a terminal for a passphrase: it is the host's. */
+/* Never prompts for a passphrase, because the terminal belongs to the application. */
 static int no_passphrase(char *buf, int size, int is_write, void *arg)
 {
-    (void)buf, (void)size, (void)is_write, (void)arg;
+    (void)buf;
+    (void)size;
+    (void)is_write;
+    (void)arg;
     return 0;
 }
 
-/* --- the frame BIO */
+/* --- the frame BIO --- */
 
 static int frame_write(BIO *bio, const char *data, size_t len, size_t *ret_written)
 {
@@ -84,7 +87,9 @@ static int frame_read(BIO *bio, char *data, size_t len, size_t *ret_read)
 
 static long frame_ctrl(BIO *bio, int command, long number, void *arg)
 {
-    (void)bio, (void)number, (void)arg;
+    (void)bio;
+    (void)number;
+    (void)arg;
     return command == BIO_CTRL_FLUSH ? 1 : 0;
 }
 
@@ -103,7 +108,7 @@ static BIO_METHOD *frame_method(void)
     return method;
 }
 
-/* --- checks during the handshake */
+/* --- handshake callbacks --- */
 
 static int verify_cb(int is_ok, X509_STORE_CTX *store)
 {
@@ -117,7 +122,7 @@ static int verify_cb(int is_ok, X509_STORE_CTX *store)
     if (!is_ok) {
         int code = X509_STORE_CTX_get_error(store);
         snprintf(channel->reason, sizeof(channel->reason), "certificate of %s: %s",
-                 channel->claimed_uri[0] != '\0' ? channel->claimed_uri : "nobody known",
+                 channel->claimed_uri[0] != '\0' ? channel->claimed_uri : "an unknown identity",
                  X509_verify_cert_error_string(code));
         return 0;
     }
@@ -131,7 +136,7 @@ static int verify_cb(int is_ok, X509_STORE_CTX *store)
     return 0;
 }
 
-/* Keeps the newest ticket; its owner is the channel then. */
+/* Stores the latest session ticket in the channel, which takes ownership of it. */
 static int ticket_cb(SSL *ssl, SSL_SESSION *session)
 {
     struct km_channel *channel = SSL_get_app_data(ssl);
@@ -140,7 +145,7 @@ static int ticket_cb(SSL *ssl, SSL_SESSION *session)
     return 1;
 }
 
-/* --- reading files */
+/* --- reading files --- */
 
 static enum km_err read_certificates(SSL_CTX *ctx, const char *path, X509 **ret_leaf,
                                      struct km_error *error)
@@ -178,7 +183,7 @@ out:
     return err;
 }
 
-/* The file's bytes, in memory made for secrets. */
+/* Reads a private key file into locked memory. */
 static enum km_err read_secret(const char *path, struct km_secret *ret, struct km_error *error)
 {
     enum km_err err;
@@ -195,8 +200,8 @@ static enum km_err read_secret(const char *path, struct km_secret *ret, struct k
     }
 
     if (st.st_mode & S_IRWXO) {
-        err = km_fail(error, KM_ERR_IO, "%s: open to others (mode %04o): chmod o= it", path,
-                      st.st_mode & 07777u);
+        err = km_fail(error, KM_ERR_IO, "%s: mode %04o is too open; run chmod o= %s", path,
+                      st.st_mode & 07777u, path);
         goto out;
     }
 
@@ -239,10 +244,10 @@ static enum km_err read_key(SSL_CTX *ctx, const char *path, struct km_error *err
     bio = BIO_new_mem_buf(bytes.data, (int)bytes.len);
     key = !bio ? NULL : PEM_read_bio_PrivateKey(bio, NULL, no_passphrase, NULL);
     if (!key)
-        err = km_fail(error, KM_ERR_TLS, "%s: no private key in PEM without a passphrase: %s", path,
+        err = km_fail(error, KM_ERR_TLS, "%s: not an unencrypted PEM private key: %s", path,
                       last_reason());
     else if (SSL_CTX_use_PrivateKey(ctx, key) != 1 || SSL_CTX_check_private_key(ctx) != 1)
-        err = km_fail(error, KM_ERR_TLS, "%s: is not the key of the certificate", path);
+        err = km_fail(error, KM_ERR_TLS, "%s: the key does not match the certificate", path);
 
     EVP_PKEY_free(key);
     BIO_free(bio);
@@ -271,15 +276,15 @@ static enum km_err read_trust(SSL_CTX *ctx, const char *path, bool is_server,
     }
 
     if (n == 0)
-        err = km_fail(error, KM_ERR_TLS, "%s: no certificate in it", path);
+        err = km_fail(error, KM_ERR_TLS, "%s: contains no certificate", path);
     BIO_free(file);
     return err;
 }
 
-/* --- the context */
+/* --- the context --- */
 
-/* Post-quantum key exchange first where this OpenSSL knows it; '*' marks the shares that a client
- * sends at once (3.5), so that an older server need not ask again. */
+/* Prefers post-quantum key exchange if this OpenSSL has it. With OpenSSL 3.5, '*' marks the key
+ * shares that a client sends at once, which saves a round trip with an older server. */
 static bool set_groups(SSL_CTX *ctx)
 {
     static const char *const lists[] = {"*X25519MLKEM768:*X25519:P-256:P-384",
@@ -313,12 +318,14 @@ static SSL_CTX *new_context(bool is_server)
 
     SSL_CTX_set_verify(ctx, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, verify_cb);
     SSL_CTX_set_verify_depth(ctx, VERIFY_DEPTH);
+
+    /* The plaintext buffers are wiped because they hold PINs and keys. */
     SSL_CTX_set_options(ctx, SSL_OP_NO_COMPRESSION | SSL_OP_PRIORITIZE_CHACHA |
-                                 SSL_OP_CLEANSE_PLAINTEXT /* PINs and keys come by */);
+                                 SSL_OP_CLEANSE_PLAINTEXT);
     SSL_CTX_set_timeout(ctx, KM_CHANNEL_AGE_MAX_S);
     if (is_server) {
-        /* Tickets hold all that resumption needs; nothing is cached here. Idle connections give
-         * their buffers back. */
+        /* Resumption uses stateless tickets, so there is no cache. Idle connections release
+         * their buffers. */
         SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_OFF);
         SSL_CTX_set_num_tickets(ctx, 1);
         SSL_CTX_set_mode(ctx, SSL_MODE_RELEASE_BUFFERS);
@@ -335,15 +342,15 @@ static enum km_err check_self(struct km_tls *tls, X509 *leaf, const char *path,
 {
     if (km_identity_of(leaf, &tls->self) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY,
-                       "%s: not exactly one URI spiffe://<cluster>/<role>/<name> in it", path);
+                       "%s: must contain exactly one URI spiffe://<cluster>/<role>/<name>", path);
     if (strcmp(tls->self.cluster, tls->cluster) != 0)
-        return km_fail(error, KM_ERR_IDENTITY, "%s: is for cluster %s, not %s", path,
+        return km_fail(error, KM_ERR_IDENTITY, "%s: certificate is for cluster %s, not %s", path,
                        tls->self.cluster, tls->cluster);
     if (tls->is_server && tls->self.role != KM_ROLE_SERVER)
         return km_fail(error, KM_ERR_IDENTITY, "%s: a %s's certificate, not a server's", path,
                        km_role_text(tls->self.role));
     if (tls->self.not_after < (long long)time(NULL))
-        km_log(KM_LOG_WARN, "%s: expired; others will refuse it", path);
+        km_log(KM_LOG_WARN, "%s: certificate has expired and will be refused; renew it", path);
     return KM_OK;
 }
 
@@ -363,15 +370,14 @@ enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *k
     ERR_clear_error();
     if ((size_t)snprintf(tls->cluster, sizeof(tls->cluster), "%s", cluster) >=
         sizeof(tls->cluster)) {
-        err = km_fail(error, KM_ERR_IDENTITY, "name of the cluster longer than %d bytes",
-                      KM_NAME_MAX);
+        err = km_fail(error, KM_ERR_IDENTITY, "cluster name is longer than %d bytes", KM_NAME_MAX);
         goto out;
     }
 
     tls->ctx = new_context(is_server);
     tls->bio = frame_method();
     if (!tls->ctx || !tls->bio) {
-        err = km_fail(error, KM_ERR_TLS, "OpenSSL cannot be set up for TLS 1.3: %s", last_reason());
+        err = km_fail(error, KM_ERR_TLS, "cannot set up TLS 1.3: %s", last_reason());
         goto out;
     }
 

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What channel.c and tls.c know of each other: the certificates and trust of one side, and the BIO
- * through which OpenSSL reads one frame and writes the next.
+ * The internal structures of the TLS channel, shared by the files of this directory.
  */
 #ifndef KM_COMMON_WIRE_TLS_H
 #define KM_COMMON_WIRE_TLS_H
@@ -15,18 +14,19 @@
 struct km_tls {
     atomic_int refs;
     SSL_CTX *ctx;
-    BIO_METHOD *bio; /* here and not static: nothing global in a host process */
+    BIO_METHOD *bio; /* per context, to avoid global state in the application */
     char cluster[KM_NAME_MAX + 1];
     struct km_identity self;
     bool is_server;
 };
 
-/* One frame coming in, borrowed, and one going out, owned. */
+/* The data of the frame BIO: the incoming frame (borrowed) and the outgoing frame (owned). */
 struct km_frame_io {
     const uint8_t *in;
     size_t in_len;
     uint8_t *out;
-    size_t out_len, out_cap;
+    size_t out_len;
+    size_t out_cap;
 };
 
 struct km_channel {
@@ -35,19 +35,19 @@ struct km_channel {
     struct km_frame_io io;
     enum { KM_CH_HANDSHAKE, KM_CH_CONFIRM, KM_CH_OPEN, KM_CH_FAILED } state;
     bool is_begun;
-    uint8_t *plain; /* the part opened last; wiped by the next km_channel_open */
-    size_t plain_len, plain_cap;
+    uint8_t *plain; /* the last decrypted part; wiped by the next km_channel_open */
+    size_t plain_len;
+    size_t plain_cap;
     SSL_SESSION *ticket;
     struct km_identity peer;
-    char expect[KM_NAME_MAX + 1];      /* client: the server's name */
-    char claimed_uri[KM_IDENTITY_MAX]; /* what the other end's certificate says, believed or not;
-                                    for messages only */
+    char expect[KM_NAME_MAX + 1];      /* on a client, the expected name of the server */
+    char claimed_uri[KM_IDENTITY_MAX]; /* the peer's URI, possibly unverified; only for messages */
     char reason[KM_REASON_MAX];
 };
 
-/* Says in channel->reason why this certificate will not do for the other end; NULL if it does. Used
- * while the handshake verifies it and again once it is done, since a resumed session verifies
- * nothing. */
+/* Checks the identity in the peer's certificate and stores it in channel->peer. It runs during
+ * certificate verification and again after the handshake, because a resumed session skips
+ * verification. Errors: KM_ERR_IDENTITY, with channel->reason set. */
 enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert);
 
 #endif

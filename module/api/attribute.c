@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_GetAttributeValue and C_SetAttributeValue (PKCS#11 v2.40 5.7). Reads dominate what programs do
- * with a module, mostly each attribute twice, first its length and then its value. The rule: what
- * can change is asked for anew by each reading, so that no program sees an older value than another
- * one has set before; a value read after its length, and what is read of an object that the
- * session's search has just handed out, is the same reading. What can not change is answered from
- * what is kept, and is at worst the attribute of an object that was destroyed a moment ago. Secrets
- * are never kept for it.
+ * C_GetAttributeValue and C_SetAttributeValue (PKCS#11 v2.40 5.7).
+ *
+ * Applications read attributes often, and usually twice: first the length, then the value. A
+ * modifiable attribute is fetched from a server on every read, so that no application sees a
+ * value older than one that another application has set. Two cases reuse the previous fetch:
+ * reading a value right after its length, and reading an object that the session's search has
+ * just returned.
+ *
+ * Attributes that cannot change come from the cache; at worst the object was destroyed a moment
+ * ago. Secret attributes are never cached for this purpose. Runs under the session's lock.
  */
 #include "module/api/attribute.h"
 
@@ -35,7 +38,7 @@ static bool is_secret(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE t
     return row && (row->flags & (KM_AF_SECRET | (cached->is_private ? KM_AF_SEALED : 0)));
 }
 
-/* It is in the seal, and may be seen. */
+/* True if the attribute is sealed and may be read, so that a server must supply it. */
 static bool must_fetch_secret(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
 {
     return is_secret(cached, type) && !is_sensitive_key(cached) &&
@@ -49,7 +52,7 @@ static bool can_change(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE 
     return row && (row->flags & KM_AF_SET);
 }
 
-/* One entry of the program's template from `attrs`. */
+/* Fills one entry of the application's template from `attrs`. */
 static CK_RV copy_attribute(const struct km_cached_object *cached, Kmw__Attr *const *attrs,
                             size_t n, CK_ATTRIBUTE *entry)
 {
@@ -65,7 +68,7 @@ static CK_RV copy_attribute(const struct km_cached_object *cached, Kmw__Attr *co
     return rv;
 }
 
-/* All entries are filled as far as they can be; the first refusal is the answer. */
+/* Fills every entry that can be filled, and returns the first error. */
 static CK_RV copy_attributes(const struct km_cached_object *cached, Kmw__Attr *const *attrs,
                              size_t n, CK_ATTRIBUTE *template, CK_ULONG count)
 {
@@ -81,7 +84,8 @@ static CK_RV copy_attributes(const struct km_cached_object *cached, Kmw__Attr *c
     return rv;
 }
 
-/* With what is in the seal of an object whose seal may be read: fetched for this call and wiped. */
+/* As copy_attributes, including the sealed attributes. They are fetched for this call and then
+ * wiped. */
 static CK_RV copy_with_secrets(struct km_session *session, const struct km_cached_object *cached,
                                CK_ATTRIBUTE *template, CK_ULONG count)
 {
@@ -89,7 +93,9 @@ static CK_RV copy_with_secrets(struct km_session *session, const struct km_cache
     CK_RV rv;
 
     rv = km_remote_get_secrets(session, cached, &reply);
-    if (rv == CKR_KEY_FUNCTION_NOT_PERMITTED) { /* suspended or revoked: as if it were sensitive */
+
+    /* A suspended or revoked key is treated as sensitive. */
+    if (rv == CKR_KEY_FUNCTION_NOT_PERMITTED) {
         rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template,
                              count);
         return rv == CKR_ATTRIBUTE_TYPE_INVALID ? CKR_ATTRIBUTE_SENSITIVE : rv;
@@ -108,7 +114,7 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
     const Kmw__Attr *value;
     struct km_cached_object *cached = NULL;
     Kmw__Reply *reply = NULL;
-    CK_RV rv = km_remote_get_object(session, handle, false /* stale */, &cached);
+    CK_RV rv = km_remote_get_object(session, handle, false /* may_be_stale */, &cached);
 
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);
@@ -126,7 +132,8 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
     return rv;
 }
 
-/* Whether this call goes on with a reading that began with `cached`. Under km_module_lock. */
+/* True if this call may reuse the previous fetch; see the top of the file. The caller holds the
+ * module lock. */
 static bool is_continued(const struct km_session *session, const struct km_object_entry *object,
                          bool wants_values)
 {
@@ -138,8 +145,8 @@ static bool is_continued(const struct km_session *session, const struct km_objec
             km_find_has_returned(&session->find, object->handle));
 }
 
-/* The object as this reading is to see it. `template` has no more than sizes to tell where
- * `wants_values` is false. */
+/* Returns a copy of the object that is recent enough for the attributes in `template`.
+ * `wants_values` is false if the application asks only for lengths. */
 static CK_RV read_object(struct km_session *session, CK_OBJECT_HANDLE handle,
                          const CK_ATTRIBUTE *template, CK_ULONG count, bool wants_values,
                          struct km_cached_object **ret)
@@ -193,8 +200,8 @@ static CK_RV get(struct km_session *session, CK_OBJECT_HANDLE handle, CK_ATTRIBU
     return rv;
 }
 
-/* The program's array may lie anywhere, also under the buffers that it names: it is read whole
- * before anything is written. */
+/* The application's template may be misaligned or overlap the buffers that it points to, so it
+ * is copied before anything is written. */
 CK_RV C_GetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
                           CK_ATTRIBUTE *pTemplate, CK_ULONG ulCount)
 {
@@ -282,8 +289,8 @@ CK_RV C_SetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
     CK_RV rv;
 
     KM_REQUIRE(pTemplate && ulCount > 0, CKR_ARGUMENTS_BAD);
-    KM_TRY(
-        km_remote_get_object(session, hObject, true /* stale: a server checks again */, &cached));
+    KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
+                                &cached));
     rv = km_template_from_ck(pTemplate, ulCount, &template);
     if (rv == CKR_OK) {
         rv = set(session, hObject, cached, template);

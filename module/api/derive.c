@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_DeriveKey (PKCS#11 v3.2 5.18.6). Handles inside a parameter are resolved here; SP 800-108 may
- * ask for more keys than one, each with a template and a place for its handle inside the parameter.
+ * C_DeriveKey (PKCS#11 v3.2 5.18.6). Key handles inside the mechanism parameter are resolved
+ * here. An SP 800-108 parameter may request additional keys, each with its own template and
+ * handle. Runs under the session's lock.
  */
 #include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
@@ -20,7 +21,7 @@ struct derivation {
     Kmw__Mechanism *param;
 };
 
-/* The handle that the parameter names, or CK_INVALID_HANDLE. */
+/* Returns the key handle inside the parameter, or CK_INVALID_HANDLE. */
 static CK_OBJECT_HANDLE other_handle(const struct derivation *d)
 {
     const CK_HKDF_PARAMS *hkdf = d->mechanism->pParameter;
@@ -52,7 +53,7 @@ static CK_RV add_key(struct derivation *d, const CK_ATTRIBUTE *template, CK_ULON
     return CKR_OK;
 }
 
-/* The further keys of SP 800-108. */
+/* Adds the additional keys that an SP 800-108 parameter requests. */
 static CK_RV add_more(struct derivation *d)
 {
     const CK_SP800_108_KDF_PARAMS *kdf = d->mechanism->pParameter;
@@ -116,8 +117,9 @@ CK_RV C_DeriveKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJEC
     CK_RV rv;
 
     KM_TRY(km_key_creation_mechanism(pMechanism, CKF_DERIVE, &d.mech));
-    KM_TRY(
-        km_mechanism_read(d.mech, pMechanism, &d.param)); /* before anything else looks into it */
+
+    /* This validates the parameter, so it must precede every other access to it. */
+    KM_TRY(km_mechanism_read(d.mech, pMechanism, &d.param));
     rv = add_key(&d, pTemplate, ulAttributeCount, phKey);
     if (rv == CKR_OK)
         rv = add_more(&d);

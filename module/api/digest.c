@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Message digesting functions (PKCS#11 v3.2 5.12), in the module altogether.
+ * Message digesting functions (PKCS#11 v3.2 5.12). Digests are computed in the module, under the
+ * session's lock.
  */
 #include "module/api/digest.h"
 
@@ -15,7 +16,7 @@ CK_RV C_DigestInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism)
     return km_operation_begin(session, KM_OP_DIGEST, pMechanism, CK_INVALID_HANDLE);
 }
 
-/* Adds `data` and hands out the hash; asks for capacity before it does either. */
+/* Adds `data` and returns the digest. Nothing is added if `out` is NULL or too small. */
 static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_len, CK_BYTE *out,
                     CK_ULONG *out_len)
 {
@@ -44,7 +45,7 @@ CK_RV C_Digest(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen
     return km_operation_complete_call(op, rv, !pDigest);
 }
 
-/* Into the hash, and kept beside it for C_GetOperationState as long as it is little. */
+/* The input is also buffered for C_GetOperationState, up to KM_DIGEST_STATE_MAX bytes. */
 CK_RV km_digest_update(struct km_operation *op, const CK_BYTE *part, CK_ULONG len)
 {
     if (part && !op->is_unsaveable &&
@@ -62,8 +63,8 @@ CK_RV C_DigestUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulP
     return km_digest_update(op, pPart, ulPartLen);
 }
 
-/* Only keys whose value a program may read anyway: an intermediate keyed state never leaves a
- * server, and a hash over a sensitive key could be compared with guesses. */
+/* Only keys that the application may read can be digested. The digest of a sensitive key would
+ * let it test guesses, and a digest state that contains such a key must not leave a server. */
 static CK_RV digest_key(struct km_session *session, struct km_operation *op,
                         CK_OBJECT_HANDLE handle)
 {
@@ -72,7 +73,7 @@ static CK_RV digest_key(struct km_session *session, struct km_operation *op,
 
     if (rv == CKR_OK) {
         km_buffer_free(&op->text);
-        op->is_unsaveable = true; /* the state would hold the key */
+        op->is_unsaveable = true; /* a saved state would contain the key */
         rv = km_message_update(op, value.data ? value.data : (const uint8_t *)"", value.len);
     } else {
         rv = km_operation_complete_call(op, rv, false);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Dual-function cryptographic functions (PKCS#11 v3.2 5.17): two active operations share one pass
- * over the data. The cipher goes first, and where it gives nothing (a size query, no capacity, an
- * error) the other operation sees nothing.
+ * Dual-function cryptographic functions (PKCS#11 v3.2 5.17), which feed the same data to two
+ * active operations. The cipher runs first. After a size query or an error, the other operation
+ * receives no data. Runs under the session's lock.
  */
 #include "module/api/digest.h"
 #include "module/api/guard.h"
@@ -19,7 +19,7 @@ static bool do_overlap(const CK_BYTE *a, size_t a_len, const CK_BYTE *b, size_t 
     return a && b && (uintptr_t)a < (uintptr_t)b + b_len && (uintptr_t)b < (uintptr_t)a + a_len;
 }
 
-/* Both must be there before one of them is touched. */
+/* Checks that both operations are active before either is changed. */
 static CK_RV find_both(struct km_session *session, enum km_operation_kind cipher_kind,
                        enum km_operation_kind kind, struct km_operation **ret_cipher,
                        struct km_operation **ret_op)
@@ -43,8 +43,8 @@ static CK_RV update_and_encrypt(CK_SESSION_HANDLE handle, enum km_operation_kind
 
     KM_TRY(find_both(session, KM_OP_ENCRYPT, kind, &cipher, &op));
     if (in_len <= KM_BUFFERED_MAX && do_overlap(in, in_len, out, cipher->text.len + in_len)) {
-        rv = km_buffer_add(&copy, in, in_len,
-                           KM_BUFFERED_MAX); /* the ciphertext may be written over it */
+        /* The ciphertext may overwrite the input. */
+        rv = km_buffer_add(&copy, in, in_len, KM_BUFFERED_MAX);
         text = copy.data ? copy.data : in;
     }
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9). A key that is to be on the
- * token is a session object first and then copied there: the ciphertext of a change whose answer
- * was lost could not be had again.
+ * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9). An encapsulated token key
+ * is created as a session object and then copied to the token. If it were created directly and
+ * the reply were lost, a retry could not return the ciphertext. Runs under the session's lock.
  */
 #include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
@@ -12,7 +12,7 @@
 
 #include <stdlib.h>
 
-/* Bytes of ML-KEM's ciphertext by CKA_PARAMETER_SET (FIPS 203, table 3), or 0. */
+/* Returns the length in bytes of an ML-KEM ciphertext (FIPS 203, table 3), or 0 for other keys. */
 static size_t ciphertext_len(const struct km_cached_object *key)
 {
     switch (km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_PARAMETER_SET, 0)) {
@@ -56,7 +56,7 @@ static bool set_bool(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, bool value)
     return true;
 }
 
-/* The session key's copy on the token, which has the defaults of token keys. */
+/* Copies the new session key to the token, applying the defaults of token keys. */
 static CK_RV move_to_token(struct km_session *session, Kmw__Object *created, bool is_sensitive,
                            bool is_extractable, CK_OBJECT_HANDLE *ret)
 {

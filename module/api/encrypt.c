@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encryption and decryption functions (PKCS#11 v3.2 5.8, 5.10). With public keys it happens here,
- * with secret keys at a server: cipher.c.
+ * Encryption and decryption functions (PKCS#11 v3.2 5.8, 5.10). They lock the session and call
+ * module/core/cipher.c.
  */
 #include "module/api/guard.h"
 #include "module/core/cipher.h"

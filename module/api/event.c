@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_WaitForSlotEvent (PKCS#11 v3.2 5.5): a token that came or went since the program last saw the
- * list. The servers are asked, so who waits asks again every POLL_MS, outside (forks.h). Each event
- * is told once. No thread of its own.
+ * C_WaitForSlotEvent (PKCS#11 v3.2 5.5). An event is a token that has appeared or disappeared,
+ * and each event is reported once. Servers send no notifications, so a blocked call fetches the
+ * list of tokens every POLL_MS, on the application's thread.
  */
 #include "common/util/fork_barrier.h"
 #include "module/api/guard.h"
@@ -10,7 +10,7 @@
 
 #define POLL_MS 2000
 
-/* The slot of an event that was not told yet. */
+/* Removes one pending event and returns its slot. False if there is none. */
 static bool take_event(CK_SLOT_ID *ret)
 {
     bool is_found = false;
@@ -41,8 +41,9 @@ CK_RV C_WaitForSlotEvent(CK_FLAGS flags, CK_SLOT_ID_PTR pSlot, CK_VOID_PTR pRese
         KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
         if (take_event(pSlot))
             return CKR_OK;
-        if (flags & CKF_DONT_BLOCK) /* that servers cannot be reached is no event, but nothing else
-                                       is known either */
+
+        /* If no server replied, it is unknown whether there was an event. */
+        if (flags & CKF_DONT_BLOCK)
             return rv == CKR_OK ? CKR_NO_EVENT : CKR_FUNCTION_FAILED;
 
         km_process_wait(start, POLL_MS);

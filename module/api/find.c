@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Searching (PKCS#11 v2.40 5.7): session objects first, then the token's, fetched in pages as the
- * program asks for them, so that a search costs what it hands out and not what the token holds. The
- * pages bring the attributes along. Aliases of token keys come last: a program that looks for its
- * key by label is to get the key, and not the copy that OpenSSL's provider made and may destroy.
- * Under the session's lock.
+ * Object search (PKCS#11 v2.40 5.7). Session objects are returned first, then token objects.
+ * Those are fetched with their attributes, one page at a time, so the cost of a search depends
+ * on how many results the application takes.
+ *
+ * Aliases of token keys come last. An application that looks up its key by label must get the
+ * key, not the copy that OpenSSL's provider has made and may destroy. Runs under the session's
+ * lock.
  */
 #include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
@@ -18,11 +20,12 @@
 
 struct collector {
     struct km_find *find;
-    bool is_user, wants_aliases;
+    bool is_user;
+    bool wants_aliases;
     CK_RV rv;
 };
 
-/* Under km_module_lock. */
+/* Called under the module lock. */
 static void collect(struct km_object_entry *object, void *arg)
 {
     struct collector *c = arg;
@@ -39,7 +42,7 @@ static int compare_handles(const void *a, const void *b)
     CK_OBJECT_HANDLE x = *(const CK_OBJECT_HANDLE *)a;
     CK_OBJECT_HANDLE y = *(const CK_OBJECT_HANDLE *)b;
 
-    return x < y ? -1 : x > y;
+    return (x > y) - (x < y);
 }
 
 static CK_RV add_session_objects(struct km_session *session, bool are_aliases)
@@ -99,7 +102,7 @@ CK_RV C_FindObjectsInit(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_
     return rv;
 }
 
-/* Handles for one page of objects; the last one's id begins the next page. */
+/* Issues handles for one page of objects, and moves the cursor past it. */
 static CK_RV take_page(struct km_session *session, Kmw__Reply *reply)
 {
     struct km_find *find = &session->find;
@@ -143,7 +146,7 @@ static CK_RV fetch(struct km_session *session)
     request.object_find = &op;
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
                           &reply));
-    find->n_handles = find->n_returned = 0; /* all of them were handed out */
+    find->n_handles = find->n_returned = 0; /* the previous page has been returned completely */
     rv = take_page(session, reply);
     km_reply_free(reply);
     if (find->page < KM_FIND_PAGE_MAX)
@@ -168,7 +171,7 @@ CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
                 break;
 
             rv = find->has_more_remote ? fetch(session) : add_aliases(session);
-            if (rv != CKR_OK) /* the search stays active: the next call may find a server again */
+            if (rv != CKR_OK) /* the search stays active, so the application can retry */
                 break;
             continue;
         }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * General-purpose functions (PKCS#11 v3.2 5.4) and the interfaces 2.40, 3.0 and 3.2. The lists are
- * constant: they can be asked for before C_Initialize, after C_Finalize and in a child. All of
- * their functions are exported by name too.
+ * General-purpose functions (PKCS#11 v3.2 5.4) and the interfaces for versions 2.40, 3.0 and
+ * 3.2. The function lists are constant, so they are available before C_Initialize and after
+ * C_Finalize. Every function is also exported by name. Any thread.
  */
 #include "config.h"
 
@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* C_GetInfo tells the version of the interface that it is called through. */
+/* C_GetInfo reports the version of the interface through which it is called. */
 static CK_RV get_info(CK_INFO *info, CK_VERSION version);
 
 static CK_RV get_info_2_40(CK_INFO *info)
@@ -25,8 +25,8 @@ static CK_RV get_info_3_0(CK_INFO *info)
     return get_info(info, (CK_VERSION){3, 0});
 }
 
-/* The lists have the order of the table, so they can be filled by position, which lets C_GetInfo
- * have another name. */
+/* The lists are initialized by position, in the order of cryptoki_funcs.def, so a macro can
+ * substitute each version's C_GetInfo. */
 #define C_GetInfo get_info_2_40
 static const CK_FUNCTION_LIST functions = {
     {2, 40},
@@ -52,8 +52,8 @@ static const CK_FUNCTION_LIST_3_2 functions_3_2 = {
 #include "common/pkcs11/cryptoki_funcs.def"
 };
 
-/* The first one that fits is the answer to C_GetInterface, so the default is the newest: its list
- * begins with the older ones. */
+/* C_GetInterface returns the first match, so the default is the newest version. Its function
+ * list is a superset of the older ones. */
 static CK_INTERFACE interfaces[] = {
     {(CK_UTF8CHAR *)"PKCS 11", (CK_VOID_PTR)&functions_3_2, CKF_INTERFACE_FORK_SAFE},
     {(CK_UTF8CHAR *)"PKCS 11", (CK_VOID_PTR)&functions_3_0, CKF_INTERFACE_FORK_SAFE},
@@ -71,10 +71,13 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ppFunctionList)
 CK_RV C_GetInterfaceList(CK_INTERFACE_PTR pInterfacesList, CK_ULONG_PTR pulCount)
 {
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
-    if (pInterfacesList) {
-        KM_REQUIRE(*pulCount >= N_INTERFACES, (*pulCount = N_INTERFACES, CKR_BUFFER_TOO_SMALL));
-        memcpy(pInterfacesList, interfaces, sizeof(interfaces));
+    if (pInterfacesList && *pulCount < N_INTERFACES) {
+        *pulCount = N_INTERFACES;
+        return CKR_BUFFER_TOO_SMALL;
     }
+
+    if (pInterfacesList)
+        memcpy(pInterfacesList, interfaces, sizeof(interfaces));
 
     *pulCount = N_INTERFACES;
     return CKR_OK;
@@ -104,9 +107,8 @@ CK_RV C_GetInterface(CK_UTF8CHAR_PTR pInterfaceName, CK_VERSION *pVersion,
     return CKR_FUNCTION_FAILED;
 }
 
-/* Locking is the operating system's in any case: a program that passes callbacks and does not allow
- * that is a threaded program of this system all the same, and refusing it (CKR_CANT_LOCK) would
- * only shut it out. */
+/* The module always uses POSIX locks. They also work for an application that supplies mutex
+ * callbacks without CKF_OS_LOCKING_OK, so such an application is not refused with CKR_CANT_LOCK. */
 CK_RV C_Initialize(CK_VOID_PTR pInitArgs)
 {
     const CK_C_INITIALIZE_ARGS *args = pInitArgs;
@@ -128,7 +130,7 @@ CK_RV C_Finalize(CK_VOID_PTR pReserved)
     return km_process_stop();
 }
 
-/* "0.1.0" to {0, 1} */
+/* Converts a PACKAGE_VERSION such as "0.1.0" to {0, 1}. */
 static CK_VERSION library_version(void)
 {
     char *end;

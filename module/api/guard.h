@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Guards, one rule and one return each, so that a C_ function opens with its refusals in a column.
+ * The prologues of the C_ functions. Each returns an error if its precondition does not hold,
+ * and releases what it acquired when the function returns.
  */
 #ifndef KM_MODULE_API_GUARD_H
 #define KM_MODULE_API_GUARD_H
@@ -9,7 +10,7 @@
 #include "module/core/handle.h"
 #include "module/core/process.h"
 
-/* The library is initialised; the thread is inside until the function returns. */
+/* Requires an initialized module, and enters the fork barrier. */
 #define KM_ENTER()                                                     \
     __attribute__((cleanup(km_process_leave))) bool is_inside = false; \
     do {                                                               \
@@ -18,7 +19,7 @@
             return enter_rv;                                           \
     } while (0)
 
-/* The same, and declares `session`, locked until the function returns. */
+/* As KM_ENTER, and declares `session` as the locked session for `handle`. */
 #define KM_SESSION(session, handle)                                               \
     KM_ENTER();                                                                   \
     __attribute__((cleanup(km_session_leave))) struct km_session *session = NULL; \
@@ -28,7 +29,8 @@
             return enter_rv;                                                      \
     } while (0)
 
-/* And `op`, its active operation of that kind. */
+/* As KM_SESSION, and declares `op` as the session's operation of that kind, which must be
+ * active. */
 #define KM_OPERATION(session, op, handle, kind_)           \
     KM_SESSION(session, handle);                           \
     struct km_operation *op = &session->operations[kind_]; \

@@ -1,26 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key generation (PKCS#11 v2.40 5.15). The servers make the keys; a session key comes back as a
- * sealed blob (design D5).
+ * Key generation (PKCS#11 v2.40 5.15). A server generates the key. A session key is returned to
+ * the module as a sealed blob that only the servers can open. Runs under the session's lock.
  */
 #include "common/pkcs11/attr.h"
 #include "common/util/secret.h"
 #include "module/api/guard.h"
+#include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
 #include "module/core/remote.h"
-
-/* The mechanism's row, if it generates what `flag` says. */
-static CK_RV check_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag,
-                             const struct km_mech **ret)
-{
-    const struct km_mech *mech;
-
-    KM_REQUIRE(mechanism, CKR_ARGUMENTS_BAD);
-    mech = km_mech(mechanism->mechanism);
-    KM_REQUIRE(mech && (mech->flags & flag), CKR_MECHANISM_INVALID);
-    *ret = mech;
-    return CKR_OK;
-}
 
 static bool is_on_token(const Kmw__Template *template)
 {
@@ -38,7 +26,7 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     CK_RV rv;
 
     KM_REQUIRE(phKey, CKR_ARGUMENTS_BAD);
-    KM_TRY(check_mechanism(pMechanism, CKF_GENERATE, &mech));
+    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_GENERATE, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
     rv = km_template_from_ck(pTemplate, ulCount, &op.template_);
     if (rv != CKR_OK)
@@ -95,7 +83,7 @@ CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     CK_RV rv = CKR_OK;
 
     KM_REQUIRE(phPublicKey && phPrivateKey, CKR_ARGUMENTS_BAD);
-    KM_TRY(check_mechanism(pMechanism, CKF_GENERATE_KEY_PAIR, &mech));
+    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_GENERATE_KEY_PAIR, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
     rv = km_template_from_ck(pPublicKeyTemplate, ulPublicKeyAttributeCount, &op.public_template);
     if (rv == CKR_OK)

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_Login and C_Logout (PKCS#11 v2.40 5.6). A login belongs to the application and the token: one
- * ticket, used by all its sessions, gone with the last of them. A context-specific login keeps the
- * PIN for the one use that it permits (design D13).
+ * C_Login and C_Logout (PKCS#11 v2.40 5.6). A login yields one ticket per token, which all
+ * sessions of the application share and which is dropped when the last of them closes. A
+ * context-specific login instead keeps the PIN until the one operation that it permits. Runs
+ * under the session's lock.
  */
 #include "module/api/login.h"
 
@@ -10,7 +11,8 @@
 #include "module/core/local.h"
 #include "module/core/token_list.h"
 
-#define GENERATION_ATTEMPTS_MAX 3 /* at a token whose PIN is changed again and again */
+/* How often a request is sent if the PIN keeps being changed by another application. */
+#define GENERATION_ATTEMPTS_MAX 3
 
 CK_USER_TYPE km_login_user(const struct km_token_entry *token)
 {
@@ -32,9 +34,9 @@ CK_RV km_login_send(struct km_token_entry *token, CK_USER_TYPE user, Kmw__Reques
         if (i > 0)
             KM_TRY(km_tokens_refresh(0));
         km_module_lock();
-        *generation = !token->info     ? 0
-                      : user == CKU_SO ? token->info->so_pin
-                                       : token->info->user_pin;
+        *generation = 0;
+        if (token->info)
+            *generation = user == CKU_SO ? token->info->so_pin : token->info->user_pin;
         km_module_unlock();
         rv = km_remote_call(token, request, kind, expected, ret);
     }
@@ -42,7 +44,8 @@ CK_RV km_login_send(struct km_token_entry *token, CK_USER_TYPE user, Kmw__Reques
     return rv == CKR_PIN_EXPIRED ? CKR_FUNCTION_FAILED : rv;
 }
 
-/* `*ret_generation`: of the PIN that it was tried at. */
+/* Sends a Login request. `*ret_generation` is the generation of the PIN against which it was
+ * checked. */
 static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
                         CK_ULONG pin_len, uint64_t *ret_generation, Kmw__Reply **ret)
 {
@@ -62,7 +65,7 @@ static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const C
     *ret_generation = op.generation;
     if (rv == CKR_PIN_INCORRECT || rv == CKR_PIN_LOCKED) {
         km_module_lock();
-        km_token_table.listed_ms = INT64_MIN; /* the token's flags tell of it */
+        km_token_table.listed_ms = INT64_MIN; /* the token's PIN flags have changed */
         km_module_unlock();
     }
 
@@ -87,7 +90,7 @@ CK_RV km_login_again(struct km_token_entry *token, CK_USER_TYPE user, const CK_U
     return rv;
 }
 
-/* What can be refused without asking. Under km_module_lock. */
+/* Checks what can be refused without a server. The caller holds the module lock. */
 static CK_RV check(const struct km_token_entry *token, CK_USER_TYPE user)
 {
     KM_REQUIRE(token->login.user != user, CKR_USER_ALREADY_LOGGED_IN);
@@ -110,7 +113,7 @@ static CK_RV log_in(struct km_token_entry *token, CK_USER_TYPE user, const CK_UT
     KM_TRY(rv);
     KM_TRY(send_login(token, user, pin, pin_len, &generation, &reply));
     km_module_lock();
-    rv = check(token, user); /* another thread may have been quicker */
+    rv = check(token, user); /* another thread may have logged in meanwhile */
     if (rv == CKR_OK && token->n_sessions > 0)
         rv = km_login_set(token, user, reply->login);
 
@@ -129,8 +132,8 @@ static struct km_operation *find_operation_needing_pin(struct km_session *sessio
     return NULL;
 }
 
-/* A server says now whether the PIN is right, since that is what C_Login answers; it proves the use
- * later by itself, and the ticket that comes with the answer is not kept. */
+/* A server verifies the PIN now, because C_Login must report a wrong one. The ticket in its
+ * reply is discarded; the PIN is sent again with the operation. */
 static CK_RV log_in_context_specific(struct km_session *session, const CK_UTF8CHAR *pin,
                                      CK_ULONG pin_len)
 {
@@ -155,7 +158,7 @@ CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR
 {
     KM_SESSION(session, hSession);
     KM_REQUIRE(userType <= CKU_CONTEXT_SPECIFIC, CKR_USER_TYPE_INVALID);
-    KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD); /* no protected authentication path */
+    KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD); /* there is no protected authentication path */
     KM_REQUIRE(ulPinLen <= KM_PIN_SENT_MAX, CKR_PIN_INCORRECT);
     if (userType == CKU_CONTEXT_SPECIFIC)
         return log_in_context_specific(session, pPin, ulPinLen);
@@ -163,13 +166,13 @@ CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR
     return log_in(session->token, userType, pPin, ulPinLen);
 }
 
-/* Tokens have two users and no names for them (PKCS#11 v3.2 5.6.10). */
+/* A token has only the user and the SO, and no user names (PKCS#11 v3.2 5.6.10). */
 CK_RV C_LoginUser(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR pPin,
                   CK_ULONG ulPinLen, CK_UTF8CHAR_PTR pUsername, CK_ULONG ulUsernameLen)
 {
     (void)pUsername;
     if (ulUsernameLen != 0) {
-        KM_SESSION(session, hSession); /* its own mistakes come first */
+        KM_SESSION(session, hSession); /* errors about the session take precedence */
         (void)session;
         return CKR_ARGUMENTS_BAD;
     }

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Message-based encryption and decryption (PKCS#11 v3.2 5.9, 5.11): many messages under one key,
- * each with an IV, a tag and associated data of its own. A message is one request; its parts wait
- * until the last one, so that no text is given out before its tag was checked. An error ends the
- * message, never the process that C_Message...Init began.
+ * Message-based encryption and decryption (PKCS#11 v3.2 5.9, 5.11): several messages under one
+ * key, each with its own IV, tag and associated data. The parts of a message are buffered and
+ * sent in one request, so no plaintext is released before its tag is verified. An error ends the
+ * current message but not the operation. Runs under the session's lock.
  */
 #include "module/api/guard.h"
 #include "module/core/cipher.h"
@@ -16,7 +16,7 @@ static bool is_encrypting(const struct km_operation *op)
     return km_operation_base_kind(op) == KM_OP_ENCRYPT;
 }
 
-/* CCM's text is as long as was announced. */
+/* CCM requires the length that its parameter declares. */
 static CK_RV check_len(const struct km_operation *op, size_t announced, size_t len)
 {
     bool is_valid = len <= KM_BUFFERED_MAX && (op->mech->scheme != KM_MS_CCM || len == announced);
@@ -24,8 +24,8 @@ static CK_RV check_len(const struct km_operation *op, size_t announced, size_t l
     return is_valid ? CKR_OK : km_cipher_length_error(op);
 }
 
-/* One message. `in` without tag; op->param has the IV. The program has capacity for as many bytes.
- */
+/* Processes one message with the IV in op->param. `in` does not include the tag, and `out` has
+ * at least `len` bytes. */
 static CK_RV process_message(struct km_session *session, struct km_operation *op,
                              const struct km_message_param *param, const CK_BYTE *in, size_t len,
                              CK_BYTE *out, CK_ULONG *out_len)
@@ -54,7 +54,7 @@ static CK_RV process_message(struct km_session *session, struct km_operation *op
     return rv == CKR_ENCRYPTED_DATA_INVALID ? CKR_AEAD_DECRYPT_FAILED : rv;
 }
 
-/* The message is over, whatever came of it. */
+/* Ends the current message. Returns `rv`, or the error from preparing for the next message. */
 static CK_RV leave_message(struct km_operation *op, CK_RV rv)
 {
     CK_RV reset_rv = km_message_reset(op);
@@ -110,7 +110,7 @@ static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, con
     return CKR_OK;
 }
 
-/* The last part. Where there is no capacity, nothing has happened. */
+/* Adds the last part and processes the message. The caller has checked the size of `out`. */
 static CK_RV finish(struct km_session *session, struct km_operation *op,
                     const struct km_message_param *param, const CK_BYTE *in, CK_ULONG in_len,
                     CK_BYTE *out, CK_ULONG *out_len)
@@ -136,12 +136,12 @@ static CK_RV next(struct km_session *session, struct km_operation *op, void *par
     if (!is_last) {
         rv = !out ? CKR_OK : km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX);
         rv = rv == CKR_DATA_LEN_RANGE ? km_cipher_length_error(op) : rv;
-        *out_len = 0; /* it all comes with the last part */
+        *out_len = 0; /* all output is returned with the last part */
         return rv == CKR_OK ? rv : leave_message(op, rv);
     }
 
     rv = km_message_param_read(op, param, param_len, &given);
-    if (rv == CKR_OK && in_len > KM_BUFFERED_MAX) /* the sum must not wrap */
+    if (rv == CKR_OK && in_len > KM_BUFFERED_MAX) /* the sum below must not overflow */
         rv = km_cipher_length_error(op);
     if (rv == CKR_OK)
         rv = check_len(op, op->param->data_len, op->text.len + in_len);

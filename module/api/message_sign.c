@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Message-based signing and verifying (PKCS#11 v3.2 5.14, 5.16): many messages under one key. No
- * mechanism here takes a parameter with each message. An error ends the message, never the process
- * that C_Message...Init began.
+ * Message-based signing and verification (PKCS#11 v3.2 5.14, 5.16): several messages under one
+ * key. None of the supported mechanisms takes a per-message parameter. An error ends the current
+ * message but not the operation. Runs under the session's lock.
  */
 #include "module/api/guard.h"
 #include "module/api/sign.h"
 #include "module/core/operation_init.h"
 
-/* A call for a message: begun before, or not. */
+/* Checks that there is no parameter, and that a message is in progress exactly if `wants_begun`. */
 static CK_RV check(const struct km_operation *op, bool wants_begun, CK_ULONG param_len)
 {
     KM_REQUIRE(op->is_in_message == wants_begun,
@@ -17,7 +17,7 @@ static CK_RV check(const struct km_operation *op, bool wants_begun, CK_ULONG par
     return CKR_OK;
 }
 
-/* The message is over, whatever came of it. */
+/* Ends the current message. Returns `rv`, or the error from preparing for the next message. */
 static CK_RV leave_message(struct km_operation *op, CK_RV rv)
 {
     CK_RV reset_rv = km_message_reset(op);
@@ -32,7 +32,7 @@ static CK_RV begin(struct km_operation *op, CK_ULONG param_len)
     return CKR_OK;
 }
 
-/* A part that is not the last. */
+/* Adds a part that is not the last. */
 static CK_RV take_part(struct km_operation *op, const CK_BYTE *part, CK_ULONG len)
 {
     CK_RV rv = part || len == 0 ? km_message_add(op, part, len) : CKR_ARGUMENTS_BAD;
@@ -49,7 +49,7 @@ static CK_RV end(struct km_operation *op)
 
 /* --- signing --- */
 
-/* The message's end; a size query and too little capacity leave everything as it was. */
+/* Adds the last part and signs. A size query or a short buffer leaves the message unchanged. */
 static CK_RV sign(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                   CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)
 {

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Object management (PKCS#11 v2.40 5.7) but reading and changing attributes: attribute.c. Objects
- * with a secret or a place on the token are the servers'; the rest is session_object.c's.
+ * Creating, copying and destroying objects (PKCS#11 v2.40 5.7). The servers handle token objects
+ * and objects that contain a secret. All others are local to the module; see
+ * module/core/session_object.h. Runs under the session's lock.
  */
 
 #include "common/pkcs11/attr.h"
@@ -11,8 +12,8 @@
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
 
-/* Gives the module's own new object a handle; takes over `object`. `origin` is the key that it is
- * an alias of, or NULL. */
+/* Issues a handle for a new local object and takes ownership of `object`. `origin` is the key of
+ * which it is an alias, or NULL. */
 static CK_RV add_local_object(struct km_session *session, Kmw__Object *object,
                               const struct km_cached_object *origin, CK_OBJECT_HANDLE *ret)
 {
@@ -111,8 +112,8 @@ static CK_RV copy_local_to_token(struct km_session *session, const struct km_cac
     return rv;
 }
 
-/* Into a session object of the module's own. The value of private data on the token is in its seal.
- */
+/* Copies to a local session object. The value of a private data object on the token is sealed
+ * and must be fetched first. */
 static CK_RV copy_to_local(struct km_session *session, const struct km_cached_object *source,
                            const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
@@ -131,11 +132,12 @@ static CK_RV copy_to_local(struct km_session *session, const struct km_cached_ob
     return rv == CKR_OK ? add_local_object(session, object, NULL, ret) : rv;
 }
 
-/* A session copy of a sensitive token key is an alias: a handle and attributes of its own, while
- * each use names the key itself. So no copy outlives the key's revocation (design D5), no secret
- * travels, and none is made. OpenSSL's provider asks for such a copy in every process; a refusal
- * stays in OpenSSL's error queue there, and the first TLS handshake of the process fails of it.
- * What would make the copy another key than the original is refused. */
+/* A session copy of a sensitive token key is an alias: it has its own handle and attributes, but
+ * every request names the original key. No key material is copied, so the copy cannot outlive
+ * the key's revocation. The template may change only CKA_TOKEN, CKA_LABEL and CKA_ID.
+ *
+ * Refusing such copies is not an option. OpenSSL's provider makes one in every process, and a
+ * refusal would stay in OpenSSL's error queue and fail the first TLS handshake. */
 static CK_RV copy_as_alias(struct km_session *session, const struct km_cached_object *source,
                            Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
@@ -184,8 +186,8 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     CK_RV rv;
 
     KM_REQUIRE(phNewObject, CKR_ARGUMENTS_BAD);
-    KM_TRY(
-        km_remote_get_object(session, hObject, true /* stale: a server checks again */, &source));
+    KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
+                                &source));
     rv = km_template_from_ck(pTemplate, ulCount, &template);
     if (rv == CKR_OK) {
         rv = copy(session, source, template, phNewObject);
@@ -196,7 +198,7 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     return rv;
 }
 
-/* --- destroying, size --- */
+/* --- destruction and size --- */
 
 static CK_RV destroy_remote(struct km_session *session, const struct km_cached_object *cached)
 {
@@ -221,8 +223,8 @@ CK_RV C_DestroyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject)
     struct km_object_entry *object;
     CK_RV rv = CKR_OK;
 
-    KM_TRY(
-        km_remote_get_object(session, hObject, true /* stale: a server checks again */, &cached));
+    KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
+                                &cached));
     if (cached->is_token && !km_is_fixed_object(cached))
         rv = destroy_remote(session, cached);
     else if (!km_attr_bool(cached->object->attrs, cached->object->n_attrs, CKA_DESTROYABLE, true))
@@ -247,7 +249,7 @@ CK_RV C_GetObjectSize(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_U
     struct km_cached_object *cached = NULL;
 
     KM_REQUIRE(pulSize, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_remote_get_object(session, hObject, false /* stale */, &cached));
+    KM_TRY(km_remote_get_object(session, hObject, false /* may_be_stale */, &cached));
     *pulSize = kmw__object__get_packed_size(cached->object);
     km_cached_object_unref(cached);
     return CKR_OK;

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Functions about calls that go on by themselves (PKCS#11 v3.2 5.20, 5.21). None does here:
- * C_OpenSession refuses CKF_ASYNC_SESSION, so no function ever answers CKR_PENDING, and there is
- * never one to complete, to name or to join.
+ * Parallel and asynchronous function management (PKCS#11 v3.2 5.20, 5.21). C_OpenSession refuses
+ * CKF_ASYNC_SESSION, so no function returns CKR_PENDING and these functions only report errors.
  */
 #include "module/api/guard.h"
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Random number generation (PKCS#11 v2.40 5.16): the servers' back end makes the bytes.
+ * Random number generation (PKCS#11 v2.40 5.16). A server's back end generates the bytes. Runs
+ * under the session's lock.
  */
 #include "module/api/guard.h"
 #include "module/core/remote.h"

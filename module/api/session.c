@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Session management (PKCS#11 v3.2 5.6). Sessions live here alone: opening and closing one costs no
- * round trip.
+ * Session management (PKCS#11 v3.2 5.6). Sessions exist only in the module, so opening or
+ * closing one normally sends no request. Any thread.
  */
 #include "module/api/guard.h"
 #include "module/core/token_list.h"
@@ -26,14 +26,15 @@ CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication,
     CK_RV rv;
 
     KM_ENTER();
-    (void)
-        pApplication; /* nothing is ever notified: no function can be cancelled, no token removed */
+
+    /* Notify is never called: no function can be cancelled and no token is removable. */
+    (void)pApplication;
     (void)Notify;
     KM_REQUIRE(phSession, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(flags & CKF_SERIAL_SESSION, CKR_SESSION_PARALLEL_NOT_SUPPORTED);
     KM_REQUIRE(!(flags & CKF_ASYNC_SESSION), CKR_SESSION_ASYNC_NOT_SUPPORTED);
     KM_TRY(km_tokens_get(slotID, &token));
-    if (token->is_free) /* it may have become a token meanwhile */
+    if (token->is_free) /* the token may have been initialized meanwhile */
         KM_TRY(km_tokens_refresh(0));
 
     km_module_lock();
@@ -91,7 +92,7 @@ CK_RV C_SessionCancel(CK_SESSION_HANDLE hSession, CK_FLAGS flags)
     return CKR_OK;
 }
 
-/* No token here has validation objects, so no validation holds for what the session did last. */
+/* There are no validation objects, so no validation flag is ever set. */
 CK_RV C_GetSessionValidationFlags(CK_SESSION_HANDLE hSession, CK_SESSION_VALIDATION_FLAGS_TYPE type,
                                   CK_FLAGS *pFlags)
 {

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Signing and MACing functions (PKCS#11 v3.2 5.13). The message is hashed here where the mechanism
- * hashes, and one request carries the hash (or the message: raw mechanisms, HMAC) to the key. A
- * signature's length follows from the key, so that it is asked for capacity before it is made.
+ * Signing and MACing functions (PKCS#11 v3.2 5.13). If the mechanism includes hashing, the
+ * module hashes the message and sends only the digest; for raw mechanisms and HMAC it sends the
+ * message. The key determines the signature's length, so the buffer is checked before a request
+ * is sent. Runs under the session's lock.
  */
 #include "module/api/sign.h"
 
@@ -11,7 +12,7 @@
 #include "module/core/operation_init.h"
 #include "module/core/remote.h"
 
-/* Signs what was added. The program has capacity. */
+/* Signs the accumulated input. The caller has checked the size of `out`. */
 static CK_RV sign_accumulated(struct km_session *session, struct km_operation *op, CK_BYTE *out,
                               CK_ULONG *out_len)
 {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Slots and tokens (PKCS#11 v2.40 5.5, first key_class): what the servers said in their newest
- * list. A slot's number is the server's, so it is the same everywhere and for ever.
+ * Slot, token and mechanism information (PKCS#11 v2.40 5.5), from the latest list of tokens. The
+ * servers assign slot ids, so a token has the same id in every process and keeps it. Any thread.
  */
 #include "common/pkcs11/mech.h"
 #include "module/api/guard.h"
@@ -11,9 +11,10 @@
 
 #include <stdlib.h>
 
-#define LIST_AGE_MS \
-    1000              /* how old the list may be where a program reads one slot after the other */
-#define PIN_LEN_MIN 4 /* of the token to be, in the free slot */
+/* The maximum age of the list of tokens, so that reading all slots in turn costs one request. */
+#define LIST_AGE_MS 1000
+
+#define PIN_LEN_MIN 4 /* reported for the free slot */
 #define PIN_LEN_MAX 255
 
 CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PTR pulCount)
@@ -22,7 +23,7 @@ CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PT
     CK_ULONG capacity;
 
     KM_ENTER();
-    (void)tokenPresent; /* there is one in every slot */
+    (void)tokenPresent; /* every slot contains a token */
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
     KM_TRY(km_tokens_refresh(!pSlotList ? 0 : LIST_AGE_MS));
     capacity = *pulCount;
@@ -55,7 +56,7 @@ CK_RV C_GetSlotInfo(CK_SLOT_ID slotID, CK_SLOT_INFO *pInfo)
     return CKR_OK;
 }
 
-/* Under km_module_lock. */
+/* The caller holds the module lock. */
 static void fill_token_info(const struct km_token_entry *token, CK_TOKEN_INFO *info)
 {
     const Kmw__TokenInfo *known = token->info;
@@ -105,7 +106,7 @@ CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList
     km_mechs(&n);
     types = calloc(n, sizeof(*types));
     KM_REQUIRE(types, CKR_HOST_MEMORY);
-    km_supported_mechanisms_fetch(token, !pMechanismList /* anew */);
+    km_supported_mechanisms_fetch(token, !pMechanismList /* force_refresh */);
     n = km_supported_mechanisms_list(token, types);
     if (pMechanismList && *pulCount < n)
         rv = CKR_BUFFER_TOO_SMALL;

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_GetOperationState and C_SetOperationState (PKCS#11 v3.2 5.6), for digests. OpenSSL gives no
- * hash's inner state, so a saved state is the message so far, up to KM_DIGEST_STATE_MAX bytes: it
- * runs everywhere, and tells a program nothing that it did not say itself (a digest with a key in
- * it is not saved). The checksum finds damage; it need not stop forgery, since who can hand in
- * another state could have hashed another message.
+ * C_GetOperationState and C_SetOperationState (PKCS#11 v3.2 5.6), for digests only. OpenSSL
+ * cannot export the state of a digest, so the saved state is the input so far, up to
+ * KM_DIGEST_STATE_MAX bytes. It is portable and reveals nothing that the application did not
+ * supply; a digest that contains a key cannot be saved. The format is:
  *
- *   "KMD1", the mechanism in 8 bytes (little endian), the token's id, the message, SHA-256 of all
- * that
+ *   "KMD1" | mechanism (8 bytes, little-endian) | token id | input | SHA-256 of the preceding
+ *
+ * The checksum detects damage. It need not prevent forgery, because a forged state is equivalent
+ * to hashing a different message. Runs under the session's lock.
  */
 #include "common/pkcs11/attr.h"
 #include "module/api/digest.h"
@@ -93,13 +94,13 @@ CK_RV C_SetOperationState(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pOperationStat
     KM_REQUIRE(hEncryptionKey == CK_INVALID_HANDLE && hAuthenticationKey == CK_INVALID_HANDLE,
                CKR_KEY_NOT_NEEDED);
 
-    for (int i = 0; i < KM_OPERATIONS; i++) /* the state is the whole session's */
+    for (int i = 0; i < KM_OPERATIONS; i++) /* a restored state replaces all operations */
         km_operation_end(&session->operations[i]);
     mechanism.mechanism = km_attr_get_u64(pOperationState + 4);
     rv = km_operation_begin(session, KM_OP_DIGEST, &mechanism, CK_INVALID_HANDLE);
     KM_REQUIRE(rv != CKR_MECHANISM_INVALID, CKR_SAVED_STATE_INVALID);
     KM_TRY(rv);
-    if (ulOperationStateLen == HEADER_LEN + SUM_LEN) /* C_Digest may still follow */
+    if (ulOperationStateLen == HEADER_LEN + SUM_LEN) /* no input yet, so C_Digest is allowed */
         return CKR_OK;
 
     return km_digest_update(op, pOperationState + HEADER_LEN,

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The standard's strings: of fixed length, padded with blanks, without an end.
+ * PKCS#11 strings, which have a fixed length, are padded with blanks and have no terminator.
  */
 #ifndef KM_MODULE_API_TEXT_H
 #define KM_MODULE_API_TEXT_H
@@ -9,7 +9,7 @@
 
 #include <string.h>
 
-/* Fills `field` with `text`, cut at a character's border if it is too long (UTF-8). */
+/* Fills `field` with `text`. Text that is too long is cut at a UTF-8 character boundary. */
 static inline void km_text_pad(CK_UTF8CHAR *field, size_t size, const char *text)
 {
     size_t len = strlen(text);
@@ -23,7 +23,7 @@ static inline void km_text_pad(CK_UTF8CHAR *field, size_t size, const char *text
     memcpy(field, text, len);
 }
 
-/* Copies `field` without its padding into `ret`, which has capacity for `size` + 1. */
+/* Copies `field` without its padding to `ret`, which has `size` + 1 bytes, and terminates it. */
 static inline void km_text_trim(char *ret, const CK_UTF8CHAR *field, size_t size)
 {
     while (size > 0 && (field[size - 1] == ' ' || field[size - 1] == '\0'))

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_InitToken and the PINs (PKCS#11 v2.40 5.5, second key_class). A PIN goes into its request and
- * nowhere else.
+ * C_InitToken, C_InitPIN and C_SetPIN (PKCS#11 v2.40 5.5). The module does not keep a PIN after
+ * the request. Any thread.
  */
 #include "common/util/log.h"
 #include "module/api/guard.h"
@@ -69,15 +69,14 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
                           &reply));
     km_reply_free(reply);
     km_module_lock();
-    km_token_table.listed_ms = INT64_MIN; /* the token's flags are others now */
+    km_token_table.listed_ms = INT64_MIN; /* the token's flags have changed */
     km_module_unlock();
     return CKR_OK;
 }
 
-/* A ticket dies with the PIN that it was given for; the program stays logged in, with the ticket
- * that the answer brings. Where that fails, its sessions are public ones; the PIN is changed all
- * the same, so the call has not failed.
- */
+/* Changing a PIN invalidates its tickets, so the login continues with a new ticket. If none can
+ * be obtained, the application is logged out; C_SetPIN still succeeds, because the PIN has
+ * changed. */
 static void stay_logged_in(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__Reply *reply,
                            const CK_UTF8CHAR *pin, CK_ULONG pin_len)
 {
@@ -95,7 +94,8 @@ static void stay_logged_in(struct km_token_entry *token, CK_USER_TYPE user, cons
 
     if (rv != CKR_OK)
         km_log(KM_LOG_WARN,
-               "the PIN is changed, but logging in with it failed with 0x%lx: log in again", rv);
+               "the PIN was changed, but logging in with it failed with 0x%lx; call C_Login again",
+               rv);
 }
 
 CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulOldLen,

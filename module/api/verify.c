@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Verifying functions (PKCS#11 v3.2 5.15): here with public keys, at a server where the key is
- * secret (HMAC). C_VerifySignature... is the same operation with the signature known from the
- * beginning; a session has one of both.
+ * Verification functions (PKCS#11 v3.2 5.15). Signatures are verified in the module and MACs on
+ * a server. The C_VerifySignature functions use the same operation as the C_Verify functions but
+ * receive the signature first, so a session can have only one of the two active. Runs under the
+ * session's lock.
  */
 #include "module/api/guard.h"
 #include "module/api/sign.h"
@@ -39,9 +40,9 @@ static CK_RV verify_once(struct km_session *session, struct km_operation *op, co
     return km_verify_finish(session, op, signature, signature_len);
 }
 
-/* --- the signature comes last --- */
+/* --- C_Verify: the signature is supplied last --- */
 
-/* KM_OPERATION for one of the two styles. */
+/* As KM_OPERATION, and checks which of the two Init functions started the operation. */
 #define VERIFICATION(session, op, handle, has_it)    \
     KM_OPERATION(session, op, handle, KM_OP_VERIFY); \
     KM_REQUIRE(op->has_signature == (has_it), CKR_OPERATION_NOT_INITIALIZED)
@@ -73,7 +74,7 @@ CK_RV C_VerifyFinal(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULONG
                                       false);
 }
 
-/* --- the signature comes first --- */
+/* --- C_VerifySignature: the signature is supplied first --- */
 
 CK_RV C_VerifySignatureInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
                             CK_OBJECT_HANDLE hKey, CK_BYTE_PTR pSignature, CK_ULONG ulSignatureLen)
@@ -114,7 +115,7 @@ CK_RV C_VerifySignatureFinal(CK_SESSION_HANDLE hSession)
         op, km_verify_finish(session, op, op->signature.data, op->signature.len), false);
 }
 
-/* --- the signature brings its data --- */
+/* --- verification with data recovery --- */
 
 CK_RV C_VerifyRecoverInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
                           CK_OBJECT_HANDLE hKey)
@@ -123,7 +124,8 @@ CK_RV C_VerifyRecoverInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     return km_operation_begin(session, KM_OP_VERIFY_RECOVER, pMechanism, hKey);
 }
 
-/* A bad signature comes before a small buffer, so the data is recovered for a size query too. */
+/* An invalid signature takes precedence over a short buffer, so a size query also recovers the
+ * data. */
 static CK_RV recover(struct km_operation *op, const CK_BYTE *signature, CK_ULONG signature_len,
                      CK_BYTE *out, CK_ULONG *out_len)
 {

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_WrapKey, C_UnwrapKey and their authenticated twins (PKCS#11 v3.2 5.18.4 to 5.18.7). How long a
- * wrapped secret key is follows from its attributes, so the usual size query costs no round trip;
- * for a private key a server has to look.
+ * C_WrapKey, C_UnwrapKey and their authenticated forms (PKCS#11 v3.2 5.18.4 to 5.18.7). The
+ * length of a wrapped secret key follows from its attributes, so a size query needs no request;
+ * for a private key it does. Runs under the session's lock.
  */
 #include "common/crypto/symmetric.h"
 #include "common/pkcs11/attr.h"
@@ -18,10 +18,10 @@
 #define SEMIBLOCK 8
 #define AAD_MAX (1024u * 1024)
 
-/* An authenticated mechanism's parameter, in the form for wrapping. */
+/* The mechanism parameter of a wrap or unwrap request. */
 struct wrap_param {
     Kmw__Mechanism *param;
-    CK_BYTE *iv; /* where an IV that a server made goes; NULL: it is the program's own */
+    CK_BYTE *iv; /* receives an IV that the server generates; NULL if the application chose it */
 };
 
 static CK_RV set_aad(Kmw__Mechanism *param, const void *aad, CK_ULONG len)
@@ -36,7 +36,8 @@ static CK_RV set_aad(Kmw__Mechanism *param, const void *aad, CK_ULONG len)
     return km_param_bytes(&param->aad, aad, len) ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-/* The program's IV, or a wish for one: random, and wholly so. */
+/* Sets the application's IV, or requests a generated one. Only fully random IVs can be
+ * generated. */
 static CK_RV set_iv(struct wrap_param *w, CK_BYTE *iv, CK_ULONG len, CK_ULONG fixed_bits,
                     CK_GENERATOR_FUNCTION generator, bool is_wrap)
 {
@@ -70,7 +71,8 @@ static CK_RV read_ccm(const CK_CCM_WRAP_PARAMS *p, bool is_wrap, struct wrap_par
     return set_aad(w->param, p->pAAD, p->ulAADLen);
 }
 
-/* A parameter is told by its size: the one for encrypting is as good. */
+/* The size tells CK_GCM_WRAP_PARAMS and CK_CCM_WRAP_PARAMS from the parameters for encryption,
+ * which are accepted too. */
 static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanism, bool is_wrap,
                         struct wrap_param *w)
 {
@@ -98,7 +100,7 @@ static bool is_authenticating(const struct km_mech *mech)
 
 /* --- wrapping --- */
 
-/* Bytes of the wrapped key, or 0: a server has to say. */
+/* Returns the length in bytes of the wrapped key, or 0 if only a server can determine it. */
 static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *param,
                           const struct km_cached_object *wrapping_key,
                           const struct km_cached_object *key)

@@ -1,4 +1,8 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A growable byte buffer. It may hold plaintext, so bytes are wiped before they are released or
+ * dropped. One thread at a time uses a buffer.
+ */
 #include "module/core/buffer.h"
 
 #include "common/util/secret.h"
@@ -16,7 +20,7 @@ CK_RV km_buffer_reserve(struct km_buffer *buffer, size_t len)
 
     while (cap < buffer->len + len)
         cap *= 2;
-    grown = malloc(cap); /* no realloc: it may leave plaintext behind */
+    grown = malloc(cap); /* realloc could leave a copy of the plaintext behind */
     if (!grown)
         return CKR_HOST_MEMORY;
     if (buffer->data) {

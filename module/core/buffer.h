@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Bytes that grow; wiped when freed, since they may be plaintext.
+ * A growable byte buffer that is wiped when it is freed. A zeroed struct is an empty buffer.
  */
 #ifndef KM_MODULE_CORE_BUFFER_H
 #define KM_MODULE_CORE_BUFFER_H
@@ -12,13 +12,21 @@
 
 struct km_buffer {
     uint8_t *data;
-    size_t len, cap;
+    size_t len;
+    size_t cap;
 };
-/* CKR_HOST_MEMORY leaves the buffer as it was; CKR_DATA_LEN_RANGE when it would pass `max`. */
+
+/* Appends `len` bytes. Errors, with the buffer unchanged: CKR_DATA_LEN_RANGE if it would exceed
+ * `max` bytes, CKR_HOST_MEMORY. */
 CK_RV km_buffer_add(struct km_buffer *buffer, const void *data, size_t len, size_t max);
-/* Room for `len` bytes more behind `data` + `len`. CKR_HOST_MEMORY. */
+
+/* Makes sure that `len` more bytes fit after the current content. Errors: CKR_HOST_MEMORY. */
 CK_RV km_buffer_reserve(struct km_buffer *buffer, size_t len);
+
+/* Removes the first `len` bytes, which must exist. */
 void km_buffer_drop_front(struct km_buffer *buffer, size_t len);
+
+/* Wipes and frees the content, leaving an empty buffer. */
 void km_buffer_free(struct km_buffer *buffer);
 
 #endif

@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Bulk data under session keys that are neither sensitive nor unextractable: the round trip would
- * cost many times what the cipher does, and protects nothing, since the program may read such a
- * key. Three things stay as they are with a server: the key works only while a server has confirmed
- * it within the last second (its seal, which dies with a PIN change, a revocation or an ancestor),
- * only while its object is there (destroyed, closed session, logout), and only in its dates. A
- * strict token's keys are used by servers only. The value stays with the object's cached and is
- * wiped with it.
+ * Local encryption and decryption with session keys that are extractable and not sensitive. The
+ * application may read such a key anyway, so sending bulk data to a server would cost time and
+ * protect nothing.
+ *
+ * The restrictions of a server still apply. A key is used only if a server has confirmed its
+ * seal within the last second; a PIN change or the revocation of the key or an ancestor
+ * invalidates the seal. The object must still exist in the module. Keys with validity dates and
+ * keys of a strict token are always used on a server.
+ *
+ * The value is stored in the cached object and wiped with it. Runs under the session's lock.
  */
 #include "module/core/bulk.h"
 
@@ -37,8 +40,8 @@ static bool is_readable_session_key(const struct km_cached_object *cached)
            !has_date(cached, CKA_END_DATE);
 }
 
-/* The object that the operation began with is still that; a login that ends takes its private ones
- * along. Under km_module_lock. */
+/* True if the key has not been changed or removed since the operation began, for example by a
+ * logout. The caller holds the module lock. */
 static bool is_still_cached(const struct km_session *session, const struct km_cached_object *cached)
 {
     const struct km_object_entry *object =
@@ -47,8 +50,8 @@ static bool is_still_cached(const struct km_session *session, const struct km_ca
     return object && object->cached == cached;
 }
 
-/* One reading of the seal, which the server checks whole. `*ret` stays NULL if there is no locked
- * memory for the value. */
+/* Fetches the key's value, which also makes the server verify the seal. `*ret` stays NULL if
+ * there is no locked memory for the value. */
 static CK_RV fetch(struct km_session *session, struct km_cached_object *cached,
                    const struct km_secret **ret)
 {
@@ -67,7 +70,9 @@ static CK_RV fetch(struct km_session *session, struct km_cached_object *cached,
 
     km_reply_free_secret(reply);
     km_module_lock();
-    if (!cached->value.data) /* a key's value never changes: who reads it needs no lock */
+
+    /* The value is set only once, so readers need no lock. */
+    if (!cached->value.data)
         cached->value = km_secret_take(&value);
     if (cached->value.data && is_still_cached(session, cached)) {
         cached->value_ms = requested_ms;

@@ -1,10 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Streaming ciphers over self-contained requests. Invariant: op->param carries the IV for
- * op->text's first byte, so each chunk can be answered by any server. How a scheme chains is a row
- * of a table; those that must see the whole message (AEADs, whose text is not given out before the
- * tag was checked, key wrap, RSA) wait until the end. Lengths are known before anything is
- * computed, except where padding hides them: such a result is kept when it does not fit.
+ * Single-part and multi-part encryption and decryption. Servers keep no state between requests,
+ * so the module chains the parts: op->param always holds the IV for the first byte of op->text,
+ * and any server can process the next chunk.
+ *
+ * The table `rules` describes each mode. AEAD modes, key wrap and RSA need the whole message and
+ * are buffered until the end, so no plaintext is released before its tag is verified. The output
+ * length is known in advance unless padding hides it; in that case the result is kept until the
+ * application supplies a buffer that is large enough. Runs under the session's lock.
  */
 #include "module/core/cipher.h"
 
@@ -18,34 +21,35 @@
 
 #define BLOCK 16
 #define SEMIBLOCK 8            /* of AES key wrap */
-#define CHUNK (1024u * 1024)   /* bytes in one request; a multiple of every unit */
-#define ONCE_MAX (1024u << 20) /* bytes of a message that goes in chunks, in one call */
+#define CHUNK (1024u * 1024)   /* maximum bytes per request; a multiple of every unit */
+#define ONCE_MAX (1024u << 20) /* maximum bytes per single-part call, if it can be chunked */
 
-/* What hangs the parts of a message together. */
+/* How one part of a message determines the IV of the next. */
 enum chaining {
-    WHOLE,       /* it cannot be cut */
-    INDEPENDENT, /* each block stands alone */
+    WHOLE,       /* the message cannot be split */
+    INDEPENDENT, /* there is no IV */
     CIPHERTEXT,  /* the IV is the last block of ciphertext */
-    KEY_STREAM,  /* ... of key stream */
+    KEY_STREAM,  /* the IV is the last block of key stream */
     COUNTER,
 };
 
-/* What the result's length follows from. */
+/* How the output length follows from the input length. */
 enum output_size {
-    RSA_BLOCK, /* an RSA key's block */
+    RSA_BLOCK, /* the size of the RSA modulus */
     SAME,
-    PADDED, /* to a whole block */
+    PADDED, /* padded to a whole block */
     TAGGED,
     WRAPPED,
     WRAPPED_ZERO,
-    WRAPPED_PKCS7, /* a semiblock more, after padding */
+    WRAPPED_PKCS7, /* padded, then one more semiblock */
 };
 
 static const struct rule {
     enum chaining chaining;
-    unsigned unit; /* bytes that are worked on together */
+    unsigned unit; /* a part is a multiple of this many bytes */
     enum output_size output_size;
-    unsigned len_min, multiple; /* SAME: bytes of the message */
+    unsigned len_min;  /* SAME: the minimum length of a message */
+    unsigned multiple; /* SAME: its length is a multiple of this */
 } rules[KM_MS_COUNT] = {
     [KM_MS_ECB] = {INDEPENDENT, BLOCK, SAME, 0, BLOCK},
     [KM_MS_CBC] = {CIPHERTEXT, BLOCK, SAME, 0, BLOCK},
@@ -92,8 +96,9 @@ size_t km_cipher_ready_len(const struct km_operation *op, size_t len)
 
     if (rule->chaining == WHOLE || len == 0)
         return 0;
-    if (rule->output_size == PADDED &&
-        !is_encrypting(op)) /* the last block may be the padded one */
+
+    /* The last block may contain padding, so it is held back. */
+    if (rule->output_size == PADDED && !is_encrypting(op))
         len--;
     return len / rule->unit * rule->unit;
 }
@@ -103,7 +108,8 @@ static size_t round_up(size_t len, size_t unit)
     return (len + unit - 1) / unit * unit;
 }
 
-/* Bytes of key wrap's results. CKR_OK: `len` can be. */
+/* Computes the output length for AES key wrap. Returns false if `len` is not a valid input
+ * length. */
 static bool wrapped_len(const struct km_operation *op, size_t len, size_t *ret, bool *ret_is_exact)
 {
     enum output_size output_size = rule_of(op)->output_size;
@@ -127,7 +133,8 @@ static bool wrapped_len(const struct km_operation *op, size_t len, size_t *ret, 
     }
 }
 
-/* AEADs: the tag is behind the text; CCM's text is as long as was announced. */
+/* The same for AEAD modes. The tag follows the text, and CCM requires the length that its
+ * parameter declares. */
 static bool tagged_len(const struct km_operation *op, size_t len, size_t *ret)
 {
     size_t tag = op->param->tag_bits / 8;
@@ -188,13 +195,13 @@ void km_cipher_advance_counter(uint8_t block[BLOCK], unsigned bits, uint64_t blo
 
 /* --- key streams --- */
 
-/* Bytes of key stream that one step of the counter gives. */
+/* Returns the number of key stream bytes per counter value. */
 static size_t stream_block(const struct km_operation *op)
 {
     return op->mech->scheme == KM_MS_CHACHA20 ? 64 : BLOCK;
 }
 
-/* ChaCha20's counter: the IV's first bytes, little endian. */
+/* Returns ChaCha20's counter, which is stored little-endian in the first bytes of the IV. */
 static uint64_t chacha_counter(const struct km_operation *op)
 {
     uint64_t n = 0;
@@ -204,8 +211,9 @@ static uint64_t chacha_counter(const struct km_operation *op)
     return n;
 }
 
-/* Whether `len` more bytes can be had without giving key stream twice: AES-CTR's counter may wrap
- * but not come around, ChaCha20's must not wrap (RFC 8439 2.4). */
+/* True if `len` more bytes can be processed without reusing key stream. The counter of AES-CTR
+ * may wrap but must not reach its initial value again; that of ChaCha20 must not wrap (RFC 8439
+ * 2.4). */
 static bool has_key_stream(const struct km_operation *op, size_t len)
 {
     unsigned bits = op->param->counter_bits;
@@ -216,7 +224,7 @@ static bool has_key_stream(const struct km_operation *op, size_t len)
         return true;
 
     limit = bits >= 64 ? UINT64_MAX : UINT64_C(1) << bits;
-    if (op->mech->scheme == KM_MS_CHACHA20) /* from the counter that the message began with */
+    if (op->mech->scheme == KM_MS_CHACHA20) /* subtract the initial counter */
         limit -= (chacha_counter(op) - op->blocks) & (bits >= 64 ? UINT64_MAX : limit - 1);
     return op->blocks <= limit && blocks <= limit - op->blocks;
 }
@@ -240,7 +248,7 @@ static void advance_key_stream(struct km_operation *op, size_t len)
         op->param->iv.data[i] = (uint8_t)n;
 }
 
-/* The IV of what follows `in`, whose other side is `out`. */
+/* Sets the IV for the data that follows `in`. `out` is the result of processing `in`. */
 static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t *out, size_t len)
 {
     const uint8_t *ciphertext = is_encrypting(op) ? out : in;
@@ -264,7 +272,8 @@ static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t
     }
 }
 
-/* What a server, or the key's value if it is here, makes of `len` bytes; into the empty `ret`. */
+/* Processes `len` bytes, locally if bulk.c permits and otherwise on a server. `ret` must be
+ * empty. */
 static CK_RV compute(struct km_session *session, struct km_operation *op, const uint8_t *in,
                      size_t len, bool is_part, struct km_buffer *ret)
 {
@@ -288,8 +297,8 @@ static CK_RV compute(struct km_session *session, struct km_operation *op, const 
     return rv;
 }
 
-/* One request. A part that begins inside a block of key stream is sent behind as many zero bytes,
- * and what they copy_attribute is dropped. */
+/* Processes one chunk and appends the result to `out`. If the chunk starts inside a block of key
+ * stream, it is prefixed with zero bytes up to that offset and their output is dropped. */
 static CK_RV process_chunk(struct km_session *session, struct km_operation *op, const uint8_t *in,
                            size_t len, bool is_part, struct km_buffer *out)
 {
@@ -310,8 +319,7 @@ static CK_RV process_chunk(struct km_session *session, struct km_operation *op, 
     if (rv != CKR_OK)
         goto out;
 
-    /* A part gives as many bytes as it has; what a server says otherwise must not be trusted with
-     * the chaining. */
+    /* The output of a part must be as long as its input, because the next IV is read from it. */
     rv = CKR_DEVICE_ERROR;
     if (result.len < skip || (is_part && result.len != skip + len))
         goto out;
@@ -339,8 +347,9 @@ static bool are_disjoint(const uint8_t *a, size_t a_len, const uint8_t *b, size_
     return (uintptr_t)a + a_len <= (uintptr_t)b || (uintptr_t)b + b_len <= (uintptr_t)a;
 }
 
-/* From the program's memory into the program's memory, where the key's value is here and the
- * result's length is exact: `capacity`. `*ret_done` false: not this way. */
+/* Processes data locally without intermediate buffers. This requires a local key, disjoint
+ * buffers and an output length, `capacity`, that is known exactly. Otherwise it sets `*ret_done`
+ * to false and does nothing. */
 static CK_RV process_direct(struct km_session *session, struct km_operation *op, const uint8_t *in,
                             size_t len, bool is_last, uint8_t *out, size_t capacity, bool *ret_done)
 {
@@ -365,7 +374,7 @@ static CK_RV process_direct(struct km_session *session, struct km_operation *op,
     return CKR_OK;
 }
 
-/* Works on `len` bytes; `is_last`: nothing follows. */
+/* Processes `len` bytes and appends the result to `out`. `is_last` marks the end of the message. */
 static CK_RV process(struct km_session *session, struct km_operation *op, const uint8_t *in,
                      size_t len, bool is_last, struct km_buffer *out)
 {
@@ -383,8 +392,8 @@ static CK_RV process(struct km_session *session, struct km_operation *op, const 
     return process_chunk(session, op, in, len, !is_last, out);
 }
 
-/* Everything that waits is the end of the message. Keeps the result in the operation until it fits.
- */
+/* Processes the rest of the message. The result stays in the operation until `out` is large
+ * enough. */
 static CK_RV finish(struct km_session *session, struct km_operation *op, const uint8_t *in,
                     size_t len, CK_BYTE *out, CK_ULONG *out_len)
 {
@@ -418,11 +427,12 @@ CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const 
     if (op->is_multipart)
         return km_operation_complete_call(op, rv, false);
 
-    rv = CKR_ARGUMENTS_BAD;
-    if (out_len && (in || in_len == 0))
-        rv = in_len <= (is_whole(op) ? KM_BUFFERED_MAX : ONCE_MAX)
-                 ? finish(session, op, in, in_len, out, out_len)
-                 : km_cipher_length_error(op);
+    if (!out_len || (!in && in_len > 0))
+        rv = CKR_ARGUMENTS_BAD;
+    else if (in_len > (is_whole(op) ? KM_BUFFERED_MAX : ONCE_MAX))
+        rv = km_cipher_length_error(op);
+    else
+        rv = finish(session, op, in, in_len, out, out_len);
     return km_operation_complete_call(op, rv, !out);
 }
 

@@ -1,33 +1,39 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encryption and decryption of a message in parts, the same for both directions: what can be worked
- * on goes to a server in chunks that are chained by their IV, the rest waits in the operation
- * (design D4). Under the session's lock.
+ * Encryption and decryption of a message in one or several parts. Complete blocks are processed
+ * at once and the remainder is buffered in the operation. The caller holds the session's lock.
  */
 #ifndef KM_MODULE_CORE_CIPHER_H
 #define KM_MODULE_CORE_CIPHER_H
 
 #include "module/core/handle.h"
 
-/* C_Encrypt and C_Decrypt after the session's checks. Settles the operation. */
+/* Implements C_Encrypt and C_Decrypt for an active operation. Like the next two functions, it
+ * ends the operation when the standard requires that (km_operation_complete_call). */
 CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
                      CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len);
-/* C_EncryptUpdate and C_DecryptUpdate. */
+
+/* Implements C_EncryptUpdate and C_DecryptUpdate. */
 CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
                        CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len);
-/* C_EncryptFinal and C_DecryptFinal. */
+
+/* Implements C_EncryptFinal and C_DecryptFinal. */
 CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BYTE *out,
                       CK_ULONG *out_len);
 
-/* How many of `len` waiting bytes can be worked on before the last part is known. */
+/* Returns how many of `len` buffered bytes can be processed before the end of the message is
+ * known. */
 size_t km_cipher_ready_len(const struct km_operation *op, size_t len);
-/* Bytes that the last `len` bytes copy_attribute; an upper bound where `*ret_is_exact` is false.
- * CKR_DATA_LEN_RANGE, CKR_ENCRYPTED_DATA_LEN_RANGE. */
+
+/* Computes the output length for the final `len` bytes of a message. It is only an upper bound
+ * if `*ret_is_exact` is false. Errors: km_cipher_length_error. */
 CK_RV km_cipher_last_len(const struct km_operation *op, size_t len, size_t *ret,
                          bool *ret_is_exact);
-/* What a text of the wrong length is called: CKR_DATA_LEN_RANGE or CKR_ENCRYPTED_DATA_LEN_RANGE. */
+
+/* Returns CKR_DATA_LEN_RANGE when encrypting and CKR_ENCRYPTED_DATA_LEN_RANGE when decrypting. */
 CK_RV km_cipher_length_error(const struct km_operation *op);
-/* Moves a counter block on by `blocks`, in its low `bits`. */
+
+/* Adds `blocks` to the big-endian counter in the low `bits` bits of `block`, wrapping around. */
 void km_cipher_advance_counter(uint8_t block[16], unsigned bits, uint64_t blocks);
 
 #endif

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects without a store. Each is known by an id that is made of its class and number, so that it
- * keeps its handle; its cached is all there is of it. There are no hardware features and no
- * validations, so a search for them finds none. Any thread.
+ * Builds profile and mechanism objects on demand. An object's id consists of its class and
+ * number, so it keeps its handle across searches. There are no hardware feature or validation
+ * objects. Any thread.
  */
 #include "module/core/fixed_object.h"
 
@@ -39,7 +39,7 @@ static bool add(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data, s
 
     memcpy(attr->value.data, data, len);
     attr->value.len = len;
-    object->attrs[object->n_attrs++] = attr; /* new_object() has capacity for all */
+    object->attrs[object->n_attrs++] = attr; /* new_object allocates enough entries */
     return true;
 }
 
@@ -56,7 +56,7 @@ static bool add_bool(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, bool value)
     return add(object, type, &(uint8_t){value}, 1);
 }
 
-/* Profiles are storage objects, mechanisms are not. */
+/* Profiles are storage objects and have their attributes; mechanism objects are not. */
 static bool add_attributes(Kmw__Object *object, CK_OBJECT_CLASS class, CK_ULONG number)
 {
     char unique[64];

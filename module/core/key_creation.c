@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the functions that make keys from keys share.
+ * Helpers for deriving, wrapping, unwrapping and encapsulating keys. They run under the
+ * session's lock.
  */
 #include "module/core/key_creation.h"
 
@@ -25,15 +26,14 @@ CK_RV km_input_key_init(struct km_session *session, CK_OBJECT_HANDLE handle, CK_
                         CK_ATTRIBUTE_TYPE needs, struct km_input_key *ret)
 {
     static const Kmw__Template unchanged = KMW__TEMPLATE__INIT;
-    CK_RV rv = km_remote_get_object(session, handle, true /* stale: a server checks again */,
-                                    &ret->cached);
+    CK_RV rv = km_remote_get_object(session, handle,
+                                    true /* may_be_stale: the server checks again */, &ret->cached);
 
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, invalid);
     KM_TRY(rv);
     KM_REQUIRE(ret->cached->key_type != KM_KEY_TYPE_ANY, invalid);
 
-    /* What a session copy of a sensitive key gave up, the servers do not know: they see the key
-     * itself. */
+    /* The server sees only the original key, so the restrictions of an alias are enforced here. */
     if (ret->cached->is_alias &&
         !km_attr_bool(ret->cached->object->attrs, ret->cached->object->n_attrs, needs, false))
         return needs == CKA_EXTRACTABLE ? CKR_KEY_UNEXTRACTABLE : CKR_KEY_FUNCTION_NOT_PERMITTED;
@@ -67,8 +67,8 @@ CK_RV km_key_creation_call(struct km_session *session, Kmw__Request *request, bo
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
-    for (size_t i = 0; i < n && n > 1;
-         i++) /* PKCS#11 v3.2 6.42.9: nobody should take a key for made that was not */
+    /* After a failure no handle may look valid (PKCS#11 v3.2 6.42.9). */
+    for (size_t i = 0; i < n && n > 1; i++)
         *ret[i] = CK_INVALID_HANDLE;
     rv = km_remote_call(session->token, request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                         KMW__REPLY__RESULT_OBJECTS, &reply);

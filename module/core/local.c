@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Computations with public data. The library context is the module's own even where OpenSSL is
- * shared with the host, so that a host whose OpenSSL loads this module as a provider cannot recurse
- * into it. Algorithms are fetched once. No state after km_local_init.
+ * Digests and public-key operations, computed in the application's process. The module has its
+ * own OpenSSL library context even if it shares the library with the application, so that an
+ * OpenSSL provider that loads this module cannot be called back from it. Algorithms are fetched
+ * once and are read-only afterwards. Any thread.
  */
 #include "module/core/local.h"
 
@@ -46,8 +47,10 @@ OSSL_LIB_CTX *km_local_context(void)
 const struct km_symmetric *km_local_symmetric(void)
 {
     static struct km_symmetric ciphers;
-    static bool
-        is_open; /* under km_module_lock; not at C_Initialize, since few programs get here */
+
+    /* Protected by the module lock. Few applications need the ciphers, so they are fetched on
+     * first use. */
+    static bool is_open;
     bool is_ready;
 
     km_module_lock();
@@ -187,7 +190,6 @@ static bool set_padding(EVP_PKEY_CTX *ctx, const struct km_operation *op)
 static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t signature_len)
 {
     size_t hash_len = 0;
-
     size_t block_len = km_local_block_len(op);
 
     if (op->mech->scheme != KM_MS_ECDSA) /* km_ecdsa_verify checks the length */
@@ -199,8 +201,8 @@ static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t
     return CKR_OK;
 }
 
-/* For CKM_RSA_X_509: the number as long as the modulus, malloc'ed. NULL for others, whose data is
- * what it is. */
+/* For CKM_RSA_X_509, returns a malloc'ed copy of `data` that is left-padded with zeros to the
+ * size of the modulus. For other mechanisms it leaves `*ret` unchanged. */
 static CK_RV pad_raw_input(const struct km_operation *op, const uint8_t *data, size_t len,
                            uint8_t **ret)
 {
@@ -303,7 +305,8 @@ CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_
     if (km_rsa_set_label(ctx, &op->param->label) != CKR_OK)
         goto out;
 
-    rv = number ? CKR_DATA_INVALID /* not less than the modulus */ : CKR_DATA_LEN_RANGE;
+    /* Raw RSA fails if the input is not less than the modulus, padded RSA if it is too long. */
+    rv = number ? CKR_DATA_INVALID : CKR_DATA_LEN_RANGE;
     if (EVP_PKEY_encrypt(ctx, out, &out_len, data ? data : (const uint8_t *)"", len) != 1)
         goto out;
 

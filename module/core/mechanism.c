@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A program's mechanism in wire form: one reader for each kind of parameter (enum km_mech_param),
- * each of which checks every pointer, length and value before anything is sent. No state; any
- * thread.
+ * Converts the application's mechanism parameter to the wire form. There is one reader for each
+ * kind of parameter (enum km_mech_param), and it checks every pointer, length and value before
+ * anything is sent. No state; any thread.
  */
 #include "module/core/mechanism.h"
 
@@ -16,11 +16,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define PARAM_MAX 256 /* bytes of the largest parameter's structure, and capacity for more */
-#define NONCE_MAX 128 /* bytes: what OpenSSL takes for GCM */
+#define PARAM_MAX 256          /* bytes; more than the largest parameter structure */
+#define NONCE_MAX 128          /* bytes; OpenSSL's limit for GCM */
 #define AAD_MAX (1024u * 1024) /* bytes of associated data */
 
-/* Nonce and associated data of every AEAD. */
+/* Reads the nonce and the associated data of an AEAD mode. */
 static CK_RV read_aead(const void *nonce, CK_ULONG nonce_len, const void *aad, CK_ULONG aad_len,
                        Kmw__Mechanism *param)
 {
@@ -38,10 +38,12 @@ static CK_RV read_gcm(const struct km_mech *mech, const void *p, Kmw__Mechanism 
     const CK_GCM_PARAMS *gcm = p;
 
     KM_REQUIRE(km_symmetric_is_gcm_tag(gcm->ulTagBits), CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(mech->scheme != KM_MS_GMAC || gcm->ulAADLen == 0,
-               CKR_MECHANISM_PARAM_INVALID); /* it is the data */
-    KM_REQUIRE(mech->scheme != KM_MS_GMAC || gcm->ulTagBits >= 96,
-               CKR_MECHANISM_PARAM_INVALID); /* nothing else protects them */
+
+    /* GMAC takes its data from the operation, not from the parameter. */
+    KM_REQUIRE(mech->scheme != KM_MS_GMAC || gcm->ulAADLen == 0, CKR_MECHANISM_PARAM_INVALID);
+
+    /* The tag is GMAC's only protection, so short ones are refused. */
+    KM_REQUIRE(mech->scheme != KM_MS_GMAC || gcm->ulTagBits >= 96, CKR_MECHANISM_PARAM_INVALID);
     param->tag_bits = gcm->ulTagBits;
     return read_aead(gcm->pIv, gcm->ulIvLen, gcm->pAAD, gcm->ulAADLen, param);
 }
@@ -56,7 +58,7 @@ static CK_RV read_ccm(const struct km_mech *mech, const void *p, Kmw__Mechanism 
                CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(ccm->ulDataLen <= KM_BUFFERED_MAX, CKR_MECHANISM_PARAM_INVALID);
 
-    /* RFC 3610 2.1: the length is told in 15 - nonce bytes */
+    /* The data length must fit in 15 - ulNonceLen bytes (RFC 3610 2.1). */
     KM_REQUIRE(ccm->ulDataLen >> (8 * (15 - ccm->ulNonceLen) - 1) >> 1 == 0,
                CKR_MECHANISM_PARAM_INVALID);
     param->tag_bits = 8 * ccm->ulMACLen;
@@ -71,14 +73,14 @@ static CK_RV read_chacha20_poly1305(const struct km_mech *mech, const void *p,
 
     (void)mech;
 
-    /* The standard counts this nonce in bits, programs (SunPKCS11, NSS) in bytes. */
+    /* The standard gives this length in bits, but SunPKCS11 and NSS give it in bytes. */
     KM_REQUIRE(chacha->ulNonceLen == 12 || chacha->ulNonceLen == 96, CKR_MECHANISM_PARAM_INVALID);
     param->tag_bits = 128;
     return read_aead(chacha->pNonce, 12, chacha->pAAD, chacha->ulAADLen, param);
 }
 
-/* OpenSSL's IV: the counter, little endian, then the nonce; 16 bytes in both forms (RFC 8439, and
- * as published). */
+/* Builds OpenSSL's IV: the little-endian counter, then the nonce. That is 16 bytes in both RFC
+ * 8439 and the original ChaCha20. */
 static CK_RV read_chacha20(const struct km_mech *mech, const void *p, Kmw__Mechanism *param)
 {
     const CK_CHACHA20_PARAMS *chacha = p;
@@ -131,7 +133,12 @@ static CK_RV read_pss(const struct km_mech *mech, const void *p, Kmw__Mechanism 
 
 static CK_RV read_iv(const struct km_mech *mech, const void *iv, Kmw__Mechanism *param)
 {
-    size_t len = mech->param == KM_MP_IV16 ? 16 : mech->param == KM_MP_IV8 ? 8 : 4;
+    size_t len = 4;
+
+    if (mech->param == KM_MP_IV16)
+        len = 16;
+    else if (mech->param == KM_MP_IV8)
+        len = 8;
 
     return km_param_bytes(&param->iv, iv, len) ? CKR_OK : CKR_HOST_MEMORY;
 }
@@ -152,8 +159,8 @@ static CK_RV read_eddsa(const struct km_mech *mech, const void *p, Kmw__Mechanis
 
 static CK_RV read_context(const struct km_mech *mech, const void *p, Kmw__Mechanism *param)
 {
-    const CK_SIGN_ADDITIONAL_CONTEXT *context =
-        p; /* CK_HASH_SIGN_ADDITIONAL_CONTEXT begins like it */
+    /* CK_HASH_SIGN_ADDITIONAL_CONTEXT starts with the same fields. */
+    const CK_SIGN_ADDITIONAL_CONTEXT *context = p;
 
     KM_REQUIRE(context->hedgeVariant <= CKH_DETERMINISTIC_REQUIRED, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(context->ulContextLen <= KM_CONTEXT_MAX, CKR_MECHANISM_PARAM_INVALID);
@@ -166,7 +173,7 @@ static CK_RV read_context(const struct km_mech *mech, const void *p, Kmw__Mechan
                : CKR_HOST_MEMORY;
 }
 
-/* The parameter's size and its reader; a kind without a reader takes none. */
+/* The size and the reader of each kind of parameter. Without a reader, only the size is checked. */
 static const struct reader {
     size_t len;
     CK_RV (*read)(const struct km_mech *mech, const void *p, Kmw__Mechanism *param);
@@ -205,7 +212,8 @@ static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanis
 {
     const struct reader *reader = &readers[mech->param];
 
-    _Alignas(max_align_t) uint8_t aligned[PARAM_MAX]; /* a program's structure may lie anywhere */
+    /* The application's structure may be misaligned. */
+    _Alignas(max_align_t) uint8_t aligned[PARAM_MAX];
 
     if (reader->is_optional && mechanism->ulParameterLen == 0 && !mechanism->pParameter)
         return CKR_OK;

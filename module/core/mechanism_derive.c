@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parameters of the mechanisms that make keys from keys, or from a password. Handles in them are
- * resolved by the caller, who has the session. No state; any thread.
+ * Readers for the parameters of key derivation and key wrapping mechanisms. Key handles inside a
+ * parameter are left to the caller, which has the session. No state; any thread.
  */
 #include "module/core/mechanism.h"
 
@@ -11,7 +11,7 @@
 #include <string.h>
 
 #define POINT_MAX 512
-#define DATA_MAX 65536 /* bytes of shared data, info, salt */
+#define DATA_MAX 65536 /* bytes of shared data, info or salt */
 #define PARTS_MAX 64   /* data parameters of SP 800-108 */
 #define PASSWORD_MAX 4096
 
@@ -29,7 +29,7 @@ bool km_param_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
     return true;
 }
 
-/* Optional bytes of a program's. */
+/* Copies an optional byte string of at most `max` bytes from the application. */
 static CK_RV read_bytes(const void *data, CK_ULONG len, size_t max, ProtobufCBinaryData *ret)
 {
     KM_REQUIRE(data || len == 0, CKR_MECHANISM_PARAM_INVALID);
@@ -90,7 +90,7 @@ static CK_RV read_part(const CK_PRF_DATA_PARAM *from, Kmw__KdfPart *to)
                    : CKR_MECHANISM_PARAM_INVALID;
     case CK_SP800_108_ITERATION_VARIABLE:
         if (!from->pValue && from->ulValueLen == 0)
-            return CKR_OK; /* feedback and double pipeline: the block before */
+            return CKR_OK; /* feedback and double pipeline modes use the previous block */
         break;
     case CK_SP800_108_COUNTER:
         break;
@@ -141,8 +141,8 @@ CK_RV km_read_sp800_feedback(const struct km_mech *mech, const void *p, Kmw__Mec
     return read_parts(kdf->pDataParams, kdf->ulNumberOfDataParams, param);
 }
 
-/* Version 2.40 has the password's length behind a pointer, by a mistake; later versions have the
- * length itself in the same place. No pointer is that small. */
+/* PKCS#11 v2.40 declares ulPasswordLen as a pointer by mistake; later versions store the length
+ * itself in the same place. A value above PASSWORD_MAX is taken to be the pointer. */
 CK_RV km_read_pbkdf2(const struct km_mech *mech, const void *p, Kmw__Mechanism *param)
 {
     const CK_PKCS5_PBKD2_PARAMS2 *kdf = p;
@@ -195,15 +195,15 @@ CK_RV km_read_rsa_aes(const struct km_mech *mech, const void *p, Kmw__Mechanism 
     return km_read_oaep(mech, wrap->pOAEPParams, param);
 }
 
-/* For CKM_RSA_PKCS_OAEP itself, and for CKM_RSA_AES_KEY_WRAP, which has it inside. */
+/* Reads the parameter of CKM_RSA_PKCS_OAEP, which CKM_RSA_AES_KEY_WRAP also contains. */
 CK_RV km_read_oaep(const struct km_mech *mech, const void *p, Kmw__Mechanism *param)
 {
     const CK_RSA_PKCS_OAEP_PARAMS *oaep = p;
 
     (void)mech;
 
-    /* pkcs11-provider 1.0 leaves both 0 when its user names no hash, meaning the defaults of RFC
-     * 8017 A.2.1. */
+    /* pkcs11-provider 1.0 leaves both fields 0 if no hash was specified, which means the
+     * defaults of RFC 8017 A.2.1. */
     bool is_default = oaep->hashAlg == 0 && oaep->mgf == 0;
     CK_MECHANISM_TYPE hash = is_default ? CKM_SHA_1 : oaep->hashAlg;
     CK_RSA_PKCS_MGF_TYPE mgf = is_default ? CKG_MGF1_SHA1 : oaep->mgf;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parameters of messages: one reader for each AEAD, and the generators of IVs (PKCS#11
- * v3.2 6.13.3). A random part has at least RANDOM_BITS_MIN bits, so that it does not come twice
- * within one key's life; a counter starts at 0 with each C_MessageEncryptInit, as the standard
- * says, and never comes around.
+ * Reads the per-message parameter of each AEAD mode and generates IVs (PKCS#11 v3.2 6.13.3). A
+ * random IV has at least RANDOM_BITS_MIN random bits, to make a repetition unlikely. A counter
+ * starts at 0 with each C_MessageEncryptInit, as the standard requires, and never wraps. Runs
+ * under the session's lock.
  */
 #include "module/core/message_param.h"
 
@@ -40,7 +40,7 @@ static CK_RV read_ccm(const void *p, struct km_message_param *ret)
     KM_REQUIRE(ccm->ulNonceLen >= 7 && ccm->ulNonceLen <= 13, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(ccm->ulDataLen <= KM_BUFFERED_MAX, CKR_MECHANISM_PARAM_INVALID);
 
-    /* RFC 3610 2.1: the length is told in 15 - nonce bytes */
+    /* The data length must fit in 15 - ulNonceLen bytes (RFC 3610 2.1). */
     KM_REQUIRE(ccm->ulDataLen >> (8 * (15 - ccm->ulNonceLen) - 1) >> 1 == 0,
                CKR_MECHANISM_PARAM_INVALID);
     *ret = (struct km_message_param){.iv = ccm->pNonce,
@@ -57,7 +57,7 @@ static CK_RV read_chacha20_poly1305(const void *p, struct km_message_param *ret)
 {
     const CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS *chacha = p;
 
-    /* The standard counts this nonce in bits, programs in bytes. */
+    /* The standard gives this length in bits, but applications give it in bytes. */
     KM_REQUIRE(chacha->ulNonceLen == 12 || chacha->ulNonceLen == 96, CKR_MECHANISM_PARAM_INVALID);
     *ret = (struct km_message_param){.iv = chacha->pNonce,
                                      .iv_len = 12,
@@ -108,9 +108,9 @@ CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK
     return CKR_OK;
 }
 
-/* --- generators --- */
+/* --- IV generation --- */
 
-/* The last `bits` bits of the IV from `source`. */
+/* Replaces the last `bits` bits of `iv` with those of `source`. */
 static void put_tail(uint8_t *iv, const uint8_t *source, size_t len, size_t bits)
 {
     for (size_t i = 0; i < len && bits > 0; i++) {
@@ -121,7 +121,7 @@ static void put_tail(uint8_t *iv, const uint8_t *source, size_t len, size_t bits
     }
 }
 
-/* The counter's value as the last bytes of an IV, and the counter moved on. */
+/* Writes the message counter to `ret` as a big-endian number of `len` bytes, and increments it. */
 static CK_RV next_count(struct km_operation *op, uint8_t *ret, size_t len, size_t bits)
 {
     uint64_t count = op->messages;
@@ -135,8 +135,8 @@ static CK_RV next_count(struct km_operation *op, uint8_t *ret, size_t len, size_
     return CKR_OK;
 }
 
-/* The counter xored with what the program passed with the first message. It must not pass anything
- * else later; but the last IV, which was given back in the same place, is as good. */
+/* XORs the counter with the IV that the application passed for the first message. Later input is
+ * ignored, because the application's buffer then holds the previous generated IV. */
 static CK_RV xor_count(struct km_operation *op, uint8_t *iv, size_t len, size_t bits)
 {
     uint8_t count[IV_MAX];

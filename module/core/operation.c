@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * State of active operations: begun in begin.c, ended here by one rule. What is done with a message
- * in between is in sign.c, verify.c, cipher.c and digest.c. Under the session's lock.
+ * The state of active cryptographic operations. operation_init.c starts an operation; this file
+ * accumulates its input and decides when it ends. Runs under the session's lock.
  */
 #include "module/core/operation.h"
 
@@ -76,7 +76,7 @@ CK_RV km_copy_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_l
     return CKR_OK;
 }
 
-/* --- messages --- */
+/* --- input data --- */
 
 CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len)
 {
@@ -102,7 +102,9 @@ CK_RV km_message_reset(struct km_operation *op)
 {
     km_buffer_free(&op->text);
     km_secret_free(&op->pin);
-    op->has_pin = op->is_multipart = op->is_in_message = false;
+    op->has_pin = false;
+    op->is_multipart = false;
+    op->is_in_message = false;
     if (op->digest && EVP_DigestInit_ex2(op->digest, NULL, NULL) != 1)
         return CKR_FUNCTION_FAILED;
 

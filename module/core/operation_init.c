@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_xxxInit: one set of checks for all kinds of operations. Under the session's lock.
+ * Starts an operation. The same checks apply to all kinds. For an operation that is computed
+ * locally, this file also checks the key's dates and state, which a server would check
+ * otherwise. Runs under the session's lock.
  */
 #include "module/core/operation_init.h"
 
@@ -49,7 +51,7 @@ static const ProtobufCBinaryData *date_of(const struct km_cached_object *key,
     return attr ? &attr->value : NULL;
 }
 
-/* CKA_START_DATE and CKA_END_DATE, where no server looks at them. */
+/* Checks CKA_START_DATE and CKA_END_DATE. */
 static bool is_within_validity_period(const struct km_cached_object *key,
                                       enum km_operation_kind kind)
 {
@@ -59,8 +61,8 @@ static bool is_within_validity_period(const struct km_cached_object *key,
                                    (uint64_t)time(NULL) * 1000, applies_protection);
 }
 
-/* The key's state (SP 800-57 part 1, 7), where no server looks at it; what is known of it is a
- * second old at most. */
+/* Checks the key's state (NIST SP 800-57 part 1, section 7). The cached state is at most
+ * KM_CACHE_VALID_MS old. */
 static CK_RV check_state(const struct km_cached_object *key, enum km_operation_kind kind)
 {
     bool is_allowed = key->object->state == KMW__KEY_STATE__KEY_ACTIVE ||
@@ -78,7 +80,8 @@ static CK_RV prepare_digest(struct km_operation *op, const CK_MECHANISM *mechani
     return km_local_digest(op->mech->md, &op->digest);
 }
 
-/* An AEAD's parameter comes with each message; here there may be one of the right size, or none. */
+/* Message-based encryption takes its parameter with each message. Here the parameter must be
+ * absent or have the right size. */
 static CK_RV prepare_param(struct km_operation *op, const CK_MECHANISM *mechanism)
 {
     if (op->kind == KM_OP_MESSAGE_ENCRYPT || op->kind == KM_OP_MESSAGE_DECRYPT)
@@ -113,10 +116,10 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
                                  CKA_ALWAYS_AUTHENTICATE, false);
     KM_REQUIRE(!is_local || is_within_validity_period(op->key, row->base_kind),
                CKR_KEY_FUNCTION_NOT_PERMITTED);
-    if (is_local)
+    if (is_local) {
         KM_TRY(check_state(op->key, row->base_kind));
-    if (is_local)
         KM_TRY(km_local_public_key(op->key, &op->public_key));
+    }
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
         KM_TRY(km_local_check_param(op));
     if (is_signature && op->mech->digest != CK_UNAVAILABLE_INFORMATION)
@@ -131,8 +134,8 @@ CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind
     CK_RV rv;
 
     if (!mechanism) {
-        KM_REQUIRE(op->is_active,
-                   CKR_ARGUMENTS_BAD); /* as before v3.0, where it never meant anything */
+        /* With nothing to cancel, a NULL mechanism is an error, as it was before v3.0. */
+        KM_REQUIRE(op->is_active, CKR_ARGUMENTS_BAD);
         km_operation_end(op);
         return CKR_OK;
     }

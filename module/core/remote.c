@@ -1,8 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests and what comes back. Invariant of changes: a number is used for one request only, and
- * `acked` passes it when its caller has got an answer or given up, so a server keeps at most a
- * window of results for this process. Any thread; waits without km_module_lock.
+ * Sends the module's requests: attaches the login ticket, numbers changes, and caches the
+ * objects in the replies.
+ *
+ * Each change gets a number that is used only once, so that a server can recognize a retry (Raft
+ * dissertation 6.3). `acked` passes a number when its caller has a reply or has given up; the
+ * servers therefore keep at most one window of results for this process. Any thread; the module
+ * lock is not held while waiting.
  */
 #include "module/core/remote.h"
 
@@ -17,6 +21,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define WINDOW_MAX 256
 
@@ -25,13 +30,15 @@ struct km_client *km_remote_client;
 static struct {
     pthread_mutex_t lock;
     pthread_cond_t changed;
-    uint64_t session; /* 0: not registered in this process */
-    uint64_t history; /* in which `session` was registered */
+    uint64_t session; /* from ClientRegister; 0 if this process is not registered */
+    uint64_t history; /* the history in which `session` was registered */
     uint32_t window;
-    int64_t ttl_ms, used_ms;
-    uint64_t next, acked;
+    int64_t ttl_ms;
+    int64_t used_ms;
+    uint64_t next;
+    uint64_t acked;
     bool is_registering;
-    bool is_done[WINDOW_MAX]; /* of the numbers above `acked`, by number % WINDOW_MAX */
+    bool is_done[WINDOW_MAX]; /* for the numbers above `acked`, indexed by number % WINDOW_MAX */
 } changes = {.lock = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
 
 void km_remote_after_fork(void)
@@ -63,20 +70,22 @@ Kmw__Key km_remote_key(const struct km_cached_object *cached)
 
 /* --- one request --- */
 
-/* The refusals that a person should hear of; the others are everyday answers. */
+/* Chooses the log level for a server's error. Errors that are routine in PKCS#11 are only
+ * informational. */
 static enum km_log_level level_of(CK_RV rv, bool is_change)
 {
     switch (rv) {
-    case CKR_FUNCTION_REJECTED: /* a certificate of another role; in a change, a session that a new
-                                   one replaces */
+    /* For a change, this means an expired registration, which is renewed. Otherwise the
+     * certificate has the wrong role. */
+    case CKR_FUNCTION_REJECTED:
         return is_change ? KM_LOG_INFO : KM_LOG_WARN;
     case CKR_DEVICE_ERROR:
     case CKR_DEVICE_MEMORY:
     case CKR_FUNCTION_FAILED:
     case CKR_GENERAL_ERROR:
     case CKR_ACTION_PROHIBITED:
-    case CKR_KEY_FUNCTION_NOT_PERMITTED: /* the module looks at attributes itself: this is dates and
-                                            states */
+    /* The module checks usage attributes itself, so the cause is the key's dates or state. */
+    case CKR_KEY_FUNCTION_NOT_PERMITTED:
     case CKR_PIN_LOCKED:
         return KM_LOG_WARN;
     default:
@@ -103,15 +112,15 @@ static void note_version(struct km_token_entry *token, Kmw__Reply *reply)
     km_module_unlock();
 }
 
-/* A server that is not ours to trust may say what it likes; the program gets what the standard has,
- * and nothing about its own buffers. */
+/* Replaces values that a server must not pass to the application: those outside the standard,
+ * and CKR_BUFFER_TOO_SMALL, which would refer to the application's own buffers. */
 static CK_RV sanitize_rv(CK_RV rv)
 {
     return rv > CKR_PARAMETER_SET_NOT_SUPPORTED || rv == CKR_BUFFER_TOO_SMALL ? CKR_DEVICE_ERROR
                                                                               : rv;
 }
 
-/* Sends a complete request. */
+/* Sends `request` as it is and checks the reply. */
 static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
                           Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
@@ -120,14 +129,14 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
     CK_RV rv;
 
     if (err != KM_OK)
-        return km_err_rv(err); /* the client has logged why */
+        return km_err_rv(err); /* the client has logged the cause */
 
     note_version(token, reply);
     rv = sanitize_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
         km_log(level_of(rv, request->change != NULL), "refused with 0x%lx: %s", rv, reply->reason);
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
-        km_log(KM_LOG_ERROR, "a server answered with result %d instead of %d",
+        km_log(KM_LOG_ERROR, "unexpected reply from a server: result type %d instead of %d",
                (int)reply->result_case, (int)expected);
         rv = CKR_DEVICE_ERROR;
     }
@@ -141,8 +150,9 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
 
 /* --- tickets --- */
 
-/* A copy of the token's ticket, so that no lock is held while it travels. `*ret_user`
- * KM_USER_NONE: there is none. */
+/* Copies the token's ticket, so that no lock is held during the request. `*ret_user` is
+ * KM_USER_NONE if there is no login. `*ret_is_old` is set if half of the ticket's lifetime has
+ * passed. */
 static CK_RV copy_ticket(struct km_token_entry *token, struct km_buffer *ret,
                          CK_USER_TYPE *ret_user, bool *ret_is_old)
 {
@@ -164,8 +174,8 @@ static bool is_ticket(const struct km_token_entry *token, const struct km_buffer
            memcmp(token->login.ticket, ticket->data, ticket->len) == 0;
 }
 
-/* Asks for a younger ticket. CKR_USER_NOT_LOGGED_IN: the old one is dead, and the login is gone
- * unless there is a new one already. */
+/* Renews `ticket`. CKR_USER_NOT_LOGGED_IN means that the server refused it; the login is then
+ * dropped, unless another thread has replaced the ticket. */
 static CK_RV renew(struct km_token_entry *token, CK_USER_TYPE user, const struct km_buffer *ticket)
 {
     Kmw__TicketRenew op = KMW__TICKET_RENEW__INIT;
@@ -185,7 +195,7 @@ static CK_RV renew(struct km_token_entry *token, CK_USER_TYPE user, const struct
         else if (rv == CKR_USER_NOT_LOGGED_IN)
             km_login_expired(token);
     } else if (rv == CKR_USER_NOT_LOGGED_IN && token->login.user == user) {
-        rv = CKR_OK; /* another thread has brought a new one */
+        rv = CKR_OK; /* another thread has obtained a new ticket */
     }
 
     km_module_unlock();
@@ -193,8 +203,8 @@ static CK_RV renew(struct km_token_entry *token, CK_USER_TYPE user, const struct
     return rv;
 }
 
-/* Sends with the login's ticket. Asks again with a new ticket when the old one is dead but could be
- * renewed. */
+/* Sends `request` with the login's ticket. If the server refuses the ticket but renews it, the
+ * request is sent once more. */
 static CK_RV send_logged_in(struct km_token_entry *token, Kmw__Request *request,
                             Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
@@ -216,7 +226,7 @@ static CK_RV send_logged_in(struct km_token_entry *token, Kmw__Request *request,
     if (rv != CKR_USER_NOT_LOGGED_IN || user == KM_USER_NONE)
         goto out;
 
-    /* Either the ticket is dead, or this user may not do that. */
+    /* Either the ticket is no longer valid, or this user may not perform the operation. */
     if (renew(token, user, &ticket) != CKR_OK)
         goto out;
 
@@ -252,7 +262,7 @@ static CK_RV register_client(struct km_token_entry *token)
         uint32_t window = reply->client_register->window;
         changes.session = reply->client_register->session;
         changes.history = reply->history;
-        changes.window = window < 1 ? 1 : window > WINDOW_MAX ? WINDOW_MAX : window;
+        changes.window = MIN(MAX(window, 1), WINDOW_MAX);
         changes.ttl_ms = (int64_t)reply->client_register->ttl_ms;
         changes.used_ms = km_boot_ms();
         changes.next = 1;
@@ -266,16 +276,16 @@ static CK_RV register_client(struct km_token_entry *token)
     return rv;
 }
 
-/* A registration that might expire while a request is being retried is given up before it is used.
- */
+/* A registration counts as expired after half of its lifetime, so that it cannot expire while a
+ * request is being retried. */
 static bool is_registered(void)
 {
     return changes.session != 0 &&
            (changes.ttl_ms == 0 || km_boot_ms() - changes.used_ms < changes.ttl_ms / 2);
 }
 
-/* Waits under changes.lock for something to happen. Comes back inside before it locks again: a fork
- * that waits for those inside must not wait for somebody who waits for this lock. */
+/* Waits on changes.changed; the caller holds changes.lock. The thread re-enters the fork barrier
+ * without that lock, because a pending fork may be waiting for a thread that needs the lock. */
 static void wait_for_change(void)
 {
     km_fork_barrier_suspend();
@@ -285,7 +295,8 @@ static void wait_for_change(void)
     pthread_mutex_lock(&changes.lock);
 }
 
-/* The next number, waiting while the window is full. */
+/* Assigns the next change number. Registers first if necessary, and waits while the window is
+ * full. */
 static CK_RV begin_change(Kmw__Change *change)
 {
     CK_RV rv;
@@ -368,7 +379,7 @@ CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum k
     return send_request(token, request, expected, ret);
 }
 
-/* --- operations that more than one chapter needs --- */
+/* --- requests that several C_ functions use --- */
 
 CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret)
 {
@@ -381,8 +392,8 @@ CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret)
     return km_remote_call(NULL, &request, KM_REMOTE_NO_TICKET, KMW__REPLY__RESULT_TOKEN_LIST, ret);
 }
 
-/* A server says that it is gone, or good for nothing any more: a session object whose ancestor is.
- */
+/* Drops the handle of an object that a server reports as destroyed, or of a session object whose
+ * ancestor was destroyed. */
 static void forget_object(struct km_token_entry *token, const struct km_cached_object *cached)
 {
     struct km_object_entry *object;
@@ -434,13 +445,13 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
     rv = km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, ret);
     if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_KEY_HANDLE_INVALID)
         forget_object(session->token, op->key);
-    if (rv == CKR_PIN_EXPIRED) /* changed since C_Login: it wants the new one */
+    if (rv == CKR_PIN_EXPIRED) /* the PIN has changed since C_Login */
         return CKR_USER_NOT_LOGGED_IN;
 
     return rv == CKR_OBJECT_HANDLE_INVALID ? CKR_KEY_HANDLE_INVALID : rv;
 }
 
-/* Remembers what an ObjectGet brought. */
+/* Takes the object from the reply to an ObjectGet and caches it under `handle`. */
 static CK_RV cache_object(struct km_token_entry *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply,
                           struct km_cached_object **ret)
 {
@@ -495,10 +506,15 @@ static CK_RV fetch_object(struct km_token_entry *token, CK_OBJECT_HANDLE handle,
     return rv;
 }
 
-/* How old what is kept may be. */
-enum age { AGE_ANY, AGE_KNOWN_TO_EXIST, AGE_SAME_VERSION, AGE_NONE };
+/* How old a cached token object may be. */
+enum age {
+    AGE_ANY,            /* any cached copy is acceptable */
+    AGE_KNOWN_TO_EXIST, /* the object existed at most KM_CACHE_VALID_MS ago */
+    AGE_SAME_VERSION,   /* the token was unchanged at most KM_CACHE_VALID_MS ago */
+    AGE_NONE,           /* always fetch */
+};
 
-/* Under km_module_lock. */
+/* The caller holds the module lock. */
 static bool is_current(const struct km_token_entry *token, const struct km_cached_object *cached,
                        enum age age)
 {

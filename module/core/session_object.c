@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Session objects without secrets. A change builds a new object, so that readers of the old one are
- * not disturbed. No state; any thread.
+ * Creates and changes session objects that contain no secret. A change builds a new object, so
+ * threads that are reading the old one are not affected. No state; any thread.
  */
 #include "module/core/session_object.h"
 
@@ -37,7 +37,7 @@ static bool set_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
     return true;
 }
 
-/* Sets an attribute in a growing list, replacing the value that is there. */
+/* Adds an attribute to a list, or replaces its value. */
 static CK_RV put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const void *data,
                  size_t len)
 {
@@ -107,7 +107,7 @@ static CK_RV check_duplicates(const Kmw__Template *template)
     return CKR_OK;
 }
 
-/* Applies `template`, whose attributes must be allowed where one of `flags` says so. */
+/* Applies `template` to `object`. Each attribute's row in attr.def must have one of `flags`. */
 static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
                    const Kmw__Template *template, unsigned flags, bool is_so)
 {
@@ -120,7 +120,7 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
         KM_REQUIRE(row, CKR_ATTRIBUTE_TYPE_INVALID);
         if ((flags & KM_AF_COPY) &&
             is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type)))
-            continue; /* programs repeat what they know in a copy's template */
+            continue; /* applications often repeat unchanged values when copying */
 
         KM_REQUIRE(row->flags & flags, CKR_ATTRIBUTE_READ_ONLY);
         KM_REQUIRE(!(row->flags & KM_AF_SO) || !is_true || is_so, CKR_ATTRIBUTE_READ_ONLY);
@@ -136,6 +136,7 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
     return CKR_OK;
 }
 
+/* Adds the default values, and checks that the required attributes are present. */
 static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
 {
     static const uint8_t zeros[8];
@@ -161,18 +162,18 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
     return CKR_OK;
 }
 
-/* Rules over several attributes that hold for every object, new or changed. */
+/* Checks the rules that involve several attributes. */
 static CK_RV check(const Kmw__Object *object)
 {
-    const ProtobufCBinaryData *start = value_of(object, CKA_START_DATE),
-                              *end = value_of(object, CKA_END_DATE);
+    const ProtobufCBinaryData *start = value_of(object, CKA_START_DATE);
+    const ProtobufCBinaryData *end = value_of(object, CKA_END_DATE);
 
     if (start && end && start->len == sizeof(CK_DATE) && end->len == sizeof(CK_DATE))
         KM_REQUIRE(memcmp(start->data, end->data, sizeof(CK_DATE)) <= 0, CKR_TEMPLATE_INCONSISTENT);
     return CKR_OK;
 }
 
-/* What follows from a public key; refuses one that is none. */
+/* Validates a public key and adds the attributes that are computed from it. */
 static CK_RV complete_public_key(Kmw__Object *object)
 {
     const ProtobufCBinaryData *given = value_of(object, CKA_PUBLIC_KEY_INFO);
@@ -229,7 +230,7 @@ static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_
     return rv;
 }
 
-/* The types that choose the rows must be there before the other attributes can be looked at. */
+/* Checks the class and subtype, which select the rules for all other attributes. */
 static CK_RV check_types(CK_OBJECT_CLASS class, CK_KEY_TYPE subtype)
 {
     KM_REQUIRE(class == CKO_DATA || subtype != KM_KEY_TYPE_ANY, CKR_TEMPLATE_INCOMPLETE);
@@ -255,7 +256,7 @@ static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_
     return class == CKO_CERTIFICATE ? complete_certificate(object, subtype) : CKR_OK;
 }
 
-/* --- a copy to work on --- */
+/* --- changes --- */
 
 static Kmw__Object *duplicate(const Kmw__Object *object)
 {

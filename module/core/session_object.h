@@ -1,38 +1,40 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Session objects without secrets (public keys, certificates, data): they never leave the module
- * (design D5), so the rules of attr.def are applied here for them as the servers apply them for the
- * others. No locks, no round trips.
+ * Session objects that contain no secret: public keys, certificates and data. They exist only in
+ * the module, which applies the rules of attr.def to them as the servers do for other objects.
+ * These functions take no locks and send no requests. `is_so` means that the SO is logged in.
  */
 #ifndef KM_MODULE_CORE_SESSION_OBJECT_H
 #define KM_MODULE_CORE_SESSION_OBJECT_H
 
 #include "module/core/handle.h"
 
-/* Whether the module keeps an object that `template` describes: not on the token, and nothing
- * secret in it. */
+/* True if `template` describes an object that the module keeps itself. */
 bool km_session_object_is_local(const Kmw__Template *template);
 
-/* C_CreateObject. The caller frees with kmw__object__free_unpacked. CKR_TEMPLATE_INCOMPLETE,
- * CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_... */
+/* Creates an object as C_CreateObject does. The caller frees `*ret`, here and below, with the
+ * free_unpacked function of its type. Errors: CKR_TEMPLATE_*, CKR_ATTRIBUTE_*, CKR_HOST_MEMORY. */
 CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Object **ret);
 
-/* C_CopyObject of any object without secrets into a session object; another id. */
+/* Copies `source` to a session object with a new id, as C_CopyObject does. Errors: as above, and
+ * CKR_ACTION_PROHIBITED. */
 CK_RV km_session_object_copy(const Kmw__Object *source, const Kmw__Template *template, bool is_so,
                              Kmw__Object **ret);
 
-/* C_SetAttributeValue: the changed object under the same id. */
+/* Returns a changed copy of `old` with the same id, as C_SetAttributeValue does. Errors: as
+ * km_session_object_copy. */
 CK_RV km_session_object_set(const Kmw__Object *old, const Kmw__Template *template, bool is_so,
                             Kmw__Object **ret);
 
-/* The template with which C_CreateObject makes `source` changed by `changes`; for a copy on the
- * token. */
+/* Returns a template from which C_CreateObject would create `source` with `changes` applied.
+ * Errors: as km_session_object_copy. */
 CK_RV km_session_object_template(const Kmw__Object *source, const Kmw__Template *changes,
                                  Kmw__Template **ret);
 
-/* Whether the object has exactly this attribute. */
+/* True if the object has this attribute with this value. */
 bool km_session_object_has(const Kmw__Object *object, const Kmw__Attr *attr);
-/* Whether an object has every attribute of `template` with that value. */
+
+/* True if the object has every attribute of `template` with the same value. */
 bool km_session_object_matches(const Kmw__Object *object, const Kmw__Template *template);
 
 #endif

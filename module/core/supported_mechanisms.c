@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The intersection of two tables, the module's and the servers'. Digests are the module's alone.
- * Guarded by km_module_lock.
+ * Intersects the module's mechanism table with the list that the servers report. Digests are
+ * computed in the module and are always supported. The lists are protected by the module lock.
  */
 #include "module/core/supported_mechanisms.h"
 
@@ -10,7 +10,7 @@
 
 #include <stdlib.h>
 
-/* What a server is asked for; the flags beside them follow from these. */
+/* The functions that a server must support. The other flags follow from these. */
 #define REMOTE_FLAGS                                                                               \
     (CKF_ENCRYPT | CKF_DECRYPT | CKF_SIGN | CKF_VERIFY | CKF_SIGN_RECOVER | CKF_VERIFY_RECOVER |   \
      CKF_GENERATE | CKF_GENERATE_KEY_PAIR | CKF_WRAP | CKF_UNWRAP | CKF_DERIVE | CKF_ENCAPSULATE | \
@@ -43,8 +43,9 @@ void km_supported_mechanisms_fetch(struct km_token_entry *token, bool force_refr
     km_module_lock();
     is_wanted =
         token->info && token->info->in_hsm && (force_refresh || !token->has_fetched_mechanisms);
-    token->has_fetched_mechanisms |=
-        is_wanted; /* in vain, too: a program may ask for each mechanism */
+
+    /* A failed request counts too, because an application may query every mechanism in turn. */
+    token->has_fetched_mechanisms |= is_wanted;
     km_module_unlock();
     if (!is_wanted || km_remote_token_list(true /* of HSMs */, &reply) != CKR_OK)
         return;
@@ -64,7 +65,7 @@ static const Kmw__MechanismInfo *find(const struct km_mechanism_list *supported,
     return NULL;
 }
 
-/* Many messages are only as possible as one. */
+/* Removes `unsupported` from `flags`, together with the message-based forms of those functions. */
 static CK_FLAGS remove_flags(CK_FLAGS flags, CK_FLAGS unsupported)
 {
     flags &= ~unsupported;
@@ -79,7 +80,7 @@ static CK_FLAGS remove_flags(CK_FLAGS flags, CK_FLAGS unsupported)
     return flags & MESSAGE_FLAGS ? flags : flags & ~CKF_MULTI_MESSAGE;
 }
 
-/* Under km_module_lock. */
+/* The caller holds the module lock. */
 static bool is_supported(const struct km_token_entry *token, const struct km_mech *mech,
                          CK_MECHANISM_INFO *ret)
 {

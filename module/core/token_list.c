@@ -63,6 +63,7 @@ CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_entry **ret)
     token = km_token_table_find(slot);
     is_listed = km_token_table.listed_ms != INT64_MIN;
     km_module_unlock();
+
     /* After C_Finalize the list is fetched again, even for a known slot. */
     if (!token || !is_listed) {
         CK_RV rv = km_tokens_refresh(0);

@@ -166,7 +166,7 @@ class Servers(MembersTest):
             time.sleep(1.5)  # the last check for revocations expires
             with follower.paused():
                 application.run("login")
-        self.assertIn("a second server is asked", application.log()[before:])
+        self.assertIn("hedging with a second server", application.log()[before:])
 
     def test_certificates_get_new_keys_by_sighup_or_restart(self):
         cluster = self.cluster

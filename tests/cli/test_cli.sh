@@ -163,7 +163,7 @@ a_mistake_in_the_configuration_is_named_by_line_and_key() {
     conf 'zone = $ENV::HOME' '[servers]' 'a = a 127.0.0.1:7199'
     says 5 "$f:5: [default] zone: found a variable" token list --config "$f"
     printf 'zone = a\n[servers]\na = a 127.0.0.1:7199\n' >"$f"
-    says 5 "[default] cluster: found nothing, expected this key: it is required" token list --config "$f"
+    says 5 "[default] cluster: found nothing, expected a value (this key is required)" token list --config "$f"
 }
 
 bad_certificates_in_the_configuration_are_named() {

@@ -287,11 +287,11 @@ static void bad_files_are_named(void **state)
     assert_non_null(strstr(error.reason, "/nonexistent: No such file"));
     assert_int_equal(km_tls_new("c1", key, key, pki.ca_path, false, &tls, &error), KM_ERR_TLS);
     assert_int_equal(km_tls_new("c1", cert, other, pki.ca_path, false, &tls, &error), KM_ERR_TLS);
-    assert_non_null(strstr(error.reason, "not the key"));
+    assert_non_null(strstr(error.reason, "does not match the certificate"));
     assert_int_equal(km_tls_new("c1", cert, cert, key, false, &tls, &error), KM_ERR_TLS);
     assert_int_equal(chmod(key, 0644), 0);
     assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &tls, &error), KM_ERR_IO);
-    assert_non_null(strstr(error.reason, "open to others"));
+    assert_non_null(strstr(error.reason, "is too open"));
     assert_int_equal(chmod(key, 0600), 0);
     assert_null(tls);
 }

@@ -215,7 +215,7 @@ static void an_outage_does_not_fill_the_programs_log(void **state)
         n_lines++;
     assert_int_equal(n_lines, 2);
     assert_non_null(strstr(text, "random: no server answered: a ("));
-    assert_non_null(strstr(text, "more calls failed since the last line like this): a ("));
+    assert_non_null(strstr(text, "more calls failed since the previous message): a ("));
     close(fd);
     unlink(path);
     km_client_free(client);

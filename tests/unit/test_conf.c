@@ -147,15 +147,15 @@ static void mistakes_name_line_key_and_what_was_expected(void **state)
     expect("cluster = c\n[server]\na = h:1\n",
            ":2: [server]: found an unknown section, expected one of [servers]");
     expect("cluster = c\nlog = none\ncluster = d\n",
-           ":3: [default] cluster: found the key a second time, expected it once: it stands in "
-           "line 1 already");
+           ":3: [default] cluster: found a duplicate key, expected it only once (first set on line "
+           "1)");
     expect("log = none\n[servers]\na = h:1\n",
-           ":1: [default] cluster: found nothing, expected this key: it is required");
+           ":1: [default] cluster: found nothing, expected a value (this key is required)");
     expect("cluster = c\n",
            ":1: [servers]: found nothing, expected at least one name = value in this section");
     expect("cluster = c\n\n[servers]\n",
            ":3: [servers]: found nothing, expected at least one name = value in this section");
-    expect("cluster =\n", ":1: [default] cluster: found nothing, expected a text");
+    expect("cluster =\n", ":1: [default] cluster: found nothing, expected a string");
     expect("cluster = c\nkey = \n", ":2: [default] key: found nothing, expected a file name");
     expect("cluster = c\n[servers]\na = h1\n", ":3: [servers] a: found \"h1\", expected HOST:PORT");
 }
@@ -185,16 +185,16 @@ static void values_are_checked(void **state)
 static void what_surprises_is_refused(void **state)
 {
     (void)state;
-    expect("cluster = $ENV::HOME\n", ":1: [default] cluster: found a variable, expected the value "
-                                     "itself ($ as a plain sign is written \\$)");
+    expect("cluster = $ENV::HOME\n", ":1: [default] cluster: found a variable, expected a literal "
+                                     "value (write \\$ for a dollar sign)");
     expect("cluster = a\\\n ${cluster}\n", ":1: [default] cluster: found a variable, expected the "
                                            "value itself ($ as a plain sign is written \\$)");
     expect(".include /etc/passwd\n",
            ":1: [default]: found .include /etc/passwd, expected name = value (directives "
-           "such as .include have no place here)");
+           "such as .include are not supported)");
     expect(".pragma = dollarid:on\n",
            ":1: [default]: found .pragma = dollarid:on, expected name = value (directives "
-           "such as .include have no place here)");
+           "such as .include are not supported)");
     expect("servers::a = h:1\n", ":1: [default]: found servers::a = h:1, expected name = value");
     expect("just words\n", ":1: [default]: found just words, expected name = value");
     expect("cluster = c\n[servers\n",
