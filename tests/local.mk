@@ -342,7 +342,7 @@ tests_sim_sim_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=open,--wrap=openat,--wrap=close
 dist_check_SCRIPTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed tests/sim/run
 TESTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed
 dist_check_SCRIPTS += tests/libraft-internals
-TESTS += tests/libraft-internals
+TESTS += tests/libraft-internals tests/type-names
 # make check-sim SEED=n replays one seed with its trace; without SEED, SEEDS (500) of them, each a minute of simulated time
 .PHONY: check-sim check-sim-scenarios check-sim-mutants check-sim-nightly
 check-sim: all
