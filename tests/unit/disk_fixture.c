@@ -4,6 +4,7 @@
  */
 #include "tests/unit/disk_fixture.h"
 
+#include "common/util/hex.h"
 #include "server/disk/disk_load.h"
 
 #include <dirent.h>
@@ -422,6 +423,5 @@ void fixture_digest(const struct km_disk_state *state, char ret[65])
 #pragma GCC diagnostic pop
     free(context);
 
-    for (int i = 0; i < 32; i++)
-        snprintf(ret + 2 * i, 3, "%02x", digest[i]);
+    km_hex_encode(digest, 32, ret, KM_HEX_SIZE(32));
 }

@@ -3,6 +3,7 @@
  * The HSM back end with SoftHSMv2: generating, importing, using and changing keys, and rejecting
  * modified records.
  */
+#include "common/util/hex.h"
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
 #include "server/store/store.h"
@@ -52,8 +53,7 @@ static void any_modified_byte_of_a_record_is_detected(void **state)
     make_ec(P256_OID, 10, &public, &private);
     metadata = metadata_of(&private);
 
-    for (size_t i = 0; i < 16; i++)
-        snprintf(id + 2 * i, 3, "%02x", metadata->id.data[i]);
+    km_hex_encode(metadata->id.data, 16, id, sizeof(id));
     assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_OK);
 
     for (size_t i = 0; i < private.seal.len; i++) {
