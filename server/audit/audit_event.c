@@ -127,7 +127,6 @@ static void put_objects(struct out *out, const struct km_audit_object *objects, 
     if (n == 0)
         return;
 
-    put_hex(out, "object", objects[0].id, ID_LEN);
     put_name(out, "objects");
 
     for (size_t i = 0; i < n; i++) {

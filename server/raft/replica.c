@@ -199,11 +199,12 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
 {
     struct km_replica *replica = fsm->data;
     enum km_err err = km_store_restore(replica->store, buf->base, buf->len);
-    char reason[120];
+    char reason[200];
 
     if (err != KM_OK) {
         snprintf(reason, sizeof(reason), "the snapshot cannot be restored: %s",
-                 err == KM_ERR_VERSION ? "it is of a newer release: install that"
+                 err == KM_ERR_VERSION ? "it is of a newer release or an unsupported development "
+                                         "version; install the version that wrote it"
                                        : km_err_text(err));
         km_replica_fatal(replica, reason);
         return RAFT_CORRUPT;

@@ -110,8 +110,7 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
     call->drafts[call->n_drafts++] = metadata;
 
     /* Ask the back end for the fingerprint by which copies of a secret key are recognized. */
-    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == 0 &&
-        km_store_feature_level(call->service->store) >= 3)
+    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == 0)
         return check_memory(call,
                             km_metadata_bytes(&metadata->secret_id, "", KM_SECRET_ID_REQUESTED));
 
@@ -325,8 +324,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     }
 
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
-    if (call->action == KM_ACTION_OBJECT_COPY && source->stored &&
-        km_store_feature_level(call->service->store) >= 2)
+    if (call->action == KM_ACTION_OBJECT_COPY && source->stored)
         body.source = source->facts.metadata->id;
 
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;

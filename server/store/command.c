@@ -103,6 +103,9 @@ static const char *version_fault(const Kml__Command *command, uint32_t feature_l
     if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL &&
         command->feature_level->level > KM_FEATURE_LEVEL)
         return "unknown feature level";
+    if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL &&
+        command->feature_level->level < KM_FEATURE_LEVEL_MIN)
+        return "feature level of a development version that is no longer supported";
 
     return NULL;
 }

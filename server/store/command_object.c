@@ -151,8 +151,9 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     for (size_t i = 0; i < creation.n; i++) {
         Kml__KeyStatus status =
             km_fingerprint_status(creation.tokens[i], creation.records[i]->object.fingerprint);
-        if (state->feature_level >= 3) /* unwrapping a revoked key does not bring it back */
-            creation.records[i] = in_state(creation.records[i], status);
+
+        /* Importing or unwrapping a revoked key does not reactivate it. */
+        creation.records[i] = in_state(creation.records[i], status);
 
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);

@@ -239,8 +239,7 @@ static void attempts_replace(struct km_state *state, struct km_token_state *toke
     memcpy(attempts->ids[0], body->attempt.data, KM_ATTEMPT_LEN);
     attempts->n_ids = 1;
 
-    for (uint32_t i = 0; old && state->feature_level >= 2 && i < old->n_ids && i + 1 < KM_PIN_TRIES;
-         i++)
+    for (uint32_t i = 0; old && i < old->n_ids && i + 1 < KM_PIN_TRIES; i++)
         memcpy(attempts->ids[attempts->n_ids++], old->ids[i], KM_ATTEMPT_LEN);
     if (old)
         km_attempts_drop(state, token, old);

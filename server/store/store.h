@@ -23,6 +23,7 @@
 #ifndef KM_FEATURE_LEVEL   /* the rolling-upgrade test builds a server with a lower one */
 #define KM_FEATURE_LEVEL 4 /* highest that this program knows */
 #endif
+#define KM_FEATURE_LEVEL_MIN 3 /* the level of an empty store; older data is refused */
 #define KM_LEVEL_QUOTAS 4 /* the level that brings quotas, unique token labels and tombstones */
 #define KM_HISTORY_LEN 16
 #define KM_ID_LEN 16

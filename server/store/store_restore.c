@@ -263,7 +263,7 @@ static enum km_err take_scalar(struct reader *r, uint64_t field, uint64_t value)
         return KM_OK;
     case KM_SNAPSHOT_FEATURE:
         r->state->feature_level = (uint32_t)value;
-        return value <= KM_FEATURE_LEVEL ? KM_OK : KM_ERR_VERSION;
+        return value >= KM_FEATURE_LEVEL_MIN && value <= KM_FEATURE_LEVEL ? KM_OK : KM_ERR_VERSION;
     case KM_SNAPSHOT_NEXT_SLOT:
         r->state->next_slot = value;
         return KM_OK;

@@ -58,7 +58,7 @@ struct km_state *km_state_new(void)
     if (!state)
         return NULL;
 
-    state->feature_level = 1;
+    state->feature_level = KM_FEATURE_LEVEL_MIN;
     state->next_slot = 1; /* 0 means "none" on the wire */
     state->sha256 = EVP_MD_fetch(NULL, "SHA256", NULL);
     state->hash = EVP_MD_CTX_new();

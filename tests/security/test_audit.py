@@ -129,5 +129,6 @@ class ShortDeadlines(ClusterTest):
         self.assert_ok(user.destroy(keys[0]))
 
         destroyed = {key.id.hex() for key in keys if not is_ok(user.get(key))}
-        named = {record.get("object") for record in cluster.final_audit_records("object.destroy")}
+        records = cluster.final_audit_records("object.destroy")
+        named = {entry["id"] for record in records for entry in record.get("objects", [])}
         self.assertEqual(destroyed - named, set())

@@ -243,7 +243,6 @@ static void a_failed_attempt_counts_once_when_others_came_before_its_retry(void 
 
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(pin_change(f, 1, CKU_USER, 1, 0));
-    raise_feature_level(f, 2);
 
     for (uint64_t i = 1; i <= KM_PIN_TRIES; i++)
         rv_of(pin_attempt(f, 1, BOB, i, false, 1));
@@ -298,8 +297,7 @@ static Kml__KeyStatus__State state_of(struct fixture *f, uint64_t id)
     return state;
 }
 
-/* Below level 3 other servers would keep it active. */
-static void a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on(void **state)
+static void a_new_key_inherits_the_state_of_its_fingerprint(void **state)
 {
     struct fixture *f = *state;
     struct thing key = {.token = 1,
@@ -312,17 +310,14 @@ static void a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on(vo
     const uint64_t other = 150;
 
     rv_of(token_init(f, 1, 1, 0, nobody));
-    raise_feature_level(f, 2);
 
     for (key.id = 100; key.id < 104; key.id++) {
         assert_int_equal(rv_of(object_create(f, &key, 1, nobody)), CKR_OK);
-        if (key.id == 100)
-            suspend(f, 1, 100);
         if (key.id == 101)
-            raise_feature_level(f, 3);
+            suspend(f, 1, 101);
     }
 
-    assert_int_equal(state_of(f, 101), KML__KEY_STATUS__STATE__ACTIVE);
+    assert_int_equal(state_of(f, 100), KML__KEY_STATUS__STATE__ACTIVE);
     assert_int_equal(state_of(f, 102), KML__KEY_STATUS__STATE__SUSPENDED);
     assert_int_equal(state_of(f, 103), KML__KEY_STATUS__STATE__SUSPENDED);
     key.id = other;
@@ -391,7 +386,7 @@ static void a_snapshot_after_cluster_keep_can_be_restored(void **state)
     body.patience_s = UINT32_MAX;
     command.body_case = KML__COMMAND__BODY_KEEP;
     command.keep = &body;
-    raise_feature_level(f, 2);
+
     assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
 
     reload_from_snapshot(f);
@@ -652,8 +647,10 @@ static void the_feature_level_is_bounded(void **state)
     command.feature_level = &body;
     body.level = KM_FEATURE_LEVEL;
     assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
-    body.level = 0;
+    body.level = KM_FEATURE_LEVEL_MIN;
     assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_FUNCTION_REJECTED);
+    body.level = KM_FEATURE_LEVEL_MIN - 1;
+    assert_int_equal(apply_error(f, &command), KM_ERR_VERSION);
     body.level = KM_FEATURE_LEVEL + 1;
     assert_int_equal(apply_error(f, &command), KM_ERR_VERSION);
     assert_int_equal(km_store_feature_level(f->store), KM_FEATURE_LEVEL);
@@ -762,7 +759,7 @@ int main(void)
         TEST(heads_are_checked),
         TEST(audit_heads_only_go_forward),
         TEST(the_feature_level_is_bounded),
-        TEST(a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on),
+        TEST(a_new_key_inherits_the_state_of_its_fingerprint),
         TEST(what_this_program_does_not_know_stops_it),
         TEST(a_head_with_unknown_fields_stops_it),
         TEST(an_index_is_applied_once),

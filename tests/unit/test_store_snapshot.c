@@ -393,6 +393,8 @@ static void snapshots_from_the_future_and_nonsense_are_refused(void **state)
     snapshot->version = KM_SNAPSHOT_VERSION;
     snapshot->feature_level = KM_FEATURE_LEVEL + 1;
     assert_int_equal(restore_message(snapshot), KM_ERR_VERSION);
+    snapshot->feature_level = KM_FEATURE_LEVEL_MIN - 1;
+    assert_int_equal(restore_message(snapshot), KM_ERR_VERSION);
     snapshot->feature_level = km_store_feature_level(log->f.store);
     snapshot->index++;
     assert_int_equal(restore_message(snapshot), KM_ERR_CORRUPT);
