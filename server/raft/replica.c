@@ -78,16 +78,18 @@ bool km_replica_is_leader(const struct km_replica *replica)
 static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *buf,
                           enum km_err err)
 {
-    const char *cause = km_err_text(err);
+    struct km_error cause = {0};
     const char *remedy = "";
-    char reason[320];
+    char reason[KM_ERROR_REASON_MAX + 320];
+
+    km_error_set(&cause, "%s", km_err_text(err));
 
     if (km_store_check(replica->store, buf->base, buf->len, &cause) != KM_OK)
         remedy = "; if a newer release wrote it, install that release; "
                  "otherwise stop all servers and run `keymoot recover` on one to skip the entry";
 
     snprintf(reason, sizeof(reason), "entry %llu of the log cannot be applied: %s%s",
-             raft_last_applied(replica->raft) + 1, cause, remedy);
+             raft_last_applied(replica->raft) + 1, cause.reason, remedy);
     km_replica_fatal(replica, reason);
 }
 

@@ -186,7 +186,7 @@ static bool is_level_allowed(const struct km_replica *replica, const Kml__Comman
 static enum km_err encode_checked(const struct km_replica *replica, Kml__Command *command,
                                   struct raft_buffer *ret)
 {
-    const char *cause = NULL;
+    struct km_error cause = {0};
 
     command->version = KM_LOG_VERSION;
     size_t len = kml__command__get_packed_size(command);
@@ -200,7 +200,7 @@ static enum km_err encode_checked(const struct km_replica *replica, Kml__Command
     kml__command__pack(command, packed);
 
     if (km_store_check(replica->store, packed, len, &cause) != KM_OK) {
-        km_log(KM_LOG_WARN, "raft: refused to propose an invalid command: %s", cause);
+        km_log(KM_LOG_WARN, "raft: refused to propose an invalid command: %s", cause.reason);
         raft_free(packed);
         return KM_ERR_ARG;
     }

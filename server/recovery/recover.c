@@ -92,10 +92,10 @@ static enum km_err replay_entry(struct recovery *recovery, uint64_t index,
                                 const struct raft_buffer *entry)
 {
     Kml__Result *result = NULL;
-    const char *cause;
+    struct km_error cause = {0};
 
     if (km_store_check(recovery->store, entry->base, entry->len, &cause) != KM_OK) {
-        print_bad_entry(index, entry, cause);
+        print_bad_entry(index, entry, cause.reason);
         return skip_entry(recovery, index);
     }
 

@@ -12,6 +12,8 @@
  */
 #include "server/store/store_state.h"
 
+#include <stdarg.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -89,56 +91,60 @@ static bool any_object_has_unknown(const Kml__Command *command)
     return false;
 }
 
-/* Why this release does not understand the command at the given feature level, or NULL. */
-static const char *version_fault(const Kml__Command *command, uint32_t feature_level)
+/* Checks that this program understands the command, and that `feature_level` permits it. */
+static enum km_err check_command(const Kml__Command *command, uint32_t feature_level,
+                                 struct km_error *error)
 {
     if (command->version != KM_LOG_VERSION)
-        return "unknown format version";
+        return km_fail(error, KM_ERR_VERSION, "unknown format version");
     if (km_has_unknown(&command->base))
-        return "unknown kind of command, or unknown field";
+        return km_fail(error, KM_ERR_VERSION, "unknown kind of command, or unknown field");
     if (any_object_has_unknown(command))
-        return "unknown field in an object";
-    if (row_of(command) && km_command_level(command) > feature_level)
-        return "command above the cluster's feature level";
-    if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL &&
-        command->feature_level->level > KM_FEATURE_LEVEL)
-        return "unknown feature level";
-    if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL &&
-        command->feature_level->level < KM_FEATURE_LEVEL_MIN)
-        return "feature level of a development version that is no longer supported";
+        return km_fail(error, KM_ERR_VERSION, "unknown field in an object");
+    if (!row_of(command))
+        return km_fail(error, KM_ERR_CORRUPT, "empty command");
+    if (km_command_level(command) > feature_level)
+        return km_fail(error, KM_ERR_VERSION, "command above the cluster's feature level");
 
-    return NULL;
+    if (command->body_case != KML__COMMAND__BODY_FEATURE_LEVEL)
+        return KM_OK;
+    if (command->feature_level->level > KM_FEATURE_LEVEL)
+        return km_fail(error, KM_ERR_VERSION, "unknown feature level");
+    if (command->feature_level->level < KM_FEATURE_LEVEL_MIN)
+        return km_fail(error, KM_ERR_VERSION,
+                       "feature level of a development version that is no longer supported");
+
+    return KM_OK;
 }
 
 enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level,
-                              Kml__Command **ret, const char **ret_cause)
+                              Kml__Command **ret, struct km_error *error)
 {
-    if (len > KM_COMMAND_MAX) {
-        *ret_cause = "command too large";
-        return KM_ERR_CORRUPT;
-    }
+    if (len > KM_COMMAND_MAX)
+        return km_fail(error, KM_ERR_CORRUPT, "command too large");
 
     Kml__Command *command = kml__command__unpack(&km_need_allocator, len, data);
-    if (!command) {
-        *ret_cause = "malformed command";
-        return KM_ERR_CORRUPT;
-    }
+    if (!command)
+        return km_fail(error, KM_ERR_CORRUPT, "malformed command");
 
-    const char *fault = version_fault(command, feature_level);
-    if (fault || !row_of(command)) {
+    enum km_err err = check_command(command, feature_level, error);
+    if (err) {
         kml__command__free_unpacked(command, &km_need_allocator);
-        *ret_cause = fault ? fault : "empty command";
-        return fault ? KM_ERR_VERSION : KM_ERR_CORRUPT;
+        return err;
     }
 
     *ret = command;
     return KM_OK;
 }
 
-bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *reason)
+bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
 {
-    outcome->rv = rv;
-    outcome->reason = reason;
+    va_list args;
+
+    outcome->error.rv = rv;
+    va_start(args, format);
+    vsnprintf(outcome->error.reason, sizeof(outcome->error.reason), format, args);
+    va_end(args);
     return false;
 }
 
@@ -152,11 +158,11 @@ static Kml__Result *result_new(const struct km_outcome *outcome)
     Kml__Result *result = km_need(sizeof(*result));
 
     kml__result__init(result);
-    result->rv = outcome->rv;
+    result->rv = outcome->error.rv;
     result->session = outcome->session;
     result->failed = outcome->failed;
-    if (outcome->reason)
-        result->reason = km_need_text(outcome->reason);
+    if (outcome->error.reason[0] != '\0')
+        result->reason = km_need_text(outcome->error.reason);
     if (outcome->n_ids)
         result->ids = km_need(outcome->n_ids * sizeof(result->ids[0]));
 
@@ -176,12 +182,6 @@ static Kml__Result *result_new(const struct km_outcome *outcome)
     return result;
 }
 
-static Kml__Result *result_refused(const char *reason)
-{
-    struct km_outcome outcome = {.rv = CKR_DEVICE_ERROR, .reason = reason};
-    return result_new(&outcome);
-}
-
 static void keep_result(struct km_state *state, const Kml__Origin *origin,
                         const Kml__Result *result)
 {
@@ -199,13 +199,13 @@ static void keep_result(struct km_state *state, const Kml__Origin *origin,
 static bool is_answered(struct km_state *state, const Kml__Origin *origin, Kml__Result **ret)
 {
     struct km_client_result *first = NULL;
-    const char *reason = NULL;
+    struct km_outcome refusal = {.error.rv = CKR_DEVICE_ERROR};
     struct km_client_session *client = km_client_find(state, origin->session);
 
     if (client && strcmp(client->holder->identity, origin->identity) == 0)
         km_client_touch(state, client, origin->acked);
     switch (km_client_judge(state, origin->session, origin->number, origin->identity,
-                            origin->hash.data, origin->hash.len, &first, &reason)) {
+                            origin->hash.data, origin->hash.len, &first, &refusal.error)) {
     case KM_CLIENT_NEW:
         return false;
     case KM_CLIENT_DONE:
@@ -215,7 +215,7 @@ static bool is_answered(struct km_state *state, const Kml__Origin *origin, Kml__
         break;
     }
 
-    *ret = result_refused(reason);
+    *ret = result_new(&refusal);
     return true;
 }
 
@@ -253,7 +253,7 @@ static bool may_leave_secrets(const Kml__Command *command)
 void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
                       Kml__Result **ret)
 {
-    struct km_outcome outcome = {.rv = CKR_OK};
+    struct km_outcome outcome = {.error.rv = CKR_OK};
 
     state->index = index;
     if (may_leave_secrets(command))
@@ -274,6 +274,6 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
     /* CKR_FUNCTION_REJECTED: the thing to change was not as the command expected it. Nothing was
      * done, so nothing is kept, and the same change may be proposed again against what is there
      * now. */
-    if (command->origin && outcome.rv != CKR_FUNCTION_REJECTED)
+    if (command->origin && outcome.error.rv != CKR_FUNCTION_REJECTED)
         keep_result(state, command->origin, *ret);
 }

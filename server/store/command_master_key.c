@@ -8,7 +8,6 @@
 #include "server/store/store_state.h"
 
 #include <inttypes.h>
-#include <stdio.h>
 
 #define REPORTS_MAX 64
 
@@ -93,15 +92,11 @@ bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyRepo
 static bool check_members(const Kml__MasterKeyState *keys, const Kml__MasterKeyUpdate *body,
                           struct km_outcome *ret)
 {
-    for (size_t i = 0; i < body->n_members; i++) {
-        if (km_master_key_is_reported(keys, body->members[i], body->state->check.data))
-            continue;
-
-        snprintf(ret->reason_buffer, sizeof(ret->reason_buffer),
-                 "server %" PRIu64 " has not confirmed that it has the new master key",
-                 body->members[i]);
-        return km_refuse(ret, CKR_ACTION_PROHIBITED, ret->reason_buffer);
-    }
+    for (size_t i = 0; i < body->n_members; i++)
+        if (!km_master_key_is_reported(keys, body->members[i], body->state->check.data))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "server %" PRIu64 " has not confirmed that it has the new master key",
+                             body->members[i]);
 
     return true;
 }

@@ -44,7 +44,7 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
                            struct creation *creation, struct km_outcome *ret)
 {
     struct km_record *record;
-    const char *reason;
+    struct km_error cause = {0};
     uint64_t instance;
 
     if (!expect_key_set(state, object, ret))
@@ -53,8 +53,8 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "new object in a state");
     if (!km_expect_master_key(state, object, ret))
         return false;
-    if (km_record_new(object, &record, &instance, &reason) != KM_OK || !record)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
+    if (km_record_new(object, &record, &instance, &cause) != KM_OK)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
 
     creation->records[creation->n++] = record;
     km_record_set_created(record, state->index);
@@ -216,7 +216,7 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
 {
     struct km_record *record = NULL;
     struct km_token_state *token = NULL;
-    const char *reason;
+    struct km_error cause = {0};
     uint64_t instance;
 
     if (!body->object)
@@ -227,8 +227,8 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "an object's state is changed by itself");
     if (!km_expect_master_key(state, body->object, ret))
         return false;
-    if (km_record_new(body->object, &record, &instance, &reason) != KM_OK || !record)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
+    if (km_record_new(body->object, &record, &instance, &cause) != KM_OK)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
 
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
     if (!old)

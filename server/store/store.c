@@ -72,12 +72,11 @@ void km_store_free(struct km_store *store)
 }
 
 enum km_err km_store_check(const struct km_store *store, const uint8_t *data, size_t len,
-                           const char **ret_cause)
+                           struct km_error *error)
 {
     Kml__Command *command = NULL;
 
-    enum km_err err =
-        km_command_decode(data, len, km_store_feature_level(store), &command, ret_cause);
+    enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, error);
 
     if (err)
         return err;
@@ -90,12 +89,11 @@ enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t
                            Kml__Result **ret)
 {
     Kml__Command *command = NULL;
-    const char *cause = NULL;
 
     if (index <= store->state->index)
         return KM_ERR_CORRUPT;
 
-    enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, &cause);
+    enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, NULL);
     if (err)
         return err;
 
@@ -403,13 +401,12 @@ enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t n
                             const char *identity, const uint8_t hash[32], Kml__Result **ret)
 {
     struct km_client_result *first = NULL;
-    const char *reason;
     enum km_err err = KM_ERR_DENIED;
     Kml__Result *result = NULL;
 
     pthread_rwlock_rdlock(&store->lock);
     switch (km_client_judge(store->state, session, number, identity, hash, KM_DIGEST_LEN, &first,
-                            &reason)) {
+                            NULL)) {
     case KM_CLIENT_NEW:
         err = KM_ERR_NOT_FOUND;
         break;

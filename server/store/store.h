@@ -103,7 +103,7 @@ void km_store_free(struct km_store *store);
  * passes can be applied now and after any further commands, although its result may be a refusal.
  * Any thread. Errors, with a static text in `*ret_cause`: KM_ERR_VERSION, KM_ERR_CORRUPT. */
 enum km_err km_store_check(const struct km_store *store, const uint8_t *data, size_t len,
-                           const char **ret_cause) KM_CHECKED;
+                           struct km_error *error) KM_CHECKED;
 
 /* Applies the command in `data` (packed kml.Command) as log entry `index` and hands out what it
  * answered (freed by the caller with kml__result__free_unpacked(result, NULL); never NULL on
@@ -213,7 +213,7 @@ void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret);
 bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *seal);
 /* True if a KeySetRetire with `current` would succeed now; otherwise writes `ret_reason` (`size`
  * bytes). Visits every object. */
-bool km_store_may_retire(struct km_store *store, uint32_t current, char *ret_reason, size_t size);
+bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_error *error);
 
 /* The token; false if there is none. */
 bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_token *ret);

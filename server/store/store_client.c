@@ -314,36 +314,40 @@ void km_client_touch(struct km_state *state, struct km_client_session *client, u
     set_floor(state, client, acked);
 }
 
+static enum km_verdict refuse(struct km_error *error, const char *reason)
+{
+    km_error_set(error, "%s", reason);
+    return KM_CLIENT_REFUSED;
+}
+
 enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, uint64_t number,
                                 const char *identity, const uint8_t *hash, size_t hash_len,
-                                struct km_client_result **ret_result, const char **ret_reason)
+                                struct km_client_result **ret_result, struct km_error *error)
 {
+    static const char too_old[] =
+        "change acknowledged already or older than the window of kept results";
     const struct km_client_session *client = km_client_find(state, session);
 
-    *ret_reason = "client not registered, or registration expired";
     if (!client || strcmp(client->holder->identity, identity) != 0)
-        return KM_CLIENT_REFUSED;
-
-    *ret_reason = "change without a hash of its request";
+        return refuse(error, "client not registered, or registration expired");
     if (hash_len != KM_DIGEST_LEN)
-        return KM_CLIENT_REFUSED;
-
-    *ret_reason = "change acknowledged already or older than the window of kept results";
+        return refuse(error, "change without a hash of its request");
     if (number <= client->floor)
-        return KM_CLIENT_REFUSED;
+        return refuse(error, too_old);
 
     size_t i = result_position(client, number);
     if (i < client->n && client->results[i]->number == number) {
-        *ret_reason = "number of this change was used for another one";
         if (memcmp(client->results[i]->hash, hash, KM_DIGEST_LEN) != 0)
-            return KM_CLIENT_REFUSED;
+            return refuse(error, "number of this change was used for another one");
 
         *ret_result = client->results[i];
         return KM_CLIENT_DONE;
     }
 
-    if (client->n >= KM_CLIENT_WINDOW && i == 0) /* its own result would be the one to go */
-        return KM_CLIENT_REFUSED;
+    /* In a full window, the result of the lowest number would be evicted at once. */
+    if (client->n >= KM_CLIENT_WINDOW && i == 0)
+        return refuse(error, too_old);
+
     return KM_CLIENT_NEW;
 }
 

@@ -9,7 +9,6 @@
 #include "server/object/keyset_list.h"
 
 #include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 static bool decode_set(const Kml__KeySet *set, struct km_keyset_info *ret)
@@ -136,29 +135,28 @@ static bool backup_needs_only(const Kml__BackupRecord *backup, const Kml__KeySet
     return true;
 }
 
-static bool may_retire(const struct km_state *state, uint32_t current, char *ret_reason,
-                       size_t size)
+static bool may_retire(const struct km_state *state, uint32_t current, struct km_error *error)
 {
     const Kml__ClusterState *cluster = state->cluster;
 
     if (current == 0 || current != current_number(cluster)) {
-        snprintf(ret_reason, size, "key set %u is not the current one; see keymoot hsm status",
-                 current);
+        km_error_set(error, "key set %u is not the current one; see keymoot hsm status", current);
         return false;
     }
 
     uint64_t left = count_records_below(state, current);
     if (left > 0) {
-        snprintf(ret_reason, size,
-                 "%" PRIu64 " keys still need an older key set than %u; see keymoot hsm status",
-                 left, current);
+        km_error_set(error,
+                     "%" PRIu64 " keys still need an older key set than %u; see keymoot hsm status",
+                     left, current);
         return false;
     }
 
     if (!backup_needs_only(cluster->last_backup, cluster->key_sets[cluster->n_key_sets - 1])) {
-        snprintf(ret_reason, size,
-                 "there is no backup since all keys moved to key set %u; run keymoot backup first",
-                 current);
+        km_error_set(
+            error,
+            "there is no backup since all keys moved to key set %u; run keymoot backup first",
+            current);
         return false;
     }
 
@@ -168,8 +166,10 @@ static bool may_retire(const struct km_state *state, uint32_t current, char *ret
 bool km_apply_key_set_retire(struct km_state *state, const Kml__KeySetRetire *body,
                              struct km_outcome *ret)
 {
-    if (!may_retire(state, body->current, ret->reason_buffer, sizeof(ret->reason_buffer)))
-        return km_refuse(ret, CKR_ACTION_PROHIBITED, ret->reason_buffer);
+    struct km_error cause = {0};
+
+    if (!may_retire(state, body->current, &cause))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "%s", cause.reason);
 
     for (size_t i = 0; i + 1 < state->cluster->n_key_sets; i++)
         state->cluster->key_sets[i]->is_retired = true;
@@ -218,10 +218,10 @@ bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *s
     return is_listed;
 }
 
-bool km_store_may_retire(struct km_store *store, uint32_t current, char *ret_reason, size_t size)
+bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_error *error)
 {
     pthread_rwlock_rdlock(&store->lock);
-    bool is_allowed = may_retire(store->state, current, ret_reason, size);
+    bool is_allowed = may_retire(store->state, current, error);
     pthread_rwlock_unlock(&store->lock);
     return is_allowed;
 }

@@ -178,54 +178,62 @@ static bool attr_is_ulong(const Kml__Attr *attr, uint64_t value)
     return found == value;
 }
 
-/* Why the metadata cannot be taken, or NULL. */
-static const char *attrs_fault(const Kml__Metadata *metadata)
+static enum km_err check_attrs(const Kml__Metadata *metadata, struct km_error *error)
 {
     if (metadata->n_attrs > KM_ATTRS_MAX)
-        return "object metadata with too many attributes";
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata with too many attributes");
 
     for (size_t i = 0; i < metadata->n_attrs; i++) {
         const Kml__Attr *attr = metadata->attrs[i];
         if (i && metadata->attrs[i - 1]->type >= attr->type)
-            return "object metadata whose attributes are not sorted";
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "object metadata whose attributes are not sorted");
         if (attr->value.len > KM_ATTR_VALUE_MAX)
-            return "object metadata with an attribute that is too long";
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "object metadata with an attribute that is too long");
         if (attr->type == CKA_CLASS && !attr_is_ulong(attr, metadata->class_))
-            return "object metadata whose class is not its CKA_CLASS";
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "object metadata whose class is not its CKA_CLASS");
         if (attr->type == CKA_KEY_TYPE && !attr_is_ulong(attr, metadata->key_type))
-            return "object metadata whose key type is not its CKA_KEY_TYPE";
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "object metadata whose key type is not its CKA_KEY_TYPE");
 
         if (attr->type == CKA_PRIVATE &&
             (attr->value.len != 1 || attr->value.data[0] != (metadata->is_private ? 1 : 0)))
-            return "object metadata whose CKA_PRIVATE differs";
+            return km_fail(error, KM_ERR_CORRUPT, "object metadata whose CKA_PRIVATE differs");
     }
 
-    return NULL;
+    return KM_OK;
 }
 
-static const char *metadata_fault(const Kml__Metadata *metadata, const ProtobufCBinaryData *packed)
+static enum km_err check_metadata(const Kml__Metadata *metadata, const ProtobufCBinaryData *packed,
+                                  struct km_error *error)
 {
     if (metadata->id.len != KM_ID_LEN || metadata->token.len != KM_ID_LEN)
-        return "object metadata without ids";
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata without ids");
     if (metadata->version == 0)
-        return "object metadata without a version";
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata without a version");
     if (metadata->is_session)
-        return "session objects are not stored";
+        return km_fail(error, KM_ERR_CORRUPT, "session objects are not stored");
     if (metadata->secret_id.len != 0 && metadata->secret_id.len != SECRET_ID_LEN)
-        return "object metadata with half a material";
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata with half a material");
 
-    const char *fault = attrs_fault(metadata);
-    if (fault)
-        return fault;
+    enum km_err err = check_attrs(metadata, error);
+    if (err)
+        return err;
+
     if (kml__metadata__get_packed_size(metadata) != packed->len)
-        return "object metadata not in canonical form";
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata not in canonical form");
 
     uint8_t *again = km_need(packed->len);
     kml__metadata__pack(metadata, again);
 
     bool is_equal = memcmp(again, packed->data, packed->len) == 0;
     free(again);
-    return is_equal ? NULL : "object metadata not in canonical form";
+    if (!is_equal)
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata not in canonical form");
+
+    return KM_OK;
 }
 
 static void note_attr(struct km_record *record, const Kml__Attr *attr)
@@ -365,7 +373,7 @@ bool km_status_is_valid(const Kml__KeyStatus *status)
 }
 
 enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
-                          const char **ret_reason)
+                          struct km_error *error)
 {
     const ProtobufCBinaryData *packed = &from->metadata;
     const ProtobufCBinaryData *seal = &from->seal;
@@ -373,18 +381,16 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
     struct km_record *record;
     Kml__Metadata *metadata = kml__metadata__unpack(&km_need_allocator, packed->len, packed->data);
 
-    *ret = NULL;
-    *ret_reason = "object metadata that cannot be read";
     if (!metadata)
-        return KM_OK;
-    if (km_has_unknown(&metadata->base)) {
-        err = KM_ERR_VERSION;
-        goto out;
-    }
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata cannot be decoded");
 
-    *ret_reason = km_status_is_valid(from->status) ? metadata_fault(metadata, packed)
-                                                   : "object in a state that there is not";
-    if (*ret_reason)
+    if (km_has_unknown(&metadata->base))
+        err = km_fail(error, KM_ERR_VERSION, "object metadata has an unknown field");
+    else if (!km_status_is_valid(from->status))
+        err = km_fail(error, KM_ERR_CORRUPT, "object has an invalid key state");
+    else
+        err = check_metadata(metadata, packed, error);
+    if (err)
         goto out;
 
     record = new_record(packed->data, packed->len, seal->data, seal->len, from->status,

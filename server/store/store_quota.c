@@ -10,7 +10,6 @@
 
 #include <assert.h>
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -90,10 +89,9 @@ static bool is_within(uint64_t used, uint32_t limit, const char *name, struct km
     if (limit == 0 || used <= limit)
         return true;
 
-    snprintf(ret->reason_buffer, sizeof(ret->reason_buffer),
-             "quota exceeded: %s = %" PRIu32 "; raise it under [limits] in server.conf", name,
-             limit);
-    return km_refuse(ret, CKR_DEVICE_MEMORY, ret->reason_buffer);
+    return km_refuse(ret, CKR_DEVICE_MEMORY,
+                     "quota exceeded: %s = %" PRIu32 "; raise it under [limits] in server.conf",
+                     name, limit);
 }
 
 bool km_quota_allows_token(const struct km_state *state, const char *owner, struct km_outcome *ret)

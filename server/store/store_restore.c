@@ -159,19 +159,16 @@ static enum km_err take_object(struct reader *r, const uint8_t *data, size_t len
     ProtobufCMessage *message;
     struct km_record *record = NULL;
     uint64_t instance = 0;
-    const char *reason;
     enum km_err err = unpack(&kml__object__descriptor, data, len, &message);
 
     if (err)
         return err;
 
     const Kml__Object *from = (const Kml__Object *)message;
-    err = km_record_new(from, &record, &instance, &reason);
+    err = km_record_new(from, &record, &instance, NULL);
     protobuf_c_message_free_unpacked(message, &km_need_allocator);
     if (err)
         return err;
-    if (!record)
-        return KM_ERR_CORRUPT;
 
     struct km_token_state *token = km_token_find(r->state, record->object.token, KM_ID_LEN);
     bool is_next =

@@ -149,9 +149,7 @@ struct km_state {
 
 /* What a handler answered; becomes a kml.Result. `reason` is a literal or `reason_buffer`. */
 struct km_outcome {
-    uint64_t rv;
-    const char *reason;
-    char reason_buffer[160];
+    struct km_error error;
     uint8_t ids[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
     size_t n_ids;
     uint64_t session;
@@ -244,7 +242,7 @@ void km_token_clear(struct km_state *state, struct km_token_state *token);
  * is refused. Errors: KM_ERR_VERSION when the head has unknown fields. The caller frees with
  * km_object_unref(&(*ret)->object). */
 enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uint64_t *ret_instance,
-                          const char **ret_reason) KM_CHECKED;
+                          struct km_error *error) KM_CHECKED;
 /* Sets the log index at which the object was created. The record must not be in the store yet. */
 void km_record_set_created(struct km_record *record, uint64_t index);
 /* True for NULL (active) and for the states in which a key is out of use. */
@@ -334,7 +332,7 @@ struct km_client_session *km_client_find(const struct km_state *state, uint64_t 
  * `*ret_reason`. */
 enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, uint64_t number,
                                 const char *identity, const uint8_t *hash, size_t hash_len,
-                                struct km_client_result **ret_result, const char **ret_reason);
+                                struct km_client_result **ret_result, struct km_error *error);
 /* A new client of `identity`; others make room. */
 struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
                                         const char *identity);
@@ -374,13 +372,14 @@ bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence,
 /* Decodes a packed command and checks that it can be applied at `feature_level` or any later one.
  * The caller frees `*ret`. Errors and `ret_cause`: as km_store_check. */
 enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level,
-                              Kml__Command **ret, const char **ret_cause) KM_CHECKED;
+                              Kml__Command **ret, struct km_error *error) KM_CHECKED;
 /* Applies a command that km_command_decode returned. The caller frees `*ret`. */
 void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
                       Kml__Result **ret);
 
 /* Sets the refusal and returns false. A refused command is applied like any other. */
-bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *reason);
+bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
 /* Checks that the token is there and at `instance`; NULL with the refusal otherwise. */
 struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
                                        uint64_t instance, struct km_outcome *ret);

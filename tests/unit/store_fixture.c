@@ -79,8 +79,7 @@ static enum km_err apply_packed(struct fixture *f, Kml__Command *command, Kml__R
     assert_non_null(packed);
     kml__command__pack(command, packed);
 
-    const char *cause = NULL;
-    enum km_err predicted = km_store_check(f->store, packed, len, &cause);
+    enum km_err predicted = km_store_check(f->store, packed, len, NULL);
     enum km_err err = km_store_apply(f->store, ++f->index, packed, len, ret);
 
     assert_int_equal(err, predicted);

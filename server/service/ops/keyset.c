@@ -118,12 +118,12 @@ static enum km_flow check_retirement(struct km_call *call, unsigned current)
 {
     struct km_service *service = call->service;
     struct km_backend *hsm = km_router_hsm(service->backend);
-    char reason[KM_REPLY_REASON_MAX];
+    struct km_error error = {0};
     struct km_keyset_list listed;
     struct km_hsm_status own;
 
-    if (!km_store_may_retire(service->store, current, reason, sizeof(reason)))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
+    if (!km_store_may_retire(service->store, current, &error))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
 
     km_store_keysets(service->store, &listed);
     const struct km_keyset_info *set = km_keyset_list_find(&listed, current);
