@@ -132,36 +132,44 @@ enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size
     return KM_OK;
 }
 
-const char *km_ticket_check(const struct km_ticket *ticket, const struct km_token *token,
-                            const char *identity, uint64_t utc_ms, bool *ret_is_ahead)
+static bool reject(struct km_error *error, const char *reason)
+{
+    km_error_set(error, "%s", reason);
+    return false;
+}
+
+bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *token,
+                        const char *identity, uint64_t utc_ms, bool *ret_is_ahead,
+                        struct km_error *error)
 {
     uint64_t generation =
         ticket->user_type == CKU_SO ? token->so_generation : token->user_generation;
 
     *ret_is_ahead = false;
     if (memcmp(ticket->token, token->id, KM_ID_LEN))
-        return "the login is for another token";
+        return reject(error, "the login is for another token");
     if (strcmp(ticket->identity, identity))
-        return "the login is another identity's";
+        return reject(error, "the login is another identity's");
     if (ticket->instance != token->instance) {
         *ret_is_ahead = ticket->instance > token->instance;
-        return "the token was initialised again after the login";
+        return reject(error, "the token was initialised again after the login");
     }
 
     if (ticket->generation != generation) {
         *ret_is_ahead = ticket->generation > generation;
-        return "the PIN was changed after the login";
+        return reject(error, "the PIN was changed after the login");
     }
 
     if (ticket->user_type == CKU_USER && !token->has_user_pin)
-        return "the token has no user PIN";
-    if (memcmp(ticket->history, token->history, KM_HISTORY_LEN) !=
-        0) /* the state may have lost a change of the PIN */
-        return "the cluster was restored after the login";
-    if (ticket->issued_ms > utc_ms + KM_POSTDATED_MAX_MS)
-        return "the cluster's time was set back after the login";
-    if (utc_ms >= ticket->expires_ms)
-        return "the login has expired";
+        return reject(error, "the token has no user PIN");
 
-    return NULL;
+    /* A restored state may have lost a PIN change. */
+    if (memcmp(ticket->history, token->history, KM_HISTORY_LEN) != 0)
+        return reject(error, "the cluster was restored after the login");
+    if (ticket->issued_ms > utc_ms + KM_POSTDATED_MAX_MS)
+        return reject(error, "the cluster's time was set back after the login");
+    if (utc_ms >= ticket->expires_ms)
+        return reject(error, "the login has expired");
+
+    return true;
 }

@@ -65,9 +65,11 @@ enum km_err km_ticket_mint(struct km_backend *backend, const struct km_ticket *t
 enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len,
                            struct km_ticket *ret) KM_CHECKED;
 
-/* NULL if `ticket` holds for `identity` at `token` as the store has it; otherwise why not (static
- * text). `ret_is_ahead` tells that the ticket knows of a newer token or PIN than this store. */
-const char *km_ticket_check(const struct km_ticket *ticket, const struct km_token *token,
-                            const char *identity, uint64_t utc_ms, bool *ret_is_ahead);
+/* Returns true if `ticket` is a valid login of `identity` to `token` at the cluster time `utc_ms`.
+ * Otherwise sets `error`. `*ret_is_ahead` is true if the ticket refers to a newer token instance or
+ * PIN than `token` has, which means that this server's store is behind. */
+bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *token,
+                        const char *identity, uint64_t utc_ms, bool *ret_is_ahead,
+                        struct km_error *error);
 
 #endif

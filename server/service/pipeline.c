@@ -246,18 +246,18 @@ static enum km_flow check_work(struct km_call *call)
 
 static enum km_flow resolve(struct km_call *call)
 {
-    const char *login_fault = NULL;
+    struct km_error login_error = {0};
 
     KM_STEP(resolve_token(call));
     if (call->row->flags & KM_ROW_TICKET)
-        KM_STEP(km_resolve_login(call, &login_fault));
+        KM_STEP(km_resolve_login(call, &login_error));
 
     /* A retried change gets its first result, even if that change ended the login or destroyed the
      * key. */
     if (call->row->kind == KM_KIND_CHANGE)
         KM_STEP(km_change_replay(call));
-    if (login_fault)
-        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, login_fault);
+    if (login_error.reason[0] != '\0')
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, login_error.reason);
 
     KM_STEP(km_resolve_keys(call));
     if (call->row->kind != KM_KIND_LOCAL)

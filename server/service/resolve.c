@@ -56,13 +56,13 @@ enum km_flow km_resolve_token(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static const char *ticket_fault(const struct km_call *call, bool *ret_is_ahead)
+static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, struct km_error *error)
 {
-    return km_ticket_check(&call->ticket, &call->token, call->identity->uri,
-                           km_replica_time_ms(call->service->replica), ret_is_ahead);
+    return km_ticket_is_valid(&call->ticket, &call->token, call->identity->uri,
+                              km_replica_time_ms(call->service->replica), ret_is_ahead, error);
 }
 
-enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
+enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
 {
     const ProtobufCBinaryData *data = &call->in->ticket;
     bool is_ahead;
@@ -72,22 +72,20 @@ enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
 
     enum km_err err = km_ticket_open(call->service->backend, data->data, data->len, &call->ticket);
     if (err == KM_ERR_DENIED) {
-        *ret_fault = "the ticket was not issued by this cluster, or its master key was retired; "
-                     "log in again";
+        km_error_set(error, "the ticket was not issued by this cluster, or its master key was "
+                            "retired; log in again");
         return KM_FLOW_CONTINUE;
     }
 
     if (err)
         return km_call_err(call, err, "verifying the ticket");
 
-    *ret_fault = ticket_fault(call, &is_ahead);
-    if (*ret_fault && is_ahead) {
+    if (!is_ticket_valid(call, &is_ahead, NULL) && is_ahead) {
         KM_STEP(km_call_sync(call));
         KM_STEP(km_resolve_token(call));
-        *ret_fault = ticket_fault(call, &is_ahead);
     }
 
-    call->has_ticket = !*ret_fault;
+    call->has_ticket = is_ticket_valid(call, &is_ahead, error);
     return KM_FLOW_CONTINUE;
 }
 
@@ -97,7 +95,7 @@ enum km_flow km_recheck_login(struct km_call *call)
 
     if (!km_store_token(call->service->store, call->token.id, &call->token))
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
-    if (call->has_ticket && ticket_fault(call, &is_ahead))
+    if (call->has_ticket && !is_ticket_valid(call, &is_ahead, NULL))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "the login ended during the request");
 
     return KM_FLOW_CONTINUE;

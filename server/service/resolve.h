@@ -14,8 +14,8 @@
 enum km_flow km_resolve_token(struct km_call *call);
 
 /* Verifies the request's ticket, if any, into call->ticket. An invalid one leaves the call without
- * a login and sets `*ret_fault` to a static reason. */
-enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault);
+ * a login and sets the reason in `error`, which is otherwise untouched. */
+enum km_flow km_resolve_login(struct km_call *call, struct km_error *error);
 
 /* Resolves every key that the operation named into call->keys and call->listed. Errors: the CK_RV
  * given to km_call_name_key for a key that is missing, forged, expired or not visible. */

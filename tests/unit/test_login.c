@@ -92,18 +92,19 @@ static void a_ticket_comes_back_as_it_went(void **state)
 
     for (size_t i = 0; i < len; i++)
         assert_int_equal(km_ticket_open(backend, data, i, &back), KM_ERR_DENIED);
-    assert_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
-    assert_non_null(km_ticket_check(&ticket, &now, ticket.identity, 1000, &is_ahead));
-    assert_non_null(km_ticket_check(&ticket, &now, "spiffe://c/client/other", 999, &is_ahead));
+    assert_true(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
+    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 1000, &is_ahead, NULL));
+    assert_false(
+        km_ticket_is_valid(&ticket, &now, "spiffe://c/client/other", 999, &is_ahead, NULL));
     now.history[0] = 1; /* restored since */
-    assert_non_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
+    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
     now.history[0] = 0;
-    assert_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
+    assert_true(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
     now.user_generation = 4;
-    assert_non_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
+    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
     assert_false(is_ahead);
     now.user_generation = 2;
-    assert_non_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
+    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
     assert_true(is_ahead);
 }
 

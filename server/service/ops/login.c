@@ -325,8 +325,8 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
     next.generation++;
     if (next.user_type != call->in->pin_set->user_type ||
         !km_store_token(call->service->store, call->token.id, &call->token) ||
-        km_ticket_check(&next, &call->token, call->identity->uri,
-                        km_replica_time_ms(call->service->replica), &is_ahead))
+        !km_ticket_is_valid(&next, &call->token, call->identity->uri,
+                            km_replica_time_ms(call->service->replica), &is_ahead, NULL))
         return km_call_done(call);
 
     return reply_ticket(call, next.user_type, 0);
