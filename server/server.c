@@ -377,8 +377,8 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .queue_max = conf->queue_max,
         .request_deadline_ms = conf->request_deadline_ms,
         .login_max_age_ms = conf->login_max_age_min * 60000,
-        .levels = conf->levels,
-        .homes = conf->homes,
+        .key_separation = conf->key_separation,
+        .placement = conf->placement,
         .min_hsms = conf->hsm.min_hsms,
         .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
         .credentials = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};

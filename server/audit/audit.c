@@ -312,8 +312,8 @@ static enum km_err resume(struct km_audit *audit, long *ret_torn, struct km_erro
         long good;
         km_audit_file_name(audit->dir, files[i], path, sizeof(path));
         FILE *file = fopen(path, "re");
-        bool is_ok =
-            file && km_audit_follow(file, &audit->head, false /* first known */, &good, &cause);
+        bool is_ok = file && km_audit_verify_file(file, &audit->head, false /* first known */,
+                                                  &good, &cause);
         if (file)
             fclose(file);
         if (!file || (!is_ok && (i + 1 < n || !cut_torn(path, good, ret_torn)))) {
@@ -426,7 +426,7 @@ void km_audit_close(struct km_audit *audit)
     free(audit);
 }
 
-bool km_audit_is_each(const struct km_audit *audit)
+bool km_audit_is_synchronous(const struct km_audit *audit)
 {
     return audit->class == KM_AUDIT_EACH;
 }

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Audit: this server's append-only log of who did what, each record chained to the one before by a
- * SHA-256 (design D14). JSON lines in files of data_dir/audit, named after the sequence number of
- * their first record; PROTOCOL.md gives the format. One writer thread commits groups. Never a PIN,
- * a secret or a plaintext.
+ * Audit: this server's append-only log of identity did what, each record chained to the one before
+ * by a SHA-256 (design D14). JSON lines in files of data_dir/audit, named after the sequence number
+ * of their first record; PROTOCOL.md gives the format. One writer thread commits groups. Never a
+ * PIN, a secret or a plaintext.
  *
  * Threads: all functions on any thread; open and close on one.
  */
@@ -54,7 +54,7 @@ struct km_audit_arg {
 /* One thing that was asked. Strings and ids are borrowed for the call; NULL: not known. */
 struct km_audit_event {
     uint64_t utc_ms;
-    const char *who;                       /* identity from the certificate */
+    const char *identity;                  /* identity from the certificate */
     const char *program;                   /* claimed */
     uint32_t uid;                          /* claimed */
     const char *operation;                 /* "use.sign" */
@@ -85,7 +85,7 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
 void km_audit_close(struct km_audit *audit);
 
 /* True if record writing must wait for the disk (class each): not in a network callback. */
-bool km_audit_is_each(const struct km_audit *audit);
+bool km_audit_is_synchronous(const struct km_audit *audit);
 
 /* False within 2 s of the log having become unwritable; then no key may be used here. A few loads.
  */

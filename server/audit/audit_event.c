@@ -166,9 +166,9 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
     char text[40];
 
     put(&out, text, (size_t)snprintf(text, sizeof(text), "\"server\":%" PRIu64, server_id));
-    put_number(&out, "ms", event->utc_ms);
+    put_number(&out, "time_ms", event->utc_ms);
     put_text(&out, "op", event->operation);
-    put_text(&out, "who", event->who);
+    put_text(&out, "identity", event->identity);
     put_text(&out, "user", event->user);
     put_text(&out, "program", event->program);
     if (event->program)
@@ -204,7 +204,7 @@ bool km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_
 
     for (i = 0; i < refusals->n; i++)
         if (refusals->kinds[i].rv == event->rv &&
-            !strcmp(refusals->kinds[i].who, or_empty(event->who)) &&
+            !strcmp(refusals->kinds[i].identity, or_empty(event->identity)) &&
             !strcmp(refusals->kinds[i].operation, or_empty(event->operation)) &&
             !strcmp(refusals->kinds[i].outcome, or_empty(event->outcome)))
             break;
@@ -215,12 +215,12 @@ bool km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_
         if (i == refusals->n) {
             memset(&refusals->kinds[i], 0, sizeof(refusals->kinds[i]));
             refusals->n = i + 1;
-            snprintf(refusals->kinds[i].who, sizeof(refusals->kinds[i].who), "%s",
-                     is_full ? "many" : or_empty(event->who));
+            snprintf(refusals->kinds[i].identity, sizeof(refusals->kinds[i].identity), "%s",
+                     is_full ? "*" : or_empty(event->identity));
             snprintf(refusals->kinds[i].operation, sizeof(refusals->kinds[i].operation), "%s",
-                     is_full ? "many" : or_empty(event->operation));
+                     is_full ? "*" : or_empty(event->operation));
             snprintf(refusals->kinds[i].outcome, sizeof(refusals->kinds[i].outcome), "%s",
-                     is_full ? "many" : or_empty(event->outcome));
+                     is_full ? "*" : or_empty(event->outcome));
             refusals->kinds[i].rv = is_full ? 0 : event->rv;
         }
     }
@@ -236,7 +236,7 @@ bool km_audit_refusals_next(const struct km_audit_refusals *refusals, size_t *i,
     if (*i >= refusals->n)
         return false;
 
-    *ret = (struct km_audit_event){.who = refusals->kinds[*i].who,
+    *ret = (struct km_audit_event){.identity = refusals->kinds[*i].identity,
                                    .operation = refusals->kinds[*i].operation,
                                    .outcome = refusals->kinds[*i].outcome,
                                    .rv = refusals->kinds[*i].rv};

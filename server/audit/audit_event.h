@@ -21,7 +21,7 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
 struct km_audit_refusals {
     size_t n;
     struct {
-        char who[224], operation[24], outcome[12];
+        char identity[224], operation[24], outcome[12];
         uint64_t rv, seen;
     } kinds[KM_AUDIT_KINDS]; /* the last one stands for all that found no room */
 };

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Lines and files of the audit log. The hash of a record covers its whole line up to the hash
- * itself, and so the hash of the record before: who changes, drops or inserts one must rewrite all
- * that follow, and the heads that Raft committed do not fit any more.
+ * itself, and so the hash of the record before: identity changes, drops or inserts one must rewrite
+ * all that follow, and the heads that Raft committed do not fit any more.
  */
 #include "server/audit/audit_file.h"
 
@@ -74,8 +74,8 @@ static const char *check_line(const char *line, size_t len, const struct km_audi
     return NULL;
 }
 
-bool km_audit_follow(FILE *file, struct km_audit_chain *chain, bool is_first_known, long *ret_good,
-                     struct km_error *error)
+bool km_audit_verify_file(FILE *file, struct km_audit_chain *chain, bool is_first_known,
+                          long *ret_good, struct km_error *error)
 {
     char line[KM_AUDIT_LINE_MAX + 1];
 
@@ -181,7 +181,7 @@ enum km_err km_audit_verify(const char *dir, uint64_t *ret_sequence,
 
         bool is_ok = files[i] == chain.sequence + 1;
         km_error_set(&cause, "the records before it are missing");
-        if (!is_ok || !km_audit_follow(file, &chain, true /* first known */, &good, &cause)) {
+        if (!is_ok || !km_audit_verify_file(file, &chain, true /* first known */, &good, &cause)) {
             km_error_set(error, "%s: %s", path, cause.reason);
             err = KM_ERR_CORRUPT;
             goto out;

@@ -26,8 +26,8 @@ size_t km_audit_line(struct km_audit_chain *chain, const char *body, size_t body
  * `chain` is the record before the file's first; otherwise the first record is taken at its word.
  * `ret_good` is the length of the part that holds. Returns true if that is all of it; otherwise
  * `error` says which record does not. */
-bool km_audit_follow(FILE *file, struct km_audit_chain *chain, bool is_first_known, long *ret_good,
-                     struct km_error *error);
+bool km_audit_verify_file(FILE *file, struct km_audit_chain *chain, bool is_first_known,
+                          long *ret_good, struct km_error *error);
 
 /* The log's files in `dir` in order, as numbers (their first records), malloc'ed. Errors:
  * KM_ERR_IO, KM_ERR_NOMEM. */

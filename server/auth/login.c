@@ -35,7 +35,7 @@ static enum km_err mac(struct km_backend *backend, const char *purpose, const ui
     return backend->ops->mac(backend, purpose, data, len, ret) == KM_BE_OK ? KM_OK : KM_ERR_CLOSED;
 }
 
-enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_of *of,
+enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *of,
                             const uint8_t *pin, size_t pin_len, uint8_t ret[32])
 {
     uint8_t data[1 + KM_ID_LEN + 3 * 8 + KM_PIN_LEN_MAX];
@@ -74,8 +74,8 @@ enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt
     return err;
 }
 
-enum km_err km_ticket_mint(struct km_backend *backend, const struct km_ticket *ticket, uint8_t *ret,
-                           size_t *ret_len)
+enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
+                            uint8_t *ret, size_t *ret_len)
 {
     size_t identity_len = strlen(ticket->identity);
 

@@ -28,14 +28,14 @@
 #define KM_POSTDATED_MAX_MS (15 * 60 * 1000)
 
 /* Whose PIN of which token: what its verifier is bound to. */
-struct km_pin_of {
+struct km_pin_binding {
     const uint8_t *token;
     uint64_t instance, user_type, generation;
 };
 
 /* The verifier of `pin`. Errors: KM_ERR_TOO_LARGE (longer than KM_PIN_LEN_MAX: no PIN is),
  * KM_ERR_CLOSED (the back end is away). */
-enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_of *of,
+enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *of,
                             const uint8_t *pin, size_t pin_len, uint8_t ret[32]) KM_CHECKED;
 
 /* The id under which a failed attempt is counted: of the client's `attempt` and of the wrong PIN,
@@ -57,8 +57,8 @@ struct km_ticket {
 
 /* Packs and signs `ticket` into `ret` (KM_TICKET_MAX bytes). Errors: KM_ERR_CLOSED (the back end is
  * away). */
-enum km_err km_ticket_mint(struct km_backend *backend, const struct km_ticket *ticket, uint8_t *ret,
-                           size_t *ret_len) KM_CHECKED;
+enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
+                            uint8_t *ret, size_t *ret_len) KM_CHECKED;
 
 /* Reads a ticket and proves that a server of this cluster minted it. Says nothing of whether it
  * still holds. Errors: KM_ERR_DENIED (not one of ours), KM_ERR_CLOSED. */

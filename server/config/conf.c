@@ -55,12 +55,12 @@ static const char *each_access(void *target, const char *name, const char *value
 
 static const char *each_key_separation(void *target, const char *name, const char *value)
 {
-    return km_labels_add(((struct km_server_conf *)target)->levels, name, value);
+    return km_token_setting_add(((struct km_server_conf *)target)->key_separation, name, value);
 }
 
-static const char *each_home(void *target, const char *name, const char *value)
+static const char *each_placement(void *target, const char *name, const char *value)
 {
-    return km_labels_add(((struct km_server_conf *)target)->homes, name, value);
+    return km_token_setting_add(((struct km_server_conf *)target)->placement, name, value);
 }
 
 static const char *each_hsm(void *target, const char *name, const char *value)
@@ -168,7 +168,7 @@ static const struct km_conf_row rows[] = {
     {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
     {.section = "access", .kind = KM_CONF_SECTION, .each = each_access},
     {.section = "key_separation", .kind = KM_CONF_SECTION, .each = each_key_separation},
-    {.section = "backend", .kind = KM_CONF_SECTION, .each = each_home},
+    {.section = "backend", .kind = KM_CONF_SECTION, .each = each_placement},
     {.section = "hsm", .kind = KM_CONF_SECTION, .each = each_hsm},
     {0},
 };
@@ -287,10 +287,10 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
     memset(ret, 0, sizeof(*ret));
     kml__quota__init(&ret->quota);
     ret->access = km_access_new();
-    ret->levels = km_levels_new();
-    ret->homes = km_homes_new();
+    ret->key_separation = km_separation_setting_new();
+    ret->placement = km_placement_setting_new();
     km_error_set(error, "%s", km_err_text(err));
-    if (ret->access && ret->levels && ret->homes)
+    if (ret->access && ret->key_separation && ret->placement)
         err = km_conf_read(path, rows, ret, error);
     if (!err && !ret->watermark_dir && !(ret->watermark_dir = with_suffix(ret->data_dir, "-mark")))
         err = KM_ERR_NOMEM;
@@ -312,8 +312,8 @@ void km_server_conf_fini(struct km_server_conf *conf)
 {
     km_conf_fini(rows, conf);
     km_access_free(conf->access);
-    km_labels_free(conf->levels);
-    km_labels_free(conf->homes);
+    km_token_setting_free(conf->key_separation);
+    km_token_setting_free(conf->placement);
     km_conf_hsm_fini(&conf->hsm);
     memset(conf, 0, sizeof(*conf));
 }

@@ -33,10 +33,10 @@ struct km_server_conf {
     Kml__Quota quota;                         /* [limits] */
     struct km_member members[KM_SERVERS_MAX]; /* those that found the cluster, by id */
     size_t n_members;
-    const char *model;        /* not from the file: "keymoot", or "DEV" with --dev */
-    struct km_access *access; /* never NULL */
-    struct km_labels *levels; /* never NULL */
-    struct km_labels *homes;  /* never NULL */
+    const char *model;                       /* not from the file: "keymoot", or "DEV" with --dev */
+    struct km_access *access;                /* never NULL */
+    struct km_token_setting *key_separation; /* never NULL */
+    struct km_token_setting *placement;      /* never NULL */
     struct km_conf_hsm hsm;
 };
 

@@ -41,7 +41,7 @@ unsigned km_job_wipe_keys(void *arg)
         return PERIOD_MS;
 
     for (;;) {
-        size_t n = km_store_take_gone(env->store, objects, WIPE_BATCH);
+        size_t n = km_store_take_removed(env->store, objects, WIPE_BATCH);
         if (n == 0)
             return PERIOD_MS;
 
@@ -88,12 +88,12 @@ unsigned km_job_commit_audit_head(void *arg)
     return PERIOD_MS;
 }
 
-static bool propose_tick(const struct km_job_env *env, unsigned companion_age_ms)
+static bool propose_tick(const struct km_job_env *env, unsigned session_half_age_ms)
 {
     Kml__Tick body = KML__TICK__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    body.companion_age_ms = companion_age_ms;
+    body.session_half_age_ms = session_half_age_ms;
     command.body_case = KML__COMMAND__BODY_TICK;
     command.tick = &body;
     return propose(env, &command);
@@ -114,16 +114,16 @@ static void tick_if_idle(struct km_housekeeping *state)
         propose_tick(env, 0);
 }
 
-/* The store keeps the session half of a key pair (its companion) to answer a retry. A client
+/* The store keeps the session half of a key pair to answer a retry. A client
  * destroys a session key without telling the servers, so that copy expires by age, after one to one
  * and a half erase periods. */
-static void expire_companions(struct km_housekeeping *state)
+static void expire_session_halves(struct km_housekeeping *state)
 {
     const struct km_job_env *env = state->env;
 
     if (env->erase_period_ms == 0 || km_now_ms() < state->next_expiry_ms)
         return;
-    if (!km_replica_is_leader(env->replica) || !km_store_has_companions(env->store))
+    if (!km_replica_is_leader(env->replica) || !km_store_has_session_halves(env->store))
         return;
 
     if (propose_tick(env, env->erase_period_ms))
@@ -133,7 +133,7 @@ static void expire_companions(struct km_housekeeping *state)
 unsigned km_job_advance_time(void *arg)
 {
     tick_if_idle(arg);
-    expire_companions(arg);
+    expire_session_halves(arg);
     return PERIOD_MS;
 }
 

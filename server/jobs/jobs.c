@@ -83,7 +83,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
         return err;
     }
 
-    km_store_watch_gone(env->store, on_objects_removed, jobs->scheduler);
+    km_store_watch_removed(env->store, on_objects_removed, jobs->scheduler);
     if (has_hsm)
         km_keyset_status_watch(km_service_keyset_status(env->service), on_keyset_refresh,
                                jobs->scheduler);
@@ -97,7 +97,7 @@ void km_jobs_stop(struct km_jobs *jobs)
     if (!jobs)
         return;
 
-    km_store_watch_gone(jobs->env.store, NULL, NULL);
+    km_store_watch_removed(jobs->env.store, NULL, NULL);
     km_keyset_status_watch(km_service_keyset_status(jobs->env.service), NULL, NULL);
 
     jobs->keysets.is_stopping = true;

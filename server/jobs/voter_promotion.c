@@ -133,7 +133,7 @@ unsigned km_job_promote_voters(void *arg)
         return PERIOD_MS;
     }
 
-    uint32_t n_wanted = km_store_keep(env->store, &timeout_s);
+    uint32_t n_wanted = km_store_auto_promote(env->store, &timeout_s);
     km_replica_status(env->replica, &cluster.status, cluster.members, KM_PROMOTION_MEMBERS_MAX);
 
     const struct km_member *failed = find_failed_voter(state, &cluster, timeout_s);

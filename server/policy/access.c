@@ -104,30 +104,30 @@ const char *km_access_add(struct km_access *access, const char *name, const char
     }
 }
 
-static bool is_for(const struct grant *g, const struct km_identity *who)
+static bool is_for(const struct grant *g, const struct km_identity *identity)
 {
-    return !strcmp(g->name, "*") || !strcmp(g->name, who->name);
+    return !strcmp(g->name, "*") || !strcmp(g->name, identity->name);
 }
 
-bool km_access_may_create(const struct km_access *access, const struct km_identity *who)
+bool km_access_may_create(const struct km_access *access, const struct km_identity *identity)
 {
-    if (who->role != KM_ROLE_CLIENT)
+    if (identity->role != KM_ROLE_CLIENT)
         return false;
 
     for (const struct grant *g = access->grants; g; g = g->next)
-        if (g->may_create && is_for(g, who))
+        if (g->may_create && is_for(g, identity))
             return true;
 
     return false;
 }
 
-bool km_access_may_label(const struct km_access *access, const struct km_identity *who,
-                         const char *label, const char *old_label)
+bool km_access_may_use_label(const struct km_access *access, const struct km_identity *identity,
+                             const char *label, const char *old_label)
 {
     bool may_take_any = false;
     bool is_reserved = false;
 
-    if (who->role != KM_ROLE_CLIENT)
+    if (identity->role != KM_ROLE_CLIENT)
         return false;
     if (old_label && km_token_label_equal(label, old_label))
         return true;
@@ -137,9 +137,9 @@ bool km_access_may_label(const struct km_access *access, const struct km_identit
             continue;
 
         if (!g->label[0]) {
-            may_take_any |= is_for(g, who);
+            may_take_any |= is_for(g, identity);
         } else if (km_token_label_equal(g->label, label)) {
-            if (is_for(g, who))
+            if (is_for(g, identity))
                 return true;
             is_reserved = true;
         }
@@ -148,16 +148,16 @@ bool km_access_may_label(const struct km_access *access, const struct km_identit
     return may_take_any && !is_reserved;
 }
 
-bool km_access_sees(const struct km_access *access, const struct km_identity *who,
-                    const char *label, const char *owner)
+bool km_access_may_see(const struct km_access *access, const struct km_identity *identity,
+                       const char *label, const char *owner)
 {
-    if (who->role != KM_ROLE_CLIENT)
+    if (identity->role != KM_ROLE_CLIENT)
         return false;
-    if (!strcmp(who->uri, owner))
+    if (!strcmp(identity->uri, owner))
         return true;
 
     for (const struct grant *g = access->grants; g; g = g->next)
-        if (!g->may_create && is_for(g, who) &&
+        if (!g->may_create && is_for(g, identity) &&
             (!strcmp(g->label, "*") || !strcmp(g->label, label)))
             return true;
 

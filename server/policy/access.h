@@ -21,16 +21,18 @@ void km_access_free(struct km_access *access);
  * Returns NULL, or what was expected instead (static text). */
 const char *km_access_add(struct km_access *access, const char *name, const char *value);
 
-/* True if `who` may initialise the free slot. Only clients can. */
-bool km_access_may_create(const struct km_access *access, const struct km_identity *who);
+/* True if `identity` may initialise the free slot. Only clients can. */
+bool km_access_may_create(const struct km_access *access, const struct km_identity *identity);
 
-/* True if `who` may give `label` to a token that has `old_label` (NULL: a new token): the label
- * stays, or `who` has "create:LABEL", or it has "create" and no grant reserves the label. */
-bool km_access_may_label(const struct km_access *access, const struct km_identity *who,
-                         const char *label, const char *old_label);
+/* True if `identity` may give `label` to a token that has `old_label` (NULL: a new token): the
+ * label stays, or `identity` has "create:LABEL", or it has "create" and no grant reserves the
+ * label. */
+bool km_access_may_use_label(const struct km_access *access, const struct km_identity *identity,
+                             const char *label, const char *old_label);
 
-/* True if the token `label`, initialised by the identity `owner`, exists for the client `who`. */
-bool km_access_sees(const struct km_access *access, const struct km_identity *who,
-                    const char *label, const char *owner);
+/* True if the token `label`, initialised by the identity `owner`, exists for the client `identity`.
+ */
+bool km_access_may_see(const struct km_access *access, const struct km_identity *identity,
+                       const char *label, const char *owner);
 
 #endif

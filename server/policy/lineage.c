@@ -15,8 +15,8 @@
 static const struct {
     CK_ATTRIBUTE_TYPE type;
     uint32_t bit;
-    unsigned kind; /* roles of one kind are one role at level strict */
-} roles[] = {
+    unsigned kind; /* usages of one kind are one role at mode strict */
+} usages[] = {
     {CKA_ENCRYPT, KM_USAGE_ENCRYPT, 0},
     {CKA_DECRYPT, KM_USAGE_DECRYPT, 0},
     {CKA_SIGN, KM_USAGE_SIGN, 1},
@@ -29,34 +29,34 @@ static const struct {
     {CKA_ENCAPSULATE, KM_USAGE_ENCAPSULATE, 4},
     {CKA_DECAPSULATE, KM_USAGE_DECAPSULATE, 4},
 };
-#define ROLES (sizeof(roles) / sizeof(roles[0]))
+#define N_USAGES (sizeof(usages) / sizeof(usages[0]))
 
-uint32_t km_lineage_role(CK_ATTRIBUTE_TYPE type)
+uint32_t km_lineage_usage_of_attr(CK_ATTRIBUTE_TYPE type)
 {
-    for (size_t i = 0; i < ROLES; i++)
-        if (roles[i].type == type)
-            return roles[i].bit;
+    for (size_t i = 0; i < N_USAGES; i++)
+        if (usages[i].type == type)
+            return usages[i].bit;
     return 0;
 }
 
-uint32_t km_lineage_roles(const Kml__Metadata *metadata)
+uint32_t km_lineage_usages(const Kml__Metadata *metadata)
 {
     uint32_t bits = 0;
 
-    for (size_t i = 0; i < ROLES; i++)
-        if (km_metadata_bool(metadata, roles[i].type, false))
-            bits |= roles[i].bit;
+    for (size_t i = 0; i < N_USAGES; i++)
+        if (km_metadata_bool(metadata, usages[i].type, false))
+            bits |= usages[i].bit;
     return bits;
 }
 
-uint32_t km_lineage_denied_roles(const Kml__Metadata *metadata)
+uint32_t km_lineage_denied_usages(const Kml__Metadata *metadata)
 {
     uint32_t possible = 0;
 
-    for (size_t i = 0; i < ROLES; i++)
-        if (km_metadata_find(metadata, roles[i].type))
-            possible |= roles[i].bit;
-    return possible & ~km_lineage_roles(metadata);
+    for (size_t i = 0; i < N_USAGES; i++)
+        if (km_metadata_find(metadata, usages[i].type))
+            possible |= usages[i].bit;
+    return possible & ~km_lineage_usages(metadata);
 }
 
 Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
@@ -89,9 +89,9 @@ static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t 
         /* The recovering variants share a role with CKA_SIGN and CKA_VERIFY, which they must not
          * cancel. */
         if (attr->value.len == 1 && attr->value.data[0] != 0)
-            granted |= km_lineage_role(attr->type);
+            granted |= km_lineage_usage_of_attr(attr->type);
         else if (attr->type != CKA_SIGN_RECOVER && attr->type != CKA_VERIFY_RECOVER)
-            denied |= km_lineage_role(attr->type);
+            denied |= km_lineage_usage_of_attr(attr->type);
     }
 
     *ret = granted | ~denied;
@@ -99,7 +99,7 @@ static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t 
     return KM_OK;
 }
 
-enum km_err km_lineage_begin(Kml__Metadata *metadata, Kml__Lineage__Origin origin)
+enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin)
 {
     Kml__Lineage *lineage = metadata->lineage ? metadata->lineage : malloc(sizeof(*lineage));
 
@@ -109,11 +109,11 @@ enum km_err km_lineage_begin(Kml__Metadata *metadata, Kml__Lineage__Origin origi
     kml__lineage__init(lineage);
     metadata->lineage = lineage;
     lineage->origin = origin;
-    lineage->roles = km_lineage_roles(metadata);
+    lineage->usages = km_lineage_usages(metadata);
     lineage->was_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, false);
     lineage->may_unwrap_oaep =
         km_attr_allows(km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS), CKM_RSA_PKCS_OAEP);
-    return read_unwrap_template(metadata, &lineage->unwrap_roles);
+    return read_unwrap_template(metadata, &lineage->unwrap_usages);
 }
 
 /* With a public key anybody can encrypt, and check signatures: that it may do so here says nothing.
@@ -123,10 +123,10 @@ void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
     Kml__Lineage *pair = metadata->lineage;
     Kml__Lineage *other = public_metadata->lineage;
 
-    pair->roles |= other->roles & (KM_USAGE_WRAP | KM_USAGE_ENCAPSULATE);
-    other->roles = pair->roles;
+    pair->usages |= other->usages & (KM_USAGE_WRAP | KM_USAGE_ENCAPSULATE);
+    other->usages = pair->usages;
     other->was_sensitive = pair->was_sensitive;
-    other->unwrap_roles = pair->unwrap_roles;
+    other->unwrap_usages = pair->unwrap_usages;
     other->may_unwrap_oaep = pair->may_unwrap_oaep;
 }
 
@@ -187,8 +187,8 @@ bool km_lineage_is_kek(const Kml__Metadata *metadata)
     const Kml__Lineage *lineage = metadata->lineage;
 
     return lineage && lineage->origin == KML__LINEAGE__ORIGIN__GENERATED &&
-           lineage->was_sensitive && (lineage->roles & KM_USAGE_WRAPPING) != 0 &&
-           (lineage->roles & ~(uint32_t)KM_USAGE_WRAPPING) == 0;
+           lineage->was_sensitive && (lineage->usages & KM_USAGE_WRAPPING) != 0 &&
+           (lineage->usages & ~(uint32_t)KM_USAGE_WRAPPING) == 0;
 }
 
 bool km_lineage_is_protected(const Kml__Metadata *metadata)
@@ -196,24 +196,24 @@ bool km_lineage_is_protected(const Kml__Metadata *metadata)
     return km_metadata_has_secret(metadata) && !km_metadata_is_readable(metadata);
 }
 
-bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Metadata *metadata)
+bool km_lineage_unwraps_sensitive(enum km_separation_mode mode, const Kml__Metadata *metadata)
 {
     /* An adopted key that cannot decrypt may have wrapped sensitive keys before it was adopted. */
     bool is_adopted_kek = metadata->lineage &&
                           metadata->lineage->origin == KML__LINEAGE__ORIGIN__ADOPTED &&
                           !km_metadata_bool(metadata, CKA_DECRYPT, false);
 
-    return (level != KM_LEVEL_OFF && (km_lineage_is_kek(metadata) || is_adopted_kek)) ||
-           (level == KM_LEVEL_STRICT && km_lineage_is_protected(metadata));
+    return (mode != KM_SEPARATION_OFF && (km_lineage_is_kek(metadata) || is_adopted_kek)) ||
+           (mode == KM_SEPARATION_STRICT && km_lineage_is_protected(metadata));
 }
 
 bool km_lineage_has_one_purpose(const Kml__Metadata *metadata)
 {
     unsigned kinds = 0;
 
-    for (size_t i = 0; i < ROLES; i++)
-        if (km_metadata_bool(metadata, roles[i].type, false))
-            kinds |= 1u << roles[i].kind;
+    for (size_t i = 0; i < N_USAGES; i++)
+        if (km_metadata_bool(metadata, usages[i].type, false))
+            kinds |= 1u << usages[i].kind;
     return (kinds & (kinds - 1)) == 0;
 }
 
@@ -251,7 +251,7 @@ static bool any_has(const Kml__Metadata *base, const Kml__Metadata *other, CK_AT
            (other && km_metadata_bool(other, type, false) == value);
 }
 
-enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base,
+enum km_err km_lineage_inherit(enum km_separation_mode mode, const Kml__Metadata *base,
                                const Kml__Metadata *other, const struct km_mech *mech,
                                Kml__Metadata *metadata)
 {
@@ -268,7 +268,7 @@ enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base,
         needs_trusted |= any_has(base, other, CKA_WRAP_WITH_TRUSTED, true);
     }
 
-    if (level == KM_LEVEL_STRICT)
+    if (mode == KM_SEPARATION_STRICT)
         is_sensitive |= km_lineage_is_protected(base) || (other && km_lineage_is_protected(other));
 
     /* The sender knows a decapsulated key (PKCS#11 v3.2 5.18.9). */

@@ -11,7 +11,7 @@
 #include "server/object/metadata.h"
 #include "server/policy/separation_mode.h"
 
-/* Bits of Lineage.roles. */
+/* Bits of Lineage.usages. */
 enum km_key_usage {
     KM_USAGE_ENCRYPT = 1 << 0,
     KM_USAGE_DECRYPT = 1 << 1,
@@ -27,36 +27,36 @@ enum km_key_usage {
 };
 
 /* The role that an attribute (CKA_SIGN ...) gives, or 0. */
-uint32_t km_lineage_role(CK_ATTRIBUTE_TYPE type);
+uint32_t km_lineage_usage_of_attr(CK_ATTRIBUTE_TYPE type);
 /* Bits of security (SP 800-57 part 1, table 2; SP 800-56B, table 4) of the key that `metadata`
  * describes; 0: unknown. */
 unsigned km_lineage_strength(const Kml__Metadata *metadata);
 
 /* Writes the lineage of a new key into its metadata, from its attributes. Errors: KM_ERR_NOMEM. */
-enum km_err km_lineage_begin(Kml__Metadata *metadata, Kml__Lineage__Origin origin) KM_CHECKED;
+enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin) KM_CHECKED;
 /* Gives both keys of a new pair the lineage of the pair: what either can do. */
 void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata);
 /* Copies a KEK pair's CKA_UNWRAP_TEMPLATE into the public key's lineage, for decisions about
- * wrapping. Requires feature level 4. Errors: KM_ERR_NOMEM. */
+ * wrapping. Requires feature mode 4. Errors: KM_ERR_NOMEM. */
 enum km_err km_lineage_share_template(Kml__Metadata *public_metadata,
                                       const Kml__Metadata *metadata) KM_CHECKED;
 
 /* Gives the derived key `metadata` the protection that it inherits from `base` and `other` (NULL:
  * none). Errors: KM_ERR_NOMEM. PKCS#11 v3.2 6.44. */
-enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base,
+enum km_err km_lineage_inherit(enum km_separation_mode mode, const Kml__Metadata *base,
                                const Kml__Metadata *other, const struct km_mech *mech,
                                Kml__Metadata *metadata) KM_CHECKED;
 
 /* Returns the km_key_usage values that the key's attributes permit now. */
-uint32_t km_lineage_roles(const Kml__Metadata *metadata);
+uint32_t km_lineage_usages(const Kml__Metadata *metadata);
 /* Returns the km_key_usage values that a key of this class could have, but this one does not. */
-uint32_t km_lineage_denied_roles(const Kml__Metadata *metadata);
+uint32_t km_lineage_denied_usages(const Kml__Metadata *metadata);
 /* True for a key-encryption key: generated here, always sensitive, and only ever for wrapping. */
 bool km_lineage_is_kek(const Kml__Metadata *metadata);
 /* True for a private or secret key that is sensitive or unextractable. */
 bool km_lineage_is_protected(const Kml__Metadata *metadata);
-/* True if at this level everything that the key unwraps must be sensitive. */
-bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Metadata *metadata);
+/* True if at this mode everything that the key unwraps must be sensitive. */
+bool km_lineage_unwraps_sensitive(enum km_separation_mode mode, const Kml__Metadata *metadata);
 /* True if the key is for at most one of encryption, signing, wrapping, derivation and
  * encapsulation. */
 bool km_lineage_has_one_purpose(const Kml__Metadata *metadata);

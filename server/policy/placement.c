@@ -6,15 +6,18 @@
 
 #include <stddef.h>
 
-static const char *const words[] = {[KM_HOME_BUILTIN] = "builtin", [KM_HOME_HSM] = "hsm", NULL};
+static const char *const words[] = {
+    [KM_PLACEMENT_BUILTIN] = "builtin", [KM_PLACEMENT_HSM] = "hsm", NULL};
 
-struct km_labels *km_homes_new(void)
+struct km_token_setting *km_placement_setting_new(void)
 {
-    return km_labels_new(words, "builtin or hsm", KM_HOME_USUAL);
+    return km_token_setting_new(words, "builtin or hsm", KM_PLACEMENT_AUTO);
 }
 
-const char *km_homes_of(const struct km_labels *homes, const char *label, bool has_hsm)
+const char *km_placement_backend_of(const struct km_token_setting *placement, const char *label,
+                                    bool has_hsm)
 {
-    int home = homes ? km_labels_of(homes, label) : KM_HOME_BUILTIN;
-    return words[home == KM_HOME_USUAL ? has_hsm ? KM_HOME_HSM : KM_HOME_BUILTIN : home];
+    int home = placement ? km_token_setting_get(placement, label) : KM_PLACEMENT_BUILTIN;
+    return words[home == KM_PLACEMENT_AUTO ? has_hsm ? KM_PLACEMENT_HSM : KM_PLACEMENT_BUILTIN
+                                           : home];
 }

@@ -11,16 +11,18 @@
 
 #include <stdbool.h>
 
-enum km_home {
-    KM_HOME_BUILTIN,
-    KM_HOME_HSM,
-    KM_HOME_USUAL, /* nothing is configured: hsm on a server that has one */
+enum km_placement {
+    KM_PLACEMENT_BUILTIN,
+    KM_PLACEMENT_HSM,
+    KM_PLACEMENT_AUTO, /* nothing is configured: hsm on a server that has one */
 };
 
-/* An empty list: every token at KM_HOME_USUAL. NULL when out of memory. Freed by km_labels_free. */
-struct km_labels *km_homes_new(void);
-/* The class of back end ("builtin", "hsm"; static) of new keys in the token `label`. `homes` NULL:
- * builtin. */
-const char *km_homes_of(const struct km_labels *homes, const char *label, bool has_hsm);
+/* An empty list: every token at KM_PLACEMENT_AUTO. NULL when out of memory. Freed by
+ * km_token_setting_free. */
+struct km_token_setting *km_placement_setting_new(void);
+/* The class of back end ("builtin", "hsm"; static) of new keys in the token `label`. `placement`
+ * NULL: builtin. */
+const char *km_placement_backend_of(const struct km_token_setting *placement, const char *label,
+                                    bool has_hsm);
 
 #endif

@@ -88,14 +88,14 @@ static struct km_decision check_token_access(const struct km_policy *policy,
         !km_access_may_create(policy->access, identity))
         return KM_DENY(CKR_SLOT_ID_INVALID, "access",
                        "this identity may not create tokens; see [access] in server.conf");
-    if (request->label &&
-        !km_access_may_label(policy->access, identity, request->label, token ? token->label : NULL))
+    if (request->label && !km_access_may_use_label(policy->access, identity, request->label,
+                                                   token ? token->label : NULL))
         return KM_DENY(CKR_ARGUMENTS_BAD, "access",
                        "this identity may not use this label; see [access] in server.conf");
 
     /* Administrators see every token, but their roles cannot use its keys. */
     if (token && identity->role == KM_ROLE_CLIENT &&
-        !km_access_sees(policy->access, identity, token->label, token->owner))
+        !km_access_may_see(policy->access, identity, token->label, token->owner))
         return KM_DENY(CKR_TOKEN_NOT_PRESENT, "access", "there is no such token for this identity");
 
     return KM_ALLOW;
@@ -298,8 +298,8 @@ struct km_decision km_policy_decide(const struct km_policy *policy,
 
     KM_REQUIRE(check_object(request));
     if (request->token)
-        KM_REQUIRE(
-            km_separation_decide(km_levels_of(policy->levels, request->token->label), request));
+        KM_REQUIRE(km_separation_decide(
+            km_separation_mode_of(policy->key_separation, request->token->label), request));
 
     struct km_decision decision = KM_ALLOW;
     decision.needs_pin =

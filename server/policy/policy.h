@@ -23,8 +23,8 @@ enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
 
 /* The configured rules. Both are borrowed. */
 struct km_policy {
-    const struct km_access *access; /* [access] */
-    const struct km_labels *levels; /* [key_separation]; NULL: the default level */
+    const struct km_access *access;                /* [access] */
+    const struct km_token_setting *key_separation; /* [key_separation]; NULL: the default level */
 };
 
 /* An existing object whose authenticity has been established. */

@@ -19,8 +19,8 @@
             return decision_;                   \
     } while (0)
 
-/* Applies the key separation rules of `level` to a request that the PKCS#11 rules allow. */
-struct km_decision km_separation_decide(enum km_level level,
+/* Applies the key separation rules of `mode` to a request that the PKCS#11 rules allow. */
+struct km_decision km_separation_decide(enum km_separation_mode mode,
                                         const struct km_policy_request *request);
 
 #endif

@@ -17,7 +17,7 @@
  *     bytes of it and search them exhaustively.
  *  6. Where derived keys must be protected, the caller cannot choose their length: keys of 1, 2, 3
  * ... bytes would reveal the output one byte at a time.
- *  7. At level strict, a derived or unwrapped key makes further keys only if its source fixes that
+ *  7. At mode strict, a derived or unwrapped key makes further keys only if its source fixes that
  * purpose. Otherwise the same value, made again as a cipher or MAC key, would compute those keys in
  * the clear.
  *
@@ -32,11 +32,11 @@
 #define DERIVED_LEN_DEFAULT 32 /* bytes; rule 6, where no template fixes the length */
 
 /* A rule about one key of a request. `imposed` is the template that the key imposes on new keys. */
-typedef struct km_decision template_rule(enum km_level level,
+typedef struct km_decision template_rule(enum km_separation_mode mode,
                                          const struct km_policy_request *request,
                                          const Kml__Metadata *key, const Kmw__Template *imposed);
 
-static struct km_decision apply(template_rule *rule, enum km_level level,
+static struct km_decision apply(template_rule *rule, enum km_separation_mode mode,
                                 const struct km_policy_request *request,
                                 const struct km_policy_object *key, CK_ATTRIBUTE_TYPE template_type)
 {
@@ -47,7 +47,7 @@ static struct km_decision apply(template_rule *rule, enum km_level level,
     if (!imposed)
         return KM_DENY(CKR_HOST_MEMORY, "lineage", "out of memory");
 
-    struct km_decision decision = rule(level, request, key->metadata, imposed);
+    struct km_decision decision = rule(mode, request, key->metadata, imposed);
     kmw__template__free_unpacked(imposed, NULL);
     return decision;
 }
@@ -71,7 +71,7 @@ static bool is_repeatable(const Kml__Metadata *key)
            has_origin(key, KML__LINEAGE__ORIGIN__UNWRAPPED);
 }
 
-/* Rule 7. Keys have one purpose at this level, so a template that sets one use excludes the others.
+/* Rule 7. Keys have one purpose at this mode, so a template that sets one use excludes the others.
  */
 static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
                                                  const Kmw__Template *imposed,
@@ -80,7 +80,7 @@ static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
     static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DERIVE, CKA_WRAP, CKA_UNWRAP};
     bool makes_keys = false;
     bool is_fixed = km_lineage_is_kek(source) &&
-                    !(source->lineage->unwrap_roles & km_lineage_denied_roles(result));
+                    !(source->lineage->unwrap_usages & km_lineage_denied_usages(result));
 
     for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++) {
         makes_keys |= km_metadata_bool(result, uses[i], false);
@@ -89,7 +89,7 @@ static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
 
     if (!makes_keys || (is_fixed && !is_repeatable(source)))
         return KM_ALLOW;
-    return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
+    return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
                    "the new key may derive, wrap or unwrap only if its source key was generated or "
                    "imported with that "
                    "use in its derive or unwrap template");
@@ -129,14 +129,14 @@ static struct km_decision check_rsa_aes(const struct km_policy_request *request,
 }
 
 /* Rule 3. */
-static struct km_decision check_wrapping_mechanism(enum km_level level,
+static struct km_decision check_wrapping_mechanism(enum km_separation_mode mode,
                                                    const struct km_policy_request *request,
                                                    const Kmw__Template *imposed, CK_RV rv)
 {
     const Kml__Metadata *key = request->key->metadata;
     bool has_tag = request->mech->scheme == KM_MS_GCM || request->mech->scheme == KM_MS_CCM;
     bool protects_results =
-        km_lineage_unwraps_sensitive(level, key) ||
+        km_lineage_unwraps_sensitive(mode, key) ||
         (imposes_protection(imposed) && !km_metadata_bool(key, CKA_DECRYPT, false));
 
     if (has_tag && request->param->tag_bits < TAG_BITS_MIN)
@@ -220,14 +220,15 @@ static struct km_decision check_restrictions_survive(const Kml__Metadata *key,
     return KM_ALLOW;
 }
 
-static struct km_decision check_wrap(enum km_level level, const struct km_policy_request *request,
+static struct km_decision check_wrap(enum km_separation_mode mode,
+                                     const struct km_policy_request *request,
                                      const Kml__Metadata *wrapping_key,
                                      const Kmw__Template *imposed)
 {
     const Kml__Metadata *key = request->target->metadata;
     unsigned strength = km_lineage_strength(key);
 
-    KM_REQUIRE(check_wrapping_mechanism(level, request, imposed, CKR_KEY_NOT_WRAPPABLE));
+    KM_REQUIRE(check_wrapping_mechanism(mode, request, imposed, CKR_KEY_NOT_WRAPPABLE));
     if (km_lineage_is_kek(wrapping_key))
         KM_REQUIRE(check_xts(key, imposed, CKR_KEY_NOT_WRAPPABLE));
     if (!km_lineage_is_protected(key))
@@ -256,21 +257,22 @@ static struct km_decision check_wrap(enum km_level level, const struct km_policy
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.strength",
                        "the wrapping key is weaker than the key");
 
-    uint32_t gained = wrapping_key->lineage->unwrap_roles & km_lineage_denied_roles(key);
-    if (level == KM_LEVEL_STRICT && gained != 0)
-        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.roles",
+    uint32_t gained = wrapping_key->lineage->unwrap_usages & km_lineage_denied_usages(key);
+    if (mode == KM_SEPARATION_STRICT && gained != 0)
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.usages",
                        "the wrapping key's CKA_UNWRAP_TEMPLATE must forbid every use that the key "
                        "does not have");
 
     return check_restrictions_survive(key, imposed);
 }
 
-static struct km_decision check_unwrap(enum km_level level, const struct km_policy_request *request,
+static struct km_decision check_unwrap(enum km_separation_mode mode,
+                                       const struct km_policy_request *request,
                                        const Kml__Metadata *key, const Kmw__Template *imposed)
 {
     const Kml__Metadata *result = request->drafts[0];
 
-    KM_REQUIRE(check_wrapping_mechanism(level, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
+    KM_REQUIRE(check_wrapping_mechanism(mode, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
 
     /* Success or failure tells whether the padding was valid (Bleichenbacher, CRYPTO 1998). */
     if (request->mech->scheme == KM_MS_PKCS1 && !km_metadata_bool(key, CKA_DECRYPT, false))
@@ -278,12 +280,12 @@ static struct km_decision check_unwrap(enum km_level level, const struct km_poli
                        "unwrapping with CKM_RSA_PKCS amounts to decryption and requires "
                        "CKA_DECRYPT; use CKM_RSA_PKCS_OAEP");
 
-    if (!km_lineage_unwraps_sensitive(level, key))
+    if (!km_lineage_unwraps_sensitive(mode, key))
         return KM_ALLOW;
     if (!km_metadata_bool(result, CKA_SENSITIVE, false))
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
                        "this key unwraps only into sensitive keys; set CKA_SENSITIVE");
-    if (level == KM_LEVEL_STRICT)
+    if (mode == KM_SEPARATION_STRICT)
         KM_REQUIRE(check_purpose_is_fixed(key, imposed, result));
 
     if (!km_lineage_is_kek(key))
@@ -294,10 +296,10 @@ static struct km_decision check_unwrap(enum km_level level, const struct km_poli
 
     KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
 
-    uint32_t controlled = level == KM_LEVEL_STRICT ? KM_USAGE_ALL : KM_USAGE_WRAPPING;
-    if (km_lineage_roles(result) & controlled & ~key->lineage->unwrap_roles)
+    uint32_t controlled = mode == KM_SEPARATION_STRICT ? KM_USAGE_ALL : KM_USAGE_WRAPPING;
+    if (km_lineage_usages(result) & controlled & ~key->lineage->unwrap_usages)
         return KM_DENY(
-            CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
+            CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
             "the unwrapping key's CKA_UNWRAP_TEMPLATE does not grant the new key this use");
 
     return KM_ALLOW;
@@ -323,15 +325,16 @@ static size_t hash_block_len(const struct km_mech *mech)
 }
 
 /* Rule 6: the only length to which the output may be truncated. */
-static CK_ULONG derived_len(enum km_level level, const Kml__Metadata *base,
+static CK_ULONG derived_len(enum km_separation_mode mode, const Kml__Metadata *base,
                             const Kmw__Template *imposed)
 {
-    if (level == KM_LEVEL_STRICT && is_repeatable(base))
+    if (mode == KM_SEPARATION_STRICT && is_repeatable(base))
         return DERIVED_LEN_DEFAULT;
     return km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_VALUE_LEN, DERIVED_LEN_DEFAULT);
 }
 
-static struct km_decision check_derive(enum km_level level, const struct km_policy_request *request,
+static struct km_decision check_derive(enum km_separation_mode mode,
+                                       const struct km_policy_request *request,
                                        const Kml__Metadata *base, const Kmw__Template *imposed)
 {
     const struct km_mech *mech = request->mech;
@@ -351,7 +354,7 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
             CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
             "the hash of a sensitive key this long is an equivalent HMAC key; use CKM_HKDF_DERIVE");
 
-    if (level != KM_LEVEL_STRICT && !imposes_protection(imposed))
+    if (mode != KM_SEPARATION_STRICT && !imposes_protection(imposed))
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++) {
@@ -360,12 +363,12 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
         if (!km_lineage_is_protected(request->drafts[i]))
             return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
                            "only sensitive keys can be derived from this key");
-        if (level == KM_LEVEL_STRICT)
+        if (mode == KM_SEPARATION_STRICT)
             KM_REQUIRE(check_purpose_is_fixed(base, imposed, request->drafts[i]));
 
         KM_REQUIRE(check_xts(request->drafts[i], imposed, CKR_TEMPLATE_INCONSISTENT));
 
-        if (len != 0 && len != derived_len(level, base, imposed))
+        if (len != 0 && len != derived_len(mode, base, imposed))
             return KM_DENY(CKR_KEY_SIZE_RANGE, "lineage.length",
                            "a sensitive derived key must have 32 bytes, unless its base key was "
                            "generated or imported with "
@@ -389,26 +392,26 @@ static struct km_decision check_signature(const struct km_policy_request *reques
 
 static struct km_decision check_single_purpose(const struct km_policy_request *request)
 {
-    /* These can only remove uses, and must work on keys from before the level was raised. */
+    /* These can only remove uses, and must work on keys from before the mode was raised. */
     if (request->action == KM_ACTION_OBJECT_SET || request->action == KM_ACTION_OBJECT_COPY)
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++)
         if (km_metadata_has_secret(request->drafts[i]) &&
             !km_lineage_has_one_purpose(request->drafts[i]))
-            return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
+            return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
                            "keys of this token have one purpose: encryption, signing, wrapping, "
                            "derivation or encapsulation");
 
     return KM_ALLOW;
 }
 
-struct km_decision km_separation_decide(enum km_level level,
+struct km_decision km_separation_decide(enum km_separation_mode mode,
                                         const struct km_policy_request *request)
 {
-    if (level == KM_LEVEL_OFF)
+    if (mode == KM_SEPARATION_OFF)
         return KM_ALLOW;
-    if (level == KM_LEVEL_STRICT)
+    if (mode == KM_SEPARATION_STRICT)
         KM_REQUIRE(check_single_purpose(request));
 
     switch (request->action) {
@@ -416,14 +419,14 @@ struct km_decision km_separation_decide(enum km_level level,
     case KM_ACTION_SIGN_RECOVER:
         return check_signature(request);
     case KM_ACTION_WRAP:
-        return apply(check_wrap, level, request, request->key, CKA_UNWRAP_TEMPLATE);
+        return apply(check_wrap, mode, request, request->key, CKA_UNWRAP_TEMPLATE);
     case KM_ACTION_UNWRAP:
-        return apply(check_unwrap, level, request, request->key, CKA_UNWRAP_TEMPLATE);
+        return apply(check_unwrap, mode, request, request->key, CKA_UNWRAP_TEMPLATE);
     case KM_ACTION_DECAPSULATE:
-        return apply(check_derive, level, request, request->key, CKA_DECAPSULATE_TEMPLATE);
+        return apply(check_derive, mode, request, request->key, CKA_DECAPSULATE_TEMPLATE);
     case KM_ACTION_DERIVE:
-        KM_REQUIRE(apply(check_derive, level, request, request->key, CKA_DERIVE_TEMPLATE));
-        return apply(check_derive, level, request, request->other, CKA_DERIVE_TEMPLATE);
+        KM_REQUIRE(apply(check_derive, mode, request, request->key, CKA_DERIVE_TEMPLATE));
+        return apply(check_derive, mode, request, request->other, CKA_DERIVE_TEMPLATE);
     default:
         return KM_ALLOW;
     }

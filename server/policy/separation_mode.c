@@ -6,14 +6,18 @@
 
 #include <stddef.h>
 
-struct km_labels *km_levels_new(void)
+struct km_token_setting *km_separation_setting_new(void)
 {
-    static const char *const words[] = {
-        [KM_LEVEL_OFF] = "off", [KM_LEVEL_LINEAGE] = "lineage", [KM_LEVEL_STRICT] = "strict", NULL};
-    return km_labels_new(words, "off, lineage or strict", KM_LEVEL_LINEAGE);
+    static const char *const words[] = {[KM_SEPARATION_OFF] = "off",
+                                        [KM_SEPARATION_LINEAGE] = "lineage",
+                                        [KM_SEPARATION_STRICT] = "strict",
+                                        NULL};
+    return km_token_setting_new(words, "off, lineage or strict", KM_SEPARATION_LINEAGE);
 }
 
-enum km_level km_levels_of(const struct km_labels *levels, const char *label)
+enum km_separation_mode km_separation_mode_of(const struct km_token_setting *key_separation,
+                                              const char *label)
 {
-    return levels ? (enum km_level)km_labels_of(levels, label) : KM_LEVEL_LINEAGE;
+    return key_separation ? (enum km_separation_mode)km_token_setting_get(key_separation, label)
+                          : KM_SEPARATION_LINEAGE;
 }

@@ -15,22 +15,23 @@ struct line {
     int setting;
 };
 
-struct km_labels {
+struct km_token_setting {
     struct line *lines;
     const char *const *words;
     const char *expected;
     int otherwise;
 };
 
-struct km_labels *km_labels_new(const char *const *words, const char *expected, int otherwise)
+struct km_token_setting *km_token_setting_new(const char *const *words, const char *expected,
+                                              int otherwise)
 {
-    struct km_labels *labels = calloc(1, sizeof(*labels));
+    struct km_token_setting *labels = calloc(1, sizeof(*labels));
     if (labels)
-        *labels = (struct km_labels){NULL, words, expected, otherwise};
+        *labels = (struct km_token_setting){NULL, words, expected, otherwise};
     return labels;
 }
 
-void km_labels_free(struct km_labels *labels)
+void km_token_setting_free(struct km_token_setting *labels)
 {
     if (!labels)
         return;
@@ -43,7 +44,8 @@ void km_labels_free(struct km_labels *labels)
     free(labels);
 }
 
-const char *km_labels_add(struct km_labels *labels, const char *label, const char *value)
+const char *km_token_setting_add(struct km_token_setting *labels, const char *label,
+                                 const char *value)
 {
     int setting = 0;
 
@@ -69,7 +71,7 @@ const char *km_labels_add(struct km_labels *labels, const char *label, const cha
     return NULL;
 }
 
-int km_labels_of(const struct km_labels *labels, const char *label)
+int km_token_setting_get(const struct km_token_setting *labels, const char *label)
 {
     for (const struct line *l = labels->lines; l; l = l->next)
         if (!strcmp(l->label, label))

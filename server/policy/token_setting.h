@@ -6,16 +6,18 @@
 #ifndef KM_POLICY_TOKEN_SETTING_H
 #define KM_POLICY_TOKEN_SETTING_H
 
-struct km_labels;
+struct km_token_setting;
 
 /* An empty list: every token at `otherwise`. A line's value is one of `words` (ended by NULL,
  * static), and its place there is the setting; `expected` (static) names them in messages. NULL
  * when out of memory. */
-struct km_labels *km_labels_new(const char *const *words, const char *expected, int otherwise);
-void km_labels_free(struct km_labels *labels);
+struct km_token_setting *km_token_setting_new(const char *const *words, const char *expected,
+                                              int otherwise);
+void km_token_setting_free(struct km_token_setting *labels);
 /* Takes in one line. Returns NULL, or what was expected instead (static text). */
-const char *km_labels_add(struct km_labels *labels, const char *label, const char *value);
+const char *km_token_setting_add(struct km_token_setting *labels, const char *label,
+                                 const char *value);
 /* The setting of the token `label`. */
-int km_labels_of(const struct km_labels *labels, const char *label);
+int km_token_setting_get(const struct km_token_setting *labels, const char *label);
 
 #endif

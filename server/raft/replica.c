@@ -139,11 +139,11 @@ static void adjust_trailing(struct km_replica *replica)
  * covers them. */
 static void adjust_snapshot_threshold(struct km_replica *replica)
 {
-    size_t entries = km_store_objects(replica->store) / SNAPSHOT_SHARE;
+    size_t entries = km_store_object_count(replica->store) / SNAPSHOT_SHARE;
 
     if (entries < replica->conf.snapshot_threshold)
         entries = replica->conf.snapshot_threshold;
-    if (replica->log_bytes > LOG_BYTES_TARGET + km_store_bytes(replica->store) ||
+    if (replica->log_bytes > LOG_BYTES_TARGET + km_store_object_bytes(replica->store) ||
         km_erasure_needs_snapshot(replica))
         entries = 1;
     raft_set_snapshot_threshold(replica->raft, (unsigned)entries);
@@ -153,12 +153,12 @@ static void adjust_snapshot_threshold(struct km_replica *replica)
 static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs)
 {
     struct km_replica *replica = fsm->data;
-    struct km_part *parts = NULL;
+    struct km_snapshot_part *parts = NULL;
     size_t n = 0;
     enum km_err err;
 
-    _Static_assert(sizeof(struct km_part) == sizeof(struct raft_buffer) &&
-                       offsetof(struct km_part, len) == offsetof(struct raft_buffer, len),
+    _Static_assert(sizeof(struct km_snapshot_part) == sizeof(struct raft_buffer) &&
+                       offsetof(struct km_snapshot_part, len) == offsetof(struct raft_buffer, len),
                    "a part is a raft_buffer");
 
     /* Entries were applied in one go, a membership entry among them, and libraft has not taken note
@@ -170,7 +170,7 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
         !KM_MUTANT(KM_MUTANT_BUG_L))
         return RAFT_BUSY;
 
-    err = km_store_image(replica->store, &parts, &n);
+    err = km_store_snapshot_parts(replica->store, &parts, &n);
     if (err != KM_OK || n > UINT_MAX) {
         km_log(KM_LOG_WARN, "raft: no snapshot: %s", km_err_text(err));
         return RAFT_NOMEM; /* tried again at the next event */
@@ -191,7 +191,7 @@ static int fsm_snapshot_finalize(struct raft_fsm *fsm, struct raft_buffer *bufs[
     struct km_replica *replica = fsm->data;
 
     km_erasure_on_compacted(replica, replica->erasure.compacting);
-    km_store_image_free((struct km_part *)*bufs, *n_bufs);
+    km_snapshot_parts_free((struct km_snapshot_part *)*bufs, *n_bufs);
     *bufs = NULL;
     *n_bufs = 0;
     return 0;

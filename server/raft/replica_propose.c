@@ -144,7 +144,7 @@ static void on_applied(struct raft_apply *req, int status, void *result)
 
     km_replica_sync_lease(replica);
     km_lease_wait_init(&replica->lease, p->index, km_replica_now_us(replica),
-                       1000 * km_store_wait_ms(replica->store, p->command), p->wait);
+                       1000 * km_store_revocation_wait_ms(replica->store, p->command), p->wait);
     p->term = raft_current_term(replica->raft);
     p->state = KM_PROPOSAL_LEASE_WAIT;
 }
@@ -229,7 +229,7 @@ static void propose(struct km_proposal *p)
 
     Kml__Command command = *p->command;
     command.quota = NULL;
-    if (command.origin && km_store_feature_level(replica->store) >= KM_LEVEL_QUOTAS)
+    if (command.origin && km_store_feature_level(replica->store) >= KM_FEATURE_LEVEL_QUOTAS)
         command.quota = (Kml__Quota *)(uintptr_t)replica->conf.quota;
 
     enum km_err err = encode_checked(replica, &command, &buf);

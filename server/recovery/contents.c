@@ -58,7 +58,7 @@ enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TE
 
     snprintf(ret, KM_CONTENTS_TEXT_MAX,
              "tokens: %zu, objects: %zu, last change: %s (index %" PRIu64 ")", n_tokens,
-             km_store_objects(store), format_time(km_store_time_ms(store), time),
+             km_store_object_count(store), format_time(km_store_time_ms(store), time),
              km_store_index(store));
     return KM_OK;
 }

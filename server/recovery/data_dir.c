@@ -441,7 +441,7 @@ static enum km_err audit_origin(char *origin, struct km_audit *audit)
 {
     struct km_audit_event event = {
         .utc_ms = km_utc_ms(),
-        .who = "operator at the server's machine",
+        .identity = "operator at the server's machine",
         .outcome = "answer",
         .wait = KM_AUDIT_WAIT_ALWAYS,
     };

@@ -243,7 +243,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
                  "; skipped entries: %zu, from index %" PRIu64 " to %" PRIu64, recovery->n_skipped,
                  recovery->first_skipped, recovery->last_skipped);
 
-    km_store_begin_anew(recovery->store, false /* forget_audit */);
+    km_store_end_history(recovery->store, false /* forget_audit */);
     log.store = recovery->store;
     log.summary = summary;
     log.supersedes_old_log = recovery->n_skipped == 0;

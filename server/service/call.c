@@ -108,7 +108,7 @@ void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Ke
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
 {
     const struct km_policy policy = {.access = call->service->access,
-                                     .levels = call->service->conf.levels};
+                                     .key_separation = call->service->conf.key_separation};
     const char *self = call->service->conf.server_name;
 
     request->identity = call->identity;

@@ -90,7 +90,7 @@ static void describe(const struct km_call *call, struct record *ret)
 
     *event = (struct km_audit_event){
         .utc_ms = km_utc_ms(),
-        .who = call->identity->uri,
+        .identity = call->identity->uri,
         .operation = "malformed",
         .objects = ret->objects,
         .args = call->args,
@@ -131,7 +131,7 @@ static enum km_err write_proposal(struct km_service *service, struct km_audit_ev
 enum km_err km_service_audit_proposal(struct km_service *service, struct km_audit_event event)
 {
     event.utc_ms = km_utc_ms();
-    event.who = "system";
+    event.identity = "system";
     return write_proposal(service, &event);
 }
 

@@ -33,7 +33,8 @@ static void clean(const struct km_call *call, int kind, void *data, size_t len)
     } else if (kind == UNREF_OBJECT) {
         const struct km_object *object = data;
         if (object->seal_len > 0 &&
-            km_object_is_gone(object)) /* perhaps the steward was here before its key was loaded */
+            km_object_is_removed(
+                object)) /* perhaps the steward was here before its key was loaded */
             km_service_evict_key(call->service, object);
         km_object_unref(object);
     } else if (kind == FREE_CALL) {

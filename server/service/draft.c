@@ -95,7 +95,8 @@ static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
 
 const char *km_service_backend_for(const struct km_service *service, const char *label)
 {
-    return km_homes_of(service->conf.homes, label, km_router_hsm(service->backend) != NULL);
+    return km_placement_backend_of(service->conf.placement, label,
+                                   km_router_hsm(service->backend) != NULL);
 }
 
 /* Takes `metadata`. */
@@ -206,17 +207,18 @@ static enum km_flow read_data_len(struct km_call *call, const ProtobufCBinaryDat
 static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
                             Kml__Metadata *metadata)
 {
-    enum km_level level = km_levels_of(call->service->conf.levels, call->token.label);
+    enum km_separation_mode mode =
+        km_separation_mode_of(call->service->conf.key_separation, call->token.label);
     const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->facts.metadata;
     const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
 
     if (call->action != KM_ACTION_UNWRAP)
         return check_memory(call,
-                            km_lineage_inherit(level, source, other ? other->facts.metadata : NULL,
+                            km_lineage_inherit(mode, source, other ? other->facts.metadata : NULL,
                                                call->mech, metadata));
 
     /* Where the policy requires a sensitive key, that is the default. */
-    if (km_lineage_unwraps_sensitive(level, source) &&
+    if (km_lineage_unwraps_sensitive(mode, source) &&
         !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
         return check_memory(call, km_metadata_put_bool(metadata, CKA_SENSITIVE, true));
 
@@ -315,7 +317,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     for (size_t i = 0; i < call->n_drafts; i++) {
         if (call->drafts[i]->is_session)
-            KM_STEP(km_call_encode(call, &records[i].base, &body.companion));
+            KM_STEP(km_call_encode(call, &records[i].base, &body.session_half));
         else
             stored[body.n_objects++] = &records[i];
 

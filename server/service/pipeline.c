@@ -198,7 +198,8 @@ static enum km_flow synchronize(struct km_call *call)
 
     KM_STEP(check_health(call));
 
-    bool will_block = kind != KM_KIND_USE || (call->is_audited && km_audit_is_each(service->audit));
+    bool will_block =
+        kind != KM_KIND_USE || (call->is_audited && km_audit_is_synchronous(service->audit));
     if (will_block && call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
@@ -437,7 +438,7 @@ void km_pipeline_finish(struct km_call *call)
     audit(call, is_withheld);
 
     /* If the record waited for the disk, check again. A second record then corrects the first. */
-    if (!is_withheld && km_audit_is_each(service->audit) && needs_recheck(call) &&
+    if (!is_withheld && km_audit_is_synchronous(service->audit) && needs_recheck(call) &&
         recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
 

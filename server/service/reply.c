@@ -104,17 +104,17 @@ static enum km_flow reply_if_visible(struct km_call *call, const struct km_resol
 
 enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
 {
-    struct km_resolved_object companion = {0}; /* the session half of a key pair */
-    bool has_companion = result->companion.len > 0;
+    struct km_resolved_object session_half = {0}; /* the session half of a key pair */
+    bool has_session_half = result->session_half.len > 0;
 
-    if (has_companion)
-        KM_STEP(km_call_decode_object(call, &result->companion, &companion.record,
-                                      &companion.facts.metadata));
+    if (has_session_half)
+        KM_STEP(km_call_decode_object(call, &result->session_half, &session_half.record,
+                                      &session_half.facts.metadata));
     KM_STEP(km_reply_objects(call, result->n_ids + 1));
 
     /* The public key comes first. */
-    if (has_companion && companion.facts.metadata->class_ == CKO_PUBLIC_KEY)
-        KM_STEP(reply_if_visible(call, &companion));
+    if (has_session_half && session_half.facts.metadata->class_ == CKO_PUBLIC_KEY)
+        KM_STEP(reply_if_visible(call, &session_half));
 
     for (size_t i = 0; i < result->n_ids; i++) {
         const ProtobufCBinaryData *id = &result->ids[i];
@@ -129,8 +129,8 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
         KM_STEP(reply_if_visible(call, &object));
     }
 
-    if (has_companion && companion.facts.metadata->class_ == CKO_PRIVATE_KEY)
-        KM_STEP(reply_if_visible(call, &companion));
+    if (has_session_half && session_half.facts.metadata->class_ == CKO_PRIVATE_KEY)
+        KM_STEP(reply_if_visible(call, &session_half));
     return km_call_rv(call, CKR_OK, NULL);
 }
 

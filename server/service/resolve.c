@@ -122,7 +122,7 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
 
     /* Revoking many copies takes several log entries. The first one stops them all. */
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
-        !km_store_is_in_use(call->service->store, object->token, object->fingerprint))
+        !km_store_fingerprint_is_active(call->service->store, object->token, object->fingerprint))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
     return KM_FLOW_CONTINUE;
 }
@@ -240,7 +240,8 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
 
     struct km_fingerprint fingerprint = km_fingerprint_of(
         metadata->class_, object->record.metadata.data, object->record.metadata.len);
-    bool is_active = km_store_is_in_use(call->service->store, call->token.id, fingerprint);
+    bool is_active =
+        km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint);
 
     for (size_t i = 0; i < metadata->n_ancestors; i++) {
         const struct km_object *stored = find_in_token(call, &metadata->ancestors[i]);
@@ -309,7 +310,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
 
     struct km_fingerprint fingerprint =
         km_fingerprint_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
-    if (!km_store_is_in_use(call->service->store, call->token.id, fingerprint))
+    if (!km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
     ret->facts.metadata = metadata;
     return KM_FLOW_CONTINUE;

@@ -15,7 +15,7 @@
 struct km_service;
 struct km_audit;
 struct km_access;
-struct km_labels;
+struct km_token_setting;
 
 /* All pointers are borrowed as long as the service exists. */
 struct km_service_conf {
@@ -33,8 +33,10 @@ struct km_service_conf {
     unsigned request_deadline_ms;
     unsigned login_max_age_ms; /* lifetime of a login ticket */
 
-    const struct km_labels *levels; /* key separation mode of each token; NULL: the default */
-    const struct km_labels *homes;  /* back end for each token's new keys; NULL: the default */
+    const struct km_token_setting
+        *key_separation; /* key separation mode of each token; NULL: the default */
+    const struct km_token_setting
+        *placement; /* back end for each token's new keys; NULL: the default */
 
     /* For a server with an HSM: */
     unsigned min_hsms;    /* HSMs, including this one, on which a new key must work */

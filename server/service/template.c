@@ -181,7 +181,8 @@ static CK_RV fill(struct building *b)
             continue;
         if (b->phase == KM_PHASE_UNWRAP && row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
             truth = 1;
-        if (is_wrapping && (km_lineage_role(row->type) & ~(KM_USAGE_WRAP | KM_USAGE_UNWRAP)) != 0)
+        if (is_wrapping &&
+            (km_lineage_usage_of_attr(row->type) & ~(KM_USAGE_WRAP | KM_USAGE_UNWRAP)) != 0)
             truth = 0;
         if (row->kind == KM_ATTR_BOOL)
             err = km_metadata_put(b->metadata, row->type, &truth, 1);
@@ -251,7 +252,7 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
         err =
             km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable);
     if (err == KM_OK)
-        err = km_lineage_begin(
+        err = km_lineage_init(
             metadata, is_generated && mech->scheme == KM_MS_PBKDF2
                           ? KML__LINEAGE__ORIGIN__IMPORTED /* the password's owner knows it */
                           : origins[b->phase]);

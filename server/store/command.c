@@ -50,14 +50,14 @@ uint32_t km_command_level(const Kml__Command *command)
 {
     if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
         command->key_state->n_fingerprints > 0)
-        return KM_LEVEL_QUOTAS;
+        return KM_FEATURE_LEVEL_QUOTAS;
 
     const struct row *row = row_of(command);
 
     if (!row)
         return UINT32_MAX;
-    if (command->quota && row->level < KM_LEVEL_QUOTAS)
-        return KM_LEVEL_QUOTAS;
+    if (command->quota && row->level < KM_FEATURE_LEVEL_QUOTAS)
+        return KM_FEATURE_LEVEL_QUOTAS;
 
     return row->level;
 }
@@ -68,12 +68,12 @@ static bool object_has_unknown(const Kml__Object *object)
         return true;
 
     Kml__Metadata *metadata =
-        kml__metadata__unpack(&km_need_allocator, object->metadata.len, object->metadata.data);
+        kml__metadata__unpack(&km_xallocator, object->metadata.len, object->metadata.data);
     if (!metadata)
         return false; /* the handler refuses it */
 
-    bool has_unknown = km_has_unknown(&metadata->base);
-    kml__metadata__free_unpacked(metadata, &km_need_allocator);
+    bool has_unknown = km_has_unknown_fields(&metadata->base);
+    kml__metadata__free_unpacked(metadata, &km_xallocator);
     return has_unknown;
 }
 
@@ -97,7 +97,7 @@ static enum km_err check_command(const Kml__Command *command, uint32_t feature_l
 {
     if (command->version != KM_LOG_VERSION)
         return km_fail(error, KM_ERR_VERSION, "unknown format version");
-    if (km_has_unknown(&command->base))
+    if (km_has_unknown_fields(&command->base))
         return km_fail(error, KM_ERR_VERSION, "unknown kind of command, or unknown field");
     if (any_object_has_unknown(command))
         return km_fail(error, KM_ERR_VERSION, "unknown field in an object");
@@ -123,13 +123,13 @@ enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_
     if (len > KM_COMMAND_MAX)
         return km_fail(error, KM_ERR_CORRUPT, "command too large");
 
-    Kml__Command *command = kml__command__unpack(&km_need_allocator, len, data);
+    Kml__Command *command = kml__command__unpack(&km_xallocator, len, data);
     if (!command)
         return km_fail(error, KM_ERR_CORRUPT, "malformed command");
 
     enum km_err err = check_command(command, feature_level, error);
     if (err) {
-        kml__command__free_unpacked(command, &km_need_allocator);
+        kml__command__free_unpacked(command, &km_xallocator);
         return err;
     }
 
@@ -155,61 +155,62 @@ void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN])
 
 static Kml__Result *result_new(const struct km_outcome *outcome)
 {
-    Kml__Result *result = km_need(sizeof(*result));
+    Kml__Result *result = km_xcalloc(sizeof(*result));
 
     kml__result__init(result);
     result->rv = outcome->error.rv;
     result->session = outcome->session;
     result->failed = outcome->failed;
     if (outcome->error.reason[0] != '\0')
-        result->reason = km_need_text(outcome->error.reason);
+        result->reason = km_xstrdup(outcome->error.reason);
     if (outcome->n_ids)
-        result->ids = km_need(outcome->n_ids * sizeof(result->ids[0]));
+        result->ids = km_xcalloc(outcome->n_ids * sizeof(result->ids[0]));
 
     for (; result->n_ids < outcome->n_ids; result->n_ids++) {
         ProtobufCBinaryData *id = &result->ids[result->n_ids];
-        id->data = km_need(KM_ID_LEN);
+        id->data = km_xcalloc(KM_ID_LEN);
         id->len = KM_ID_LEN;
         memcpy(id->data, outcome->ids[result->n_ids], KM_ID_LEN);
     }
 
-    if (outcome->companion.len > 0) {
-        result->companion.data = km_need(outcome->companion.len);
-        result->companion.len = outcome->companion.len;
-        memcpy(result->companion.data, outcome->companion.data, outcome->companion.len);
+    if (outcome->session_half.len > 0) {
+        result->session_half.data = km_xcalloc(outcome->session_half.len);
+        result->session_half.len = outcome->session_half.len;
+        memcpy(result->session_half.data, outcome->session_half.data, outcome->session_half.len);
     }
 
     return result;
 }
 
-static void keep_result(struct km_state *state, const Kml__Origin *origin,
-                        const Kml__Result *result)
+static void cache_result(struct km_state *state, const Kml__Origin *origin,
+                         const Kml__Result *result)
 {
     struct km_client_session *client = km_client_find(state, origin->session);
     if (!client) /* its own command made it go */
         return;
 
-    km_client_keep(state, client, origin->number, origin->hash.data, result);
+    km_client_cache_result(state, client, origin->number, origin->hash.data, result);
 
-    if (state->feature_level >= KM_LEVEL_QUOTAS)
+    if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
         km_client_trim(state, origin->identity);
 }
 
 /* True if the command is answered without being executed. */
-static bool is_answered(struct km_state *state, const Kml__Origin *origin, Kml__Result **ret)
+static bool answer_without_executing(struct km_state *state, const Kml__Origin *origin,
+                                     Kml__Result **ret)
 {
     struct km_client_result *first = NULL;
     struct km_outcome refusal = {.error.rv = CKR_DEVICE_ERROR};
     struct km_client_session *client = km_client_find(state, origin->session);
 
-    if (client && strcmp(client->holder->identity, origin->identity) == 0)
+    if (client && strcmp(client->group->identity, origin->identity) == 0)
         km_client_touch(state, client, origin->acked);
-    switch (km_client_judge(state, origin->session, origin->number, origin->identity,
-                            origin->hash.data, origin->hash.len, &first, &refusal.error)) {
+    switch (km_client_classify(state, origin->session, origin->number, origin->identity,
+                               origin->hash.data, origin->hash.len, &first, &refusal.error)) {
     case KM_CLIENT_NEW:
         return false;
     case KM_CLIENT_DONE:
-        *ret = kml__result__unpack(&km_need_allocator, first->len, first->packed);
+        *ret = kml__result__unpack(&km_xallocator, first->len, first->packed);
         return true;
     case KM_CLIENT_REFUSED:
         break;
@@ -260,7 +261,7 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
         state->obsolete_index = index;
     set_time(state, command->time_ms);
     km_client_expire(state);
-    if (command->origin && is_answered(state, command->origin, ret))
+    if (command->origin && answer_without_executing(state, command->origin, ret))
         return;
 
     state->command = command;
@@ -268,12 +269,12 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
     state->command = NULL;
 
     *ret = result_new(&outcome);
-    if (outcome.companion.len > 0)
-        (*ret)->companion_ms = state->time_ms;
+    if (outcome.session_half.len > 0)
+        (*ret)->session_half_ms = state->time_ms;
 
     /* CKR_FUNCTION_REJECTED: the thing to change was not as the command expected it. Nothing was
      * done, so nothing is kept, and the same change may be proposed again against what is there
      * now. */
     if (command->origin && outcome.error.rv != CKR_FUNCTION_REJECTED)
-        keep_result(state, command->origin, *ret);
+        cache_result(state, command->origin, *ret);
 }

@@ -9,9 +9,9 @@
 
 /* The token that the record belongs to, if it may be stored there; NULL with the refusal otherwise.
  */
-static struct km_token_state *expect_home(const struct km_state *state,
-                                          const struct km_record *record, uint64_t instance,
-                                          struct km_outcome *ret)
+static struct km_token_state *expect_token_of(const struct km_state *state,
+                                              const struct km_record *record, uint64_t instance,
+                                              struct km_outcome *ret)
 {
     const ProtobufCBinaryData id = {KM_ID_LEN, (uint8_t *)(size_t)record->object.token};
     return km_expect_token(state, &id, instance, ret);
@@ -63,16 +63,16 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
     if (!is_new(state, creation, record->object.id))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "object id is not new");
 
-    creation->tokens[creation->n - 1] = expect_home(state, record, instance, ret);
+    creation->tokens[creation->n - 1] = expect_token_of(state, record, instance, ret);
     return creation->tokens[creation->n - 1] != NULL;
 }
 
 static void object_changed(struct km_state *state, struct km_token_state *token, const uint8_t *id,
                            struct km_outcome *ret)
 {
-    km_token_hash_out(state, token);
+    km_token_digest_remove(state, token);
     token->token.version++;
-    km_token_hash_in(state, token);
+    km_token_digest_add(state, token);
     km_outcome_add_id(ret, id);
 }
 
@@ -83,14 +83,14 @@ static bool is_active(const struct km_state *state, const ProtobufCBinaryData *i
 }
 
 /* `record` (taken) in the given state; it is active so far. */
-static struct km_record *in_state(struct km_record *record, Kml__KeyStatus status)
+static struct km_record *with_status(struct km_record *record, Kml__KeyStatus status)
 {
     if (status.state == KML__KEY_STATUS__STATE__ACTIVE)
         return record;
 
-    struct km_record *stated = km_record_with(record, &status);
+    struct km_record *changed = km_record_with_status(record, &status);
     km_object_unref(&record->object);
-    return stated;
+    return changed;
 }
 
 static bool check_adoption(const struct km_state *state, const struct creation *creation,
@@ -153,7 +153,7 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
             km_fingerprint_status(creation.tokens[i], creation.records[i]->object.fingerprint);
 
         /* Importing or unwrapping a revoked key does not reactivate it. */
-        creation.records[i] = in_state(creation.records[i], status);
+        creation.records[i] = with_status(creation.records[i], status);
 
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
@@ -162,9 +162,9 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     /* A rescued native key has its former id. Replaying its earlier destruction must not delete it
      * from the HSM. */
     if (body->is_adoption)
-        km_record_cancel_gone(state, creation.records[0]->object.id);
+        km_record_cancel_removal(state, creation.records[0]->object.id);
 
-    ret->companion = body->companion;
+    ret->session_half = body->session_half;
     return true;
 }
 
@@ -189,7 +189,7 @@ static bool replace_check(const struct km_object *old, const struct km_object *o
 static bool charge_replacement(struct km_state *state, const struct km_record *old,
                                struct km_record **record, struct km_outcome *ret)
 {
-    if (state->feature_level < KM_LEVEL_QUOTAS)
+    if (state->feature_level < KM_FEATURE_LEVEL_QUOTAS)
         return true;
 
     const Kml__Origin *origin = state->command->origin;
@@ -234,15 +234,15 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
     if (!old)
         km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
     else if (replace_check(&old->object, &record->object, body->expect_version, ret))
-        token = expect_home(state, record, instance, ret);
+        token = expect_token_of(state, record, instance, ret);
     if (!token || !charge_replacement(state, old, &record, ret)) {
         km_object_unref(&record->object);
         return false;
     }
 
     km_record_set_created(record, old->created_index);
-    record = in_state(record,
-                      km_object_status(&old->object)); /* new attributes do not bring a key back */
+    record = with_status(
+        record, km_object_status(&old->object)); /* new attributes do not bring a key back */
     km_record_drop(state, token, old);
     km_record_add(state, token, record);
     object_changed(state, token, record->object.id, ret);
@@ -250,7 +250,7 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
 }
 
 /* SP 800-57 part 1 rev. 5, 7: a suspension ends, the other states are left for a worse one only. */
-static bool may_become(Kml__KeyStatus__State now, Kml__KeyStatus__State next)
+static bool is_transition_allowed(Kml__KeyStatus__State now, Kml__KeyStatus__State next)
 {
     return now <= KML__KEY_STATUS__STATE__SUSPENDED || next >= now;
 }
@@ -262,16 +262,17 @@ static void supersede_tombstone(struct km_state *state, struct km_token_state *t
 {
     struct km_tombstone *tombstone = km_tombstone_find(token, key->fingerprint);
 
-    if (tombstone && may_become(tombstone->status.state, key->state))
+    if (tombstone && is_transition_allowed(tombstone->status.state, key->state))
         km_tombstone_drop(state, token, tombstone);
 }
 
-static void leave_tombstone(struct km_state *state, struct km_token_state *token,
-                            const struct km_object *key)
+static void add_tombstone(struct km_state *state, struct km_token_state *token,
+                          const struct km_object *key)
 {
     Kml__KeyStatus status = km_fingerprint_status(token, key->fingerprint);
 
-    if (state->feature_level >= KM_LEVEL_QUOTAS && status.state != KML__KEY_STATUS__STATE__ACTIVE)
+    if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS &&
+        status.state != KML__KEY_STATUS__STATE__ACTIVE)
         km_tombstone_put(state, token, key->fingerprint, &status);
 }
 
@@ -283,7 +284,8 @@ static bool check_fingerprints(const struct km_token_state *token, const Kml__Ke
 
         if (fingerprint.len == 0)
             return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
-        if (!may_become(km_fingerprint_status(token, fingerprint).state, body->status->state))
+        if (!is_transition_allowed(km_fingerprint_status(token, fingerprint).state,
+                                   body->status->state))
             return km_refuse(ret, CKR_ACTION_PROHIBITED, "a revoked key does not come back");
     }
 
@@ -328,7 +330,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
             continue;
         if (!records[i] || memcmp(records[i]->object.token, token->token.id, KM_ID_LEN) != 0)
             return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such key");
-        if (!may_become(records[i]->object.state, body->status->state))
+        if (!is_transition_allowed(records[i]->object.state, body->status->state))
             return km_refuse(ret, CKR_ACTION_PROHIBITED, "a revoked key does not come back");
 
         for (size_t j = 0; j < i; j++)
@@ -343,7 +345,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         Kml__KeyStatus status = *body->status;
         bool is_same = status.state == records[i]->object.state;
         status.since_ms = is_same ? records[i]->object.state_ms : state->time_ms;
-        struct km_record *record = km_record_with(records[i], &status);
+        struct km_record *record = km_record_with_status(records[i], &status);
         supersede_tombstone(state, token, &record->object);
         km_record_drop(state, token, records[i]);
         km_record_add(state, token, record);
@@ -363,7 +365,7 @@ bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *b
     if (!token || !record || memcmp(record->object.token, token->token.id, KM_ID_LEN) != 0)
         return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
 
-    leave_tombstone(state, token, &record->object);
+    add_tombstone(state, token, &record->object);
     km_record_drop(state, token, record);
     object_changed(state, token, body->id.data, ret);
     return true;

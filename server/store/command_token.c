@@ -47,7 +47,7 @@ static void set_text(char *to, size_t size, const char *from)
 static void set_label(const struct km_state *state, struct km_token *token, const char *label)
 {
     set_text(token->label, sizeof(token->label), label);
-    if (state->feature_level >= KM_LEVEL_QUOTAS)
+    if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
         token->label[km_token_label_len(label)] = '\0';
 }
 
@@ -57,7 +57,7 @@ static bool is_label_free(const struct km_state *state, const char *label,
 {
     const struct km_token_state *token = NULL;
 
-    if (state->feature_level < KM_LEVEL_QUOTAS)
+    if (state->feature_level < KM_FEATURE_LEVEL_QUOTAS)
         return true;
 
     while ((token = km_token_next(state, token)))
@@ -82,7 +82,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
         !km_quota_allows_token(state, body->owner, ret))
         return false;
 
-    struct km_token_state *token = km_need(sizeof(*token));
+    struct km_token_state *token = km_xcalloc(sizeof(*token));
     memcpy(token->token.id, body->id.data, KM_ID_LEN);
     token->token.slot = state->next_slot++;
     token->token.instance = 1;
@@ -98,8 +98,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
 }
 
 /* The token keeps id, slot and serial number; everything in it goes. */
-static bool token_init_again(struct km_state *state, const Kml__TokenInit *body,
-                             struct km_outcome *ret)
+static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->id, body->expect_instance, ret);
     if (!token)
@@ -111,7 +110,7 @@ static bool token_init_again(struct km_state *state, const Kml__TokenInit *body,
     if (!is_label_free(state, body->label, token, ret))
         return false;
 
-    km_token_hash_out(state, token);
+    km_token_digest_remove(state, token);
     km_token_clear(state, token);
     token->token.instance++;
     token->token.version++;
@@ -122,7 +121,7 @@ static bool token_init_again(struct km_state *state, const Kml__TokenInit *body,
     memcpy(token->token.so_verifier, body->so->verifier.data, KM_VERIFIER_LEN);
     set_label(state, &token->token, body->label);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
-    km_token_hash_in(state, token);
+    km_token_digest_add(state, token);
     km_outcome_add_id(ret, token->token.id);
     return true;
 }
@@ -137,7 +136,7 @@ bool km_apply_token_init(struct km_state *state, const Kml__TokenInit *body, str
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "owner empty or too long");
 
     return body->expect_instance == 0 ? token_create(state, body, ret)
-                                      : token_init_again(state, body, ret);
+                                      : token_reinit(state, body, ret);
 }
 
 bool km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struct km_outcome *ret)
@@ -154,24 +153,23 @@ bool km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struc
         (body->grace_ms != token->token.grace_ms || body->is_strict != token->token.is_strict))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the token was set otherwise meanwhile");
 
-    km_token_hash_out(state, token);
+    km_token_digest_remove(state, token);
     token->token.is_strict = body->is_strict;
     token->token.grace_ms = body->grace_ms;
     if (body->is_settled || body->grace_ms > token->token.wait_ms)
         token->token.wait_ms = body->grace_ms;
 
     token->token.version++;
-    km_token_hash_in(state, token);
+    km_token_digest_add(state, token);
     km_outcome_add_id(ret, token->token.id);
     return true;
 }
 
-static void forget_attempts(struct km_state *state, struct km_token_state *token,
-                            uint64_t user_type)
+static void clear_attempts(struct km_state *state, struct km_token_state *token, uint64_t user_type)
 {
-    struct km_attempts *attempts;
-    while ((attempts = km_attempts_first(token, user_type)))
-        km_attempts_drop(state, token, attempts);
+    struct km_pin_attempts *attempts;
+    while ((attempts = km_pin_attempts_first(token, user_type)))
+        km_pin_attempts_drop(state, token, attempts);
 }
 
 /* The PIN of `user_type`, as the token stands; NULL with the refusal otherwise. */
@@ -206,34 +204,35 @@ bool km_apply_pin_change(struct km_state *state, const Kml__PinChange *body, str
     if (body->verifier.len != KM_VERIFIER_LEN)
         return km_refuse(ret, CKR_PIN_INVALID, "PIN without a verifier");
 
-    km_token_hash_out(state, token);
+    km_token_digest_remove(state, token);
     bool is_user = body->user_type == CKU_USER;
     memcpy(is_user ? token->token.user_verifier : token->token.so_verifier, body->verifier.data,
            KM_VERIFIER_LEN);
     token->token.has_user_pin |= is_user;
     token->token.version++;
     ++*generation;
-    km_token_hash_in(state, token);
-    forget_attempts(state, token, body->user_type);
+    km_token_digest_add(state, token);
+    clear_attempts(state, token, body->user_type);
     km_outcome_add_id(ret, token->token.id);
     return true;
 }
 
 static void token_changed(struct km_state *state, struct km_token_state *token)
 {
-    km_token_hash_out(state, token);
+    km_token_digest_remove(state, token);
     token->token.version++;
-    km_token_hash_in(state, token);
+    km_token_digest_add(state, token);
 }
 
 /* Puts `failed` attempts, the last of them `last`, in the place of what was counted before (`old`,
  * may be NULL). */
 static void attempts_replace(struct km_state *state, struct km_token_state *token,
-                             const Kml__PinAttempt *body, struct km_attempts *old, uint32_t failed)
+                             const Kml__PinAttempt *body, struct km_pin_attempts *old,
+                             uint32_t failed)
 {
-    struct km_attempts *attempts = km_need(sizeof(*attempts));
+    struct km_pin_attempts *attempts = km_xcalloc(sizeof(*attempts));
 
-    attempts->identity = km_need_text(body->identity);
+    attempts->identity = km_xstrdup(body->identity);
     attempts->user_type = body->user_type;
     attempts->failed = failed;
     memcpy(attempts->ids[0], body->attempt.data, KM_ATTEMPT_LEN);
@@ -242,9 +241,9 @@ static void attempts_replace(struct km_state *state, struct km_token_state *toke
     for (uint32_t i = 0; old && i < old->n_ids && i + 1 < KM_PIN_TRIES; i++)
         memcpy(attempts->ids[attempts->n_ids++], old->ids[i], KM_ATTEMPT_LEN);
     if (old)
-        km_attempts_drop(state, token, old);
+        km_pin_attempts_drop(state, token, old);
 
-    km_attempts_add(state, token, attempts);
+    km_pin_attempts_add(state, token, attempts);
     token_changed(state, token);
 }
 
@@ -267,8 +266,8 @@ bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body,
     if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
 
-    struct km_attempts *old = km_attempts_find(token, body->identity, body->user_type);
-    ret->failed = km_attempts_counted(old, body->attempt.data);
+    struct km_pin_attempts *old = km_pin_attempts_find(token, body->identity, body->user_type);
+    ret->failed = km_pin_attempts_counted(old, body->attempt.data);
     if (ret->failed > 0 && !body->is_good)
         return attempt_failed(ret); /* counted before: the first answer again */
 
@@ -282,7 +281,7 @@ bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body,
 
     ret->failed = 0;
     if (old) {
-        km_attempts_drop(state, token, old);
+        km_pin_attempts_drop(state, token, old);
         token_changed(state, token);
     }
 
@@ -316,30 +315,30 @@ static size_t audit_position(const struct km_state *state, uint64_t server)
     return i;
 }
 
-static void audit_room(struct km_state *state, size_t i)
+static void audit_insert_at(struct km_state *state, size_t i)
 {
     size_t size = sizeof(state->audit_heads[0]);
-    state->audit_heads = km_need_more(state->audit_heads, (state->n_audit_heads + 1) * size);
+    state->audit_heads = km_xrealloc(state->audit_heads, (state->n_audit_heads + 1) * size);
     memmove(state->audit_heads + i + 1, state->audit_heads + i,
             (state->n_audit_heads++ - i) * size);
 }
 
-static bool is_audited(const struct km_state *state, size_t i, uint64_t server)
+static bool has_audit_head(const struct km_state *state, size_t i, uint64_t server)
 {
     return i < state->n_audit_heads && state->audit_heads[i].server == server;
 }
 
-bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence,
-                  const uint8_t hash[KM_DIGEST_LEN])
+bool km_audit_head_put(struct km_state *state, uint64_t server, uint64_t sequence,
+                       const uint8_t hash[KM_DIGEST_LEN])
 {
     size_t i = audit_position(state, server);
     struct km_sum sum;
 
-    if (is_audited(state, i, server)) {
+    if (has_audit_head(state, i, server)) {
         sum = audit_sum(state, &state->audit_heads[i]);
         km_sum_sub(&state->sum, &sum);
     } else if (state->n_audit_heads < KM_AUDIT_HEADS_MAX) {
-        audit_room(state, i);
+        audit_insert_at(state, i);
     } else {
         return false;
     }
@@ -352,7 +351,7 @@ bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence,
     return true;
 }
 
-void km_audit_forget(struct km_state *state)
+void km_audit_heads_clear(struct km_state *state)
 {
     for (size_t i = 0; i < state->n_audit_heads; i++) {
         struct km_sum sum = audit_sum(state, &state->audit_heads[i]);
@@ -367,9 +366,9 @@ bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, str
     size_t i = audit_position(state, body->server);
     if (body->hash.len != KM_DIGEST_LEN)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "audit head without a hash");
-    if (is_audited(state, i, body->server) && body->sequence <= state->audit_heads[i].sequence)
+    if (has_audit_head(state, i, body->server) && body->sequence <= state->audit_heads[i].sequence)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "audit head is not newer than the last one");
-    if (!km_audit_put(state, body->server, body->sequence, body->hash.data))
+    if (!km_audit_head_put(state, body->server, body->sequence, body->hash.data))
         return km_refuse(ret, CKR_DEVICE_MEMORY, "too many servers with audit heads");
 
     return true;
@@ -378,7 +377,7 @@ bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, str
 bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outcome *ret)
 {
     (void)ret;
-    if (body->companion_age_ms > 0)
-        km_client_expire_companions(state, body->companion_age_ms);
+    if (body->session_half_age_ms > 0)
+        km_client_expire_session_halves(state, body->session_half_age_ms);
     return true;
 }

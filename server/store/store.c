@@ -23,10 +23,10 @@ static void publish(struct km_store *store)
 }
 
 /* With the lock, after something was changed. */
-static void tell_gone(struct km_store *store)
+static void notify_removed(struct km_store *store)
 {
-    if (store->on_gone && store->state->gone)
-        store->on_gone(store->on_gone_arg);
+    if (store->on_removed && store->state->removed)
+        store->on_removed(store->on_removed_arg);
 }
 
 static int lock_init(pthread_rwlock_t *lock)
@@ -81,7 +81,7 @@ enum km_err km_store_check(const struct km_store *store, const uint8_t *data, si
     if (err)
         return err;
 
-    kml__command__free_unpacked(command, &km_need_allocator);
+    kml__command__free_unpacked(command, &km_xallocator);
     return KM_OK;
 }
 
@@ -100,29 +100,30 @@ enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t
     pthread_rwlock_wrlock(&store->lock);
     km_command_apply(store->state, index, command, ret);
     publish(store);
-    tell_gone(store);
+    notify_removed(store);
     pthread_rwlock_unlock(&store->lock);
 
-    kml__command__free_unpacked(command, &km_need_allocator);
+    kml__command__free_unpacked(command, &km_xallocator);
     return KM_OK;
 }
 
-enum km_err km_store_image(struct km_store *store, struct km_part **ret, size_t *ret_n)
+enum km_err km_store_snapshot_parts(struct km_store *store, struct km_snapshot_part **ret,
+                                    size_t *ret_n)
 {
     return km_snapshot_encode(store->state, ret, ret_n); /* only this thread changes the state */
 }
 
-size_t km_store_objects(const struct km_store *store)
+size_t km_store_object_count(const struct km_store *store)
 {
     return store->state->n_objects;
 }
 
-uint64_t km_store_bytes(const struct km_store *store)
+uint64_t km_store_object_bytes(const struct km_store *store)
 {
     return store->state->object_bytes;
 }
 
-static enum km_err join(struct km_part *parts, size_t n, uint8_t **ret, size_t *ret_len)
+static enum km_err join(struct km_snapshot_part *parts, size_t n, uint8_t **ret, size_t *ret_len)
 {
     size_t len = 0;
 
@@ -132,7 +133,7 @@ static enum km_err join(struct km_part *parts, size_t n, uint8_t **ret, size_t *
     uint8_t *data = malloc(len);
     for (size_t i = 0, at = 0; data && i < n; at += parts[i++].len)
         memcpy(data + at, parts[i].base, parts[i].len);
-    km_store_image_free(parts, n);
+    km_snapshot_parts_free(parts, n);
     if (!data)
         return KM_ERR_NOMEM;
 
@@ -143,16 +144,16 @@ static enum km_err join(struct km_part *parts, size_t n, uint8_t **ret, size_t *
 
 enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret_len)
 {
-    struct km_part *parts;
+    struct km_snapshot_part *parts;
     size_t n;
-    enum km_err err = km_store_image(store, &parts, &n);
+    enum km_err err = km_store_snapshot_parts(store, &parts, &n);
     return err ? err : join(parts, n, ret, ret_len);
 }
 
-enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
-                          uint64_t *ret_index)
+enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
+                                   uint64_t *ret_index)
 {
-    struct km_part *parts;
+    struct km_snapshot_part *parts;
     size_t n;
 
     pthread_rwlock_rdlock(&store->lock);
@@ -163,21 +164,21 @@ enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len
     return err ? err : join(parts, n, ret, ret_len);
 }
 
-void km_store_begin_anew(struct km_store *store, bool forget_audit)
+void km_store_end_history(struct km_store *store, bool forget_audit)
 {
     pthread_rwlock_wrlock(&store->lock);
     km_history_end(store->state);
     store->state->index += KM_INDEX_JUMP;
     if (forget_audit)
-        km_audit_forget(store->state);
+        km_audit_heads_clear(store->state);
 
     publish(store);
     pthread_rwlock_unlock(&store->lock);
 }
 
-static void leave(void *arg, struct km_tree_node *node)
+static void release_record(void *arg, struct km_tree_node *node)
 {
-    km_record_leave(arg, KM_TREE_OF(node, struct km_record, by_id));
+    km_record_release(arg, KM_TREE_OF(node, struct km_record, by_id));
 }
 
 enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t len)
@@ -193,36 +194,36 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
     store->state = state;
     state->cluster_version = old->cluster_version + 1;
     state->obsolete_index = state->index;
-    state->keeps_gone = old->keeps_gone;
-    state->gone = old->gone;
-    old->gone = NULL;
+    state->tracks_removed = old->tracks_removed;
+    state->removed = old->removed;
+    old->removed = NULL;
 
     /* also those that are in the new state: loaded again at their next use */
-    km_tree_drain(&old->objects, leave, state);
+    km_tree_drain(&old->objects, release_record, state);
     publish(store);
-    tell_gone(store);
+    notify_removed(store);
     pthread_rwlock_unlock(&store->lock);
     km_state_free(old);
     return KM_OK;
 }
 
-void km_store_watch_gone(struct km_store *store, void (*cb)(void *arg), void *arg)
+void km_store_watch_removed(struct km_store *store, void (*cb)(void *arg), void *arg)
 {
     pthread_rwlock_wrlock(&store->lock);
-    store->on_gone = cb;
-    store->on_gone_arg = arg;
-    store->state->keeps_gone = cb != NULL;
+    store->on_removed = cb;
+    store->on_removed_arg = arg;
+    store->state->tracks_removed = cb != NULL;
     pthread_rwlock_unlock(&store->lock);
 }
 
-size_t km_store_take_gone(struct km_store *store, const struct km_object **ret, size_t max)
+size_t km_store_take_removed(struct km_store *store, const struct km_object **ret, size_t max)
 {
     size_t n = 0;
 
     pthread_rwlock_wrlock(&store->lock);
-    for (; n < max && store->state->gone; n++) {
-        struct km_record *record = KM_TREE_OF(store->state->gone, struct km_record, by_id);
-        store->state->gone = record->by_id.left;
+    for (; n < max && store->state->removed; n++) {
+        struct km_record *record = KM_TREE_OF(store->state->removed, struct km_record, by_id);
+        store->state->removed = record->by_id.left;
         ret[n] = &record->object;
     }
 
@@ -253,12 +254,12 @@ uint64_t km_store_obsolete_index(const struct km_store *store)
     return store->state->obsolete_index;
 }
 
-bool km_store_has_companions(struct km_store *store)
+bool km_store_has_session_halves(struct km_store *store)
 {
     pthread_rwlock_rdlock(&store->lock);
-    bool has_companions = store->state->n_companions > 0;
+    bool has_session_halves = store->state->n_session_halves > 0;
     pthread_rwlock_unlock(&store->lock);
-    return has_companions;
+    return has_session_halves;
 }
 
 uint32_t km_store_feature_level(const struct km_store *store)
@@ -285,7 +286,7 @@ bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct 
     return token != NULL;
 }
 
-uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
+uint64_t km_store_revocation_wait_ms(struct km_store *store, const Kml__Command *command)
 {
     ProtobufCBinaryData id = {0, NULL};
     struct km_token token = {.wait_ms = 0};
@@ -303,7 +304,7 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
             break;
 
         metadata =
-            kml__metadata__unpack(&km_need_allocator, command->object_replace->object->metadata.len,
+            kml__metadata__unpack(&km_xallocator, command->object_replace->object->metadata.len,
                                   command->object_replace->object->metadata.data);
         if (metadata)
             id = metadata->token;
@@ -327,7 +328,7 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
     if (id.len == KM_ID_LEN)
         (void)km_store_token(store, id.data, &token);
     if (metadata)
-        kml__metadata__free_unpacked(metadata, &km_need_allocator);
+        kml__metadata__free_unpacked(metadata, &km_xallocator);
     return token.wait_ms;
 }
 
@@ -368,7 +369,7 @@ enum km_err km_store_tokens(struct km_store *store, struct km_token **ret, size_
 uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
                              uint64_t user_type, const char *identity, uint8_t ret_last_attempt[16])
 {
-    const struct km_attempts *attempts = NULL;
+    const struct km_pin_attempts *attempts = NULL;
     uint32_t failed = 0;
 
     memset(ret_last_attempt, 0, KM_ATTEMPT_LEN);
@@ -376,7 +377,7 @@ uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token_id[KM_I
 
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     if (token)
-        attempts = km_attempts_find(token, identity, user_type);
+        attempts = km_pin_attempts_find(token, identity, user_type);
     if (attempts) {
         failed = attempts->failed;
         memcpy(ret_last_attempt, attempts->ids[0], KM_ATTEMPT_LEN);
@@ -392,7 +393,8 @@ uint32_t km_store_pin_counted(struct km_store *store, const uint8_t token_id[KM_
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     uint32_t counted =
-        token ? km_attempts_counted(km_attempts_find(token, identity, user_type), attempt) : 0;
+        token ? km_pin_attempts_counted(km_pin_attempts_find(token, identity, user_type), attempt)
+              : 0;
     pthread_rwlock_unlock(&store->lock);
     return counted;
 }
@@ -405,8 +407,8 @@ enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t n
     Kml__Result *result = NULL;
 
     pthread_rwlock_rdlock(&store->lock);
-    switch (km_client_judge(store->state, session, number, identity, hash, KM_DIGEST_LEN, &first,
-                            NULL)) {
+    switch (km_client_classify(store->state, session, number, identity, hash, KM_DIGEST_LEN, &first,
+                               NULL)) {
     case KM_CLIENT_NEW:
         err = KM_ERR_NOT_FOUND;
         break;

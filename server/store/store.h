@@ -24,7 +24,8 @@
 #define KM_FEATURE_LEVEL 4 /* highest that this program knows */
 #endif
 #define KM_FEATURE_LEVEL_MIN 3 /* the level of an empty store; older data is refused */
-#define KM_LEVEL_QUOTAS 4 /* the level that brings quotas, unique token labels and tombstones */
+#define KM_FEATURE_LEVEL_QUOTAS \
+    4 /* the level that brings quotas, unique token labels and tombstones */
 #define KM_HISTORY_LEN 16
 #define KM_ID_LEN 16
 #define KM_CLIENT_WINDOW 64          /* results kept per registered client */
@@ -34,7 +35,7 @@
 #define KM_CLOCK_TOLERANCE_MS 60000 /* clocks that differ by no more than this agree */
 #define KM_CLIENT_TTL_MS (60u * 60 * 1000)
 #define KM_PIN_TRIES 10 /* failed attempts of one identity at one PIN before it is locked out */
-#define KM_KEEP_VOTERS_MAX 9
+#define KM_AUTO_PROMOTE_VOTERS_MAX 9
 #define KM_COMMAND_MAX (1024u * 1024) /* bytes of one packed command at most */
 #define KM_OBJECTS_PER_COMMAND 64
 #define KM_GRACE_MAX_MS (24ull * 3600 * 1000)
@@ -125,36 +126,37 @@ enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t
 enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret_len) KM_CHECKED;
 
 /* A run of bytes, as libraft's raft_buffer. */
-struct km_part {
+struct km_snapshot_part {
     void *base;
     size_t len;
 };
 /* The same bytes in parts, malloc'ed: one before the objects, one for each, one after them. Objects
  * are referenced and not copied, so the loop thread is busy for a moment only, however many there
  * are. Errors: KM_ERR_NOMEM. */
-enum km_err km_store_image(struct km_store *store, struct km_part **ret, size_t *ret_n) KM_CHECKED;
+enum km_err km_store_snapshot_parts(struct km_store *store, struct km_snapshot_part **ret,
+                                    size_t *ret_n) KM_CHECKED;
 /* Any thread. */
-void km_store_image_free(struct km_part *parts, size_t n);
+void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n);
 
 /* Replaces everything by a snapshot, or leaves the store as it was. Errors: KM_ERR_CORRUPT (also
  * when the digest differs), KM_ERR_VERSION, KM_ERR_NOMEM. */
 enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t len) KM_CHECKED;
 
 /* How many objects all tokens have together; loop thread. */
-size_t km_store_objects(const struct km_store *store);
+size_t km_store_object_count(const struct km_store *store);
 /* The size of those objects in bytes, as quotas count it; loop thread. */
-uint64_t km_store_bytes(const struct km_store *store);
+uint64_t km_store_object_bytes(const struct km_store *store);
 
 /* Any thread: km_store_snapshot's bytes and the index that they are of. Errors: KM_ERR_NOMEM. */
-enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
-                          uint64_t *ret_index) KM_CHECKED;
+enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
+                                   uint64_t *ret_index) KM_CHECKED;
 
 /* For a state that a new log begins with (server/recovery/): the index jumps so far that none of
  * the lost history comes again, logins from before the first command end, and, if asked, the heads
  * of the servers' audit logs are forgotten.
  */
 #define KM_INDEX_JUMP (UINT64_C(1) << 32)
-void km_store_begin_anew(struct km_store *store, bool forget_audit);
+void km_store_end_history(struct km_store *store, bool forget_audit);
 
 #define KM_BACKUP_KEY_SETS_MAX 64
 
@@ -178,14 +180,14 @@ uint64_t km_store_time_ms(const struct km_store *store); /* cluster time of the 
  * the state no longer has; 0: none do. Loop thread. */
 uint64_t km_store_obsolete_index(const struct km_store *store);
 /* True if a kept result holds the session half of a key pair. Any thread. */
-bool km_store_has_companions(struct km_store *store);
+bool km_store_has_session_halves(struct km_store *store);
 
 uint32_t km_store_feature_level(const struct km_store *store);
 /* The level that must be committed before `command` may be proposed. */
 uint32_t km_command_level(const Kml__Command *command);
-/* How many voters the cluster was told to keep (0: not told), and how long one may be gone until a
- * standby takes its place. */
-uint32_t km_store_keep(struct km_store *store, uint32_t *ret_patience_s);
+/* How many voters the cluster was told to keep (0: not told), and how long one may be removed until
+ * a standby takes its place. */
+uint32_t km_store_auto_promote(struct km_store *store, uint32_t *ret_after_s);
 /* Returns a copy of the cluster-wide record, never NULL. The caller frees it with
  * kml__cluster_state__free_unpacked(cluster, NULL). */
 Kml__ClusterState *km_store_cluster(struct km_store *store);
@@ -218,7 +220,7 @@ bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_err
 /* The token; false if there is none. */
 bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_token *ret);
 /* How long servers without a quorum may go on with what `command` revokes; 0: not at all. */
-uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command);
+uint64_t km_store_revocation_wait_ms(struct km_store *store, const Kml__Command *command);
 /* Copies of all tokens in slot order, malloc'ed, freed by the caller; `*ret` NULL and 0 when there
  * are none. */
 enum km_err km_store_tokens(struct km_store *store, struct km_token **ret,
@@ -237,14 +239,14 @@ const struct km_object *km_store_object(struct km_store *store, const uint8_t id
 void km_object_unref(const struct km_object *object);
 /* True once this version has left the store: destroyed, replaced, its token initialised, another
  * state restored. */
-bool km_object_is_gone(const struct km_object *object);
+bool km_object_is_removed(const struct km_object *object);
 
-/* Has sealed objects that leave the store kept until km_store_take_gone takes them, so that whoever
- * has their key in memory can wipe it, and `cb` called when there are new ones: on the loop thread
- * under the store's lock, so it may only wake somebody. NULL ends both. */
-void km_store_watch_gone(struct km_store *store, void (*cb)(void *arg), void *arg);
+/* Has sealed objects that leave the store kept until km_store_take_removed takes them, so that
+ * whoever has their key in memory can wipe it, and `cb` called when there are new ones: on the loop
+ * thread under the store's lock, so it may only wake somebody. NULL ends both. */
+void km_store_watch_removed(struct km_store *store, void (*cb)(void *arg), void *arg);
 /* References to at most `max` of them, each handed out once. */
-size_t km_store_take_gone(struct km_store *store, const struct km_object **ret, size_t max);
+size_t km_store_take_removed(struct km_store *store, const struct km_object **ret, size_t max);
 
 /* Finds objects of a token that carry every attribute of `template` with that very value, in a
  * stable order, using the indexes on id, label and class. `after` (NULL: from the start) is the
@@ -276,13 +278,13 @@ const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t
                                            struct km_copy_cursor *cursor);
 /* False if a key of this material is suspended or revoked on the token, or was when it was
  * destroyed. */
-bool km_store_is_in_use(struct km_store *store, const uint8_t token[KM_ID_LEN],
-                        struct km_fingerprint fingerprint);
+bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                                    struct km_fingerprint fingerprint);
 
 /* A token that has a key, or has taken it out of use. */
 struct km_key_claim {
     struct km_token token;
-    bool is_revoked;       /* or suspended; the object itself may be gone */
+    bool is_revoked;       /* or suspended; the object itself may be removed */
     uint8_t id[KM_ID_LEN]; /* of the private or secret key, unless `is_revoked` */
 };
 /* Searches all tokens for this material, preferring one that has revoked it. Active public keys do

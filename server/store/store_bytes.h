@@ -31,7 +31,7 @@ enum km_snapshot_field {
 
 /* Takes a varint from `*at` on. False if it does not end before `end` or is longer than 64 bits
  * take. */
-static inline bool km_take_varint(const uint8_t **at, const uint8_t *end, uint64_t *ret)
+static inline bool km_varint_read(const uint8_t **at, const uint8_t *end, uint64_t *ret)
 {
     uint64_t value = 0;
     for (unsigned shift = 0; shift < 64 && *at < end; shift += 7) {
@@ -46,7 +46,7 @@ static inline bool km_take_varint(const uint8_t **at, const uint8_t *end, uint64
 }
 
 /* Writes a varint and returns its length. */
-static inline size_t km_put_varint(uint8_t out[10], uint64_t value)
+static inline size_t km_varint_write(uint8_t out[10], uint64_t value)
 {
     size_t n = 0;
     for (; value >= 0x80; value >>= 7)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Registered clients and the results of their changes: what makes a change happen exactly once
- * (Raft dissertation 6.3, design D9). Loop thread, under the store's write lock; km_client_judge
+ * (Raft dissertation 6.3, design D9). Loop thread, under the store's write lock; km_client_classify
  * under the read lock too.
  *
  * Invariant: a number at or below `floor` has been acknowledged or fell out of the window and is
@@ -40,16 +40,16 @@ static int cmp_idle(const struct km_tree_node *a, const struct km_tree_node *b)
                         KM_TREE_OF(b, struct km_client_session, by_idle));
 }
 
-static int cmp_holder_idle(const struct km_tree_node *a, const struct km_tree_node *b)
+static int cmp_group_idle(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return cmp_idleness(KM_TREE_OF(a, struct km_client_session, by_holder_idle),
-                        KM_TREE_OF(b, struct km_client_session, by_holder_idle));
+    return cmp_idleness(KM_TREE_OF(a, struct km_client_session, by_group_idle),
+                        KM_TREE_OF(b, struct km_client_session, by_group_idle));
 }
 
-static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b)
+static int cmp_group(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return strcmp(KM_TREE_OF(a, struct km_holder, node)->identity,
-                  KM_TREE_OF(b, struct km_holder, node)->identity);
+    return strcmp(KM_TREE_OF(a, struct km_client_group, node)->identity,
+                  KM_TREE_OF(b, struct km_client_group, node)->identity);
 }
 
 /* --- digest --- */
@@ -58,7 +58,7 @@ static struct km_sum client_sum(struct km_state *state, const struct km_client_s
 {
     km_hash_begin(state, 'C');
     km_hash_u64(state, client->session);
-    km_hash_text(state, client->holder->identity);
+    km_hash_text(state, client->group->identity);
     km_hash_u64(state, client->last_ms);
     km_hash_u64(state, client->floor);
     return km_hash_end(state);
@@ -96,51 +96,51 @@ struct km_client_session *km_client_find(const struct km_state *state, uint64_t 
                       struct km_client_session, by_session);
 }
 
-static struct km_holder *holder_find(const struct km_state *state, const char *identity)
+static struct km_client_group *group_find(const struct km_state *state, const char *identity)
 {
-    const struct km_holder probe = {.identity = (char *)(size_t)identity};
-    return KM_TREE_OF(km_tree_find(state->holders, &probe.node, cmp_holder), struct km_holder,
+    const struct km_client_group probe = {.identity = (char *)(size_t)identity};
+    return KM_TREE_OF(km_tree_find(state->groups, &probe.node, cmp_group), struct km_client_group,
                       node);
 }
 
-static struct km_holder *holder_need(struct km_state *state, const char *identity)
+static struct km_client_group *group_get_or_add(struct km_state *state, const char *identity)
 {
-    struct km_holder *holder = holder_find(state, identity);
-    if (holder)
-        return holder;
+    struct km_client_group *group = group_find(state, identity);
+    if (group)
+        return group;
 
-    holder = km_need(sizeof(*holder));
-    holder->identity = km_need_text(identity);
-    km_tree_insert(&state->holders, &holder->node, cmp_holder);
-    return holder;
+    group = km_xcalloc(sizeof(*group));
+    group->identity = km_xstrdup(identity);
+    km_tree_insert(&state->groups, &group->node, cmp_group);
+    return group;
 }
 
-static void holder_free(struct km_holder *holder)
+static void group_free(struct km_client_group *group)
 {
-    free(holder->identity);
-    free(holder);
+    free(group->identity);
+    free(group);
 }
 
 static void idle_insert(struct km_state *state, struct km_client_session *client)
 {
     km_tree_insert(&state->idle, &client->by_idle, cmp_idle);
-    km_tree_insert(&client->holder->idle, &client->by_holder_idle, cmp_holder_idle);
+    km_tree_insert(&client->group->idle, &client->by_group_idle, cmp_group_idle);
 }
 
 static void idle_remove(struct km_state *state, struct km_client_session *client)
 {
     km_tree_remove(&state->idle, &client->by_idle, cmp_idle);
-    km_tree_remove(&client->holder->idle, &client->by_holder_idle, cmp_holder_idle);
+    km_tree_remove(&client->group->idle, &client->by_group_idle, cmp_group_idle);
 }
 
 static struct km_client_session *client_insert(struct km_state *state, uint64_t session,
                                                const char *identity, uint64_t last_ms,
                                                uint64_t floor)
 {
-    struct km_client_session *client = km_need(sizeof(*client));
+    struct km_client_session *client = km_xcalloc(sizeof(*client));
 
-    client->holder = holder_need(state, identity);
-    client->holder->n++;
+    client->group = group_get_or_add(state, identity);
+    client->group->n++;
     client->session = session;
     client->last_ms = last_ms;
     client->floor = floor;
@@ -156,51 +156,51 @@ static struct km_client_session *longest_idle(struct km_tree_node *idle)
     return KM_TREE_OF(km_tree_first(idle), struct km_client_session, by_idle);
 }
 
-static struct km_client_session *longest_idle_of(const struct km_holder *holder)
+static struct km_client_session *longest_idle_of(const struct km_client_group *group)
 {
-    return KM_TREE_OF(km_tree_first(holder->idle), struct km_client_session, by_holder_idle);
+    return KM_TREE_OF(km_tree_first(group->idle), struct km_client_session, by_group_idle);
 }
 
 static void find_largest(void *arg, struct km_tree_node *node)
 {
-    const struct km_holder **largest = arg;
-    const struct km_holder *holder = KM_TREE_OF(node, struct km_holder, node);
+    const struct km_client_group **largest = arg;
+    const struct km_client_group *group = KM_TREE_OF(node, struct km_client_group, node);
 
-    if (!*largest || holder->n > (*largest)->n)
-        *largest = holder;
+    if (!*largest || group->n > (*largest)->n)
+        *largest = group;
 }
 
-/* The client that makes room in a full table for a new one of `holder` (NULL: its first). The
+/* The client that makes room in a full table for a new one of `group` (NULL: its first). The
  * identity with the most clients loses one, so identities with few, such as operators, keep theirs.
  */
 static struct km_client_session *choose_eviction(const struct km_state *state,
-                                                 const struct km_holder *holder)
+                                                 const struct km_client_group *group)
 {
-    if (state->feature_level >= KM_LEVEL_QUOTAS)
-        km_tree_each(state->holders, find_largest, &holder);
-    return holder ? longest_idle_of(holder) : longest_idle(state->idle);
+    if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
+        km_tree_each(state->groups, find_largest, &group);
+    return group ? longest_idle_of(group) : longest_idle(state->idle);
 }
 
 struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
                                         const char *identity)
 {
-    const struct km_holder *holder = holder_find(state, identity);
-    if (holder && holder->n >= KM_CLIENTS_PER_IDENTITY)
-        km_client_drop(state, longest_idle_of(holder));
+    const struct km_client_group *group = group_find(state, identity);
+    if (group && group->n >= KM_CLIENTS_PER_IDENTITY)
+        km_client_drop(state, longest_idle_of(group));
     else if (state->n_clients >= KM_CLIENTS_MAX)
-        km_client_drop(state, choose_eviction(state, holder));
+        km_client_drop(state, choose_eviction(state, group));
     return client_insert(state, session, identity, state->time_ms, 0 /* floor */);
 }
 
 static void result_free(struct km_state *state, struct km_client_session *client,
                         struct km_client_result *result)
 {
-    if (result->has_companion) {
-        state->n_companions--;
+    if (result->has_session_half) {
+        state->n_session_halves--;
         state->obsolete_index = state->index;
     }
 
-    client->holder->result_bytes -= result->len + RESULT_OVERHEAD;
+    client->group->result_bytes -= result->len + RESULT_OVERHEAD;
     free(result);
 }
 
@@ -214,27 +214,27 @@ static void client_free(struct km_state *state, struct km_client_session *client
 
 void km_client_drop(struct km_state *state, struct km_client_session *client)
 {
-    struct km_holder *holder = client->holder;
+    struct km_client_group *group = client->group;
 
     km_sum_sub(&state->sum, &client->sum);
     km_tree_remove(&state->clients, &client->by_session, cmp_session);
     idle_remove(state, client);
     state->n_clients--;
     client_free(state, client);
-    if (--holder->n > 0)
+    if (--group->n > 0)
         return;
 
-    km_tree_remove(&state->holders, &holder->node, cmp_holder);
-    holder_free(holder);
+    km_tree_remove(&state->groups, &group->node, cmp_group);
+    group_free(group);
 }
 
 void km_client_trim(struct km_state *state, const char *identity)
 {
-    const struct km_holder *holder;
+    const struct km_client_group *group;
 
-    while ((holder = holder_find(state, identity)) &&
-           holder->result_bytes > KM_RESULT_BYTES_PER_IDENTITY)
-        km_client_drop(state, longest_idle_of(holder));
+    while ((group = group_find(state, identity)) &&
+           group->result_bytes > KM_RESULT_BYTES_PER_IDENTITY)
+        km_client_drop(state, longest_idle_of(group));
 }
 
 void km_client_expire(struct km_state *state)
@@ -250,16 +250,16 @@ static void free_client(void *arg, struct km_tree_node *node)
     client_free(arg, KM_TREE_OF(node, struct km_client_session, by_session));
 }
 
-static void free_holder(void *arg, struct km_tree_node *node)
+static void free_group(void *arg, struct km_tree_node *node)
 {
     (void)arg;
-    holder_free(KM_TREE_OF(node, struct km_holder, node));
+    group_free(KM_TREE_OF(node, struct km_client_group, node));
 }
 
 void km_client_free_all(struct km_state *state)
 {
     km_tree_drain(&state->clients, free_client, state);
-    km_tree_drain(&state->holders, free_holder, NULL);
+    km_tree_drain(&state->groups, free_group, NULL);
     state->idle = NULL;
     state->n_clients = 0;
 }
@@ -314,21 +314,23 @@ void km_client_touch(struct km_state *state, struct km_client_session *client, u
     set_floor(state, client, acked);
 }
 
-static enum km_verdict refuse(struct km_error *error, const char *reason)
+static enum km_request_status refuse(struct km_error *error, const char *reason)
 {
     km_error_set(error, "%s", reason);
     return KM_CLIENT_REFUSED;
 }
 
-enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, uint64_t number,
-                                const char *identity, const uint8_t *hash, size_t hash_len,
-                                struct km_client_result **ret_result, struct km_error *error)
+enum km_request_status km_client_classify(const struct km_state *state, uint64_t session,
+                                          uint64_t number, const char *identity,
+                                          const uint8_t *hash, size_t hash_len,
+                                          struct km_client_result **ret_result,
+                                          struct km_error *error)
 {
     static const char too_old[] =
         "change acknowledged already or older than the window of kept results";
     const struct km_client_session *client = km_client_find(state, session);
 
-    if (!client || strcmp(client->holder->identity, identity) != 0)
+    if (!client || strcmp(client->group->identity, identity) != 0)
         return refuse(error, "client not registered, or registration expired");
     if (hash_len != KM_DIGEST_LEN)
         return refuse(error, "change without a hash of its request");
@@ -351,11 +353,11 @@ enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, 
     return KM_CLIENT_NEW;
 }
 
-static struct km_client_result **result_room(struct km_client_session *client, uint64_t number)
+static struct km_client_result **result_insert_at(struct km_client_session *client, uint64_t number)
 {
     if (client->n == client->cap) {
         client->cap = client->cap ? client->cap * 2 : 1;
-        client->results = km_need_more(client->results, client->cap * sizeof(client->results[0]));
+        client->results = km_xrealloc(client->results, client->cap * sizeof(client->results[0]));
     }
 
     size_t i = result_position(client, number);
@@ -370,22 +372,23 @@ static struct km_client_result *result_new(struct km_state *state, struct km_cli
                                            uint64_t number, const uint8_t *hash,
                                            const Kml__Result *from)
 {
-    struct km_client_result *result = km_need(sizeof(*result) + kml__result__get_packed_size(from));
+    struct km_client_result *result =
+        km_xcalloc(sizeof(*result) + kml__result__get_packed_size(from));
 
     result->number = number;
     memcpy(result->hash, hash, sizeof(result->hash));
-    result->has_companion = from->companion.len > 0;
-    result->companion_ms = from->companion_ms;
+    result->has_session_half = from->session_half.len > 0;
+    result->session_half_ms = from->session_half_ms;
     result->len = kml__result__pack(from, result->packed);
 
-    state->n_companions += result->has_companion;
-    client->holder->result_bytes += result->len + RESULT_OVERHEAD;
+    state->n_session_halves += result->has_session_half;
+    client->group->result_bytes += result->len + RESULT_OVERHEAD;
     digest_add(state, client, result_sum(state, client, result));
     return result;
 }
 
-void km_client_keep(struct km_state *state, struct km_client_session *client, uint64_t number,
-                    const uint8_t *hash, const Kml__Result *from)
+void km_client_cache_result(struct km_state *state, struct km_client_session *client,
+                            uint64_t number, const uint8_t *hash, const Kml__Result *from)
 {
     struct km_client_result *result = result_new(state, client, number, hash, from);
 
@@ -396,19 +399,19 @@ void km_client_keep(struct km_state *state, struct km_client_session *client, ui
         set_floor(state, client, oldest);
     }
 
-    *result_room(client, number) = result;
+    *result_insert_at(client, number) = result;
 }
 
-struct companion_expiry {
+struct session_half_expiry {
     struct km_state *state;
     uint64_t age_ms;
 };
 
-static void expire_companions(void *arg, struct km_tree_node *node)
+static void expire_session_halves(void *arg, struct km_tree_node *node)
 {
     static char reason[] =
         "the retry came too late: the session half of the key pair has been erased";
-    const struct companion_expiry *expiry = arg;
+    const struct session_half_expiry *expiry = arg;
     struct km_state *state = expiry->state;
     struct km_client_session *client = KM_TREE_OF(node, struct km_client_session, by_session);
     Kml__Result refusal = KML__RESULT__INIT;
@@ -418,10 +421,10 @@ static void expire_companions(void *arg, struct km_tree_node *node)
 
     for (size_t i = 0; i < client->n; i++) {
         struct km_client_result *old = client->results[i];
-        bool is_recent = old->companion_ms <= state->time_ms &&
-                         state->time_ms - old->companion_ms < expiry->age_ms;
+        bool is_recent = old->session_half_ms <= state->time_ms &&
+                         state->time_ms - old->session_half_ms < expiry->age_ms;
 
-        if (!old->has_companion || is_recent)
+        if (!old->has_session_half || is_recent)
             continue;
 
         client->results[i] = result_new(state, client, old->number, old->hash, &refusal);
@@ -430,9 +433,10 @@ static void expire_companions(void *arg, struct km_tree_node *node)
     }
 }
 
-void km_client_expire_companions(struct km_state *state, uint64_t age_ms)
+void km_client_expire_session_halves(struct km_state *state, uint64_t age_ms)
 {
-    km_tree_each(state->clients, expire_companions, &(struct companion_expiry){state, age_ms});
+    km_tree_each(state->clients, expire_session_halves,
+                 &(struct session_half_expiry){state, age_ms});
 }
 
 static void rewind_client(void *arg, struct km_tree_node *node)
@@ -454,18 +458,18 @@ static bool restore_result(struct km_state *state, struct km_client_session *cli
 {
     if (from->number <= above || from->hash.len != KM_DIGEST_LEN || !from->result)
         return false;
-    km_client_keep(state, client, from->number, from->hash.data, from->result);
+    km_client_cache_result(state, client, from->number, from->hash.data, from->result);
     return true;
 }
 
 bool km_client_restore(struct km_state *state, const Kml__Client *from)
 {
-    const struct km_holder *holder = holder_find(state, from->identity);
+    const struct km_client_group *group = group_find(state, from->identity);
     if (from->last_ms > state->time_ms || from->session == 0 || from->session > state->index)
         return false;
     if (!km_text_fits(from->identity, KM_STORE_IDENTITY_MAX) || from->n_results > KM_CLIENT_WINDOW)
         return false;
-    if (state->n_clients >= KM_CLIENTS_MAX || (holder && holder->n >= KM_CLIENTS_PER_IDENTITY))
+    if (state->n_clients >= KM_CLIENTS_MAX || (group && group->n >= KM_CLIENTS_PER_IDENTITY))
         return false;
     if (km_client_find(state, from->session))
         return false;

@@ -19,13 +19,13 @@ static struct km_sum cluster_sum(struct km_state *state)
 
 static Kml__ClusterState *unpack(ProtobufCBinaryData packed)
 {
-    return kml__cluster_state__unpack(&km_need_allocator, packed.len, packed.data);
+    return kml__cluster_state__unpack(&km_xallocator, packed.len, packed.data);
 }
 
 void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster)
 {
     ProtobufCBinaryData packed = {.data =
-                                      km_need(kml__cluster_state__get_packed_size(cluster) + 1)};
+                                      km_xcalloc(kml__cluster_state__get_packed_size(cluster) + 1)};
 
     packed.len = kml__cluster_state__pack(cluster, packed.data);
 
@@ -54,26 +54,27 @@ uint64_t km_store_cluster_version(const struct km_store *store)
     return atomic_load(&store->cluster_version);
 }
 
-bool km_apply_keep(struct km_state *state, const Kml__Keep *body, struct km_outcome *ret)
+bool km_apply_auto_promote(struct km_state *state, const Kml__AutoPromote *body,
+                           struct km_outcome *ret)
 {
     Kml__ClusterState cluster = *state->cluster;
-    Kml__Keep keep = *body;
+    Kml__AutoPromote auto_promote = *body;
 
-    if (body->voters > KM_KEEP_VOTERS_MAX || (body->voters == 0) != (body->patience_s == 0))
+    if (body->voters > KM_AUTO_PROMOTE_VOTERS_MAX || (body->voters == 0) != (body->after_s == 0))
         return km_refuse(ret, CKR_ARGUMENTS_BAD,
                          "voters to keep: 1 to 9 and how long to wait, or 0 and 0");
 
-    cluster.keep = body->voters > 0 ? &keep : NULL;
+    cluster.auto_promote = body->voters > 0 ? &auto_promote : NULL;
     km_cluster_put(state, &cluster);
     return true;
 }
 
-uint32_t km_store_keep(struct km_store *store, uint32_t *ret_patience_s)
+uint32_t km_store_auto_promote(struct km_store *store, uint32_t *ret_after_s)
 {
     pthread_rwlock_rdlock(&store->lock);
-    const Kml__Keep *keep = store->state->cluster->keep;
-    uint32_t voters = keep ? keep->voters : 0;
-    *ret_patience_s = keep ? keep->patience_s : 0;
+    const Kml__AutoPromote *auto_promote = store->state->cluster->auto_promote;
+    uint32_t voters = auto_promote ? auto_promote->voters : 0;
+    *ret_after_s = auto_promote ? auto_promote->after_s : 0;
     pthread_rwlock_unlock(&store->lock);
     return voters;
 }

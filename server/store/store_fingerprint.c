@@ -3,8 +3,8 @@
  * Kin: the keys of one token that have the same secret or the same public key, whichever way each
  * of them came in. A key that is compromised is so in all of them, so they go out of use together.
  *
- * Invariant: a key whose material is known is in its token's by_kin, in the order (material, state
- * from worst to best, id). The first of its kin says whether any is out of use.
+ * Invariant: a key whose material is known is in its token's by_fingerprint, in the order
+ * (material, state from worst to best, id). The first of its kin says whether any is out of use.
  */
 #include "server/store/store_state.h"
 
@@ -17,10 +17,10 @@ static int compare_fingerprints(struct km_fingerprint a, struct km_fingerprint b
     return memcmp(a.data, b.data, a.len);
 }
 
-static int cmp_kin(const struct km_tree_node *a, const struct km_tree_node *b)
+static int cmp_by_fingerprint(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    const struct km_object *left = &KM_TREE_OF(a, struct km_record, by_kin)->object;
-    const struct km_object *right = &KM_TREE_OF(b, struct km_record, by_kin)->object;
+    const struct km_object *left = &KM_TREE_OF(a, struct km_record, by_fingerprint)->object;
+    const struct km_object *right = &KM_TREE_OF(b, struct km_record, by_fingerprint)->object;
     int order = compare_fingerprints(left->fingerprint, right->fingerprint);
 
     if (order)
@@ -31,33 +31,34 @@ static int cmp_kin(const struct km_tree_node *a, const struct km_tree_node *b)
     return memcmp(left->id, right->id, KM_ID_LEN);
 }
 
-void km_kin_add(struct km_token_state *token, struct km_record *record)
+void km_fingerprint_index_add(struct km_token_state *token, struct km_record *record)
 {
     if (record->object.fingerprint.len)
-        km_tree_insert(&token->by_kin, &record->by_kin, cmp_kin);
+        km_tree_insert(&token->by_fingerprint, &record->by_fingerprint, cmp_by_fingerprint);
 }
 
-void km_kin_drop(struct km_token_state *token, struct km_record *record)
+void km_fingerprint_index_remove(struct km_token_state *token, struct km_record *record)
 {
     if (record->object.fingerprint.len)
-        km_tree_remove(&token->by_kin, &record->by_kin, cmp_kin);
+        km_tree_remove(&token->by_fingerprint, &record->by_fingerprint, cmp_by_fingerprint);
 }
 
 /* The next of the kin in the order above; `last` NULL: the first. */
-static const struct km_record *next_kin(const struct km_token_state *token,
-                                        struct km_fingerprint fingerprint,
-                                        const struct km_record *last)
+static const struct km_record *next_with_fingerprint(const struct km_token_state *token,
+                                                     struct km_fingerprint fingerprint,
+                                                     const struct km_record *last)
 {
     struct km_record first = {
         .object = {.state = KML__KEY_STATUS__STATE__COMPROMISED, .fingerprint = fingerprint}};
     struct km_tree_node *node =
-        fingerprint.len ? km_tree_above(token->by_kin, last ? &last->by_kin : &first.by_kin,
-                                        !last /* inclusive */, cmp_kin)
+        fingerprint.len ? km_tree_above(token->by_fingerprint,
+                                        last ? &last->by_fingerprint : &first.by_fingerprint,
+                                        !last /* inclusive */, cmp_by_fingerprint)
                         : NULL;
-    const struct km_record *record = KM_TREE_OF(node, struct km_record, by_kin);
-    bool is_kin = record && !compare_fingerprints(record->object.fingerprint, fingerprint);
+    const struct km_record *record = KM_TREE_OF(node, struct km_record, by_fingerprint);
+    bool is_match = record && !compare_fingerprints(record->object.fingerprint, fingerprint);
 
-    return is_kin ? record : NULL;
+    return is_match ? record : NULL;
 }
 
 static bool is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
@@ -70,7 +71,7 @@ static bool is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
 Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
                                      struct km_fingerprint fingerprint)
 {
-    const struct km_record *worst = next_kin(token, fingerprint, NULL);
+    const struct km_record *worst = next_with_fingerprint(token, fingerprint, NULL);
     const struct km_tombstone *tombstone = km_tombstone_find(token, fingerprint);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
@@ -81,8 +82,8 @@ Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
     return status;
 }
 
-bool km_store_is_in_use(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
-                        struct km_fingerprint fingerprint)
+bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
+                                    struct km_fingerprint fingerprint)
 {
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
@@ -105,7 +106,7 @@ const struct km_object *km_store_next_copy(struct km_store *store,
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     const struct km_record *record = NULL;
     if (token)
-        record = next_kin(token, fingerprint, cursor->is_started ? &last : NULL);
+        record = next_with_fingerprint(token, fingerprint, cursor->is_started ? &last : NULL);
     if (record)
         atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1,
                                   memory_order_relaxed);
@@ -133,9 +134,9 @@ bool km_key_claim_find(const struct km_state *state, struct km_fingerprint finge
             return true;
         }
 
-        const struct km_record *record = next_kin(token, fingerprint, NULL);
+        const struct km_record *record = next_with_fingerprint(token, fingerprint, NULL);
         while (record && record->object.class == CKO_PUBLIC_KEY)
-            record = next_kin(token, fingerprint, record);
+            record = next_with_fingerprint(token, fingerprint, record);
 
         if (record && !is_found) {
             *ret = (struct km_key_claim){.token = token->token};

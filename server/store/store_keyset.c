@@ -38,7 +38,7 @@ static void count_record(void *arg, struct km_tree_node *node)
     struct km_keyset_list *list = arg;
     const struct km_object *object = &KM_TREE_OF(node, struct km_record, by_id)->object;
 
-    Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_need_allocator);
+    Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_xallocator);
 
     if (!seal)
         return;
@@ -71,7 +71,7 @@ bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryD
 {
     struct km_keyset_list list;
 
-    Kmh__Seal *seal = km_hsm_seal_decode(data->data, data->len, &km_need_allocator);
+    Kmh__Seal *seal = km_hsm_seal_decode(data->data, data->len, &km_xallocator);
 
     if (!seal)
         return true;

@@ -31,14 +31,14 @@ bool km_apply_history_begin(struct km_state *state, const Kml__HistoryBegin *bod
 void km_history_end(struct km_state *state)
 {
     Kml__ClusterState cluster = *state->cluster;
-    Kml__ServerRecord *records = km_need((cluster.n_servers + 1) * sizeof(*records));
+    Kml__ServerRecord *records = km_xcalloc((cluster.n_servers + 1) * sizeof(*records));
     uint8_t digest[KM_DIGEST_LEN];
 
     km_state_digest(state, digest);
     cluster.origin = (ProtobufCBinaryData){KM_HISTORY_LEN, digest};
     cluster.history.len = 0;
 
-    cluster.servers = km_need((cluster.n_servers + 1) * sizeof(*cluster.servers));
+    cluster.servers = km_xcalloc((cluster.n_servers + 1) * sizeof(*cluster.servers));
     for (size_t i = 0; i < cluster.n_servers; i++) {
         records[i] = *state->cluster->servers[i];
         records[i].id = 0;
@@ -94,7 +94,7 @@ static void put_record(struct km_state *state, const Kml__ServerRecord *old,
                        Kml__ServerRecord *record)
 {
     Kml__ClusterState cluster = *state->cluster;
-    Kml__ServerRecord **list = km_need((cluster.n_servers + 1) * sizeof(*list));
+    Kml__ServerRecord **list = km_xcalloc((cluster.n_servers + 1) * sizeof(*list));
 
     for (size_t i = 0; i < cluster.n_servers; i++)
         list[i] = cluster.servers[i] == old ? record : cluster.servers[i];
@@ -202,17 +202,17 @@ static void preview_snapshot(struct km_state *state, ProtobufCBinaryData snapsho
     uint64_t tag;
     uint64_t value;
 
-    while (km_take_varint(&at, end, &tag) && km_take_varint(&at, end, &value)) {
+    while (km_varint_read(&at, end, &tag) && km_varint_read(&at, end, &value)) {
         if ((tag & 7) == KM_WIRE_VARINT)
             continue;
         if (value > (uint64_t)(end - at))
             return;
 
         if (tag >> 3 == KM_SNAPSHOT_CLUSTER) {
-            Kml__ClusterState *cluster = kml__cluster_state__unpack(&km_need_allocator, value, at);
+            Kml__ClusterState *cluster = kml__cluster_state__unpack(&km_xallocator, value, at);
             if (cluster)
                 km_cluster_put(state, cluster);
-            kml__cluster_state__free_unpacked(cluster, &km_need_allocator);
+            kml__cluster_state__free_unpacked(cluster, &km_xallocator);
         }
 
         at += value;
@@ -233,7 +233,7 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
 
     for (size_t i = 0; i < n; i++) {
         Kml__Command *command =
-            kml__command__unpack(&km_need_allocator, commands[i].len, commands[i].data);
+            kml__command__unpack(&km_xallocator, commands[i].len, commands[i].data);
         struct km_outcome outcome = {0};
 
         if (!command)
@@ -250,7 +250,7 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
             km_apply_server_revoke(state, command->server_revoke, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_NOTICE)
             km_apply_server_notice(state, command->server_notice, &outcome);
-        kml__command__free_unpacked(command, &km_need_allocator);
+        kml__command__free_unpacked(command, &km_xallocator);
     }
 
     Kml__ClusterState *cluster = km_store_cluster(store);

@@ -44,12 +44,12 @@ struct cursor {
 };
 
 /* One field: its number and, if it is a byte string, its bytes, or its value. */
-static bool take_field(struct cursor *c, uint64_t *ret_number, struct cursor *ret_bytes,
+static bool read_field(struct cursor *c, uint64_t *ret_number, struct cursor *ret_bytes,
                        uint64_t *ret_value)
 {
     uint64_t tag;
 
-    if (!km_take_varint(&c->at, c->end, &tag) || !km_take_varint(&c->at, c->end, ret_value))
+    if (!km_varint_read(&c->at, c->end, &tag) || !km_varint_read(&c->at, c->end, ret_value))
         return false;
 
     *ret_number = tag >> 3;
@@ -65,7 +65,7 @@ static bool take_field(struct cursor *c, uint64_t *ret_number, struct cursor *re
 }
 
 /* The next attribute of a packed metadata. */
-static bool take_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor *ret_value)
+static bool read_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor *ret_value)
 {
     uint64_t number;
     uint64_t value;
@@ -73,7 +73,7 @@ static bool take_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor
     struct cursor bytes;
 
     do {
-        if (!take_field(metadata, &number, &attr, &value))
+        if (!read_field(metadata, &number, &attr, &value))
             return false;
     } while (number != METADATA_ATTRS);
 
@@ -81,7 +81,7 @@ static bool take_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor
     *ret_value = (struct cursor){NULL, NULL};
 
     while (attr.at < attr.end) {
-        if (!take_field(&attr, &number, &bytes, &value))
+        if (!read_field(&attr, &number, &bytes, &value))
             return false;
         if (number == ATTR_TYPE)
             *ret_type = value;
@@ -99,7 +99,7 @@ static struct km_fingerprint fingerprint_of(const struct cursor *bytes)
     if (bytes->at == bytes->end)
         return (struct km_fingerprint){.len = 0};
 
-    km_need_sha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
+    km_xsha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
     return km_fingerprint_from((ProtobufCBinaryData){KM_FINGERPRINT_LEN, digest});
 }
 
@@ -123,11 +123,11 @@ struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
     uint64_t number;
     uint64_t value;
 
-    while (class == CKO_SECRET_KEY && take_field(&c, &number, &bytes, &value))
+    while (class == CKO_SECRET_KEY && read_field(&c, &number, &bytes, &value))
         if (number == METADATA_SECRET_ID)
             return fingerprint_of(&bytes);
 
-    while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) && take_attr(&c, &value, &bytes))
+    while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) && read_attr(&c, &value, &bytes))
         if (value == CKA_PUBLIC_KEY_INFO)
             return fingerprint_of(&bytes);
 
@@ -143,7 +143,7 @@ struct km_charge km_record_charge(const struct km_record *record)
     uint64_t number;
     uint64_t len;
 
-    for (const uint8_t *start = metadata.at; take_field(&metadata, &number, &bytes, &len);
+    for (const uint8_t *start = metadata.at; read_field(&metadata, &number, &bytes, &len);
          start = metadata.at) {
         if (bytes.at)
             charge.bytes += (uint64_t)(metadata.at - start);
@@ -225,7 +225,7 @@ static enum km_err check_metadata(const Kml__Metadata *metadata, const ProtobufC
     if (kml__metadata__get_packed_size(metadata) != packed->len)
         return km_fail(error, KM_ERR_CORRUPT, "object metadata not in canonical form");
 
-    uint8_t *again = km_need(packed->len);
+    uint8_t *again = km_xcalloc(packed->len);
     kml__metadata__pack(metadata, again);
 
     bool is_equal = memcmp(again, packed->data, packed->len) == 0;
@@ -236,7 +236,7 @@ static enum km_err check_metadata(const Kml__Metadata *metadata, const ProtobufC
     return KM_OK;
 }
 
-static void note_attr(struct km_record *record, const Kml__Attr *attr)
+static void index_attr(struct km_record *record, const Kml__Attr *attr)
 {
     if (attr->type == CKA_ID) {
         record->has_cka_id = true;
@@ -250,8 +250,8 @@ static void note_attr(struct km_record *record, const Kml__Attr *attr)
 /* Tag and length of a field of `len` bytes; returns how long they are. */
 static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
 {
-    size_t n = km_put_varint(out, field << 3 | KM_WIRE_BYTES);
-    return n + km_put_varint(out + n, len);
+    size_t n = km_varint_write(out, field << 3 | KM_WIRE_BYTES);
+    return n + km_varint_write(out + n, len);
 }
 
 /* A record with metadata, seal and status (NULL: active) in the form that a snapshot has. */
@@ -273,7 +273,7 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
     size_t len = metadata_at + metadata_len + seal_at + seal_len + status_at + status_len +
                  charged_at + charged_to.len + CREATED_INDEX_LEN;
     size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
-    struct km_record *record = km_need(sizeof(*record) + at + len);
+    struct km_record *record = km_xcalloc(sizeof(*record) + at + len);
 
     record->len = at + len;
     memcpy(record->bytes, before, at);
@@ -306,7 +306,7 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
     }
 
     atomic_init(&record->refs, 1);
-    atomic_init(&record->is_gone, false);
+    atomic_init(&record->is_removed, false);
     return record;
 }
 
@@ -315,7 +315,7 @@ void km_record_set_created(struct km_record *record, uint64_t index)
     uint8_t *field = record->bytes + record->len - CREATED_INDEX_LEN;
     uint64_t value = htole64(index);
 
-    field += km_put_varint(field, OBJECT_CREATED_INDEX << 3 | KM_WIRE_FIXED64);
+    field += km_varint_write(field, OBJECT_CREATED_INDEX << 3 | KM_WIRE_FIXED64);
     memcpy(field, &value, sizeof(value));
     record->created_index = index;
 }
@@ -344,7 +344,8 @@ static struct km_record *copy_record(const struct km_record *old, const Kml__Key
     return record;
 }
 
-struct km_record *km_record_with(const struct km_record *record, const Kml__KeyStatus *status)
+struct km_record *km_record_with_status(const struct km_record *record,
+                                        const Kml__KeyStatus *status)
 {
     return copy_record(record, status, record->charged_to);
 }
@@ -379,12 +380,12 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
     const ProtobufCBinaryData *seal = &from->seal;
     enum km_err err = KM_OK;
     struct km_record *record;
-    Kml__Metadata *metadata = kml__metadata__unpack(&km_need_allocator, packed->len, packed->data);
+    Kml__Metadata *metadata = kml__metadata__unpack(&km_xallocator, packed->len, packed->data);
 
     if (!metadata)
         return km_fail(error, KM_ERR_CORRUPT, "object metadata cannot be decoded");
 
-    if (km_has_unknown(&metadata->base))
+    if (km_has_unknown_fields(&metadata->base))
         err = km_fail(error, KM_ERR_VERSION, "object metadata has an unknown field");
     else if (!km_status_is_valid(from->status))
         err = km_fail(error, KM_ERR_CORRUPT, "object has an invalid key state");
@@ -406,12 +407,12 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
         km_fingerprint_of(metadata->class_, record->object.metadata, record->object.metadata_len);
 
     for (size_t i = 0; i < metadata->n_attrs; i++)
-        note_attr(record, metadata->attrs[i]);
+        index_attr(record, metadata->attrs[i]);
     *ret_instance = metadata->token_instance;
     *ret = record;
 
 out:
-    kml__metadata__free_unpacked(metadata, &km_need_allocator);
+    kml__metadata__free_unpacked(metadata, &km_xallocator);
     return err;
 }
 
@@ -430,26 +431,26 @@ void km_object_unref(const struct km_object *object)
         free(record);
 }
 
-bool km_object_is_gone(const struct km_object *object)
+bool km_object_is_removed(const struct km_object *object)
 {
-    return atomic_load(&record_of(object)->is_gone);
+    return atomic_load(&record_of(object)->is_removed);
 }
 
-void km_record_leave(struct km_state *state, struct km_record *record)
+void km_record_release(struct km_state *state, struct km_record *record)
 {
-    atomic_store(&record->is_gone, true);
-    if (!state->keeps_gone || record->object.seal_len == 0) {
+    atomic_store(&record->is_removed, true);
+    if (!state->tracks_removed || record->object.seal_len == 0) {
         km_object_unref(&record->object);
         return;
     }
 
-    record->by_id.left = state->gone;
-    state->gone = &record->by_id;
+    record->by_id.left = state->removed;
+    state->removed = &record->by_id;
 }
 
-void km_record_cancel_gone(struct km_state *state, const uint8_t id[KM_ID_LEN])
+void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN])
 {
-    struct km_tree_node **link = &state->gone;
+    struct km_tree_node **link = &state->removed;
 
     while (*link) {
         struct km_record *record = KM_TREE_OF(*link, struct km_record, by_id);
@@ -513,7 +514,7 @@ struct km_record *km_record_find(const struct km_state *state, const uint8_t *id
                       struct km_record, by_id);
 }
 
-static struct km_class *class_find(const struct km_token_state *token, uint64_t class)
+static struct km_class_index *class_find(const struct km_token_state *token, uint64_t class)
 {
     for (size_t i = 0; i < token->n_classes; i++)
         if (token->classes[i].class == class)
@@ -521,18 +522,18 @@ static struct km_class *class_find(const struct km_token_state *token, uint64_t 
     return NULL;
 }
 
-static struct km_class *class_need(struct km_token_state *token, uint64_t class)
+static struct km_class_index *class_get_or_add(struct km_token_state *token, uint64_t class)
 {
-    struct km_class *found = class_find(token, class);
+    struct km_class_index *found = class_find(token, class);
     if (found)
         return found;
 
-    token->classes = km_need_more(token->classes, (token->n_classes + 1) * sizeof(*token->classes));
-    token->classes[token->n_classes] = (struct km_class){.class = class};
+    token->classes = km_xrealloc(token->classes, (token->n_classes + 1) * sizeof(*token->classes));
+    token->classes[token->n_classes] = (struct km_class_index){.class = class};
     return &token->classes[token->n_classes++];
 }
 
-static void class_forget(struct km_token_state *token, struct km_class *class)
+static void class_remove(struct km_token_state *token, struct km_class_index *class)
 {
     *class = token->classes[--token->n_classes];
 }
@@ -556,7 +557,7 @@ static struct km_sum record_sum(struct km_state *state, const struct km_record *
 
 void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record)
 {
-    struct km_class *class = class_need(token, record->object.class);
+    struct km_class_index *class = class_get_or_add(token, record->object.class);
     struct km_sum sum = record_sum(state, record);
 
     km_sum_add(&state->sum, &sum);
@@ -569,7 +570,7 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
     if (record->has_label)
         km_tree_insert(&token->by_label, &record->by_label, cmp_label);
 
-    km_kin_add(token, record);
+    km_fingerprint_index_add(token, record);
     km_usage_add(state, record);
     state->n_objects++;
     token->token.objects++;
@@ -577,7 +578,7 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
 
 void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record)
 {
-    struct km_class *class = class_find(token, record->object.class);
+    struct km_class_index *class = class_find(token, record->object.class);
     struct km_sum sum = record_sum(state, record);
 
     assert(class);
@@ -586,17 +587,17 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
     km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     km_tree_remove(&class->objects, &record->by_class, cmp_class);
     if (--class->n == 0)
-        class_forget(token, class);
+        class_remove(token, class);
     if (record->has_cka_id)
         km_tree_remove(&token->by_cka_id, &record->by_cka_id, cmp_cka_id);
     if (record->has_label)
         km_tree_remove(&token->by_label, &record->by_label, cmp_label);
 
-    km_kin_drop(token, record);
+    km_fingerprint_index_remove(token, record);
     km_usage_remove(state, record);
     state->n_objects--;
     token->token.objects--;
-    km_record_leave(state, record);
+    km_record_release(state, record);
 }
 
 const struct km_object *km_store_object(struct km_store *store, const uint8_t id[KM_ID_LEN])
@@ -626,7 +627,7 @@ struct search {
 };
 
 /* CKA_UNIQUE_ID is an object's id in hexadecimal. */
-static bool take_unique_id(const ProtobufCBinaryData *value, uint8_t ret[KM_ID_LEN])
+static bool parse_unique_id(const ProtobufCBinaryData *value, uint8_t ret[KM_ID_LEN])
 {
     for (size_t i = 0; i < 2 * KM_ID_LEN && value->len == 2 * KM_ID_LEN; i++) {
         uint8_t c = value->data[i];
@@ -651,7 +652,7 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
 
     for (size_t i = 0; i < n; i++) {
         const ProtobufCBinaryData *value = &template[i]->value;
-        if (template[i]->type == CKA_UNIQUE_ID && take_unique_id(value, search->unique)) {
+        if (template[i]->type == CKA_UNIQUE_ID && parse_unique_id(value, search->unique)) {
             search->index = BY_ID;
         } else if (template[i]->type == CKA_ID && search->index < BY_CKA_ID) {
             search->index = BY_CKA_ID;
@@ -667,7 +668,8 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
     }
 }
 
-static struct km_record *next_of_class(const struct search *search, const struct km_class *class)
+static struct km_record *next_of_class(const struct search *search,
+                                       const struct km_class_index *class)
 {
     struct km_tree_node *node =
         class ? km_tree_above(class->objects, &search->at.by_class, !search->is_started, cmp_class)
@@ -758,12 +760,12 @@ static bool add_wanted(struct search *search, const Kml__Attr *attr)
 
 /* Advances `metadata`, whose attributes are sorted, past the wanted type. True if the value is
  * equal. */
-static bool take_wanted(struct cursor *metadata, const Kml__Attr *wanted)
+static bool match_attr(struct cursor *metadata, const Kml__Attr *wanted)
 {
     struct cursor value;
     uint64_t type;
 
-    while (take_attr(metadata, &type, &value) && type <= wanted->type) {
+    while (read_attr(metadata, &type, &value) && type <= wanted->type) {
         if (type == wanted->type)
             return (size_t)(value.end - value.at) == wanted->value.len &&
                    (wanted->value.len == 0 ||
@@ -782,7 +784,7 @@ static bool matches(const struct search *search, const struct km_object *object)
         return false;
 
     for (size_t i = 0; i < search->n_wanted; i++)
-        if (!take_wanted(&metadata, search->wanted[i]))
+        if (!match_attr(&metadata, search->wanted[i]))
             return false;
 
     return true;

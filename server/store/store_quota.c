@@ -43,7 +43,7 @@ void km_usage_add(struct km_state *state, const struct km_record *record)
     struct usage *usage = usage_find(state, charge.identity);
 
     if (!usage) {
-        usage = km_need(sizeof(*usage) + charge.identity.len);
+        usage = km_xcalloc(sizeof(*usage) + charge.identity.len);
         usage->identity = (ProtobufCBinaryData){charge.identity.len, usage->name};
         if (charge.identity.len > 0)
             memcpy(usage->name, charge.identity.data, charge.identity.len);

@@ -25,13 +25,12 @@ struct reader {
 static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
                           size_t len, ProtobufCMessage **ret)
 {
-    ProtobufCMessage *message =
-        protobuf_c_message_unpack(descriptor, &km_need_allocator, len, data);
+    ProtobufCMessage *message = protobuf_c_message_unpack(descriptor, &km_xallocator, len, data);
 
     if (!message)
         return KM_ERR_CORRUPT;
-    if (km_has_unknown(message)) {
-        protobuf_c_message_free_unpacked(message, &km_need_allocator);
+    if (km_has_unknown_fields(message)) {
+        protobuf_c_message_free_unpacked(message, &km_xallocator);
         return KM_ERR_VERSION;
     }
 
@@ -39,7 +38,7 @@ static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const ui
     return KM_OK;
 }
 
-static bool take_text(char *to, size_t size, const char *from)
+static bool copy_text(char *to, size_t size, const char *from)
 {
     size_t len = strlen(from);
     if (len >= size)
@@ -49,31 +48,31 @@ static bool take_text(char *to, size_t size, const char *from)
     return true;
 }
 
-static bool take_attempts(struct km_state *state, struct km_token_state *token,
-                          const Kml__Attempts *from)
+static bool restore_attempts(struct km_state *state, struct km_token_state *token,
+                             const Kml__Attempts *from)
 {
     size_t n_ids = from->attempts.len / KM_ATTEMPT_LEN;
 
     if (!km_text_fits(from->identity, KM_STORE_IDENTITY_MAX) || from->attempts.len % KM_ATTEMPT_LEN)
         return false;
     if (n_ids == 0 || n_ids > from->failed || from->failed > KM_PIN_TRIES ||
-        km_attempts_find(token, from->identity, from->user_type))
+        km_pin_attempts_find(token, from->identity, from->user_type))
         return false;
     if (from->user_type != CKU_SO && from->user_type != CKU_USER)
         return false;
 
-    struct km_attempts *attempts = km_need(sizeof(*attempts));
-    attempts->identity = km_need_text(from->identity);
+    struct km_pin_attempts *attempts = km_xcalloc(sizeof(*attempts));
+    attempts->identity = km_xstrdup(from->identity);
     attempts->user_type = from->user_type;
     attempts->failed = from->failed;
     attempts->n_ids = (uint32_t)n_ids;
     memcpy(attempts->ids, from->attempts.data, from->attempts.len);
-    km_attempts_add(state, token, attempts);
+    km_pin_attempts_add(state, token, attempts);
     return true;
 }
 
-static bool take_tombstone(struct km_state *state, struct km_token_state *token,
-                           const Kml__Tombstone *from)
+static bool restore_tombstone(struct km_state *state, struct km_token_state *token,
+                              const Kml__Tombstone *from)
 {
     const struct km_fingerprint fingerprint = km_fingerprint_from(from->fingerprint);
 
@@ -93,9 +92,9 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
         return false;
     if (from->user->verifier.len != 0 && from->user->verifier.len != KM_VERIFIER_LEN)
         return false;
-    if (!take_text(token->label, sizeof(token->label), from->label) ||
-        !take_text(token->serial, sizeof(token->serial), from->serial) ||
-        !take_text(token->owner, sizeof(token->owner), from->owner))
+    if (!copy_text(token->label, sizeof(token->label), from->label) ||
+        !copy_text(token->serial, sizeof(token->serial), from->serial) ||
+        !copy_text(token->owner, sizeof(token->owner), from->owner))
         return false;
 
     memcpy(token->id, from->id.data, KM_ID_LEN);
@@ -118,7 +117,7 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
     return true;
 }
 
-static enum km_err take_token(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_token(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
     enum km_err err = unpack(&kml__token__descriptor, data, len, &message);
@@ -127,7 +126,7 @@ static enum km_err take_token(struct reader *r, const uint8_t *data, size_t len)
         return err;
 
     const Kml__Token *from = (const Kml__Token *)message;
-    struct km_token_state *token = km_need(sizeof(*token));
+    struct km_token_state *token = km_xcalloc(sizeof(*token));
     err = KM_ERR_CORRUPT;
     if (!fill_token(&token->token, from) || from->slot <= r->slot ||
         from->slot >= r->state->next_slot || r->state->n_tokens >= KM_TOKENS_MAX ||
@@ -140,21 +139,21 @@ static enum km_err take_token(struct reader *r, const uint8_t *data, size_t len)
     km_token_add(r->state, token);
 
     for (size_t i = 0; i < from->n_attempts; i++)
-        if (!take_attempts(r->state, token, from->attempts[i]))
+        if (!restore_attempts(r->state, token, from->attempts[i]))
             goto out;
 
     for (size_t i = 0; i < from->n_tombstones; i++)
-        if (!take_tombstone(r->state, token, from->tombstones[i]))
+        if (!restore_tombstone(r->state, token, from->tombstones[i]))
             goto out;
 
     err = KM_OK;
 
 out:
-    protobuf_c_message_free_unpacked(message, &km_need_allocator);
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
     return err;
 }
 
-static enum km_err take_object(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
     struct km_record *record = NULL;
@@ -166,7 +165,7 @@ static enum km_err take_object(struct reader *r, const uint8_t *data, size_t len
 
     const Kml__Object *from = (const Kml__Object *)message;
     err = km_record_new(from, &record, &instance, NULL);
-    protobuf_c_message_free_unpacked(message, &km_need_allocator);
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
     if (err)
         return err;
 
@@ -183,7 +182,7 @@ static enum km_err take_object(struct reader *r, const uint8_t *data, size_t len
     return KM_OK;
 }
 
-static enum km_err take_client(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
     enum km_err err = unpack(&kml__client__descriptor, data, len, &message);
@@ -198,11 +197,11 @@ static enum km_err take_client(struct reader *r, const uint8_t *data, size_t len
         err = KM_OK;
     }
 
-    protobuf_c_message_free_unpacked(message, &km_need_allocator);
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
     return err;
 }
 
-static enum km_err take_audit_head(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_audit_head(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
     enum km_err err = unpack(&kml__audit_head__descriptor, data, len, &message);
@@ -214,16 +213,16 @@ static enum km_err take_audit_head(struct reader *r, const uint8_t *data, size_t
     err = KM_ERR_CORRUPT;
     if ((r->state->n_audit_heads == 0 || from->server > r->server) &&
         from->hash.len == KM_DIGEST_LEN &&
-        km_audit_put(r->state, from->server, from->sequence, from->hash.data)) {
+        km_audit_head_put(r->state, from->server, from->sequence, from->hash.data)) {
         r->server = from->server;
         err = KM_OK;
     }
 
-    protobuf_c_message_free_unpacked(message, &km_need_allocator);
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
     return err;
 }
 
-static enum km_err take_cluster(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_cluster(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
 
@@ -233,11 +232,11 @@ static enum km_err take_cluster(struct reader *r, const uint8_t *data, size_t le
         return err;
 
     km_cluster_put(r->state, (const Kml__ClusterState *)message);
-    protobuf_c_message_free_unpacked(message, &km_need_allocator);
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
     return KM_OK;
 }
 
-static enum km_err take_digest(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_digest(struct reader *r, const uint8_t *data, size_t len)
 {
     if (len != KM_DIGEST_LEN)
         return KM_ERR_CORRUPT;
@@ -247,7 +246,7 @@ static enum km_err take_digest(struct reader *r, const uint8_t *data, size_t len
     return KM_OK;
 }
 
-static enum km_err take_scalar(struct reader *r, uint64_t field, uint64_t value)
+static enum km_err restore_scalar(struct reader *r, uint64_t field, uint64_t value)
 {
     switch ((enum km_snapshot_field)field) {
     case KM_SNAPSHOT_VERSION_FIELD:
@@ -269,21 +268,21 @@ static enum km_err take_scalar(struct reader *r, uint64_t field, uint64_t value)
     }
 }
 
-static enum km_err take_record(struct reader *r, uint64_t field, const uint8_t *data, size_t len)
+static enum km_err restore_record(struct reader *r, uint64_t field, const uint8_t *data, size_t len)
 {
     switch ((enum km_snapshot_field)field) {
     case KM_SNAPSHOT_TOKENS:
-        return take_token(r, data, len);
+        return restore_token(r, data, len);
     case KM_SNAPSHOT_OBJECTS:
-        return take_object(r, data, len);
+        return restore_object(r, data, len);
     case KM_SNAPSHOT_CLIENTS:
-        return take_client(r, data, len);
+        return restore_client(r, data, len);
     case KM_SNAPSHOT_AUDIT_HEADS:
-        return take_audit_head(r, data, len);
+        return restore_audit_head(r, data, len);
     case KM_SNAPSHOT_DIGEST:
-        return take_digest(r, data, len);
+        return restore_digest(r, data, len);
     case KM_SNAPSHOT_CLUSTER:
-        return take_cluster(r, data, len);
+        return restore_cluster(r, data, len);
     default:
         return KM_ERR_CORRUPT;
     }
@@ -291,7 +290,7 @@ static enum km_err take_record(struct reader *r, uint64_t field, const uint8_t *
 
 /* The fields in order, those that are no lists at most once, the version first and the digest last.
  */
-static enum km_err take_fields(struct reader *r, const uint8_t *at, const uint8_t *end)
+static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_t *end)
 {
     uint64_t last = 0;
 
@@ -299,7 +298,7 @@ static enum km_err take_fields(struct reader *r, const uint8_t *at, const uint8_
         uint64_t tag;
         uint64_t value;
         enum km_err err;
-        if (!km_take_varint(&at, end, &tag) || !km_take_varint(&at, end, &value))
+        if (!km_varint_read(&at, end, &tag) || !km_varint_read(&at, end, &value))
             return KM_ERR_CORRUPT;
 
         uint64_t field = tag >> 3;
@@ -313,12 +312,12 @@ static enum km_err take_fields(struct reader *r, const uint8_t *at, const uint8_
 
         last = field;
         if ((tag & 7) == KM_WIRE_VARINT) {
-            err = take_scalar(r, field, value);
+            err = restore_scalar(r, field, value);
         } else {
             if ((tag & 7) != KM_WIRE_BYTES || value > (uint64_t)(end - at))
                 return KM_ERR_CORRUPT;
 
-            err = take_record(r, field, at, (size_t)value);
+            err = restore_record(r, field, at, (size_t)value);
             at += value;
         }
 
@@ -345,7 +344,7 @@ enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state 
 
     r.state->next_slot = 0; /* as in a message that leaves it out */
     r.state->feature_level = 0;
-    err = take_fields(&r, data + sizeof(km_snapshot_magic), data + len);
+    err = read_fields(&r, data + sizeof(km_snapshot_magic), data + len);
     if (err)
         goto out;
 

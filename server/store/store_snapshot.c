@@ -23,7 +23,7 @@ struct writer {
 };
 
 /* `len` more bytes at the end, or NULL. */
-static uint8_t *room(struct writer *w, size_t len)
+static uint8_t *reserve(struct writer *w, size_t len)
 {
     if (!w->has_failed && w->cap - w->len < len) {
         size_t cap = (w->len + len) * 3 / 2 + 256;
@@ -44,7 +44,7 @@ static uint8_t *room(struct writer *w, size_t len)
 
 static void put(struct writer *w, const void *data, size_t len)
 {
-    uint8_t *out = room(w, len);
+    uint8_t *out = reserve(w, len);
     if (out && len)
         memcpy(out, data, len);
 }
@@ -53,9 +53,9 @@ static void put(struct writer *w, const void *data, size_t len)
 static void put_tag(struct writer *w, unsigned field, size_t len)
 {
     uint8_t head[TAG_MAX];
-    size_t tag_len = km_put_varint(head, field << 3 | KM_WIRE_BYTES);
+    size_t tag_len = km_varint_write(head, field << 3 | KM_WIRE_BYTES);
 
-    put(w, head, tag_len + km_put_varint(head + tag_len, len));
+    put(w, head, tag_len + km_varint_write(head + tag_len, len));
 }
 
 static void put_bytes(struct writer *w, unsigned field, const void *data, size_t len)
@@ -67,7 +67,7 @@ static void put_bytes(struct writer *w, unsigned field, const void *data, size_t
 static size_t bytes_size(size_t len)
 {
     uint8_t scratch[10];
-    return len ? 1 + km_put_varint(scratch, len) + len : 0;
+    return len ? 1 + km_varint_write(scratch, len) + len : 0;
 }
 
 /* A small message as a field. */
@@ -76,7 +76,7 @@ static void put_message(struct writer *w, unsigned field, const ProtobufCMessage
     size_t len = protobuf_c_message_get_packed_size(message);
 
     put_tag(w, field, len);
-    uint8_t *out = room(w, len);
+    uint8_t *out = reserve(w, len);
     if (out)
         protobuf_c_message_pack(message, out);
 }
@@ -84,7 +84,7 @@ static void put_message(struct writer *w, unsigned field, const ProtobufCMessage
 /* Fields that are 0 take no room. */
 static void put_scalars(struct writer *w, const Kml__Snapshot *scalars)
 {
-    uint8_t *out = room(w, kml__snapshot__get_packed_size(scalars));
+    uint8_t *out = reserve(w, kml__snapshot__get_packed_size(scalars));
     if (out)
         kml__snapshot__pack(scalars, out);
 }
@@ -103,7 +103,7 @@ static void count_node(void *arg, struct km_tree_node *node)
 static void list_attempts(void *arg, struct km_tree_node *node)
 {
     struct attempts_list *list = arg;
-    struct km_attempts *attempts = KM_TREE_OF(node, struct km_attempts, node);
+    struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
     Kml__Attempts *message = &list->messages[list->n];
 
     kml__attempts__init(message);
@@ -175,7 +175,7 @@ out:
 }
 
 struct part_list {
-    struct km_part *parts;
+    struct km_snapshot_part *parts;
     size_t n;
 };
 
@@ -185,7 +185,7 @@ static void add_object(void *arg, struct km_tree_node *node)
     struct part_list *list = arg;
     struct km_record *record = KM_TREE_OF(node, struct km_record, by_id);
     atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
-    list->parts[list->n++] = (struct km_part){record->bytes, record->len};
+    list->parts[list->n++] = (struct km_snapshot_part){record->bytes, record->len};
 }
 
 /* All of a Client but its results, which come last. */
@@ -194,7 +194,7 @@ static Kml__Client client_message(const struct km_client_session *client)
     Kml__Client message = KML__CLIENT__INIT;
 
     message.session = client->session;
-    message.identity = client->holder->identity;
+    message.identity = client->group->identity;
     message.last_ms = client->last_ms;
     message.acked = client->floor;
     return message;
@@ -213,8 +213,8 @@ static size_t result_size(const struct km_client_result *result)
 {
     const Kml__ClientResult message = result_message(result);
     uint8_t scratch[10];
-    return kml__client_result__get_packed_size(&message) + 1 + km_put_varint(scratch, result->len) +
-           result->len;
+    return kml__client_result__get_packed_size(&message) + 1 +
+           km_varint_write(scratch, result->len) + result->len;
 }
 
 static void put_client(void *arg, struct km_tree_node *node)
@@ -229,13 +229,13 @@ static void put_client(void *arg, struct km_tree_node *node)
     for (size_t i = 0; i < client->n; i++)
         len += bytes_size(result_size(client->results[i]));
     put_tag(w, KM_SNAPSHOT_CLIENTS, len);
-    if ((out = room(w, own)))
+    if ((out = reserve(w, own)))
         kml__client__pack(&message, out);
 
     for (size_t i = 0; i < client->n; i++) {
         const Kml__ClientResult result = result_message(client->results[i]);
         put_tag(w, CLIENT_RESULTS, result_size(client->results[i]));
-        if ((out = room(w, kml__client_result__get_packed_size(&result))))
+        if ((out = reserve(w, kml__client_result__get_packed_size(&result))))
             kml__client_result__pack(&result, out);
         put_bytes(w, CLIENT_RESULT_RESULT, client->results[i]->packed, client->results[i]->len);
     }
@@ -253,7 +253,7 @@ static void put_audit_heads(struct writer *w)
     }
 }
 
-void km_store_image_free(struct km_part *parts, size_t n)
+void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n)
 {
     for (size_t i = 1; i + 1 < n; i++) {
         struct km_record *record =
@@ -269,11 +269,11 @@ void km_store_image_free(struct km_part *parts, size_t n)
     free(parts);
 }
 
-enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret, size_t *ret_n)
+enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret, size_t *ret_n)
 {
     struct writer before = {.state = state};
     struct writer after = {.state = state};
-    struct part_list list = {calloc(state->n_objects + 2, sizeof(struct km_part)), 1};
+    struct part_list list = {calloc(state->n_objects + 2, sizeof(struct km_snapshot_part)), 1};
     Kml__Snapshot first = KML__SNAPSHOT__INIT;
     Kml__Snapshot last = KML__SNAPSHOT__INIT;
     uint8_t digest[KM_DIGEST_LEN];
@@ -302,9 +302,9 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret, siz
         return KM_ERR_NOMEM;
     }
 
-    list.parts[0] = (struct km_part){before.data, before.len};
+    list.parts[0] = (struct km_snapshot_part){before.data, before.len};
     km_tree_each(state->objects, add_object, &list);
-    list.parts[list.n++] = (struct km_part){after.data, after.len};
+    list.parts[list.n++] = (struct km_snapshot_part){after.data, after.len};
     *ret = list.parts;
     *ret_n = list.n;
     return KM_OK;

@@ -19,38 +19,38 @@ static void *out_of_memory(void)
     abort();
 }
 
-void *km_need(size_t size)
+void *km_xcalloc(size_t size)
 {
     void *p = calloc(1, size);
     return p ? p : out_of_memory();
 }
 
-void *km_need_more(void *old, size_t size)
+void *km_xrealloc(void *old, size_t size)
 {
     void *p = realloc(old, size);
     return p ? p : out_of_memory();
 }
 
-char *km_need_text(const char *text)
+char *km_xstrdup(const char *text)
 {
     char *p = strdup(text);
     return p ? p : out_of_memory();
 }
 
-static void *need_alloc(void *arg, size_t size)
+static void *xallocator_alloc(void *arg, size_t size)
 {
     (void)arg;
     void *p = malloc(size ? size : 1);
     return p ? p : out_of_memory();
 }
 
-static void need_free(void *arg, void *p)
+static void xallocator_free(void *arg, void *p)
 {
     (void)arg;
     free(p);
 }
 
-ProtobufCAllocator km_need_allocator = {.alloc = need_alloc, .free = need_free};
+ProtobufCAllocator km_xallocator = {.alloc = xallocator_alloc, .free = xallocator_free};
 
 struct km_state *km_state_new(void)
 {
@@ -89,7 +89,7 @@ void km_state_free(struct km_state *state)
         return;
 
     km_tree_drain(&state->objects, free_record, NULL);
-    for (struct km_tree_node *node = state->gone, *next; node; node = next) {
+    for (struct km_tree_node *node = state->removed, *next; node; node = next) {
         next = node->left;
         free_record(NULL, node);
     }
@@ -105,7 +105,7 @@ void km_state_free(struct km_state *state)
     free(state);
 }
 
-static void need_crypto(int ok)
+static void check_crypto(int ok)
 {
     if (ok == 1)
         return;
@@ -113,9 +113,9 @@ static void need_crypto(int ok)
     abort();
 }
 
-void km_need_sha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN])
+void km_xsha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN])
 {
-    need_crypto(EVP_Digest(data, len, ret, NULL, EVP_sha256(), NULL));
+    check_crypto(EVP_Digest(data, len, ret, NULL, EVP_sha256(), NULL));
 }
 
 static void put_u64(uint8_t out[8], uint64_t value)
@@ -126,21 +126,21 @@ static void put_u64(uint8_t out[8], uint64_t value)
 
 void km_hash_begin(struct km_state *state, char kind)
 {
-    need_crypto(EVP_DigestInit_ex2(state->hash, state->sha256, NULL));
-    need_crypto(EVP_DigestUpdate(state->hash, &kind, 1));
+    check_crypto(EVP_DigestInit_ex2(state->hash, state->sha256, NULL));
+    check_crypto(EVP_DigestUpdate(state->hash, &kind, 1));
 }
 
 void km_hash_u64(struct km_state *state, uint64_t value)
 {
     uint8_t bytes[8];
     put_u64(bytes, value);
-    need_crypto(EVP_DigestUpdate(state->hash, bytes, sizeof(bytes)));
+    check_crypto(EVP_DigestUpdate(state->hash, bytes, sizeof(bytes)));
 }
 
 void km_hash_bytes(struct km_state *state, const void *data, size_t len)
 {
     km_hash_u64(state, len);
-    need_crypto(EVP_DigestUpdate(state->hash, data, len));
+    check_crypto(EVP_DigestUpdate(state->hash, data, len));
 }
 
 void km_hash_text(struct km_state *state, const char *text)
@@ -153,7 +153,7 @@ struct km_sum km_hash_end(struct km_state *state)
     uint8_t bytes[KM_DIGEST_LEN];
     struct km_sum sum = {{0}};
 
-    need_crypto(EVP_DigestFinal_ex(state->hash, bytes, NULL));
+    check_crypto(EVP_DigestFinal_ex(state->hash, bytes, NULL));
     for (size_t i = 0; i < sizeof(bytes); i++)
         sum.word[i / 8] |= (uint64_t)bytes[i] << (8 * (i % 8));
     return sum;
@@ -194,7 +194,7 @@ void km_state_digest(const struct km_state *state, uint8_t ret[KM_DIGEST_LEN])
         put_u64(bytes + 8 + 8 * i, words[i]);
 
     /* state->hash belongs to the loop thread, this may be any other */
-    need_crypto(EVP_Digest(bytes, sizeof(bytes), ret, NULL, state->sha256, NULL));
+    check_crypto(EVP_Digest(bytes, sizeof(bytes), ret, NULL, state->sha256, NULL));
 }
 
 static bool member_has_unknown(const ProtobufCMessage *message,
@@ -207,7 +207,7 @@ static bool member_has_unknown(const ProtobufCMessage *message,
         size_t n = *(const size_t *)(base + field->quantifier_offset);
         ProtobufCMessage *const *messages = *(ProtobufCMessage *const *const *)member;
         for (size_t i = 0; i < n; i++)
-            if (km_has_unknown(messages[i]))
+            if (km_has_unknown_fields(messages[i]))
                 return true;
         return false;
     }
@@ -217,10 +217,10 @@ static bool member_has_unknown(const ProtobufCMessage *message,
         return false;
 
     const ProtobufCMessage *inner = *(ProtobufCMessage *const *)member;
-    return inner && km_has_unknown(inner);
+    return inner && km_has_unknown_fields(inner);
 }
 
-bool km_has_unknown(const ProtobufCMessage *message)
+bool km_has_unknown_fields(const ProtobufCMessage *message)
 {
     if (message->n_unknown_fields)
         return true;

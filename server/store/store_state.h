@@ -2,7 +2,7 @@
  *
  * The inside of the store, shared by the store_*.c files and command.c and by nobody else.
  *
- * Memory: the state machine allocates with km_need, which ends the process when there is none:
+ * Memory: the state machine allocates with km_xcalloc, which ends the process when there is none:
  * going on without a change that the other servers made would make this one differ from them for
  * good.
  */
@@ -36,27 +36,27 @@ struct km_sum {
 struct km_record {
     struct km_object object;
     atomic_uint refs;
-    atomic_bool is_gone;
+    atomic_bool is_removed;
     bool has_cka_id, has_label;
     uint64_t cka_id_hash, label_hash;
     uint64_t created_index;
-    struct km_tree_node by_id;     /* km_state.objects; its `left` links those in km_state.gone */
-    struct km_tree_node by_class;  /* km_token_state.classes[] */
+    struct km_tree_node by_id;    /* km_state.objects; its `left` links those in km_state.removed */
+    struct km_tree_node by_class; /* km_token_state.classes[] */
     struct km_tree_node by_cka_id; /* km_token_state.by_cka_id */
     struct km_tree_node by_label;
-    struct km_tree_node by_kin;     /* km_token_state.by_kin */
-    ProtobufCBinaryData charged_to; /* within `bytes`; see kml.Object */
+    struct km_tree_node by_fingerprint; /* km_token_state.by_fingerprint */
+    ProtobufCBinaryData charged_to;     /* within `bytes`; see kml.Object */
     size_t len;
     uint8_t bytes[]; /* a field `objects` of kml.Snapshot */
 };
 
-struct km_class {
+struct km_class_index {
     uint64_t class;
     struct km_tree_node *objects;
     size_t n;
 };
 
-struct km_attempts {
+struct km_pin_attempts {
     struct km_tree_node node;
     char *identity;
     uint64_t user_type;
@@ -78,9 +78,9 @@ struct km_token_state {
     struct km_token token;
     struct km_tree_node *attempts;
     struct km_tree_node *tombstones;
-    struct km_class *classes;
+    struct km_class_index *classes;
     size_t n_classes;
-    struct km_tree_node *by_cka_id, *by_label, *by_kin;
+    struct km_tree_node *by_cka_id, *by_label, *by_fingerprint;
     struct km_sum
         sum; /* of its objects and attempts, so that initialising it again need not hash them */
 };
@@ -88,14 +88,14 @@ struct km_token_state {
 struct km_client_result {
     uint64_t number;
     uint8_t hash[KM_DIGEST_LEN];
-    bool has_companion;
-    uint64_t companion_ms;
+    bool has_session_half;
+    uint64_t session_half_ms;
     size_t len;
     uint8_t packed[]; /* kml.Result */
 };
 
 /* An identity with registered clients. */
-struct km_holder {
+struct km_client_group {
     struct km_tree_node node;
     struct km_tree_node *idle;
     size_t n;
@@ -105,9 +105,9 @@ struct km_holder {
 
 struct km_client_session {
     struct km_tree_node by_session;
-    struct km_tree_node by_idle;        /* (last_ms, session): the longest idle first */
-    struct km_tree_node by_holder_idle; /* the same within one identity */
-    struct km_holder *holder;
+    struct km_tree_node by_idle;       /* (last_ms, session): the longest idle first */
+    struct km_tree_node by_group_idle; /* the same within one identity */
+    struct km_client_group *group;
     uint64_t session, last_ms;
     uint64_t floor; /* numbers up to here are acknowledged or fell out of the window */
     struct km_client_result **results; /* by number */
@@ -130,15 +130,15 @@ struct km_state {
     size_t n_tokens;
     struct km_tree_node *objects;
     size_t n_objects;
-    struct km_tree_node *usage;  /* by identity; derived from the objects (store_quota.c) */
-    uint64_t object_bytes;       /* of all identities */
-    uint64_t keys_since_backup;  /* derived from the objects (store_backup.c) */
-    const Kml__Command *command; /* the one being applied, else NULL */
-    struct km_tree_node *gone;   /* records that somebody wants to hear of (keeps_gone) */
-    bool keeps_gone;
-    struct km_tree_node *clients, *idle, *holders;
+    struct km_tree_node *usage;   /* by identity; derived from the objects (store_quota.c) */
+    uint64_t object_bytes;        /* of all identities */
+    uint64_t keys_since_backup;   /* derived from the objects (store_backup.c) */
+    const Kml__Command *command;  /* the one being applied, else NULL */
+    struct km_tree_node *removed; /* records that somebody wants to hear of (tracks_removed) */
+    bool tracks_removed;
+    struct km_tree_node *clients, *idle, *groups;
     size_t n_clients;
-    size_t n_companions;               /* kept results that have one */
+    size_t n_session_halves;           /* kept results that have one */
     uint64_t obsolete_index;           /* see km_store_obsolete_index; not replicated */
     struct km_audit_head *audit_heads; /* by server */
     size_t n_audit_heads;
@@ -154,21 +154,21 @@ struct km_outcome {
     size_t n_ids;
     uint64_t session;
     uint32_t failed;
-    ProtobufCBinaryData companion; /* borrowed from the command */
+    ProtobufCBinaryData session_half; /* borrowed from the command */
 };
 
 /* --- store_state.c: memory, lifetime, digest --- */
 
 /* `size` zeroed bytes, freed with free; ends the process when there are none. */
-void *km_need(size_t size);
+void *km_xcalloc(size_t size);
 /* `old` grown to `size` bytes; likewise. */
-void *km_need_more(void *old, size_t size);
-char *km_need_text(const char *text);
+void *km_xrealloc(void *old, size_t size);
+char *km_xstrdup(const char *text);
 /* The same for protobuf-c, so that "malformed" and "out of memory" cannot be mixed up. Results can
  * be freed with NULL. */
-extern ProtobufCAllocator km_need_allocator;
+extern ProtobufCAllocator km_xallocator;
 /* Hashes `len` bytes, on any thread; ends the process if that fails. */
-void km_need_sha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN]);
+void km_xsha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN]);
 
 struct km_state *km_state_new(void);
 void km_state_free(struct km_state *state);
@@ -184,7 +184,7 @@ void km_sum_add(struct km_sum *sum, const struct km_sum *term);
 void km_sum_sub(struct km_sum *sum, const struct km_sum *term);
 
 /* True if `message` or a message inside it has fields that this program does not know. */
-bool km_has_unknown(const ProtobufCMessage *message);
+bool km_has_unknown_fields(const ProtobufCMessage *message);
 /* Orders byte strings by length, then by content; the result is like that of memcmp. */
 int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
 /* True if `text` has 1 to `len_max` bytes. */
@@ -217,20 +217,22 @@ const struct km_token_state *km_token_next(const struct km_state *state,
 /* Adds a token (taken) whose id and slot are new. */
 void km_token_add(struct km_state *state, struct km_token_state *token);
 /* The token's own record leaves the digest before it is changed and enters it again afterwards. */
-void km_token_hash_out(struct km_state *state, const struct km_token_state *token);
-void km_token_hash_in(struct km_state *state, const struct km_token_state *token);
+void km_token_digest_remove(struct km_state *state, const struct km_token_state *token);
+void km_token_digest_add(struct km_state *state, const struct km_token_state *token);
 /* The first attempts at the PIN of `user_type`, by identity, or NULL. */
-struct km_attempts *km_attempts_first(const struct km_token_state *token, uint64_t user_type);
-struct km_attempts *km_attempts_find(const struct km_token_state *token, const char *identity,
-                                     uint64_t user_type);
+struct km_pin_attempts *km_pin_attempts_first(const struct km_token_state *token,
+                                              uint64_t user_type);
+struct km_pin_attempts *km_pin_attempts_find(const struct km_token_state *token,
+                                             const char *identity, uint64_t user_type);
 /* The how manieth failed attempt the one with this id was, or 0: it was not counted. `attempts` may
  * be NULL. */
-uint32_t km_attempts_counted(const struct km_attempts *attempts, const uint8_t id[KM_ATTEMPT_LEN]);
+uint32_t km_pin_attempts_counted(const struct km_pin_attempts *attempts,
+                                 const uint8_t id[KM_ATTEMPT_LEN]);
 /* Adds attempts (taken) that are new, or takes them out and frees them. */
-void km_attempts_add(struct km_state *state, struct km_token_state *token,
-                     struct km_attempts *attempts);
-void km_attempts_drop(struct km_state *state, struct km_token_state *token,
-                      struct km_attempts *attempts);
+void km_pin_attempts_add(struct km_state *state, struct km_token_state *token,
+                         struct km_pin_attempts *attempts);
+void km_pin_attempts_drop(struct km_state *state, struct km_token_state *token,
+                          struct km_pin_attempts *attempts);
 /* Frees a token that is in no tree, without touching objects that are in the state's. */
 void km_token_free(struct km_token_state *token);
 /* Removes every object and attempt. Tombstones stay, since the keys may still exist in an HSM. */
@@ -248,7 +250,8 @@ void km_record_set_created(struct km_record *record, uint64_t index);
 /* True for NULL (active) and for the states in which a key is out of use. */
 bool km_status_is_valid(const Kml__KeyStatus *status);
 /* The same object in another state; what is not active has a `since_ms`. */
-struct km_record *km_record_with(const struct km_record *record, const Kml__KeyStatus *status);
+struct km_record *km_record_with_status(const struct km_record *record,
+                                        const Kml__KeyStatus *status);
 /* A copy of the record that counts against the quota of `identity`. The caller frees it. */
 struct km_record *km_record_charged_to(const struct km_record *record,
                                        ProtobufCBinaryData identity);
@@ -268,9 +271,9 @@ struct km_record *km_record_find(const struct km_state *state, const uint8_t *id
 void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record);
 void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record);
 /* Gives up the store's reference to a record that is in no tree any more. */
-void km_record_leave(struct km_state *state, struct km_record *record);
-/* Drops the records with this id that km_store_take_gone has not returned yet. */
-void km_record_cancel_gone(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+void km_record_release(struct km_state *state, struct km_record *record);
+/* Drops the records with this id that km_store_take_removed has not returned yet. */
+void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN]);
 int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b);
 
 /* --- store_backup.c --- */
@@ -283,8 +286,8 @@ void km_backup_recount(struct km_state *state);
 /* --- store_kin.c --- */
 
 /* A record enters and leaves its token's kin, if it has any. */
-void km_kin_add(struct km_token_state *token, struct km_record *record);
-void km_kin_drop(struct km_token_state *token, struct km_record *record);
+void km_fingerprint_index_add(struct km_token_state *token, struct km_record *record);
+void km_fingerprint_index_remove(struct km_token_state *token, struct km_record *record);
 /* The most restrictive state among the token's keys and tombstones of this material; active if
  * there are none. */
 Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
@@ -324,15 +327,17 @@ bool km_quota_allows_objects(struct km_state *state, struct km_record *const *re
 
 /* --- store_client.c --- */
 
-enum km_verdict { KM_CLIENT_NEW, KM_CLIENT_DONE, KM_CLIENT_REFUSED };
+enum km_request_status { KM_CLIENT_NEW, KM_CLIENT_DONE, KM_CLIENT_REFUSED };
 
 struct km_client_session *km_client_find(const struct km_state *state, uint64_t session);
 /* What is to be done with change `number` of `session`: execute it, answer with `*ret_result`
  * again, or refuse it for
  * `*ret_reason`. */
-enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, uint64_t number,
-                                const char *identity, const uint8_t *hash, size_t hash_len,
-                                struct km_client_result **ret_result, struct km_error *error);
+enum km_request_status km_client_classify(const struct km_state *state, uint64_t session,
+                                          uint64_t number, const char *identity,
+                                          const uint8_t *hash, size_t hash_len,
+                                          struct km_client_result **ret_result,
+                                          struct km_error *error);
 /* A new client of `identity`; others make room. */
 struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
                                         const char *identity);
@@ -340,10 +345,10 @@ void km_client_drop(struct km_state *state, struct km_client_session *client);
 /* The client was heard from now and has all answers up to `acked`. */
 void km_client_touch(struct km_state *state, struct km_client_session *client, uint64_t acked);
 /* Keeps a copy of a result; the oldest one makes room. */
-void km_client_keep(struct km_state *state, struct km_client_session *client, uint64_t number,
-                    const uint8_t *hash, const Kml__Result *result);
-/* Replaces with a refusal each kept result whose companion is at least `age_ms` old. */
-void km_client_expire_companions(struct km_state *state, uint64_t age_ms);
+void km_client_cache_result(struct km_state *state, struct km_client_session *client,
+                            uint64_t number, const uint8_t *hash, const Kml__Result *result);
+/* Replaces with a refusal each kept result whose session_half is at least `age_ms` old. */
+void km_client_expire_session_halves(struct km_state *state, uint64_t age_ms);
 /* After the cluster's time went back: no client was heard from later than now. */
 void km_client_rewind(struct km_state *state);
 /* Drops the identity's longest idle clients until its results fit KM_RESULT_BYTES_PER_IDENTITY. */
@@ -365,9 +370,9 @@ void km_client_free_all(struct km_state *state);
 
 /* A server's audit head enters the state, in the place of its last one. False if there are too many
  * servers. */
-void km_audit_forget(struct km_state *state); /* all heads */
-bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence,
-                  const uint8_t hash[KM_DIGEST_LEN]);
+void km_audit_heads_clear(struct km_state *state); /* all heads */
+bool km_audit_head_put(struct km_state *state, uint64_t server, uint64_t sequence,
+                       const uint8_t hash[KM_DIGEST_LEN]);
 
 /* Decodes a packed command and checks that it can be applied at `feature_level` or any later one.
  * The caller frees `*ret`. Errors and `ret_cause`: as km_store_check. */
@@ -390,7 +395,7 @@ void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);
 
 /* --- store_snapshot.c, store_restore.c --- */
 
-enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret,
+enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret,
                                size_t *ret_n) KM_CHECKED;
 enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state **ret) KM_CHECKED;
 
@@ -403,8 +408,8 @@ struct km_store {
     _Atomic uint64_t index, time_ms, next_slot;
     _Atomic uint32_t feature_level;
     _Atomic uint64_t cluster_version;
-    void (*on_gone)(void *arg); /* with its argument under the lock */
-    void *on_gone_arg;
+    void (*on_removed)(void *arg); /* with its argument under the lock */
+    void *on_removed_arg;
 };
 
 #endif

@@ -24,8 +24,8 @@ static int cmp_slot(const struct km_tree_node *a, const struct km_tree_node *b)
 
 static int cmp_attempts(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    const struct km_attempts *left = KM_TREE_OF(a, struct km_attempts, node);
-    const struct km_attempts *right = KM_TREE_OF(b, struct km_attempts, node);
+    const struct km_pin_attempts *left = KM_TREE_OF(a, struct km_pin_attempts, node);
+    const struct km_pin_attempts *right = KM_TREE_OF(b, struct km_pin_attempts, node);
 
     if (left->user_type != right->user_type)
         return left->user_type < right->user_type ? -1 : 1;
@@ -97,7 +97,7 @@ static struct km_sum token_sum(struct km_state *state, const struct km_token *to
 }
 
 static struct km_sum attempts_sum(struct km_state *state, const struct km_token_state *token,
-                                  const struct km_attempts *attempts)
+                                  const struct km_pin_attempts *attempts)
 {
     km_hash_begin(state, 'P');
     km_hash_bytes(state, token->token.id, sizeof(token->token.id));
@@ -108,13 +108,13 @@ static struct km_sum attempts_sum(struct km_state *state, const struct km_token_
     return km_hash_end(state);
 }
 
-void km_token_hash_out(struct km_state *state, const struct km_token_state *token)
+void km_token_digest_remove(struct km_state *state, const struct km_token_state *token)
 {
     struct km_sum sum = token_sum(state, &token->token);
     km_sum_sub(&state->sum, &sum);
 }
 
-void km_token_hash_in(struct km_state *state, const struct km_token_state *token)
+void km_token_digest_add(struct km_state *state, const struct km_token_state *token)
 {
     struct km_sum sum = token_sum(state, &token->token);
     km_sum_add(&state->sum, &sum);
@@ -125,28 +125,31 @@ void km_token_add(struct km_state *state, struct km_token_state *token)
     km_tree_insert(&state->tokens, &token->by_id, cmp_id);
     km_tree_insert(&state->slots, &token->by_slot, cmp_slot);
     state->n_tokens++;
-    km_token_hash_in(state, token);
+    km_token_digest_add(state, token);
 }
 
-struct km_attempts *km_attempts_find(const struct km_token_state *token, const char *identity,
-                                     uint64_t user_type)
+struct km_pin_attempts *km_pin_attempts_find(const struct km_token_state *token,
+                                             const char *identity, uint64_t user_type)
 {
-    const struct km_attempts probe = {.identity = (char *)(size_t)identity, .user_type = user_type};
-    return KM_TREE_OF(km_tree_find(token->attempts, &probe.node, cmp_attempts), struct km_attempts,
-                      node);
+    const struct km_pin_attempts probe = {.identity = (char *)(size_t)identity,
+                                          .user_type = user_type};
+    return KM_TREE_OF(km_tree_find(token->attempts, &probe.node, cmp_attempts),
+                      struct km_pin_attempts, node);
 }
 
-struct km_attempts *km_attempts_first(const struct km_token_state *token, uint64_t user_type)
+struct km_pin_attempts *km_pin_attempts_first(const struct km_token_state *token,
+                                              uint64_t user_type)
 {
-    const struct km_attempts probe = {.identity = (char[]){""}, .user_type = user_type};
+    const struct km_pin_attempts probe = {.identity = (char[]){""}, .user_type = user_type};
     struct km_tree_node *node =
         km_tree_above(token->attempts, &probe.node, true /* inclusive */, cmp_attempts);
-    struct km_attempts *attempts = KM_TREE_OF(node, struct km_attempts, node);
+    struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
 
     return attempts && attempts->user_type == user_type ? attempts : NULL;
 }
 
-uint32_t km_attempts_counted(const struct km_attempts *attempts, const uint8_t id[KM_ATTEMPT_LEN])
+uint32_t km_pin_attempts_counted(const struct km_pin_attempts *attempts,
+                                 const uint8_t id[KM_ATTEMPT_LEN])
 {
     for (uint32_t i = 0; attempts && i < attempts->n_ids; i++)
         if (!memcmp(attempts->ids[i], id, KM_ATTEMPT_LEN))
@@ -154,8 +157,8 @@ uint32_t km_attempts_counted(const struct km_attempts *attempts, const uint8_t i
     return 0;
 }
 
-void km_attempts_add(struct km_state *state, struct km_token_state *token,
-                     struct km_attempts *attempts)
+void km_pin_attempts_add(struct km_state *state, struct km_token_state *token,
+                         struct km_pin_attempts *attempts)
 {
     struct km_sum sum = attempts_sum(state, token, attempts);
     km_sum_add(&state->sum, &sum);
@@ -166,13 +169,13 @@ void km_attempts_add(struct km_state *state, struct km_token_state *token,
 static void free_attempts(void *arg, struct km_tree_node *node)
 {
     (void)arg;
-    struct km_attempts *attempts = KM_TREE_OF(node, struct km_attempts, node);
+    struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
     free(attempts->identity);
     free(attempts);
 }
 
-void km_attempts_drop(struct km_state *state, struct km_token_state *token,
-                      struct km_attempts *attempts)
+void km_pin_attempts_drop(struct km_state *state, struct km_token_state *token,
+                          struct km_pin_attempts *attempts)
 {
     struct km_sum sum = attempts_sum(state, token, attempts);
 
@@ -193,7 +196,7 @@ void km_token_free(struct km_token_state *token)
     free(token);
 }
 
-static void forget_record(void *arg, struct km_tree_node *node)
+static void remove_record(void *arg, struct km_tree_node *node)
 {
     struct km_state *state = arg;
     struct km_record *record = KM_TREE_OF(node, struct km_record, by_class);
@@ -201,7 +204,7 @@ static void forget_record(void *arg, struct km_tree_node *node)
     km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     state->n_objects--;
     km_usage_remove(state, record);
-    km_record_leave(state, record);
+    km_record_release(state, record);
 }
 
 void km_token_clear(struct km_state *state, struct km_token_state *token)
@@ -211,10 +214,10 @@ void km_token_clear(struct km_state *state, struct km_token_state *token)
     km_tree_drain(&token->attempts, free_attempts, NULL);
     token->by_cka_id = NULL;
     token->by_label = NULL;
-    token->by_kin = NULL;
+    token->by_fingerprint = NULL;
 
     for (size_t i = 0; i < token->n_classes; i++)
-        km_tree_drain(&token->classes[i].objects, forget_record, state);
+        km_tree_drain(&token->classes[i].objects, remove_record, state);
     free(token->classes);
     token->classes = NULL;
     token->n_classes = 0;

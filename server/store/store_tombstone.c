@@ -46,7 +46,7 @@ void km_tombstone_put(struct km_state *state, struct km_token_state *token,
     if (old)
         km_tombstone_drop(state, token, old);
 
-    struct km_tombstone *tombstone = km_need(sizeof(*tombstone) + fingerprint.len);
+    struct km_tombstone *tombstone = km_xcalloc(sizeof(*tombstone) + fingerprint.len);
     memcpy(tombstone->fingerprint, fingerprint.data, fingerprint.len);
     tombstone->status = *status;
     kml__tombstone__init(&tombstone->message);

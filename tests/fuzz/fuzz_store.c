@@ -134,7 +134,7 @@ static const char *const commands[] = {
     "pin_attempt { " ATTEMPT "is_good: 1 }",
     "token_set { token: 16 expect_instance: 1 grace_ms: 5000 }",
     "audit_head { server: 1 sequence: 7 hash: 32 }",
-    "keep { voters: 3 patience_s: 600 }",
+    "auto_promote { voters: 3 after_s: 600 }",
     "origin { session: 1 number: 1 hash: 32 identity: " ALICE "} tick { }",
     "origin { session: 1 number: 2 acked: 1 hash: 32 identity: " ALICE "} tick { }",
     "token_init { " TOKEN "expect_instance: 1 }",

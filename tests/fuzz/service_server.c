@@ -35,7 +35,7 @@ static struct {
     struct km_backend_ops failing_ops;
     struct km_audit *audit;
     struct km_access *access;
-    struct km_labels *levels;
+    struct km_token_setting *key_separation;
     struct km_service *service;
     bool uses_threads;
 } server;
@@ -205,11 +205,11 @@ static void configure(const Kmf__Script *script)
     assert(!km_access_add(server.access, "owner", "create"));
     assert(!km_access_add(server.access, "grantee", "create, token:main"));
 
-    server.levels = km_levels_new();
+    server.key_separation = km_separation_setting_new();
     if (script->separation == KMF__SCRIPT__SEPARATION__STRICT)
-        assert(!km_labels_add(server.levels, "default", "strict"));
+        assert(!km_token_setting_add(server.key_separation, "default", "strict"));
     if (script->separation == KMF__SCRIPT__SEPARATION__OFF)
-        assert(!km_labels_add(server.levels, "default", "off"));
+        assert(!km_token_setting_add(server.key_separation, "default", "off"));
 }
 
 void server_start(const Kmf__Script *script)
@@ -249,7 +249,7 @@ void server_start(const Kmf__Script *script)
         .queue_max = 64,
         .request_deadline_ms = 5000,
         .login_max_age_ms = 3600 * 1000,
-        .levels = server.levels,
+        .key_separation = server.key_separation,
     };
     server.uses_threads = script->uses_threads;
     assert(km_service_new(&conf, server.store, replica, server.backend, server.audit, server.access,
@@ -270,7 +270,7 @@ void server_start(const Kmf__Script *script)
 
 void server_save(void)
 {
-    assert(km_store_copy(server.store, &saved.data, &saved.len, &saved.index) == KM_OK);
+    assert(km_store_snapshot_copy(server.store, &saved.data, &saved.len, &saved.index) == KM_OK);
 }
 
 void server_stop(void)
@@ -287,7 +287,7 @@ void server_stop(void)
     km_audit_close(server.audit);
     server.backend->ops->close(server.backend);
     km_store_free(server.store);
-    km_labels_free(server.levels);
+    km_token_setting_free(server.key_separation);
     km_access_free(server.access);
     sem_destroy(&has_reply);
     memset(&server, 0, sizeof(server));

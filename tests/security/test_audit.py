@@ -62,7 +62,7 @@ class Records(ClusterTest):
         expected = {
             "token.create": "shared",
             "token.set": "1234",
-            "cluster.keep": "567",
+            "cluster.auto-promote": "567",
             "cluster.assign": "voter",
         }
         for operation, value in expected.items():
@@ -81,7 +81,7 @@ class Records(ClusterTest):
         self.assert_ok(self.operator.call(key_list={}))
 
         record = self.last_record("key.list")
-        self.assertRegex(record["who"], "/client/app$")
+        self.assertRegex(record["identity"], "/client/app$")
         self.assertEqual(record["rv"], ck.CKR_FUNCTION_REJECTED)
         self.assertIn("rule", record)
 

@@ -87,17 +87,17 @@ static enum km_err apply_packed(struct fixture *f, Kml__Command *command, Kml__R
     return err;
 }
 
-Kml__Result *apply(struct fixture *f, Kml__Command *command, struct asker asker)
+Kml__Result *apply(struct fixture *f, Kml__Command *command, struct requester requester)
 {
     Kml__Origin origin = KML__ORIGIN__INIT;
     Kml__Result *result = NULL;
 
-    if (asker.identity) {
-        origin.session = asker.session;
-        origin.number = asker.number;
-        origin.acked = asker.acked;
-        origin.hash = hash_data(asker.hash);
-        origin.identity = (char *)(size_t)asker.identity;
+    if (requester.identity) {
+        origin.session = requester.session;
+        origin.number = requester.number;
+        origin.acked = requester.acked;
+        origin.hash = hash_data(requester.hash);
+        origin.identity = (char *)(size_t)requester.identity;
         command->origin = &origin;
     }
 
@@ -134,7 +134,7 @@ void raise_feature_level(struct fixture *f, uint32_t level)
     command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
     command.feature_level = &body;
     body.level = level;
-    assert_int_equal(rv_of(apply(f, &command, (struct asker){0})), CKR_OK);
+    assert_int_equal(rv_of(apply(f, &command, (struct requester){0})), CKR_OK);
 }
 
 void reload_from_snapshot(struct fixture *f)
@@ -156,7 +156,7 @@ uint64_t client_register(struct fixture *f, const char *identity)
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
     command.client_register = &body;
 
-    Kml__Result *result = apply(f, &command, (struct asker){0});
+    Kml__Result *result = apply(f, &command, (struct requester){0});
     uint64_t session = result->session;
     assert_int_equal(rv_of(result), CKR_OK);
     assert_int_not_equal(session, 0);
@@ -164,7 +164,7 @@ uint64_t client_register(struct fixture *f, const char *identity)
 }
 
 Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t expect_instance,
-                        struct asker asker)
+                        struct requester requester)
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     Kml__Pin so = KML__PIN__INIT;
@@ -178,12 +178,12 @@ Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t 
     snprintf(label, sizeof(label), "label %llu", (unsigned long long)id);
     body.label = f->label ? (char *)(size_t)f->label : label;
     body.serial = (char[]){"serial"};
-    body.owner = (char *)(size_t)(asker.identity ? asker.identity : ALICE);
+    body.owner = (char *)(size_t)(requester.identity ? requester.identity : ALICE);
     body.so = &so;
     body.expect_instance = expect_instance;
     command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
     command.token_init = &body;
-    return apply(f, &command, asker);
+    return apply(f, &command, requester);
 }
 
 Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, uint64_t instance,
@@ -199,7 +199,7 @@ Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, u
     body.expect_generation = generation;
     command.body_case = KML__COMMAND__BODY_PIN_CHANGE;
     command.pin_change = &body;
-    return apply(f, &command, (struct asker){0});
+    return apply(f, &command, (struct requester){0});
 }
 
 Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity, uint64_t attempt,
@@ -217,7 +217,7 @@ Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity
     body.expect_generation = generation;
     command.body_case = KML__COMMAND__BODY_PIN_ATTEMPT;
     command.pin_attempt = &body;
-    return apply(f, &command, (struct asker){0});
+    return apply(f, &command, (struct requester){0});
 }
 
 Kml__Result *tick(struct fixture *f)
@@ -227,7 +227,7 @@ Kml__Result *tick(struct fixture *f)
 
     command.body_case = KML__COMMAND__BODY_TICK;
     command.tick = &body;
-    return apply(f, &command, (struct asker){0});
+    return apply(f, &command, (struct requester){0});
 }
 
 static void put_ulong(Kml__Attr *attr, uint64_t type, uint64_t value, uint8_t bytes[8])
@@ -246,36 +246,36 @@ static void put_bytes(Kml__Attr *attr, uint64_t type, const void *data, size_t l
     attr->value = (ProtobufCBinaryData){len, (uint8_t *)(size_t)data};
 }
 
-ProtobufCBinaryData metadata_of(const struct thing *thing)
+ProtobufCBinaryData metadata_of(const struct test_object *test_object)
 {
     Kml__Metadata metadata = KML__METADATA__INIT;
     Kml__Attr attrs[6];
     Kml__Attr *pointers[6];
     uint8_t class[8];
     uint8_t key_type[8];
-    uint8_t is_private = thing->is_private;
+    uint8_t is_private = test_object->is_private;
     size_t n = 0;
 
-    metadata.id = id_data(thing->id);
-    metadata.token = id_data(thing->token);
-    metadata.token_instance = thing->instance;
-    metadata.version = thing->version;
-    metadata.class_ = thing->class;
-    metadata.key_type = thing->key_type;
-    metadata.is_private = thing->is_private;
-    metadata.owner = (char *)(size_t)(thing->owner ? thing->owner : ALICE);
+    metadata.id = id_data(test_object->id);
+    metadata.token = id_data(test_object->token);
+    metadata.token_instance = test_object->instance;
+    metadata.version = test_object->version;
+    metadata.class_ = test_object->class;
+    metadata.key_type = test_object->key_type;
+    metadata.is_private = test_object->is_private;
+    metadata.owner = (char *)(size_t)(test_object->owner ? test_object->owner : ALICE);
     metadata.backend = (char[]){"builtin"};
-    if (thing->secret_id)
-        metadata.secret_id = (ProtobufCBinaryData){16, (uint8_t *)(size_t)thing->secret_id};
+    if (test_object->secret_id)
+        metadata.secret_id = (ProtobufCBinaryData){16, (uint8_t *)(size_t)test_object->secret_id};
 
-    put_ulong(&attrs[n++], CKA_CLASS, thing->class, class);
+    put_ulong(&attrs[n++], CKA_CLASS, test_object->class, class);
     put_bytes(&attrs[n++], CKA_PRIVATE, &is_private, 1);
-    if (thing->label)
-        put_bytes(&attrs[n++], CKA_LABEL, thing->label, strlen(thing->label));
+    if (test_object->label)
+        put_bytes(&attrs[n++], CKA_LABEL, test_object->label, strlen(test_object->label));
 
-    put_ulong(&attrs[n++], CKA_KEY_TYPE, thing->key_type, key_type);
-    if (thing->cka_id)
-        put_bytes(&attrs[n++], CKA_ID, thing->cka_id, strlen(thing->cka_id));
+    put_ulong(&attrs[n++], CKA_KEY_TYPE, test_object->key_type, key_type);
+    if (test_object->cka_id)
+        put_bytes(&attrs[n++], CKA_ID, test_object->cka_id, strlen(test_object->cka_id));
 
     for (size_t i = 0; i < n; i++)
         pointers[i] = &attrs[i];
@@ -289,16 +289,17 @@ ProtobufCBinaryData metadata_of(const struct thing *thing)
     return packed;
 }
 
-static void fill_object(Kml__Object *object, const struct thing *thing)
+static void fill_object(Kml__Object *object, const struct test_object *test_object)
 {
     kml__object__init(object);
-    object->metadata = metadata_of(thing);
-    if (thing->seal)
-        object->seal = (ProtobufCBinaryData){strlen(thing->seal), (uint8_t *)(size_t)thing->seal};
+    object->metadata = metadata_of(test_object);
+    if (test_object->seal)
+        object->seal =
+            (ProtobufCBinaryData){strlen(test_object->seal), (uint8_t *)(size_t)test_object->seal};
 }
 
-Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t n,
-                           struct asker asker)
+Kml__Result *object_create(struct fixture *f, const struct test_object *test_objects, size_t n,
+                           struct requester requester)
 {
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -306,7 +307,7 @@ Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t
                 **pointers = calloc(n + 1, sizeof(*pointers));
 
     for (size_t i = 0; i < n; i++) {
-        fill_object(&objects[i], &things[i]);
+        fill_object(&objects[i], &test_objects[i]);
         pointers[i] = &objects[i];
     }
 
@@ -315,7 +316,7 @@ Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
 
-    Kml__Result *result = apply(f, &command, asker);
+    Kml__Result *result = apply(f, &command, requester);
     for (size_t i = 0; i < n; i++)
         free(objects[i].metadata.data);
     free(objects);
@@ -323,32 +324,34 @@ Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t
     return result;
 }
 
-static Kml__Result *replace(struct fixture *f, const struct thing *thing, uint64_t expect_version,
-                            struct asker asker)
+static Kml__Result *replace(struct fixture *f, const struct test_object *test_object,
+                            uint64_t expect_version, struct requester requester)
 {
     Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Object object;
 
-    fill_object(&object, thing);
+    fill_object(&object, test_object);
     body.object = &object;
     body.expect_version = expect_version;
     command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
     command.object_replace = &body;
 
-    Kml__Result *result = apply(f, &command, asker);
+    Kml__Result *result = apply(f, &command, requester);
     free(object.metadata.data);
     return result;
 }
 
-Kml__Result *object_replace(struct fixture *f, const struct thing *thing, uint64_t expect_version)
+Kml__Result *object_replace(struct fixture *f, const struct test_object *test_object,
+                            uint64_t expect_version)
 {
-    return replace(f, thing, expect_version, (struct asker){0});
+    return replace(f, test_object, expect_version, (struct requester){0});
 }
 
-Kml__Result *object_replace_as(struct fixture *f, const struct thing *thing, struct asker asker)
+Kml__Result *object_replace_as(struct fixture *f, const struct test_object *test_object,
+                               struct requester requester)
 {
-    return replace(f, thing, thing->version - 1, asker);
+    return replace(f, test_object, test_object->version - 1, requester);
 }
 
 Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id)
@@ -360,7 +363,7 @@ Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id)
     body.id = id_data(id);
     command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
     command.object_destroy = &body;
-    return apply(f, &command, (struct asker){0});
+    return apply(f, &command, (struct requester){0});
 }
 
 const uint8_t *digest_of(const struct fixture *f)

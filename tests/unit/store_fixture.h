@@ -20,8 +20,8 @@ struct fixture {
     const char *label; /* for token_init; NULL: one made from the id */
 };
 
-/* Who asks: all zero for nobody. `hash` is what the SHA-256 is filled with. */
-struct asker {
+/* Who asks: all zero for no_client. `hash` is what the SHA-256 is filled with. */
+struct requester {
     uint64_t session, number, acked;
     uint8_t hash;
     const char *identity;
@@ -40,7 +40,7 @@ ProtobufCBinaryData hash_data(uint8_t fill);
 
 /* Applies `command` (version and time are filled in) and returns the result, which must be there.
  */
-Kml__Result *apply(struct fixture *f, Kml__Command *command, struct asker asker);
+Kml__Result *apply(struct fixture *f, Kml__Command *command, struct requester requester);
 /* The same, expecting an error. */
 enum km_err apply_error(struct fixture *f, Kml__Command *command);
 /* Frees the result and returns its CK_RV. */
@@ -53,7 +53,7 @@ void reload_from_snapshot(struct fixture *f);
 
 uint64_t client_register(struct fixture *f, const char *identity);
 Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t expect_instance,
-                        struct asker asker);
+                        struct requester requester);
 Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, uint64_t instance,
                         uint64_t generation);
 Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity, uint64_t attempt,
@@ -61,7 +61,7 @@ Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity
 Kml__Result *tick(struct fixture *f);
 
 /* An object to be created. Attributes in wire form. */
-struct thing {
+struct test_object {
     uint64_t id, token, instance, version;
     uint64_t class, key_type;
     bool is_private;
@@ -71,12 +71,14 @@ struct thing {
     const char *owner;          /* NULL: ALICE */
 };
 /* Packs the head; freed with free. */
-ProtobufCBinaryData metadata_of(const struct thing *thing);
-Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t n,
-                           struct asker asker);
-Kml__Result *object_replace(struct fixture *f, const struct thing *thing, uint64_t expect_version);
-/* Replaces the version before that of `thing` on behalf of a client. */
-Kml__Result *object_replace_as(struct fixture *f, const struct thing *thing, struct asker asker);
+ProtobufCBinaryData metadata_of(const struct test_object *test_object);
+Kml__Result *object_create(struct fixture *f, const struct test_object *test_objects, size_t n,
+                           struct requester requester);
+Kml__Result *object_replace(struct fixture *f, const struct test_object *test_object,
+                            uint64_t expect_version);
+/* Replaces the version before that of `test_object` on behalf of a client. */
+Kml__Result *object_replace_as(struct fixture *f, const struct test_object *test_object,
+                               struct requester requester);
 Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id);
 
 /* The digest of the store; static storage. */

@@ -27,13 +27,13 @@ static void grants_hold_for_whom_they_name(void **state)
     assert_true(km_access_may_create(access, &app));
     assert_false(km_access_may_create(access, &web));
     assert_false(km_access_may_create(access, &ops)); /* the same name in another role */
-    assert_true(km_access_sees(access, &app, "one", "x"));
-    assert_false(km_access_sees(access, &web, "one", "x"));
-    assert_true(km_access_sees(access, &web, "two words", "x"));
-    assert_true(km_access_sees(access, &web, "three", web.uri)); /* its own */
-    assert_false(km_access_sees(access, &ops, "one", "x"));
+    assert_true(km_access_may_see(access, &app, "one", "x"));
+    assert_false(km_access_may_see(access, &web, "one", "x"));
+    assert_true(km_access_may_see(access, &web, "two words", "x"));
+    assert_true(km_access_may_see(access, &web, "three", web.uri)); /* its own */
+    assert_false(km_access_may_see(access, &ops, "one", "x"));
     assert_null(km_access_add(access, "web", "token:*"));
-    assert_true(km_access_sees(access, &web, "one", "x"));
+    assert_true(km_access_may_see(access, &web, "one", "x"));
     km_access_free(access);
 }
 
@@ -53,17 +53,18 @@ static void what_is_no_grant_is_refused(void **state)
 static void a_token_has_its_level_or_the_default(void **state)
 {
     (void)state;
-    struct km_labels *levels = km_levels_new();
-    assert_int_equal(km_levels_of(NULL, "one"), KM_LEVEL_LINEAGE);
-    assert_int_equal(km_levels_of(levels, "one"), KM_LEVEL_LINEAGE);
-    assert_null(km_labels_add(levels, "one", "off"));
-    assert_null(km_labels_add(levels, "default", "strict"));
-    assert_int_equal(km_levels_of(levels, "one"), KM_LEVEL_OFF);
-    assert_int_equal(km_levels_of(levels, "two"), KM_LEVEL_STRICT);
-    assert_non_null(km_labels_add(levels, "one", "none"));
-    assert_non_null(km_labels_add(levels, "123456789012345678901234567890123", "off"));
-    km_labels_free(levels);
-    km_labels_free(NULL);
+    struct km_token_setting *key_separation = km_separation_setting_new();
+    assert_int_equal(km_separation_mode_of(NULL, "one"), KM_SEPARATION_LINEAGE);
+    assert_int_equal(km_separation_mode_of(key_separation, "one"), KM_SEPARATION_LINEAGE);
+    assert_null(km_token_setting_add(key_separation, "one", "off"));
+    assert_null(km_token_setting_add(key_separation, "default", "strict"));
+    assert_int_equal(km_separation_mode_of(key_separation, "one"), KM_SEPARATION_OFF);
+    assert_int_equal(km_separation_mode_of(key_separation, "two"), KM_SEPARATION_STRICT);
+    assert_non_null(km_token_setting_add(key_separation, "one", "none"));
+    assert_non_null(
+        km_token_setting_add(key_separation, "123456789012345678901234567890123", "off"));
+    km_token_setting_free(key_separation);
+    km_token_setting_free(NULL);
 }
 
 int main(void)

@@ -56,7 +56,7 @@ static struct km_audit *open_log(enum km_audit_class class)
 
 static void put(struct km_audit *audit, unsigned n, uint64_t rv)
 {
-    const struct km_audit_event event = {.who = "spiffe://c/client/app",
+    const struct km_audit_event event = {.identity = "spiffe://c/client/app",
                                          .program = "te\"st\n\xff",
                                          .operation = "use.sign",
                                          .outcome = "answer",

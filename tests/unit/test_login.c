@@ -36,11 +36,11 @@ static int teardown(void **state)
 
 static void verifiers_differ_in_everything_they_are_bound_to(void **state)
 {
-    const struct km_pin_of of[] = {{token, 1, CKU_USER, 1},
-                                   {token, 1, CKU_USER, 2},
-                                   {token, 2, CKU_USER, 1},
-                                   {token, 1, CKU_SO, 1},
-                                   {other_token, 1, CKU_USER, 1}};
+    const struct km_pin_binding of[] = {{token, 1, CKU_USER, 1},
+                                        {token, 1, CKU_USER, 2},
+                                        {token, 2, CKU_USER, 1},
+                                        {token, 1, CKU_SO, 1},
+                                        {other_token, 1, CKU_USER, 1}};
     uint8_t verifiers[5][32];
     uint8_t same[32];
     uint8_t pin[KM_PIN_LEN_MAX + 1] = {0};
@@ -80,7 +80,7 @@ static void a_ticket_comes_back_as_it_went(void **state)
     (void)state;
     memcpy(ticket.token, token, KM_ID_LEN);
     memcpy(now.id, token, KM_ID_LEN);
-    assert_int_equal(km_ticket_mint(backend, &ticket, data, &len), KM_OK);
+    assert_int_equal(km_ticket_issue(backend, &ticket, data, &len), KM_OK);
     assert_int_equal(km_ticket_open(backend, data, len, &back), KM_OK);
     assert_memory_equal(&back, &ticket, sizeof(ticket));
 

@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-static const struct asker nobody = {0};
+static const struct requester no_client = {0};
 
 static struct km_token token_of(struct fixture *f, uint64_t id)
 {
@@ -17,24 +17,24 @@ static struct km_token token_of(struct fixture *f, uint64_t id)
     return token;
 }
 
-static const struct thing private_key = {.id = 100,
-                                         .token = 1,
-                                         .instance = 1,
-                                         .version = 1,
-                                         .class = CKO_PRIVATE_KEY,
-                                         .key_type = CKK_EC,
-                                         .is_private = true,
-                                         .cka_id = "k",
-                                         .label = "key",
-                                         .seal = "sealed"};
-static const struct thing public_key = {.id = 101,
-                                        .token = 1,
-                                        .instance = 1,
-                                        .version = 1,
-                                        .class = CKO_PUBLIC_KEY,
-                                        .key_type = CKK_EC,
-                                        .cka_id = "k",
-                                        .label = "key"};
+static const struct test_object private_key = {.id = 100,
+                                               .token = 1,
+                                               .instance = 1,
+                                               .version = 1,
+                                               .class = CKO_PRIVATE_KEY,
+                                               .key_type = CKK_EC,
+                                               .is_private = true,
+                                               .cka_id = "k",
+                                               .label = "key",
+                                               .seal = "sealed"};
+static const struct test_object public_key = {.id = 101,
+                                              .token = 1,
+                                              .instance = 1,
+                                              .version = 1,
+                                              .class = CKO_PUBLIC_KEY,
+                                              .key_type = CKK_EC,
+                                              .cka_id = "k",
+                                              .label = "key"};
 
 /* --- tokens --- */
 
@@ -43,7 +43,7 @@ static void a_new_token_takes_the_free_slot(void **state)
     struct fixture *f = *state;
 
     assert_int_equal(km_store_free_slot(f->store), 1);
-    Kml__Result *result = token_init(f, 1, 1, 0, nobody);
+    Kml__Result *result = token_init(f, 1, 1, 0, no_client);
     assert_int_equal(result->n_ids, 1);
     assert_memory_equal(result->ids[0].data, id_of(1), KM_ID_LEN);
     assert_int_equal(rv_of(result), CKR_OK);
@@ -65,9 +65,9 @@ static void two_who_race_for_the_free_slot_get_one_token(void **state)
 {
     struct fixture *f = *state;
 
-    assert_int_equal(rv_of(token_init(f, 1, 1, 0, nobody)), CKR_OK);
-    assert_int_equal(rv_of(token_init(f, 2, 1, 0, nobody)), CKR_SLOT_ID_INVALID);
-    assert_int_equal(rv_of(token_init(f, 1, 2, 0, nobody)),
+    assert_int_equal(rv_of(token_init(f, 1, 1, 0, no_client)), CKR_OK);
+    assert_int_equal(rv_of(token_init(f, 2, 1, 0, no_client)), CKR_SLOT_ID_INVALID);
+    assert_int_equal(rv_of(token_init(f, 1, 2, 0, no_client)),
                      CKR_ARGUMENTS_BAD); /* an id that is taken */
     assert_int_equal(km_store_free_slot(f->store), 2);
 
@@ -89,7 +89,7 @@ static void tokens_are_listed_by_slot(void **state)
     assert_null(tokens);
 
     for (uint64_t i = 1; i <= 20; i++)
-        assert_int_equal(rv_of(token_init(f, 1000 - i, i, 0, nobody)), CKR_OK);
+        assert_int_equal(rv_of(token_init(f, 1000 - i, i, 0, no_client)), CKR_OK);
     assert_int_equal(km_store_tokens(f->store, &tokens, &n), KM_OK);
     assert_int_equal(n, 20);
 
@@ -101,22 +101,22 @@ static void tokens_are_listed_by_slot(void **state)
 static void a_token_initialised_again_is_empty(void **state)
 {
     struct fixture *f = *state;
-    const struct thing things[] = {private_key, public_key};
+    const struct test_object test_objects[] = {private_key, public_key};
     const struct km_object *found[4];
     bool more;
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
-    rv_of(token_init(f, 2, 2, 0, nobody));
-    assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_OK);
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    rv_of(token_init(f, 2, 2, 0, no_client));
+    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)), CKR_OK);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 0)), CKR_OK);
     rv_of(pin_attempt(f, 1, BOB, 7, false, 1));
-    assert_int_equal(rv_of(token_init(f, 1, 1, 2, nobody)), CKR_FUNCTION_REJECTED);
-    assert_int_equal(rv_of(token_init(f, 3, 1, 1, nobody)), CKR_TOKEN_NOT_PRESENT);
-    assert_int_equal(rv_of(token_init(f, 1, 2, 1, nobody)), CKR_SLOT_ID_INVALID);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 2, no_client)), CKR_FUNCTION_REJECTED);
+    assert_int_equal(rv_of(token_init(f, 3, 1, 1, no_client)), CKR_TOKEN_NOT_PRESENT);
+    assert_int_equal(rv_of(token_init(f, 1, 2, 1, no_client)), CKR_SLOT_ID_INVALID);
     assert_int_equal(token_of(f, 1).objects, 2);
 
     uint64_t version = token_of(f, 1).version;
-    assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 1, no_client)), CKR_OK);
 
     struct km_token token = token_of(f, 1);
     assert_int_equal(token.instance, 2);
@@ -132,8 +132,8 @@ static void a_token_initialised_again_is_empty(void **state)
     assert_null(km_store_object(f->store, id_of(100)));
     assert_int_equal(km_store_find(f->store, id_of(1), NULL, 0, true, NULL, found, 4, &more), 0);
 
-    /* what was meant for the token before finds it gone */
-    assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_FUNCTION_REJECTED);
+    /* what was meant for the token before finds it removed */
+    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)), CKR_FUNCTION_REJECTED);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 2)), CKR_FUNCTION_REJECTED);
 }
 
@@ -150,23 +150,24 @@ static void a_token_needs_well_formed_fields(void **state)
     body.slot = 1;
     body.serial = (char[]){"serial"};
     body.owner = (char[]){ALICE};
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_PIN_INVALID); /* no verifier at all */
+    assert_int_equal(rv_of(apply(f, &command, no_client)),
+                     CKR_PIN_INVALID); /* no verifier at all */
     body.so = &so;
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_PIN_INVALID); /* an empty one */
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_PIN_INVALID); /* an empty one */
     so.verifier = hash_data(1);
     body.label = (char[]){"123456789012345678901234567890123"};
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_ARGUMENTS_BAD);
     body.label = (char[]){"12345678901234567890123456789012"};
     body.serial = (char[]){"12345678901234567"};
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_ARGUMENTS_BAD);
     body.serial = (char[]){"1234567890123456"};
     body.owner = (char[]){""};
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_ARGUMENTS_BAD);
     body.owner = (char[]){ALICE};
     body.id.len = 15;
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_ARGUMENTS_BAD);
     body.id.len = 16;
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
     assert_string_equal(token_of(f, 1).label, body.label);
     assert_string_equal(token_of(f, 1).serial, body.serial);
 }
@@ -177,7 +178,7 @@ static void a_pin_change_must_know_the_generation(void **state)
 {
     struct fixture *f = *state;
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
+    rv_of(token_init(f, 1, 1, 0, no_client));
     assert_int_equal(rv_of(pin_change(f, 2, CKU_USER, 1, 0)), CKR_TOKEN_NOT_PRESENT);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 2, 0)), CKR_FUNCTION_REJECTED);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 1)), CKR_FUNCTION_REJECTED);
@@ -199,7 +200,7 @@ static void failed_attempts_count_once_each_and_lock(void **state)
     struct fixture *f = *state;
     uint8_t last[16];
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
+    rv_of(token_init(f, 1, 1, 0, no_client));
     rv_of(pin_change(f, 1, CKU_USER, 1, 0));
 
     Kml__Result *result = pin_attempt(f, 1, BOB, 1, false, 1);
@@ -241,7 +242,7 @@ static void a_failed_attempt_counts_once_when_others_came_before_its_retry(void 
 {
     struct fixture *f = *state;
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
+    rv_of(token_init(f, 1, 1, 0, no_client));
     rv_of(pin_change(f, 1, CKU_USER, 1, 0));
 
     for (uint64_t i = 1; i <= KM_PIN_TRIES; i++)
@@ -261,7 +262,7 @@ static void an_so_pin_change_leaves_attempts_at_the_user_pin(void **state)
     struct fixture *f = *state;
     uint8_t last[16];
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
+    rv_of(token_init(f, 1, 1, 0, no_client));
     rv_of(pin_change(f, 1, CKU_USER, 1, 0));
     rv_of(pin_attempt(f, 1, BOB, 1, false, 1));
     assert_int_equal(rv_of(pin_change(f, 1, CKU_SO, 1, 1)), CKR_OK);
@@ -284,7 +285,7 @@ static void suspend(struct fixture *f, uint64_t token, uint64_t key)
     body.status = &status;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
 }
 
 static Kml__KeyStatus__State state_of(struct fixture *f, uint64_t id)
@@ -300,19 +301,19 @@ static Kml__KeyStatus__State state_of(struct fixture *f, uint64_t id)
 static void a_new_key_inherits_the_state_of_its_fingerprint(void **state)
 {
     struct fixture *f = *state;
-    struct thing key = {.token = 1,
-                        .instance = 1,
-                        .version = 1,
-                        .class = CKO_SECRET_KEY,
-                        .key_type = CKK_AES,
-                        .seal = "s",
-                        .secret_id = "0123456789abcdef"};
+    struct test_object key = {.token = 1,
+                              .instance = 1,
+                              .version = 1,
+                              .class = CKO_SECRET_KEY,
+                              .key_type = CKK_AES,
+                              .seal = "s",
+                              .secret_id = "0123456789abcdef"};
     const uint64_t other = 150;
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
+    rv_of(token_init(f, 1, 1, 0, no_client));
 
     for (key.id = 100; key.id < 104; key.id++) {
-        assert_int_equal(rv_of(object_create(f, &key, 1, nobody)), CKR_OK);
+        assert_int_equal(rv_of(object_create(f, &key, 1, no_client)), CKR_OK);
         if (key.id == 101)
             suspend(f, 1, 101);
     }
@@ -322,23 +323,23 @@ static void a_new_key_inherits_the_state_of_its_fingerprint(void **state)
     assert_int_equal(state_of(f, 103), KML__KEY_STATUS__STATE__SUSPENDED);
     key.id = other;
     key.secret_id = "another material";
-    assert_int_equal(rv_of(object_create(f, &key, 1, nobody)), CKR_OK);
+    assert_int_equal(rv_of(object_create(f, &key, 1, no_client)), CKR_OK);
     assert_int_equal(state_of(f, other), KML__KEY_STATUS__STATE__ACTIVE);
 }
 
 static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
 {
     struct fixture *f = *state;
-    struct thing key = {.id = 100,
-                        .token = 1,
-                        .instance = 1,
-                        .version = 1,
-                        .class = CKO_SECRET_KEY,
-                        .secret_id = "0123456789abcdef"};
+    struct test_object key = {.id = 100,
+                              .token = 1,
+                              .instance = 1,
+                              .version = 1,
+                              .class = CKO_SECRET_KEY,
+                              .secret_id = "0123456789abcdef"};
 
-    raise_feature_level(f, KM_LEVEL_QUOTAS);
-    rv_of(token_init(f, 1, 1, 0, nobody));
-    rv_of(object_create(f, &key, 1, nobody));
+    raise_feature_level(f, KM_FEATURE_LEVEL_QUOTAS);
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    rv_of(object_create(f, &key, 1, no_client));
 
     const struct km_object *stored = km_store_object(f->store, id_of(key.id));
     const struct km_fingerprint fingerprint = stored->fingerprint;
@@ -348,28 +349,28 @@ static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
     assert_int_equal(rv_of(object_destroy(f, 1, key.id)), CKR_OK);
 
     reload_from_snapshot(f);
-    assert_false(km_store_is_in_use(f->store, id_of(1), fingerprint));
+    assert_false(km_store_fingerprint_is_active(f->store, id_of(1), fingerprint));
     key.id++;
-    rv_of(object_create(f, &key, 1, nobody));
+    rv_of(object_create(f, &key, 1, no_client));
     assert_int_equal(state_of(f, key.id), KML__KEY_STATUS__STATE__SUSPENDED);
 
-    assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 1, no_client)), CKR_OK);
     reload_from_snapshot(f);
-    assert_false(km_store_is_in_use(f->store, id_of(1), fingerprint));
+    assert_false(km_store_fingerprint_is_active(f->store, id_of(1), fingerprint));
 }
 
 static void token_labels_are_unique(void **state)
 {
     struct fixture *f = *state;
 
-    raise_feature_level(f, KM_LEVEL_QUOTAS);
-    assert_int_equal(rv_of(token_init(f, 1, 1, 0, nobody)), CKR_OK);
-    assert_int_equal(rv_of(token_init(f, 2, 2, 0, nobody)), CKR_OK);
+    raise_feature_level(f, KM_FEATURE_LEVEL_QUOTAS);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 0, no_client)), CKR_OK);
+    assert_int_equal(rv_of(token_init(f, 2, 2, 0, no_client)), CKR_OK);
 
     f->label = "label 1  ";
-    assert_int_equal(rv_of(token_init(f, 3, 3, 0, nobody)), CKR_ARGUMENTS_BAD);
-    assert_int_equal(rv_of(token_init(f, 2, 2, 1, nobody)), CKR_ARGUMENTS_BAD);
-    assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
+    assert_int_equal(rv_of(token_init(f, 3, 3, 0, no_client)), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(token_init(f, 2, 2, 1, no_client)), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 1, no_client)), CKR_OK);
 
     struct km_token token = token_of(f, 1);
     assert_string_equal(token.label, "label 1");
@@ -378,19 +379,19 @@ static void token_labels_are_unique(void **state)
 static void a_snapshot_after_cluster_keep_can_be_restored(void **state)
 {
     struct fixture *f = *state;
-    Kml__Keep body = KML__KEEP__INIT;
+    Kml__AutoPromote body = KML__AUTO_PROMOTE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     uint32_t wait_s = 0;
 
     body.voters = 3;
-    body.patience_s = UINT32_MAX;
-    command.body_case = KML__COMMAND__BODY_KEEP;
-    command.keep = &body;
+    body.after_s = UINT32_MAX;
+    command.body_case = KML__COMMAND__BODY_AUTO_PROMOTE;
+    command.auto_promote = &body;
 
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
 
     reload_from_snapshot(f);
-    assert_int_equal(km_store_keep(f->store, &wait_s), 3);
+    assert_int_equal(km_store_auto_promote(f->store, &wait_s), 3);
     assert_int_equal(wait_s, UINT32_MAX);
 }
 
@@ -399,10 +400,10 @@ static void a_snapshot_after_cluster_keep_can_be_restored(void **state)
 static void an_object_is_created_replaced_and_destroyed(void **state)
 {
     struct fixture *f = *state;
-    const struct thing things[] = {private_key, public_key};
+    const struct test_object test_objects[] = {private_key, public_key};
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
-    Kml__Result *result = object_create(f, things, 2, nobody);
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    Kml__Result *result = object_create(f, test_objects, 2, no_client);
     assert_int_equal(result->n_ids, 2);
     assert_memory_equal(result->ids[0].data, id_of(100), KM_ID_LEN);
     assert_memory_equal(result->ids[1].data, id_of(101), KM_ID_LEN);
@@ -424,7 +425,7 @@ static void an_object_is_created_replaced_and_destroyed(void **state)
     assert_memory_equal(old->metadata, metadata.data, metadata.len);
     free(metadata.data);
 
-    struct thing changed = private_key;
+    struct test_object changed = private_key;
     changed.version = 2;
     changed.label = "other";
     changed.seal = "sealed again";
@@ -456,61 +457,61 @@ static void count_wakes(void *arg)
 static void sealed_objects_that_leave_are_handed_out_once(void **state)
 {
     struct fixture *f = *state;
-    struct thing things[] = {private_key, private_key, public_key};
-    const struct km_object *gone[4];
+    struct test_object test_objects[] = {private_key, private_key, public_key};
+    const struct km_object *removed[4];
     int n_wakes = 0;
 
-    things[1].id = 200;
-    rv_of(token_init(f, 1, 1, 0, nobody));
-    assert_int_equal(rv_of(object_create(f, things, 3, nobody)), CKR_OK);
+    test_objects[1].id = 200;
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    assert_int_equal(rv_of(object_create(f, test_objects, 3, no_client)), CKR_OK);
 
-    struct thing changed = private_key;
+    struct test_object changed = private_key;
     changed.version = 2;
-    assert_int_equal(rv_of(object_replace(f, &changed, 1)), CKR_OK); /* nobody wants to know */
-    assert_int_equal(km_store_take_gone(f->store, gone, 4), 0);
-    km_store_watch_gone(f->store, count_wakes, &n_wakes);
+    assert_int_equal(rv_of(object_replace(f, &changed, 1)), CKR_OK); /* no_client wants to know */
+    assert_int_equal(km_store_take_removed(f->store, removed, 4), 0);
+    km_store_watch_removed(f->store, count_wakes, &n_wakes);
     changed.version = 3;
     assert_int_equal(rv_of(object_replace(f, &changed, 2)), CKR_OK);
     assert_int_equal(n_wakes, 1);
 
     const struct km_object *now = km_store_object(f->store, id_of(100));
-    assert_false(km_object_is_gone(now));
+    assert_false(km_object_is_removed(now));
     assert_int_equal(rv_of(object_destroy(f, 1, 101)), CKR_OK); /* a public key, not sealed */
-    assert_int_equal(km_store_take_gone(f->store, gone, 4), 1);
-    assert_int_equal(gone[0]->version, 2);
-    km_object_unref(gone[0]);
-    assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
-    assert_true(km_object_is_gone(now));
-    assert_int_equal(km_store_take_gone(f->store, gone, 1), 1);
-    km_object_unref(gone[0]);
+    assert_int_equal(km_store_take_removed(f->store, removed, 4), 1);
+    assert_int_equal(removed[0]->version, 2);
+    km_object_unref(removed[0]);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 1, no_client)), CKR_OK);
+    assert_true(km_object_is_removed(now));
+    assert_int_equal(km_store_take_removed(f->store, removed, 1), 1);
+    km_object_unref(removed[0]);
     km_object_unref(now);
-    km_store_watch_gone(f->store, NULL, NULL); /* the other one stays with the store */
+    km_store_watch_removed(f->store, NULL, NULL); /* the other one stays with the store */
 }
 
 static void creation_is_all_or_nothing(void **state)
 {
     struct fixture *f = *state;
-    struct thing things[] = {private_key, public_key};
+    struct test_object test_objects[] = {private_key, public_key};
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
-    assert_int_equal(rv_of(object_create(f, things, 0, nobody)), CKR_ARGUMENTS_BAD);
-    things[1].version = 2;
-    assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_FUNCTION_REJECTED);
-    things[1] = public_key;
-    things[1].instance = 2;
-    assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_FUNCTION_REJECTED);
-    things[1] = public_key;
-    things[1].token = 9;
-    assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_TOKEN_NOT_PRESENT);
-    things[1] = public_key;
-    things[1].id = private_key.id;
-    assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_FUNCTION_REJECTED);
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    assert_int_equal(rv_of(object_create(f, test_objects, 0, no_client)), CKR_ARGUMENTS_BAD);
+    test_objects[1].version = 2;
+    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)), CKR_FUNCTION_REJECTED);
+    test_objects[1] = public_key;
+    test_objects[1].instance = 2;
+    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)), CKR_FUNCTION_REJECTED);
+    test_objects[1] = public_key;
+    test_objects[1].token = 9;
+    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)), CKR_TOKEN_NOT_PRESENT);
+    test_objects[1] = public_key;
+    test_objects[1].id = private_key.id;
+    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)), CKR_FUNCTION_REJECTED);
     assert_null(km_store_object(f->store, id_of(100)));
     assert_int_equal(token_of(f, 1).objects, 0);
     assert_int_equal(token_of(f, 1).version, 1);
-    things[1] = public_key;
-    assert_int_equal(rv_of(object_create(f, things, 1, nobody)), CKR_OK);
-    assert_int_equal(rv_of(object_create(f, things, 2, nobody)),
+    test_objects[1] = public_key;
+    assert_int_equal(rv_of(object_create(f, test_objects, 1, no_client)), CKR_OK);
+    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)),
                      CKR_FUNCTION_REJECTED); /* the first id is taken */
     assert_null(km_store_object(f->store, id_of(101)));
 }
@@ -518,28 +519,28 @@ static void creation_is_all_or_nothing(void **state)
 static void a_replacement_must_follow_the_version_it_knew(void **state)
 {
     struct fixture *f = *state;
-    struct thing thing = private_key;
+    struct test_object test_object = private_key;
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
-    rv_of(token_init(f, 2, 2, 0, nobody));
-    rv_of(object_create(f, &thing, 1, nobody));
-    thing.version = 2;
-    assert_int_equal(rv_of(object_replace(f, &thing, 2)), CKR_FUNCTION_REJECTED);
-    thing.version = 3;
-    assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_FUNCTION_REJECTED);
-    thing.version = 2;
-    thing.class = CKO_SECRET_KEY;
-    assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_FUNCTION_REJECTED);
-    thing = private_key;
-    thing.version = 2;
-    thing.token = 2;
-    assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_FUNCTION_REJECTED);
-    thing.token = 1;
-    thing.id = 7;
-    assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_OBJECT_HANDLE_INVALID);
-    thing.id = 100;
-    assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_OK);
-    assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_FUNCTION_REJECTED);
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    rv_of(token_init(f, 2, 2, 0, no_client));
+    rv_of(object_create(f, &test_object, 1, no_client));
+    test_object.version = 2;
+    assert_int_equal(rv_of(object_replace(f, &test_object, 2)), CKR_FUNCTION_REJECTED);
+    test_object.version = 3;
+    assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_FUNCTION_REJECTED);
+    test_object.version = 2;
+    test_object.class = CKO_SECRET_KEY;
+    assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_FUNCTION_REJECTED);
+    test_object = private_key;
+    test_object.version = 2;
+    test_object.token = 2;
+    assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_FUNCTION_REJECTED);
+    test_object.token = 1;
+    test_object.id = 7;
+    assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_OBJECT_HANDLE_INVALID);
+    test_object.id = 100;
+    assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_OK);
+    assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_FUNCTION_REJECTED);
     assert_int_equal(rv_of(object_destroy(f, 2, 100)),
                      CKR_OBJECT_HANDLE_INVALID); /* through another token */
 }
@@ -557,14 +558,14 @@ static uint64_t create_raw(struct fixture *f, const uint8_t *data, size_t len)
     body.n_objects = 1;
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
-    return rv_of(apply(f, &command, nobody));
+    return rv_of(apply(f, &command, no_client));
 }
 
 static void heads_are_checked(void **state)
 {
     struct fixture *f = *state;
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
+    rv_of(token_init(f, 1, 1, 0, no_client));
     ProtobufCBinaryData good = metadata_of(&private_key);
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, good.len, good.data);
     uint8_t *bytes = malloc(good.len + 64);
@@ -623,7 +624,7 @@ static Kml__Result *audit_head(struct fixture *f, uint64_t server, uint64_t sequ
     body.hash = hash_data((uint8_t)sequence);
     command.body_case = KML__COMMAND__BODY_AUDIT_HEAD;
     command.audit_head = &body;
-    return apply(f, &command, nobody);
+    return apply(f, &command, no_client);
 }
 
 static void audit_heads_only_go_forward(void **state)
@@ -646,9 +647,9 @@ static void the_feature_level_is_bounded(void **state)
     command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
     command.feature_level = &body;
     body.level = KM_FEATURE_LEVEL;
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
     body.level = KM_FEATURE_LEVEL_MIN;
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_FUNCTION_REJECTED);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_FUNCTION_REJECTED);
     body.level = KM_FEATURE_LEVEL_MIN - 1;
     assert_int_equal(apply_error(f, &command), KM_ERR_VERSION);
     body.level = KM_FEATURE_LEVEL + 1;
@@ -694,7 +695,7 @@ static void a_head_with_unknown_fields_stops_it(void **state)
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t bytes[256];
 
-    rv_of(token_init(f, 1, 1, 0, nobody));
+    rv_of(token_init(f, 1, 1, 0, no_client));
     ProtobufCBinaryData metadata = metadata_of(&private_key);
     memcpy(bytes, metadata.data, metadata.len);
     memcpy(bytes + metadata.len, "\xf8\x07\x01", 3);

@@ -11,9 +11,9 @@
 #include <string.h>
 
 /* A change that shows whether it was executed: each one makes a token in the next slot. */
-static Kml__Result *change(struct fixture *f, struct asker asker)
+static Kml__Result *change(struct fixture *f, struct requester requester)
 {
-    return token_init(f, 1000 + f->index, km_store_free_slot(f->store), 0, asker);
+    return token_init(f, 1000 + f->index, km_store_free_slot(f->store), 0, requester);
 }
 
 static uint64_t tokens(struct fixture *f)
@@ -37,11 +37,11 @@ static enum km_err result_of(struct fixture *f, uint64_t session, uint64_t numbe
 static void a_retry_gets_the_first_result(void **state)
 {
     struct fixture *f = *state;
-    struct asker asker = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
+    struct requester requester = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
 
-    assert_int_equal(result_of(f, asker.session, 1, ALICE, 0xaa), KM_ERR_NOT_FOUND);
-    Kml__Result *first = change(f, asker);
-    Kml__Result *second = change(f, asker);
+    assert_int_equal(result_of(f, requester.session, 1, ALICE, 0xaa), KM_ERR_NOT_FOUND);
+    Kml__Result *first = change(f, requester);
+    Kml__Result *second = change(f, requester);
     assert_int_equal(tokens(f), 1);
     assert_int_equal(first->rv, CKR_OK);
     assert_int_equal(second->rv, CKR_OK);
@@ -49,32 +49,32 @@ static void a_retry_gets_the_first_result(void **state)
     assert_memory_equal(first->ids[0].data, second->ids[0].data, KM_ID_LEN);
     kml__result__free_unpacked(first, NULL);
     kml__result__free_unpacked(second, NULL);
-    assert_int_equal(result_of(f, asker.session, 1, ALICE, 0xaa), KM_OK);
-    assert_int_equal(result_of(f, asker.session, 1, ALICE, 0xab), KM_ERR_DENIED);
-    assert_int_equal(result_of(f, asker.session, 1, BOB, 0xaa), KM_ERR_DENIED);
-    assert_int_equal(result_of(f, asker.session + 1, 1, ALICE, 0xaa), KM_ERR_DENIED);
+    assert_int_equal(result_of(f, requester.session, 1, ALICE, 0xaa), KM_OK);
+    assert_int_equal(result_of(f, requester.session, 1, ALICE, 0xab), KM_ERR_DENIED);
+    assert_int_equal(result_of(f, requester.session, 1, BOB, 0xaa), KM_ERR_DENIED);
+    assert_int_equal(result_of(f, requester.session + 1, 1, ALICE, 0xaa), KM_ERR_DENIED);
 }
 
 static void a_refusal_is_a_first_result_too(void **state)
 {
     struct fixture *f = *state;
-    struct asker asker = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
+    struct requester requester = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
 
-    assert_int_equal(rv_of(token_init(f, 1, 2 /* not the free slot */, 0, asker)),
+    assert_int_equal(rv_of(token_init(f, 1, 2 /* not the free slot */, 0, requester)),
                      CKR_SLOT_ID_INVALID);
-    rv_of(change(f, (struct asker){0})); /* now slot 2 is free */
-    assert_int_equal(rv_of(token_init(f, 1, 2, 0, asker)), CKR_SLOT_ID_INVALID);
+    rv_of(change(f, (struct requester){0})); /* now slot 2 is free */
+    assert_int_equal(rv_of(token_init(f, 1, 2, 0, requester)), CKR_SLOT_ID_INVALID);
     assert_int_equal(tokens(f), 1);
 }
 
 static void a_number_is_used_once(void **state)
 {
     struct fixture *f = *state;
-    struct asker asker = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
+    struct requester requester = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
 
-    assert_int_equal(rv_of(change(f, asker)), CKR_OK);
-    asker.hash = 0xab;
-    assert_int_equal(rv_of(change(f, asker)), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, requester)), CKR_OK);
+    requester.hash = 0xab;
+    assert_int_equal(rv_of(change(f, requester)), CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 1);
 }
 
@@ -83,18 +83,18 @@ static void strangers_are_refused(void **state)
     struct fixture *f = *state;
     uint64_t session = client_register(f, ALICE);
 
-    assert_int_equal(rv_of(change(f, (struct asker){session + 1, 1, 0, 1, ALICE})),
+    assert_int_equal(rv_of(change(f, (struct requester){session + 1, 1, 0, 1, ALICE})),
                      CKR_DEVICE_ERROR);
-    assert_int_equal(rv_of(change(f, (struct asker){session, 1, 0, 1, BOB})), CKR_DEVICE_ERROR);
-    assert_int_equal(rv_of(change(f, (struct asker){0, 1, 0, 1, ALICE})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct requester){session, 1, 0, 1, BOB})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct requester){0, 1, 0, 1, ALICE})), CKR_DEVICE_ERROR);
     assert_int_equal(
-        rv_of(change(f, (struct asker){session, 0 /* numbers start at 1 */, 0, 1, ALICE})),
+        rv_of(change(f, (struct requester){session, 0 /* numbers start at 1 */, 0, 1, ALICE})),
         CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 0);
 
     /* another's request does not acknowledge this client's results either */
-    assert_int_equal(rv_of(change(f, (struct asker){session, 1, 0, 1, ALICE})), CKR_OK);
-    assert_int_equal(rv_of(change(f, (struct asker){session, 2, 1, 1, BOB})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct requester){session, 1, 0, 1, ALICE})), CKR_OK);
+    assert_int_equal(rv_of(change(f, (struct requester){session, 2, 1, 1, BOB})), CKR_DEVICE_ERROR);
     assert_int_equal(result_of(f, session, 1, ALICE, 1), KM_OK);
 }
 
@@ -111,37 +111,38 @@ static void a_change_without_a_hash_is_refused(void **state)
     command.origin = &origin;
     command.body_case = KML__COMMAND__BODY_TICK;
     command.tick = &body;
-    assert_int_equal(rv_of(apply(f, &command, (struct asker){0})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(apply(f, &command, (struct requester){0})), CKR_DEVICE_ERROR);
 }
 
 static void acknowledged_results_go_and_their_numbers_stay_used(void **state)
 {
     struct fixture *f = *state;
-    struct asker asker = {client_register(f, ALICE), 0, 0, 0xaa, ALICE};
+    struct requester requester = {client_register(f, ALICE), 0, 0, 0xaa, ALICE};
 
-    for (asker.number = 1; asker.number <= 5; asker.number++)
-        assert_int_equal(rv_of(change(f, asker)), CKR_OK);
-    asker.number = 6;
-    asker.acked = 3;
-    assert_int_equal(rv_of(change(f, asker)), CKR_OK);
+    for (requester.number = 1; requester.number <= 5; requester.number++)
+        assert_int_equal(rv_of(change(f, requester)), CKR_OK);
+    requester.number = 6;
+    requester.acked = 3;
+    assert_int_equal(rv_of(change(f, requester)), CKR_OK);
     assert_int_equal(tokens(f), 6);
 
     for (uint64_t i = 1; i <= 3; i++) {
-        assert_int_equal(rv_of(change(f, (struct asker){asker.session, i, 0, 0xaa, ALICE})),
+        assert_int_equal(rv_of(change(f, (struct requester){requester.session, i, 0, 0xaa, ALICE})),
                          CKR_DEVICE_ERROR);
-        assert_int_equal(result_of(f, asker.session, i, ALICE, 0xaa), KM_ERR_DENIED);
+        assert_int_equal(result_of(f, requester.session, i, ALICE, 0xaa), KM_ERR_DENIED);
     }
 
     for (uint64_t i = 4; i <= 6; i++)
-        assert_int_equal(result_of(f, asker.session, i, ALICE, 0xaa), KM_OK);
+        assert_int_equal(result_of(f, requester.session, i, ALICE, 0xaa), KM_OK);
 
     /* a number that was skipped and acknowledged is not executed later */
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 9, 8, 0xaa, ALICE})), CKR_OK);
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 7, 0, 0xaa, ALICE})),
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 9, 8, 0xaa, ALICE})),
+                     CKR_OK);
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 7, 0, 0xaa, ALICE})),
                      CKR_DEVICE_ERROR);
 
     /* acknowledging a change in the request that makes it makes no sense */
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 10, 10, 0xaa, ALICE})),
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 10, 10, 0xaa, ALICE})),
                      CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 7);
 }
@@ -149,28 +150,32 @@ static void acknowledged_results_go_and_their_numbers_stay_used(void **state)
 static void the_window_is_bounded(void **state)
 {
     struct fixture *f = *state;
-    struct asker asker = {client_register(f, ALICE), 0, 0, 0xaa, ALICE};
+    struct requester requester = {client_register(f, ALICE), 0, 0, 0xaa, ALICE};
 
-    for (asker.number = 2; asker.number <= KM_CLIENT_WINDOW + 1; asker.number++)
-        assert_int_equal(rv_of(change(f, asker)), CKR_OK);
+    for (requester.number = 2; requester.number <= KM_CLIENT_WINDOW + 1; requester.number++)
+        assert_int_equal(rv_of(change(f, requester)), CKR_OK);
     assert_int_equal(tokens(f), KM_CLIENT_WINDOW);
 
     /* the window is full: number 1 would lose its own result at once */
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 1, 0, 0xaa, ALICE})),
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 1, 0, 0xaa, ALICE})),
                      CKR_DEVICE_ERROR);
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 1000, 0, 0xaa, ALICE})), CKR_OK);
-    assert_int_equal(km_client_find(f->store->state, asker.session)->floor, 2);
-    assert_int_equal(result_of(f, asker.session, 2, ALICE, 0xaa), KM_ERR_DENIED);
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 2, 0, 0xaa, ALICE})),
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 1000, 0, 0xaa, ALICE})),
+                     CKR_OK);
+    assert_int_equal(km_client_find(f->store->state, requester.session)->floor, 2);
+    assert_int_equal(result_of(f, requester.session, 2, ALICE, 0xaa), KM_ERR_DENIED);
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 2, 0, 0xaa, ALICE})),
                      CKR_DEVICE_ERROR);
-    assert_int_equal(result_of(f, asker.session, 3, ALICE, 0xaa), KM_OK);
-    assert_int_equal(result_of(f, asker.session, 1000, ALICE, 0xaa), KM_OK);
+    assert_int_equal(result_of(f, requester.session, 3, ALICE, 0xaa), KM_OK);
+    assert_int_equal(result_of(f, requester.session, 1000, ALICE, 0xaa), KM_OK);
     assert_int_equal(tokens(f), KM_CLIENT_WINDOW + 1);
 
     /* threads of one process finish in any order */
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 500, 0, 0xaa, ALICE})), CKR_OK);
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 400, 0, 0xaa, ALICE})), CKR_OK);
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 500, 0, 0xaa, ALICE})), CKR_OK);
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 500, 0, 0xaa, ALICE})),
+                     CKR_OK);
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 400, 0, 0xaa, ALICE})),
+                     CKR_OK);
+    assert_int_equal(rv_of(change(f, (struct requester){requester.session, 500, 0, 0xaa, ALICE})),
+                     CKR_OK);
     assert_int_equal(tokens(f), KM_CLIENT_WINDOW + 3);
 }
 
@@ -180,9 +185,9 @@ static void an_idle_client_expires(void **state)
     uint64_t idle = client_register(f, ALICE);
     uint64_t busy = client_register(f, ALICE);
 
-    assert_int_equal(rv_of(change(f, (struct asker){idle, 1, 0, 1, ALICE})), CKR_OK);
+    assert_int_equal(rv_of(change(f, (struct requester){idle, 1, 0, 1, ALICE})), CKR_OK);
     f->time_ms += KM_CLIENT_TTL_MS / 2;
-    assert_int_equal(rv_of(change(f, (struct asker){busy, 1, 0, 1, ALICE})), CKR_OK);
+    assert_int_equal(rv_of(change(f, (struct requester){busy, 1, 0, 1, ALICE})), CKR_OK);
     f->time_ms += KM_CLIENT_TTL_MS / 2;
     rv_of(tick(f)); /* exactly at its limit */
     assert_int_equal(result_of(f, idle, 1, ALICE, 1), KM_OK);
@@ -190,13 +195,13 @@ static void an_idle_client_expires(void **state)
     rv_of(tick(f));
     assert_int_equal(result_of(f, idle, 1, ALICE, 1), KM_ERR_DENIED);
     assert_int_equal(result_of(f, busy, 1, ALICE, 1), KM_OK);
-    assert_int_equal(rv_of(change(f, (struct asker){idle, 1, 0, 1, ALICE})), CKR_DEVICE_ERROR);
-    assert_int_equal(rv_of(change(f, (struct asker){idle, 2, 0, 1, ALICE})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct requester){idle, 1, 0, 1, ALICE})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct requester){idle, 2, 0, 1, ALICE})), CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 2);
     f->time_ms += 2 * KM_CLIENT_TTL_MS; /* the command that brings the time finds itself expired */
-    assert_int_equal(rv_of(change(f, (struct asker){busy, 2, 0, 1, ALICE})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct requester){busy, 2, 0, 1, ALICE})), CKR_DEVICE_ERROR);
     assert_int_equal(f->store->state->n_clients, 0);
-    assert_null(f->store->state->holders);
+    assert_null(f->store->state->groups);
 }
 
 static void the_longest_idle_client_of_an_identity_makes_room(void **state)
@@ -211,7 +216,7 @@ static void the_longest_idle_client_of_an_identity_makes_room(void **state)
     }
 
     f->time_ms++;
-    assert_int_equal(rv_of(change(f, (struct asker){first, 1, 0, 1, ALICE})),
+    assert_int_equal(rv_of(change(f, (struct requester){first, 1, 0, 1, ALICE})),
                      CKR_OK); /* no longer the longest idle */
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_PER_IDENTITY + 1);
     client_register(f, ALICE);
@@ -255,12 +260,12 @@ static void short_lived_clients_leave_nothing_that_grows(void **state)
     struct fixture *f = *state;
     const char *seconds = getenv("KEYMOOT_SECONDS");
     unsigned end = seconds ? (unsigned)atoi(seconds) : 120;
-    struct thing key = {
+    struct test_object key = {
         .token = 1, .instance = 1, .version = 1, .class = CKO_DATA, .seal = "sealed"};
     size_t bytes = 0;
     size_t snapshot = 0;
 
-    assert_int_equal(rv_of(token_init(f, 1, 1, 0, (struct asker){0})), CKR_OK);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 0, (struct requester){0})), CKR_OK);
     for (unsigned i = 0; i < end * RATE; i++) {
         uint64_t *session = &sessions[i % (RETRY_S * RATE)];
         f->time_ms += 1000 / RATE;
@@ -270,8 +275,8 @@ static void short_lived_clients_leave_nothing_that_grows(void **state)
         }
 
         *session = client_register(f, ALICE);
-        assert_int_equal(rv_of(object_create(f, &key, 1, (struct asker){*session, 1, 0, 1, ALICE})),
-                         CKR_OK);
+        assert_int_equal(
+            rv_of(object_create(f, &key, 1, (struct requester){*session, 1, 0, 1, ALICE})), CKR_OK);
         assert_int_equal(rv_of(object_destroy(f, 1, key.id)), CKR_OK);
         if (i % (60 * RATE) != 60 * RATE - 1)
             continue;
@@ -306,13 +311,13 @@ static void registration_needs_an_identity(void **state)
 
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
     command.client_register = &body;
-    assert_int_equal(rv_of(apply(f, &command, (struct asker){0})), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(apply(f, &command, (struct requester){0})), CKR_ARGUMENTS_BAD);
     memset(text, 'x', sizeof(text));
     text[224] = 0;
     body.identity = text;
-    assert_int_equal(rv_of(apply(f, &command, (struct asker){0})), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(apply(f, &command, (struct requester){0})), CKR_ARGUMENTS_BAD);
     text[223] = 0;
-    assert_int_equal(rv_of(apply(f, &command, (struct asker){0})), CKR_OK);
+    assert_int_equal(rv_of(apply(f, &command, (struct requester){0})), CKR_OK);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, fixture_setup, fixture_teardown)

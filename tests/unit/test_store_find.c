@@ -17,7 +17,7 @@
 #define SANITIZED 0
 #endif
 
-static const struct asker nobody = {0};
+static const struct requester no_client = {0};
 
 static int setup(void **state)
 {
@@ -26,8 +26,8 @@ static int setup(void **state)
         return -1;
 
     fixture_init(f);
-    rv_of(token_init(f, 1, 1, 0, nobody));
-    rv_of(token_init(f, 2, 2, 0, nobody));
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    rv_of(token_init(f, 2, 2, 0, no_client));
     *state = f;
     return 0;
 }
@@ -97,7 +97,7 @@ static size_t find(struct fixture *f, uint64_t token, const struct template *t, 
     return total;
 }
 
-static const struct thing things[] = {
+static const struct test_object test_objects[] = {
     {10, 1, 1, 1, CKO_PRIVATE_KEY, CKK_EC, true, "a", "web", "s", NULL, NULL},
     {11, 1, 1, 1, CKO_PUBLIC_KEY, CKK_EC, false, "a", "web", NULL, NULL, NULL},
     {12, 1, 1, 1, CKO_PRIVATE_KEY, CKK_RSA, true, "b", "web", "s", NULL, NULL},
@@ -114,8 +114,10 @@ static void objects_are_found_by_every_index(void **state)
     struct template t = {.n = 0};
     uint64_t ids[64];
 
-    assert_int_equal(rv_of(object_create(f, things, sizeof(things) / sizeof(things[0]), nobody)),
-                     CKR_OK);
+    assert_int_equal(
+        rv_of(object_create(f, test_objects, sizeof(test_objects) / sizeof(test_objects[0]),
+                            no_client)),
+        CKR_OK);
     assert_int_equal(find(f, 1, &t, true, 256, ids), 7);
     assert_int_equal(find(f, 1, &t, false, 256, ids), 3);
     assert_int_equal(ids[0], 11);
@@ -159,14 +161,15 @@ static void indexes_follow_changes(void **state)
 {
     struct fixture *f = *state;
     struct template t = {.n = 0};
-    struct thing thing = things[0];
+    struct test_object test_object = test_objects[0];
     uint64_t ids[64];
 
-    rv_of(object_create(f, things, sizeof(things) / sizeof(things[0]), nobody));
-    thing.version = 2;
-    thing.label = "mail";
-    thing.cka_id = NULL;
-    assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_OK);
+    rv_of(
+        object_create(f, test_objects, sizeof(test_objects) / sizeof(test_objects[0]), no_client));
+    test_object.version = 2;
+    test_object.label = "mail";
+    test_object.cka_id = NULL;
+    assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_OK);
     want_text(&t, CKA_LABEL, "web");
     assert_int_equal(find(f, 1, &t, true, 256, ids), 3);
     t.n = 0;
@@ -189,7 +192,7 @@ static void pages_go_on_where_the_last_object_was_even_if_it_is_gone(void **stat
     struct template t = {.n = 0};
     bool more;
 
-    rv_of(object_create(f, things, 7, nobody));
+    rv_of(object_create(f, test_objects, 7, no_client));
     assert_int_equal(
         km_store_find(f->store, id_of(1), t.pointers, 0, true, NULL, objects, 3, &more), 3);
     assert_true(more);
@@ -261,9 +264,9 @@ static void readers_and_the_log_do_not_disturb_each_other(void **state)
         assert_int_equal(pthread_create(&threads[i], NULL, read_on, &readings[i]), 0);
 
     for (int round = 0; round < 300; round++) {
-        assert_int_equal(rv_of(object_create(f, things, 7, nobody)), CKR_OK);
+        assert_int_equal(rv_of(object_create(f, test_objects, 7, no_client)), CKR_OK);
         for (int i = 0; i < 7; i++)
-            assert_int_equal(rv_of(object_destroy(f, 1, things[i].id)), CKR_OK);
+            assert_int_equal(rv_of(object_destroy(f, 1, test_objects[i].id)), CKR_OK);
     }
 
     for (int i = 0; i < 2; i++) {
@@ -389,7 +392,7 @@ static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t 
     body.n_objects = 2;
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
 }
 
 /* Microseconds for one search for one key by label, class and id. */
@@ -445,7 +448,7 @@ static void measure(struct fixture *f, const char *name, unsigned bits, uint64_t
     assert_true(many < few * 50 + 50);
 #endif
     start = now_us();
-    assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 1, no_client)), CKR_OK);
     print_message("  the token initialised again: %.1f ms\n", (now_us() - start) / 1e3);
 }
 

@@ -12,7 +12,7 @@
 #define NEW "check of new key"
 #define SEAL(check) "\001a salt of exactly 32 characters " check "ciphertext"
 
-static const struct asker nobody;
+static const struct requester no_client;
 
 static ProtobufCBinaryData check_data(const char *check)
 {
@@ -29,7 +29,7 @@ static Kml__Result *report(struct fixture *f, uint64_t server, const char *check
     body.quorum = quorum;
     command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
     command.master_key_report = &body;
-    return apply(f, &command, nobody);
+    return apply(f, &command, no_client);
 }
 
 enum { KEEPS_OLD = 1, RESEALING = 2 };
@@ -55,26 +55,27 @@ static Kml__Result *update(struct fixture *f, uint64_t version, unsigned flags)
     body.state = &state;
     command.body_case = KML__COMMAND__BODY_MASTER_KEY_UPDATE;
     command.master_key_update = &body;
-    return apply(f, &command, nobody);
+    return apply(f, &command, no_client);
 }
 
 static Kml__Result *put_key(struct fixture *f, uint64_t id, uint64_t version, const char *seal)
 {
-    const struct thing key = {.id = id,
-                              .token = 1,
-                              .instance = 1,
-                              .version = version,
-                              .class = CKO_SECRET_KEY,
-                              .seal = seal};
+    const struct test_object key = {.id = id,
+                                    .token = 1,
+                                    .instance = 1,
+                                    .version = version,
+                                    .class = CKO_SECRET_KEY,
+                                    .seal = seal};
 
-    return version == 1 ? object_create(f, &key, 1, nobody) : object_replace(f, &key, version - 1);
+    return version == 1 ? object_create(f, &key, 1, no_client)
+                        : object_replace(f, &key, version - 1);
 }
 
 static void found_with_one_key(struct fixture *f)
 {
     EXPECT(report(f, 2, OLD, 2), CKR_OK);
     EXPECT(report(f, 3, OLD, 2), CKR_OK);
-    EXPECT(token_init(f, 1, km_store_free_slot(f->store), 0, nobody), CKR_OK);
+    EXPECT(token_init(f, 1, km_store_free_slot(f->store), 0, no_client), CKR_OK);
     EXPECT(put_key(f, 10, 1, SEAL(OLD)), CKR_OK);
 }
 

@@ -85,7 +85,7 @@ static void a_snapshot_without_memory_can_be_tried_again(void **state)
 {
     (void)state;
     struct fixture f;
-    struct thing thing = {
+    struct test_object test_object = {
         .id = 7, .token = 1, .instance = 1, .version = 1, .class = CKO_DATA, .label = "label"};
     uint8_t *data = NULL;
     uint8_t before[32];
@@ -93,8 +93,8 @@ static void a_snapshot_without_memory_can_be_tried_again(void **state)
     enum km_err err = KM_ERR_NOMEM;
 
     fixture_init(&f);
-    rv_of(token_init(&f, 1, 1, 0, (struct asker){0}));
-    rv_of(object_create(&f, &thing, 1, (struct asker){0}));
+    rv_of(token_init(&f, 1, 1, 0, (struct requester){0}));
+    rv_of(object_create(&f, &test_object, 1, (struct requester){0}));
     memcpy(before, digest_of(&f), 32);
 
     for (long left = 0; err; left++) {

@@ -15,9 +15,9 @@ static Kml__Quota quota;
 static char large[600 * 1024]; /* one fits into a MiB, two do not */
 
 /* The first change of a new client. */
-static struct asker as(struct fixture *f, const char *identity)
+static struct requester as(struct fixture *f, const char *identity)
 {
-    return (struct asker){
+    return (struct requester){
         .session = client_register(f, identity), .number = 1, .identity = identity};
 }
 
@@ -27,7 +27,7 @@ static int setup(void **state)
         return -1;
 
     struct fixture *f = *state;
-    raise_feature_level(f, KM_LEVEL_QUOTAS);
+    raise_feature_level(f, KM_FEATURE_LEVEL_QUOTAS);
     OK(token_init(f, 1, 1, 0, as(f, ALICE)));
 
     memset(large, 'x', sizeof(large) - 1);
@@ -43,15 +43,15 @@ static bool is_over_quota(Kml__Result *result, const char *limit)
     return rv_of(result) == CKR_DEVICE_MEMORY && is_named;
 }
 
-static struct thing object_of(const char *owner, uint64_t id, const char *seal)
+static struct test_object object_of(const char *owner, uint64_t id, const char *seal)
 {
-    return (struct thing){
+    return (struct test_object){
         .id = id, .token = 1, .instance = 1, .version = 1, .seal = seal, .owner = owner};
 }
 
 static Kml__Result *create(struct fixture *f, const char *owner, uint64_t id, const char *seal)
 {
-    struct thing object = object_of(owner, id, seal);
+    struct test_object object = object_of(owner, id, seal);
 
     return object_create(f, &object, 1, as(f, owner));
 }
@@ -60,18 +60,18 @@ static Kml__Result *create(struct fixture *f, const char *owner, uint64_t id, co
 static Kml__Result *change(struct fixture *f, const char *identity, uint64_t id, uint64_t version,
                            const char *seal)
 {
-    struct thing object = object_of(ALICE, id, seal);
+    struct test_object object = object_of(ALICE, id, seal);
 
     object.version = version;
     return object_replace_as(f, &object, as(f, identity));
 }
 
-static bool is_registered(struct fixture *f, struct asker asker)
+static bool is_registered(struct fixture *f, struct requester requester)
 {
     Kml__Result *result = NULL;
 
-    return km_store_result(f->store, asker.session, UINT64_MAX, asker.identity, hash_data(0).data,
-                           &result) == KM_ERR_NOT_FOUND;
+    return km_store_result(f->store, requester.session, UINT64_MAX, requester.identity,
+                           hash_data(0).data, &result) == KM_ERR_NOT_FOUND;
 }
 
 static void tokens_are_limited_per_identity(void **state)
@@ -88,7 +88,7 @@ static void tokens_are_limited_per_identity(void **state)
 static void objects_are_limited_per_identity(void **state)
 {
     struct fixture *f = *state;
-    struct thing pair[] = {object_of(ALICE, 10, NULL), object_of(ALICE, 11, NULL)};
+    struct test_object pair[] = {object_of(ALICE, 10, NULL), object_of(ALICE, 11, NULL)};
 
     quota.objects_per_identity = 2;
     OK(create(f, ALICE, 1, NULL));
@@ -158,21 +158,21 @@ static void a_full_quota_allows_changes_that_add_nothing(void **state)
 static void large_results_evict_only_their_own_identity(void **state)
 {
     struct fixture *f = *state;
-    struct asker bob = as(f, BOB);
-    struct asker first = as(f, ALICE);
-    struct asker last = first;
+    struct requester bob = as(f, BOB);
+    struct requester first = as(f, ALICE);
+    struct requester last = first;
     Kml__Object object = KML__OBJECT__INIT;
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
     body.objects = (Kml__Object *[]){&object};
     body.n_objects = 1;
-    body.companion = (ProtobufCBinaryData){sizeof(large), (uint8_t *)large};
+    body.session_half = (ProtobufCBinaryData){sizeof(large), (uint8_t *)large};
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
 
     for (uint64_t id = 0; id <= KM_RESULT_BYTES_PER_IDENTITY / sizeof(large); id++) {
-        struct thing half = object_of(ALICE, id, NULL);
+        struct test_object half = object_of(ALICE, id, NULL);
 
         assert_true(is_registered(f, first));
         object.metadata = metadata_of(&half);
@@ -189,7 +189,7 @@ static void large_results_evict_only_their_own_identity(void **state)
 static void a_full_client_table_evicts_from_the_largest_identity(void **state)
 {
     struct fixture *f = *state;
-    struct asker first = as(f, "spiffe://test/operator/ops");
+    struct requester first = as(f, "spiffe://test/operator/ops");
     char identity[64];
 
     for (unsigned i = 0; i < KM_CLIENTS_MAX; i++) {

@@ -11,7 +11,7 @@
 #include <string.h>
 #include <time.h>
 
-static const char *const people[] = {ALICE, BOB, "spiffe://test/operator/carol"};
+static const char *const identities[] = {ALICE, BOB, "spiffe://test/operator/carol"};
 
 /* One store's way through the log: a second store gets the same commands. */
 struct random_log {
@@ -23,7 +23,7 @@ struct random_log {
     unsigned n_sessions;
 };
 
-static uint64_t roll(struct random_log *log, uint64_t below)
+static uint64_t random_below(struct random_log *log, uint64_t below)
 {
     log->seed += 0x9e3779b97f4a7c15u;
     uint64_t x = log->seed;
@@ -32,76 +32,78 @@ static uint64_t roll(struct random_log *log, uint64_t below)
     return (x ^ (x >> 31)) % below;
 }
 
-static struct asker some_asker(struct random_log *log)
+static struct requester random_requester(struct random_log *log)
 {
-    if (log->n_sessions == 0 || roll(log, 4) == 0)
-        return (struct asker){0};
+    if (log->n_sessions == 0 || random_below(log, 4) == 0)
+        return (struct requester){0};
 
-    unsigned i = (unsigned)roll(log, log->n_sessions);
-    uint64_t number = log->numbers[i] += roll(log, 4) ? 1 : 0; /* now and then a retry */
-    uint64_t acked = roll(log, 3) || number < 9 ? 0 : number - roll(log, 9);
+    unsigned i = (unsigned)random_below(log, log->n_sessions);
+    uint64_t number = log->numbers[i] += random_below(log, 4) ? 1 : 0; /* now and then a retry */
+    uint64_t acked = random_below(log, 3) || number < 9 ? 0 : number - random_below(log, 9);
 
-    return (struct asker){log->sessions[i], number, acked, roll(log, 9) ? 1 : 2, log->owners[i]};
+    return (struct requester){log->sessions[i], number, acked, random_below(log, 9) ? 1 : 2,
+                              log->owners[i]};
 }
 
-static struct thing some_thing(struct random_log *log, uint64_t version)
+static struct test_object random_object(struct random_log *log, uint64_t version)
 {
     static const char *const words[] = {NULL, "", "a", "b",
                                         "a long word that fills more than one block of the hash"};
 
-    return (struct thing){.id = 100 + roll(log, 40),
-                          .token = 1 + roll(log, 3),
-                          .instance = 1 + roll(log, 2),
-                          .version = version,
-                          .class = roll(log, 5),
-                          .key_type = roll(log, 2),
-                          .is_private = roll(log, 2) == 0,
-                          .cka_id = words[roll(log, 5)],
-                          .label = words[roll(log, 5)],
-                          .seal = words[roll(log, 5)],
-                          .secret_id = roll(log, 2) ? "of several things" : NULL};
+    return (struct test_object){.id = 100 + random_below(log, 40),
+                                .token = 1 + random_below(log, 3),
+                                .instance = 1 + random_below(log, 2),
+                                .version = version,
+                                .class = random_below(log, 5),
+                                .key_type = random_below(log, 2),
+                                .is_private = random_below(log, 2) == 0,
+                                .cka_id = words[random_below(log, 5)],
+                                .label = words[random_below(log, 5)],
+                                .seal = words[random_below(log, 5)],
+                                .secret_id =
+                                    random_below(log, 2) ? "of several test_objects" : NULL};
 }
 
-static void some_registration(struct random_log *log)
+static void random_registration(struct random_log *log)
 {
-    unsigned i = log->n_sessions < 16 ? log->n_sessions++ : (unsigned)roll(log, 16);
-    log->owners[i] = people[roll(log, 3)];
+    unsigned i = log->n_sessions < 16 ? log->n_sessions++ : (unsigned)random_below(log, 16);
+    log->owners[i] = identities[random_below(log, 3)];
     log->numbers[i] = 0;
     log->sessions[i] = client_register(&log->f, log->owners[i]);
 }
 
-static void some_state(struct random_log *log, const struct thing *thing)
+static void random_key_state(struct random_log *log, const struct test_object *test_object)
 {
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    ProtobufCBinaryData id = id_data(thing->id);
+    ProtobufCBinaryData id = id_data(test_object->id);
 
-    body.token = id_data(thing->token);
+    body.token = id_data(test_object->token);
     body.ids = &id;
     body.n_ids = 1;
-    status.state = (Kml__KeyStatus__State)roll(log, 3);
-    status.may_process = roll(log, 2);
+    status.state = (Kml__KeyStatus__State)random_below(log, 3);
+    status.may_process = random_below(log, 2);
     body.status = &status;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
-    rv_of(apply(&log->f, &command, some_asker(log)));
+    rv_of(apply(&log->f, &command, random_requester(log)));
 }
 
-static void some_object_command(struct random_log *log, struct asker asker)
+static void random_object_command(struct random_log *log, struct requester requester)
 {
-    struct thing things[2] = {some_thing(log, 1), some_thing(log, 1)};
-    uint64_t kind = roll(log, 5);
+    struct test_object test_objects[2] = {random_object(log, 1), random_object(log, 1)};
+    uint64_t kind = random_below(log, 5);
 
     if (kind == 4) {
-        some_state(log, &things[0]);
+        random_key_state(log, &test_objects[0]);
     } else if (kind == 0) {
-        rv_of(object_destroy(&log->f, things[0].token, things[0].id));
+        rv_of(object_destroy(&log->f, test_objects[0].token, test_objects[0].id));
     } else if (kind == 1) {
-        things[0].version = 2 + roll(log, 2);
-        rv_of(object_replace(&log->f, &things[0], things[0].version - 1));
+        test_objects[0].version = 2 + random_below(log, 2);
+        rv_of(object_replace(&log->f, &test_objects[0], test_objects[0].version - 1));
     } else {
-        rv_of(object_create(&log->f, things, 1 + roll(log, 2), asker));
+        rv_of(object_create(&log->f, test_objects, 1 + random_below(log, 2), requester));
     }
 }
 
@@ -110,12 +112,12 @@ static void audit(struct random_log *log)
     Kml__AuditHead body = KML__AUDIT_HEAD__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    body.server = roll(log, 5);
-    body.sequence = roll(log, 1000);
+    body.server = random_below(log, 5);
+    body.sequence = random_below(log, 1000);
     body.hash = hash_data((uint8_t)body.sequence);
     command.body_case = KML__COMMAND__BODY_AUDIT_HEAD;
     command.audit_head = &body;
-    rv_of(apply(&log->f, &command, some_asker(log)));
+    rv_of(apply(&log->f, &command, random_requester(log)));
 }
 
 /* The next command of the log. What it is depends on the seed alone, except for session numbers,
@@ -123,31 +125,33 @@ static void audit(struct random_log *log)
 static void step(struct random_log *log)
 {
     struct fixture *f = &log->f;
-    struct asker asker = some_asker(log);
+    struct requester requester = random_requester(log);
 
-    f->time_ms += roll(log, 100) == 0 ? KM_CLIENT_TTL_MS / 3 : roll(log, 50);
-    f->time_ms -= roll(log, 20); /* a leader whose clock is behind */
+    f->time_ms += random_below(log, 100) == 0 ? KM_CLIENT_TTL_MS / 3 : random_below(log, 50);
+    f->time_ms -= random_below(log, 20); /* a leader whose clock is behind */
 
-    switch (roll(log, 10)) {
+    switch (random_below(log, 10)) {
     case 0:
-        some_registration(log);
+        random_registration(log);
         break;
     case 1:
-        rv_of(token_init(f, 1 + roll(log, 4), 1 + roll(log, 4), roll(log, 20) ? 0 : 1, asker));
+        rv_of(token_init(f, 1 + random_below(log, 4), 1 + random_below(log, 4),
+                         random_below(log, 20) ? 0 : 1, requester));
         break;
     case 2:
-        rv_of(pin_change(f, 1 + roll(log, 3), roll(log, 2), 1, roll(log, 3)));
+        rv_of(
+            pin_change(f, 1 + random_below(log, 3), random_below(log, 2), 1, random_below(log, 3)));
         break;
     case 3:
     case 4:
-        rv_of(pin_attempt(f, 1 + roll(log, 3), people[roll(log, 3)], roll(log, 30),
-                          roll(log, 5) == 0, roll(log, 3)));
+        rv_of(pin_attempt(f, 1 + random_below(log, 3), identities[random_below(log, 3)],
+                          random_below(log, 30), random_below(log, 5) == 0, random_below(log, 3)));
         break;
     case 5:
         audit(log);
         break;
     default:
-        some_object_command(log, asker);
+        random_object_command(log, requester);
     }
 }
 
@@ -163,7 +167,7 @@ static struct random_log *log_new(uint64_t seed)
     level.level = KM_FEATURE_LEVEL;
     command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
     command.feature_level = &level;
-    assert_int_equal(rv_of(apply(&log->f, &command, (struct asker){0})), CKR_OK);
+    assert_int_equal(rv_of(apply(&log->f, &command, (struct requester){0})), CKR_OK);
     return log;
 }
 
@@ -428,19 +432,19 @@ static void clients_keep_their_window_through_a_snapshot(void **state)
     (void)state;
     struct random_log *log = log_new(1);
     struct fixture *f = &log->f;
-    struct asker asker = {client_register(f, ALICE), 1, 0, 1, ALICE};
+    struct requester requester = {client_register(f, ALICE), 1, 0, 1, ALICE};
 
-    assert_int_equal(rv_of(token_init(f, 1, 1, 0, asker)), CKR_OK);
-    asker.number = 2;
-    assert_int_equal(rv_of(token_init(f, 2, 9, 0, asker)), CKR_SLOT_ID_INVALID);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 0, requester)), CKR_OK);
+    requester.number = 2;
+    assert_int_equal(rv_of(token_init(f, 2, 9, 0, requester)), CKR_SLOT_ID_INVALID);
     through_snapshot(log, true);
-    assert_int_equal(rv_of(token_init(f, 2, 2, 0, asker)), CKR_SLOT_ID_INVALID);
-    asker.number = 1;
-    assert_int_equal(rv_of(token_init(f, 2, 2, 0, asker)),
+    assert_int_equal(rv_of(token_init(f, 2, 2, 0, requester)), CKR_SLOT_ID_INVALID);
+    requester.number = 1;
+    assert_int_equal(rv_of(token_init(f, 2, 2, 0, requester)),
                      CKR_OK); /* the first result, not a second token */
     assert_int_equal(km_store_free_slot(f->store), 2);
-    asker.hash = 2;
-    assert_int_equal(rv_of(token_init(f, 2, 2, 0, asker)), CKR_DEVICE_ERROR);
+    requester.hash = 2;
+    assert_int_equal(rv_of(token_init(f, 2, 2, 0, requester)), CKR_DEVICE_ERROR);
     log_free(log);
 }
 
@@ -455,36 +459,37 @@ static void a_large_snapshot_takes_this_long(void **state)
 {
     (void)state;
     struct random_log *log = log_new(1);
-    struct km_part *parts;
+    struct km_snapshot_part *parts;
     uint8_t *data;
     size_t len;
     size_t n_parts;
 
-    rv_of(token_init(&log->f, 1, 1, 0, (struct asker){0}));
+    rv_of(token_init(&log->f, 1, 1, 0, (struct requester){0}));
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
     const uint64_t n = 10000;
 #else
     const uint64_t n = 200000;
 #endif
     for (uint64_t i = 0; i < n; i += 50) {
-        struct thing things[50];
+        struct test_object test_objects[50];
         for (uint64_t j = 0; j < 50; j++)
-            things[j] = (struct thing){.id = (i + j) * 0x9e3779b97f4a7c15u,
-                                       .token = 1,
-                                       .instance = 1,
-                                       .version = 1,
-                                       .class = 2 + j % 2,
-                                       .cka_id = "id",
-                                       .label = "label",
-                                       .seal = "sealed"};
-        assert_int_equal(rv_of(object_create(&log->f, things, 50, (struct asker){0})), CKR_OK);
+            test_objects[j] = (struct test_object){.id = (i + j) * 0x9e3779b97f4a7c15u,
+                                                   .token = 1,
+                                                   .instance = 1,
+                                                   .version = 1,
+                                                   .class = 2 + j % 2,
+                                                   .cka_id = "id",
+                                                   .label = "label",
+                                                   .seal = "sealed"};
+        assert_int_equal(rv_of(object_create(&log->f, test_objects, 50, (struct requester){0})),
+                         CKR_OK);
     }
 
     double start = now_ms();
-    assert_int_equal(km_store_image(log->f.store, &parts, &n_parts), KM_OK);
+    assert_int_equal(km_store_snapshot_parts(log->f.store, &parts, &n_parts), KM_OK);
 
     double image = now_ms();
-    km_store_image_free(parts, n_parts);
+    km_snapshot_parts_free(parts, n_parts);
 
     double image_freed = now_ms();
     assert_int_equal(km_store_snapshot(log->f.store, &data, &len), KM_OK);
@@ -504,7 +509,7 @@ static void a_large_snapshot_takes_this_long(void **state)
 static void an_image_stays_what_it_was(void **state)
 {
     struct random_log *log = log_new(7);
-    struct km_part *parts;
+    struct km_snapshot_part *parts;
     uint8_t *data;
     uint8_t *joined;
     size_t n;
@@ -516,7 +521,7 @@ static void an_image_stays_what_it_was(void **state)
     for (int i = 0; i < 2000; i++)
         step(log);
     assert_int_equal(km_store_snapshot(log->f.store, &data, &len), KM_OK);
-    assert_int_equal(km_store_image(log->f.store, &parts, &n), KM_OK);
+    assert_int_equal(km_store_snapshot_parts(log->f.store, &parts, &n), KM_OK);
     assert_true(n > 10);
 
     for (int i = 0; i < 2000; i++)
@@ -531,7 +536,7 @@ static void an_image_stays_what_it_was(void **state)
 
     assert_int_equal(at, len);
     assert_memory_equal(joined, data, len);
-    km_store_image_free(parts, n);
+    km_snapshot_parts_free(parts, n);
     log->f.store = km_store_new();
     assert_int_equal(km_store_restore(log->f.store, joined, len), KM_OK);
     free(joined);

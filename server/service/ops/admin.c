@@ -112,7 +112,7 @@ static enum km_flow execute_status(struct km_call *call)
     out->answered_by = service->conf.server_id;
     out->lease_valid = status.has_lease;
     out->feature_level = km_store_feature_level(service->store);
-    out->auto_promote_voters = km_store_keep(service->store, &out->auto_promote_after_s);
+    out->auto_promote_voters = km_store_auto_promote(service->store, &out->auto_promote_after_s);
     out->keys_since_backup =
         km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
     out->digest = (ProtobufCBinaryData){32, digest};
@@ -303,13 +303,13 @@ static enum km_flow parse_keep(struct km_call *call)
 
 static enum km_flow execute_keep(struct km_call *call)
 {
-    Kml__Keep body = KML__KEEP__INIT;
+    Kml__AutoPromote body = KML__AUTO_PROMOTE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
     body.voters = call->in->cluster_auto_promote->voters;
-    body.patience_s = call->in->cluster_auto_promote->after_s;
-    command.body_case = KML__COMMAND__BODY_KEEP;
-    command.keep = &body;
+    body.after_s = call->in->cluster_auto_promote->after_s;
+    command.body_case = KML__COMMAND__BODY_AUTO_PROMOTE;
+    command.auto_promote = &body;
     return run_command(call, &command);
 }
 

@@ -52,7 +52,7 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
     if (in->index == 0) {
         discard(copy);
         enum km_err err =
-            km_store_copy(call->service->store, &copy->data, &copy->len, &copy->index);
+            km_store_snapshot_copy(call->service->store, &copy->data, &copy->len, &copy->index);
         if (err)
             return km_call_err(call, err, "copying the state");
         strcpy(copy->identity, call->identity->uri);

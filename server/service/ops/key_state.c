@@ -275,7 +275,7 @@ static enum km_flow execute_state(struct km_call *call)
     command.key_state = &body;
 
     struct km_fingerprint named = km_fingerprint_from(in->fingerprint);
-    if (km_store_feature_level(call->service->store) >= KM_LEVEL_QUOTAS)
+    if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
         KM_STEP(name_fingerprints(call, &body));
     else if (named.len > 0)
         KM_STEP(name_one_copy(call, named, &body));

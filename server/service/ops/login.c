@@ -15,10 +15,11 @@
 #include <openssl/rand.h>
 #include <string.h>
 
-static struct km_pin_of pin_of(const struct km_token *token, uint64_t user_type)
+static struct km_pin_binding pin_of(const struct km_token *token, uint64_t user_type)
 {
-    return (struct km_pin_of){token->id, token->instance, user_type,
-                              user_type == CKU_SO ? token->so_generation : token->user_generation};
+    return (struct km_pin_binding){token->id, token->instance, user_type,
+                                   user_type == CKU_SO ? token->so_generation
+                                                       : token->user_generation};
 }
 
 static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt,
@@ -120,7 +121,7 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
                             struct km_pin_failure *failure)
 {
     struct km_service *service = call->service;
-    struct km_pin_of of = pin_of(&call->token, user_type);
+    struct km_pin_binding of = pin_of(&call->token, user_type);
     const uint8_t *expected =
         user_type == CKU_SO ? call->token.so_verifier : call->token.user_verifier;
     uint8_t verifier[32] = {0};
@@ -198,7 +199,7 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
     if (!out || !data)
         return km_call_err(call, KM_ERR_NOMEM, "making the ticket");
 
-    struct km_pin_of of = pin_of(&call->token, user_type);
+    struct km_pin_binding of = pin_of(&call->token, user_type);
     memcpy(ticket.token, of.token, KM_ID_LEN);
     ticket.instance = of.instance;
     ticket.generation = of.generation;
@@ -209,7 +210,7 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
     memcpy(ticket.history, call->token.history, KM_HISTORY_LEN);
     strcpy(ticket.identity, call->identity->uri);
 
-    enum km_err err = km_ticket_mint(call->service->backend, &ticket, data, &len);
+    enum km_err err = km_ticket_issue(call->service->backend, &ticket, data, &len);
     if (err)
         return km_call_err(call, err, "making the ticket");
 
@@ -260,7 +261,7 @@ static enum km_flow change_pin(struct km_call *call, uint64_t user_type,
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t verifier[32];
-    struct km_pin_of of = pin_of(&call->token, user_type);
+    struct km_pin_binding of = pin_of(&call->token, user_type);
 
     body.expect_instance = of.instance;
     body.expect_generation = of.generation++;

@@ -193,7 +193,7 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body, uint
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
-    struct km_pin_of of = {body->id.data, instance, CKU_SO, generation};
+    struct km_pin_binding of = {body->id.data, instance, CKU_SO, generation};
     enum km_err err =
         km_pin_verifier(call->service->backend, &of, in->so_pin.data, in->so_pin.len, verifier);
 
