@@ -162,7 +162,13 @@ static void on_fatal_async(uv_async_t *async)
 static void on_fatal(void *arg, const char *why)
 {
     struct km_server *server = arg;
+    struct km_error error = {0};
+
     km_log(KM_LOG_ERROR, "this server must stop: %s", why);
+    if (server->replica && km_replica_is_superseded(server->replica) &&
+        km_data_dir_mark_superseded(server->conf, why, &error) != KM_OK)
+        km_log(KM_LOG_ERROR, "%s; do not start this server again", error.reason);
+
     server->is_failed = true;
     uv_async_send(&server->fatal);
 }

@@ -41,7 +41,7 @@ enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, struct km_
     uint8_t *seed = NULL;
     size_t len = 0;
 
-    snprintf(path, sizeof(path), "%s/member.key", directory);
+    snprintf(path, sizeof(path), "%s/" KM_MEMBER_KEY_FILE, directory);
     enum km_err err = km_file_exists(path) ? KM_OK : create_key(path, error);
     if (!err)
         err = km_file_read(path, SEED_LEN, &seed, &len, error);
@@ -154,6 +154,11 @@ static bool differ(const uint8_t a[KM_HISTORY_LEN], const uint8_t b[KM_HISTORY_L
            memcmp(a, b, KM_HISTORY_LEN) != 0;
 }
 
+bool km_hello_supersedes(const struct km_link_history *newer, const struct km_link_history *older)
+{
+    return differ(newer->id, older->id) && memcmp(newer->origin, older->id, KM_HISTORY_LEN) == 0;
+}
+
 enum km_hello_verdict km_hello_compare(const struct km_link_history *a,
                                        const struct km_link_history *b)
 {
@@ -172,8 +177,8 @@ const char *km_hello_reason(enum km_hello_verdict verdict)
             "different history: the servers were not restored from the same backup; "
             "restore the same one on all, or use `keymoot cluster replace`",
         [KM_HELLO_OTHER_HISTORY] =
-            "different history: one data directory is left over from another restore or "
-            "cluster; restore it again, or use `keymoot cluster replace`",
+            "different history: the data directories come from different runs of `cluster init` or "
+            "`restore`; keep each until you know which has the keys (docs/backup.md)",
         [KM_HELLO_OTHER_KEY] =
             "the id is bound to another member key; a new data directory needs a new id "
             "(`keymoot cluster replace`)",

@@ -52,6 +52,9 @@ void km_hello_encode(const struct km_hello *hello, uint8_t ret[KM_HELLO_LEN]);
 bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender,
                      struct km_hello *ret);
 
+/* True if `newer` was created by `keymoot recover` from the history `older`. */
+bool km_hello_supersedes(const struct km_link_history *newer, const struct km_link_history *older);
+
 /* Returns KM_HELLO_ACCEPTED, KM_HELLO_OTHER_ORIGIN or KM_HELLO_OTHER_HISTORY. */
 enum km_hello_verdict km_hello_compare(const struct km_link_history *a,
                                        const struct km_link_history *b);

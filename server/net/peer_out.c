@@ -276,6 +276,9 @@ static bool check_hello(struct outbound *peer, const uint8_t *data, size_t len)
         return false;
     }
 
+    if (km_peers_check_superseded(peer->owner, peer->name, &hello))
+        return false;
+
     enum km_hello_verdict verdict = km_peers_check_hello(peer->owner, peer->name, &hello);
     if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_ACCEPTED)
         return true;

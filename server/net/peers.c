@@ -65,15 +65,37 @@ void km_peers_notify_mismatch(struct peers *peers, uint64_t id, const char *reas
         peers->events->on_mismatch(peers->arg, id, reason, is_excluded);
 }
 
+static const struct member *find_member(const struct peers *peers, uint64_t id, const char *name)
+{
+    for (size_t i = 0; i < peers->n_members; i++)
+        if (peers->members[i].id == id && strcmp(peers->members[i].name, name) == 0)
+            return &peers->members[i];
+    return NULL;
+}
+
+bool km_peers_check_superseded(struct peers *peers, const char *name, const struct km_hello *hello)
+{
+    const struct member *member = find_member(peers, hello->id, name);
+
+    if (!km_hello_supersedes(&hello->history, &peers->hello.history))
+        return false;
+
+    /* A certificate alone must not be enough to stop a server. */
+    if (!member || !member->is_bound || km_is_revoked(name, hello->keys.tls_key) ||
+        memcmp(member->member_key, hello->keys.member_key, KM_MEMBER_KEY_LEN) != 0 ||
+        !km_hello_verify(hello))
+        return false;
+
+    if (peers->events && !peers->is_closing && peers->events->on_superseded)
+        peers->events->on_superseded(peers->arg, hello->id);
+    return true;
+}
+
 enum km_hello_verdict km_peers_check_hello(const struct peers *peers, const char *name,
                                            const struct km_hello *hello)
 {
     enum km_hello_verdict verdict = km_hello_compare(&peers->hello.history, &hello->history);
-    const struct member *member = NULL;
-
-    for (size_t i = 0; i < peers->n_members; i++)
-        if (peers->members[i].id == hello->id && strcmp(peers->members[i].name, name) == 0)
-            member = &peers->members[i];
+    const struct member *member = find_member(peers, hello->id, name);
 
     if (km_is_revoked(name, hello->keys.tls_key))
         return KM_HELLO_REVOKED;

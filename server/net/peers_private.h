@@ -84,6 +84,10 @@ void km_peers_notify_mismatch(struct peers *peers, uint64_t id, const char *reas
 enum km_hello_verdict km_peers_check_hello(const struct peers *peers, const char *name,
                                            const struct km_hello *hello);
 
+/* Raises on_superseded and returns true if `hello`, from the certificate `name`, proves that this
+ * member was recovered from this server's history. Loop thread. */
+bool km_peers_check_superseded(struct peers *peers, const char *name, const struct km_hello *hello);
+
 /* Releases a reference. The last one frees `peers` and calls on_close. Loop thread. */
 void km_peers_unref(struct peers *peers);
 

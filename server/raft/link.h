@@ -50,6 +50,9 @@ struct km_link_events {
      * part of will never admit this server's data directory. An empty `why` withdraws the last one.
      * May be NULL. */
     void (*on_mismatch)(void *arg, uint64_t id, const char *reason, bool is_excluded);
+    /* Member `id` has proved that `keymoot recover` made it the successor of this server's history.
+     * May be NULL. */
+    void (*on_superseded)(void *arg, uint64_t id);
 };
 struct km_link_ops {
     /* Names who receives events. Called once before anything else. */

@@ -174,4 +174,8 @@ Kml__ClusterState *km_replica_cluster(struct km_replica *replica, ProtobufCAlloc
 bool km_replica_is_member_certificate(struct km_replica *replica,
                                       const struct km_identity *identity);
 
+/* [loop] True if the replica has stopped because `keymoot recover` on another member replaced its
+ * history. */
+bool km_replica_is_superseded(const struct km_replica *replica);
+
 #endif

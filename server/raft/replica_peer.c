@@ -563,6 +563,24 @@ static void on_mismatch(void *arg, uint64_t id, const char *reason, bool is_excl
     }
 }
 
+static void on_superseded(void *arg, uint64_t id)
+{
+    struct km_replica *replica = arg;
+    char message[256];
+
+    snprintf(message, sizeof(message),
+             "`keymoot recover` on server %llu has replaced this cluster's history; join that "
+             "server with a new id and an empty data directory",
+             (unsigned long long)id);
+    replica->is_superseded = true;
+    km_replica_fatal(replica, message);
+}
+
+bool km_replica_is_superseded(const struct km_replica *replica)
+{
+    return replica->is_superseded;
+}
+
 static void ignore_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 {
     (void)arg;
@@ -581,6 +599,7 @@ static void ignore_state(void *arg, uint64_t id, bool is_up)
 const struct km_link_events km_replica_link_events = {.on_message = on_message,
                                                       .on_state = on_state,
                                                       .on_connect_error = on_connect_error,
-                                                      .on_mismatch = on_mismatch};
+                                                      .on_mismatch = on_mismatch,
+                                                      .on_superseded = on_superseded};
 const struct km_link_events km_replica_closed_link_events = {.on_message = ignore_message,
                                                              .on_state = ignore_state};

@@ -11,6 +11,8 @@
 #include "server/recovery/data_dir.h"
 
 #include "common/util/clock.h"
+#include "common/util/secret.h"
+#include "server/store/store_members.h"
 #include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/disk_sqlite.h"
@@ -24,6 +26,7 @@
 #include <unistd.h>
 
 #define LOG_NAME "raft"
+#define SUPERSEDED_NAME "superseded"
 #define ORIGIN_MAX (64 * 1024)
 
 static const struct {
@@ -225,6 +228,14 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
 enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
 {
     char staging[PATH_MAX];
+    char path[PATH_MAX];
+
+    if (km_file_exists(join(dir->log, SUPERSEDED_NAME, path)))
+        return km_fail(&dir->error, KM_ERR_CONF,
+                       "%s: another server was recovered from this cluster's history; join it "
+                       "with a new id and an empty data directory. If that recovery was a "
+                       "mistake, keep the recovered server stopped and remove %s",
+                       dir->conf->data_dir, path);
 
     if (has_log(dir))
         return KM_OK;
@@ -358,6 +369,28 @@ static enum km_err remove_staging(struct km_data_dir *dir)
     return err;
 }
 
+/* The other servers recognize a recovered server by its member key (net/hello.h). */
+static enum km_err copy_member_key(struct km_data_dir *dir, const char *staging)
+{
+    char path[PATH_MAX];
+    uint8_t *key = NULL;
+    size_t len = 0;
+
+    enum km_err err = km_file_read(join(dir->log, KM_MEMBER_KEY_FILE, path), KM_MEMBER_KEY_LEN,
+                                   &key, &len, &dir->error);
+
+    /* Without an intact key, the server generates a new one. */
+    if (err == KM_ERR_NOT_FOUND || err == KM_ERR_TOO_LARGE)
+        return KM_OK;
+    if (!err && len == KM_MEMBER_KEY_LEN)
+        err = km_file_write(join(staging, KM_MEMBER_KEY_FILE, path), 0600, key, len, KM_FILE_CREATE,
+                            &dir->error);
+
+    km_wipe(key, len);
+    free(key);
+    return err;
+}
+
 static enum km_err build(struct km_data_dir *dir, const char *staging, const struct km_new_log *log)
 {
     const struct km_server_conf *conf = dir->conf;
@@ -368,6 +401,8 @@ static enum km_err build(struct km_data_dir *dir, const char *staging, const str
         err = km_disk_provision(staging, conf->cluster, conf->id, conf->name, &dir->error);
     if (!err && log->members)
         err = write_content(dir, staging, log);
+    if (!err && log->origin == KM_ORIGIN_RECOVER)
+        err = copy_member_key(dir, staging);
     if (!err && log->supersedes_old_log)
         err = km_old_log_supersede(dir->log, staging, &dir->error);
     if (!err)
@@ -480,4 +515,13 @@ enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit
         return km_fail(&dir->error, KM_ERR_IO, "cannot remove %s/raft/origin: %s",
                        dir->conf->data_dir, strerror(errno));
     return km_file_sync_parent(path, &dir->error);
+}
+
+enum km_err km_data_dir_mark_superseded(const struct km_server_conf *conf, const char *reason,
+                                        struct km_error *error)
+{
+    char path[PATH_MAX];
+
+    return km_file_write(join(conf->data_dir, LOG_NAME "/" SUPERSEDED_NAME, path), 0600, reason,
+                         strlen(reason), KM_FILE_REPLACE, error);
 }

@@ -8,21 +8,28 @@
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 
+#include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/wire/sp.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/old_log.h"
 
 #include <inttypes.h>
+#include <netdb.h>
+#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
+
+#define PROBE_TIMEOUT_MS 2000
 
 struct recovery {
     const struct km_server_conf *conf;
     const struct km_confirm_options *options;
     struct km_data_dir dir;
     struct km_disk_state disk;
+    struct raft_configuration members; /* storage for old_members */
     struct km_store *store;
     size_t n_skipped;
     uint64_t first_skipped;
@@ -138,9 +145,83 @@ static enum km_err replay(struct recovery *recovery)
     return err;
 }
 
-static void print_other_members(const struct recovery *recovery,
-                                const struct raft_configuration *members)
+/* Returns the latest configuration in the old log, or an empty one. */
+static const struct raft_configuration *old_members(struct recovery *recovery)
 {
+    const struct km_disk_state *disk = &recovery->disk;
+
+    raft_configuration_close(&recovery->members);
+    raft_configuration_init(&recovery->members);
+
+    for (size_t i = disk->n_entries; i-- > 0;)
+        if (disk->entries[i].type == RAFT_CHANGE &&
+            raft_configuration_decode(&disk->entries[i].buf, &recovery->members) == 0)
+            return &recovery->members;
+
+    return disk->snapshot ? &disk->snapshot->configuration : &recovery->members;
+}
+
+/* True if a server answers the SP greeting at `address`. */
+static bool is_running(const char *address)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
+    const int64_t deadline_ms = km_now_ms() + PROBE_TIMEOUT_MS;
+    struct km_sp sp = KM_SP_CLOSED;
+    struct addrinfo *found = NULL;
+    char host[NI_MAXHOST];
+    const char *port;
+
+    if (!km_address_split(address, host, sizeof(host), &port) ||
+        getaddrinfo(host, port, &hints, &found) != 0)
+        return false;
+
+    enum km_err err = km_sp_dial(&sp, found->ai_addr, found->ai_addrlen);
+    while (!err && sp.state != KM_SP_OPEN) {
+        struct pollfd event = {.fd = sp.fd, .events = km_sp_events(&sp)};
+        int64_t left_ms = deadline_ms - km_now_ms();
+
+        if (left_ms > 0 && poll(&event, 1, (int)left_ms) == 1)
+            err = km_sp_advance(&sp);
+        else
+            err = KM_ERR_TIMEOUT;
+    }
+
+    km_sp_close(&sp);
+    freeaddrinfo(found);
+    return err == KM_OK;
+}
+
+/* A running majority may have changes that this server lacks, and does not need a recovery. */
+static enum km_err check_majority_is_down(struct recovery *recovery)
+{
+    const struct raft_configuration *members = old_members(recovery);
+    struct km_member member;
+    unsigned n_voters = 0;
+    unsigned n_running = 0;
+
+    for (unsigned i = 0; i < members->n; i++) {
+        const struct raft_server *server = &members->servers[i];
+
+        if (server->role != RAFT_VOTER)
+            continue;
+
+        n_voters++;
+        if (server->id != recovery->conf->id && km_member_unpack(server->address, &member) == KM_OK)
+            n_running += is_running(member.peer_address);
+    }
+
+    if (2 * n_running > n_voters)
+        return KM_LOG_FAILURE(KM_ERR_BUSY,
+                              "cannot recover server %s: %u of the %u voters are running and have "
+                              "a quorum; start this server normally, or stop them first if their "
+                              "data is to be abandoned",
+                              recovery->conf->name, n_running, n_voters);
+    return KM_OK;
+}
+
+static void print_lost_members(struct recovery *recovery)
+{
+    const struct raft_configuration *members = old_members(recovery);
     struct km_member member;
 
     for (unsigned i = 0; i < members->n; i++) {
@@ -151,27 +232,7 @@ static void print_other_members(const struct recovery *recovery,
     }
 }
 
-static void print_lost_members(const struct recovery *recovery)
-{
-    const struct km_disk_state *disk = &recovery->disk;
-    struct raft_configuration members;
-
-    for (size_t i = disk->n_entries; i-- > 0;) {
-        if (disk->entries[i].type != RAFT_CHANGE)
-            continue;
-
-        raft_configuration_init(&members);
-        if (raft_configuration_decode(&disk->entries[i].buf, &members) == 0)
-            print_other_members(recovery, &members);
-        raft_configuration_close(&members);
-        return;
-    }
-
-    if (disk->snapshot)
-        print_other_members(recovery, &disk->snapshot->configuration);
-}
-
-static void print_losses(const struct recovery *recovery)
+static void print_losses(struct recovery *recovery)
 {
     const struct km_disk_state *disk = &recovery->disk;
     uint64_t last_index = disk->start_index + disk->n_entries - 1;
@@ -227,6 +288,8 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
     enum km_err err = replay(recovery);
 
     if (!err)
+        err = check_majority_is_down(recovery);
+    if (!err)
         err = km_contents_describe(recovery->store, summary);
     if (err)
         return err;
@@ -243,7 +306,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
                  "; skipped entries: %zu, from index %" PRIu64 " to %" PRIu64, recovery->n_skipped,
                  recovery->first_skipped, recovery->last_skipped);
 
-    km_store_end_history(recovery->store, false /* forget_audit */);
+    km_store_begin_history(recovery->store, true /* is_recovery */);
     log.store = recovery->store;
     log.summary = summary;
     log.supersedes_old_log = recovery->n_skipped == 0;
@@ -312,6 +375,7 @@ enum km_err km_recover(const struct km_server_conf *conf, const struct km_confir
         err = run(&recovery);
 
     km_data_dir_close(&recovery.dir);
+    raft_configuration_close(&recovery.members);
     km_disk_state_free(&recovery.disk);
     km_store_free(recovery.store);
     return err;

@@ -302,7 +302,7 @@ static void begin_history(struct job *job)
     record.n_key_sets = km_contents_needed_sets(head, key_sets);
 
     km_store_set_backup(job->store, &record);
-    km_store_end_history(job->store, true /* forget_audit */);
+    km_store_begin_history(job->store, false /* is_recovery */);
 }
 
 static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km_new_log log)

@@ -164,12 +164,12 @@ enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t
     return err ? err : join(parts, n, ret, ret_len);
 }
 
-void km_store_end_history(struct km_store *store, bool forget_audit)
+void km_store_begin_history(struct km_store *store, bool is_recovery)
 {
     pthread_rwlock_wrlock(&store->lock);
-    km_history_end(store->state);
+    km_history_end(store->state, is_recovery);
     store->state->index += KM_INDEX_JUMP;
-    if (forget_audit)
+    if (!is_recovery)
         km_audit_heads_clear(store->state);
 
     publish(store);

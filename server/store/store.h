@@ -151,12 +151,11 @@ uint64_t km_store_object_bytes(const struct km_store *store);
 enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
                                    uint64_t *ret_index) KM_CHECKED;
 
-/* For a state that a new log begins with (server/recovery/): the index jumps so far that none of
- * the lost history comes again, logins from before the first command end, and, if asked, the heads
- * of the servers' audit logs are forgotten.
- */
+/* Prepares the state for the new log of `keymoot recover` (`is_recovery`) or `keymoot restore`. The
+ * index jumps ahead so that no index of the lost history is reused, and all logins end. A restore
+ * also forgets the heads of the servers' audit logs. */
 #define KM_INDEX_JUMP (UINT64_C(1) << 32)
-void km_store_end_history(struct km_store *store, bool forget_audit);
+void km_store_begin_history(struct km_store *store, bool is_recovery);
 
 #define KM_BACKUP_KEY_SETS_MAX 64
 

@@ -28,13 +28,15 @@ bool km_apply_history_begin(struct km_state *state, const Kml__HistoryBegin *bod
     return true;
 }
 
-void km_history_end(struct km_state *state)
+void km_history_end(struct km_state *state, bool is_recovery)
 {
     Kml__ClusterState cluster = *state->cluster;
     Kml__ServerRecord *records = km_xcalloc((cluster.n_servers + 1) * sizeof(*records));
     uint8_t digest[KM_DIGEST_LEN];
 
     km_state_digest(state, digest);
+    if (is_recovery && cluster.history.len == KM_HISTORY_LEN)
+        memcpy(digest, cluster.history.data, KM_HISTORY_LEN);
     cluster.origin = (ProtobufCBinaryData){KM_HISTORY_LEN, digest};
     cluster.history.len = 0;
 

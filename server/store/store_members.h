@@ -9,6 +9,7 @@
 #include "server/store/store.h"
 
 #define KM_MEMBER_KEY_LEN 32
+#define KM_MEMBER_KEY_FILE "member.key" /* the private key, in the directory of the log */
 #define KM_TLS_KEYS_MAX 64  /* remembered per server; the least recently used one is forgotten */
 #define KM_NOTICE_MAX 16384 /* bytes */
 

@@ -198,9 +198,10 @@ void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster);
 
 /* --- store_members.c --- */
 
-/* For restore and recover: clears the history id and the member keys, and derives the next
- * history's origin from the state. */
-void km_history_end(struct km_state *state);
+/* Clears the history id and the member keys, and sets the origin of the next history. After a
+ * recovery the origin is the id of the history that it replaces. After a restore it is a digest of
+ * the state, which is the same on all servers that restore the same backup. */
+void km_history_end(struct km_state *state, bool is_recovery);
 
 /* --- store_keyset.c --- */
 

@@ -2,6 +2,7 @@
 """Servers of different histories do not mix, and applications follow the cluster into a new one."""
 
 import json
+import os
 
 from fixture import ClusterTest, slow, wait_until
 from fixture.application import Application
@@ -62,8 +63,62 @@ class History(ClusterTest):
         wait_until(lambda: "another member key" in c.log(), "c refuses a")
         b.start()
 
-        self.assert_excluded(cluster, c, "left over from another restore")
+        self.assert_excluded(cluster, c, "different runs of `cluster init` or `restore`")
         self.assertEqual(len(cluster.operator().list_tokens().tokens), 0)
+
+    def test_servers_that_return_after_a_recovery_stop_for_good(self):
+        cluster = self.start_cluster(3)
+        a, b, c = cluster.servers
+        user = cluster.new_token()
+        key = user.generate_aes()
+        wait_until_bound(cluster)
+        recover(cluster, a)
+
+        # Together they have a quorum, and would still use keys that a has revoked.
+        for server in b, c:
+            server.start()
+        for server in b, c:
+            self.assertEqual(server.process.wait(TIMEOUT_S), 1)
+            server.process = None
+            self.assertIn("`keymoot recover` on server 1 has replaced", server.log())
+        self.assert_ok(cluster.connect(token=user.token, server=a).login().encrypt(key))
+
+        a.stop()
+        b.start()
+        self.assertEqual(b.process.wait(TIMEOUT_S), os.EX_CONFIG)
+        self.assertIn("another server was recovered", b.log())
+
+        # The recovery can be abandoned.
+        for server in b, c:
+            (server.directory / "data/raft/superseded").unlink()
+            server.start()
+        self.assert_ok(cluster.connect(token=user.token, server=b).login().encrypt(key))
+
+    def test_a_recovery_without_the_member_key_stops_no_server(self):
+        cluster = self.start_cluster(3)
+        a, b, c = cluster.servers
+        user = cluster.new_token()
+        wait_until_bound(cluster)
+        (a.directory / "data/raft/member.key").unlink()
+        recover(cluster, a)
+
+        for server in b, c:
+            server.start()
+        wait_until(lambda: "different history" in b.log(), "b refuses a")
+        cluster.connect(token=user.token, server=b).login().generate_aes()
+
+    def test_recover_refuses_while_the_others_have_a_quorum(self):
+        cluster = self.start_cluster(3)
+        c = cluster.servers[2]
+        user = cluster.new_token(server=c)
+        c.stop()
+
+        process = cluster.keymoot("recover", "--yes", config=c.config)
+        self.assertEqual(process.returncode, 1, process.stdout)
+        self.assertIn("2 of the 3 voters are running", process.stderr)
+
+        c.start()
+        cluster.connect(token=user.token, server=c).login().generate_aes()
 
     @slow
     def test_init_restore_and_recover_each_begin_a_history_and_a_restart_does_not(self):
