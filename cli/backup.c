@@ -18,6 +18,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define MASTER_KEY_FILE_MAX 1024
@@ -264,11 +265,25 @@ static enum km_err add_signer(struct job *job)
     return err;
 }
 
+static bool is_output_discarded(void)
+{
+    struct stat output;
+    struct stat null;
+
+    return fstat(STDOUT_FILENO, &output) == 0 && stat("/dev/null", &null) == 0 &&
+           S_ISCHR(output.st_mode) && output.st_rdev == null.st_rdev;
+}
+
 /* Generates the key, and puts its shares into the head or on standard output. */
 static enum km_err distribute_shares(struct job *job)
 {
     struct km_secret shares = KM_SECRET_EMPTY;
     char text[KM_SHARE_TEXT_SIZE];
+
+    if (!job->custodian_paths && is_output_discarded())
+        return KM_LOG_FAILURE(KM_ERR_IO,
+                              "standard output is closed or /dev/null, so the shares would be "
+                              "lost; send it to a terminal or a file, or use --custodians");
 
     enum km_err err = km_shares_generate(job->n_shares, job->quorum, &job->key, &shares);
 

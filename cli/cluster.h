@@ -104,7 +104,8 @@ enum cli_exit cluster_settle(struct km_client *client, const char *config, Kmw__
 Kmw__Reply *cluster_ask_others(const char *config, const char *name);
 
 /* Prints what the removal of `server`, a present or removed member in `status`, would do. */
-void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server);
+void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
+                           const Kmw__Server *server);
 
 /* Removes `server` or completes its removal, publishes the revocation of its keys and prints the
  * lines for client.conf. CLI_OK, or the code to exit with. */

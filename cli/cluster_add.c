@@ -320,7 +320,7 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         goto out;
     }
 
-    cluster_print_removal(reply->cluster_status, old);
+    cluster_print_removal(client, reply->cluster_status, old);
     printf("To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
            new.address, new.peer_address);
     code = cli_confirm(&confirm, "Replace this server?");

@@ -27,7 +27,45 @@ static void print_keys(const Kmw__Server *server)
                server->name);
 }
 
-void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server)
+/* Prints the HSMs that remain, since some keys may exist only in the removed server's HSM. */
+static void print_hsms(struct km_client *client, const Kmw__Server *server)
+{
+    Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    char ignored[CLUSTER_WHY_LEN];
+    bool has_hsm = false;
+    size_t n_working = 0;
+
+    request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
+    request.hsm_survey = &body;
+    if (cluster_ask(client, &request, ignored, &reply) != CLI_OK)
+        return;
+
+    const Kmw__HsmSurveyReply *survey =
+        reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY ? reply->hsm_survey : NULL;
+
+    for (size_t i = 0; survey && i < survey->n_hsms; i++) {
+        const Kmw__HsmStatus *hsm = survey->hsms[i];
+
+        if (strcmp(hsm->server, server->name) == 0)
+            has_hsm = true;
+        else if (strcmp(hsm->state, "up") == 0 || strcmp(hsm->state, "busy") == 0)
+            n_working++;
+    }
+
+    if (has_hsm && survey->listed && survey->listed->n_sets > 0) {
+        printf("Other servers with a working HSM: %zu%s\n", n_working,
+               n_working > 0 ? "" : ": ALL HSM KEYS BECOME UNUSABLE");
+        printf("Adopted and native keys that only this server's HSM holds become unusable too; "
+               "keep that HSM.\n");
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
+                           const Kmw__Server *server)
 {
     size_t n_voters = 0;
     size_t n_up = 0;
@@ -44,6 +82,7 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
            server->id, server->role, server->address);
     printf("Other voters: %zu, of which %zu up%s\n", n_voters, n_up,
            2 * n_up > n_voters ? "" : ": NOT A MAJORITY");
+    print_hsms(client, server);
 
     if (server->tls_keys.len == 0)
         printf("It never connected, so the cluster knows no certificate key to revoke.\n");
@@ -201,7 +240,7 @@ enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char 
         goto out;
     }
 
-    cluster_print_removal(reply->cluster_status, server);
+    cluster_print_removal(client, reply->cluster_status, server);
     code = cli_confirm(&confirm, "Remove this server?");
     if (code == CLI_GO)
         code = cluster_remove(client, config, server, deadline_s);

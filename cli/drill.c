@@ -563,6 +563,9 @@ enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_GO)
         return code;
+    if (opt.html && !drill_may_write_page(opt.html))
+        return CLI_FAILED;
+
     if (!opt.objectives.use_ms)
         opt.objectives.use_ms = opt.seconds * 1000 + OUTAGE_MS;
     if (!opt.objectives.change_ms)

@@ -62,4 +62,7 @@ enum cli_exit drill_write_page(const struct drill_load *load, const struct drill
 const struct load_log *drill_load_log(const struct drill_load *load, unsigned i);
 unsigned long drill_load_lost(const struct drill_load *load);
 
+/* False, with a logged error, if writing the HTML report would overwrite another kind of file. */
+bool drill_may_write_page(const char *path);
+
 #endif

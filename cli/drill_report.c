@@ -10,7 +10,9 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
+#define DOCTYPE "<!doctype html>"
 #define BIN_MS 100
 #define BINS_MAX 40000
 
@@ -278,6 +280,25 @@ static void put_escaped(FILE *out, const char *text)
     }
 }
 
+bool drill_may_write_page(const char *path)
+{
+    char start[sizeof(DOCTYPE)] = "";
+    struct stat st;
+
+    if (stat(path, &st) != 0 || !S_ISREG(st.st_mode) || st.st_size == 0)
+        return true;
+
+    FILE *in = fopen(path, "r");
+    bool is_page = in && fgets(start, sizeof(start), in) && strcmp(start, DOCTYPE) == 0;
+    if (in)
+        fclose(in);
+
+    if (!is_page)
+        km_log(KM_LOG_ERROR, "%s exists and is not an earlier report; give --html another name",
+               path);
+    return is_page;
+}
+
 enum cli_exit drill_write_page(const struct drill_load *load, const struct drill_result *r,
                                const char *path)
 {
@@ -292,7 +313,8 @@ enum cli_exit drill_write_page(const struct drill_load *load, const struct drill
     }
 
     fprintf(out,
-            "<!doctype html><html lang='en'><meta charset='utf-8'><meta name='viewport' "
+            DOCTYPE
+            "<html lang='en'><meta charset='utf-8'><meta name='viewport' "
             "content='width=device-width'><title>keymoot drill: %s</title><style>%s</style>\n",
             r->drill, style);
     strftime(when, sizeof(when), "%F %H:%M UTC", gmtime(&r->time));

@@ -8,6 +8,7 @@
 
 #include "cli/cli.h"
 
+#include "common/util/file.h"
 #include "common/util/log.h"
 
 #include <locale.h>
@@ -111,6 +112,9 @@ static enum cli_exit run(int argc, char **argv)
 
 int main(int argc, char **argv)
 {
+    if (!km_file_reserve_standard_fds())
+        return CLI_FAILED;
+
     setlocale(LC_CTYPE, ""); /* or the tables would escape what is not ASCII */
     if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
         return CLI_FAILED;

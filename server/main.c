@@ -13,6 +13,7 @@
 #include "server/server.h"
 
 #include "common/pkcs11/mech.h"
+#include "common/util/file.h"
 #include "common/util/log.h"
 
 #include <config.h>
@@ -247,6 +248,9 @@ int main(int argc, char **argv)
     bool is_dev = false;
     struct km_error error = {0};
     char *end;
+
+    if (!km_file_reserve_standard_fds())
+        return EXIT_FAILURE;
 
     hide_memory();
     int child = km_hsm_child(argv);

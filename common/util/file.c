@@ -245,3 +245,11 @@ enum km_err km_directory_remove(const char *path, struct km_error *error)
         return fail("remove", path, error);
     return KM_OK;
 }
+
+bool km_file_reserve_standard_fds(void)
+{
+    for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
+        if (fcntl(fd, F_GETFD) < 0 && open("/dev/null", O_RDWR) != fd)
+            return false;
+    return true;
+}

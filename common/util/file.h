@@ -50,4 +50,9 @@ enum km_err km_directory_create(const char *path, struct km_error *error) KM_CHE
  * KM_ERR_IO. */
 enum km_err km_directory_remove(const char *path, struct km_error *error) KM_CHECKED;
 
+/* Opens /dev/null as any of the descriptors 0, 1 and 2 that is closed, so that output meant for the
+ * user cannot reach a socket or file that is opened later. Call it first in main(). Returns false
+ * if that fails. */
+bool km_file_reserve_standard_fds(void) KM_CHECKED;
+
 #endif

@@ -118,6 +118,8 @@ enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
         return KM_CREATOR_RESERVED;
     if (strcmp(word, "key") != 0)
         return KM_CREATOR_FOREIGN;
+    if (strcmp(owner, cluster) != 0 && object->id.len != KM_OBJECT_ID_LEN)
+        return KM_CREATOR_FOREIGN;
     if (strcmp(owner, cluster) != 0 || object->id.len != KM_OBJECT_ID_LEN ||
         object->class_ == CKO_CERTIFICATE)
         return KM_CREATOR_RESERVED;

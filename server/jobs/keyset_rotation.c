@@ -159,12 +159,14 @@ static bool propose_set(struct km_keyset_rotation *rotation, struct km_keyset_in
     return is_added;
 }
 
-/* Adds the oldest complete set above `current` that all `peers` have. True if it did. */
+/* Adds the oldest complete set above `current` that all `peers` have. True if it did. A cluster
+ * without sets starts with the newest one. The older ones then never enter its log, so it cannot
+ * retire sets that only the backups of another history need. */
 static bool add_next_set(struct km_keyset_rotation *rotation, const struct km_keyset_list *held,
                          unsigned current, const struct km_peer_hsms *peers)
 {
     for (size_t i = 0; i < held->n; i++) {
-        const struct km_keyset_info *set = &held->sets[i];
+        const struct km_keyset_info *set = &held->sets[current == 0 ? held->n - 1 - i : i];
 
         if (set->number > current && km_keyset_is_complete(set, held->mode) &&
             !km_peer_lacking(peers, set))

@@ -306,7 +306,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
                  "; skipped entries: %zu, from index %" PRIu64 " to %" PRIu64, recovery->n_skipped,
                  recovery->first_skipped, recovery->last_skipped);
 
-    km_store_begin_history(recovery->store, true /* is_recovery */);
+    km_store_end_history(recovery->store, true /* is_recovery */);
     log.store = recovery->store;
     log.summary = summary;
     log.supersedes_old_log = recovery->n_skipped == 0;

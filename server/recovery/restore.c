@@ -302,17 +302,12 @@ static void begin_history(struct job *job)
     record.n_key_sets = km_contents_needed_sets(head, key_sets);
 
     km_store_set_backup(job->store, &record);
-    km_store_begin_history(job->store, false /* is_recovery */);
+    km_store_end_history(job->store, false /* is_recovery */);
 }
 
 static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km_new_log log)
 {
     char summary[2 * KM_CONTENTS_TEXT_MAX];
-
-    enum km_err err = write_master_key(job);
-
-    if (err)
-        return err;
 
     snprintf(summary, sizeof(summary), "backup %.16s; %s; unusable keys: %zu",
              job->backup.fingerprint, job->summary, job->keys.unusable);
@@ -320,7 +315,7 @@ static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km
     log.store = job->store;
     log.summary = summary;
 
-    err = km_data_dir_create(dir, &log);
+    enum km_err err = km_data_dir_create(dir, &log);
     if (err)
         km_log(KM_LOG_ERROR, "%s", dir->error.reason);
     return err;
@@ -361,8 +356,14 @@ static enum km_err restore_authentic(struct job *job)
     if (err)
         km_log(KM_LOG_ERROR, "%s", dir.error.reason);
 
-    if (!err && !is_done)
+    /* A repeated command may name a different file for the master key. */
+    const char *key_path = job->options->master_key;
+    bool needs_key = key_path && !km_file_exists(key_path);
+
+    if (!err && (!is_done || needs_key))
         err = check_contents(job);
+    if (!err && (!is_done || needs_key))
+        err = write_master_key(job);
     if (!err && !is_done)
         err = write_log(job, &dir, log);
     if (!err)

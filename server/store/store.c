@@ -164,7 +164,7 @@ enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t
     return err ? err : join(parts, n, ret, ret_len);
 }
 
-void km_store_begin_history(struct km_store *store, bool is_recovery)
+void km_store_end_history(struct km_store *store, bool is_recovery)
 {
     pthread_rwlock_wrlock(&store->lock);
     km_history_end(store->state, is_recovery);

@@ -155,7 +155,7 @@ enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t
  * index jumps ahead so that no index of the lost history is reused, and all logins end. A restore
  * also forgets the heads of the servers' audit logs. */
 #define KM_INDEX_JUMP (UINT64_C(1) << 32)
-void km_store_begin_history(struct km_store *store, bool is_recovery);
+void km_store_end_history(struct km_store *store, bool is_recovery);
 
 #define KM_BACKUP_KEY_SETS_MAX 64
 

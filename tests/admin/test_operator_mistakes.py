@@ -1,0 +1,84 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Redirections, wrong paths and commands in an unusual order must not lose or disclose keys."""
+
+import json
+import re
+import subprocess
+
+from fixture import BUILD, ClusterTest, keyset, master_key, wait_until
+from fixture.backup import take_backup, verify, wipe
+from fixture.hsm_objects import Hsm, adopt
+
+
+class OperatorMistakes(ClusterTest):
+    def test_a_backup_whose_shares_would_be_lost_is_refused(self):
+        cluster = self.start_cluster()
+        command = f"{BUILD}/keymoot backup --config operator.conf --out lost --quorum 1 --shares 1"
+
+        # With standard output closed, descriptor 1 used to become the connection to the server.
+        for redirection in ">&-", ">/dev/null":
+            process = subprocess.run(
+                f"{command} {redirection}", shell=True, cwd=cluster.directory, capture_output=True
+            )
+            self.assertIn(b"shares would be lost", process.stderr)
+            self.assertFalse((cluster.directory / "lost").exists())
+        self.assertIsNone(json.loads(cluster.run("cluster", "status", "--json"))["last_backup"])
+
+    def test_a_new_cluster_does_not_retire_the_key_sets_of_an_old_backup(self):
+        cluster = self.start_cluster(hsm=True)
+        (server,) = cluster.servers
+        cluster.new_token().generate_ec()
+        backup = take_backup(cluster)
+        keyset.rotate(cluster)
+
+        wipe(server)
+        cluster.run("cluster", "init", config=server.config)
+        cluster.start()
+        keyset.wait_until_moved(cluster, server, 2)
+        take_backup(cluster)
+        cluster.keymoot("hsm", "retire", "--yes")
+
+        process = verify(cluster, backup)
+        self.assertEqual(process.returncode, 0, process.stderr)
+
+    def test_removing_the_only_server_with_an_hsm_shows_what_is_lost(self):
+        cluster = self.start_cluster(2, hsm=True)
+        a, b = cluster.servers
+        preview = ["cluster", "remove", "--id", str(b.id), "--dry-run"]
+        wait_until(lambda: "working HSM: 1\n" in cluster.run(*preview), "a's HSM is counted")
+
+        a.stop()
+        a.config.write_text(re.sub(r"\[hsm\][^\[]*", "", a.config.read_text()))
+        a.start()
+        wait_until(lambda: "KEYS BECOME UNUSABLE" in cluster.run(*preview), "the preview warns")
+
+    def test_a_drill_report_does_not_overwrite_another_file(self):
+        cluster = self.start_cluster()
+        path = master_key.key_file(cluster.servers[0])
+        options = ["--client-config", "client.conf", "--token", "shared", "--pin-file", "pin"]
+
+        process = cluster.keymoot("drill", "kill-leader", *options, "--html", path, "--yes")
+        self.assertEqual(process.returncode, 1)
+        self.assertIn("is not an earlier report", process.stderr)
+
+    def test_a_repeated_restore_writes_the_master_key_to_the_new_path(self):
+        cluster = self.start_cluster()
+        (server,) = cluster.servers
+        path = master_key.key_file(server)
+        original = path.read_bytes()
+        backup = take_backup(cluster, "--master-key", path)
+        wipe(server)
+        path.unlink()
+
+        for target in cluster.directory / "mistyped.key", path:
+            arguments = ["restore", "--from", backup.path, "--master-key", target]
+            cluster.run(*arguments, config=server.config, stdin=backup.shares)
+        self.assertEqual(path.read_bytes(), original)
+
+    def test_a_key_whose_label_resembles_keymoots_own_can_be_adopted(self):
+        cluster = self.start_cluster(hsm=True)
+        user = cluster.new_token()
+        Hsm(cluster.servers[0]).create_secret(bytes(32), ID=b"1", LABEL=b"keymoot tls key")
+
+        adopt(cluster, "--all")
+        self.assertEqual(len(user.find(LABEL=b"keymoot tls key").objects.objects), 1)
