@@ -341,7 +341,7 @@ tests_sim_sim_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=open,--wrap=openat,--wrap=close
 	-Wl,--wrap=fsync,--wrap=fdatasync,--wrap=faccessat,--wrap=renameat,--wrap=flock,--wrap=clock_gettime,--wrap=_exit,--wrap=km_crc32c
 dist_check_SCRIPTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed tests/sim/run
 TESTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed
-dist_check_SCRIPTS += tests/libraft-internals
+dist_check_SCRIPTS += tests/libraft-internals tests/type-names
 TESTS += tests/libraft-internals tests/type-names
 # make check-sim SEED=n replays one seed with its trace; without SEED, SEEDS (500) of them, each a minute of simulated time
 .PHONY: check-sim check-sim-scenarios check-sim-mutants check-sim-nightly

@@ -187,8 +187,8 @@ static void what_surprises_is_refused(void **state)
     (void)state;
     expect("cluster = $ENV::HOME\n", ":1: [default] cluster: found a variable, expected a literal "
                                      "value (write \\$ for a dollar sign)");
-    expect("cluster = a\\\n ${cluster}\n", ":1: [default] cluster: found a variable, expected the "
-                                           "value itself ($ as a plain sign is written \\$)");
+    expect("cluster = a\\\n ${cluster}\n", ":1: [default] cluster: found a variable, expected a "
+                                           "literal value (write \\$ for a dollar sign)");
     expect(".include /etc/passwd\n",
            ":1: [default]: found .include /etc/passwd, expected name = value (directives "
            "such as .include are not supported)");
