@@ -53,7 +53,7 @@ struct field {
     uint64_t max;
 };
 
-/* What the range applies to; 0 for an absent field. */
+/* Returns the value that the range applies to, or 0 for an absent field. */
 static uint64_t measure(const ProtobufCMessage *message, const ProtobufCFieldDescriptor *field)
 {
     const void *member = (const char *)message + field->offset;
@@ -462,7 +462,7 @@ CK_RV km_mech_check_use(const struct km_mech *mech, const Kmw__Use *use, struct 
 
 /* --- CPU work --- */
 
-/* How many outputs of the pseudorandom function make up `output_len` bytes. */
+/* Returns how many outputs of the pseudorandom function make up `output_len` bytes. */
 static size_t count_blocks(const struct km_mech *mech, const Kmw__Mechanism *param,
                            size_t output_len)
 {

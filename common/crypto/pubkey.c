@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Public keys from attributes. A point that is not on its curve or an even modulus is found here,
- * before anything uses it. No state; any thread.
+ * Builds public keys from attributes. A point that is not on its curve or an even modulus is
+ * rejected here, before use. No state; any thread.
  */
 #include "common/crypto/pubkey.h"
 
@@ -11,10 +11,8 @@
 #include <openssl/err.h>
 #include <string.h>
 
-#define RSA_BITS_MIN 1024 /* programs bring old certificates' keys to have signatures checked */
-#define EXPONENT_BITS_MAX                                                   \
-    64 /* longer ones make checking a signature a way to burn our processor \
-        */
+#define RSA_BITS_MIN 1024    /* applications verify signatures of old certificates */
+#define EXPONENT_BITS_MAX 64 /* limits the CPU time of a verification */
 #define TAG_OCTETS 0x04
 
 EVP_PKEY *km_pkey_from(OSSL_LIB_CTX *libctx, const char *type, int selection, OSSL_PARAM_BLD *bld)
@@ -33,8 +31,8 @@ EVP_PKEY *km_pkey_from(OSSL_LIB_CTX *libctx, const char *type, int selection, OS
 
 static CK_RV build_rsa(OSSL_LIB_CTX *libctx, const struct km_attr_source *from, EVP_PKEY **ret)
 {
-    const ProtobufCBinaryData *modulus = from->get(from->object, CKA_MODULUS),
-                              *exponent = from->get(from->object, CKA_PUBLIC_EXPONENT);
+    const ProtobufCBinaryData *modulus = from->get(from->object, CKA_MODULUS);
+    const ProtobufCBinaryData *exponent = from->get(from->object, CKA_PUBLIC_EXPONENT);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     BIGNUM *n = NULL;
     BIGNUM *e = NULL;
@@ -75,21 +73,21 @@ out:
 const uint8_t *km_public_value(const struct km_param_set *param_set, const uint8_t *value,
                                size_t len)
 {
-    const uint8_t *bare = NULL;
+    const uint8_t *raw = NULL;
     size_t n = param_set->public_len;
 
     if (len == n)
-        bare = value;
+        raw = value;
     else if (param_set->ckp == 0 && n < 0x80 && len == n + 2 && value[0] == TAG_OCTETS &&
              value[1] == n)
-        bare = value + 2;
+        raw = value + 2;
     else if (param_set->ckp == 0 && n >= 0x80 && len == n + 3 && value[0] == TAG_OCTETS &&
              value[1] == 0x81 && value[2] == n)
-        bare = value + 3;
-    if (bare && param_set->key_type == CKK_EC && bare[0] != POINT_CONVERSION_UNCOMPRESSED)
+        raw = value + 3;
+    if (raw && param_set->key_type == CKK_EC && raw[0] != POINT_CONVERSION_UNCOMPRESSED)
         return NULL;
 
-    return bare;
+    return raw;
 }
 
 static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_param_set *param_set,
@@ -131,7 +129,7 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
     const ProtobufCBinaryData *params;
     const ProtobufCBinaryData *value;
     const struct km_param_set *param_set;
-    const uint8_t *bare;
+    const uint8_t *raw;
     EVP_PKEY *pkey = NULL;
     CK_RV rv;
 
@@ -153,13 +151,13 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
         return rv;
 
     param_set = km_param_set_find(key_type, params->data, params->len);
-    bare = km_public_value(param_set, value->data, value->len);
-    if (!bare)
+    raw = km_public_value(param_set, value->data, value->len);
+    if (!raw)
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (key_type == CKK_EC)
-        pkey = build_ec(libctx, param_set, bare);
+        pkey = build_ec(libctx, param_set, raw);
     else
-        pkey = EVP_PKEY_new_raw_public_key_ex(libctx, param_set->name, NULL, bare,
+        pkey = EVP_PKEY_new_raw_public_key_ex(libctx, param_set->name, NULL, raw,
                                               param_set->public_len);
 
     ERR_clear_error();

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * EdDSA (RFC 8032), ML-DSA (FIPS 204) and SLH-DSA (FIPS 205). With no parameter or an empty one
- * Ed25519 is the pure scheme: Ed25519ctx without a context, which PKCS#11 v3.2 6.3.14 would read an
- * empty one as, is what RFC 8032 8.3 advises against and OpenSSL does not make. OpenSSL has no
- * HashML-DSA and HashSLH-DSA, but signs the message that these make of a hash. No state; any
- * thread.
+ * EdDSA (RFC 8032), ML-DSA (FIPS 204) and SLH-DSA (FIPS 205). No state; any thread.
+ *
+ * An absent or empty parameter selects pure Ed25519. PKCS#11 v3.2 6.3.14 would make an empty one
+ * Ed25519ctx without a context, which RFC 8032 8.3 discourages and OpenSSL does not support.
+ *
+ * OpenSSL does not implement HashML-DSA and HashSLH-DSA, so their message encoding is built here
+ * and signed as it is.
  */
 #include "common/crypto/signature.h"
 
@@ -18,19 +20,19 @@
 #define HAS_VARIANTS (OPENSSL_VERSION_NUMBER >= 0x30200000L) /* of EdDSA */
 #define HAS_PQC (OPENSSL_VERSION_NUMBER >= 0x30500000L)
 #define OID_LEN 11
-#define MARKED_MAX (2 + KM_CONTEXT_MAX + OID_LEN + EVP_MAX_MD_SIZE)
+#define ENCODED_MAX (2 + KM_CONTEXT_MAX + OID_LEN + EVP_MAX_MD_SIZE)
 
-/* What is signed, and OpenSSL's parameters for it. */
-struct setup {
+/* The bytes to sign, and OpenSSL's parameters. */
+struct input {
     const uint8_t *data;
     size_t len;
     OSSL_PARAM params[PARAMS_MAX];
-    int is_deterministic, encoding;
-    uint8_t marked[MARKED_MAX];
+    int is_deterministic;
+    int encoding;
+    uint8_t encoded[ENCODED_MAX];
 };
 
-/* The hashes that have no mechanism but in these signatures: FIPS 204 5.4.1 says how long they are.
- */
+/* SHAKE has no digest mechanism, so it is not in hash.def. The lengths are from FIPS 204 5.4.1. */
 static const struct shake {
     const char *md;
     size_t len;
@@ -69,30 +71,30 @@ CK_RV km_signature_check_param(const struct km_param_set *param_set, const struc
     return CKR_OK;
 }
 
-static bool shake(OSSL_LIB_CTX *libctx, const struct shake *how, const uint8_t *data, size_t len,
+static bool shake(OSSL_LIB_CTX *libctx, const struct shake *xof, const uint8_t *data, size_t len,
                   uint8_t *ret)
 {
-    EVP_MD *md = EVP_MD_fetch(libctx, how->md, NULL);
+    EVP_MD *md = EVP_MD_fetch(libctx, xof->md, NULL);
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     bool is_done = md && ctx && EVP_DigestInit_ex2(ctx, md, NULL) == 1 &&
                    EVP_DigestUpdate(ctx, data, len) == 1 &&
-                   EVP_DigestFinalXOF(ctx, ret, how->len) == 1;
+                   EVP_DigestFinalXOF(ctx, ret, xof->len) == 1;
 
     EVP_MD_CTX_free(ctx);
     EVP_MD_free(md);
     return is_done;
 }
 
-/* FIPS 204 algorithm 4, FIPS 205 algorithm 23: 1, the context with its length, the hash with its
- * OID. */
-static CK_RV mark_hash(OSSL_LIB_CTX *libctx, const struct km_mech *mech,
-                       const Kmw__Mechanism *param, struct setup *s)
+/* Encodes a prehashed message: the byte 1, the context's length, the context, the hash's OID and
+ * the hash (FIPS 204 algorithm 4, FIPS 205 algorithm 23). */
+static CK_RV encode_prehash(OSSL_LIB_CTX *libctx, const struct km_mech *mech,
+                            const Kmw__Mechanism *param, struct input *s)
 {
     static const uint8_t oid[OID_LEN - 1] = {0x06, 0x09, 0x60, 0x86, 0x48,
                                              0x01, 0x65, 0x03, 0x04, 0x02};
     const struct shake *xof = shake_of(mech);
     const struct km_hash *hash = !xof ? hash_of(mech, param) : NULL;
-    uint8_t *at = s->marked;
+    uint8_t *at = s->encoded;
 
     *at++ = 1;
     *at++ = (uint8_t)param->context.len;
@@ -115,8 +117,8 @@ static CK_RV mark_hash(OSSL_LIB_CTX *libctx, const struct km_mech *mech,
         at += hash->len;
     }
 
-    s->data = s->marked;
-    s->len = (size_t)(at - s->marked);
+    s->data = s->encoded;
+    s->len = (size_t)(at - s->encoded);
     return CKR_OK;
 }
 
@@ -133,7 +135,7 @@ static const char *instance_of(const struct km_param_set *param_set, const Kmw__
 #endif
 
 static void set_params(const struct km_param_set *param_set, const struct km_mech *mech,
-                       const Kmw__Mechanism *param, struct setup *s)
+                       const Kmw__Mechanism *param, struct input *s)
 {
     size_t n = 0;
 
@@ -150,7 +152,7 @@ static void set_params(const struct km_param_set *param_set, const struct km_mec
 #endif
 #if HAS_PQC
     s->is_deterministic = param->hedge == CKH_DETERMINISTIC_REQUIRED;
-    s->encoding = mech->scheme == KM_MS_PREHASH ? 0 /* as it is */ : 1 /* FIPS 204 algorithm 2 */;
+    s->encoding = mech->scheme != KM_MS_PREHASH; /* 1: OpenSSL applies FIPS 204 algorithm 2 */
     if (param_set->ckp != 0) {
         s->params[n++] =
             OSSL_PARAM_construct_int(OSSL_SIGNATURE_PARAM_DETERMINISTIC, &s->is_deterministic);
@@ -161,31 +163,31 @@ static void set_params(const struct km_param_set *param_set, const struct km_mec
     s->params[n] = OSSL_PARAM_construct_end();
 }
 
-static CK_RV set_up(OSSL_LIB_CTX *libctx, const struct km_param_set *param_set,
-                    const struct km_mech *mech, const Kmw__Mechanism *param, const uint8_t *data,
-                    size_t len, struct setup *s)
+static CK_RV prepare_input(OSSL_LIB_CTX *libctx, const struct km_param_set *param_set,
+                           const struct km_mech *mech, const Kmw__Mechanism *param,
+                           const uint8_t *data, size_t len, struct input *s)
 {
-    static const uint8_t nothing[1];
+    static const uint8_t empty[1];
     CK_RV rv = km_signature_check_param(param_set, mech, param);
 
     if (rv != CKR_OK)
         return rv;
 
-    s->data = data ? data : nothing;
+    s->data = data ? data : empty;
     s->len = len;
     set_params(param_set, mech, param, s);
-    return mech->scheme == KM_MS_PREHASH ? mark_hash(libctx, mech, param, s) : CKR_OK;
+    return mech->scheme == KM_MS_PREHASH ? encode_prehash(libctx, mech, param, s) : CKR_OK;
 }
 
 CK_RV km_signature_sign(EVP_PKEY *pkey, const struct km_param_set *param_set,
                         const struct km_mech *mech, const Kmw__Mechanism *param,
                         const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len)
 {
-    struct setup s;
+    struct input s;
     EVP_MD_CTX *ctx = NULL;
     uint8_t *out = NULL;
     size_t out_len = param_set->signature_len;
-    CK_RV rv = set_up(NULL, param_set, mech, param, data, len, &s);
+    CK_RV rv = prepare_input(NULL, param_set, mech, param, data, len, &s);
 
     if (rv != CKR_OK)
         return rv;
@@ -218,9 +220,9 @@ CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
                           const Kmw__Mechanism *param, const uint8_t *data, size_t len,
                           const uint8_t *signature, size_t signature_len)
 {
-    struct setup s;
+    struct input s;
     EVP_MD_CTX *ctx = NULL;
-    CK_RV rv = set_up(libctx, param_set, mech, param, data, len, &s);
+    CK_RV rv = prepare_input(libctx, param_set, mech, param, data, len, &s);
 
     if (rv != CKR_OK)
         return rv;

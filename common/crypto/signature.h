@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Signatures by keys that take the whole message (KM_MS_MESSAGE) or a marked hash of it
- * (KM_MS_PREHASH): made by the server, checked by the module. What the variants of one scheme are
- * called in a mechanism's parameter and to OpenSSL is known here only. No state; any thread.
+ * EdDSA, ML-DSA and SLH-DSA signatures, over the whole message (KM_MS_MESSAGE) or its hash
+ * (KM_MS_PREHASH). The server signs; the module and the server verify. No state; any thread.
  */
 #ifndef KM_COMMON_CRYPTO_SIGNATURE_H
 #define KM_COMMON_CRYPTO_SIGNATURE_H
@@ -12,18 +11,20 @@
 
 #define KM_CONTEXT_MAX 255 /* bytes (RFC 8032, FIPS 204, FIPS 205) */
 
-/* Whether keys of `domain` sign with such a parameter here. CKR_OK or CKR_MECHANISM_PARAM_INVALID;
- * variants that this OpenSSL does not know are the latter. */
+/* Checks that this version of OpenSSL supports the variant that `param` selects for keys of
+ * `param_set`. Errors: CKR_MECHANISM_PARAM_INVALID. */
 CK_RV km_signature_check_param(const struct km_param_set *param_set, const struct km_mech *mech,
                                const Kmw__Mechanism *param);
-/* A malloc'ed signature over `data`: the hash of the message where `mech` has a digest or the
- * parameter names one, else the message. Errors: km_signature_check_param's, CKR_DATA_LEN_RANGE,
+
+/* Signs `data`, which is the hash of the message if `mech` or `param` names a digest, and otherwise
+ * the message. The caller frees `*ret`. Errors: CKR_MECHANISM_PARAM_INVALID, CKR_DATA_LEN_RANGE,
  * CKR_HOST_MEMORY, CKR_FUNCTION_FAILED. */
 CK_RV km_signature_sign(EVP_PKEY *pkey, const struct km_param_set *param_set,
                         const struct km_mech *mech, const Kmw__Mechanism *param,
                         const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len);
-/* CKR_OK, CKR_SIGNATURE_INVALID, CKR_SIGNATURE_LEN_RANGE or km_signature_sign's. `libctx` NULL: the
- * default. */
+
+/* Verifies a signature over `data`. `libctx` may be NULL for the default. Errors:
+ * CKR_SIGNATURE_INVALID, CKR_SIGNATURE_LEN_RANGE, and those of km_signature_sign. */
 CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
                           const struct km_param_set *param_set, const struct km_mech *mech,
                           const Kmw__Mechanism *param, const uint8_t *data, size_t len,

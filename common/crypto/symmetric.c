@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The schemes in a table, the algorithms fetched once, and what the schemes share. No state; any
- * thread.
+ * Fetches the symmetric ciphers and dispatches a job to its scheme. No state; any thread.
  */
 #include "common/crypto/symmetric.h"
 

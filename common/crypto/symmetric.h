@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encryption with secret keys: AES and ChaCha20 in every scheme of the mechanism table. The back
- * end uses it with the keys that it unseals, the module with session keys that its program may read
- * anyway.
+ * AES and ChaCha20 in every scheme of the mechanism table. The built-in back end uses them with
+ * unsealed keys, and the module with session keys that the application may read anyway.
  */
 #ifndef KM_COMMON_CRYPTO_SYMMETRIC_H
 #define KM_COMMON_CRYPTO_SYMMETRIC_H
@@ -19,8 +18,8 @@
 #define KM_BLOCK 16
 #define KM_GCM_IV_MAX 128               /* bytes; OpenSSL's limit */
 #define KM_AES_SIZES 3                  /* 128, 192, 256 bits */
-#define KM_SYMMETRIC_LEN_MAX (1u << 30) /* bytes of one call */
-#define KM_SYMMETRIC_GROWTH 32          /* bytes that a result may be longer than its input */
+#define KM_SYMMETRIC_LEN_MAX (1u << 30) /* bytes per call */
+#define KM_SYMMETRIC_GROWTH 32          /* bytes by which an output may exceed its input */
 
 enum km_aes_mode {
     KM_AES_ECB,
@@ -30,7 +29,7 @@ enum km_aes_mode {
     KM_AES_OFB,
     KM_AES_CFB8,
     KM_AES_CFB128,
-    KM_AES_XTS, /* none with 192 bits */
+    KM_AES_XTS, /* not defined for 192-bit keys */
     KM_AES_GCM,
     KM_AES_CCM,
     KM_AES_KW,
@@ -38,18 +37,22 @@ enum km_aes_mode {
     KM_AES_MODES
 };
 
-/* Algorithms, fetched once. Constant after open; any thread. */
+/* OpenSSL's ciphers, fetched once. Constant after opening; any thread. */
 struct km_symmetric {
     EVP_CIPHER *aes[KM_AES_MODES][KM_AES_SIZES];
-    EVP_CIPHER *chacha20, *chacha20_poly1305;
+    EVP_CIPHER *chacha20;
+    EVP_CIPHER *chacha20_poly1305;
 };
 
-/* `libctx` NULL: the default one. False: something is missing; close what is there. */
+/* Fetches the ciphers into `ret`, which must be zeroed. `libctx` may be NULL for the default.
+ * Returns false if one is missing; the caller must still close `ret`. */
 bool km_symmetric_open(OSSL_LIB_CTX *libctx, struct km_symmetric *ret);
+
+/* Releases the ciphers. */
 void km_symmetric_close(struct km_symmetric *algorithms);
 
-/* One encryption or decryption. The caller fills everything down to `out`, and wipes what a failure
- * left there. */
+/* One encryption or decryption. The caller sets the fields up to and including `out`, and wipes
+ * `out` after a failure. */
 struct km_symmetric_job {
     const struct km_symmetric *algorithms;
     const struct km_mech *mech;
@@ -59,36 +62,46 @@ struct km_symmetric_job {
     const uint8_t *in;
     size_t len;
     bool is_encrypt;
-    bool is_part; /* of a padded message, and not its last one */
-    uint8_t *out; /* room for `len` + KM_SYMMETRIC_GROWTH bytes; schemes that neither pad nor wrap
-                     need their result only. `in` or apart */
+    bool is_part; /* not the last part of a message, so padding does not apply */
+
+    /* `len` + KM_SYMMETRIC_GROWTH bytes; schemes that neither pad nor wrap need only the length of
+     * their result. It must be equal to `in` or not overlap it. */
+    uint8_t *out;
     size_t out_len;
     EVP_CIPHER_CTX *ctx; /* private */
 };
 
-/* Does it. Errors: the CKR_ of C_Encrypt and C_Decrypt; CKR_MECHANISM_INVALID for a scheme that is
- * none of these. */
+/* Runs the job and sets `out_len`. Errors: those of C_Encrypt and C_Decrypt; CKR_MECHANISM_INVALID
+ * if the mechanism is not a symmetric cipher. */
 CK_RV km_symmetric_run(struct km_symmetric_job *job);
 
-/* GCM's tags (SP 800-38D 5.2.1.2). Those of 32 and 64 bits are for programs that know what they do;
- * keys are not wrapped with them (server/policy/separation.c). */
+/* True for the tag lengths that GCM defines (SP 800-38D 5.2.1.2). The server's policy does not
+ * allow the weak 32-bit and 64-bit tags for key wrapping. */
 bool km_symmetric_is_gcm_tag(uint64_t bits);
 
-/* --- between the files of this folder --- */
+/* --- private to the symmetric_*.c files --- */
 
-/* The work of one scheme. */
+/* Implements one scheme. */
 typedef CK_RV km_symmetric_fn(struct km_symmetric_job *job);
-km_symmetric_fn km_symmetric_ecb, km_symmetric_cbc, km_symmetric_cts, km_symmetric_feedback,
-    km_symmetric_xts;
-km_symmetric_fn km_symmetric_ctr, km_symmetric_chacha20;
-km_symmetric_fn km_symmetric_gcm, km_symmetric_ccm, km_symmetric_chacha20_poly1305;
+km_symmetric_fn km_symmetric_ecb;
+km_symmetric_fn km_symmetric_cbc;
+km_symmetric_fn km_symmetric_cts;
+km_symmetric_fn km_symmetric_feedback;
+km_symmetric_fn km_symmetric_xts;
+km_symmetric_fn km_symmetric_ctr;
+km_symmetric_fn km_symmetric_chacha20;
+km_symmetric_fn km_symmetric_gcm;
+km_symmetric_fn km_symmetric_ccm;
+km_symmetric_fn km_symmetric_chacha20_poly1305;
 km_symmetric_fn km_symmetric_wrap;
 
-/* CKR_DATA_LEN_RANGE or CKR_ENCRYPTED_DATA_LEN_RANGE. */
+/* Returns CKR_DATA_LEN_RANGE when encrypting and CKR_ENCRYPTED_DATA_LEN_RANGE when decrypting. */
 CK_RV km_symmetric_bad_length(const struct km_symmetric_job *job);
-/* The cipher of `mode` for the key's length; NULL: there is none. */
+
+/* Returns the cipher of `mode` for the job's key length, or NULL if there is none. */
 const EVP_CIPHER *km_symmetric_aes(const struct km_symmetric_job *job, enum km_aes_mode mode);
-/* `len` bytes of text through the context, behind the output so far. */
+
+/* Processes `len` bytes and appends the result to the output. Returns false if OpenSSL fails. */
 bool km_symmetric_update(struct km_symmetric_job *job, const uint8_t *in, size_t len);
 
 #endif

@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Authenticated encryption: GCM, CCM, ChaCha20-Poly1305. The tag follows the text, as PKCS#11 has
- * it. A text whose tag was wrong is the caller's to discard.
+ * Authenticated encryption: GCM, CCM and ChaCha20-Poly1305. The tag follows the ciphertext, as
+ * PKCS#11 specifies. If the tag is wrong, the caller must discard the output. No state; any thread.
  */
 #include "common/crypto/symmetric.h"
 
-#define USUAL_IV 12 /* OpenSSL's default for GCM, and ChaCha20-Poly1305's only one */
-#define TAG 16
+#define DEFAULT_IV_LEN 12 /* bytes; the default for GCM, and fixed for ChaCha20-Poly1305 */
+#define POLY1305_TAG_LEN 16
 
 struct aead {
     const EVP_CIPHER *cipher;
     size_t tag_len;
-    bool is_ccm; /* wants the text's length before the associated data */
+    bool is_ccm; /* CCM needs the message length before the associated data */
 };
 
 static bool begin(struct km_symmetric_job *job, const struct aead *a, size_t text_len)
@@ -22,7 +22,7 @@ static bool begin(struct km_symmetric_job *job, const struct aead *a, size_t tex
     const EVP_CIPHER *cipher = a->cipher;
     int n = 0;
 
-    if (a->is_ccm || iv->len != USUAL_IV) { /* lengths before key and IV */
+    if (a->is_ccm || iv->len != DEFAULT_IV_LEN) { /* lengths must be set before key and IV */
         if (EVP_CipherInit_ex2(job->ctx, cipher, NULL, NULL, job->is_encrypt, NULL) != 1 ||
             EVP_CIPHER_CTX_ctrl(job->ctx, EVP_CTRL_AEAD_SET_IVLEN, (int)iv->len, NULL) != 1)
             return false;
@@ -43,16 +43,16 @@ static bool begin(struct km_symmetric_job *job, const struct aead *a, size_t tex
     return aad->len == 0 || EVP_CipherUpdate(job->ctx, NULL, &n, aad->data, (int)aad->len) == 1;
 }
 
-/* CCM checks its tag with the text, the others at the end. OpenSSL wants to be asked for an empty
- * CCM text too. */
+/* CCM verifies the tag in the update call, which it needs even for an empty message. The other
+ * modes verify it in the final call. */
 static bool finish(struct km_symmetric_job *job, const struct aead *a, size_t text_len)
 {
-    static const uint8_t nothing[1];
-    const uint8_t *in = text_len > 0 ? job->in : nothing;
+    static const uint8_t empty[1];
+    const uint8_t *in = text_len > 0 ? job->in : empty;
     int n = 0;
     int last = 0;
 
-    job->out_len = text_len; /* also of a failure: what must be wiped */
+    job->out_len = text_len; /* after a failure, this much must be wiped */
     if ((text_len > 0 || a->is_ccm) &&
         EVP_CipherUpdate(job->ctx, job->out, &n, in, (int)text_len) != 1)
         return false;
@@ -95,8 +95,7 @@ CK_RV km_symmetric_gcm(struct km_symmetric_job *job)
     return run(job, &a);
 }
 
-/* The text's length that was announced is part of what CCM authenticates; here it must be the one
- * that came. */
+/* CCM authenticates the message length, so the parameter's data_len must match the input. */
 CK_RV km_symmetric_ccm(struct km_symmetric_job *job)
 {
     struct aead a = {.cipher = km_symmetric_aes(job, KM_AES_CCM),
@@ -113,7 +112,7 @@ CK_RV km_symmetric_ccm(struct km_symmetric_job *job)
 
 CK_RV km_symmetric_chacha20_poly1305(struct km_symmetric_job *job)
 {
-    struct aead a = {.cipher = job->algorithms->chacha20_poly1305, .tag_len = TAG};
+    struct aead a = {.cipher = job->algorithms->chacha20_poly1305, .tag_len = POLY1305_TAG_LEN};
 
     if (job->key_len != 32)
         return CKR_KEY_SIZE_RANGE;

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * AES in its block and feedback modes: ECB, CBC with and without padding, CTS, OFB, CFB, XTS. A
- * message comes whole, or in parts that the client chains by their IV.
+ * AES in its block and feedback modes: ECB, CBC with and without padding, CTS, OFB, CFB and XTS. A
+ * client may split a message into parts, which it chains through the IV. No state; any thread.
  */
 #include "common/crypto/symmetric.h"
 
 #define XTS_LEN_MAX (KM_BLOCK << 20) /* SP 800-38E 4: bytes of a data unit */
 
-/* Everything through the mode's cipher; `iv` is NULL or a block. */
+/* Processes the whole input. `iv` is NULL or one block. */
 static CK_RV run(struct km_symmetric_job *job, enum km_aes_mode mode, const uint8_t *iv,
                  bool is_padded)
 {
@@ -46,8 +46,8 @@ CK_RV km_symmetric_cbc(struct km_symmetric_job *job)
     return run(job, KM_AES_CBC, job->m->iv.data, is_padded);
 }
 
-/* SP 800-38A, addendum: CS1, where the short block is the last but one. The standard does not say
- * which variant it means; this is NSS's and OpenSSL's. */
+/* Variant CS1 of the addendum to SP 800-38A, in which the partial block is second to last. PKCS#11
+ * does not specify the variant; NSS and OpenSSL use this one. */
 CK_RV km_symmetric_cts(struct km_symmetric_job *job)
 {
     if (job->len < KM_BLOCK)
@@ -57,9 +57,12 @@ CK_RV km_symmetric_cts(struct km_symmetric_job *job)
 
 CK_RV km_symmetric_feedback(struct km_symmetric_job *job)
 {
-    enum km_aes_mode mode = job->mech->scheme == KM_MS_OFB    ? KM_AES_OFB
-                            : job->mech->scheme == KM_MS_CFB8 ? KM_AES_CFB8
-                                                              : KM_AES_CFB128;
+    enum km_aes_mode mode = KM_AES_CFB128;
+
+    if (job->mech->scheme == KM_MS_OFB)
+        mode = KM_AES_OFB;
+    else if (job->mech->scheme == KM_MS_CFB8)
+        mode = KM_AES_CFB8;
 
     return run(job, mode, job->m->iv.data, false);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key streams that are counted: AES-CTR and ChaCha20. Invariant: no part of a key stream is given
- * twice in one message; where the counter would pass its end the message is refused, unless the
- * standard says that it wraps.
+ * The counter modes AES-CTR and ChaCha20. The key stream never repeats within a message: the AES
+ * counter may wrap around but not reach its start again, and the ChaCha20 counter may not overflow.
+ * Longer messages are rejected. No state; any thread.
  */
 #include "common/crypto/symmetric.h"
 
@@ -10,18 +10,18 @@
 
 #define CHACHA_BLOCK 64
 
-/* Blocks until the counter's low `bits` are all zero again, at most `most`. */
-static size_t blocks_to_wrap(const uint8_t counter[KM_BLOCK], unsigned bits, size_t most)
+/* Returns the number of blocks until the counter's low `bits` wrap to zero, but at most `limit`. */
+static size_t blocks_to_wrap(const uint8_t counter[KM_BLOCK], unsigned bits, size_t limit)
 {
     uint64_t low = 0;
     uint64_t range;
 
     if (bits >= 64) {
-        /* Wraps within reach only if all bits above the low 32 are set. */
+        /* The counter can wrap within one message only if all its bits above the low 32 are set. */
         for (unsigned i = 0; i < bits - 32; i++) {
             unsigned bit = 32 + i;
             if ((counter[KM_BLOCK - 1 - bit / 8] >> bit % 8 & 1) == 0)
-                return most;
+                return limit;
         }
 
         bits = 32;
@@ -31,7 +31,7 @@ static size_t blocks_to_wrap(const uint8_t counter[KM_BLOCK], unsigned bits, siz
         low = low << 8 | counter[KM_BLOCK - 8 + i];
     range = UINT64_C(1) << bits;
     low &= range - 1;
-    return range - low < most ? (size_t)(range - low) : most;
+    return range - low < limit ? (size_t)(range - low) : limit;
 }
 
 static void zero_counter(uint8_t counter[KM_BLOCK], unsigned bits)
@@ -40,8 +40,8 @@ static void zero_counter(uint8_t counter[KM_BLOCK], unsigned bits)
         counter[KM_BLOCK - 1 - bit / 8] &= (uint8_t)~(1u << bit % 8);
 }
 
-/* PKCS#11's counter is the block's last bits only and wraps within them; OpenSSL's is the whole
- * block. */
+/* In PKCS#11 only the low bits of the block are the counter. OpenSSL increments the whole block, so
+ * the cipher is restarted where the counter wraps. */
 CK_RV km_symmetric_ctr(struct km_symmetric_job *job)
 {
     const EVP_CIPHER *cipher = km_symmetric_aes(job, KM_AES_CTR);
@@ -57,8 +57,8 @@ CK_RV km_symmetric_ctr(struct km_symmetric_job *job)
 
     memcpy(counter, job->m->iv.data, KM_BLOCK);
     while (done < job->len) {
-        size_t left = job->len - done,
-               n = blocks_to_wrap(counter, bits, (left + KM_BLOCK - 1) / KM_BLOCK) * KM_BLOCK;
+        size_t left = job->len - done;
+        size_t n = blocks_to_wrap(counter, bits, (left + KM_BLOCK - 1) / KM_BLOCK) * KM_BLOCK;
         if (n > left)
             n = left;
         if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, counter, 1, NULL) != 1 ||
@@ -81,7 +81,7 @@ static uint64_t little_endian(const uint8_t *p, unsigned len)
     return n;
 }
 
-/* The counter is the IV's first 32 (RFC 8439) or 64 bits (as ChaCha20 was published). */
+/* The counter is the first 32 bits of the IV (RFC 8439) or the first 64 (the original ChaCha20). */
 CK_RV km_symmetric_chacha20(struct km_symmetric_job *job)
 {
     const ProtobufCBinaryData *iv = &job->m->iv;

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * AES key wrap (SP 800-38F) over any bytes, in three forms: whole semiblocks (RFC 3394), zero
- * padding with the length (KWP, RFC 5649), and PKCS#7 padding to a semiblock. For C_Encrypt and
- * C_Decrypt, and for keys that are wrapped.
+ * AES key wrap (SP 800-38F) in three forms: unpadded (KW, RFC 3394), padded with zeros (KWP, RFC
+ * 5649), and padded as in PKCS#7. Used for C_Encrypt and C_Decrypt as well as for wrapping keys. No
+ * state; any thread.
  */
-#include "common/util/secret.h"
 #include "common/crypto/symmetric.h"
+
+#include "common/util/secret.h"
 
 #include <stddef.h>
 #include <stdlib.h>
@@ -13,8 +14,8 @@
 
 #define SEMIBLOCK 8
 
-/* The padding's length if it is right, else 0; in the same time for any content. `end` has a
- * semiblock before it. */
+/* Returns the length of the PKCS#7 padding before `end`, or 0 if it is invalid. The time does not
+ * depend on the content. At least one semiblock must precede `end`. */
 static size_t padding_before(const uint8_t *end)
 {
     size_t pad = end[-1];
@@ -25,7 +26,7 @@ static size_t padding_before(const uint8_t *end)
     return bad ? 0 : pad;
 }
 
-/* OpenSSL's one call; what it makes is at most 15 bytes longer than what it gets. */
+/* OpenSSL wraps in a single call. The output is at most 15 bytes longer than the input. */
 static CK_RV run(struct km_symmetric_job *job, enum km_aes_mode mode, const uint8_t *in, size_t len)
 {
     const EVP_CIPHER *cipher = km_symmetric_aes(job, mode);
@@ -61,16 +62,26 @@ static CK_RV wrap_pkcs7(struct km_symmetric_job *job)
     return rv;
 }
 
+static size_t input_len_min(const struct km_symmetric_job *job)
+{
+    switch (job->mech->scheme) {
+    case KM_MS_KWP:
+        return job->is_encrypt ? 1 : 2 * SEMIBLOCK;
+    case KM_MS_KW:
+        return job->is_encrypt ? 2 * SEMIBLOCK : 3 * SEMIBLOCK;
+    default:
+        return job->is_encrypt ? SEMIBLOCK : 3 * SEMIBLOCK;
+    }
+}
+
 CK_RV km_symmetric_wrap(struct km_symmetric_job *job)
 {
     enum km_mech_scheme scheme = job->mech->scheme;
-    size_t least = scheme == KM_MS_KWP ? 1 : scheme == KM_MS_KW ? 2 * SEMIBLOCK : SEMIBLOCK;
     size_t pad;
     CK_RV rv;
 
-    if (!job->is_encrypt)
-        least = scheme == KM_MS_KWP ? 2 * SEMIBLOCK : 3 * SEMIBLOCK;
-    if (job->len < least || ((!job->is_encrypt || scheme == KM_MS_KW) && job->len % SEMIBLOCK != 0))
+    if (job->len < input_len_min(job) ||
+        ((!job->is_encrypt || scheme == KM_MS_KW) && job->len % SEMIBLOCK != 0))
         return km_symmetric_bad_length(job);
     if (job->is_encrypt && scheme == KM_MS_KW_PKCS7)
         return wrap_pkcs7(job);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The attribute table, and the way between a program's CK_ATTRIBUTE array and wire attributes.
- * Values from a program are checked here by kind and nowhere else on the module's side; the server
- * checks again, since it does not trust modules. No state; any thread.
+ * The attribute table, and conversion between an application's CK_ATTRIBUTE arrays and wire
+ * attributes. This is the only place where the module checks the form of a value. The server checks
+ * it again, because it does not trust the module. No state; any thread.
  */
 #include "common/pkcs11/attr.h"
 
@@ -11,7 +11,7 @@
 #include <time.h>
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
-#define NESTING_MAX 2 /* a template in a template; no deeper */
+#define NESTING_MAX 2 /* a nested template cannot contain another */
 
 static const struct km_attr_row table[] = {
 #define KM_ATTR(type, kind, classes, key_type, flags, init) \
@@ -140,7 +140,7 @@ CK_KEY_TYPE km_attr_subtype(Kmw__Attr *const *attrs, size_t n)
     return km_attr_ulong(attrs, n, is_cert ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, KM_KEY_TYPE_ANY);
 }
 
-static int number(const uint8_t *digits, int n)
+static int parse_digits(const uint8_t *digits, int n)
 {
     int v = 0;
 
@@ -153,13 +153,13 @@ static int number(const uint8_t *digits, int n)
     return v;
 }
 
-/* CK_DATE: YYYYMMDD. */
-static bool is_day(const uint8_t *date)
+/* A CK_DATE is YYYYMMDD. */
+static bool is_valid_date(const uint8_t *date)
 {
     static const int days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
-    int year = number(date, 4);
-    int month = number(date + 4, 2);
-    int day = number(date + 6, 2);
+    int year = parse_digits(date, 4);
+    int month = parse_digits(date + 4, 2);
+    int day = parse_digits(date + 6, 2);
     bool is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
 
     return year >= 0 && month >= 1 && month <= 12 && day >= 1 &&
@@ -167,10 +167,10 @@ static bool is_day(const uint8_t *date)
 }
 
 bool km_attr_is_within_dates(const ProtobufCBinaryData *start, const ProtobufCBinaryData *end,
-                             uint64_t now_ms, bool does_end_count)
+                             uint64_t now_ms, bool checks_end)
 {
     bool has_start = start && start->len == sizeof(CK_DATE);
-    bool has_end = does_end_count && end && end->len == sizeof(CK_DATE);
+    bool has_end = checks_end && end && end->len == sizeof(CK_DATE);
     time_t now = (time_t)(now_ms / 1000);
     char today[32];
     struct tm tm;
@@ -195,7 +195,7 @@ bool km_attr_is_valid(CK_ATTRIBUTE_TYPE type, const uint8_t *value, size_t len)
     case KM_ATTR_ULONG:
         return len == 8;
     case KM_ATTR_DATE:
-        return len == 0 || (len == sizeof(CK_DATE) && is_day(value));
+        return len == 0 || (len == sizeof(CK_DATE) && is_valid_date(value));
     case KM_ATTR_MECHANISMS:
         return len % 8 == 0;
     case KM_ATTR_TEMPLATE:
@@ -206,11 +206,11 @@ bool km_attr_is_valid(CK_ATTRIBUTE_TYPE type, const uint8_t *value, size_t len)
     return false;
 }
 
-/* --- from a program's memory --- */
+/* --- from the application --- */
 
 static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Template **ret);
 
-/* Programs pass arrays in any alignment. */
+/* The application's array may be unaligned. */
 static CK_ATTRIBUTE entry_at(const void *attrs, CK_ULONG i)
 {
     CK_ATTRIBUTE entry;
@@ -224,11 +224,11 @@ static int compare_types(const void *a, const void *b)
     uint64_t x = (*(Kmw__Attr *const *)a)->type;
     uint64_t y = (*(Kmw__Attr *const *)b)->type;
 
-    return x < y ? -1 : x > y;
+    return (x > y) - (x < y);
 }
 
-/* Gives `value` room for `len` bytes. */
-static uint8_t *make_room(ProtobufCBinaryData *value, size_t len)
+/* Allocates `len` bytes for `value`. Returns NULL if out of memory. */
+static uint8_t *allocate_value(ProtobufCBinaryData *value, size_t len)
 {
     value->data = malloc(len > 0 ? len : 1);
     value->len = value->data ? len : 0;
@@ -239,7 +239,7 @@ static CK_RV bool_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
 {
     if (in->ulValueLen != sizeof(CK_BBOOL) || *(const CK_BBOOL *)in->pValue > 1)
         return CKR_ATTRIBUTE_VALUE_INVALID;
-    if (!make_room(value, 1))
+    if (!allocate_value(value, 1))
         return CKR_HOST_MEMORY;
 
     value->data[0] = *(const CK_BBOOL *)in->pValue;
@@ -252,13 +252,13 @@ static CK_RV ulongs_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
 
     if (in->ulValueLen % sizeof(CK_ULONG) != 0)
         return CKR_ATTRIBUTE_VALUE_INVALID;
-    if (!make_room(value, 8 * n))
+    if (!allocate_value(value, 8 * n))
         return CKR_HOST_MEMORY;
 
     for (size_t i = 0; i < n; i++) {
         CK_ULONG v;
-        memcpy(&v, (const uint8_t *)in->pValue + i * sizeof(v),
-               sizeof(v)); /* programs pass unaligned arrays */
+        /* The array may be unaligned. */
+        memcpy(&v, (const uint8_t *)in->pValue + i * sizeof(v), sizeof(v));
         km_attr_put_u64(value->data + 8 * i, v);
     }
 
@@ -276,9 +276,10 @@ static CK_RV nested_from_ck(const CK_ATTRIBUTE *in, int depth, ProtobufCBinaryDa
     if (rv != CKR_OK)
         return rv;
 
-    if (t->n_attrs > 1) /* the same attributes are the same value, in whatever order they came */
+    /* Sorting gives equal templates equal encodings. */
+    if (t->n_attrs > 1)
         qsort(t->attrs, t->n_attrs, sizeof(t->attrs[0]), compare_types);
-    if (!make_room(value, kmw__template__get_packed_size(t)))
+    if (!allocate_value(value, kmw__template__get_packed_size(t)))
         rv = CKR_HOST_MEMORY;
     else
         kmw__template__pack(t, value->data);
@@ -289,7 +290,7 @@ static CK_RV nested_from_ck(const CK_ATTRIBUTE *in, int depth, ProtobufCBinaryDa
 
 static CK_RV bytes_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
 {
-    if (!make_room(value, in->ulValueLen))
+    if (!allocate_value(value, in->ulValueLen))
         return CKR_HOST_MEMORY;
     if (in->ulValueLen > 0)
         memcpy(value->data, in->pValue, in->ulValueLen);
@@ -375,7 +376,7 @@ CK_RV km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template *
     return template_from_ck(attrs, n, 1, ret);
 }
 
-/* --- into a program's memory --- */
+/* --- to the application --- */
 
 /* Sets out->ulValueLen for a value of `len` bytes (PKCS#11 v3.2 5.7.5). After CKR_OK the caller
  * writes the value, unless out->pValue is NULL: then only the size was requested. */
@@ -407,14 +408,14 @@ static CK_RV ulongs_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
     return CKR_OK;
 }
 
-/* The program's elements may carry buffers of their own; NULL in one asks for its size (PKCS#11
- * v3.2 5.7.5). All are read before the first is written: a buffer may lie in the array. */
+/* Each element has its own buffer, or NULL to query its size (PKCS#11 v3.2 5.7.5). All elements are
+ * copied before any is written, because a buffer may overlap the array. */
 static CK_RV nested_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
 {
     Kmw__Template *t = kmw__template__unpack(NULL, value->len, value->data);
     CK_ATTRIBUTE elements[KM_ATTRS_MAX];
     CK_RV rv;
-    CK_RV one;
+    CK_RV element_rv;
 
     if (!t || t->n_attrs > KM_ATTRS_MAX) {
         rv = CKR_ATTRIBUTE_VALUE_INVALID;
@@ -428,9 +429,9 @@ static CK_RV nested_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
     memcpy(elements, out->pValue, t->n_attrs * sizeof(CK_ATTRIBUTE));
     for (size_t i = 0; i < t->n_attrs; i++) {
         elements[i].type = t->attrs[i]->type;
-        one = km_attr_to_ck(t->attrs[i], &elements[i]);
-        if (one != CKR_OK)
-            rv = one;
+        element_rv = km_attr_to_ck(t->attrs[i], &elements[i]);
+        if (element_rv != CKR_OK)
+            rv = element_rv;
     }
 
     memcpy(out->pValue, elements, t->n_attrs * sizeof(CK_ATTRIBUTE));

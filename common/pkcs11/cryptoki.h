@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Cryptoki: types and functions of PKCS #11 up to v3.2, written from the OASIS standard. Both sides
- * include it, so that a mechanism or an attribute has one name in the whole tree. The order of the
- * function lists is kept once, in cryptoki_funcs.def; constants are in cryptoki_const.h and
- * cryptoki_mech.h, parameters of mechanisms in cryptoki_params.h.
+ * The types and functions of PKCS #11 up to v3.2, written from the OASIS standard. The order of the
+ * function lists is in cryptoki_funcs.def, the constants are in cryptoki_const.h and
+ * cryptoki_mech.h, and the mechanism parameters are in cryptoki_params.h.
  *
- * Beside p11-kit's header (and others of its family, which guard with PKCS11_H): included after it,
- * this one leaves out the types that it has; included before, it makes that one a no-op.
+ * This header can be combined with p11-kit's, or any other that is guarded by PKCS11_H. If it is
+ * included second, it omits the types that the other defines. If it is included first, the other
+ * has no effect.
  */
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_H
 #define KM_COMMON_PKCS11_CRYPTOKI_H
 
 #ifdef PKCS11_H
-#define KM_BESIDE_P11_KIT 1 /* 0.24 and older: 2.40; 0.25: 3.0 */
+#define KM_BESIDE_P11_KIT 1 /* p11-kit 0.24 and older have v2.40; 0.25 has v3.0 */
 #if CRYPTOKI_VERSION_MAJOR >= 3
 #define KM_BESIDE_P11_KIT_3_0 1
 #endif
@@ -226,7 +226,7 @@ typedef CK_INTERFACE *CK_INTERFACE_PTR;
 typedef CK_INTERFACE **CK_INTERFACE_PTR_PTR;
 #endif
 
-/* What a call that went on asynchronously has brought. */
+/* The result of an asynchronous call. */
 typedef struct CK_ASYNC_DATA {
     CK_ULONG ulVersion;
     CK_BYTE_PTR pValue;

@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Cryptoki: the constants of PKCS #11 up to v3.2 but its mechanisms (cryptoki_mech.h).
+ * The constants of PKCS #11 up to v3.2, except the mechanism types (cryptoki_mech.h).
  */
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_CONST_H
 #define KM_COMMON_PKCS11_CRYPTOKI_CONST_H
 
-/* Another header's definition of a name may be spelt otherwise; its value is the same
- * (tests/unit/cryptoki-headers). */
+/* Another header may spell a definition differently. tests/unit/cryptoki-headers checks that the
+ * values are equal. */
 #pragma GCC system_header
 
-/* Flags of C_Initialize, of an interface, of C_WaitForSlotEvent, of a slot */
+/* Flags of C_Initialize, interfaces, C_WaitForSlotEvent and slots */
 #define CKF_LIBRARY_CANT_CREATE_OS_THREADS 0x001UL
 #define CKF_OS_LOCKING_OK 0x002UL
 #define CKF_INTERFACE_FORK_SAFE 0x001UL
@@ -18,7 +18,7 @@
 #define CKF_REMOVABLE_DEVICE 0x002UL
 #define CKF_HW_SLOT 0x004UL
 
-/* Flags of a session; of a message's last part */
+/* Flags of a session, and of the last part of a message */
 #define CKF_RW_SESSION 0x002UL
 #define CKF_SERIAL_SESSION 0x004UL
 #define CKF_ASYNC_SESSION 0x008UL
@@ -47,7 +47,7 @@
 #define CKF_SEED_RANDOM_REQUIRED 0x02000000UL
 #define CKF_ASYNC_SESSION_SUPPORTED 0x04000000UL
 
-/* Flags of HKDF's salt, of one-time passwords */
+/* Flags of the HKDF salt and of one-time passwords */
 #define CKF_HKDF_SALT_NULL 0x001UL
 #define CKF_HKDF_SALT_DATA 0x002UL
 #define CKF_HKDF_SALT_KEY 0x004UL
@@ -96,7 +96,7 @@
 #define CKU_USER 0x001UL
 #define CKU_CONTEXT_SPECIFIC 0x002UL
 
-/* Session states, and what C_GetSessionValidationFlags is asked */
+/* Session states, and the flag types of C_GetSessionValidationFlags */
 #define CKS_RO_PUBLIC_SESSION 0x000UL
 #define CKS_LAST_VALIDATION_OK 0x001UL
 #define CKS_RO_USER_FUNCTIONS 0x001UL
@@ -221,7 +221,7 @@
 #define CK_CERTIFICATE_CATEGORY_OTHER_ENTITY 0x003UL
 #define CK_SECURITY_DOMAIN_THIRD_PARTY 0x003UL
 
-/* Attributes. What kind of value each has and who may read and set it: attr.def */
+/* Attributes. attr.def has their value types and access rules */
 #define CKF_ARRAY_ATTRIBUTE 0x40000000UL
 #define CKA_CLASS 0x000UL
 #define CKA_TOKEN 0x001UL
@@ -466,7 +466,7 @@
 #define CKG_MGF1_SHA3_384 0x008UL
 #define CKG_MGF1_SHA3_512 0x009UL
 
-/* Generators of IVs */
+/* IV generators */
 #define CKG_NO_GENERATE 0x000UL
 #define CKG_GENERATE 0x001UL
 #define CKG_GENERATE_COUNTER 0x002UL

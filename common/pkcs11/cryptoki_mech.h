@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Cryptoki: the mechanism types of PKCS #11, up to v3.2 with the historical ones. What each does
- * here, with which keys and sizes: mech.def.
+ * The mechanism types of PKCS #11 up to v3.2, including the historical ones. mech.def lists those
+ * that keymoot supports.
  */
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_MECH_H
 #define KM_COMMON_PKCS11_CRYPTOKI_MECH_H
 
-/* Another header's definition of a name may be spelt otherwise; its value is the same
- * (tests/unit/cryptoki-headers). */
+/* Another header may spell a definition differently. tests/unit/cryptoki-headers checks that the
+ * values are equal. */
 #pragma GCC system_header
 
 #define CKM_RSA_PKCS_KEY_PAIR_GEN 0x000UL

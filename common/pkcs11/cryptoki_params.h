@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Cryptoki: the parameters of mechanisms (PKCS #11 up to v3.2), without those of mechanisms that
- * the standard calls historical. Included by cryptoki.h.
+ * The mechanism parameters of PKCS #11 up to v3.2, except those of historical mechanisms. Included
+ * by cryptoki.h.
  */
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
 #define KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
@@ -331,7 +331,7 @@ typedef struct CK_SP800_108_FEEDBACK_KDF_PARAMS {
     CK_DERIVED_KEY *pAdditionalDerivedKeys;
 } CK_SP800_108_FEEDBACK_KDF_PARAMS;
 
-/* The first one's password length is a pointer, by a mistake that the standard kept. */
+/* In CK_PKCS5_PBKD2_PARAMS the password length is a pointer, an error that the standard retains. */
 typedef struct CK_PKCS5_PBKD2_PARAMS {
     CK_PKCS5_PBKDF2_SALT_SOURCE_TYPE saltSource;
     CK_VOID_PTR pSaltSourceData;

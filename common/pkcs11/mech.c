@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The mechanism table as an array. Constant once the configuration was read; any thread.
+ * The tables of mechanisms, hashes and secret key types. They are constant once the configuration
+ * has been read. Any thread.
  */
 #include "common/pkcs11/mech.h"
 
@@ -9,7 +10,6 @@
 #include <openssl/opensslv.h>
 #include <string.h>
 
-/* The macros of mech.def live until its end, so the array is filled in one go. */
 /* clang-format off */
 static struct km_mech table[] = {
 #define KM_MECH(type, key_type, flags, min, max, scheme, param, digest, md) \
@@ -144,10 +144,12 @@ bool km_mech_accepts_key_type(const struct km_mech *mech, CK_KEY_TYPE type)
     return mech->key_type == type || (mech->scheme == KM_MS_HMAC && type == CKK_GENERIC_SECRET);
 }
 
-/* Bytes of secret keys. */
+/* The valid lengths of secret keys, in bytes. */
 static const struct secret_type {
     CK_KEY_TYPE type;
-    size_t min, max, step;
+    size_t min;
+    size_t max;
+    size_t step;
 } secret_types[] = {
     {CKK_AES, 16, 32, 8},
     {CKK_AES_XTS, 32, 64, 32},

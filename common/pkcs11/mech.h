@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Mechanisms: one row of mech.def each. The module answers C_GetMechanismList/Info and decides from
- * it what it does itself; the server checks every use against it.
+ * The supported mechanisms, one row of mech.def each. The module uses the table for
+ * C_GetMechanismList and C_GetMechanismInfo, and to decide what it computes itself. The server
+ * checks every request against it.
  */
 #ifndef KM_COMMON_PKCS11_MECH_H
 #define KM_COMMON_PKCS11_MECH_H
@@ -14,46 +15,47 @@
 
 #define KM_GENERIC_SECRET_MAX 512 /* bytes of a CKK_GENERIC_SECRET key */
 
+/* The type of a mechanism's parameter. */
 enum km_mech_param {
     KM_MP_NONE,
     KM_MP_PSS,
     KM_MP_OAEP,
     KM_MP_EDDSA,
-    KM_MP_CONTEXT,
-    KM_MP_HASH_CONTEXT, /* CK_SIGN_ADDITIONAL_CONTEXT, may be left out;
-                           CK_HASH_SIGN_ADDITIONAL_CONTEXT */
-    KM_MP_IV16,
-    KM_MP_IV8,
-    KM_MP_IV4, /* of that many bytes; the last two may be left out */
+    KM_MP_CONTEXT,      /* CK_SIGN_ADDITIONAL_CONTEXT, optional */
+    KM_MP_HASH_CONTEXT, /* CK_HASH_SIGN_ADDITIONAL_CONTEXT */
+    KM_MP_IV16,         /* an IV of 16 bytes */
+    KM_MP_IV8,          /* an optional IV of 8 bytes */
+    KM_MP_IV4,          /* an optional IV of 4 bytes */
     KM_MP_CTR,
     KM_MP_GCM,
     KM_MP_CCM,
     KM_MP_CHACHA20,
     KM_MP_CHACHA20_POLY1305,
     KM_MP_MAC_LEN, /* CK_MAC_GENERAL_PARAMS */
-    /* keys from keys */
+
+    /* Derivation and wrapping */
     KM_MP_ECDH,
     KM_MP_HKDF,
     KM_MP_SP800,
     KM_MP_SP800_FEEDBACK,
     KM_MP_PBKDF2,
-    KM_MP_STRING,
-    KM_MP_CBC_DATA, /* CK_KEY_DERIVATION_STRING_DATA, CK_AES_CBC_ENCRYPT_DATA_PARAMS */
-    KM_MP_HANDLE,
-    KM_MP_BIT, /* CK_OBJECT_HANDLE, CK_EXTRACT_PARAMS */
+    KM_MP_STRING,   /* CK_KEY_DERIVATION_STRING_DATA */
+    KM_MP_CBC_DATA, /* CK_AES_CBC_ENCRYPT_DATA_PARAMS */
+    KM_MP_HANDLE,   /* CK_OBJECT_HANDLE */
+    KM_MP_BIT,      /* CK_EXTRACT_PARAMS */
     KM_MP_RSA_AES,
     KM_MP_COUNT
 };
 
-/* What the message is put through before the key: */
+/* The padding, mode or algorithm that a mechanism uses. */
 enum km_mech_scheme {
     KM_MS_NONE,  /* key generation, digest */
     KM_MS_PKCS1, /* RSASSA/RSAES PKCS#1 v1.5 */
     KM_MS_PSS,
     KM_MS_OAEP,
-    KM_MS_RAW,     /* RSA: the number itself */
+    KM_MS_RAW,     /* RSA without padding */
     KM_MS_ECDSA,   /* r || s, each as long as the order */
-    KM_MS_MESSAGE, /* the key takes the whole message: EdDSA, ML-DSA, SLH-DSA (signature.h) */
+    KM_MS_MESSAGE, /* signs the whole message: EdDSA, ML-DSA, SLH-DSA */
     KM_MS_PREHASH, /* HashML-DSA, HashSLH-DSA */
     KM_MS_ECB,
     KM_MS_CBC,
@@ -68,13 +70,14 @@ enum km_mech_scheme {
     KM_MS_CCM,
     KM_MS_CHACHA20,
     KM_MS_CHACHA20_POLY1305,
-    KM_MS_KW,
-    KM_MS_KWP,
-    KM_MS_KW_PKCS7, /* SP 800-38F: whole semiblocks, KWP, PKCS#7 padding before KW */
+    KM_MS_KW,       /* AES key wrap (SP 800-38F) */
+    KM_MS_KWP,      /* AES key wrap with padding */
+    KM_MS_KW_PKCS7, /* AES key wrap with PKCS#7 padding */
     KM_MS_HMAC,
     KM_MS_CMAC,
     KM_MS_GMAC,
-    /* keys from keys: crypto_derive.c, builtin_make.c */
+
+    /* Derivation, wrapping and encapsulation */
     KM_MS_ECDH,
     KM_MS_HKDF,
     KM_MS_SP800_COUNTER,
@@ -97,32 +100,38 @@ enum km_mech_scheme {
 struct km_mech {
     CK_MECHANISM_TYPE type;
     const char *name;     /* "CKM_ECDSA_SHA256" */
-    CK_KEY_TYPE key_type; /* KM_KEY_TYPE_ANY (attr.h) for digests */
-    CK_FLAGS flags;       /* CKF_SIGN, ... as C_GetMechanismInfo tells */
-    CK_ULONG min, max;    /* key size in the standard's unit for this mechanism */
+    CK_KEY_TYPE key_type; /* KM_KEY_TYPE_ANY (attr.h) for digests and most derivations */
+    CK_FLAGS flags;       /* CKF_SIGN, ..., as in C_GetMechanismInfo */
+    CK_ULONG min;         /* key size, in the standard's unit for this mechanism */
+    CK_ULONG max;
     enum km_mech_scheme scheme;
     enum km_mech_param param;
-    CK_MECHANISM_TYPE
-    digest;         /* hash applied to the message first (a digest mechanism: itself), or
-                       CK_UNAVAILABLE_INFORMATION */
-    const char *md; /* OpenSSL's name of that hash, of the one inside an HMAC or PREHASH, or NULL */
+
+    /* The hash that is applied to the message first, or CK_UNAVAILABLE_INFORMATION. For a digest
+     * mechanism, its own type. */
+    CK_MECHANISM_TYPE digest;
+
+    /* OpenSSL's name of that hash, or of the hash in an HMAC or PREHASH scheme. May be NULL. */
+    const char *md;
 };
 
-/* The row for `type`, or NULL. */
+/* Returns the row for `type`, or NULL if the mechanism is not supported. */
 const struct km_mech *km_mech(CK_MECHANISM_TYPE type);
-/* Lets mechanisms that hash with SHA-1 sign too (sha1_signatures = yes). While the configuration is
- * read, before other threads. */
+
+/* Allows signing with the SHA-1 mechanisms (sha1_signatures = yes). Call it before other threads
+ * start. */
 void km_mech_allow_sha1_signatures(void);
-/* All rows in the order of the table. */
+
+/* Returns the whole table, which has `*ret_n` rows. */
 const struct km_mech *km_mechs(size_t *ret_n);
 
 /* One row of hash.def. */
 struct km_hash {
     CK_MECHANISM_TYPE digest;
-    CK_RSA_PKCS_MGF_TYPE mgf; /* 0: none */
+    CK_RSA_PKCS_MGF_TYPE mgf; /* 0 if there is none */
     const char *md;           /* OpenSSL's name */
     size_t len;               /* bytes */
-    uint8_t oid;              /* last octet of 2.16.840.1.101.3.4.2.x; 0: SHA-1 */
+    uint8_t oid;              /* last byte of 2.16.840.1.101.3.4.2.x; 0 for SHA-1 */
 };
 enum km_hash_index {
 #define KM_HASH(digest, mgf, md, len, oid) KM_HASH_##digest,
@@ -131,26 +140,36 @@ enum km_hash_index {
     KM_HASHES
 };
 extern const struct km_hash km_hashes[KM_HASHES];
-/* The hash that OpenSSL calls `md`, or NULL. */
+
+/* Returns the hash that OpenSSL calls `md`, or NULL. */
 const struct km_hash *km_hash_by_name(const char *md);
-/* The hash that `id` selects in a derivation of `scheme`, or NULL. `id` is a CKD_*_KDF (ECDH), a
- * digest mechanism (HKDF), a CKM_*_KEY_DERIVATION (HASH), a CKP_* (PBKDF2) or a CKM_*_HMAC. */
+
+/* Returns the hash that `id` selects in a derivation of `scheme`, or NULL. `id` is a CKD_*_KDF
+ * (ECDH), a digest mechanism (HKDF), a CKM_*_KEY_DERIVATION (HASH), a CKP_* (PBKDF2) or a
+ * CKM_*_HMAC. */
 const struct km_hash *km_kdf_hash(enum km_mech_scheme scheme, CK_ULONG id);
-/* Whether the cipher needs a dozen or more AES operations per block: CFB8 and key wrap. */
+
+/* True if the cipher needs a dozen or more AES operations per block: CFB8 and key wrap. */
 bool km_mech_is_slow_cipher(const struct km_mech *mech);
-/* Whether keys of `type` work with the mechanism. */
+
+/* True if the mechanism works with keys of `type`. */
 bool km_mech_accepts_key_type(const struct km_mech *mech, CK_KEY_TYPE type);
-/* Whether a secret key of `type` may be `len` bytes long; false also for types that are none of
- * ours. */
+
+/* True if a secret key of `type` may be `len` bytes long. False for unsupported types. */
 bool km_secret_len_is_valid(CK_KEY_TYPE type, size_t len);
-/* Whether `type` is one of secret keys that can be kept. */
+
+/* True if `type` is a supported type of secret key. */
 bool km_secret_type_is_known(CK_KEY_TYPE type);
-/* The one length of keys of `type`, or 0: there are several, or none. */
+
+/* Returns the length in bytes of secret keys of `type`, or 0 if it varies or the type is
+ * unsupported. */
 size_t km_secret_len_fixed(CK_KEY_TYPE type);
-/* OpenSSL's name ("SHA256") and size (`ret_len` may be NULL) for a digest mechanism CKM_SHA..., or
- * NULL. */
+
+/* Returns OpenSSL's name ("SHA256") for a digest mechanism, or NULL. Stores the hash's length in
+ * `*ret_len` unless that is NULL. */
 const char *km_mech_md(CK_MECHANISM_TYPE digest, size_t *ret_len);
-/* The same for the hash of a mask generation function CKG_MGF1_... */
+
+/* Like km_mech_md, for the hash of a mask generation function (CKG_MGF1_*). */
 const char *km_mech_mgf_md(CK_RSA_PKCS_MGF_TYPE mgf, size_t *ret_len);
 
 #endif

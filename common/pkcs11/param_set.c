@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The table of domain parameters and the ways to find a row. Module and server ask here, so that a
- * curve is added in one place. Constant; any thread.
+ * Looks up curves and parameter sets in param_set.def. The module and the server share the table,
+ * so a curve is added in one place. Constant; any thread.
  */
 #include "common/pkcs11/param_set.h"
 
@@ -14,10 +14,10 @@
 #define TAG_PRINTABLE 0x13
 
 static const struct km_param_set table[] = {
-#define KM_PARAM_SET(type, name, set, bits, secret, public, signature, seed, oid, other, names) \
+#define KM_PARAM_SET(type, name, ckp, bits, secret, public, signature, seed, oid, alias, names) \
     {type,                                                                                      \
      name,                                                                                      \
-     set,                                                                                       \
+     ckp,                                                                                       \
      bits,                                                                                      \
      secret,                                                                                    \
      public,                                                                                    \
@@ -25,8 +25,8 @@ static const struct km_param_set table[] = {
      seed,                                                                                      \
      (const uint8_t *)(oid),                                                                    \
      sizeof(oid) - 1,                                                                           \
-     (const uint8_t *)(other),                                                                  \
-     sizeof(other) - 1,                                                                         \
+     (const uint8_t *)(alias),                                                                  \
+     sizeof(alias) - 1,                                                                         \
      names},
 #include "common/pkcs11/param_set.def"
 #undef KM_PARAM_SET
@@ -66,7 +66,7 @@ bool km_param_set_is_named(const uint8_t *value, size_t len)
            len == 2u + value[1];
 }
 
-/* Whether the words in `names` have the PrintableString `value`. */
+/* True if `value` is a PrintableString that equals one of the words in `names`. */
 static bool has_name(const char *names, const uint8_t *value, size_t len)
 {
     if (!km_param_set_is_named(value, len) || value[0] != TAG_PRINTABLE)
@@ -84,8 +84,17 @@ static bool has_name(const char *names, const uint8_t *value, size_t len)
 
 static bool is_same(const uint8_t *oid, size_t oid_len, const uint8_t *value, size_t len)
 {
-    return len > 0 && oid_len == len &&
-           memcmp(oid, value, len) == 0; /* a curve without another OID has no bytes */
+    return len > 0 && oid_len == len && memcmp(oid, value, len) == 0;
+}
+
+static bool is_selected_by(const struct km_param_set *row, const uint8_t *value, size_t len)
+{
+    if (row->ckp != 0)
+        return km_attr_get_u64(value) == row->ckp;
+
+    return is_same(row->oid, row->oid_len, value, len) ||
+           is_same(row->alias, row->alias_len, value, len) ||
+           has_name(row->curve_names, value, len);
 }
 
 const struct km_param_set *km_param_set_find(CK_KEY_TYPE key_type, const uint8_t *value, size_t len)
@@ -94,14 +103,8 @@ const struct km_param_set *km_param_set_find(CK_KEY_TYPE key_type, const uint8_t
         return NULL;
 
     for (size_t i = 0; i < N_PARAM_SETS; i++) {
-        const struct km_param_set *d = &table[i];
-        if (d->key_type != key_type)
-            continue;
-        if (d->ckp != 0 ? km_attr_get_u64(value) == d->ckp
-                        : is_same(d->oid, d->oid_len, value, len) ||
-                              is_same(d->other, d->other_len, value, len) ||
-                              has_name(d->curve_names, value, len))
-            return d;
+        if (table[i].key_type == key_type && is_selected_by(&table[i], value, len))
+            return &table[i];
     }
 
     return NULL;
@@ -137,10 +140,10 @@ const struct km_param_set *km_param_set_of_pkey(const EVP_PKEY *pkey)
         return NULL;
 
     for (size_t i = 0; i < N_PARAM_SETS; i++) {
-        const struct km_param_set *d = &table[i];
-        if (is_ec ? d->key_type == CKK_EC && strcmp(d->name, group) == 0
-                  : d->key_type != CKK_EC && EVP_PKEY_is_a(pkey, d->name))
-            return d;
+        const struct km_param_set *row = &table[i];
+        if (is_ec ? row->key_type == CKK_EC && strcmp(row->name, group) == 0
+                  : row->key_type != CKK_EC && EVP_PKEY_is_a(pkey, row->name))
+            return row;
     }
 
     return NULL;

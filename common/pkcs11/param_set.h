@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Domain parameters: the elliptic curves and the parameter sets of lattice and hash based keys, one
- * row of domain.def each. An object names its own by CKA_EC_PARAMS or CKA_PARAMETER_SET. Constant;
- * any thread.
+ * The supported elliptic curves and post-quantum parameter sets, one row of param_set.def each.
+ * Both are called parameter sets here. An object selects one with CKA_EC_PARAMS or
+ * CKA_PARAMETER_SET. Constant; any thread.
  */
 #ifndef KM_COMMON_PKCS11_PARAM_SET_H
 #define KM_COMMON_PKCS11_PARAM_SET_H
@@ -15,48 +15,57 @@
 #include <stddef.h>
 #include <stdint.h>
 
+/* Lengths are in bytes, and 0 where they do not apply. */
 struct km_param_set {
     CK_KEY_TYPE key_type;
-    const char
-        *name;    /* OpenSSL's: of the group where the key type is CKK_EC, else of the key type */
-    CK_ULONG ckp; /* CKP_..., 0: a curve */
-    unsigned bits;
-    size_t secret_len, public_len, signature_len, seed_len; /* bytes; 0: there is none */
-    const uint8_t *oid;                                     /* DER, as CKA_EC_PARAMS */
+    const char *name; /* OpenSSL's name: of the group for CKK_EC, otherwise of the key type */
+    CK_ULONG ckp;     /* the value of CKA_PARAMETER_SET; 0 for a curve */
+    unsigned bits;    /* size of a curve's field, otherwise of the public key */
+    size_t secret_len;
+    size_t public_len;
+    size_t signature_len;
+    size_t seed_len;
+    const uint8_t *oid; /* DER, as in CKA_EC_PARAMS */
     size_t oid_len;
-    const uint8_t *other; /* another CKA_EC_PARAMS that is taken */
-    size_t other_len;
-    const char *curve_names; /* with spaces between */
+    const uint8_t *alias; /* another accepted value of CKA_EC_PARAMS */
+    size_t alias_len;
+    const char *curve_names; /* accepted curveName values, separated by spaces */
 };
 
-/* Reads an attribute of an object in whatever form that is kept; NULL: it has none. */
+/* Reads attributes from any representation of an object. `get` returns NULL for an absent one. */
 struct km_attr_source {
     const ProtobufCBinaryData *(*get)(const void *object, CK_ATTRIBUTE_TYPE type);
     const void *object;
 };
 
-/* True for RSA and the key types of the table: those whose keys come in pairs. */
+/* True for RSA and for the key types in the table. */
 bool km_key_type_is_asymmetric(CK_KEY_TYPE key_type);
-/* The attribute that names the domain of such keys: CKA_EC_PARAMS, CKA_PARAMETER_SET;
- * CK_UNAVAILABLE_INFORMATION for RSA. */
+
+/* Returns the attribute that selects the parameter set: CKA_EC_PARAMS or CKA_PARAMETER_SET. For
+ * RSA, returns CK_UNAVAILABLE_INFORMATION. */
 CK_ATTRIBUTE_TYPE km_param_set_attr(CK_KEY_TYPE key_type);
-/* The attribute with the public value: CKA_EC_POINT, CKA_VALUE; CKA_MODULUS for RSA. */
+
+/* Returns the attribute that holds the public value: CKA_EC_POINT, CKA_VALUE or CKA_MODULUS. */
 CK_ATTRIBUTE_TYPE km_public_attr(CK_KEY_TYPE key_type);
 
-/* The domain that the object names, or NULL. An OID or a curveName (PKCS#11 v3.2 6.3.3), no
- * explicit parameters. */
+/* Returns the object's parameter set, or NULL. A curve must be given as an OID or a curveName
+ * (PKCS#11 v3.2 6.3.3); explicit parameters are not supported. */
 const struct km_param_set *km_param_set_of_object(CK_KEY_TYPE key_type,
                                                   const struct km_attr_source *from);
-/* The same of a value of km_param_set_attr. */
+
+/* Returns the parameter set that `value`, the value of km_param_set_attr, selects, or NULL. */
 const struct km_param_set *km_param_set_find(CK_KEY_TYPE key_type, const uint8_t *value,
                                              size_t len);
-/* The domain of an OpenSSL key, or NULL. */
+
+/* Returns the parameter set of an OpenSSL key, or NULL. */
 const struct km_param_set *km_param_set_of_pkey(const EVP_PKEY *pkey);
-/* Whether CKA_EC_PARAMS is an OID or a curveName in DER. */
+
+/* True if a value of CKA_EC_PARAMS is a DER-encoded OID or curveName. */
 bool km_param_set_is_named(const uint8_t *value, size_t len);
-/* CKR_OK if km_param_set_find finds it; CKR_CURVE_NOT_SUPPORTED, CKR_DOMAIN_PARAMS_INVALID (neither
- * OID nor curveName: PKCS#11 v3.2 6.3), CKR_PARAMETER_SET_NOT_SUPPORTED, or
- * CKR_ATTRIBUTE_VALUE_INVALID (no number of a set). */
+
+/* Checks that km_param_set_find accepts `value`. Errors: CKR_CURVE_NOT_SUPPORTED,
+ * CKR_DOMAIN_PARAMS_INVALID (neither an OID nor a curveName; PKCS#11 v3.2 6.3),
+ * CKR_PARAMETER_SET_NOT_SUPPORTED, CKR_ATTRIBUTE_VALUE_INVALID (not a CK_ULONG). */
 CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len);
 
 #endif

@@ -26,17 +26,17 @@ int km_algorithms_hash_index_by_name(const char *md)
     return -1;
 }
 
-/* A context of `mac` with `param` set to `name`. */
-static EVP_MAC_CTX *mac_ready(EVP_MAC *mac, const char *param, const char *name, size_t key_len)
+/* Returns a context of `mac` with the parameter `param` set to `name`, or NULL. */
+static EVP_MAC_CTX *new_mac_template(EVP_MAC *mac, const char *param, const char *name,
+                                     size_t key_len)
 {
-    static const uint8_t no_key[32];
+    static const uint8_t dummy_key[32];
     OSSL_PARAM params[] = {OSSL_PARAM_construct_utf8_string(param, (char *)name, 0),
                            OSSL_PARAM_construct_end()};
     EVP_MAC_CTX *ctx = mac ? EVP_MAC_CTX_new(mac) : NULL;
 
-    /* A key, since OpenSSL 3.0 cannot duplicate a context that never had one. Each use sets its
-     * own. */
-    if (!ctx || EVP_MAC_init(ctx, no_key, key_len, params) != 1) {
+    /* OpenSSL 3.0 cannot duplicate a context that never had a key. Each use replaces this one. */
+    if (!ctx || EVP_MAC_init(ctx, dummy_key, key_len, params) != 1) {
         EVP_MAC_CTX_free(ctx);
         return NULL;
     }
@@ -57,13 +57,13 @@ enum km_err km_algorithms_open(struct km_algorithms *crypto)
 
     for (int size = 0; size < KM_AES_SIZES && is_complete; size++) {
         crypto->cmac[size] =
-            mac_ready(cmac, OSSL_MAC_PARAM_CIPHER, cbc[size], 16 + 8 * (size_t)size);
+            new_mac_template(cmac, OSSL_MAC_PARAM_CIPHER, cbc[size], 16 + 8 * (size_t)size);
         is_complete = crypto->cmac[size] != NULL;
     }
 
     for (int i = 0; i < KM_HASHES && mac; i++) {
         crypto->md[i] = EVP_MD_fetch(NULL, km_hashes[i].md, NULL);
-        crypto->hmac[i] = mac_ready(mac, OSSL_MAC_PARAM_DIGEST, km_hashes[i].md, 1);
+        crypto->hmac[i] = new_mac_template(mac, OSSL_MAC_PARAM_DIGEST, km_hashes[i].md, 1);
         is_complete = is_complete && crypto->md[i] && crypto->hmac[i];
     }
 

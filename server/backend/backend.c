@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Helpers that all back ends share. Any thread.
+ * Helpers that all back ends share. The cancellation check is thread-local; there is no other
+ * state. Any thread.
  */
 #include "server/backend/backend.h"
 
@@ -11,10 +12,10 @@
 #include <string.h>
 
 /* Limits of the cost classes, in bytes. */
-#define SLOW_LEN 65536       /* of data: takes about as long as a private RSA operation */
-#define SLOW_CIPHER_LEN 4096 /* the same for CFB8 and key wrap */
-#define QUICK_RSA_LEN 512    /* of the modulus, for a public operation */
-#define STEADY_RSA_LEN 256   /* of the modulus, for a private operation */
+#define LOW_COST_DATA_MAX 65536       /* costs about as much as a private RSA operation */
+#define LOW_COST_SLOW_CIPHER_MAX 4096 /* the same for CFB8 and key wrap */
+#define LOW_COST_MODULUS_MAX 512      /* for a public operation */
+#define MEDIUM_COST_MODULUS_MAX 256   /* for a private operation */
 
 static _Thread_local bool (*cancel_check)(const void *arg);
 static _Thread_local const void *cancel_arg;
@@ -57,8 +58,7 @@ enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpos
     return err == KM_ERR_CRYPTO ? KM_ERR_CLOSED : err;
 }
 
-/* P-256 and Ed25519 have fast code of their own in OpenSSL; other curves take longer than RSA-2048.
- */
+/* OpenSSL has optimized code for P-256 and Ed25519. Other curves are slower than RSA-2048. */
 enum km_cost_class km_mech_cost_class(const struct km_mech *mech, const Kml__Metadata *metadata,
                                       const Kmw__Use *use)
 {
@@ -68,12 +68,13 @@ enum km_cost_class km_mech_cost_class(const struct km_mech *mech, const Kml__Met
         km_key_type_is_asymmetric(mech->key_type) ? km_metadata_param_set(metadata) : NULL;
     size_t len = use->data.len + use->mechanism->aad.len + use->mechanism->label.len;
 
-    if (len > (km_mech_is_slow_cipher(mech) ? SLOW_CIPHER_LEN : SLOW_LEN))
+    if (len > (km_mech_is_slow_cipher(mech) ? LOW_COST_SLOW_CIPHER_MAX : LOW_COST_DATA_MAX))
         return KM_COST_HIGH;
     if (mech->key_type == CKK_RSA) {
         const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
-        if (!modulus || modulus->value.len > (is_private ? STEADY_RSA_LEN : QUICK_RSA_LEN))
+        if (!modulus ||
+            modulus->value.len > (is_private ? MEDIUM_COST_MODULUS_MAX : LOW_COST_MODULUS_MAX))
             return KM_COST_HIGH;
         return is_private ? KM_COST_MEDIUM : KM_COST_LOW;
     }

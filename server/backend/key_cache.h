@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys that were unsealed, kept for their next use. A key is found by its seal's salt, which no
- * other seal has, and is given out only if metadata and seal are byte for byte those that it was
- * unsealed with, so a hit proves as much as unsealing again. Any thread: sixteen shards, each with
- * a lock that is held for a lookup.
+ * A cache of loaded keys. A lookup succeeds only if the metadata and the seal are identical to
+ * those that the key was loaded from, so a hit authenticates the record as well as unsealing it
+ * would. Any thread.
  */
 #ifndef KM_BACKEND_KEY_CACHE_H
 #define KM_BACKEND_KEY_CACHE_H
@@ -11,29 +10,37 @@
 #include "server/backend/loaded_key.h"
 #include "server/object/object.pb-c.h"
 
-#define KM_KEY_CACHE_RECORD_MAX \
-    16384 /* bytes of metadata and seal; a larger key is unsealed for each use */
+/* Bytes of metadata plus seal. A larger key is not cached. */
+#define KM_KEY_CACHE_RECORD_MAX 16384
 
 struct km_key_cache;
 
-/* About `capacity` keys; of secret keys, which take a locked page each, an eighth of it. NULL: no
- * memory. */
+/* Returns a cache for about `capacity` keys, or NULL if out of memory. At most an eighth of them
+ * are secret keys, because each of those occupies a locked page. */
 struct km_key_cache *km_key_cache_new(size_t capacity);
+
+/* Frees the cache, which may be NULL. References that callers hold remain valid. */
 void km_key_cache_free(struct km_key_cache *cache);
-/* A reference to the key of this record, or NULL. */
+
+/* Returns a new reference to the key of this record, or NULL if it is not cached. */
 struct km_loaded_key *km_key_cache_get(struct km_key_cache *cache, const Kml__Object *object);
-/* Remembers `key`, which was unsealed from `object`; the cache takes its own reference. Without
- * memory for it, it is just not kept. */
+
+/* Caches `key`, which was loaded from `object`. The cache takes its own reference. If memory is
+ * short, the key is not cached. */
 void km_key_cache_put(struct km_key_cache *cache, const Kml__Object *object,
                       struct km_loaded_key *key);
-/* Drops the key of this record, if it is there. */
+
+/* Evicts the key of this record, if it is cached. */
 void km_key_cache_evict(struct km_key_cache *cache, const Kml__Object *object);
-/* Drops every key whose record names the object `id` (16 bytes) as an ancestor: session keys, which
- * have no record in the store. */
+
+/* Evicts every key whose metadata lists the object `id` (KM_OBJECT_ID_LEN bytes) as an ancestor.
+ * These are session keys, which have no record in the store. */
 void km_key_cache_evict_descendants(struct km_key_cache *cache, const uint8_t *id);
-/* Drops keys that nobody used for `seconds`; 0: all. */
-void km_key_cache_evict_idle(struct km_key_cache *cache, unsigned seconds);
-/* How many are kept now. */
+
+/* Evicts the keys that have not been used for `idle_s` seconds, or all keys if it is 0. */
+void km_key_cache_evict_idle(struct km_key_cache *cache, unsigned idle_s);
+
+/* Returns the number of cached keys. */
 size_t km_key_cache_count(struct km_key_cache *cache);
 
 #endif

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The keyring. Each use of a key holds the read lock; km_keyring_load opens a complete set of keys
- * aside and swaps it in. No key is ever sealed under, or derived from, a key that it replaces.
+ * The keyring. Each use of a key holds the read lock; km_keyring_load opens a complete new set of
+ * keys and then swaps it in. No key is ever sealed under, or derived from, a key that it replaces.
+ * Any thread.
  */
 #include "server/backend/keyring.h"
 

@@ -26,12 +26,12 @@ enum km_err km_master_key_check(const struct km_secret *key,
  */
 bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyState *state);
 
-/* Makes the keyring of a cluster whose first master key is `key` (copied). `crypto` is borrowed for
- * the keyring's lifetime. Errors: KM_ERR_ARG (length), KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+/* Creates the keyring of a cluster whose first master key is `key` (copied). `crypto` is borrowed
+ * for the keyring's lifetime. Errors: KM_ERR_ARG (length), KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_keyring_new(const struct km_algorithms *crypto, const struct km_secret *key,
                            struct km_keyring **ret) KM_CHECKED;
 
-/* Wipes and frees a keyring. NULL is fine. */
+/* Wipes and frees a keyring, which may be NULL. */
 void km_keyring_free(struct km_keyring *keyring);
 
 /* Replaces the keys with those of `state`, opened with `key` (copied; NULL: the keyring's current
@@ -50,12 +50,12 @@ void km_keyring_check(struct km_keyring *keyring, uint8_t ret[KM_MASTER_CHECK_LE
 enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next,
                                     uint64_t expires_ms, Kml__MasterKeyState *state) KM_CHECKED;
 
-/* km_seal (seal.h) under the current master key. */
+/* Calls km_seal (seal.h) with the current master key. */
 enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                             const struct km_secret *secret, ProtobufCBinaryData *ret) KM_CHECKED;
 
-/* km_unseal under the master key that the seal names; KM_ERR_CORRUPT if the keyring lacks that key.
- */
+/* Calls km_unseal with the master key that the seal names. Fails with KM_ERR_CORRUPT if the keyring
+ * lacks that key. */
 enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                               const ProtobufCBinaryData *seal, struct km_secret *ret) KM_CHECKED;
 

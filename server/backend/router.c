@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Chooses the back end for each call. The HSM's own watches its health and answers
- * KM_BE_UNAVAILABLE at once while it is away.
+ * Chooses the back end for each call: by the seal for an existing key, and by Metadata.backend for
+ * a new one. Constant after opening; any thread.
  */
 #include "server/backend/router.h"
 
@@ -12,41 +12,41 @@
 
 struct router {
     struct km_backend base;
-    struct km_backend *builtin, *hsm;
+    struct km_backend *builtin;
+    struct km_backend *hsm;
     bool falls_back_to_builtin;
 };
 
-static struct router *of(struct km_backend *backend)
+static struct router *as_router(struct km_backend *backend)
 {
     return (struct router *)backend;
 }
 
-/* What a back end answered, for the service: while the HSM is away, the server does without it. */
-static enum km_backend_result heard(const struct router *r, const struct km_backend *from,
-                                    enum km_backend_result result)
+/* An unavailable HSM does not stop the server: the built-in keys still work. */
+static enum km_backend_result map_result(const struct router *r, const struct km_backend *from,
+                                         enum km_backend_result result)
 {
     return from == r->hsm && result == KM_BE_UNAVAILABLE ? KM_BE_RETRY_OTHER : result;
 }
 
-/* --- choosing --- */
+/* --- choosing a back end --- */
 
-static struct km_backend *home_of(struct router *r, const Kml__Object *object)
+static struct km_backend *backend_of_object(struct router *r, const Kml__Object *object)
 {
     return km_seal_is_hsm(&object->seal) ? r->hsm : r->builtin;
 }
 
-static struct km_backend *home_for(struct router *r, const Kml__Metadata *metadata)
+static struct km_backend *backend_for_new_key(struct router *r, const Kml__Metadata *metadata)
 {
-    return km_metadata_has_secret(metadata) && metadata->backend &&
-                   strcmp(metadata->backend, "hsm") == 0
-               ? r->hsm
-               : r->builtin;
+    bool wants_hsm = metadata->backend && strcmp(metadata->backend, "hsm") == 0;
+
+    return wants_hsm && km_metadata_has_secret(metadata) ? r->hsm : r->builtin;
 }
 
-static bool is_kept_here(const struct router *r, const struct km_backend *home,
-                         enum km_backend_result result)
+static bool should_fall_back(const struct router *r, const struct km_backend *target,
+                             enum km_backend_result result)
 {
-    return result == KM_BE_UNSUPPORTED && home != r->builtin && r->falls_back_to_builtin;
+    return result == KM_BE_UNSUPPORTED && target != r->builtin && r->falls_back_to_builtin;
 }
 
 /* --- the interface --- */
@@ -57,17 +57,17 @@ static enum km_backend_result router_generate(struct km_backend *backend,
                                               Kml__Metadata *metadata, Kml__Object *ret_public,
                                               Kml__Object *ret_secret, struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = home_for(r, metadata);
-    enum km_backend_result result = KM_BE_OK;
+    struct router *r = as_router(backend);
+    struct km_backend *target = backend_for_new_key(r, metadata);
 
-    if (!home)
+    if (!target)
         return KM_BE_RETRY_OTHER;
 
-    result = heard(
-        r, home,
-        home->ops->generate(home, mech, public_metadata, metadata, ret_public, ret_secret, error));
-    if (is_kept_here(r, home, result)) {
+    enum km_backend_result result =
+        map_result(r, target,
+                   target->ops->generate(target, mech, public_metadata, metadata, ret_public,
+                                         ret_secret, error));
+    if (should_fall_back(r, target, result)) {
         *error = (struct km_error){0}; /* the HSM's refusal no longer applies */
         result = r->builtin->ops->generate(r->builtin, mech, public_metadata, metadata, ret_public,
                                            ret_secret, error);
@@ -80,15 +80,15 @@ static enum km_backend_result router_import(struct km_backend *backend, Kml__Met
                                             Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
                                             struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = home_for(r, metadata);
+    struct router *r = as_router(backend);
+    struct km_backend *target = backend_for_new_key(r, metadata);
 
-    if (!home)
+    if (!target)
         return KM_BE_RETRY_OTHER;
 
     enum km_backend_result result =
-        heard(r, home, home->ops->import(home, metadata, secrets, n, ret, error));
-    if (is_kept_here(r, home, result)) {
+        map_result(r, target, target->ops->import(target, metadata, secrets, n, ret, error));
+    if (should_fall_back(r, target, result)) {
         *error = (struct km_error){0}; /* the HSM's refusal no longer applies */
         result = r->builtin->ops->import(r->builtin, metadata, secrets, n, ret, error);
     }
@@ -100,28 +100,29 @@ static enum km_backend_result router_reseal(struct km_backend *backend, const Km
                                             const Kml__Metadata *metadata, Kml__Object *ret,
                                             struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = home_of(r, old);
+    struct router *r = as_router(backend);
+    struct km_backend *target = backend_of_object(r, old);
 
-    return home ? heard(r, home, home->ops->reseal(home, old, metadata, ret, error))
-                : KM_BE_RETRY_OTHER;
+    return target ? map_result(r, target, target->ops->reseal(target, old, metadata, ret, error))
+                  : KM_BE_RETRY_OTHER;
 }
 
 static enum km_backend_result router_reveal(struct km_backend *backend, const Kml__Object *object,
                                             struct km_secret *ret, struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = home_of(r, object);
+    struct router *r = as_router(backend);
+    struct km_backend *target = backend_of_object(r, object);
 
-    return home ? heard(r, home, home->ops->reveal(home, object, ret, error)) : KM_BE_RETRY_OTHER;
+    return target ? map_result(r, target, target->ops->reveal(target, object, ret, error))
+                  : KM_BE_RETRY_OTHER;
 }
 
-/* What every server does with some key: also on a token of an HSM, keys that programs may read are
- * the built-in back end's. */
+/* Reports the built-in mechanisms. They apply to every token, because readable keys belong to the
+ * built-in back end even on a token that uses an HSM. */
 static bool router_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
                                   CK_MECHANISM_INFO *ret)
 {
-    struct router *r = of(backend);
+    struct router *r = as_router(backend);
 
     return r->builtin->ops->mechanism_info(r->builtin, mech, ret);
 }
@@ -130,33 +131,34 @@ static enum km_backend_result router_use(struct km_backend *backend, const Kml__
                                          const struct km_mech *mech, const Kmw__Use *use,
                                          uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = home_of(r, object);
+    struct router *r = as_router(backend);
+    struct km_backend *target = backend_of_object(r, object);
 
-    return home ? heard(r, home, home->ops->use(home, object, mech, use, ret, ret_len, error))
-                : KM_BE_RETRY_OTHER;
+    return target ? map_result(r, target,
+                               target->ops->use(target, object, mech, use, ret, ret_len, error))
+                  : KM_BE_RETRY_OTHER;
 }
 
-/* What is made from a key stays where that key is. */
+/* A derived key belongs to the back end of its base key. */
 static enum km_backend_result router_derive(struct km_backend *backend,
                                             const struct km_derivation *derivation,
-                                            Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
-                                            struct km_error *error)
+                                            Kml__Metadata *const *metadata, size_t n,
+                                            Kml__Object *ret, struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = derivation->base ? home_of(r, derivation->base) : r->builtin;
+    struct router *r = as_router(backend);
+    struct km_backend *target =
+        derivation->base ? backend_of_object(r, derivation->base) : r->builtin;
 
-    if (!home)
+    if (!target)
         return KM_BE_RETRY_OTHER;
     if (derivation->other && derivation->other->seal.len > 0 &&
-        home_of(r, derivation->other) != home) {
-        km_error_set(error,
-                     "one of the two keys is an HSM's, the other one the built-in back end's");
-        error->rv = CKR_KEY_HANDLE_INVALID;
+        backend_of_object(r, derivation->other) != target) {
+        km_fail_rv(error, CKR_KEY_HANDLE_INVALID,
+                   "cannot combine a key of the HSM with a key of the built-in back end");
         return KM_BE_UNSUPPORTED;
     }
 
-    return heard(r, home, home->ops->derive(home, derivation, heads, n, ret, error));
+    return map_result(r, target, target->ops->derive(target, derivation, metadata, n, ret, error));
 }
 
 static enum km_backend_result router_wrap(struct km_backend *backend, const Kml__Object *with,
@@ -164,20 +166,20 @@ static enum km_backend_result router_wrap(struct km_backend *backend, const Kml_
                                           const Kmw__Mechanism *param, uint8_t **ret,
                                           size_t *ret_len, struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = km_seal_is_hsm(&with->seal) ? r->hsm : home_of(r, key);
+    struct router *r = as_router(backend);
+    struct km_backend *target = km_seal_is_hsm(&with->seal) ? r->hsm : backend_of_object(r, key);
 
-    if (!home)
+    if (!target)
         return KM_BE_RETRY_OTHER;
-    if (home == r->hsm && with->seal.len > 0 && !km_seal_is_hsm(&with->seal)) {
-        km_error_set(
-            error,
-            "a key of an HSM is wrapped there, and the wrapping key is the built-in back end's");
-        error->rv = CKR_KEY_NOT_WRAPPABLE;
+    if (target == r->hsm && with->seal.len > 0 && !km_seal_is_hsm(&with->seal)) {
+        km_fail_rv(error, CKR_KEY_NOT_WRAPPABLE,
+                   "cannot wrap a key of the HSM under a key of the built-in back end; use a "
+                   "wrapping key that is in the HSM, or a public key");
         return KM_BE_UNSUPPORTED;
     }
 
-    return heard(r, home, home->ops->wrap(home, with, key, mech, param, ret, ret_len, error));
+    return map_result(r, target,
+                      target->ops->wrap(target, with, key, mech, param, ret, ret_len, error));
 }
 
 static enum km_backend_result router_unwrap(struct km_backend *backend, const Kml__Object *with,
@@ -186,12 +188,13 @@ static enum km_backend_result router_unwrap(struct km_backend *backend, const Km
                                             Kml__Metadata *metadata, Kml__Object *ret,
                                             struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = home_of(r, with);
+    struct router *r = as_router(backend);
+    struct km_backend *target = backend_of_object(r, with);
 
-    return home ? heard(r, home,
-                        home->ops->unwrap(home, with, mech, param, wrapped, metadata, ret, error))
-                : KM_BE_RETRY_OTHER;
+    return target ? map_result(r, target,
+                               target->ops->unwrap(target, with, mech, param, wrapped, metadata,
+                                                   ret, error))
+                  : KM_BE_RETRY_OTHER;
 }
 
 static enum km_backend_result
@@ -200,7 +203,7 @@ router_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
                    Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len,
                    struct km_error *error)
 {
-    struct km_backend *builtin = of(backend)->builtin;
+    struct km_backend *builtin = as_router(backend)->builtin;
 
     return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret,
                                      ret_ciphertext, ret_len, error);
@@ -212,51 +215,50 @@ router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
                    const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
                    struct km_error *error)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = home_of(r, private_key);
+    struct router *r = as_router(backend);
+    struct km_backend *target = backend_of_object(r, private_key);
 
-    return home ? heard(r, home,
-                        home->ops->decapsulate(home, private_key, mech, param, ciphertext, metadata,
-                                               ret, error))
-                : KM_BE_RETRY_OTHER;
+    return target ? map_result(r, target,
+                               target->ops->decapsulate(target, private_key, mech, param,
+                                                        ciphertext, metadata, ret, error))
+                  : KM_BE_RETRY_OTHER;
 }
 
 static void router_evict(struct km_backend *backend, const Kml__Object *object)
 {
-    struct router *r = of(backend);
-    struct km_backend *home = home_of(r, object);
+    struct router *r = as_router(backend);
+    struct km_backend *target = backend_of_object(r, object);
 
-    if (home)
-        home->ops->evict(home, object);
+    if (target)
+        target->ops->evict(target, object);
 }
 
-/* PIN verifiers, tickets and names of changes are the same on all servers, with and without an HSM.
- */
+/* PIN verifiers, tickets and request hashes must be equal on servers with and without an HSM. */
 static enum km_backend_result router_mac(struct km_backend *backend, const char *purpose,
                                          const uint8_t *data, size_t len, uint8_t ret[32])
 {
-    struct km_backend *builtin = of(backend)->builtin;
+    struct km_backend *builtin = as_router(backend)->builtin;
 
     return builtin->ops->mac(builtin, purpose, data, len, ret);
 }
 
 static enum km_backend_result router_random(struct km_backend *backend, uint8_t *ret, size_t len)
 {
-    struct km_backend *builtin = of(backend)->builtin;
+    struct km_backend *builtin = as_router(backend)->builtin;
 
     return builtin->ops->random(builtin, ret, len);
 }
 
 static enum km_backend_result router_probe(struct km_backend *backend)
 {
-    struct km_backend *builtin = of(backend)->builtin;
+    struct km_backend *builtin = as_router(backend)->builtin;
 
     return builtin->ops->probe(builtin);
 }
 
 static void router_close(struct km_backend *backend)
 {
-    struct router *r = of(backend);
+    struct router *r = as_router(backend);
 
     if (r->hsm)
         r->hsm->ops->close(r->hsm);
@@ -307,18 +309,19 @@ enum km_err km_router_open(struct km_backend *builtin, const struct km_router_co
 
 bool km_router_has_hsm(struct km_backend *router)
 {
-    return km_router_hsm(router) && of(router)->hsm->ops->probe(of(router)->hsm) == KM_BE_OK;
+    return km_router_hsm(router) &&
+           as_router(router)->hsm->ops->probe(as_router(router)->hsm) == KM_BE_OK;
 }
 
 struct km_backend *km_router_hsm(struct km_backend *router)
 {
-    return router->ops->close == router_close ? of(router)->hsm : NULL;
+    return router->ops->close == router_close ? as_router(router)->hsm : NULL;
 }
 
 bool km_router_hsm_mechanism_info(struct km_backend *router, const struct km_mech *mech,
                                   CK_MECHANISM_INFO *ret)
 {
-    struct router *r = of(router);
+    struct router *r = as_router(router);
 
     return r->hsm->ops->mechanism_info(r->hsm, mech, ret) ||
            (r->falls_back_to_builtin && r->builtin->ops->mechanism_info(r->builtin, mech, ret));

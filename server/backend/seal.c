@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sealing and unsealing; the format is in seal.h. The derived key lives on the stack for one call
- * and is wiped. No state; any thread.
+ * Seals and unseals secrets in the format that seal.h describes. The derived key exists on the
+ * stack for one call and is wiped. No state; any thread.
  */
 #include "server/backend/seal.h"
 
@@ -16,7 +16,7 @@
 #define TAG_LEN 16
 #define KEY_LEN 32
 #define IV_LEN 12
-#define SECRET_MAX (65536 + 64) /* the longest value, packed */
+#define SECRET_MAX (65536 + 64) /* bytes of the longest attribute value, packed */
 
 enum km_err km_seal_derive(const struct km_algorithms *crypto, const struct km_secret *master_key,
                            const void *salt, size_t salt_len, const char *info, uint8_t *ret,
@@ -36,10 +36,11 @@ enum km_err km_seal_derive(const struct km_algorithms *crypto, const struct km_s
     return is_done ? KM_OK : KM_ERR_CRYPTO;
 }
 
-/* A GCM context keyed for the salt in `header` that has seen the associated data. */
-static EVP_CIPHER_CTX *start(const struct km_algorithms *crypto, const struct km_secret *master_key,
-                             const uint8_t *header, const ProtobufCBinaryData *metadata,
-                             bool is_seal)
+/* Returns a GCM context that is keyed for the salt in `header` and has processed the associated
+ * data, or NULL. */
+static EVP_CIPHER_CTX *start_gcm(const struct km_algorithms *crypto,
+                                 const struct km_secret *master_key, const uint8_t *header,
+                                 const ProtobufCBinaryData *metadata, bool is_seal)
 {
     uint8_t derived[KEY_LEN + IV_LEN];
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
@@ -81,7 +82,7 @@ enum km_err km_seal(const struct km_algorithms *crypto, const struct km_master_k
     if (secret->len == 0 || secret->len > SECRET_MAX || RAND_bytes(seal + 1, KM_SEAL_SALT_LEN) != 1)
         goto out;
 
-    ctx = start(crypto, &master_key->secret, seal, metadata, true);
+    ctx = start_gcm(crypto, &master_key->secret, seal, metadata, true);
     if (!ctx || EVP_CipherUpdate(ctx, text, &n, secret->data, (int)secret->len) != 1 ||
         EVP_CipherFinal_ex(ctx, text + n, &last) != 1 ||
         EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, text + secret->len) != 1)
@@ -121,7 +122,7 @@ enum km_err km_unseal(const struct km_algorithms *crypto, const struct km_master
     if (err != KM_OK)
         return err;
 
-    ctx = start(crypto, &master_key->secret, seal->data, metadata, false);
+    ctx = start_gcm(crypto, &master_key->secret, seal->data, metadata, false);
     if (!ctx || EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, text + len) != 1 ||
         EVP_CipherUpdate(ctx, secret.data, &n, text, (int)len) != 1)
         err = KM_ERR_CRYPTO;

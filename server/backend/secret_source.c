@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Where the master key of the built-in back end and the PINs of HSMs come from. Messages name the
- * source and what was expected, never a byte of what was read.
+ * Reads the master key and HSM PINs into locked memory. Error messages name the source and what was
+ * expected, never its content. No state; any thread.
  */
 #include "server/backend/secret_source.h"
 
 #include "common/util/file.h"
+#include "common/util/hex.h"
 
 #include <openssl/err.h>
 #include <openssl/evp.h>
@@ -13,7 +14,6 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,10 +22,11 @@
 #include <unistd.h>
 
 #define KEY_LEN 32
-#define SOURCE_MAX 1024 /* bytes of a file */
+#define SOURCE_MAX 1024 /* bytes of a secret file */
 #define PASSPHRASE_MIN 8
 #define OTHERS (S_IRWXG | S_IRWXO)
-/* RFC 7914: N, r, p; 64 MiB and about a quarter of a second */
+#define NO_LOCKED_MEMORY "cannot allocate locked memory; raise the memlock limit"
+/* The scrypt parameters (RFC 7914). They need 64 MiB and about a quarter of a second. */
 #define SCRYPT_N 65536
 #define SCRYPT_R 8
 #define SCRYPT_P 1
@@ -37,14 +38,13 @@ struct source {
                         struct km_error *error);
 };
 
-/* Reads a whole file that others must not be able to read. */
+/* Reads a file that has none of the `forbidden` permission bits, without its final newline. */
 static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret,
                                 struct km_error *error)
 {
     struct km_secret content = KM_SECRET_EMPTY;
     struct stat st;
     size_t n = 0;
-    ssize_t got;
     enum km_err err;
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
 
@@ -53,23 +53,26 @@ static enum km_err read_private(const char *path, mode_t forbidden, struct km_se
 
     err = km_secret_new(&content, SOURCE_MAX + 1);
     if (err != KM_OK) {
-        km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
+        km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
         goto out;
     }
 
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
-        err = km_fail(error, KM_ERR_CONF, "%s: is not a regular file", path);
+        err = km_fail(error, KM_ERR_CONF, "%s: not a regular file", path);
         goto out;
     }
 
     if ((st.st_mode & forbidden) != 0) {
-        err = km_fail(error, KM_ERR_CONF,
-                      "%s: can be read by others than its owner (mode %03o, expected 600)", path,
-                      (unsigned)st.st_mode & 0777);
+        err = km_fail(error, KM_ERR_CONF, "cannot read %s: mode %04o is too open; run chmod 600 %s",
+                      path, (unsigned)st.st_mode & 0777, path);
         goto out;
     }
 
-    while (n <= SOURCE_MAX && (got = read(fd, content.data + n, SOURCE_MAX + 1 - n)) != 0) {
+    while (n <= SOURCE_MAX) {
+        ssize_t got = read(fd, content.data + n, SOURCE_MAX + 1 - n);
+
+        if (got == 0)
+            break;
         if (got < 0 && errno == EINTR)
             continue;
         if (got < 0) {
@@ -81,7 +84,7 @@ static enum km_err read_private(const char *path, mode_t forbidden, struct km_se
     }
 
     if (n > SOURCE_MAX) {
-        err = km_fail(error, KM_ERR_CONF, "%s: is over %d bytes long", path, SOURCE_MAX);
+        err = km_fail(error, KM_ERR_CONF, "%s: the file is longer than %d bytes", path, SOURCE_MAX);
         goto out;
     }
 
@@ -96,18 +99,6 @@ out:
     return err;
 }
 
-static int hex_digit(uint8_t c)
-{
-    if (c >= '0' && c <= '9')
-        return c - '0';
-    if (c >= 'a' && c <= 'f')
-        return c - 'a' + 10;
-    if (c >= 'A' && c <= 'F')
-        return c - 'A' + 10;
-
-    return -1;
-}
-
 static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret *ret,
                             struct km_error *error)
 {
@@ -118,19 +109,13 @@ static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret
     if (err == KM_OK) {
         err = km_secret_new(&key, KEY_LEN);
         if (err != KM_OK)
-            km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
+            km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
     }
 
-    for (size_t i = 0; i < KEY_LEN && err == KM_OK; i++) {
-        int high = text.len == 2 * KEY_LEN ? hex_digit(text.data[2 * i]) : -1;
-        int low = high >= 0 ? hex_digit(text.data[2 * i + 1]) : -1;
-        if (low < 0)
-            err = km_fail(error, KM_ERR_CONF,
-                          "%s: is not a master key: %d hexadecimal digits expected", path,
-                          2 * KEY_LEN);
-        else
-            key.data[i] = (uint8_t)(high << 4 | low);
-    }
+    if (err == KM_OK &&
+        (text.len != 2 * KEY_LEN || !km_hex_decode((const char *)text.data, key.data, KEY_LEN)))
+        err = km_fail(error, KM_ERR_CONF, "%s: not a master key; expected %d hexadecimal digits",
+                      path, 2 * KEY_LEN);
 
     if (err == KM_OK)
         *ret = km_secret_take(&key);
@@ -157,7 +142,7 @@ static enum km_err credential_path(const char *name, char path[PATH_MAX], struct
                        name, name);
     if (strchr(name, '/') || name[0] == '.' ||
         snprintf(path, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX)
-        return km_fail(error, KM_ERR_CONF, "credential:%s: is not a credential's name", name);
+        return km_fail(error, KM_ERR_CONF, "credential:%s: invalid credential name", name);
 
     return KM_OK;
 }
@@ -169,14 +154,14 @@ static enum km_err read_credential(const char *name, const char *cluster, struct
     enum km_err err = credential_path(name, path, error);
 
     (void)cluster;
-    return err == KM_OK
-               ? read_hex(path, S_IRWXO, ret,
-                          error) /* systemd grants by ACL, whose mask shows as group bits */
-               : err;
+    if (err != KM_OK)
+        return err;
+
+    /* systemd grants access with an ACL, whose mask appears in the group bits. */
+    return read_hex(path, S_IRWXO, ret, error);
 }
 
-/* The salt need not be secret or random, only the cluster's own: all its servers must come to the
- * same key. */
+/* The salt is derived from the cluster's name, because all servers must compute the same key. */
 static enum km_err read_passphrase(const char *path, const char *cluster, struct km_secret *ret,
                                    struct km_error *error)
 {
@@ -194,7 +179,7 @@ static enum km_err read_passphrase(const char *path, const char *cluster, struct
     if (err == KM_OK) {
         err = km_secret_new(&key, KEY_LEN);
         if (err != KM_OK)
-            km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
+            km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
     }
 
     if (err == KM_OK &&
@@ -226,7 +211,7 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
 {
     char path[PATH_MAX];
 
-    /* A credential is a copy in memory; its original is out of the server's reach. */
+    /* A credential is a copy in memory; the server cannot reach the original file. */
     if (strncmp(source, "credential:", 11) == 0)
         return KM_OK;
 
@@ -244,8 +229,8 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
     return km_file_sync_parent(path, error);
 }
 
-/* A line from the terminal, not shown while it is typed. */
-static enum km_err read_typed(const char *what, struct km_secret *ret, struct km_error *error)
+/* Reads a line from the terminal with echo turned off. */
+static enum km_err read_terminal(const char *prompt, struct km_secret *ret, struct km_error *error)
 {
     struct km_secret typed = KM_SECRET_EMPTY;
     struct termios old;
@@ -257,16 +242,16 @@ static enum km_err read_typed(const char *what, struct km_secret *ret, struct km
     if (fd < 0 || tcgetattr(fd, &old) != 0) {
         if (fd >= 0)
             close(fd);
-        return km_fail(error, KM_ERR_CONF, "there is no terminal at which to type the %s", what);
+        return km_fail(error, KM_ERR_CONF, "cannot prompt for the %s: no terminal", prompt);
     }
 
     err = km_secret_new(&typed, SOURCE_MAX);
     if (err != KM_OK) {
-        km_fail(error, err, "no locked memory for the %s (see the memlock limit)", what);
+        km_fail(error, err, "cannot read the %s: " NO_LOCKED_MEMORY, prompt);
     } else {
         hidden = old;
         hidden.c_lflag &= ~(tcflag_t)ECHO;
-        dprintf(fd, "%s: ", what);
+        dprintf(fd, "%s: ", prompt);
         tcsetattr(fd, TCSAFLUSH, &hidden);
         n = read(fd, typed.data, typed.len);
         tcsetattr(fd, TCSAFLUSH, &old);
@@ -294,14 +279,14 @@ enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_err
         if (err == KM_OK)
             err = read_private(path, S_IRWXO, ret, error);
     } else if (strncmp(source, "terminal:", 9) == 0) {
-        err = read_typed(source + 9, ret, error);
+        err = read_terminal(source + 9, ret, error);
     } else {
         return km_fail(error, KM_ERR_CONF, "PIN source: expected file:/path or credential:NAME");
     }
 
     if (err == KM_OK && ret->len == 0) {
         km_secret_free(ret);
-        err = km_fail(error, KM_ERR_CONF, "%s: holds no PIN", source);
+        err = km_fail(error, KM_ERR_CONF, "%s: the PIN is empty", source);
     }
 
     return err;

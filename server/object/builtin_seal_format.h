@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The public header of the built-in back end's seals (hsm/seal.h), which the state machine reads
- * without having any key.
+ * The unencrypted header of the built-in back end's seals (server/backend/seal.h). The store reads
+ * it without having any key.
  */
 #ifndef KM_OBJECT_BUILTIN_SEAL_FORMAT_H
 #define KM_OBJECT_BUILTIN_SEAL_FORMAT_H
@@ -24,7 +24,8 @@ static inline bool km_master_check_is(ProtobufCBinaryData field,
     return field.len == KM_MASTER_CHECK_LEN && memcmp(field.data, check, KM_MASTER_CHECK_LEN) == 0;
 }
 
-/* Returns the check value of the master key that made `seal`, or NULL if it is no built-in seal. */
+/* Returns the check value of the master key that made `seal`, or NULL for any other kind of
+ * seal. */
 static inline const uint8_t *km_seal_master_check(const uint8_t *seal, size_t len)
 {
     return len > KM_SEAL_HEADER_LEN && seal[0] == KM_SEAL_FORMAT ? seal + KM_SEAL_CHECK_OFFSET

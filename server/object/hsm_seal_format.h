@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The layout of an HSM record's seal (see record.c), which the state machine also reads.
+ * The layout of an HSM's seal: a format byte, an authentication tag, and a packed kmh.Seal. The
+ * PKCS#11 back end writes it; the store reads it without having any key.
  */
 #ifndef KM_OBJECT_HSM_SEAL_FORMAT_H
 #define KM_OBJECT_HSM_SEAL_FORMAT_H
@@ -10,8 +11,8 @@
 #define KM_P11_FORMAT 2
 #define KM_TAG_LEN 32
 
-/* Decodes a seal without authenticating it. NULL if it is not an HSM's, or if `allocator` fails.
- * The caller frees it with kmh__seal__free_unpacked. */
+/* Decodes a seal without authenticating it. Returns NULL if it is not an HSM's seal or if
+ * `allocator` fails. The caller frees the result with kmh__seal__free_unpacked. */
 static inline Kmh__Seal *km_hsm_seal_decode(const uint8_t *data, size_t len,
                                             ProtobufCAllocator *allocator)
 {

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Compares key sets by content. Servers and ceremonies share these rules and their messages.
+ * Compares key sets by their check values. Running servers and the HSM setup commands share these
+ * rules and their messages. No state; any thread.
  */
 #include "server/object/keyset_list.h"
 

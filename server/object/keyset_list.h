@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Descriptions of HSM key sets by their check values, and the rules for comparing them. A list
- * describes the log, an HSM or a grant. Nothing here is secret or calls an HSM. Any thread.
+ * Descriptions of HSM key sets, and the rules for comparing them. A key set is the numbered group
+ * of keys that all HSMs of a cluster share to wrap and authenticate records; each key is identified
+ * by a check value. A list describes the sets in the log, in an HSM, or in a transfer between HSMs.
+ * Nothing here is secret or calls an HSM. Any thread.
  */
 #ifndef KM_OBJECT_KEYSET_LIST_H
 #define KM_OBJECT_KEYSET_LIST_H
@@ -18,18 +20,20 @@
 enum km_hsm_mode { KM_HSM_WRAP, KM_HSM_NATIVE };
 
 enum km_keyset_role {
-    KM_KR_PRIVATE,      /* wraps private keys, and what it unwraps can never be wrapped again */
+    KM_KR_PRIVATE,      /* wraps private keys; a key that it unwraps cannot be wrapped again */
     KM_KR_SECRET,       /* the same for secret keys */
-    KM_KR_PRIVATE_OPEN, /* wraps private keys that are CKA_EXTRACTABLE, and what it unwraps is so,
-                           too */
-    KM_KR_SECRET_OPEN,
+    KM_KR_PRIVATE_OPEN, /* wraps and unwraps private keys that are CKA_EXTRACTABLE */
+    KM_KR_SECRET_OPEN,  /* the same for secret keys */
     KM_KR_MAC,          /* authenticates records; created last and destroyed first */
-    KM_KR_PRIVATE_TWIN, /* the same key as PRIVATE, but what it unwraps can be wrapped again: for
-                           moving records to a newer set */
+
+    /* Copies of KM_KR_PRIVATE and KM_KR_SECRET whose unwrapped keys can be wrapped again. They are
+     * used to move records to a newer set. */
+    KM_KR_PRIVATE_TWIN,
     KM_KR_SECRET_TWIN,
+
     KM_KR_COUNT
 };
-#define KM_KR_OF_SET KM_KR_PRIVATE_TWIN /* the roles before this one make a set */
+#define KM_KR_OF_SET KM_KR_PRIVATE_TWIN /* the number of roles in a set, without the copies */
 
 struct km_keyset_info {
     unsigned number;
@@ -50,31 +54,38 @@ const char *km_hsm_mode_name(int mode);
 
 /* True if `set` (may be NULL) has a check value for `role`. */
 bool km_keyset_has_role(const struct km_keyset_info *set, int role);
+
 /* True if `set` (may be NULL) has this check value for `role`. */
 bool km_keyset_has_key(const struct km_keyset_info *set, int role,
                        const uint8_t check[KM_KEYSET_CHECK_LEN]);
+
 /* True if `set` (may be NULL) is undamaged and has exactly the keys that `mode` needs. */
 bool km_keyset_is_complete(const struct km_keyset_info *set, int mode);
+
 /* True if the sets (may be NULL) have different keys in a role that both have. */
 bool km_keyset_conflicts(const struct km_keyset_info *a, const struct km_keyset_info *b);
+
 /* Writes a short hash of all check values for display, and returns `ret`. */
 char *km_keyset_fingerprint(const struct km_keyset_info *set, char ret[KM_KEYSET_FINGERPRINT_SIZE]);
 
 /* Returns the set with this number, or NULL. */
 const struct km_keyset_info *km_keyset_list_find(const struct km_keyset_list *list,
                                                  unsigned number);
+
 /* Returns the number of the newest complete set, or 0. In the log, this is the current set. */
 unsigned km_keyset_list_newest(const struct km_keyset_list *list);
+
 /* True if `list` has an undamaged and identical copy of `set`. False if `set` is NULL. */
 bool km_keyset_list_has(const struct km_keyset_list *list, const struct km_keyset_info *set);
 
-/* True if `held` has another mode than `listed`, or a damaged or different version of a set that is
- * not retired. Missing keys are no conflict. If true, `ret_reason` (`size` bytes) has the cause and
- * the remedy. */
+/* True if `held` has a different mode from `listed`, or a damaged or different version of a set
+ * that is not retired. Missing keys are not a conflict. If true, `error` has the cause and the
+ * remedy. */
 bool km_keyset_list_conflicts(const struct km_keyset_list *held,
                               const struct km_keyset_list *listed, struct km_error *error);
+
 /* True if an HSM with the sets `held` may serve a cluster whose log has `listed`, which is not
- * empty. Otherwise `ret_reason` (`size` bytes) has the cause and the remedy. */
+ * empty. Otherwise `error` has the cause and the remedy. */
 bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed,
                            struct km_error *error);
 
@@ -85,9 +96,11 @@ struct km_keyset_message {
     Kmw__HsmKeySet *pointers[KM_KEYSETS_MAX];
     struct km_keyset_list list;
 };
+
 /* Returns `list` as a message that lives entirely in `storage`. */
 Kmw__HsmKeySets *km_keyset_list_encode(const struct km_keyset_list *list,
                                        struct km_keyset_message *storage);
+
 /* Reads an untrusted message. `ret` is empty if the message is NULL or malformed. */
 void km_keyset_list_decode(const Kmw__HsmKeySets *message, struct km_keyset_list *ret);
 

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Heads in memory. protobuf-c leaves building messages to its users; here it is done once, so that
- * every metadata can be freed by kml__metadata__free_unpacked and packs to the same bytes on every
- * server. No state; any thread.
+ * Builds and edits object metadata. Every field is malloc'ed and the attributes are sorted by type,
+ * so the metadata packs to the same bytes on every server. No state; any thread.
  */
 #include "server/object/metadata.h"
 
@@ -109,8 +108,8 @@ enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret)
     return KM_OK;
 }
 
-/* Where `type` is, or would have to be put in. */
-static size_t place_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
+/* Returns the index of the attribute, or the index at which to insert it. */
+static size_t lower_bound(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
     size_t low = 0;
     size_t high = metadata->n_attrs;
@@ -128,7 +127,7 @@ static size_t place_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 
 const Kml__Attr *km_metadata_find(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
-    size_t i = place_of(metadata, type);
+    size_t i = lower_bound(metadata, type);
 
     return i < metadata->n_attrs && metadata->attrs[i]->type == type ? metadata->attrs[i] : NULL;
 }
@@ -190,7 +189,7 @@ Kml__Attr *km_attr_new(CK_ATTRIBUTE_TYPE type, const void *value, size_t len)
 enum km_err km_metadata_put(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
                             size_t len)
 {
-    size_t i = place_of(metadata, type);
+    size_t i = lower_bound(metadata, type);
     Kml__Attr **grown;
     Kml__Attr *attr;
 
@@ -231,7 +230,7 @@ enum km_err km_metadata_put_ulong(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE typ
 
 void km_metadata_remove(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
-    size_t i = place_of(metadata, type);
+    size_t i = lower_bound(metadata, type);
 
     if (i == metadata->n_attrs || metadata->attrs[i]->type != type)
         return;

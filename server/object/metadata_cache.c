@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One place for each object, found by its bytes: a newcomer takes the place of who had it. What is
- * found is compared whole, so a metadata that was changed in the store is never mistaken for the
- * old one.
+ * A direct-mapped cache: the hash of the packed metadata selects one slot, and a new entry replaces
+ * the slot's previous one. A hit compares all bytes, so a modified object never yields its old
+ * metadata. Any thread; each slot has a mutex.
  */
 #include "server/object/metadata_cache.h"
 
@@ -15,8 +15,8 @@
 #include <string.h>
 
 #define HASHED_LEN_MAX 32
-#define PLACES 1024u
-#define CACHED_LEN_MAX 16384 /* bytes; a larger metadata is unpacked for each use */
+#define SLOTS 1024u
+#define CACHED_LEN_MAX 16384 /* bytes; longer metadata is not cached */
 
 struct km_shared_metadata {
     atomic_uint refs;
@@ -26,28 +26,28 @@ struct km_shared_metadata {
 };
 
 struct km_metadata_cache {
-    struct place {
+    struct slot {
         pthread_mutex_t lock;
         struct km_shared_metadata *shared;
-    } places[PLACES];
+    } slots[SLOTS];
 };
 
 struct km_metadata_cache *km_metadata_cache_new(void)
 {
-    struct km_metadata_cache *heads = calloc(1, sizeof(*heads));
-    for (unsigned i = 0; heads && i < PLACES; i++)
-        pthread_mutex_init(&heads->places[i].lock, NULL);
-    return heads;
+    struct km_metadata_cache *cache = calloc(1, sizeof(*cache));
+    for (unsigned i = 0; cache && i < SLOTS; i++)
+        pthread_mutex_init(&cache->slots[i].lock, NULL);
+    return cache;
 }
 
-void km_metadata_cache_free(struct km_metadata_cache *heads)
+void km_metadata_cache_free(struct km_metadata_cache *cache)
 {
-    for (unsigned i = 0; heads && i < PLACES; i++) {
-        km_shared_metadata_unref(heads->places[i].shared);
-        pthread_mutex_destroy(&heads->places[i].lock);
+    for (unsigned i = 0; cache && i < SLOTS; i++) {
+        km_shared_metadata_unref(cache->slots[i].shared);
+        pthread_mutex_destroy(&cache->slots[i].lock);
     }
 
-    free(heads);
+    free(cache);
 }
 
 void km_shared_metadata_unref(struct km_shared_metadata *shared)
@@ -90,30 +90,32 @@ static unsigned hash(const uint8_t *packed, size_t len)
     return value;
 }
 
-struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *heads,
+struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *cache,
                                                  const uint8_t *packed, size_t len)
 {
-    struct place *place = &heads->places[hash(packed, len) % PLACES];
+    struct slot *slot = &cache->slots[hash(packed, len) % SLOTS];
     struct km_shared_metadata *shared;
     struct km_shared_metadata *old;
 
-    pthread_mutex_lock(&place->lock);
-    shared = place->shared;
+    pthread_mutex_lock(&slot->lock);
+    shared = slot->shared;
 
-    bool is_there = shared && shared->len == len && !memcmp(shared->packed, packed, len);
-    if (is_there)
+    bool is_hit = shared && shared->len == len && !memcmp(shared->packed, packed, len);
+    if (is_hit)
         atomic_fetch_add(&shared->refs, 1);
-    pthread_mutex_unlock(&place->lock);
-    if (is_there || !(shared = unpack(packed, len)))
-        return is_there ? shared : NULL;
-    if (len > CACHED_LEN_MAX)
+    pthread_mutex_unlock(&slot->lock);
+    if (is_hit)
+        return shared;
+
+    shared = unpack(packed, len);
+    if (!shared || len > CACHED_LEN_MAX)
         return shared;
 
     atomic_fetch_add(&shared->refs, 1); /* for the cache */
-    pthread_mutex_lock(&place->lock);
-    old = place->shared;
-    place->shared = shared;
-    pthread_mutex_unlock(&place->lock);
+    pthread_mutex_lock(&slot->lock);
+    old = slot->shared;
+    slot->shared = shared;
+    pthread_mutex_unlock(&slot->lock);
     km_shared_metadata_unref(old);
     return shared;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Heads of stored objects, unpacked: a key that is used often is not read anew for each use, which
- * costs a quarter of a P-256 signature. Any thread.
+ * A cache of unpacked metadata, so that a frequently used key is not unpacked for every request.
+ * Any thread.
  */
 #ifndef KM_OBJECT_METADATA_CACHE_H
 #define KM_OBJECT_METADATA_CACHE_H
@@ -12,19 +12,23 @@
 #include <stdint.h>
 
 struct km_metadata_cache;
-struct km_shared_metadata; /* immutable */
+struct km_shared_metadata; /* immutable and reference-counted */
 
-/* NULL: out of memory. */
+/* Returns an empty cache, or NULL if out of memory. */
 struct km_metadata_cache *km_metadata_cache_new(void);
-/* References that were given out stay good. NULL is fine. */
-void km_metadata_cache_free(struct km_metadata_cache *heads);
 
-/* A reference to the metadata whose packed bytes are these. NULL: out of memory, or they are no
- * metadata. */
-struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *heads,
+/* Frees the cache, which may be NULL. References that callers hold remain valid. */
+void km_metadata_cache_free(struct km_metadata_cache *cache);
+
+/* Returns a new reference to the unpacked form of `packed`, or NULL if it is malformed or memory is
+ * short. */
+struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *cache,
                                                  const uint8_t *packed, size_t len);
+
+/* Releases a reference. `shared` may be NULL. */
 void km_shared_metadata_unref(struct km_shared_metadata *shared);
-/* Borrowed, and not to be changed. */
+
+/* Returns the metadata, which is borrowed from `shared` and must not be modified. */
 Kml__Metadata *km_shared_metadata(const struct km_shared_metadata *shared);
 
 #endif

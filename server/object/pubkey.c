@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Public keys between heads and OpenSSL. Every key that enters comes through here, so a point that
- * is not on its curve or an even modulus is found before anything uses it. No state; any thread.
+ * Converts public keys between object metadata and OpenSSL. Every public key passes through here,
+ * so an invalid point or an even modulus is rejected before use. No state; any thread.
  */
 #include "server/object/pubkey.h"
 
@@ -16,7 +16,7 @@
 #include <string.h>
 
 #define PUBLIC_LEN_MAX 2592 /* ML-DSA-87 */
-#define PREFIX_MAX 3
+#define DER_HEADER_MAX 3
 
 static const ProtobufCBinaryData *get_attr(const void *object, CK_ATTRIBUTE_TYPE type)
 {
@@ -38,24 +38,24 @@ CK_RV km_pubkey_load(const Kml__Metadata *metadata, EVP_PKEY **ret)
                            ret);
 }
 
-/* --- a key to attributes --- */
+/* --- from a key to attributes --- */
 
-static CK_RV put_same(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
-                      size_t len)
+static CK_RV put_if_consistent(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
+                               size_t len)
 {
-    const Kml__Attr *there = km_metadata_find(metadata, type);
+    const Kml__Attr *existing = km_metadata_find(metadata, type);
 
-    if (there && there->value.len > 0 &&
-        (there->value.len != len || memcmp(there->value.data, value, len) != 0))
+    if (existing && existing->value.len > 0 &&
+        (existing->value.len != len || memcmp(existing->value.data, value, len) != 0))
         return CKR_TEMPLATE_INCONSISTENT;
     return km_metadata_put(metadata, type, value, len) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-/* Big-endian numbers are the same number with zeros in front; without them is how they are kept. */
+/* An existing value may have leading zeros. The number is stored without them. */
 static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const EVP_PKEY *pkey,
                         const char *param)
 {
-    const Kml__Attr *there = km_metadata_find(metadata, type);
+    const Kml__Attr *existing = km_metadata_find(metadata, type);
     BIGNUM *number = NULL;
     BIGNUM *given = NULL;
     uint8_t bytes[KM_RSA_PUBLIC_BITS_MAX / 8];
@@ -67,8 +67,8 @@ static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const E
         return CKR_FUNCTION_FAILED;
     }
 
-    if (there && there->value.len > 0) {
-        given = BN_bin2bn(there->value.data, (int)there->value.len, NULL);
+    if (existing && existing->value.len > 0) {
+        given = BN_bin2bn(existing->value.data, (int)existing->value.len, NULL);
         if (!given || BN_cmp(given, number) != 0)
             rv = !given ? CKR_HOST_MEMORY : CKR_TEMPLATE_INCONSISTENT;
     }
@@ -97,8 +97,8 @@ static CK_RV describe_rsa(const EVP_PKEY *pkey, Kml__Metadata *metadata)
                                                                             : CKR_HOST_MEMORY;
 }
 
-/* The DER header of an OCTET STRING. */
-static size_t put_prefix(uint8_t *to, size_t len)
+/* Writes the DER header of an OCTET STRING and returns its length. */
+static size_t put_der_header(uint8_t *to, size_t len)
 {
     to[0] = 0x04;
     to[1] = (uint8_t)len;
@@ -125,29 +125,29 @@ static bool get_public_value(const EVP_PKEY *pkey, const struct km_param_set *pa
 static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *param_set)
 {
     CK_ATTRIBUTE_TYPE type = km_param_set_attr(param_set->key_type);
-    const Kml__Attr *there = km_metadata_find(metadata, type);
+    const Kml__Attr *existing = km_metadata_find(metadata, type);
     enum km_err err;
 
-    if (there && there->value.len > 0 && km_metadata_param_set(metadata) != param_set)
+    if (existing && existing->value.len > 0 && km_metadata_param_set(metadata) != param_set)
         return CKR_TEMPLATE_INCONSISTENT;
-    if (there &&
-        (param_set->ckp != 0 || km_param_set_is_named(there->value.data, there->value.len)))
-        return CKR_OK; /* another name for the same curve stays */
+    if (existing &&
+        (param_set->ckp != 0 || km_param_set_is_named(existing->value.data, existing->value.len)))
+        return CKR_OK; /* keep the application's name for the curve */
 
     err = param_set->ckp != 0 ? km_metadata_put_ulong(metadata, type, param_set->ckp)
                               : km_metadata_put(metadata, type, param_set->oid, param_set->oid_len);
     return err == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-/* Private keys of curves have their point too: programs ask for it. */
+/* Private EC keys get CKA_EC_POINT too, because applications read it from them. */
 static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata)
 {
     const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     CK_ATTRIBUTE_TYPE type = km_public_attr(metadata->key_type);
-    const Kml__Attr *there = type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY
-                                 ? NULL
-                                 : km_metadata_find(metadata, type);
-    uint8_t value[PREFIX_MAX + PUBLIC_LEN_MAX];
+    const Kml__Attr *existing = type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY
+                                    ? NULL
+                                    : km_metadata_find(metadata, type);
+    uint8_t value[DER_HEADER_MAX + PUBLIC_LEN_MAX];
     uint8_t *bare;
     const uint8_t *given;
     size_t prefix;
@@ -157,12 +157,12 @@ static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata
         param_set->public_len > PUBLIC_LEN_MAX)
         return CKR_CURVE_NOT_SUPPORTED;
 
-    prefix = param_set->ckp == 0 ? put_prefix(value, param_set->public_len) : 0;
+    prefix = param_set->ckp == 0 ? put_der_header(value, param_set->public_len) : 0;
     bare = value + prefix;
     if (!get_public_value(pkey, param_set, bare))
         return CKR_FUNCTION_FAILED;
-    if (there && there->value.len > 0) {
-        given = km_public_value(param_set, there->value.data, there->value.len);
+    if (existing && existing->value.len > 0) {
+        given = km_public_value(param_set, existing->value.data, existing->value.len);
         if (!given || memcmp(given, bare, param_set->public_len) != 0)
             return CKR_TEMPLATE_INCONSISTENT;
     }
@@ -190,7 +190,7 @@ CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata)
     if (len <= 0)
         return CKR_FUNCTION_FAILED;
 
-    rv = put_same(metadata, CKA_PUBLIC_KEY_INFO, spki, (size_t)len);
+    rv = put_if_consistent(metadata, CKA_PUBLIC_KEY_INFO, spki, (size_t)len);
     OPENSSL_free(spki);
     return rv;
 }

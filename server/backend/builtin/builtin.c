@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end: keys sealed under a master key, used in memory with OpenSSL. What comes in
- * as an object is believed only after its seal was checked against its metadata, or found in the
- * cache with the very same bytes. Any thread, all at once; the only locks are those of the keyring,
- * the cache and a key's idle contexts.
+ * The built-in back end. Keys are sealed under the master key and used in memory with OpenSSL. A
+ * record is trusted only after its seal has been authenticated together with its metadata, or after
+ * identical bytes were found in the key cache.
+ *
+ * Any thread. The only locks are those of the keyring, the cache and each key's idle contexts.
  */
 #include "server/backend/builtin/builtin_private.h"
 
@@ -19,8 +20,8 @@
 #include <string.h>
 
 #define CACHE_KEYS 4096
-#define CACHE_IDLE_S 600 /* plaintext of a key that nobody uses goes */
-#define RANDOM_MAX 65536
+#define CACHE_IDLE_S 600 /* an unused key is wiped after this time */
+#define RANDOM_MAX 65536 /* bytes per call of RAND_bytes */
 
 struct builtin {
     struct km_backend base;
@@ -28,12 +29,12 @@ struct builtin {
     struct km_key_cache *cache;
 };
 
-static struct builtin *of(struct km_backend *backend)
+static struct builtin *as_builtin(struct km_backend *backend)
 {
     return (struct builtin *)backend;
 }
 
-static enum km_backend_result result_of(enum km_err err)
+static enum km_backend_result result_from_err(enum km_err err)
 {
     switch (err) {
     case KM_OK:
@@ -47,7 +48,7 @@ static enum km_backend_result result_of(enum km_err err)
     }
 }
 
-static enum km_backend_result answer(CK_RV rv, struct km_error *error)
+static enum km_backend_result result_from_rv(CK_RV rv, struct km_error *error)
 {
     error->rv = rv;
     return rv == CKR_OK ? KM_BE_OK : KM_BE_ARG;
@@ -65,12 +66,12 @@ static void object_clear(Kml__Object *object)
     kml__object__init(object);
 }
 
-/* Keys with the same secret get the same material; it is keyed, so that nobody can try out secrets
- * with it. */
+/* Packs the metadata, computing its secret_id if that is requested. The id is a MAC, so that it
+ * cannot be used to test guesses of the secret. */
 static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadata,
                                  const struct km_secret *secret, ProtobufCBinaryData *ret)
 {
-    Kml__Metadata whole = *metadata;
+    Kml__Metadata complete = *metadata;
     uint8_t mac[32];
 
     if (!secret || metadata->secret_id.len != KM_SECRET_ID_REQUESTED)
@@ -78,12 +79,12 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
     if (builtin_mac(&b->base, "material", secret->data, secret->len, mac) != KM_BE_OK)
         return KM_ERR_CRYPTO;
 
-    whole.secret_id = (ProtobufCBinaryData){KM_SECRET_ID_LEN, mac};
-    return km_metadata_pack(&whole, ret);
+    complete.secret_id = (ProtobufCBinaryData){KM_SECRET_ID_LEN, mac};
+    return km_metadata_pack(&complete, ret);
 }
 
-/* Packs the metadata and seals `secret` (NULL: none) under it. */
-static enum km_err make_object(struct builtin *b, const Kml__Metadata *metadata,
+/* Packs the metadata and seals `secret` (may be NULL) with it. */
+static enum km_err seal_object(struct builtin *b, const Kml__Metadata *metadata,
                                const struct km_secret *secret, Kml__Object *ret)
 {
     Kml__Object object = KML__OBJECT__INIT;
@@ -105,7 +106,8 @@ static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct k
     if (err != KM_ERR_NOMEM)
         return err;
 
-    km_key_cache_evict_idle(b->cache, 0); /* locked memory may all be in the cache */
+    /* The cache may be holding all the locked memory. */
+    km_key_cache_evict_idle(b->cache, 0);
     return km_keyring_unseal(b->base.keyring, &object->metadata, &object->seal, ret);
 }
 
@@ -121,7 +123,7 @@ static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
     return err;
 }
 
-/* Public keys have no seal: they are what their metadata says. */
+/* A public key has no seal; it is built from its metadata. */
 static enum km_err load_public(const Kml__Metadata *metadata, struct km_loaded_key **ret)
 {
     struct km_loaded_key *key = NULL;
@@ -143,7 +145,7 @@ static enum km_err load_public(const Kml__Metadata *metadata, struct km_loaded_k
     return KM_OK;
 }
 
-/* A reference to the key of a record. */
+/* Returns a reference to the record's key, from the cache if possible. */
 static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_loaded_key **ret)
 {
     struct km_loaded_key *key = km_key_cache_get(b->cache, object);
@@ -176,16 +178,16 @@ static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_
 
 const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend)
 {
-    return &of(backend)->crypto;
+    return &as_builtin(backend)->crypto;
 }
 
 enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
                                        struct km_loaded_key **ret, struct km_error *error)
 {
-    enum km_err err = load(of(backend), object, ret);
+    enum km_err err = load(as_builtin(backend), object, ret);
 
     error->rv = km_err_rv(err);
-    return result_of(err);
+    return result_from_err(err);
 }
 
 enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Kml__Object *object,
@@ -205,9 +207,9 @@ enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__M
     enum km_err err = km_metadata_string(&metadata->backend, backend->ops->class);
 
     if (err == KM_OK)
-        err = make_object(of(backend), metadata, secret, ret);
+        err = seal_object(as_builtin(backend), metadata, secret, ret);
     error->rv = km_err_rv(err);
-    return result_of(err);
+    return result_from_err(err);
 }
 
 /* --- the interface --- */
@@ -218,20 +220,20 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
                                                Kml__Metadata *metadata, Kml__Object *ret_public,
                                                Kml__Object *ret_secret, struct km_error *error)
 {
-    struct builtin *b = of(backend);
+    struct builtin *b = as_builtin(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
     Kml__Object public_object = KML__OBJECT__INIT;
     CK_RV rv = km_key_generate(&b->crypto, mech, public_metadata, metadata, &secret);
     enum km_err err;
 
     if (rv != CKR_OK)
-        return answer(rv, error);
+        return result_from_rv(rv, error);
 
     err = km_metadata_string(&metadata->backend, b->base.ops->class);
     if (err == KM_OK && public_metadata)
-        err = make_object(b, public_metadata, NULL, &public_object);
+        err = seal_object(b, public_metadata, NULL, &public_object);
     if (err == KM_OK)
-        err = make_object(b, metadata, &secret, ret_secret);
+        err = seal_object(b, metadata, &secret, ret_secret);
 
     km_secret_free(&secret);
     if (err == KM_OK && public_metadata)
@@ -240,51 +242,51 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
         object_clear(&public_object);
 
     error->rv = km_err_rv(err);
-    return result_of(err);
+    return result_from_err(err);
 }
 
 static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Metadata *metadata,
                                              Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
                                              struct km_error *error)
 {
-    struct builtin *b = of(backend);
+    struct builtin *b = as_builtin(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
     CK_RV rv = km_key_import(&b->crypto, metadata, secrets, n, &secret, error);
     enum km_err err;
 
     if (rv != CKR_OK)
-        return answer(rv, error);
+        return result_from_rv(rv, error);
 
     err = km_metadata_string(&metadata->backend, b->base.ops->class);
     if (err == KM_OK)
-        err = make_object(b, metadata, &secret, ret);
+        err = seal_object(b, metadata, &secret, ret);
     km_secret_free(&secret);
     error->rv = km_err_rv(err);
-    return result_of(err);
+    return result_from_err(err);
 }
 
 static enum km_backend_result builtin_reseal(struct km_backend *backend, const Kml__Object *old,
                                              const Kml__Metadata *metadata, Kml__Object *ret,
                                              struct km_error *error)
 {
-    struct builtin *b = of(backend);
+    struct builtin *b = as_builtin(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
     enum km_err err = unseal(b, old, &secret);
 
     if (err == KM_OK)
-        err = make_object(b, metadata, &secret, ret);
+        err = seal_object(b, metadata, &secret, ret);
     km_secret_free(&secret);
     error->rv = km_err_rv(err);
-    return result_of(err);
+    return result_from_err(err);
 }
 
 static enum km_backend_result builtin_reveal(struct km_backend *backend, const Kml__Object *object,
                                              struct km_secret *ret, struct km_error *error)
 {
-    enum km_err err = unseal(of(backend), object, ret);
+    enum km_err err = unseal(as_builtin(backend), object, ret);
 
     error->rv = km_err_rv(err);
-    return result_of(err);
+    return result_from_err(err);
 }
 
 static km_use_fn *use_fn(const struct km_mech *mech, Kmw__Use__Operation operation)
@@ -316,14 +318,15 @@ CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *ke
 {
     km_use_fn *fn = use_fn(mech, use->operation);
 
-    return fn ? fn(&of(backend)->crypto, key, mech, use, ret, ret_len) : CKR_MECHANISM_INVALID;
+    return fn ? fn(&as_builtin(backend)->crypto, key, mech, use, ret, ret_len)
+              : CKR_MECHANISM_INVALID;
 }
 
 static enum km_backend_result builtin_use(struct km_backend *backend, const Kml__Object *object,
                                           const struct km_mech *mech, const Kmw__Use *use,
                                           uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
-    struct builtin *b = of(backend);
+    struct builtin *b = as_builtin(backend);
     struct km_loaded_key *key = NULL;
     uint8_t *out = NULL;
     size_t out_len = 0;
@@ -335,7 +338,7 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
     err = load(b, object, &key);
     if (err != KM_OK) {
         error->rv = km_err_rv(err);
-        return result_of(err);
+        return result_from_err(err);
     }
 
     if (!km_mech_accepts_key_type(mech, key->key_type) ||
@@ -350,12 +353,12 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
         *ret_len = out_len;
     }
 
-    return answer(rv, error);
+    return result_from_rv(rv, error);
 }
 
 static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
 {
-    struct km_key_cache *cache = of(backend)->cache;
+    struct km_key_cache *cache = as_builtin(backend)->cache;
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
 
@@ -369,7 +372,7 @@ static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
 static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
                                           const uint8_t *data, size_t len, uint8_t ret[32])
 {
-    return result_of(km_keyring_mac(backend->keyring, purpose, data, len, ret));
+    return result_from_err(km_keyring_mac(backend->keyring, purpose, data, len, ret));
 }
 
 static enum km_backend_result builtin_random(struct km_backend *backend, uint8_t *ret, size_t len)
@@ -392,13 +395,13 @@ static enum km_backend_result builtin_probe(struct km_backend *backend)
 {
     uint8_t mac[32];
 
-    km_key_cache_evict_idle(of(backend)->cache, CACHE_IDLE_S);
+    km_key_cache_evict_idle(as_builtin(backend)->cache, CACHE_IDLE_S);
     return builtin_mac(backend, "probe", NULL, 0, mac);
 }
 
 static void builtin_close(struct km_backend *backend)
 {
-    struct builtin *b = of(backend);
+    struct builtin *b = as_builtin(backend);
 
     if (!b)
         return;
@@ -409,8 +412,7 @@ static void builtin_close(struct km_backend *backend)
     free(b);
 }
 
-/* The table is written for this back end: what a row says is what OpenSSL does here. Hashes need no
- * key. */
+/* The mechanism table describes this back end exactly. The module computes digests itself. */
 static bool builtin_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
                                    CK_MECHANISM_INFO *ret)
 {

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end's keys from keys: derived, wrapped, unwrapped, encapsulated. Wrapping is
- * encrypting with the mechanism's own code, so a cipher is written once. Plaintext of the keys is
- * in km_secret, or in OpenSSL's heap while it works. Any thread.
+ * Derivation, wrapping, unwrapping and encapsulation in the built-in back end. Wrapping uses the
+ * same cipher code as C_Encrypt. Plaintext keys are in struct km_secret, or in OpenSSL's heap
+ * during a call. Any thread.
  */
 #include "server/backend/builtin/builtin_private.h"
 
@@ -18,7 +18,7 @@
 #define BLOCK 16
 #define WRAPPED_MAX 16384 /* bytes; an ML-DSA-87 key has about 5000 */
 
-static enum km_backend_result answer(CK_RV rv, struct km_error *error)
+static enum km_backend_result result_from_rv(CK_RV rv, struct km_error *error)
 {
     error->rv = rv;
     return rv == CKR_OK ? KM_BE_OK : KM_BE_ARG;
@@ -33,27 +33,27 @@ static void object_clear(Kml__Object *object)
 
 /* --- deriving --- */
 
-/* An AES key that does not say how long takes what comes, if that is a length of AES keys:
- * `describe` sees to it. */
-static size_t wish_of(const struct km_derivation *d, const Kml__Metadata *metadata)
+/* Returns 0 if the template gives no length. The mechanism's default length then applies, and
+ * km_secret_describe checks it against the key type. */
+static size_t requested_len(const struct km_derivation *d, const Kml__Metadata *metadata)
 {
     return metadata->class_ == CKO_DATA ? d->data_len
                                         : km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
 }
 
-/* One key (or data) of `value`. */
-static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata *metadata,
-                                       const struct km_secret *value, Kml__Object *ret,
-                                       struct km_error *error)
+/* Creates a secret key or a data object with this value. */
+static enum km_backend_result create_from_value(struct km_backend *backend, Kml__Metadata *metadata,
+                                                const struct km_secret *value, Kml__Object *ret,
+                                                struct km_error *error)
 {
     struct km_secret sealed = KM_SECRET_EMPTY;
     enum km_backend_result result;
     CK_RV rv;
 
-    if (metadata->class_ == CKO_DATA &&
-        (metadata->is_session || !metadata->is_private)) { /* the client's, or nobody's secret */
+    /* Only the value of a private token object is sealed. */
+    if (metadata->class_ == CKO_DATA && (metadata->is_session || !metadata->is_private)) {
         if (km_metadata_put(metadata, CKA_VALUE, value->data, value->len) != KM_OK)
-            return answer(CKR_DEVICE_MEMORY, error);
+            return result_from_rv(CKR_DEVICE_MEMORY, error);
         return km_builtin_seal_object(backend, metadata, NULL, ret, error);
     }
 
@@ -63,21 +63,22 @@ static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata
              ? CKR_OK
              : km_secret_describe(km_builtin_algorithms(backend), value, metadata);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
-        rv = CKR_KEY_SIZE_RANGE; /* no key of this type is that long */
+        rv = CKR_KEY_SIZE_RANGE; /* invalid length for this key type */
     if (rv == CKR_OK)
         rv = km_value_encode(value, &sealed);
     if (rv != CKR_OK)
-        return answer(rv, error);
+        return result_from_rv(rv, error);
 
     result = km_builtin_seal_object(backend, metadata, &sealed, ret, error);
     km_secret_free(&sealed);
     return result;
 }
 
-/* Hands out `bytes` to the heads, one behind the other. */
-static enum km_backend_result share_out(struct km_backend *backend, const struct km_secret *bytes,
-                                        const size_t *lens, Kml__Metadata *const *heads, size_t n,
-                                        Kml__Object *ret, struct km_error *error)
+/* Splits `bytes` into `n` consecutive values and creates an object from each. */
+static enum km_backend_result create_objects(struct km_backend *backend,
+                                             const struct km_secret *bytes, const size_t *lens,
+                                             Kml__Metadata *const *metadata, size_t n,
+                                             Kml__Object *ret, struct km_error *error)
 {
     enum km_backend_result result = KM_BE_OK;
     struct km_secret value = KM_SECRET_EMPTY;
@@ -87,14 +88,14 @@ static enum km_backend_result share_out(struct km_backend *backend, const struct
     for (; done < n && result == KM_BE_OK; done++) {
         size_t len = lens[done] > 0 ? lens[done] : bytes->len;
         if (km_secret_new(&value, len) != KM_OK) {
-            result = answer(CKR_DEVICE_MEMORY, error);
+            result = result_from_rv(CKR_DEVICE_MEMORY, error);
             break;
         }
 
         memcpy(value.data, bytes->data + at, len);
         at += len;
         kml__object__init(&ret[done]);
-        result = make_one(backend, heads[done], &value, &ret[done], error);
+        result = create_from_value(backend, metadata[done], &value, &ret[done], error);
         km_secret_free(&value);
     }
 
@@ -111,31 +112,32 @@ static CK_RV from_password(const struct km_derivation *d, size_t len, struct km_
 }
 
 enum km_backend_result km_builtin_derive(struct km_backend *backend, const struct km_derivation *d,
-                                         Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
+                                         Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
                                          struct km_error *error)
 {
     struct km_loaded_key *base = NULL;
     struct km_loaded_key *other = NULL;
     struct km_secret bytes = KM_SECRET_EMPTY;
     size_t *lens = calloc(n, sizeof(*lens));
-    enum km_backend_result result = lens ? KM_BE_OK : answer(CKR_HOST_MEMORY, error);
+    enum km_backend_result result = lens ? KM_BE_OK : result_from_rv(CKR_HOST_MEMORY, error);
 
     for (size_t i = 0; i < n && result == KM_BE_OK; i++)
-        lens[i] = wish_of(d, heads[i]);
+        lens[i] = requested_len(d, metadata[i]);
 
     for (size_t i = 0; i < n && result == KM_BE_OK; i++)
         if (lens[i] > KM_DERIVED_MAX || (lens[i] == 0 && n > 1))
-            result = answer(lens[i] == 0 ? CKR_TEMPLATE_INCOMPLETE : CKR_KEY_SIZE_RANGE, error);
+            result =
+                result_from_rv(lens[i] == 0 ? CKR_TEMPLATE_INCOMPLETE : CKR_KEY_SIZE_RANGE, error);
     if (result == KM_BE_OK && !d->base)
-        result = answer(from_password(d, lens[0], &bytes), error);
+        result = result_from_rv(from_password(d, lens[0], &bytes), error);
     if (result == KM_BE_OK && d->base)
         result = km_builtin_load(backend, d->base, &base, error);
     if (result == KM_BE_OK && d->other)
         result = km_builtin_load(backend, d->other, &other, error);
     if (result == KM_BE_OK && base)
-        result = answer(km_derive(base, other, d->mech, d->param, lens, n, &bytes), error);
+        result = result_from_rv(km_derive(base, other, d->mech, d->param, lens, n, &bytes), error);
     if (result == KM_BE_OK)
-        result = share_out(backend, &bytes, lens, heads, n, ret, error);
+        result = create_objects(backend, &bytes, lens, metadata, n, ret, error);
 
     km_secret_free(&bytes);
     km_loaded_key_release(base);
@@ -146,9 +148,9 @@ enum km_backend_result km_builtin_derive(struct km_backend *backend, const struc
 
 /* --- wrapping --- */
 
-/* What C_Encrypt and C_Decrypt say, in the words of C_WrapKey and C_UnwrapKey. RSA's say one thing
- * only (Manger, CRYPTO 2001). */
-static CK_RV in_wrapping_words(CK_RV rv)
+/* Translates an error of C_Encrypt or C_Decrypt to that of C_WrapKey or C_UnwrapKey. All RSA
+ * decryption failures remain indistinguishable (Manger, CRYPTO 2001). */
+static CK_RV to_wrapping_rv(CK_RV rv)
 {
     switch (rv) {
     case CKR_DATA_LEN_RANGE:
@@ -168,26 +170,28 @@ static bool pads_with_zeros(const struct km_mech *mech)
     return mech->scheme == KM_MS_CBC || mech->scheme == KM_MS_ECB;
 }
 
-static CK_RV apply(struct km_backend *backend, struct km_loaded_key *key,
-                   const struct km_mech *mech, const Kmw__Mechanism *param,
-                   Kmw__Use__Operation operation, const uint8_t *data, size_t len, uint8_t **ret,
-                   size_t *ret_len)
+static CK_RV run_cipher(struct km_backend *backend, struct km_loaded_key *key,
+                        const struct km_mech *mech, const Kmw__Mechanism *param,
+                        Kmw__Use__Operation operation, const uint8_t *data, size_t len,
+                        uint8_t **ret, size_t *ret_len)
 {
     Kmw__Use use = KMW__USE__INIT;
-    Kmw__Mechanism own = *param;
+    Kmw__Mechanism adjusted = *param;
 
-    if (mech->scheme == KM_MS_CCM) /* nobody can know how long a private key is */
-        own.data_len = operation == KMW__USE__OPERATION__ENCRYPT || len < param->tag_bits / 8
-                           ? len
-                           : len - param->tag_bits / 8;
+    /* The application cannot know the encoded length of a private key, so data_len is ignored. */
+    if (mech->scheme == KM_MS_CCM)
+        adjusted.data_len = operation == KMW__USE__OPERATION__ENCRYPT || len < param->tag_bits / 8
+                                ? len
+                                : len - param->tag_bits / 8;
     use.operation = operation;
-    use.mechanism = &own;
+    use.mechanism = &adjusted;
     use.data = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)data};
-    return in_wrapping_words(km_builtin_use_loaded(backend, key, mech, &use, ret, ret_len));
+    return to_wrapping_rv(km_builtin_use_loaded(backend, key, mech, &use, ret, ret_len));
 }
 
-/* RSA_AES_KEY_WRAP: a fresh AES key under OAEP, the key under that (PKCS#11 v3.2 6.1.23). */
-static CK_RV new_temporary(const Kmw__Mechanism *param, struct km_loaded_key **ret)
+/* CKM_RSA_AES_KEY_WRAP wraps a temporary AES key with OAEP, and the target key with that AES key
+ * (PKCS#11 v3.2 6.1.23). */
+static CK_RV new_temporary_key(const Kmw__Mechanism *param, struct km_loaded_key **ret)
 {
     struct km_loaded_key *key = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
     size_t len = param->bits / 8;
@@ -209,36 +213,38 @@ static CK_RV wrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *with
 {
     static const Kmw__Mechanism none = KMW__MECHANISM__INIT;
     struct km_loaded_key *temporary = NULL;
-    uint8_t *metadata = NULL;
+    uint8_t *head = NULL;
     uint8_t *tail = NULL;
     uint8_t *both = NULL;
-    size_t metadata_len = 0;
+    size_t head_len = 0;
     size_t tail_len = 0;
-    CK_RV rv = new_temporary(param, &temporary);
+    CK_RV rv = new_temporary_key(param, &temporary);
 
     if (rv == CKR_OK)
-        rv = apply(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param, KMW__USE__OPERATION__ENCRYPT,
-                   temporary->raw.data, temporary->len, &metadata, &metadata_len);
+        rv = run_cipher(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param,
+                        KMW__USE__OPERATION__ENCRYPT, temporary->raw.data, temporary->len, &head,
+                        &head_len);
     if (rv == CKR_OK)
-        rv = apply(backend, temporary, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
-                   KMW__USE__OPERATION__ENCRYPT, bytes->data, bytes->len, &tail, &tail_len);
-    if (rv == CKR_OK)
-        rv = (both = malloc(metadata_len + tail_len)) ? CKR_OK : CKR_HOST_MEMORY;
+        rv = run_cipher(backend, temporary, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
+                        KMW__USE__OPERATION__ENCRYPT, bytes->data, bytes->len, &tail, &tail_len);
     if (rv == CKR_OK) {
-        memcpy(both, metadata, metadata_len);
-        memcpy(both + metadata_len, tail, tail_len);
+        both = malloc(head_len + tail_len);
+        rv = both ? CKR_OK : CKR_HOST_MEMORY;
+    }
+    if (rv == CKR_OK) {
+        memcpy(both, head, head_len);
+        memcpy(both + head_len, tail, tail_len);
         *ret = both;
-        *ret_len = metadata_len + tail_len;
+        *ret_len = head_len + tail_len;
     }
 
-    free(metadata);
+    free(head);
     free(tail);
     km_loaded_key_release(temporary);
     return rv;
 }
 
-/* The same IV never comes twice, and nobody outside knows it before: at least 96 random bits (SP
- * 800-38D 8.2.2). */
+/* The IV has at least 96 random bits, so it is unique and unpredictable (SP 800-38D 8.2.2). */
 static CK_RV wrap_with_new_iv(struct km_backend *backend, struct km_loaded_key *with,
                               const struct km_mech *mech, const Kmw__Mechanism *param,
                               const struct km_secret *bytes, uint8_t **ret, size_t *ret_len)
@@ -255,8 +261,8 @@ static CK_RV wrap_with_new_iv(struct km_backend *backend, struct km_loaded_key *
         return CKR_FUNCTION_FAILED;
 
     with_iv.iv = (ProtobufCBinaryData){iv_len, iv};
-    rv = apply(backend, with, mech, &with_iv, KMW__USE__OPERATION__ENCRYPT, bytes->data, bytes->len,
-               &text, &len);
+    rv = run_cipher(backend, with, mech, &with_iv, KMW__USE__OPERATION__ENCRYPT, bytes->data,
+                    bytes->len, &text, &len);
     if (rv != CKR_OK)
         return rv;
 
@@ -296,8 +302,8 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct
     else if (rv == CKR_OK && param->generate_iv)
         rv = wrap_with_new_iv(backend, with, mech, param, &bytes, ret, ret_len);
     else if (rv == CKR_OK)
-        rv = apply(backend, with, mech, param, KMW__USE__OPERATION__ENCRYPT, bytes.data, bytes.len,
-                   ret, ret_len);
+        rv = run_cipher(backend, with, mech, param, KMW__USE__OPERATION__ENCRYPT, bytes.data,
+                        bytes.len, ret, ret_len);
 
     km_secret_free(&bytes);
     return rv;
@@ -315,7 +321,7 @@ enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Ob
     if (result == KM_BE_OK)
         result = km_builtin_load(backend, key, &target, error);
     if (result == KM_BE_OK)
-        result = answer(wrap(backend, wrapping, target, mech, param, ret, ret_len), error);
+        result = result_from_rv(wrap(backend, wrapping, target, mech, param, ret, ret_len), error);
 
     km_loaded_key_release(wrapping);
     km_loaded_key_release(target);
@@ -324,14 +330,16 @@ enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Ob
 
 /* --- unwrapping --- */
 
-/* Moves what a cipher made into a secret. */
-static CK_RV guard(uint8_t *text, size_t len, struct km_secret *ret)
+/* Moves a malloc'ed plaintext into `ret`. Wipes and frees `text`, even on failure. */
+static CK_RV move_to_secret(uint8_t *text, size_t len, struct km_secret *ret)
 {
-    CK_RV rv = len == 0                           ? CKR_WRAPPED_KEY_INVALID
-               : km_secret_new(ret, len) == KM_OK ? CKR_OK
-                                                  : CKR_DEVICE_MEMORY;
+    CK_RV rv = CKR_OK;
 
-    if (rv == CKR_OK)
+    if (len == 0)
+        rv = CKR_WRAPPED_KEY_INVALID;
+    else if (km_secret_new(ret, len) != KM_OK)
+        rv = CKR_DEVICE_MEMORY;
+    else
         memcpy(ret->data, text, len);
     km_wipe(text, len);
     free(text);
@@ -344,10 +352,10 @@ static CK_RV decrypt(struct km_backend *backend, struct km_loaded_key *with,
 {
     uint8_t *text = NULL;
     size_t text_len = 0;
-    CK_RV rv = apply(backend, with, mech, param, KMW__USE__OPERATION__DECRYPT, data, len, &text,
-                     &text_len);
+    CK_RV rv = run_cipher(backend, with, mech, param, KMW__USE__OPERATION__DECRYPT, data, len,
+                          &text, &text_len);
 
-    return rv == CKR_OK ? guard(text, text_len, ret) : rv;
+    return rv == CKR_OK ? move_to_secret(text, text_len, ret) : rv;
 }
 
 static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *with,
@@ -355,14 +363,16 @@ static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *wi
                             struct km_secret *ret)
 {
     static const Kmw__Mechanism none = KMW__MECHANISM__INIT;
-    struct km_loaded_key *temporary = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
-    CK_RV rv = !temporary                 ? CKR_HOST_MEMORY
-               : wrapped->len > with->len ? CKR_OK
-                                          : CKR_WRAPPED_KEY_LEN_RANGE;
 
-    if (rv == CKR_OK)
-        rv = decrypt(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param, wrapped->data, with->len,
-                     &temporary->raw);
+    if (wrapped->len <= with->len)
+        return CKR_WRAPPED_KEY_LEN_RANGE;
+
+    struct km_loaded_key *temporary = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
+    if (!temporary)
+        return CKR_HOST_MEMORY;
+
+    CK_RV rv = decrypt(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param, wrapped->data, with->len,
+                       &temporary->raw);
     if (rv == CKR_OK && temporary->raw.len != param->bits / 8)
         rv = CKR_WRAPPED_KEY_INVALID;
     if (rv == CKR_OK) {
@@ -389,7 +399,7 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
 
     if (wrapped->len == 0 || wrapped->len > WRAPPED_MAX) {
         km_error_set(error, "a wrapped key must be 1 to %d bytes", WRAPPED_MAX);
-        return answer(CKR_WRAPPED_KEY_LEN_RANGE, error);
+        return result_from_rv(CKR_WRAPPED_KEY_LEN_RANGE, error);
     }
 
     result = km_builtin_load(backend, with, &key, error);
@@ -408,7 +418,7 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
         rv = km_unwrap_refusal(error);
 
     result = rv == CKR_OK ? km_builtin_seal_object(backend, metadata, &sealed, ret, error)
-                          : answer(rv, error);
+                          : result_from_rv(rv, error);
     km_secret_free(&sealed);
     km_secret_free(&bytes);
     km_loaded_key_release(key);
@@ -417,18 +427,18 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
 
 /* --- encapsulating --- */
 
-/* The shared secret becomes a key; ML-KEM's has 32 bytes. */
-static enum km_backend_result make_shared(struct km_backend *backend, struct km_secret *secret,
-                                          Kml__Metadata *metadata, Kml__Object *ret,
-                                          struct km_error *error)
+/* Creates a key from the first CKA_VALUE_LEN bytes of the shared secret. */
+static enum km_backend_result create_shared_key(struct km_backend *backend,
+                                                struct km_secret *secret, Kml__Metadata *metadata,
+                                                Kml__Object *ret, struct km_error *error)
 {
-    CK_ULONG wish = km_metadata_ulong(metadata, CKA_VALUE_LEN, secret->len);
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, secret->len);
 
-    if (wish == 0 || wish > secret->len)
-        return answer(CKR_KEY_SIZE_RANGE, error);
+    if (len == 0 || len > secret->len)
+        return result_from_rv(CKR_KEY_SIZE_RANGE, error);
 
-    km_secret_shrink(secret, wish);
-    return make_one(backend, metadata, secret, ret, error);
+    km_secret_shrink(secret, len);
+    return create_from_value(backend, metadata, secret, ret, error);
 }
 
 enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
@@ -451,7 +461,7 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
     if (result != KM_BE_OK)
         return result;
 
-    result = answer(CKR_FUNCTION_FAILED, error);
+    result = result_from_rv(CKR_FUNCTION_FAILED, error);
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
     if (!ctx || EVP_PKEY_encapsulate_init(ctx, NULL) != 1 ||
         EVP_PKEY_encapsulate(ctx, NULL, &len, NULL, &secret_len) != 1)
@@ -462,7 +472,7 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
         EVP_PKEY_encapsulate(ctx, ciphertext, &len, secret.data, &secret_len) != 1)
         goto out;
 
-    result = make_shared(backend, &secret, metadata, ret, error);
+    result = create_shared_key(backend, &secret, metadata, ret, error);
     if (result == KM_BE_OK) {
         *ret_ciphertext = ciphertext;
         *ret_len = len;
@@ -495,7 +505,7 @@ km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_ke
     if (result != KM_BE_OK)
         return result;
 
-    result = answer(CKR_WRAPPED_KEY_INVALID, error);
+    result = result_from_rv(CKR_WRAPPED_KEY_INVALID, error);
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
     if (!ctx || EVP_PKEY_decapsulate_init(ctx, NULL) != 1 ||
         EVP_PKEY_decapsulate(ctx, NULL, &len, ciphertext->data, ciphertext->len) != 1 ||
@@ -503,7 +513,7 @@ km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_ke
         EVP_PKEY_decapsulate(ctx, secret.data, &len, ciphertext->data, ciphertext->len) != 1)
         goto out;
 
-    result = make_shared(backend, &secret, metadata, ret, error);
+    result = create_shared_key(backend, &secret, metadata, ret, error);
 
 out:
     km_secret_free(&secret);

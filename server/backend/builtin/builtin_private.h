@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the built-in back end's files share: builtin.c has the keys, builtin_make.c makes keys from
- * keys. Nobody outside server/hsm includes this.
+ * Declarations that builtin.c and builtin_derive.c share.
  */
 #ifndef KM_BACKEND_BUILTIN_BUILTIN_PRIVATE_H
 #define KM_BACKEND_BUILTIN_BUILTIN_PRIVATE_H
@@ -9,24 +8,28 @@
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/builtin/crypto.h"
 
-/* The algorithms of an open built-in back end. */
+/* Returns the back end's algorithms (borrowed). */
 const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend);
-/* A reference to the key of a record (km_loaded_key_release). */
+
+/* Authenticates the record and returns a reference to its key; see km_loaded_key_release. */
 enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
                                        struct km_loaded_key **ret, struct km_error *error);
-/* Names the back end in the metadata, packs it and seals `secret` (NULL: none) under it. */
+
+/* Sets Metadata.backend, packs the metadata, and seals `secret` (may be NULL) with it. The caller
+ * frees the fields of `ret`. */
 enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__Metadata *metadata,
                                               const struct km_secret *secret, Kml__Object *ret,
                                               struct km_error *error);
-/* One operation with a loaded key; the result is the caller's to wipe and free. */
+
+/* Performs `use` with a loaded key. The caller wipes and frees `*ret`. Errors: see km_use_fn. */
 CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *key,
                             const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
                             size_t *ret_len);
 
-/* builtin_make.c: rows of struct km_backend_ops. */
+/* The functions of struct km_backend_ops that are in builtin_derive.c. */
 enum km_backend_result km_builtin_derive(struct km_backend *backend,
                                          const struct km_derivation *derivation,
-                                         Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
+                                         Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
                                          struct km_error *error);
 enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Object *with,
                                        const Kml__Object *key, const struct km_mech *mech,

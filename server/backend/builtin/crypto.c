@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Algorithms fetched once, loaded keys and their ready contexts. A context that is set up (padding,
- * hash) costs as much again as a P-256 signature, so each key keeps a few between uses; the lock
- * around them is held for a scan of sixteen entries.
+ * Hashes the message for signature mechanisms that include a hash. No state; any thread.
  */
 #include "server/backend/builtin/crypto.h"
 

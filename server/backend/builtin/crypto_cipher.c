@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encryption with the secret keys of the back end. What is made on the way is wiped unless it is
- * handed out, so that no text leaves whose tag or padding was wrong.
+ * Encryption and decryption with secret keys. The output is wiped on failure, so plaintext with a
+ * wrong tag or padding is never returned. No state; any thread.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -19,13 +19,13 @@ CK_RV km_cipher_use(const struct km_algorithms *crypto, struct km_loaded_key *ke
                                    .len = use->data.len,
                                    .is_encrypt = use->operation == KMW__USE__OPERATION__ENCRYPT,
                                    .is_part = use->is_part};
-    size_t room = job.len + KM_SYMMETRIC_GROWTH;
+    size_t out_size = job.len + KM_SYMMETRIC_GROWTH;
     CK_RV rv;
 
     if (!job.is_encrypt && use->operation != KMW__USE__OPERATION__DECRYPT)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
-    job.out = malloc(room);
+    job.out = malloc(out_size);
     if (!job.out)
         return CKR_HOST_MEMORY;
 
@@ -36,7 +36,7 @@ CK_RV km_cipher_use(const struct km_algorithms *crypto, struct km_loaded_key *ke
         return CKR_OK;
     }
 
-    km_wipe(job.out, room);
+    km_wipe(job.out, out_size);
     free(job.out);
     return rv;
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_DeriveKey: from a loaded key to the bytes of a new one. Each mechanism is a row: how much comes
- * out by itself, and the function that makes it. Which of its bytes a shorter key takes is the
- * mechanism's: the last ones of an agreed secret, the first ones of all else.
+ * Computes the value of a derived key. Each scheme is a row of a table, with its default output
+ * length and the function that implements it. A key shorter than the output takes its first bytes,
+ * or its last bytes for an ECDH secret. No state; any thread.
  */
 #include "server/backend/builtin/derive_wrap.h"
 
@@ -15,54 +15,60 @@
 #define POINT_MAX 256
 
 struct job {
-    const struct km_loaded_key *base, *other;
+    const struct km_loaded_key *base;
+    const struct km_loaded_key *other;
     const struct km_mech *mech;
     const Kmw__Mechanism *param;
     const size_t *lens;
     size_t n;
 };
 
-/* --- one function for each scheme: fills `ret`, which has the length that was asked for or that
- * comes by itself --- */
+/* --- the schemes: each fills `ret`, which the caller has allocated --- */
 
-static EVP_PKEY *peer_of(const struct km_loaded_key *base, const ProtobufCBinaryData *point)
+static EVP_PKEY *decode_peer_key(const struct km_loaded_key *base, const ProtobufCBinaryData *point)
 {
     const uint8_t *data = point->data;
     size_t len = point->len;
     size_t coordinate = ((size_t)EVP_PKEY_get_bits(base->pkey) + 7) / 8;
     EVP_PKEY *peer = EVP_PKEY_new();
-    bool is_good;
+    bool is_valid;
 
-    /* A DER OCTET STRING around the point is as good (PKCS#11 v3.2 6.3.8). Both begin with 0x04, so
-     * the length decides. */
+    /* The point may be wrapped in a DER OCTET STRING (PKCS#11 v3.2 6.3.8). Both forms begin with
+     * 0x04, so the length distinguishes them. */
     if (len != 1 + 2 * coordinate && len > 2 && len < POINT_MAX && data[0] == 0x04) {
+        size_t header_len = 0;
+
         if (data[1] < 0x80 && (size_t)data[1] + 2 == len)
-            data += 2, len -= 2;
+            header_len = 2;
         else if (data[1] == 0x81 && (size_t)data[2] + 3 == len)
-            data += 3, len -= 3;
+            header_len = 3;
+
+        data += header_len;
+        len -= header_len;
     }
 
     if (EVP_PKEY_is_a(base->pkey, "EC")) {
-        is_good = peer && EVP_PKEY_copy_parameters(peer, base->pkey) == 1 &&
-                  EVP_PKEY_set1_encoded_public_key(peer, data, len) == 1;
+        is_valid = peer && EVP_PKEY_copy_parameters(peer, base->pkey) == 1 &&
+                   EVP_PKEY_set1_encoded_public_key(peer, data, len) == 1;
     } else {
         EVP_PKEY_free(peer);
         peer = EVP_PKEY_new_raw_public_key_ex(NULL, EVP_PKEY_get0_type_name(base->pkey), NULL, data,
                                               len);
-        is_good = peer != NULL;
+        is_valid = peer != NULL;
     }
 
-    if (is_good)
+    if (is_valid)
         return peer;
 
     EVP_PKEY_free(peer);
     return NULL;
 }
 
-/* The shared secret, as long as a coordinate. The peer's point is checked to be on the curve. */
+/* Computes the shared secret, which is as long as a coordinate. OpenSSL checks that the peer's
+ * point is on the curve. */
 static CK_RV agree(const struct job *job, struct km_secret *ret)
 {
-    EVP_PKEY *peer = peer_of(job->base, &job->param->public_data);
+    EVP_PKEY *peer = decode_peer_key(job->base, &job->param->public_data);
     EVP_PKEY_CTX *ctx = NULL;
     size_t len = 0;
     CK_RV rv = CKR_MECHANISM_PARAM_INVALID;
@@ -138,7 +144,7 @@ static CK_RV sp800_108(const struct job *job, struct km_secret *ret)
     return km_kdf_sp800_108(job->mech, job->param, &job->base->raw, job->lens, job->n, ret);
 }
 
-/* As many bytes of `from` as still fit. */
+/* Copies as much of `from` as fits at offset `at`, and returns the new offset. */
 static size_t append(struct km_secret *ret, size_t at, const uint8_t *from, size_t len)
 {
     size_t n = len < ret->len - at ? len : ret->len - at;
@@ -148,8 +154,8 @@ static size_t append(struct km_secret *ret, size_t at, const uint8_t *from, size
     return at + n;
 }
 
-/* What is joined to the base key. The result's length and its bytes must come from the same
- * operand. */
+/* Returns what is concatenated with the base key. The default length and the derivation must use
+ * the same operand. */
 static ProtobufCBinaryData operand_of(const struct job *job)
 {
     if (job->mech->scheme == KM_MS_CONCAT_KEY)
@@ -184,7 +190,7 @@ static CK_RV xor_data(const struct job *job, struct km_secret *ret)
     return CKR_OK;
 }
 
-/* Bit 0 is the first byte's highest; behind the last bit comes the first. */
+/* Bit 0 is the most significant bit of the first byte. The extraction wraps around at the end. */
 static CK_RV extract(const struct job *job, struct km_secret *ret)
 {
     const struct km_secret *base = &job->base->raw;
@@ -255,7 +261,10 @@ static CK_RV hash(const struct job *job, struct km_secret *ret)
         memcpy(ret->data, digest, ret->len);
     km_wipe(digest, sizeof(digest));
     ERR_clear_error();
-    return !is_done ? CKR_FUNCTION_FAILED : ret->len <= len ? CKR_OK : CKR_KEY_SIZE_RANGE;
+    if (!is_done)
+        return CKR_FUNCTION_FAILED;
+
+    return ret->len <= len ? CKR_OK : CKR_KEY_SIZE_RANGE;
 }
 
 static CK_RV shake(const struct job *job, struct km_secret *ret)
@@ -272,51 +281,51 @@ static CK_RV shake(const struct job *job, struct km_secret *ret)
     return is_done ? CKR_OK : CKR_FUNCTION_FAILED;
 }
 
-/* --- how much comes out by itself; 0: the program has to say --- */
+/* --- default output lengths; 0 if the template must give one --- */
 
 static size_t md_len(const struct job *job, CK_ULONG id)
 {
     return km_kdf_hash(job->mech->scheme, id)->len;
 }
 
-static size_t natural_ecdh(const struct job *job)
+static size_t ecdh_len(const struct job *job)
 {
     if (job->param->kdf != CKD_NULL)
         return md_len(job, job->param->kdf);
-    return EVP_PKEY_is_a(job->base->pkey, "EC")
-               ? (size_t)(EVP_PKEY_get_bits(job->base->pkey) + 7) / 8
-           : EVP_PKEY_is_a(job->base->pkey, "X448") ? 56
-                                                    : 32;
+    if (EVP_PKEY_is_a(job->base->pkey, "EC"))
+        return (size_t)(EVP_PKEY_get_bits(job->base->pkey) + 7) / 8;
+
+    return EVP_PKEY_is_a(job->base->pkey, "X448") ? 56 : 32;
 }
 
-static size_t natural_hkdf(const struct job *job)
+static size_t hkdf_len(const struct job *job)
 {
     return md_len(job, job->param->hash);
 }
 
-static size_t natural_concatenation(const struct job *job)
+static size_t concatenation_len(const struct job *job)
 {
     return job->base->raw.len + operand_of(job).len;
 }
 
-static size_t natural_xor(const struct job *job)
+static size_t xor_len(const struct job *job)
 {
     size_t len = job->param->shared_data.len;
 
     return len < job->base->raw.len ? len : job->base->raw.len;
 }
 
-static size_t natural_data(const struct job *job)
+static size_t data_len(const struct job *job)
 {
     return job->param->shared_data.len;
 }
 
-static size_t natural_hash(const struct job *job)
+static size_t hash_len(const struct job *job)
 {
     return md_len(job, job->mech->type);
 }
 
-static size_t natural_none(const struct job *job)
+static size_t no_default_len(const struct job *job)
 {
     (void)job;
     return 0;
@@ -324,23 +333,23 @@ static size_t natural_none(const struct job *job)
 
 static const struct scheme {
     enum km_mech_scheme scheme;
-    bool takes_pair; /* a private key and not a secret one */
-    size_t (*natural)(const struct job *job);
+    bool needs_private_key; /* otherwise a secret key */
+    size_t (*default_len)(const struct job *job);
     CK_RV (*run)(const struct job *job, struct km_secret *ret);
 } schemes[] = {
-    {KM_MS_ECDH, true, natural_ecdh, ecdh},
-    {KM_MS_HKDF, false, natural_hkdf, hkdf},
-    {KM_MS_SP800_COUNTER, false, natural_none, sp800_108},
-    {KM_MS_SP800_FEEDBACK, false, natural_none, sp800_108},
-    {KM_MS_SP800_DOUBLE, false, natural_none, sp800_108},
-    {KM_MS_CONCAT_KEY, false, natural_concatenation, concatenate},
-    {KM_MS_CONCAT_DATA, false, natural_concatenation, concatenate},
-    {KM_MS_DATA_CONCAT, false, natural_concatenation, concatenate},
-    {KM_MS_XOR, false, natural_xor, xor_data},
-    {KM_MS_EXTRACT, false, natural_none, extract},
-    {KM_MS_ENCRYPT_DATA, false, natural_data, encrypt_data},
-    {KM_MS_HASH, false, natural_hash, hash},
-    {KM_MS_SHAKE, false, natural_none, shake},
+    {KM_MS_ECDH, true, ecdh_len, ecdh},
+    {KM_MS_HKDF, false, hkdf_len, hkdf},
+    {KM_MS_SP800_COUNTER, false, no_default_len, sp800_108},
+    {KM_MS_SP800_FEEDBACK, false, no_default_len, sp800_108},
+    {KM_MS_SP800_DOUBLE, false, no_default_len, sp800_108},
+    {KM_MS_CONCAT_KEY, false, concatenation_len, concatenate},
+    {KM_MS_CONCAT_DATA, false, concatenation_len, concatenate},
+    {KM_MS_DATA_CONCAT, false, concatenation_len, concatenate},
+    {KM_MS_XOR, false, xor_len, xor_data},
+    {KM_MS_EXTRACT, false, no_default_len, extract},
+    {KM_MS_ENCRYPT_DATA, false, data_len, encrypt_data},
+    {KM_MS_HASH, false, hash_len, hash},
+    {KM_MS_SHAKE, false, no_default_len, shake},
 };
 
 static bool is_agreement_key(const EVP_PKEY *pkey)
@@ -367,12 +376,12 @@ CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *ot
             scheme = &schemes[i];
     if (!scheme)
         return CKR_MECHANISM_INVALID;
-    if (scheme->takes_pair ? !is_agreement_key(base->pkey) : base->raw.len == 0)
+    if (scheme->needs_private_key ? !is_agreement_key(base->pkey) : base->raw.len == 0)
         return CKR_KEY_TYPE_INCONSISTENT;
     if (other && other->raw.len == 0)
         return CKR_KEY_TYPE_INCONSISTENT;
     if (len == 0)
-        len = scheme->natural(&job);
+        len = scheme->default_len(&job);
     if (len == 0)
         return CKR_TEMPLATE_INCOMPLETE;
 

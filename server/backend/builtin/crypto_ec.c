@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * ECDSA. PKCS#11 writes a signature as r and s side by side, each as long as the order; OpenSSL
- * writes DER.
+ * ECDSA with loaded keys, reusing their OpenSSL contexts. Any thread.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -61,7 +60,7 @@ static CK_RV verify(struct km_loaded_key *key, const uint8_t *data, size_t len,
 CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
                 const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
-    static const uint8_t nothing[1];
+    static const uint8_t empty[1];
     uint8_t digest[EVP_MAX_MD_SIZE];
     const uint8_t *data;
     size_t len;
@@ -70,9 +69,11 @@ CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
     if (rv != CKR_OK)
         return rv;
     if (!data)
-        data = nothing;
-    if (len > key->len) /* the leftmost bits count (PKCS#11 v3.2 6.3.12); the last bits of P-521's
-                           are OpenSSL's to cut */
+        data = empty;
+
+    /* Only the leftmost bits count (PKCS#11 v3.2 6.3.12). OpenSSL drops the excess bits for P-521.
+     */
+    if (len > key->len)
         len = key->len;
     if (use->operation == KMW__USE__OPERATION__SIGN)
         rv = sign(key, data, len, ret, ret_len);

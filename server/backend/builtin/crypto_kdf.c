@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Derivation functions: X9.63, HKDF (RFC 5869), SP 800-108 in its three modes, PBKDF2. The SP
- * 800-108 ones are written out, since PKCS#11 lets the program say where counter, length and data
- * stand, which OpenSSL's KBKDF does not.
+ * Key derivation functions: X9.63, HKDF (RFC 5869), PBKDF2, and the three modes of SP 800-108. SP
+ * 800-108 is implemented here because PKCS#11 lets the application order the counter, length and
+ * data fields, which OpenSSL's KBKDF does not. No state; any thread.
  */
 #include "server/backend/builtin/derive_wrap.h"
 
@@ -26,14 +26,14 @@ static CK_RV run(const char *kdf, OSSL_PARAM *params, struct km_secret *ret)
     return is_done ? CKR_OK : CKR_FUNCTION_FAILED;
 }
 
-/* OpenSSL takes no NULL for an empty string of bytes. */
-static OSSL_PARAM bytes(const char *name, const void *data, size_t len)
+/* OpenSSL rejects NULL even for an empty string. */
+static OSSL_PARAM bytes_param(const char *name, const void *data, size_t len)
 {
     return OSSL_PARAM_construct_octet_string(
         name, len > 0 ? (void *)(uintptr_t)data : (void *)(uintptr_t)"", len);
 }
 
-static OSSL_PARAM text(const char *name, const char *value)
+static OSSL_PARAM text_param(const char *name, const char *value)
 {
     return OSSL_PARAM_construct_utf8_string(name, (char *)(uintptr_t)value, 0);
 }
@@ -42,29 +42,37 @@ CK_RV km_kdf_x963(const char *md, const struct km_secret *z, const ProtobufCBina
                   struct km_secret *ret)
 {
     OSSL_PARAM params[] = {
-        text(OSSL_KDF_PARAM_DIGEST, md), bytes(OSSL_KDF_PARAM_SECRET, z->data, z->len),
-        bytes(OSSL_KDF_PARAM_INFO, shared->data, shared->len), OSSL_PARAM_construct_end()};
+        text_param(OSSL_KDF_PARAM_DIGEST, md), bytes_param(OSSL_KDF_PARAM_SECRET, z->data, z->len),
+        bytes_param(OSSL_KDF_PARAM_INFO, shared->data, shared->len), OSSL_PARAM_construct_end()};
 
     return run("X963KDF", params, ret);
+}
+
+static int hkdf_mode(const Kmw__Mechanism *param)
+{
+    if (!param->expands)
+        return EVP_KDF_HKDF_MODE_EXTRACT_ONLY;
+    if (!param->extracts)
+        return EVP_KDF_HKDF_MODE_EXPAND_ONLY;
+
+    return EVP_KDF_HKDF_MODE_EXTRACT_AND_EXPAND;
 }
 
 CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key,
                   const ProtobufCBinaryData *salt, struct km_secret *ret)
 {
     const char *md = km_kdf_hash(KM_MS_HKDF, param->hash)->md;
-    int mode = !param->expands    ? EVP_KDF_HKDF_MODE_EXTRACT_ONLY
-               : !param->extracts ? EVP_KDF_HKDF_MODE_EXPAND_ONLY
-                                  : EVP_KDF_HKDF_MODE_EXTRACT_AND_EXPAND;
+    int mode = hkdf_mode(param);
     OSSL_PARAM params[6];
     OSSL_PARAM *p = params;
 
-    *p++ = text(OSSL_KDF_PARAM_DIGEST, md);
+    *p++ = text_param(OSSL_KDF_PARAM_DIGEST, md);
     *p++ = OSSL_PARAM_construct_int(OSSL_KDF_PARAM_MODE, &mode);
-    *p++ = bytes(OSSL_KDF_PARAM_KEY, key->data, key->len);
-    if (param->extracts && salt->len > 0) /* without one: zeros, RFC 5869 2.2 */
-        *p++ = bytes(OSSL_KDF_PARAM_SALT, salt->data, salt->len);
+    *p++ = bytes_param(OSSL_KDF_PARAM_KEY, key->data, key->len);
+    if (param->extracts && salt->len > 0) /* the default is zeros (RFC 5869 2.2) */
+        *p++ = bytes_param(OSSL_KDF_PARAM_SALT, salt->data, salt->len);
     if (param->expands)
-        *p++ = bytes(OSSL_KDF_PARAM_INFO, param->shared_data.data, param->shared_data.len);
+        *p++ = bytes_param(OSSL_KDF_PARAM_INFO, param->shared_data.data, param->shared_data.len);
 
     *p = OSSL_PARAM_construct_end();
     return run("HKDF", params, ret);
@@ -74,11 +82,11 @@ CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret)
 {
     const char *md = km_kdf_hash(KM_MS_PBKDF2, param->kdf)->md;
     uint64_t iterations = param->iterations;
-    int lenient = 1; /* short salts and few iterations are the program's decision */
+    int lenient = 1; /* allow short salts and few iterations */
     OSSL_PARAM params[] = {
-        text(OSSL_KDF_PARAM_DIGEST, md),
-        bytes(OSSL_KDF_PARAM_PASSWORD, param->password.data, param->password.len),
-        bytes(OSSL_KDF_PARAM_SALT, param->salt.data, param->salt.len),
+        text_param(OSSL_KDF_PARAM_DIGEST, md),
+        bytes_param(OSSL_KDF_PARAM_PASSWORD, param->password.data, param->password.len),
+        bytes_param(OSSL_KDF_PARAM_SALT, param->salt.data, param->salt.len),
         OSSL_PARAM_construct_uint64(OSSL_KDF_PARAM_ITER, &iterations),
         OSSL_PARAM_construct_int(OSSL_KDF_PARAM_PKCS5, &lenient),
         OSSL_PARAM_construct_end()};
@@ -88,21 +96,22 @@ CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret)
 
 /* --- SP 800-108 --- */
 
-/* The length of what is asked for, as [L] of the input. */
-static uint64_t asked_bits(const Kmw__KdfPart *part, const size_t *lens, size_t n, size_t prf_len)
+/* Returns [L], the length of the derived keys in bits. */
+static uint64_t output_bits(const Kmw__KdfPart *part, const size_t *lens, size_t n, size_t prf_len)
 {
-    uint64_t bytes_asked = 0;
+    uint64_t total = 0;
 
     for (size_t i = 0; i < n; i++) {
         uint64_t segments = (lens[i] + prf_len - 1) / prf_len;
-        bytes_asked +=
+        total +=
             part->method == CK_SP800_108_DKM_LENGTH_SUM_OF_SEGMENTS ? segments * prf_len : lens[i];
     }
 
-    return bytes_asked * 8;
+    return total * 8;
 }
 
-static bool feed_number(EVP_MAC_CTX *ctx, uint64_t value, unsigned bits, bool is_little_endian)
+static bool update_with_number(EVP_MAC_CTX *ctx, uint64_t value, unsigned bits,
+                               bool is_little_endian)
 {
     uint8_t out[8];
     unsigned len = bits / 8;
@@ -116,53 +125,54 @@ struct sp800 {
     const struct km_mech *mech;
     const Kmw__Mechanism *param;
     const size_t *lens;
-    size_t n, prf_len;
+    size_t n;
+    size_t prf_len;
     EVP_MAC_CTX *keyed;
 };
 
-/* One application of the PRF: every part in the program's order. `before`: K(i-1) or A(i); NULL:
- * fixed data only, for A(1). */
-static bool apply(const struct sp800 *s, uint64_t i, const uint8_t *before, size_t before_len,
-                  uint8_t *out)
+/* Computes iteration `i` of the pseudorandom function over the parts, in the application's order.
+ * `previous` is K(i-1) or A(i). If it is NULL, only the fixed data is used, which yields A(1). */
+static bool compute_prf(const struct sp800 *s, uint64_t i, const uint8_t *previous,
+                        size_t previous_len, uint8_t *out)
 {
     EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(s->keyed);
     bool is_counter = s->mech->scheme == KM_MS_SP800_COUNTER;
-    bool is_good = ctx != NULL;
+    bool is_ok = ctx != NULL;
     size_t len = 0;
 
-    for (size_t k = 0; k < s->param->n_parts && is_good; k++) {
+    for (size_t k = 0; k < s->param->n_parts && is_ok; k++) {
         const Kmw__KdfPart *part = s->param->parts[k];
         if (part->type == CK_SP800_108_BYTE_ARRAY)
-            is_good =
+            is_ok =
                 part->data.len == 0 || EVP_MAC_update(ctx, part->data.data, part->data.len) == 1;
         else if (part->type == CK_SP800_108_DKM_LENGTH)
-            is_good = feed_number(ctx, asked_bits(part, s->lens, s->n, s->prf_len), part->bits,
-                                  part->is_little_endian);
-        else if (!before && !is_counter)
+            is_ok = update_with_number(ctx, output_bits(part, s->lens, s->n, s->prf_len),
+                                       part->bits, part->is_little_endian);
+        else if (!previous && !is_counter)
             continue;
         else if (part->type == CK_SP800_108_COUNTER || is_counter)
-            is_good = feed_number(ctx, i, part->bits, part->is_little_endian);
+            is_ok = update_with_number(ctx, i, part->bits, part->is_little_endian);
         else
-            is_good = before_len == 0 || EVP_MAC_update(ctx, before, before_len) == 1;
+            is_ok = previous_len == 0 || EVP_MAC_update(ctx, previous, previous_len) == 1;
     }
 
-    is_good = is_good && EVP_MAC_final(ctx, out, &len, PRF_MAX) == 1 && len == s->prf_len;
+    is_ok = is_ok && EVP_MAC_final(ctx, out, &len, PRF_MAX) == 1 && len == s->prf_len;
     EVP_MAC_CTX_free(ctx);
-    return is_good;
+    return is_ok;
 }
 
 static bool mac_of(const struct sp800 *s, const uint8_t *data, size_t len, uint8_t *out)
 {
     EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(s->keyed);
     size_t n = 0;
-    bool is_good =
+    bool is_ok =
         ctx && EVP_MAC_update(ctx, data, len) == 1 && EVP_MAC_final(ctx, out, &n, PRF_MAX) == 1;
 
     EVP_MAC_CTX_free(ctx);
-    return is_good;
+    return is_ok;
 }
 
-static EVP_MAC_CTX *prf_keyed(CK_ULONG type, const struct km_secret *key)
+static EVP_MAC_CTX *new_keyed_prf(CK_ULONG type, const struct km_secret *key)
 {
     static const char *const ciphers[] = {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"};
     bool is_cmac = type == CKM_AES_CMAC;
@@ -174,8 +184,8 @@ static EVP_MAC_CTX *prf_keyed(CK_ULONG type, const struct km_secret *key)
     if (!mac || (is_cmac && key->len != 16 && key->len != 24 && key->len != 32))
         goto out;
 
-    params[0] = is_cmac ? text(OSSL_MAC_PARAM_CIPHER, ciphers[key->len / 8 - 2])
-                        : text(OSSL_MAC_PARAM_DIGEST, md);
+    params[0] = is_cmac ? text_param(OSSL_MAC_PARAM_CIPHER, ciphers[key->len / 8 - 2])
+                        : text_param(OSSL_MAC_PARAM_DIGEST, md);
     ctx = EVP_MAC_CTX_new(mac);
     if (ctx && EVP_MAC_init(ctx, key->data, key->len, params) != 1) {
         EVP_MAC_CTX_free(ctx);
@@ -191,42 +201,46 @@ static bool fill(const struct sp800 *s, struct km_secret *ret)
 {
     bool is_double = s->mech->scheme == KM_MS_SP800_DOUBLE;
     uint8_t block[PRF_MAX];
-    uint8_t before[PRF_MAX];
-    const uint8_t *fed = s->param->salt.data; /* feedback: K(0) is the IV */
-    size_t fed_len = s->param->salt.len;
+    uint8_t previous[PRF_MAX];
+    const uint8_t *chain = s->param->salt.data; /* feedback: K(0) is the IV */
+    size_t chain_len = s->param->salt.len;
     size_t done = 0;
-    bool is_good = true;
+    bool is_ok = true;
 
-    for (uint64_t i = 1; done < ret->len && is_good; i++) {
+    for (uint64_t i = 1; done < ret->len && is_ok; i++) {
         size_t part = ret->len - done < s->prf_len ? ret->len - done : s->prf_len;
         if (is_double) { /* A(1) is the PRF of the fixed data, A(i) that of A(i-1) */
-            is_good = i == 1 ? apply(s, i, NULL, 0, before) : mac_of(s, before, s->prf_len, before);
-            fed = before;
-            fed_len = s->prf_len;
+            is_ok = i == 1 ? compute_prf(s, i, NULL, 0, previous)
+                           : mac_of(s, previous, s->prf_len, previous);
+            chain = previous;
+            chain_len = s->prf_len;
         }
 
-        is_good = is_good && apply(s, i, fed ? fed : (const uint8_t *)"", fed_len, block);
-        if (is_good)
+        is_ok = is_ok && compute_prf(s, i, chain ? chain : (const uint8_t *)"", chain_len, block);
+        if (is_ok)
             memcpy(ret->data + done, block, part);
         done += part;
         if (s->mech->scheme == KM_MS_SP800_FEEDBACK) {
-            memcpy(before, block, s->prf_len);
-            fed = before;
-            fed_len = s->prf_len;
+            memcpy(previous, block, s->prf_len);
+            chain = previous;
+            chain_len = s->prf_len;
         }
     }
 
     km_wipe(block, sizeof(block));
-    km_wipe(before, sizeof(before));
-    return is_good;
+    km_wipe(previous, sizeof(previous));
+    return is_ok;
 }
 
 CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
                        const struct km_secret *key, const size_t *lens, size_t n,
                        struct km_secret *ret)
 {
-    struct sp800 s = {
-        .mech = mech, .param = param, .lens = lens, .n = n, .keyed = prf_keyed(param->kdf, key)};
+    struct sp800 s = {.mech = mech,
+                      .param = param,
+                      .lens = lens,
+                      .n = n,
+                      .keyed = new_keyed_prf(param->kdf, key)};
     CK_RV rv = CKR_MECHANISM_PARAM_INVALID;
 
     if (s.keyed) {

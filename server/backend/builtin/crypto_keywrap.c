@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys as the bytes that wrapping mechanisms work on, and back. What comes back is as suspect as
- * what a program brings: length, type and the key itself are checked. The mechanisms are those of
- * C_Encrypt and C_Decrypt.
+ * Converts keys to and from the bytes that wrapping mechanisms encrypt. Unwrapped bytes are as
+ * untrusted as an imported key: their length, type and consistency are checked. No state; any
+ * thread.
  */
 #include "server/backend/builtin/derive_wrap.h"
 
@@ -49,23 +49,23 @@ CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret)
     return rv;
 }
 
-static CK_RV take_secret(const struct km_algorithms *crypto, Kml__Metadata *metadata,
-                         const struct km_secret *bytes, bool is_padded,
-                         struct km_secret *ret_secret)
+static CK_RV import_secret_key(const struct km_algorithms *crypto, Kml__Metadata *metadata,
+                               const struct km_secret *bytes, bool is_padded,
+                               struct km_secret *ret_secret)
 {
-    CK_ULONG wanted = km_metadata_ulong(metadata, CKA_VALUE_LEN, bytes->len);
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, bytes->len);
     struct km_secret value = KM_SECRET_EMPTY;
     CK_RV rv;
 
-    if (wanted == 0 || wanted > bytes->len || (wanted < bytes->len && !is_padded))
+    if (len == 0 || len > bytes->len || (len < bytes->len && !is_padded))
         return CKR_TEMPLATE_INCONSISTENT;
-    if (km_secret_new(&value, wanted) != KM_OK)
+    if (km_secret_new(&value, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    memcpy(value.data, bytes->data, wanted);
+    memcpy(value.data, bytes->data, len);
     rv = km_secret_describe(crypto, &value, metadata);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
-        rv = CKR_WRAPPED_KEY_LEN_RANGE; /* no key of this type is that long */
+        rv = CKR_WRAPPED_KEY_LEN_RANGE; /* invalid length for this key type */
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
 
@@ -73,7 +73,7 @@ static CK_RV take_secret(const struct km_algorithms *crypto, Kml__Metadata *meta
     return rv;
 }
 
-/* The right type, of a size that is kept here, and consistent in itself. */
+/* Checks the key's type, size and consistency. */
 static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata, struct km_error *error)
 {
     const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
@@ -108,8 +108,8 @@ static CK_RV normalize_ec(EVP_PKEY **pkey)
     return CKR_OK;
 }
 
-/* To decode a DSA or DH key OpenSSL computes g^x mod p, with numbers as long as the client likes.
- */
+/* DSA and DH keys are rejected first: to decode them, OpenSSL computes g^x mod p with numbers of
+ * the client's choice, which may take arbitrarily long. */
 static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info, struct km_error *error)
 {
     const ASN1_OBJECT *algorithm = NULL;
@@ -127,8 +127,8 @@ static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info, struct km_error
     return EVP_PKCS82PKEY(info);
 }
 
-/* SoftHSMv2 fills up the last semiblock before it wraps. */
-static bool is_filled(const unsigned char *p, const unsigned char *end)
+/* SoftHSMv2 pads a key with zeros to a multiple of 8 bytes before it wraps it. */
+static bool is_semiblock_padding(const unsigned char *p, const unsigned char *end)
 {
     bool is_short = end - p < 8;
 
@@ -137,17 +137,17 @@ static bool is_filled(const unsigned char *p, const unsigned char *end)
     return is_short && p == end;
 }
 
-/* An outer SEQUENCE says how long PKCS#8 is; ciphers without padding of their own leave zeros
- * behind it. */
-static CK_RV take_private(Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded,
-                          struct km_secret *ret_secret, struct km_error *error)
+/* PKCS#8 encodes its own length, so padding after it can be ignored. */
+static CK_RV import_private_key(Kml__Metadata *metadata, const struct km_secret *bytes,
+                                bool is_padded, struct km_secret *ret_secret,
+                                struct km_error *error)
 {
     const unsigned char *p = bytes->data;
     PKCS8_PRIV_KEY_INFO *info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &p, (long)bytes->len);
     EVP_PKEY *pkey = info ? decode_private(info, error) : NULL;
     CK_RV rv = CKR_WRAPPED_KEY_INVALID;
 
-    if (pkey && (is_padded || is_filled(p, bytes->data + bytes->len)))
+    if (pkey && (is_padded || is_semiblock_padding(p, bytes->data + bytes->len)))
         rv = check_pair(pkey, metadata, error);
     if (rv == CKR_OK && metadata->key_type == CKK_EC)
         rv = normalize_ec(&pkey);
@@ -167,6 +167,6 @@ CK_RV km_key_import_unwrapped(const struct km_algorithms *crypto, Kml__Metadata 
                               struct km_secret *ret_secret, struct km_error *error)
 {
     return metadata->class_ == CKO_SECRET_KEY
-               ? take_secret(crypto, metadata, bytes, is_padded, ret_secret)
-               : take_private(metadata, bytes, is_padded, ret_secret, error);
+               ? import_secret_key(crypto, metadata, bytes, is_padded, ret_secret)
+               : import_private_key(metadata, bytes, is_padded, ret_secret, error);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Message authentication codes: HMAC, CMAC, GMAC, whole or cut to their first bytes (the _GENERAL
- * mechanisms). They are compared in constant time.
+ * HMAC, CMAC and GMAC. The _GENERAL mechanisms truncate the MAC. Verification compares in constant
+ * time. No state; any thread.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -11,10 +11,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-static CK_RV compute(EVP_MAC_CTX *ready, const struct km_loaded_key *key,
+static CK_RV compute(EVP_MAC_CTX *template, const struct km_loaded_key *key,
                      const ProtobufCBinaryData *data, uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
-    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(ready);
+    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(template);
     bool is_done = ctx && EVP_MAC_init(ctx, key->raw.data, key->raw.len, NULL) == 1 &&
                    (data->len == 0 || EVP_MAC_update(ctx, data->data, data->len) == 1) &&
                    EVP_MAC_final(ctx, mac, ret_len, EVP_MAX_MD_SIZE) == 1;
@@ -23,7 +23,7 @@ static CK_RV compute(EVP_MAC_CTX *ready, const struct km_loaded_key *key,
     return is_done ? CKR_OK : CKR_FUNCTION_FAILED;
 }
 
-/* GMAC is the tag of an empty text whose associated data is the message (SP 800-38D 3). */
+/* GMAC is the GCM tag of an empty plaintext whose associated data is the message (SP 800-38D 3). */
 static CK_RV gmac(const struct km_algorithms *crypto, const struct km_loaded_key *key,
                   const Kmw__Use *use, uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys that sign a message as a whole (EdDSA, ML-DSA, SLH-DSA): the schemes are
- * common/crypto/signature.c's.
+ * EdDSA, ML-DSA and SLH-DSA with loaded keys. common/crypto/signature.c implements the schemes. No
+ * state; any thread.
  */
 #include "server/backend/builtin/crypto.h"
 

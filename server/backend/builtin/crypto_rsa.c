@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * RSA: signing, checking, encrypting, decrypting. For PKCS#1 v1.5 signatures the DigestInfo is
- * built here and compared whole (design D4), never parsed: parsing it is how signatures get forged.
- * A failed decryption says one thing, whatever was wrong, and on either way the error queue is
- * emptied; OpenSSL from 3.2 on answers bad v1.5 padding with a random text instead.
+ * RSA signing, verification, encryption and decryption. Any thread.
+ *
+ * The DigestInfo of a PKCS#1 v1.5 signature is built here and compared as a whole. It is never
+ * parsed, because lenient parsing allows forgeries. All decryption failures return the same error,
+ * and OpenSSL's error queue is cleared on both success and failure. From version 3.2, OpenSSL
+ * returns a pseudorandom plaintext for bad v1.5 padding instead of failing.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -15,7 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define INFO_MAX 1024 /* bytes of the longest modulus; longer than any DigestInfo */
+#define MODULUS_MAX 1024 /* bytes of the longest modulus; longer than any DigestInfo */
 #define PKCS1_OVERHEAD 11
 
 size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MAX])
@@ -37,15 +39,16 @@ size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MA
     return sizeof(nist);
 }
 
-/* The parameters of one operation, and with them the kind of context that it needs. */
-struct setup {
+/* The parameters of an operation. An idle context is reused only if all of them are equal. */
+struct settings {
     Kmw__Use__Operation op;
     enum km_mech_scheme scheme;
-    int hash, mgf; /* PSS, OAEP: places in km_algorithms's arrays */
+    int mgf;  /* PSS and OAEP: an index in km_algorithms.md */
+    int hash; /* likewise */
     unsigned salt_len;
 };
 
-static uint64_t kind_of(const struct setup *s)
+static uint64_t kind_of(const struct settings *s)
 {
     return (uint64_t)s->op << 56 | (uint64_t)s->scheme << 48 | (uint64_t)s->hash << 40 |
            (uint64_t)s->mgf << 32 | s->salt_len;
@@ -59,13 +62,13 @@ static int mgf_hash(CK_RSA_PKCS_MGF_TYPE mgf)
     return -1;
 }
 
-static CK_RV read_setup(const struct km_loaded_key *key, const struct km_mech *mech,
-                        const Kmw__Use *use, struct setup *s)
+static CK_RV read_settings(const struct km_loaded_key *key, const struct km_mech *mech,
+                           const Kmw__Use *use, struct settings *s)
 {
     const Kmw__Mechanism *m = use->mechanism;
     size_t digest_len = 0;
 
-    *s = (struct setup){.op = use->operation, .scheme = mech->scheme};
+    *s = (struct settings){.op = use->operation, .scheme = mech->scheme};
     if (mech->scheme == KM_MS_PKCS1 || mech->scheme == KM_MS_RAW)
         return CKR_OK;
 
@@ -98,7 +101,8 @@ static bool init_operation(EVP_PKEY_CTX *ctx, Kmw__Use__Operation op)
     }
 }
 
-static bool set_up(const struct km_algorithms *crypto, EVP_PKEY_CTX *ctx, const struct setup *s)
+static bool init_ctx(const struct km_algorithms *crypto, EVP_PKEY_CTX *ctx,
+                     const struct settings *s)
 {
     struct km_rsa_padding padding = {.scheme = s->scheme, .salt_len = s->salt_len};
 
@@ -111,7 +115,7 @@ static bool set_up(const struct km_algorithms *crypto, EVP_PKEY_CTX *ctx, const 
 }
 
 static EVP_PKEY_CTX *get_ctx(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                             const struct setup *s)
+                             const struct settings *s)
 {
     EVP_PKEY_CTX *ctx = km_loaded_key_take_ctx(key, kind_of(s));
 
@@ -119,18 +123,18 @@ static EVP_PKEY_CTX *get_ctx(const struct km_algorithms *crypto, struct km_loade
         return ctx;
 
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
-    if (ctx && set_up(crypto, ctx, s))
+    if (ctx && init_ctx(crypto, ctx, s))
         return ctx;
 
     EVP_PKEY_CTX_free(ctx);
     return NULL;
 }
 
-/* A number as long as the modulus, zeros in front (PKCS#11 v3.2 6.1.8). */
-static CK_RV stretch(const struct km_loaded_key *key, const uint8_t *data, size_t len,
-                     uint8_t number[INFO_MAX])
+/* Pads the data with leading zeros to the length of the modulus (PKCS#11 v3.2 6.1.8). */
+static CK_RV pad_to_modulus(const struct km_loaded_key *key, const uint8_t *data, size_t len,
+                            uint8_t number[MODULUS_MAX])
 {
-    if (len > key->len || key->len > INFO_MAX)
+    if (len > key->len || key->len > MODULUS_MAX)
         return CKR_DATA_LEN_RANGE;
 
     memset(number, 0, key->len - len);
@@ -139,20 +143,22 @@ static CK_RV stretch(const struct km_loaded_key *key, const uint8_t *data, size_
     return CKR_OK;
 }
 
-/* The first error is the cause; the queue was empty before. */
+/* The error queue was empty before the operation, so the first error is the cause. */
 static bool was_too_large(void)
 {
     return ERR_GET_LIB(ERR_peek_error()) == ERR_LIB_RSA &&
            ERR_GET_REASON(ERR_peek_error()) == RSA_R_DATA_TOO_LARGE_FOR_MODULUS;
 }
 
-/* What RSASSA signs: for v1.5 with a hash, the DigestInfo. */
+/* Returns the bytes to sign or verify, which point into `use` or `info`. For PKCS#1 v1.5 with a
+ * hash they are the DigestInfo. */
 static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_loaded_key *key,
-                            const struct km_mech *mech, const Kmw__Use *use, const struct setup *s,
-                            uint8_t info[INFO_MAX], const uint8_t **ret, size_t *ret_len)
+                            const struct km_mech *mech, const Kmw__Use *use,
+                            const struct settings *s, uint8_t info[MODULUS_MAX],
+                            const uint8_t **ret, size_t *ret_len)
 {
     uint8_t digest[EVP_MAX_MD_SIZE];
-    size_t want = 0;
+    size_t digest_len = 0;
     CK_RV rv = km_use_input(crypto, mech, use, digest, ret, ret_len);
 
     if (rv != CKR_OK)
@@ -166,7 +172,7 @@ static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_
     }
 
     if (s->scheme == KM_MS_RAW) {
-        rv = stretch(key, *ret, *ret_len, info);
+        rv = pad_to_modulus(key, *ret, *ret_len, info);
         *ret = info;
         *ret_len = key->len;
         return rv;
@@ -175,11 +181,11 @@ static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_
     if (s->scheme == KM_MS_PKCS1)
         return *ret_len <= key->len - PKCS1_OVERHEAD ? CKR_OK : CKR_DATA_LEN_RANGE;
 
-    km_mech_md(use->mechanism->hash, &want);
-    if (*ret_len != want)
+    km_mech_md(use->mechanism->hash, &digest_len);
+    if (*ret_len != digest_len)
         return CKR_DATA_LEN_RANGE;
-    if (*ret == digest) { /* it must outlive this function */
-        memcpy(info, digest, want);
+    if (*ret == digest) { /* `digest` is local to this function */
+        memcpy(info, digest, digest_len);
         *ret = info;
     }
 
@@ -187,11 +193,11 @@ static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_
 }
 
 static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                  const struct km_mech *mech, const Kmw__Use *use, const struct setup *s,
+                  const struct km_mech *mech, const Kmw__Use *use, const struct settings *s,
                   uint8_t **ret, size_t *ret_len)
 {
-    static const uint8_t nothing[1];
-    uint8_t info[INFO_MAX];
+    static const uint8_t empty[1];
+    uint8_t info[MODULUS_MAX];
     uint8_t *out = NULL;
     const uint8_t *data;
     size_t len;
@@ -204,7 +210,7 @@ static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
 
     out = malloc(key->len);
     ctx = get_ctx(crypto, key, s);
-    if (!out || !ctx || EVP_PKEY_sign(ctx, out, &out_len, data ? data : nothing, len) != 1) {
+    if (!out || !ctx || EVP_PKEY_sign(ctx, out, &out_len, data ? data : empty, len) != 1) {
         EVP_PKEY_CTX_free(ctx);
         free(out);
         return was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED;
@@ -217,14 +223,14 @@ static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
 }
 
 static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                    const struct km_mech *mech, const Kmw__Use *use, const struct setup *s)
+                    const struct km_mech *mech, const Kmw__Use *use, const struct settings *s)
 {
-    static const uint8_t nothing[1];
-    uint8_t info[INFO_MAX];
+    static const uint8_t empty[1];
+    uint8_t info[MODULUS_MAX];
     const uint8_t *data;
     size_t len;
     EVP_PKEY_CTX *ctx = NULL;
-    bool is_good;
+    bool is_valid;
     CK_RV rv = signed_message(crypto, key, mech, use, s, info, &data, &len);
 
     if (rv != CKR_OK)
@@ -236,44 +242,48 @@ static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *ke
     if (!ctx)
         return CKR_FUNCTION_FAILED;
 
-    is_good = EVP_PKEY_verify(ctx, use->signature.data, use->signature.len, data ? data : nothing,
-                              len) == 1;
+    is_valid = EVP_PKEY_verify(ctx, use->signature.data, use->signature.len, data ? data : empty,
+                               len) == 1;
     km_loaded_key_put_ctx(key, kind_of(s), ctx);
-    return is_good ? CKR_OK : CKR_SIGNATURE_INVALID;
+    return is_valid ? CKR_OK : CKR_SIGNATURE_INVALID;
 }
 
-static size_t text_max(const struct km_loaded_key *key, const struct setup *s)
+static size_t plaintext_max(const struct km_loaded_key *key, const struct settings *s)
 {
-    size_t overhead = s->scheme == KM_MS_RAW    ? 0
-                      : s->scheme == KM_MS_OAEP ? 2 * km_hashes[s->hash].len + 2
-                                                : PKCS1_OVERHEAD;
+    size_t overhead = PKCS1_OVERHEAD;
+
+    if (s->scheme == KM_MS_RAW)
+        overhead = 0;
+    else if (s->scheme == KM_MS_OAEP)
+        overhead = 2 * km_hashes[s->hash].len + 2;
 
     return key->len > overhead ? key->len - overhead : 0;
 }
 
-static CK_RV crypt(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                   const Kmw__Use *use, const struct setup *s, uint8_t **ret, size_t *ret_len)
+static CK_RV encrypt_or_decrypt(const struct km_algorithms *crypto, struct km_loaded_key *key,
+                                const Kmw__Use *use, const struct settings *s, uint8_t **ret,
+                                size_t *ret_len)
 {
-    static const uint8_t nothing[1];
+    static const uint8_t empty[1];
     const ProtobufCBinaryData *data = &use->data;
     const ProtobufCBinaryData *label = &use->mechanism->label;
-    const uint8_t *in = data->data ? data->data : nothing;
-    uint8_t number[INFO_MAX];
+    const uint8_t *in = data->data ? data->data : empty;
+    uint8_t number[MODULUS_MAX];
     size_t in_len = data->len;
-    bool is_encrypt = s->op == KMW__USE__OPERATION__ENCRYPT,
-         has_label = s->scheme == KM_MS_OAEP && label->len > 0;
+    bool is_encrypt = s->op == KMW__USE__OPERATION__ENCRYPT;
+    bool has_label = s->scheme == KM_MS_OAEP && label->len > 0;
     size_t out_len = key->len;
     uint8_t *out = NULL;
     EVP_PKEY_CTX *ctx = NULL;
     CK_RV rv;
     int is_done;
 
-    if (is_encrypt && data->len > text_max(key, s))
+    if (is_encrypt && data->len > plaintext_max(key, s))
         return CKR_DATA_LEN_RANGE;
     if (!is_encrypt && data->len != key->len)
         return CKR_ENCRYPTED_DATA_LEN_RANGE;
     if (is_encrypt && s->scheme == KM_MS_RAW) {
-        rv = stretch(key, in, in_len, number);
+        rv = pad_to_modulus(key, in, in_len, number);
         if (rv != CKR_OK)
             return rv;
 
@@ -293,8 +303,10 @@ static CK_RV crypt(const struct km_algorithms *crypto, struct km_loaded_key *key
     else
         is_done = EVP_PKEY_decrypt(ctx, out, &out_len, in, in_len);
     if (is_done != 1) {
-        rv = is_encrypt ? was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED
-                        : CKR_ENCRYPTED_DATA_INVALID;
+        if (is_encrypt)
+            rv = was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED;
+        else
+            rv = CKR_ENCRYPTED_DATA_INVALID;
         goto out;
     }
 
@@ -309,6 +321,8 @@ out:
         km_wipe(out, key->len);
 
     free(out);
+
+    /* A context with a label cannot be reused. */
     if (ctx && !has_label)
         km_loaded_key_put_ctx(key, kind_of(s), ctx);
     else
@@ -319,8 +333,8 @@ out:
 CK_RV km_rsa_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
                  const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
-    struct setup s;
-    CK_RV rv = read_setup(key, mech, use, &s);
+    struct settings s;
+    CK_RV rv = read_settings(key, mech, use, &s);
 
     if (rv != CKR_OK)
         return rv;
@@ -333,7 +347,7 @@ CK_RV km_rsa_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
         rv = verify(crypto, key, mech, use, &s);
         break;
     default:
-        rv = crypt(crypto, key, use, &s, ret, ret_len);
+        rv = encrypt_or_decrypt(crypto, key, use, &s, ret, ret_len);
         break;
     }
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys from keys, inside the built-in back end: derivation functions, agreed secrets, what a key is
- * as bytes. Values are in km_secret from end to end; OpenSSL's own intermediate values are on its
- * heap. No state; any thread.
+ * Key derivation functions, and the byte form of keys that wrapping mechanisms encrypt. Secret
+ * values are always in struct km_secret, except for OpenSSL's intermediate values on its own heap.
+ * No state; any thread.
  */
 #ifndef KM_BACKEND_BUILTIN_DERIVE_WRAP_H
 #define KM_BACKEND_BUILTIN_DERIVE_WRAP_H
@@ -10,37 +10,48 @@
 #include "common/crypto/mech_param.h"
 #include "server/backend/builtin/crypto.h"
 
-/* Derives the bytes of `n` keys, one behind the other, which are `lens` long; 0: as many as come by
- * themselves. More than one key is for SP 800-108. `other`: the second key (CONCATENATE), the salt
- * (HKDF), or NULL. Errors: CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_SIZE_RANGE,
- * CKR_MECHANISM_PARAM_INVALID, CKR_TEMPLATE_INCOMPLETE (a length is needed), CKR_DEVICE_MEMORY,
+/* Derives the concatenated values of `n` keys into `ret`, which the caller frees. `lens` holds
+ * their lengths; 0 selects the mechanism's default. Only SP 800-108 derives more than one key.
+ * `other` is the second key (CKM_CONCATENATE_BASE_AND_KEY), the salt key (HKDF) or NULL.
+ *
+ * Errors: CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_SIZE_RANGE, CKR_MECHANISM_PARAM_INVALID,
+ * CKR_TEMPLATE_INCOMPLETE (the mechanism has no default length), CKR_DEVICE_MEMORY,
  * CKR_FUNCTION_FAILED. */
 CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *other,
                 const struct km_mech *mech, const Kmw__Mechanism *param, const size_t *lens,
                 size_t n, struct km_secret *ret);
 
-/* What an agreed secret `z` makes by the parameter's function: fills `ret`; without one (CKD_NULL)
- * from the end of `z`. Errors as above. */
+/* Fills `ret`, which the caller has allocated, by applying the parameter's KDF to the ECDH secret
+ * `z`. CKD_NULL takes the last bytes of `z`. Errors: CKR_KEY_SIZE_RANGE, CKR_FUNCTION_FAILED. */
 CK_RV km_ecdh_finish(const struct km_secret *z, const Kmw__Mechanism *param, struct km_secret *ret);
 
-/* crypto_kdf.c: all of them fill `ret`, whose length is the caller's wish. Names of hashes are
- * OpenSSL's. Errors as above. */
+/* Each KDF fills `ret`, which the caller has allocated, or fails with CKR_FUNCTION_FAILED. */
+
+/* ANSI X9.63. `md` is OpenSSL's name of the hash. */
 CK_RV km_kdf_x963(const char *md, const struct km_secret *z, const ProtobufCBinaryData *shared,
                   struct km_secret *ret);
+
+/* HKDF (RFC 5869): extract, expand or both, as `param` selects. */
 CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key,
                   const ProtobufCBinaryData *salt, struct km_secret *ret);
+
+/* SP 800-108, for `n` keys with the lengths `lens`. Also fails with CKR_MECHANISM_PARAM_INVALID if
+ * `key` does not suit the pseudorandom function. */
 CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
                        const struct km_secret *key, const size_t *lens, size_t n,
                        struct km_secret *ret);
+
+/* PBKDF2 (RFC 8018), with the password in `param`. */
 CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret);
 
-/* What a wrapping mechanism is applied to: the value of a secret key, PKCS#8 of a private one.
- * Errors: CKR_KEY_NOT_WRAPPABLE, CKR_DEVICE_MEMORY. */
+/* Returns the bytes to wrap: the value of a secret key, or a private key in PKCS#8. The caller
+ * frees `ret`. Errors: CKR_KEY_NOT_WRAPPABLE, CKR_DEVICE_MEMORY. */
 CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret);
-/* And back: checks that the bytes are a key such as `metadata` says, completes the metadata, and
- * makes what goes into the seal. `is_padded`: the mechanism may have put bytes behind the value,
- * which CKA_VALUE_LEN cuts off. Errors: CKR_WRAPPED_KEY_INVALID, CKR_TEMPLATE_INCONSISTENT and
- * those of C_CreateObject. */
+
+/* Checks that the unwrapped `bytes` are a key that matches `metadata`, completes the metadata, and
+ * returns the plaintext for the seal. If `is_padded`, padding may follow the key; CKA_VALUE_LEN
+ * then gives the length of a secret key. Errors: CKR_WRAPPED_KEY_INVALID,
+ * CKR_TEMPLATE_INCONSISTENT, and those of C_CreateObject. */
 CK_RV km_key_import_unwrapped(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                               const struct km_secret *bytes, bool is_padded,
                               struct km_secret *ret_secret, struct km_error *error);

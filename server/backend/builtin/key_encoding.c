@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The form in which keys are sealed: a packed kmw.Template of their secret attributes, so that
- * revealing is unsealing. The public part comes from the metadata, which the seal vouches for. Not
- * PKCS#8: OpenSSL 3.0 takes 0.7 ms to decode one for P-256 and 1.2 ms for RSA-2048, and there may
- * be many more keys than are kept loaded. Unpacking happens in locked memory, which is wiped as a
- * whole.
+ * Encodes keys for sealing as a packed kmw.Template of their secret attributes, so unsealing an
+ * object also reveals them. The public part comes from the metadata, which the seal authenticates.
+ * PKCS#8 is avoided because OpenSSL 3.0 needs about a millisecond to decode it, on every cache
+ * miss. Decoding uses locked memory, which is wiped afterwards. No state; any thread.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -35,13 +34,13 @@ static const struct {
     {OSSL_PKEY_PARAM_RSA_COEFFICIENT1, CKA_COEFFICIENT},
 };
 
-/* --- to the sealed form --- */
+/* --- encoding --- */
 
 struct encoding {
     Kmw__Attr attrs[RSA_SECRETS];
     Kmw__Attr *list[RSA_SECRETS];
     size_t n;
-    struct km_secret values; /* of all attributes, one after the other */
+    struct km_secret values; /* the values of all attributes, concatenated */
     size_t used;
 };
 
@@ -54,7 +53,7 @@ static void add_value(struct encoding *e, CK_ATTRIBUTE_TYPE type, uint8_t *value
     e->n++;
 }
 
-/* `len` 0: as long as the number. */
+/* Pads the number to `len` bytes, unless `len` is 0. */
 static bool add_number(struct encoding *e, const EVP_PKEY *pkey, const char *param,
                        CK_ATTRIBUTE_TYPE type, size_t len)
 {
@@ -90,15 +89,15 @@ static CK_RV pack(const struct encoding *e, struct km_secret *ret)
     return CKR_OK;
 }
 
-/* The seed, if the key came with one, and the value. */
+/* Adds the seed, if the key has one, and the value. */
 static bool add_raw(struct encoding *e, const EVP_PKEY *pkey, const struct km_param_set *param_set)
 {
     uint8_t *to = e->values.data + e->used;
-    size_t room = e->values.len - e->used;
+    size_t available = e->values.len - e->used;
     size_t seed_len = 0;
     size_t len = param_set->secret_len;
 
-    if (param_set->seed_len + len > room)
+    if (param_set->seed_len + len > available)
         return false;
     if (param_set->seed_len > 0 &&
         EVP_PKEY_get_octet_string_param(pkey, KM_PKEY_PARAM_SEED, to, param_set->seed_len,
@@ -144,9 +143,9 @@ CK_RV km_value_encode(const struct km_secret *value, struct km_secret *ret)
     return pack(&e, ret);
 }
 
-/* --- and back --- */
+/* --- decoding --- */
 
-/* What protobuf-c unpacks into, so that no plaintext is left on the heap. */
+/* The allocator for protobuf-c, so that no plaintext is left on the heap. */
 struct arena {
     struct km_secret memory;
     size_t used;
@@ -171,7 +170,7 @@ static void arena_free(void *data, void *pointer)
     (void)pointer;
 }
 
-static BIGNUM *number_in(const Kmw__Template *t, CK_ATTRIBUTE_TYPE type)
+static BIGNUM *secret_number(const Kmw__Template *t, CK_ATTRIBUTE_TYPE type)
 {
     const Kmw__Attr *attr = km_attr_find(t->attrs, t->n_attrs, type);
 
@@ -180,8 +179,8 @@ static BIGNUM *number_in(const Kmw__Template *t, CK_ATTRIBUTE_TYPE type)
 
 static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
 {
-    const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS),
-                    *exponent = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
+    const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
+    const Kml__Attr *exponent = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     BIGNUM *numbers[2 + RSA_SECRETS] = {NULL};
     EVP_PKEY *pkey = NULL;
@@ -196,7 +195,7 @@ static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
                   OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, numbers[0]) == 1 &&
                   OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_E, numbers[1]) == 1;
     for (size_t i = 0; i < RSA_SECRETS && is_complete; i++) {
-        numbers[2 + i] = number_in(t, rsa_secrets[i].type);
+        numbers[2 + i] = secret_number(t, rsa_secrets[i].type);
         is_complete = numbers[2 + i] &&
                       OSSL_PARAM_BLD_push_BN(bld, rsa_secrets[i].param, numbers[2 + i]) == 1;
     }
@@ -216,7 +215,7 @@ static EVP_PKEY *load_ec(const struct km_param_set *param_set, const Kml__Metada
     const Kml__Attr *point = km_metadata_find(metadata, CKA_EC_POINT);
     const uint8_t *bare =
         point ? km_public_value(param_set, point->value.data, point->value.len) : NULL;
-    BIGNUM *d = number_in(t, CKA_VALUE);
+    BIGNUM *d = secret_number(t, CKA_VALUE);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     EVP_PKEY *pkey = NULL;
 
@@ -241,8 +240,8 @@ static EVP_PKEY *load_raw(const struct km_param_set *param_set, const Kmw__Templ
                                            value->value.len);
 }
 
-static bool fill_pair(const Kml__Metadata *metadata, const Kmw__Template *t,
-                      struct km_loaded_key *key)
+static bool load_private_key(const Kml__Metadata *metadata, const Kmw__Template *t,
+                             struct km_loaded_key *key)
 {
     key->param_set = km_metadata_param_set(metadata);
     if (metadata->key_type == CKK_RSA) {
@@ -258,12 +257,13 @@ static bool fill_pair(const Kml__Metadata *metadata, const Kmw__Template *t,
     return key->pkey != NULL;
 }
 
-static bool fill(const Kml__Metadata *metadata, const Kmw__Template *t, struct km_loaded_key *key)
+static bool load_key(const Kml__Metadata *metadata, const Kmw__Template *t,
+                     struct km_loaded_key *key)
 {
     const Kmw__Attr *value = km_attr_find(t->attrs, t->n_attrs, CKA_VALUE);
 
     if (metadata->class_ == CKO_PRIVATE_KEY)
-        return fill_pair(metadata, t, key);
+        return load_private_key(metadata, t, key);
     if (metadata->class_ != CKO_SECRET_KEY || !value || value->value.len == 0 ||
         km_secret_new(&key->raw, value->value.len) != KM_OK)
         return false;
@@ -273,7 +273,7 @@ static bool fill(const Kml__Metadata *metadata, const Kmw__Template *t, struct k
     return true;
 }
 
-CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed,
+CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *encoded,
                   struct km_loaded_key **ret)
 {
     struct arena arena = {.used = 0};
@@ -282,13 +282,13 @@ CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed,
     Kmw__Template *t;
     CK_RV rv = CKR_HOST_MEMORY;
 
-    if (km_secret_new(&arena.memory, 2 * sealed->len + 1024) != KM_OK)
+    if (km_secret_new(&arena.memory, 2 * encoded->len + 1024) != KM_OK)
         return CKR_HOST_MEMORY;
 
     key = km_loaded_key_new(metadata->class_, metadata->key_type);
-    t = kmw__template__unpack(&allocator, sealed->len, sealed->data);
+    t = kmw__template__unpack(&allocator, encoded->len, encoded->data);
     if (key && t)
-        rv = fill(metadata, t, key) ? CKR_OK : CKR_FUNCTION_FAILED;
+        rv = load_key(metadata, t, key) ? CKR_OK : CKR_FUNCTION_FAILED;
 
     km_secret_free(&arena.memory);
     if (rv == CKR_OK)

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys from nothing, from their seal and back into attributes. Big numbers on the way are OpenSSL's
- * heap memory, wiped when freed; what is kept is in km_secret. No state; any thread; generating RSA
- * takes a second.
+ * Generates and imports keys, and computes the attributes that follow from them. Intermediate
+ * numbers are in OpenSSL's heap and are wiped when freed; results are in struct km_secret.
+ * Generating an RSA key can take seconds. No state; any thread.
  */
 #include "server/backend/backend.h"
 #include "server/backend/builtin/crypto.h"
@@ -102,14 +102,15 @@ static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Metadat
                                     : generate_named(param_set->name, NULL);
 }
 
-/* The private key names its curve as its public key does, which has the name from the program. */
-static CK_RV share_param_set(const Kml__Metadata *public_metadata, Kml__Metadata *metadata)
+/* The private key inherits the curve or parameter set in the form that the application gave for the
+ * public key. */
+static CK_RV copy_param_set(const Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
     CK_ATTRIBUTE_TYPE type = km_param_set_attr(metadata->key_type);
-    const Kml__Attr *from = km_metadata_find(public_metadata, type),
-                    *there = km_metadata_find(metadata, type);
+    const Kml__Attr *from = km_metadata_find(public_metadata, type);
+    const Kml__Attr *existing = km_metadata_find(metadata, type);
 
-    if (!from || (there && there->value.len > 0))
+    if (!from || (existing && existing->value.len > 0))
         return CKR_OK;
     return km_metadata_put(metadata, type, from->value.data, from->value.len) == KM_OK
                ? CKR_OK
@@ -122,7 +123,7 @@ CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
     CK_RV rv = km_pubkey_describe(pkey, public_metadata);
 
     if (rv == CKR_OK)
-        rv = share_param_set(public_metadata, metadata);
+        rv = copy_param_set(public_metadata, metadata);
     return rv == CKR_OK ? km_pubkey_describe(pkey, metadata) : rv;
 }
 
@@ -165,9 +166,10 @@ CK_RV km_key_generate(const struct km_algorithms *crypto, const struct km_mech *
     return rv;
 }
 
-/* --- taking in --- */
+/* --- importing --- */
 
-/* PKCS#11 v3.2 4.10.2: AES: of a block of zeros; everything else: SHA-1. */
+/* The first three bytes of an encrypted zero block for AES, and of the SHA-1 hash for other key
+ * types (PKCS#11 v3.2 4.10.2). */
 static bool check_value_of(const struct km_algorithms *crypto, const struct km_secret *value,
                            CK_KEY_TYPE type, uint8_t ret[3])
 {
@@ -185,7 +187,8 @@ static bool check_value_of(const struct km_algorithms *crypto, const struct km_s
                   EVP_CipherUpdate(ctx, out, &n, zeros, 16) == 1 && n == 16;
         EVP_CIPHER_CTX_free(ctx);
     } else {
-        is_done = EVP_Digest(value->data, value->len, out, NULL, crypto->md[0], NULL) == 1;
+        is_done = EVP_Digest(value->data, value->len, out, NULL, crypto->md[KM_HASH_CKM_SHA_1],
+                             NULL) == 1;
     }
 
     if (is_done)
@@ -202,15 +205,15 @@ CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_sec
 
     if (!km_secret_len_is_valid(metadata->key_type, value->len))
         return CKR_ATTRIBUTE_VALUE_INVALID;
+    /* XTS with equal key halves is insecure (SP 800-38E, FIPS 140 IG C.I). */
     if (metadata->key_type == CKK_AES_XTS &&
         CRYPTO_memcmp(value->data, value->data + value->len / 2, value->len / 2) == 0)
-        return CKR_ATTRIBUTE_VALUE_INVALID; /* XTS with equal halves is not secure (SP 800-38E, FIPS
-                                               140 IG C.I) */
+        return CKR_ATTRIBUTE_VALUE_INVALID;
     if (km_metadata_ulong(metadata, CKA_VALUE_LEN, value->len) != value->len)
         return CKR_TEMPLATE_INCONSISTENT;
     if (km_metadata_put_ulong(metadata, CKA_VALUE_LEN, value->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
-    if (given && given->value.len == 0) { /* none wanted */
+    if (given && given->value.len == 0) { /* an empty value requests no check value */
         km_metadata_remove(metadata, CKA_CHECK_VALUE);
         return CKR_OK;
     }
@@ -231,7 +234,7 @@ static const Kml__Attr *given_value(Kml__Attr *const *secrets, size_t n)
     return NULL;
 }
 
-/* The value of a private data object: bytes, whatever they are. */
+/* The value of a private data object is opaque. */
 static CK_RV import_data(Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret)
 {
     const Kml__Attr *given = given_value(secrets, n);

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys of key pairs from the attributes that a program brings. Nothing is believed: primes that are
- * not given are found from n, e and d; CRT exponents are computed and not taken, since a wrong one
- * leaks the key with its first signature; the whole is checked.
+ * Builds private keys from an application's attributes, which are untrusted. Missing RSA primes are
+ * recovered from n, e and d. The CRT values are always recomputed, because a wrong one would leak
+ * the key with its first signature. Every key is then checked for consistency. No state; any
+ * thread.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -24,7 +25,14 @@
 #define POINT_LEN_MAX (1 + 2 * 66)
 
 struct rsa_numbers {
-    BIGNUM *n, *e, *d, *p, *q, *dp, *dq, *qinv;
+    BIGNUM *n;
+    BIGNUM *e;
+    BIGNUM *d;
+    BIGNUM *p;
+    BIGNUM *q;
+    BIGNUM *dp;
+    BIGNUM *dq;
+    BIGNUM *qinv;
 };
 
 static void numbers_free(struct rsa_numbers *r)
@@ -39,7 +47,7 @@ static void numbers_free(struct rsa_numbers *r)
     BN_clear_free(r->qinv);
 }
 
-/* Empty ones count as not given. */
+/* An empty attribute counts as absent. */
 static const ProtobufCBinaryData *secret_of(Kml__Attr *const *secrets, size_t n,
                                             CK_ATTRIBUTE_TYPE type)
 {
@@ -84,18 +92,18 @@ static BIGNUM *public_number(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE ty
                                        : NULL;
 }
 
-/* SP 800-56B, appendix C.1: n, e, d to p and q. */
-static bool find_primes(struct rsa_numbers *r, BN_CTX *ctx)
+/* Recovers p and q from n, e and d (SP 800-56B appendix C.1). */
+static bool recover_primes(struct rsa_numbers *r, BN_CTX *ctx)
 {
     BIGNUM *k = km_secret_bn_new();
     BIGNUM *g = km_secret_bn_new();
     BIGNUM *x = km_secret_bn_new();
     BIGNUM *y = km_secret_bn_new();
-    BIGNUM *minus = BN_new();
+    BIGNUM *minus_one = BN_new();
     int t = 0;
     bool is_found = false;
 
-    if (!k || !g || !x || !y || !minus || !BN_sub(minus, r->n, BN_value_one()) ||
+    if (!k || !g || !x || !y || !minus_one || !BN_sub(minus_one, r->n, BN_value_one()) ||
         !BN_mul(k, r->d, r->e, ctx) || !BN_sub_word(k, 1) || BN_is_odd(k) || BN_is_zero(k) ||
         BN_is_negative(k))
         goto out;
@@ -109,23 +117,23 @@ static bool find_primes(struct rsa_numbers *r, BN_CTX *ctx)
     for (int i = 0; i < WITNESSES_MAX && !is_found; i++) {
         if (!BN_priv_rand_range(g, r->n) || !BN_mod_exp_mont_consttime(y, g, k, r->n, ctx, NULL))
             goto out;
-        if (BN_is_zero(y) || BN_is_one(y) || BN_cmp(y, minus) == 0)
+        if (BN_is_zero(y) || BN_is_one(y) || BN_cmp(y, minus_one) == 0)
             continue;
 
         for (int j = 0; j < t; j++) {
             if (!BN_mod_sqr(x, y, r->n, ctx))
                 goto out;
-            if (BN_is_one(x)) { /* y is a root of one that is neither 1 nor -1 */
+            if (BN_is_one(x)) { /* y is a square root of 1 other than 1 and -1 */
                 is_found = true;
                 break;
             }
 
-            if (BN_cmp(x, minus) == 0 || !BN_copy(y, x))
+            if (BN_cmp(x, minus_one) == 0 || !BN_copy(y, x))
                 break;
         }
 
-        if (!is_found &&
-            BN_cmp(x, minus) != 0) /* g^(de-1) is not 1: d does not belong to n and e */
+        /* If g^(de-1) is not 1, then d does not match n and e. */
+        if (!is_found && BN_cmp(x, minus_one) != 0)
             goto out;
     }
 
@@ -141,35 +149,35 @@ out:
     BN_clear_free(g);
     BN_clear_free(x);
     BN_clear_free(y);
-    BN_free(minus);
+    BN_free(minus_one);
     return is_found;
 }
 
-static bool find_crt(struct rsa_numbers *r, BN_CTX *ctx)
+static bool compute_crt(struct rsa_numbers *r, BN_CTX *ctx)
 {
-    BIGNUM *minus = km_secret_bn_new();
+    BIGNUM *minus_one = km_secret_bn_new();
     bool is_found;
 
     r->dp = km_secret_bn_new();
     r->dq = km_secret_bn_new();
     r->qinv = km_secret_bn_new();
-    is_found = minus && r->dp && r->dq && r->qinv && BN_sub(minus, r->p, BN_value_one()) &&
-               !BN_is_zero(minus) && BN_mod(r->dp, r->d, minus, ctx) &&
-               BN_sub(minus, r->q, BN_value_one()) && !BN_is_zero(minus) &&
-               BN_mod(r->dq, r->d, minus, ctx) && BN_mod_inverse(r->qinv, r->q, r->p, ctx);
-    BN_clear_free(minus);
+    is_found = minus_one && r->dp && r->dq && r->qinv && BN_sub(minus_one, r->p, BN_value_one()) &&
+               !BN_is_zero(minus_one) && BN_mod(r->dp, r->d, minus_one, ctx) &&
+               BN_sub(minus_one, r->q, BN_value_one()) && !BN_is_zero(minus_one) &&
+               BN_mod(r->dq, r->d, minus_one, ctx) && BN_mod_inverse(r->qinv, r->q, r->p, ctx);
+    BN_clear_free(minus_one);
     return is_found;
 }
 
 static bool is_product(const struct rsa_numbers *r, BN_CTX *ctx)
 {
     BIGNUM *product = BN_new();
-    bool is_one = product && BN_num_bits(r->p) <= PRIME_BITS_MAX &&
-                  BN_num_bits(r->q) <= PRIME_BITS_MAX && BN_mul(product, r->p, r->q, ctx) &&
-                  BN_cmp(product, r->n) == 0;
+    bool is_equal = product && BN_num_bits(r->p) <= PRIME_BITS_MAX &&
+                    BN_num_bits(r->q) <= PRIME_BITS_MAX && BN_mul(product, r->p, r->q, ctx) &&
+                    BN_cmp(product, r->n) == 0;
 
     BN_clear_free(product);
-    return is_one;
+    return is_equal;
 }
 
 static EVP_PKEY *rsa_from(const struct rsa_numbers *r)
@@ -222,7 +230,7 @@ static bool has_bounded_numbers(const EVP_PKEY *pkey)
 bool km_pair_is_valid(EVP_PKEY *pkey, struct km_error *error)
 {
     EVP_PKEY_CTX *ctx;
-    bool is_good;
+    bool is_valid;
 
     if (!pkey)
         return false;
@@ -235,9 +243,9 @@ bool km_pair_is_valid(EVP_PKEY *pkey, struct km_error *error)
     }
 
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, pkey, NULL);
-    is_good = ctx && EVP_PKEY_check(ctx) == 1;
+    is_valid = ctx && EVP_PKEY_check(ctx) == 1;
     EVP_PKEY_CTX_free(ctx);
-    return is_good;
+    return is_valid;
 }
 
 static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
@@ -271,11 +279,11 @@ static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets,
         BN_clear_free(r.p);
         BN_clear_free(r.q);
         r.p = r.q = NULL;
-        if (!find_primes(&r, ctx))
+        if (!recover_primes(&r, ctx))
             goto out;
     }
 
-    if (!is_product(&r, ctx) || !find_crt(&r, ctx))
+    if (!is_product(&r, ctx) || !compute_crt(&r, ctx))
         goto out;
 
     pkey = rsa_from(&r);
@@ -293,11 +301,11 @@ out:
     return rv;
 }
 
-/* --- keys over domain parameters --- */
+/* --- keys with a curve or parameter set --- */
 
-/* The point of a scalar; NULL when the scalar is not in 1 .. order-1. */
-static bool point_of(const struct km_param_set *param_set, const BIGNUM *d,
-                     uint8_t point[POINT_LEN_MAX])
+/* Computes the public point. Returns false if `d` is not in 1 .. order-1. */
+static bool compute_point(const struct km_param_set *param_set, const BIGNUM *d,
+                          uint8_t point[POINT_LEN_MAX])
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
     EC_POINT *q = group ? EC_POINT_new(group) : NULL;
@@ -317,7 +325,7 @@ EVP_PKEY *km_ec_from_scalar(const struct km_param_set *param_set, const BIGNUM *
     EVP_PKEY *pkey = NULL;
     uint8_t point[POINT_LEN_MAX];
 
-    if (bld && point_of(param_set, d, point) &&
+    if (bld && compute_point(param_set, d, point) &&
         OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) &&
         OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point,
                                          param_set->public_len) &&
@@ -347,29 +355,28 @@ static CK_RV build_ec(const struct km_param_set *param_set, Kml__Attr *const *se
     return CKR_OK;
 }
 
-/* ML-KEM and ML-DSA keys follow from their seed; a value that comes with it must be the same key's.
- */
+/* Expands an ML-KEM or ML-DSA key from its seed. If `value` is given too, it must match. */
 static EVP_PKEY *build_from_seed(const struct km_param_set *param_set,
                                  const ProtobufCBinaryData *seed, const ProtobufCBinaryData *value)
 {
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     EVP_PKEY *pkey = NULL;
-    struct km_secret own = KM_SECRET_EMPTY;
+    struct km_secret expanded = KM_SECRET_EMPTY;
     size_t len = param_set->secret_len;
     bool is_same = !value;
 
     if (bld && seed->len == param_set->seed_len &&
         OSSL_PARAM_BLD_push_octet_string(bld, KM_PKEY_PARAM_SEED, seed->data, seed->len))
         pkey = km_pkey_from(NULL, param_set->name, EVP_PKEY_KEYPAIR, bld);
-    if (pkey && !is_same && value->len == len && km_secret_new(&own, len) == KM_OK)
-        is_same = EVP_PKEY_get_raw_private_key(pkey, own.data, &len) == 1 && len == value->len &&
-                  CRYPTO_memcmp(own.data, value->data, len) == 0;
+    if (pkey && !is_same && value->len == len && km_secret_new(&expanded, len) == KM_OK)
+        is_same = EVP_PKEY_get_raw_private_key(pkey, expanded.data, &len) == 1 &&
+                  len == value->len && CRYPTO_memcmp(expanded.data, value->data, len) == 0;
     if (!is_same) {
         EVP_PKEY_free(pkey);
         pkey = NULL;
     }
 
-    km_secret_free(&own);
+    km_secret_free(&expanded);
     OSSL_PARAM_BLD_free(bld);
     return pkey;
 }
@@ -378,8 +385,8 @@ static EVP_PKEY *build_from_seed(const struct km_param_set *param_set,
 static CK_RV build_raw(const struct km_param_set *param_set, Kml__Attr *const *secrets, size_t n,
                        EVP_PKEY **ret, struct km_error *error)
 {
-    const ProtobufCBinaryData *value = secret_of(secrets, n, CKA_VALUE),
-                              *seed = secret_of(secrets, n, CKA_SEED);
+    const ProtobufCBinaryData *value = secret_of(secrets, n, CKA_VALUE);
+    const ProtobufCBinaryData *seed = secret_of(secrets, n, CKA_SEED);
 
     if (!value && !seed)
         return CKR_TEMPLATE_INCOMPLETE;
