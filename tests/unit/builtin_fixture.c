@@ -1,14 +1,17 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The fixture for tests of a back end; see builtin_fixture.h.
+ */
 #include "tests/unit/builtin_fixture.h"
 
 #include "common/crypto/mech_param.h"
+#include "common/util/hex.h"
 #include "server/backend/builtin/builtin.h"
 
 #include <openssl/bn.h>
 #include <openssl/ec.h>
 #include <openssl/rsa.h>
 #include <openssl/x509.h>
-#include <stdio.h>
 
 struct km_backend *backend;
 
@@ -148,7 +151,7 @@ bool openssl_verifies(const Kml__Object *object, const char *md, const char *mes
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     EVP_PKEY_CTX *pctx = NULL;
     unsigned char *der = NULL;
-    bool is_good;
+    bool is_valid;
 
     assert_int_equal(EVP_DigestVerifyInit_ex(ctx, &pctx, md, NULL, NULL, pkey, NULL), 1);
     if (pss_salt >= 0) {
@@ -165,11 +168,12 @@ bool openssl_verifies(const Kml__Object *object, const char *md, const char *mes
         ECDSA_SIG_free(parsed);
     }
 
-    is_good = EVP_DigestVerify(ctx, sig, len, (const unsigned char *)message, strlen(message)) == 1;
+    is_valid =
+        EVP_DigestVerify(ctx, sig, len, (const unsigned char *)message, strlen(message)) == 1;
     OPENSSL_free(der);
     EVP_MD_CTX_free(ctx);
     EVP_PKEY_free(pkey);
-    return is_good;
+    return is_valid;
 }
 
 void check_signature(const Kml__Object *public, const Kml__Object *private, CK_MECHANISM_TYPE type,
@@ -196,7 +200,7 @@ void check_signature(const Kml__Object *public, const Kml__Object *private, CK_M
     assert_int_equal(use_key(public, &v), CKR_SIGNATURE_LEN_RANGE);
     v.signature.len++;
 
-    /* the same with the hash made by the client */
+    /* Verify again with a hash that the client computed. */
     assert_int_equal(
         EVP_Q_digest(NULL, km_mech(type)->md, NULL, "attack at dawn", 14, digest, &len), 1);
     v.data = BYTES(digest, len);
@@ -207,7 +211,7 @@ void check_signature(const Kml__Object *public, const Kml__Object *private, CK_M
     free(c.out);
 }
 
-CK_RV bring_public(Kmw__Template *t, Kml__Object *ret)
+CK_RV create_public_key(Kmw__Template *t, Kml__Object *ret)
 {
     Kml__Metadata *metadata = NULL;
     CK_RV rv = create(t, &metadata);
@@ -224,12 +228,7 @@ size_t unhex(const char *hex, uint8_t *to)
 {
     size_t n = strlen(hex) / 2;
 
-    for (size_t i = 0; i < n; i++) {
-        unsigned byte = 0;
-        assert_int_equal(sscanf(hex + 2 * i, "%2x", &byte), 1);
-        to[i] = (uint8_t)byte;
-    }
-
+    assert_true(km_hex_decode(hex, to, n));
     return n;
 }
 

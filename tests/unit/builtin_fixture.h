@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What tests of the built-in back end share: a back end, keys, one use of a key, OpenSSL as the
- * judge.
+ * The fixture for tests of a back end: creates keys, uses them, and checks the results with
+ * OpenSSL.
  */
 #ifndef KM_TESTS_UNIT_BUILTIN_FIXTURE_H
 #define KM_TESTS_UNIT_BUILTIN_FIXTURE_H
@@ -15,12 +15,15 @@
 
 extern struct km_backend *backend;
 
+/* The inputs and the output of use_key. */
 struct call {
     CK_MECHANISM_TYPE type;
     Kmw__Use__Operation op;
     Kmw__Mechanism mechanism;
-    ProtobufCBinaryData data, signature;
-    bool data_is_digest, is_part;
+    ProtobufCBinaryData data;
+    ProtobufCBinaryData signature;
+    bool data_is_digest;
+    bool is_part;
     uint8_t *out;
     size_t out_len;
 };
@@ -32,35 +35,50 @@ struct call {
 #define ENCRYPT KMW__USE__OPERATION__ENCRYPT
 #define DECRYPT KMW__USE__OPERATION__DECRYPT
 
-/* A back end whose master key is 32 times `byte`. */
+/* Opens a built-in back end whose master key is `byte` repeated 32 times. */
 struct km_backend *open_with(uint8_t byte);
-/* Frees what is in the object. */
+
+/* Frees the fields of `object` and reinitializes it. */
 void object_free(Kml__Object *object);
-/* The metadata of a record; freed by the caller. */
+
+/* Unpacks the metadata of a record. The caller frees it. */
 Kml__Metadata *metadata_of(const Kml__Object *object);
-/* Generates a key pair of the public template; the private key is a token object. */
+
+/* Generates a key pair and frees the template. The private key is a token object. */
 void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public,
                Kml__Object *private);
+
+/* Call make_pair for the curve with the `len`-byte `oid`, or for an RSA modulus of `bits`. */
 void make_ec(const char *oid, size_t len, Kml__Object *public, Kml__Object *private);
 void make_rsa(CK_ULONG bits, Kml__Object *public, Kml__Object *private);
-/* C_CreateObject with a secret; frees the template. */
+
+/* Imports an object that has a secret, like C_CreateObject. Frees the template. */
 CK_RV import(Kmw__Template *t, Kml__Object *ret);
-/* One use, validated as the server does; `out` is the caller's to free. CKR_DEVICE_ERROR: the
- * record is bad. */
+
+/* Validates and performs an operation as the server does. The caller frees c->out. Returns
+ * CKR_DEVICE_ERROR if the record fails authentication. */
 CK_RV use_key(const Kml__Object *object, struct call *c);
-/* The key of CKA_PUBLIC_KEY_INFO. */
+
+/* Decodes the object's CKA_PUBLIC_KEY_INFO. The caller frees the key. */
 EVP_PKEY *public_of(const Kml__Object *object);
-/* Whether plain OpenSSL takes the signature; `md` NULL: none, `pss_salt` -1: no PSS. */
+
+/* True if OpenSSL accepts the signature. `md` is NULL for EdDSA, and `pss_salt` is -1 except for
+ * PSS. */
 bool openssl_verifies(const Kml__Object *object, const char *md, const char *message,
                       const uint8_t *sig, size_t len, int pss_salt);
-/* Signs, checks with OpenSSL and with the back end, then with another message. */
+
+/* Signs a message, verifies it with OpenSSL and the back end, and checks that altered inputs
+ * fail. */
 void check_signature(const Kml__Object *public, const Kml__Object *private, CK_MECHANISM_TYPE type,
                      CK_MECHANISM_TYPE hash, CK_ULONG mgf, int salt);
-/* C_CreateObject of a public key; frees the template. */
-CK_RV bring_public(Kmw__Template *t, Kml__Object *ret);
-/* The bytes of a hexadecimal number into `to`; returns how many. */
+
+/* Creates a public key, like C_CreateObject. Frees the template. */
+CK_RV create_public_key(Kmw__Template *t, Kml__Object *ret);
+
+/* Decodes `hex` into `to` and returns the number of bytes. */
 size_t unhex(const char *hex, uint8_t *to);
-/* Group fixtures: `backend` with master key 7. */
+
+/* cmocka group fixtures that open `backend` with open_with(7) and close it. */
 int builtin_set_up(void **state);
 int builtin_tear_down(void **state);
 

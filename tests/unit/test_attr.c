@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Attributes between a program's memory and the wire.
+ * The attribute table, and the conversion between CK_ATTRIBUTE arrays and wire attributes.
  */
 #include "tests/unit/unit.h"
 
@@ -10,10 +10,9 @@
 
 static CK_RV from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
 {
-    CK_RV rv = CKR_OK;
-
     *ret = NULL;
-    rv = km_template_from_ck(attrs, n, ret);
+
+    CK_RV rv = km_template_from_ck(attrs, n, ret);
     assert_true((*ret == NULL) == (rv != CKR_OK));
     return rv;
 }
@@ -52,10 +51,12 @@ static void one_type_has_one_kind(void **state)
     assert_int_equal(km_attr_kind(CKA_VENDOR_DEFINED | 1), KM_ATTR_BYTES);
 }
 
-static void values_come_back_as_they_went(void **state)
+static void values_survive_a_round_trip(void **state)
 {
-    CK_ULONG class = CKO_SECRET_KEY, mechs[3] = {CKM_ECDSA, CKM_AES_GCM, 0x123456789abUL},
-             got_class = 0, got_mechs[3];
+    CK_ULONG class = CKO_SECRET_KEY;
+    CK_ULONG mechs[3] = {CKM_ECDSA, CKM_AES_GCM, 0x123456789abUL};
+    CK_ULONG got_class = 0;
+    CK_ULONG got_mechs[3];
     CK_BBOOL yes = CK_TRUE;
     CK_BBOOL got = 7;
     char label[6];
@@ -94,7 +95,7 @@ static void values_come_back_as_they_went(void **state)
     kmw__template__free_unpacked(t, NULL);
 }
 
-static void sizes_are_told_and_short_buffers_refused(void **state)
+static void sizes_are_reported_and_short_buffers_refused(void **state)
 {
     CK_ATTRIBUTE in = {CKA_LABEL, "hello", 5};
     CK_ATTRIBUTE out = {CKA_LABEL, NULL, 99};
@@ -149,8 +150,11 @@ static void templates_nest(void **state)
     CK_ULONG type = CKK_AES;
     CK_ULONG got_type = 0;
     CK_ATTRIBUTE inner[] = {{CKA_SENSITIVE, &yes, 1}, {CKA_KEY_TYPE, &type, sizeof(type)}};
-    CK_ATTRIBUTE outer = {CKA_UNWRAP_TEMPLATE, inner, sizeof(inner)}, out, into[2],
-                 deep = {CKA_WRAP_TEMPLATE, &outer, sizeof(outer)}, deeper;
+    CK_ATTRIBUTE outer = {CKA_UNWRAP_TEMPLATE, inner, sizeof(inner)};
+    CK_ATTRIBUTE deep = {CKA_WRAP_TEMPLATE, &outer, sizeof(outer)};
+    CK_ATTRIBUTE deeper;
+    CK_ATTRIBUTE out;
+    CK_ATTRIBUTE into[2];
     Kmw__Template *t;
     Kmw__Template *other;
 
@@ -162,9 +166,9 @@ static void templates_nest(void **state)
     assert_int_equal(out.ulValueLen, 2 * sizeof(CK_ATTRIBUTE));
     memset(into, 0, sizeof(into));
     out.pValue = into;
-    assert_int_equal(km_attr_to_ck(t->attrs[0], &out), CKR_OK); /* sizes inside */
-    assert_true(into[0].type == CKA_KEY_TYPE &&
-                into[0].ulValueLen == sizeof(CK_ULONG)); /* sorted by type */
+    /* Query the sizes of the nested attributes, which are sorted by type. */
+    assert_int_equal(km_attr_to_ck(t->attrs[0], &out), CKR_OK);
+    assert_true(into[0].type == CKA_KEY_TYPE && into[0].ulValueLen == sizeof(CK_ULONG));
     assert_true(into[1].type == CKA_SENSITIVE && into[1].ulValueLen == 1);
     into[0].pValue = &got_type;
     into[1].pValue = &got;
@@ -177,26 +181,26 @@ static void templates_nest(void **state)
     assert_int_equal(from_ck(&deeper, 1, &other), CKR_ATTRIBUTE_VALUE_INVALID);
 }
 
-static void templates_may_lie_anywhere(void **state)
+static void templates_may_be_unaligned_or_overlap(void **state)
 {
     CK_BBOOL yes = 1;
     CK_ULONG type = CKK_AES;
     CK_ATTRIBUTE inner[] = {{CKA_SENSITIVE, &yes, 1}, {CKA_KEY_TYPE, &type, sizeof(type)}};
     CK_ATTRIBUTE into[2];
-    uint8_t odd[1 + sizeof(inner)];
-    uint8_t odder[1 + sizeof(CK_ATTRIBUTE)];
-    CK_ATTRIBUTE outer = {CKA_UNWRAP_TEMPLATE, odd + 1, sizeof(inner)},
-                 out = {CKA_UNWRAP_TEMPLATE, odd + 1, sizeof(inner)};
+    uint8_t unaligned_inner[1 + sizeof(inner)];
+    uint8_t unaligned_outer[1 + sizeof(CK_ATTRIBUTE)];
+    CK_ATTRIBUTE outer = {CKA_UNWRAP_TEMPLATE, unaligned_inner + 1, sizeof(inner)};
+    CK_ATTRIBUTE out = {CKA_UNWRAP_TEMPLATE, unaligned_inner + 1, sizeof(inner)};
     Kmw__Template *t;
 
     (void)state;
 
-    memcpy(odd + 1, inner, sizeof(inner));
-    memcpy(odder + 1, &outer, sizeof(outer));
-    assert_int_equal(from_ck((CK_ATTRIBUTE *)(void *)(odder + 1), 1, &t), CKR_OK);
-    memset(odd, 0, sizeof(odd));
+    memcpy(unaligned_inner + 1, inner, sizeof(inner));
+    memcpy(unaligned_outer + 1, &outer, sizeof(outer));
+    assert_int_equal(from_ck((CK_ATTRIBUTE *)(void *)(unaligned_outer + 1), 1, &t), CKR_OK);
+    memset(unaligned_inner, 0, sizeof(unaligned_inner));
     assert_int_equal(km_attr_to_ck(t->attrs[0], &out), CKR_OK);
-    memcpy(into, odd + 1, sizeof(into));
+    memcpy(into, unaligned_inner + 1, sizeof(into));
     assert_true(into[0].type == CKA_KEY_TYPE && into[1].type == CKA_SENSITIVE);
 
     /* The buffer for the first value is the second entry. */
@@ -209,13 +213,14 @@ static void templates_may_lie_anywhere(void **state)
     kmw__template__free_unpacked(t, NULL);
 }
 
-static void days_are_of_the_calendar(void **state)
+static void dates_are_validated_and_compared(void **state)
 {
     static const char *const good[] = {"20240229", "20000229", "20261231", "00010101", "20260430"};
     static const char *const bad[] = {"20250229", "19000229", "20261301", "20260001", "20260100",
                                       "20260431", "20260132", "2026013a", "        "};
-    ProtobufCBinaryData start = {8, (uint8_t *)"20261122"}, end = {8, (uint8_t *)"20261123"},
-                        none = {0, NULL};
+    ProtobufCBinaryData start = {8, (uint8_t *)"20261122"};
+    ProtobufCBinaryData end = {8, (uint8_t *)"20261123"};
+    ProtobufCBinaryData none = {0, NULL};
     uint64_t day = 86400000;
     uint64_t first = UINT64_C(1795305600) * 1000;
 
@@ -234,7 +239,7 @@ static void days_are_of_the_calendar(void **state)
     assert_true(km_attr_is_within_dates(&start, &end, first + 2 * day, false));
 }
 
-static void a_server_that_lies_about_lengths_is_no_danger(void **state)
+static void malformed_values_from_a_server_are_refused(void **state)
 {
     uint8_t three[3] = {1, 2, 3};
     Kmw__Attr attr = KMW__ATTR__INIT;
@@ -258,13 +263,13 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(rows_depend_on_class_and_key_type),
         cmocka_unit_test(one_type_has_one_kind),
-        cmocka_unit_test(values_come_back_as_they_went),
-        cmocka_unit_test(sizes_are_told_and_short_buffers_refused),
+        cmocka_unit_test(values_survive_a_round_trip),
+        cmocka_unit_test(sizes_are_reported_and_short_buffers_refused),
         cmocka_unit_test(malformed_values_are_refused),
         cmocka_unit_test(templates_nest),
-        cmocka_unit_test(templates_may_lie_anywhere),
-        cmocka_unit_test(days_are_of_the_calendar),
-        cmocka_unit_test(a_server_that_lies_about_lengths_is_no_danger),
+        cmocka_unit_test(templates_may_be_unaligned_or_overlap),
+        cmocka_unit_test(dates_are_validated_and_compared),
+        cmocka_unit_test(malformed_values_from_a_server_are_refused),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Hostile data and keys against the built-in back end and SoftHSMv2. After each test the HSM must
- * still work in its first process.
+ * still work, without a restart of its process.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
@@ -21,8 +21,13 @@
 
 static struct hsm hsm;
 static struct km_backend *builtin;
-static Kml__Object aes, hmac, rsa, rsa_public, ec, ec_public;
-static Kml__Object aes_twin; /* the value of `aes` in the built-in back end */
+static Kml__Object aes;
+static Kml__Object hmac;
+static Kml__Object rsa;
+static Kml__Object rsa_public;
+static Kml__Object ec;
+static Kml__Object ec_public;
+static Kml__Object aes_builtin; /* the value of `aes` in the built-in back end */
 static uint8_t filler[20000];
 static const size_t lengths[] = {0,   1,   8,   15,  16,   24,   32,   40,
                                  255, 256, 257, 264, 2048, 5000, 20000};
@@ -100,7 +105,7 @@ static int close_hsm(void **state)
     return free_keys(state);
 }
 
-/* The request cost nobody but its sender: it got an answer, and the back end still accepts keys. */
+/* The request affected only its sender: it was answered, and the back end still accepts keys. */
 static void assert_harmless(enum km_backend_result result, const struct km_mech *mech, size_t len)
 {
     Kml__Object next;
@@ -112,7 +117,7 @@ static void assert_harmless(enum km_backend_result result, const struct km_mech 
     object_free(&next);
 }
 
-/* Valid for the mechanisms that SoftHSMv2 has. */
+/* Returns valid parameters for the mechanisms that SoftHSMv2 supports. */
 static Kmw__Mechanism param_for(const struct km_mech *mech)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
@@ -173,7 +178,7 @@ static struct km_error unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrappe
     return outcome;
 }
 
-/* Encrypts `plaintext` by the mechanism `by` and unwraps the result by `type`. */
+/* Encrypts `plaintext` with the mechanism `by` and unwraps the result with `type`. */
 static struct km_error unwrap_plaintext(CK_MECHANISM_TYPE by, CK_MECHANISM_TYPE type,
                                         ProtobufCBinaryData plaintext, Kmw__Template *template)
 {
@@ -183,7 +188,7 @@ static struct km_error unwrap_plaintext(CK_MECHANISM_TYPE by, CK_MECHANISM_TYPE 
     struct km_error outcome;
 
     backend = builtin;
-    assert_int_equal(use_key(km_mech(by)->key_type == CKK_RSA ? &rsa_public : &aes_twin, &call),
+    assert_int_equal(use_key(km_mech(by)->key_type == CKK_RSA ? &rsa_public : &aes_builtin, &call),
                      CKR_OK);
     backend = tested;
 
@@ -277,7 +282,7 @@ static void wrapped_keys_of_any_length_are_harmless(void **state)
     }
 }
 
-static void plaintext_that_is_no_key_is_refused(void **state)
+static void plaintext_that_is_not_a_key_is_refused(void **state)
 {
     static const size_t wrong[] = {1, 8, 40, 2048, 5000, 20000};
 
@@ -521,9 +526,9 @@ static void ecdh_refuses_a_point_off_the_curve(void **state)
 
 enum route { BY_UNWRAP, BY_DERIVE, BY_RESEAL, ROUTE_COUNT };
 
-/* The fingerprint of a key that is made from `input` with `aes`. Frees `template`. */
-static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Template *template,
-                           uint8_t ret[KM_SECRET_ID_LEN])
+/* Returns the secret_id of a key that is created from `input` with `aes`. Frees `template`. */
+static void secret_id_by(enum route route, ProtobufCBinaryData input, Kmw__Template *template,
+                         uint8_t ret[KM_SECRET_ID_LEN])
 {
     const struct km_mech *kwp = km_mech(CKM_AES_KEY_WRAP_KWP);
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
@@ -535,7 +540,7 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
     struct km_error error = {0};
 
     assert_int_equal(new_metadata(template, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
-    if (route == BY_RESEAL) /* a key from before there were fingerprints */
+    if (route == BY_RESEAL) /* start with a key that has no secret_id */
         assert_int_equal(
             backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &error),
             KM_BE_OK);
@@ -564,7 +569,7 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
     object_free(&key);
 }
 
-/* Otherwise a revoked key could be brought back. */
+/* Otherwise a revoked key could be made usable again by another route. */
 static void the_fingerprint_depends_on_the_secret_alone(void **state)
 {
     static const CK_KEY_TYPE types[] = {CKK_AES, CKK_GENERIC_SECRET, CKK_SHA256_HMAC};
@@ -579,13 +584,13 @@ static void the_fingerprint_depends_on_the_secret_alone(void **state)
 
     backend = builtin;
     value.data = BYTES(filler, 32);
-    assert_int_equal(use_key(&aes_twin, &value), CKR_OK);
+    assert_int_equal(use_key(&aes_builtin, &value), CKR_OK);
     wrap.data = BYTES(value.out, value.out_len);
-    assert_int_equal(use_key(&aes_twin, &wrap), CKR_OK);
+    assert_int_equal(use_key(&aes_builtin, &wrap), CKR_OK);
     backend = tested;
 
-    fingerprint_by(BY_UNWRAP, BYTES(wrap.out, wrap.out_len), TMPL(SECRET(CKK_AES), READABLE(false)),
-                   expected);
+    secret_id_by(BY_UNWRAP, BYTES(wrap.out, wrap.out_len), TMPL(SECRET(CKK_AES), READABLE(false)),
+                 expected);
     for (enum route route = 0; route < ROUTE_COUNT; route++) {
         ProtobufCBinaryData input = route == BY_DERIVE ? value.data : BYTES(wrap.out, wrap.out_len);
 
@@ -595,7 +600,7 @@ static void the_fingerprint_depends_on_the_secret_alone(void **state)
                     TMPL(SECRET(types[i]), A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SENSITIVE, 1),
                          A_BOOL(CKA_EXTRACTABLE, flags % 2), A_BOOL(CKA_TOKEN, flags / 2));
 
-                fingerprint_by(route, input, template, found);
+                secret_id_by(route, input, template, found);
                 assert_memory_equal(found, expected, KM_SECRET_ID_LEN);
             }
         }
@@ -651,7 +656,8 @@ static void a_huge_dsa_key_is_not_decoded(void **state)
     cmocka_unit_test_setup_teardown(data_of_any_length_is_harmless, set_up, tear_down),            \
         cmocka_unit_test_setup_teardown(wrapped_keys_of_any_length_are_harmless, set_up,           \
                                         tear_down),                                                \
-        cmocka_unit_test_setup_teardown(plaintext_that_is_no_key_is_refused, set_up, tear_down),   \
+        cmocka_unit_test_setup_teardown(plaintext_that_is_not_a_key_is_refused, set_up,            \
+                                        tear_down),                                                \
         cmocka_unit_test_setup_teardown(unsupported_private_keys_are_refused, set_up, tear_down),  \
         cmocka_unit_test_setup_teardown(damaged_private_keys_are_harmless, set_up, tear_down),     \
         cmocka_unit_test_setup_teardown(rsa_keys_with_a_zero_or_one_are_harmless, set_up,          \
@@ -682,12 +688,12 @@ int main(int argc, char **argv)
 
     memset(filler, 0xff, sizeof(filler));
     backend = builtin = open_with(7);
-    import_secret(CKK_AES, &aes_twin);
+    import_secret(CKK_AES, &aes_builtin);
 
     failed = cmocka_run_group_tests(builtin_tests, create_keys, free_keys);
     failed += cmocka_run_group_tests(hsm_tests, NULL, NULL);
 
-    object_free(&aes_twin);
+    object_free(&aes_builtin);
     builtin->ops->close(builtin);
     return failed;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end: tampering, resealing, macs, threads, and what takes long.
+ * The built-in back end: tampering, resealing, MACs, concurrency and cost classes.
  */
 #include "tests/unit/builtin_fixture.h"
 
@@ -8,11 +8,11 @@
 #include <stdio.h>
 #include <time.h>
 
-static void no_byte_of_head_or_seal_can_change(void **state)
+static void any_change_to_metadata_or_seal_is_detected(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
-    Kml__Object bare = KML__OBJECT__INIT;
+    Kml__Object unsealed = KML__OBJECT__INIT;
     struct call c = {
         .type = CKM_ECDSA, .op = SIGN, .data = TEXT("01234567890123456789012345678901")};
     struct km_backend *other = open_with(9);
@@ -21,8 +21,8 @@ static void no_byte_of_head_or_seal_can_change(void **state)
     (void)state;
 
     make_ec(P256_OID, 10, &public, &private);
-    assert_int_equal(use_key(&private, &c),
-                     CKR_OK); /* it is in the cache now, which must not help */
+    /* This puts the key in the cache, which must not match the modified records below. */
+    assert_int_equal(use_key(&private, &c), CKR_OK);
     free(c.out);
 
     for (size_t i = 0; i < private.seal.len; i++) {
@@ -38,13 +38,14 @@ static void no_byte_of_head_or_seal_can_change(void **state)
     }
 
     for (size_t len = 1; len < private.seal.len; len += 5) {
-        Kml__Object cut = private;
-        cut.seal.len = len;
-        assert_int_equal(use_key(&cut, &c), CKR_DEVICE_ERROR);
+        Kml__Object truncated = private;
+        truncated.seal.len = len;
+        assert_int_equal(use_key(&truncated, &c), CKR_DEVICE_ERROR);
     }
 
-    bare.metadata = private.metadata; /* and a private key is never taken for a public one */
-    assert_int_equal(use_key(&bare, &c), CKR_DEVICE_ERROR);
+    /* A private key without its seal must not pass for a public key. */
+    unsealed.metadata = private.metadata;
+    assert_int_equal(use_key(&unsealed, &c), CKR_DEVICE_ERROR);
     backend = other;
     assert_int_equal(use_key(&private, &c), CKR_DEVICE_ERROR);
     backend = first;
@@ -53,7 +54,7 @@ static void no_byte_of_head_or_seal_can_change(void **state)
     object_free(&private);
 }
 
-static void a_new_head_needs_and_gets_a_new_seal(void **state)
+static void new_metadata_requires_a_new_seal(void **state)
 {
     struct km_error error = {0};
     Kml__Object public = KML__OBJECT__INIT;
@@ -108,13 +109,14 @@ static void macs_depend_on_purpose_data_and_master_key(void **state)
     assert_int_equal(backend->ops->mac(backend, "pin", (const uint8_t *)"1235", 4, b), KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
 
-    /* nothing of the last message is left in a context that is used again */
+    /* A reused context retains nothing of the previous message. */
     assert_int_equal(backend->ops->mac(backend, "pin", (const uint8_t *)"1234", 4, b), KM_BE_OK);
     assert_memory_equal(a, b, 32);
     assert_int_equal(other->ops->mac(other, "pin", (const uint8_t *)"1234", 4, b), KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
 
-    for (int i = 0; i < 20; i++) { /* more purposes than are kept */
+    /* More purposes than the keyring caches. */
+    for (int i = 0; i < 20; i++) {
         snprintf(purpose, sizeof(purpose), "p%d", i);
         assert_int_equal(backend->ops->mac(backend, purpose, NULL, 0, a), KM_BE_OK);
         assert_int_equal(same->ops->mac(same, purpose, NULL, 0, b), KM_BE_OK);
@@ -173,10 +175,10 @@ static enum km_cost_class cost_of(CK_MECHANISM_TYPE type, const Kml__Metadata *m
     return km_mech_cost_class(km_mech(type), metadata, &use);
 }
 
-static void long_operations_are_known(void **state)
+static void operations_are_classified_by_cost(void **state)
 {
     static const struct {
-        CK_MECHANISM_TYPE make;
+        CK_MECHANISM_TYPE generator;
         CK_MECHANISM_TYPE use;
         const char *oid;
         size_t oid_len;
@@ -200,7 +202,7 @@ static void long_operations_are_known(void **state)
 
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         assert_int_equal(generate(TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len)),
-                                  rows[i].make, CKO_PUBLIC_KEY, &metadata),
+                                  rows[i].generator, CKO_PUBLIC_KEY, &metadata),
                          CKR_OK);
         assert_int_equal(cost_of(rows[i].use, metadata, SIGN, 32, 0), rows[i].cost);
         kml__metadata__free_unpacked(metadata, NULL);
@@ -239,8 +241,8 @@ static double us_per_use(const Kml__Object *object, CK_MECHANISM_TYPE type, int 
     return ((double)(b.tv_sec - a.tv_sec) * 1e9 + (double)(b.tv_nsec - a.tv_nsec)) / 1e3 / rounds;
 }
 
-/* Not a test of speed: prints what `openssl speed` can be compared with. */
-static void prints_what_a_signature_costs(void **state)
+/* Asserts nothing about speed. The output can be compared with `openssl speed`. */
+static void print_signature_timings(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -265,12 +267,12 @@ static void prints_what_a_signature_costs(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(no_byte_of_head_or_seal_can_change),
-        cmocka_unit_test(a_new_head_needs_and_gets_a_new_seal),
+        cmocka_unit_test(any_change_to_metadata_or_seal_is_detected),
+        cmocka_unit_test(new_metadata_requires_a_new_seal),
         cmocka_unit_test(macs_depend_on_purpose_data_and_master_key),
         cmocka_unit_test(one_key_signs_on_many_threads),
-        cmocka_unit_test(long_operations_are_known),
-        cmocka_unit_test(prints_what_a_signature_costs),
+        cmocka_unit_test(operations_are_classified_by_cost),
+        cmocka_unit_test(print_signature_timings),
     };
 
     return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end: keys on elliptic curves, against OpenSSL and known answers.
+ * Elliptic-curve keys in the built-in back end, checked against OpenSSL and known answers.
  */
 #include "tests/unit/builtin_fixture.h"
 
@@ -18,10 +18,9 @@ static void ecdsa_signs_on_every_curve(void **state)
     for (size_t i = 0; i < sizeof(curves) / sizeof(curves[0]); i++) {
         Kml__Object public = KML__OBJECT__INIT;
         Kml__Object private = KML__OBJECT__INIT;
-        struct call raw = {.type = CKM_ECDSA,
-                           .op = SIGN,
-                           .data = TEXT("01234567890123456789012345678901")},
-                    sha1;
+        struct call raw = {
+            .type = CKM_ECDSA, .op = SIGN, .data = TEXT("01234567890123456789012345678901")};
+        struct call sha1;
         make_ec(curves[i].oid, curves[i].oid_len, &public, &private);
         check_signature(&public, &private, CKM_ECDSA_SHA224, 0, 0, -1);
         check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
@@ -47,7 +46,7 @@ static void ecdsa_signs_on_every_curve(void **state)
     }
 }
 
-static void ec_keys_are_taken_in_and_shown_again(void **state)
+static void ec_keys_are_imported_and_revealed(void **state)
 {
     struct km_error error = {0};
     uint8_t d[32];
@@ -82,9 +81,9 @@ static void ec_keys_are_taken_in_and_shown_again(void **state)
                      CKR_ATTRIBUTE_VALUE_INVALID);
 }
 
-/* Private key, message, signature: RFC 6979 A.2.5, A.2.6, and for secp256k1 the vector that its
- * users agree on. */
-static void ecdsa_takes_known_signatures(void **state)
+/* The vectors are from RFC 6979 A.2.5 and A.2.6. The one for secp256k1 is widely used but in no
+ * standard. */
+static void ecdsa_verifies_known_signatures(void **state)
 {
     static const struct {
         const char *oid;
@@ -133,12 +132,12 @@ static void ecdsa_takes_known_signatures(void **state)
             CKR_OK);
         metadata = metadata_of(&private);
         point = km_metadata_find(metadata, CKA_EC_POINT);
-        assert_int_equal(
-            bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
-                              A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len),
-                              A_BYTES(CKA_EC_POINT, point->value.data, point->value.len)),
-                         &public),
-            CKR_OK);
+        assert_int_equal(create_public_key(
+                             TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
+                                  A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len),
+                                  A_BYTES(CKA_EC_POINT, point->value.data, point->value.len)),
+                             &public),
+                         CKR_OK);
         c.signature = BYTES(signature, len);
         assert_int_equal(use_key(&public, &c), CKR_OK);
         signature[len - 1] ^= 1;
@@ -149,8 +148,8 @@ static void ecdsa_takes_known_signatures(void **state)
     }
 }
 
-/* PKCS#11 v3.2 6.3.1: r and s of equal length, their leading zeros may be missing. */
-static void a_short_ecdsa_signature_is_a_signature(void **state)
+/* r and s have equal lengths, but may omit leading zeros (PKCS#11 v3.2 6.3.1). */
+static void an_ecdsa_signature_may_omit_leading_zeros(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -160,7 +159,7 @@ static void a_short_ecdsa_signature_is_a_signature(void **state)
 
     (void)state;
 
-    make_ec(P521_OID, 7, &public, &private); /* its first octet is 0 or 1 */
+    make_ec(P521_OID, 7, &public, &private); /* the first byte of r and of s is 0 or 1 */
     do {
         free(c.out);
         assert_int_equal(use_key(&private, &c), CKR_OK);
@@ -203,7 +202,10 @@ static void keys_with_extra_bits_sign(void **state)
 struct eddsa_row {
     const char *params;
     size_t params_len;
-    const char *secret, *public, *message, *context;
+    const char *secret;
+    const char *public;
+    const char *message;
+    const char *context;
     bool is_prehashed;
     const char *signature;
 };
@@ -231,12 +233,12 @@ static void eddsa_check(const struct eddsa_row *row, CK_RV expected)
                     A_BYTES(CKA_VALUE, secret, len)),
                &private),
         CKR_OK);
-    assert_int_equal(
-        bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC_EDWARDS),
-                          A_BYTES(CKA_EC_PARAMS, row->params, row->params_len),
-                          A_BYTES(CKA_EC_POINT, point, len)),
-                     &public),
-        CKR_OK);
+    assert_int_equal(create_public_key(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY),
+                                            A_ULONG(CKA_KEY_TYPE, CKK_EC_EDWARDS),
+                                            A_BYTES(CKA_EC_PARAMS, row->params, row->params_len),
+                                            A_BYTES(CKA_EC_POINT, point, len)),
+                                       &public),
+                     CKR_OK);
     assert_int_equal(use_key(&private, &c), expected);
     if (expected == CKR_OK) {
         assert_int_equal(c.out_len, signature_len);
@@ -300,7 +302,7 @@ static void eddsa_gives_the_known_signatures(void **state)
         eddsa_check(&rows[i], CKR_OK);
 }
 
-/* RFC 8032 7.2, 7.3 and 7.4; OpenSSL has them from 3.2 on. */
+/* RFC 8032 7.2, 7.3 and 7.4. These variants require OpenSSL 3.2. */
 static void eddsa_has_contexts_and_prehashes_where_openssl_does(void **state)
 {
     static const struct eddsa_row rows[] = {
@@ -337,7 +339,7 @@ static void eddsa_has_contexts_and_prehashes_where_openssl_does(void **state)
                     OPENSSL_VERSION_NUMBER >= 0x30200000L ? CKR_OK : CKR_MECHANISM_PARAM_INVALID);
 }
 
-static void edwards_keys_sign_for_openssl(void **state)
+static void openssl_verifies_eddsa_signatures(void **state)
 {
     static const char *const oids[] = {ED25519_OID, ED448_OID};
 
@@ -353,15 +355,16 @@ static void edwards_keys_sign_for_openssl(void **state)
         assert_true(openssl_verifies(&public, NULL, "attack at dawn", c.out, c.out_len, -1));
         assert_false(openssl_verifies(&public, NULL, "attack at noon", c.out, c.out_len, -1));
         free(c.out);
-        c.data_is_digest = true; /* there is none */
+        c.data_is_digest = true; /* EdDSA has no separate digest */
         assert_int_equal(use_key(&private, &c), CKR_ARGUMENTS_BAD);
         object_free(&public);
         object_free(&private);
     }
 }
 
-/* Both forms of a point are taken, one is shown; the name of the curve stays the program's. */
-static void a_curve_keeps_the_name_that_the_program_gave(void **state)
+/* A point is accepted raw or DER-wrapped and is stored wrapped. CKA_EC_PARAMS keeps its given
+ * form. */
+static void a_curve_keeps_the_name_that_the_application_gave(void **state)
 {
     static const struct {
         CK_MECHANISM_TYPE type;
@@ -394,29 +397,30 @@ static void a_curve_keeps_the_name_that_the_program_gave(void **state)
     (void)state;
 
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
-                    other = KML__OBJECT__INIT;
+        Kml__Object public = KML__OBJECT__INIT;
+        Kml__Object private = KML__OBJECT__INIT;
+        Kml__Object other = KML__OBJECT__INIT;
         size_t prefix = rows[i].public_len < 0x80 ? 2 : 3;
-        Kml__Metadata *heads[2];
+        Kml__Metadata *pair[2];
         Kml__Metadata *metadata;
         const Kml__Attr *point;
         make_pair(rows[i].type, TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].params, rows[i].params_len)),
                   &public, &private);
-        heads[0] = metadata_of(&public);
-        heads[1] = metadata_of(&private);
+        pair[0] = metadata_of(&public);
+        pair[1] = metadata_of(&private);
         for (int k = 0; k < 2; k++) {
-            const Kml__Attr *params = km_metadata_find(heads[k], CKA_EC_PARAMS);
+            const Kml__Attr *params = km_metadata_find(pair[k], CKA_EC_PARAMS);
             assert_int_equal(params->value.len, rows[i].params_len);
             assert_memory_equal(params->value.data, rows[i].params, rows[i].params_len);
-            assert_int_equal(km_metadata_find(heads[k], CKA_EC_POINT)->value.len,
+            assert_int_equal(km_metadata_find(pair[k], CKA_EC_POINT)->value.len,
                              prefix + rows[i].public_len);
         }
 
-        point = km_metadata_find(heads[0], CKA_EC_POINT);
+        point = km_metadata_find(pair[0], CKA_EC_POINT);
         assert_int_equal(point->value.data[0], 0x04);
         assert_int_equal(point->value.data[prefix - 1], rows[i].public_len);
         assert_int_equal(
-            bring_public(
+            create_public_key(
                 TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, rows[i].key_type),
                      A_BYTES(CKA_EC_PARAMS, rows[i].params, rows[i].params_len),
                      A_BYTES(CKA_EC_POINT, point->value.data + prefix, rows[i].public_len)),
@@ -427,16 +431,16 @@ static void a_curve_keeps_the_name_that_the_program_gave(void **state)
         assert_memory_equal(km_metadata_find(metadata, CKA_EC_POINT)->value.data, point->value.data,
                             point->value.len);
         kml__metadata__free_unpacked(metadata, NULL);
-        kml__metadata__free_unpacked(heads[0], NULL);
-        kml__metadata__free_unpacked(heads[1], NULL);
+        kml__metadata__free_unpacked(pair[0], NULL);
+        kml__metadata__free_unpacked(pair[1], NULL);
         object_free(&public);
         object_free(&private);
         object_free(&other);
     }
 }
 
-/* pkcs11-tool's curve25519 is no PrintableString: the key gets the OID. */
-static void a_misspelt_curve_is_written_right(void **state)
+/* pkcs11-tool encodes curve25519 as an invalid PrintableString, which is replaced by the OID. */
+static void a_malformed_curve_name_is_replaced_by_the_oid(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -483,10 +487,10 @@ static void keys_on_the_wrong_curve_are_refused(void **state)
                             &object),
                      CKR_TEMPLATE_INCONSISTENT);
     assert_int_equal(
-        bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY),
-                          A_ULONG(CKA_KEY_TYPE, CKK_EC_MONTGOMERY),
-                          A_STR(CKA_EC_PARAMS, X25519_OID), A_BYTES(CKA_EC_POINT, zeros, 33)),
-                     &object),
+        create_public_key(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY),
+                               A_ULONG(CKA_KEY_TYPE, CKK_EC_MONTGOMERY),
+                               A_STR(CKA_EC_PARAMS, X25519_OID), A_BYTES(CKA_EC_POINT, zeros, 33)),
+                          &object),
         CKR_ATTRIBUTE_VALUE_INVALID);
     assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, ED25519_OID)), CKM_EC_KEY_PAIR_GEN,
                               CKO_PUBLIC_KEY, NULL),
@@ -497,15 +501,15 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(ecdsa_signs_on_every_curve),
-        cmocka_unit_test(ec_keys_are_taken_in_and_shown_again),
-        cmocka_unit_test(ecdsa_takes_known_signatures),
-        cmocka_unit_test(a_short_ecdsa_signature_is_a_signature),
+        cmocka_unit_test(ec_keys_are_imported_and_revealed),
+        cmocka_unit_test(ecdsa_verifies_known_signatures),
+        cmocka_unit_test(an_ecdsa_signature_may_omit_leading_zeros),
         cmocka_unit_test(keys_with_extra_bits_sign),
         cmocka_unit_test(eddsa_gives_the_known_signatures),
         cmocka_unit_test(eddsa_has_contexts_and_prehashes_where_openssl_does),
-        cmocka_unit_test(edwards_keys_sign_for_openssl),
-        cmocka_unit_test(a_curve_keeps_the_name_that_the_program_gave),
-        cmocka_unit_test(a_misspelt_curve_is_written_right),
+        cmocka_unit_test(openssl_verifies_eddsa_signatures),
+        cmocka_unit_test(a_curve_keeps_the_name_that_the_application_gave),
+        cmocka_unit_test(a_malformed_curve_name_is_replaced_by_the_oid),
         cmocka_unit_test(keys_on_the_wrong_curve_are_refused),
     };
 

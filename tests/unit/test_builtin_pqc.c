@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end: ML-KEM, ML-DSA and SLH-DSA where OpenSSL has them; elsewhere they are not
- * there at all.
+ * ML-KEM, ML-DSA and SLH-DSA in the built-in back end. Before OpenSSL 3.5 they must be absent.
  */
 #include "tests/unit/builtin_fixture.h"
 
@@ -10,7 +9,7 @@
 #include <openssl/core_names.h>
 
 #if OPENSSL_VERSION_NUMBER < 0x30500000L
-static void an_older_openssl_has_none_of_it(void **state)
+static void the_mechanisms_are_absent_before_openssl_3_5(void **state)
 {
     static const CK_MECHANISM_TYPE types[] = {
         CKM_ML_KEM_KEY_PAIR_GEN, CKM_ML_DSA_KEY_PAIR_GEN, CKM_ML_DSA, CKM_HASH_ML_DSA, CKM_SLH_DSA,
@@ -25,11 +24,12 @@ static void an_older_openssl_has_none_of_it(void **state)
 
     for (size_t i = 0; i < sizeof(key_types) / sizeof(key_types[0]); i++) {
         assert_false(km_key_type_is_asymmetric(key_types[i]));
-        assert_int_equal(bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY),
-                                           A_ULONG(CKA_KEY_TYPE, key_types[i]),
-                                           A_ULONG(CKA_PARAMETER_SET, 1), A_STR(CKA_VALUE, "x")),
-                                      &object),
-                         CKR_ATTRIBUTE_VALUE_INVALID);
+        assert_int_equal(
+            create_public_key(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY),
+                                   A_ULONG(CKA_KEY_TYPE, key_types[i]),
+                                   A_ULONG(CKA_PARAMETER_SET, 1), A_STR(CKA_VALUE, "x")),
+                              &object),
+            CKR_ATTRIBUTE_VALUE_INVALID);
     }
 }
 #else
@@ -62,7 +62,7 @@ static const struct row rows[] = {
 };
 #define ROWS (sizeof(rows) / sizeof(rows[0]))
 
-static void make(const struct row *row, Kml__Object *public, Kml__Object *private)
+static void generate_keys(const struct row *row, Kml__Object *public, Kml__Object *private)
 {
     make_pair(row->generate, TMPL(A_ULONG(CKA_PARAMETER_SET, row->set)), public, private);
 }
@@ -80,16 +80,16 @@ static Kmw__Template *reveal(const Kml__Object *object)
     return t;
 }
 
-/* Every length of the table is OpenSSL's, every parameter set the standard's, and what goes out
- * comes in again. */
-static void every_parameter_set_makes_keys_that_come_in_again(void **state)
+/* The lengths in the table agree with OpenSSL, and every revealed key can be imported again. */
+static void every_parameter_set_generates_importable_keys(void **state)
 {
     (void)state;
 
     for (size_t i = 0; i < ROWS; i++) {
         const struct row *row = &rows[i];
-        Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
-                    again = KML__OBJECT__INIT;
+        Kml__Object public = KML__OBJECT__INIT;
+        Kml__Object private = KML__OBJECT__INIT;
+        Kml__Object again = KML__OBJECT__INIT;
         Kml__Metadata *metadata;
         Kml__Metadata *private_metadata;
         Kml__Metadata *again_metadata;
@@ -99,7 +99,7 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
         const Kml__Attr *info;
         const struct km_param_set *param_set;
         EVP_PKEY *pkey;
-        make(row, &public, &private);
+        generate_keys(row, &public, &private);
         pkey = public_of(&public);
         assert_true(EVP_PKEY_is_a(pkey, row->name));
         param_set = km_param_set_of_pkey(pkey);
@@ -152,7 +152,7 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
     }
 }
 
-static void keys_that_do_not_fit_together_are_refused(void **state)
+static void inconsistent_keys_are_refused(void **state)
 {
     static const uint8_t zeros[4896];
     Kml__Object public = KML__OBJECT__INIT;
@@ -163,7 +163,7 @@ static void keys_that_do_not_fit_together_are_refused(void **state)
     (void)state;
 
 #define ML_DSA A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_ML_DSA)
-    make(&rows[3], &public, &private);
+    generate_keys(&rows[3], &public, &private);
     secrets = reveal(&private);
     assert_int_equal(secrets->attrs[0]->type, CKA_SEED);
     secrets->attrs[0]->value.data[0] ^= 1;
@@ -188,12 +188,12 @@ static void keys_that_do_not_fit_together_are_refused(void **state)
                                  A_BYTES(CKA_VALUE, zeros, 4896)),
                             &object),
                      CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(
-        bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_ML_KEM),
-                          A_ULONG(CKA_PARAMETER_SET, CKP_ML_KEM_512),
-                          A_BYTES(CKA_VALUE, zeros, 801)),
-                     &object),
-        CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(create_public_key(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY),
+                                            A_ULONG(CKA_KEY_TYPE, CKK_ML_KEM),
+                                            A_ULONG(CKA_PARAMETER_SET, CKP_ML_KEM_512),
+                                            A_BYTES(CKA_VALUE, zeros, 801)),
+                                       &object),
+                     CKR_ATTRIBUTE_VALUE_INVALID);
     assert_int_equal(
         generate(TMPL(A_STR(CKA_LABEL, "none")), CKM_SLH_DSA_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
         CKR_TEMPLATE_INCOMPLETE);
@@ -210,7 +210,7 @@ static void a_public_key_with_another_secret_is_refused(void **state)
         Kml__Object private = KML__OBJECT__INIT;
         Kml__Object forged = KML__OBJECT__INIT;
 
-        make(&rows[i], &public, &private);
+        generate_keys(&rows[i], &public, &private);
         Kmw__Template *secrets = reveal(&private);
         ProtobufCBinaryData value =
             km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE)->value;
@@ -229,10 +229,11 @@ static void a_public_key_with_another_secret_is_refused(void **state)
     }
 }
 
-/* OpenSSL's judgement, with a context; `encoding` 0: `message` is what algorithm 2 or 4 of FIPS 204
- * made of it. */
-static bool is_good(const Kml__Object *public, const void *message, size_t len, const char *context,
-                    int encoding, const uint8_t *signature, size_t signature_len)
+/* Verifies with OpenSSL. If `encoding` is 0, `message` is already encoded by algorithm 2 or 4 of
+ * FIPS 204. */
+static bool is_valid(const Kml__Object *public, const void *message, size_t len,
+                     const char *context, int encoding, const uint8_t *signature,
+                     size_t signature_len)
 {
     EVP_PKEY *pkey = public_of(public);
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
@@ -241,13 +242,13 @@ static bool is_good(const Kml__Object *public, const void *message, size_t len, 
         OSSL_PARAM_construct_octet_string(OSSL_SIGNATURE_PARAM_CONTEXT_STRING,
                                           (void *)(uintptr_t)context, strlen(context)),
         OSSL_PARAM_construct_end()};
-    bool is_good;
+    bool is_valid;
 
     assert_int_equal(EVP_DigestVerifyInit_ex(ctx, NULL, NULL, NULL, NULL, pkey, params), 1);
-    is_good = EVP_DigestVerify(ctx, signature, signature_len, message, len) == 1;
+    is_valid = EVP_DigestVerify(ctx, signature, signature_len, message, len) == 1;
     EVP_MD_CTX_free(ctx);
     EVP_PKEY_free(pkey);
-    return is_good;
+    return is_valid;
 }
 
 static void check_pure(const struct row *row, CK_MECHANISM_TYPE type)
@@ -258,9 +259,9 @@ static void check_pure(const struct row *row, CK_MECHANISM_TYPE type)
     struct call v;
     uint8_t *first;
 
-    make(row, &public, &private);
+    generate_keys(row, &public, &private);
     assert_int_equal(use_key(&private, &c), CKR_OK);
-    assert_true(is_good(&public, "attack at dawn", 14, "", 1, c.out, c.out_len));
+    assert_true(is_valid(&public, "attack at dawn", 14, "", 1, c.out, c.out_len));
     v = c;
     v.op = VERIFY;
     v.signature = BYTES(c.out, c.out_len);
@@ -273,7 +274,7 @@ static void check_pure(const struct row *row, CK_MECHANISM_TYPE type)
     c.mechanism.context = TEXT("ctx");
     c.mechanism.hedge = CKH_DETERMINISTIC_REQUIRED;
     assert_int_equal(use_key(&private, &c), CKR_OK);
-    assert_true(is_good(&public, "attack at dawn", 14, "ctx", 1, c.out, c.out_len));
+    assert_true(is_valid(&public, "attack at dawn", 14, "ctx", 1, c.out, c.out_len));
     v.mechanism.context = TEXT("ctx");
     v.signature = BYTES(c.out, c.out_len);
     assert_int_equal(use_key(&public, &v), CKR_OK);
@@ -295,7 +296,7 @@ static void check_pure(const struct row *row, CK_MECHANISM_TYPE type)
     object_free(&private);
 }
 
-static void ml_dsa_and_slh_dsa_sign_for_openssl(void **state)
+static void openssl_verifies_ml_dsa_and_slh_dsa_signatures(void **state)
 {
     (void)state;
 
@@ -305,9 +306,10 @@ static void ml_dsa_and_slh_dsa_sign_for_openssl(void **state)
     check_pure(&rows[9], CKM_SLH_DSA);
 }
 
-/* The message that HashML-DSA signs (FIPS 204 algorithm 4), made here by hand. */
-static size_t marked(const char *md, uint8_t oid, size_t hash_len, const char *context,
-                     const char *message, uint8_t *ret)
+/* Builds the message that HashML-DSA signs (FIPS 204 algorithm 4), independently of the back
+ * end. */
+static size_t encode_prehash(const char *md, uint8_t oid, size_t hash_len, const char *context,
+                             const char *message, uint8_t *ret)
 {
     size_t n = strlen(context);
     EVP_MD *fetched = EVP_MD_fetch(NULL, md, NULL);
@@ -330,7 +332,7 @@ static size_t marked(const char *md, uint8_t oid, size_t hash_len, const char *c
     return 13 + n + hash_len;
 }
 
-static void prehashed_signatures_are_of_the_marked_hash(void **state)
+static void prehash_signatures_cover_the_encoded_hash(void **state)
 {
     static const struct {
         CK_MECHANISM_TYPE ml;
@@ -358,14 +360,15 @@ static void prehashed_signatures_are_of_the_marked_hash(void **state)
         Kml__Object private = KML__OBJECT__INIT;
         struct call c;
         uint8_t message[400];
-        make(&rows[is_slh ? 8 : 4], &public, &private);
+        generate_keys(&rows[is_slh ? 8 : 4], &public, &private);
         for (size_t i = 0; i < sizeof(hashes) / sizeof(hashes[0]); i++) {
-            size_t len = marked(hashes[i].md, hashes[i].oid, hashes[i].len, "ctx", "m", message);
+            size_t len =
+                encode_prehash(hashes[i].md, hashes[i].oid, hashes[i].len, "ctx", "m", message);
             c = (struct call){
                 .type = is_slh ? hashes[i].slh : hashes[i].ml, .op = SIGN, .data = TEXT("m")};
             c.mechanism.context = TEXT("ctx");
             assert_int_equal(use_key(&private, &c), CKR_OK);
-            assert_true(is_good(&public, message, len, "", 0, c.out, c.out_len));
+            assert_true(is_valid(&public, message, len, "", 0, c.out, c.out_len));
             c.op = VERIFY;
             c.signature = BYTES(c.out, c.out_len);
             assert_int_equal(use_key(&public, &c), CKR_OK);
@@ -374,20 +377,20 @@ static void prehashed_signatures_are_of_the_marked_hash(void **state)
             free(c.signature.data);
         }
 
-        /* the hash in the program's hands */
+        /* The application computes the hash. */
         c = (struct call){.type = is_slh ? CKM_HASH_SLH_DSA : CKM_HASH_ML_DSA, .op = SIGN};
         c.data = BYTES(message + 13, 64);
         c.mechanism.hash = CKM_SHA512;
         assert_int_equal(use_key(&private, &c), CKR_OK);
-        marked("SHA512", 3, 64, "", "m", message);
+        encode_prehash("SHA512", 3, 64, "", "m", message);
         c.op = VERIFY;
         c.signature = BYTES(c.out, c.out_len);
-        assert_int_equal(use_key(&public, &c),
-                         CKR_SIGNATURE_INVALID); /* another hash stands there now */
+        /* The buffer now holds a different hash. */
+        assert_int_equal(use_key(&public, &c), CKR_SIGNATURE_INVALID);
         free(c.signature.data);
         c.op = SIGN;
         assert_int_equal(use_key(&private, &c), CKR_OK);
-        assert_true(is_good(&public, message, 77, "", 0, c.out, c.out_len));
+        assert_true(is_valid(&public, message, 77, "", 0, c.out, c.out_len));
         free(c.out);
         c.data.len = 63;
         assert_int_equal(use_key(&private, &c), CKR_DATA_LEN_RANGE);
@@ -405,13 +408,13 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
 #if OPENSSL_VERSION_NUMBER < 0x30500000L
-        cmocka_unit_test(an_older_openssl_has_none_of_it),
+        cmocka_unit_test(the_mechanisms_are_absent_before_openssl_3_5),
 #else
-        cmocka_unit_test(every_parameter_set_makes_keys_that_come_in_again),
-        cmocka_unit_test(keys_that_do_not_fit_together_are_refused),
+        cmocka_unit_test(every_parameter_set_generates_importable_keys),
+        cmocka_unit_test(inconsistent_keys_are_refused),
         cmocka_unit_test(a_public_key_with_another_secret_is_refused),
-        cmocka_unit_test(ml_dsa_and_slh_dsa_sign_for_openssl),
-        cmocka_unit_test(prehashed_signatures_are_of_the_marked_hash),
+        cmocka_unit_test(openssl_verifies_ml_dsa_and_slh_dsa_signatures),
+        cmocka_unit_test(prehash_signatures_cover_the_encoded_hash),
 #endif
     };
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end: RSA against OpenSSL, and RSA keys from outside.
+ * RSA in the built-in back end: operations checked against OpenSSL, and key import.
  */
 #include "tests/unit/builtin_fixture.h"
 
@@ -40,7 +40,7 @@ static void rsa_signs_in_every_padding(void **state)
     check_signature(&public, &private, CKM_SHA384_RSA_PKCS_PSS, CKM_SHA384, CKG_MGF1_SHA384, 48);
     check_signature(&public, &private, CKM_SHA512_RSA_PKCS_PSS, CKM_SHA512, CKG_MGF1_SHA512, 20);
 
-    /* a DigestInfo that the program made is the same signature as the hashing mechanism's */
+    /* Signing the application's DigestInfo gives the same signature as the hashing mechanism. */
     assert_int_equal(EVP_Q_digest(NULL, "SHA256", NULL, "m", 1, info + 19, NULL), 1);
     c = (struct call){.type = CKM_RSA_PKCS, .op = SIGN, .data = BYTES(info, sizeof(info))};
     assert_int_equal(use_key(&private, &c), CKR_OK);
@@ -78,7 +78,7 @@ static void rsa_decrypts_what_the_public_key_encrypted(void **state)
         CK_MECHANISM_TYPE hash;
         CK_ULONG mgf;
         const char *label;
-        size_t most;
+        size_t plaintext_max;
     } rows[] = {
         {CKM_RSA_PKCS, 0, 0, NULL, 245},
         {CKM_RSA_PKCS_OAEP, CKM_SHA_1, CKG_MGF1_SHA1, NULL, 214},
@@ -100,7 +100,8 @@ static void rsa_decrypts_what_the_public_key_encrypted(void **state)
     make_rsa(2048, &public, &private);
 
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        struct call e = {.type = rows[i].type, .op = ENCRYPT, .data = BYTES(text, rows[i].most)};
+        struct call e = {
+            .type = rows[i].type, .op = ENCRYPT, .data = BYTES(text, rows[i].plaintext_max)};
         struct call d;
         e.mechanism.hash = rows[i].hash;
         e.mechanism.mgf = rows[i].mgf;
@@ -111,9 +112,10 @@ static void rsa_decrypts_what_the_public_key_encrypted(void **state)
         d = e;
         d.op = DECRYPT;
         d.data = BYTES(e.out, e.out_len);
-        for (int round = 0; round < 2; round++) { /* the second time with a kept context */
+        /* The second round reuses the context. */
+        for (int round = 0; round < 2; round++) {
             assert_int_equal(use_key(&private, &d), CKR_OK);
-            assert_int_equal(d.out_len, rows[i].most);
+            assert_int_equal(d.out_len, rows[i].plaintext_max);
             assert_memory_equal(d.out, text, d.out_len);
             free(d.out);
         }
@@ -139,9 +141,9 @@ static void rsa_decrypts_what_the_public_key_encrypted(void **state)
     object_free(&private);
 }
 
-/* CKM_RSA_X_509 is the bare power, so a padding made here is one that OpenSSL takes, and the other
- * way round. */
-static void rsa_raw_is_the_bare_power(void **state)
+/* CKM_RSA_X_509 is plain modular exponentiation, so OpenSSL accepts a padding that is built
+ * here. */
+static void raw_rsa_applies_no_padding(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -164,7 +166,7 @@ static void rsa_raw_is_the_bare_power(void **state)
     v.op = VERIFY;
     v.signature = BYTES(c.out, c.out_len);
     assert_int_equal(use_key(&public, &v), CKR_OK);
-    v.data = BYTES(block + 1, 255); /* zeros in front are not part of a number */
+    v.data = BYTES(block + 1, 255); /* leading zeros do not change the number */
     assert_int_equal(use_key(&public, &v), CKR_OK);
     block[255] ^= 1;
     assert_int_equal(use_key(&public, &v), CKR_SIGNATURE_INVALID);
@@ -181,7 +183,7 @@ static void rsa_raw_is_the_bare_power(void **state)
     assert_int_equal(v.out[254], 0);
     free(c.out);
     free(v.out);
-    memset(block, 0xff, sizeof(block)); /* more than any modulus of that length */
+    memset(block, 0xff, sizeof(block)); /* larger than any modulus of this length */
     c.data = BYTES(block, 256);
     assert_int_equal(use_key(&public, &c), CKR_DATA_INVALID);
     c.op = SIGN;
@@ -195,10 +197,18 @@ static void rsa_raw_is_the_bare_power(void **state)
     object_free(&private);
 }
 
-/* An RSA key of OpenSSL's own, as attributes. */
-struct brought {
-    uint8_t n[512], e[8], d[512], p[256], q[256];
-    size_t n_len, e_len, d_len, p_len, q_len;
+/* The components of an RSA key that OpenSSL generated. */
+struct rsa_components {
+    uint8_t n[512];
+    uint8_t e[8];
+    uint8_t d[512];
+    uint8_t p[256];
+    uint8_t q[256];
+    size_t n_len;
+    size_t e_len;
+    size_t d_len;
+    size_t p_len;
+    size_t q_len;
     EVP_PKEY *pkey;
 };
 
@@ -213,7 +223,7 @@ static size_t number(const EVP_PKEY *pkey, const char *name, uint8_t *to)
     return len;
 }
 
-static void bring_rsa(struct brought *b, unsigned bits)
+static void generate_components(struct rsa_components *b, unsigned bits)
 {
     b->pkey = EVP_PKEY_Q_keygen(NULL, NULL, "RSA", (size_t)bits);
     assert_non_null(b->pkey);
@@ -228,10 +238,10 @@ static void bring_rsa(struct brought *b, unsigned bits)
     A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA), A_BOOL(CKA_SENSITIVE, 0), \
         A_BOOL(CKA_EXTRACTABLE, 1)
 
-static void rsa_keys_are_taken_in_with_and_without_primes(void **state)
+static void rsa_keys_are_imported_with_and_without_primes(void **state)
 {
     struct km_error error = {0};
-    struct brought b;
+    struct rsa_components b;
     struct km_secret secret = KM_SECRET_EMPTY;
     Kmw__Template *revealed;
     Kml__Object with = KML__OBJECT__INIT;
@@ -241,7 +251,7 @@ static void rsa_keys_are_taken_in_with_and_without_primes(void **state)
 
     (void)state;
 
-    bring_rsa(&b, 2048);
+    generate_components(&b, 2048);
     assert_int_equal(
         import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len),
                     A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
@@ -271,14 +281,14 @@ static void rsa_keys_are_taken_in_with_and_without_primes(void **state)
     EVP_PKEY_free(b.pkey);
 }
 
-static void rsa_keys_that_do_not_fit_together_are_refused(void **state)
+static void inconsistent_rsa_keys_are_refused(void **state)
 {
-    struct brought b;
+    struct rsa_components b;
     Kml__Object object = KML__OBJECT__INIT;
 
     (void)state;
 
-    bring_rsa(&b, 2048);
+    generate_components(&b, 2048);
     b.d[100] ^= 1;
     assert_int_equal(
         import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len),
@@ -309,9 +319,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(rsa_signs_in_every_padding),
         cmocka_unit_test(rsa_decrypts_what_the_public_key_encrypted),
-        cmocka_unit_test(rsa_raw_is_the_bare_power),
-        cmocka_unit_test(rsa_keys_are_taken_in_with_and_without_primes),
-        cmocka_unit_test(rsa_keys_that_do_not_fit_together_are_refused),
+        cmocka_unit_test(raw_rsa_applies_no_padding),
+        cmocka_unit_test(rsa_keys_are_imported_with_and_without_primes),
+        cmocka_unit_test(inconsistent_rsa_keys_are_refused),
     };
 
     return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);

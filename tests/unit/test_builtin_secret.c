@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end: secret keys: known answers, modes, check values.
+ * Secret keys in the built-in back end: known answers, cipher modes and check values.
  */
 #include "tests/unit/builtin_fixture.h"
 
@@ -67,8 +67,8 @@ static void aes_gives_the_known_answers(void **state)
     object_free(&key);
 }
 
-/* The second block's counter is not the first's plus one in all 128 bits, but in the low ones. */
-static void a_counter_wraps_in_its_own_bits(void **state)
+/* Only the low counter_bits are incremented. A carry must not reach the other bits. */
+static void a_counter_wraps_within_its_width(void **state)
 {
     static const unsigned widths[] = {8, 16, 32, 64, 127, 128};
     Kml__Object key = KML__OBJECT__INIT;
@@ -107,7 +107,7 @@ static void a_counter_wraps_in_its_own_bits(void **state)
     object_free(&key);
 }
 
-static void cbc_pad_takes_and_gives_any_length(void **state)
+static void cbc_pad_round_trips_any_length(void **state)
 {
     Kml__Object key = KML__OBJECT__INIT;
     uint8_t text[40];
@@ -121,8 +121,8 @@ static void cbc_pad_takes_and_gives_any_length(void **state)
         struct call e = {.type = CKM_AES_CBC_PAD,
                          .op = ENCRYPT,
                          .data = BYTES(text, len),
-                         .mechanism.iv = BYTES(sp_iv, 16)},
-                    d;
+                         .mechanism.iv = BYTES(sp_iv, 16)};
+        struct call d;
         assert_int_equal(use_key(&key, &e), CKR_OK);
         assert_int_equal(e.out_len, len / 16 * 16 + 16);
         d = e;
@@ -135,12 +135,13 @@ static void cbc_pad_takes_and_gives_any_length(void **state)
         free(e.out);
     }
 
-    /* parts that chain by their IV are the whole */
+    /* Parts that are chained through the IV give the same result as the whole message. */
     struct call whole = {.type = CKM_AES_CBC_PAD,
                          .op = ENCRYPT,
                          .data = BYTES(text, 40),
-                         .mechanism.iv = BYTES(sp_iv, 16)},
-                part, last;
+                         .mechanism.iv = BYTES(sp_iv, 16)};
+    struct call part;
+    struct call last;
     assert_int_equal(use_key(&key, &whole), CKR_OK);
     part = whole;
     part.data.len = 32;
@@ -166,7 +167,7 @@ static void cbc_pad_takes_and_gives_any_length(void **state)
     object_free(&key);
 }
 
-static void gcm_gives_the_known_answer_and_no_text_with_a_wrong_tag(void **state)
+static void gcm_gives_the_known_answer_and_rejects_a_wrong_tag(void **state)
 {
     /* McGrew and Viega, test case 4 */
     static const uint8_t k[] = {0xfe, 0xff, 0xe9, 0x92, 0x86, 0x65, 0x73, 0x1c,
@@ -261,7 +262,7 @@ static void hmac_gives_the_known_answer(void **state)
 static void secret_keys_are_generated_with_their_check_value(void **state)
 {
     Kml__Metadata *metadata = NULL;
-    Kml__Metadata *made;
+    Kml__Metadata *generated;
     Kml__Object object = KML__OBJECT__INIT;
     struct km_secret secret = KM_SECRET_EMPTY;
     uint8_t zeros[16] = {0};
@@ -281,18 +282,18 @@ static void secret_keys_are_generated_with_their_check_value(void **state)
                      KM_BE_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     assert_int_equal(use_key(&object, &c), CKR_OK);
-    made = metadata_of(&object);
-    assert_string_equal(made->backend, "builtin");
-    assert_int_equal(km_metadata_find(made, CKA_CHECK_VALUE)->value.len, 3);
-    assert_memory_equal(km_metadata_find(made, CKA_CHECK_VALUE)->value.data, c.out, 3);
+    generated = metadata_of(&object);
+    assert_string_equal(generated->backend, "builtin");
+    assert_int_equal(km_metadata_find(generated, CKA_CHECK_VALUE)->value.len, 3);
+    assert_memory_equal(km_metadata_find(generated, CKA_CHECK_VALUE)->value.data, c.out, 3);
     free(c.out);
     assert_int_equal(backend->ops->reveal(backend, &object, &secret, &error), KM_BE_OK);
     assert_true(secret.len > 32);
     km_secret_free(&secret);
-    kml__metadata__free_unpacked(made, NULL);
+    kml__metadata__free_unpacked(generated, NULL);
     object_free(&object);
 
-    /* what a program says of its key must be so */
+    /* The template's attributes must match the key. */
     assert_int_equal(import(TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
                                  A_STR(CKA_VALUE, "0123456789abcdef"), A_ULONG(CKA_VALUE_LEN, 32)),
                             &object),
@@ -312,9 +313,9 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(aes_gives_the_known_answers),
-        cmocka_unit_test(a_counter_wraps_in_its_own_bits),
-        cmocka_unit_test(cbc_pad_takes_and_gives_any_length),
-        cmocka_unit_test(gcm_gives_the_known_answer_and_no_text_with_a_wrong_tag),
+        cmocka_unit_test(a_counter_wraps_within_its_width),
+        cmocka_unit_test(cbc_pad_round_trips_any_length),
+        cmocka_unit_test(gcm_gives_the_known_answer_and_rejects_a_wrong_tag),
         cmocka_unit_test(hmac_gives_the_known_answer),
         cmocka_unit_test(secret_keys_are_generated_with_their_check_value),
     };

@@ -1,21 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The back end as a hostile client meets it: parameters that no module sends are refused by name,
- * whatever the scheme; and known answers, so that a module's mistake cannot hide one of the back
- * end's.
+ * Symmetric mechanisms, called without the module: invalid parameters from a hostile client are
+ * refused, and known answers show that the back end is correct on its own.
  */
 #include "tests/unit/builtin_fixture.h"
-
-#include <stdio.h>
-
-static size_t from_hex(const char *hex, uint8_t *ret)
-{
-    size_t len = strlen(hex) / 2;
-
-    for (size_t i = 0; i < len; i++)
-        assert_int_equal(sscanf(hex + 2 * i, "%2hhx", &ret[i]), 1);
-    return len;
-}
 
 static void make_secret(CK_KEY_TYPE type, const uint8_t *value, size_t len, Kml__Object *ret)
 {
@@ -25,7 +13,7 @@ static void make_secret(CK_KEY_TYPE type, const uint8_t *value, size_t len, Kml_
                      CKR_OK);
 }
 
-static void known_answers_there_and_back(void **state)
+static void ciphers_give_the_known_answers_in_both_directions(void **state)
 {
     static const struct {
         CK_MECHANISM_TYPE type;
@@ -72,11 +60,11 @@ static void known_answers_there_and_back(void **state)
         uint8_t result[64];
         Kml__Object object = KML__OBJECT__INIT;
         struct call c = {.type = rows[i].type, .op = ENCRYPT};
-        size_t text_len = from_hex(rows[i].text, text),
-               result_len = from_hex(rows[i].result, result);
-        make_secret(rows[i].key_type, key, from_hex(rows[i].key, key), &object);
-        c.mechanism.iv = BYTES(iv, from_hex(rows[i].iv, iv));
-        c.mechanism.aad = BYTES(aad, from_hex(rows[i].aad, aad));
+        size_t text_len = unhex(rows[i].text, text);
+        size_t result_len = unhex(rows[i].result, result);
+        make_secret(rows[i].key_type, key, unhex(rows[i].key, key), &object);
+        c.mechanism.iv = BYTES(iv, unhex(rows[i].iv, iv));
+        c.mechanism.aad = BYTES(aad, unhex(rows[i].aad, aad));
         c.mechanism.tag_bits = rows[i].tag_bits;
         c.mechanism.counter_bits = rows[i].counter_bits;
         c.mechanism.data_len = c.type == CKM_AES_CCM ? text_len : 0;
@@ -106,7 +94,7 @@ static void parameters_from_a_hostile_client_are_refused(void **state)
         unsigned tag_bits;
         unsigned counter_bits;
         unsigned mac_len;
-        unsigned announced;
+        unsigned param_data_len;
         CK_RV rv;
     } rows[] = {
         {CKM_AES_CBC, CKK_AES, ENCRYPT, 15, 16, 0, 0, 0, 0, CKR_MECHANISM_PARAM_INVALID},
@@ -173,7 +161,7 @@ static void parameters_from_a_hostile_client_are_refused(void **state)
         c.mechanism.tag_bits = rows[i].tag_bits;
         c.mechanism.counter_bits = rows[i].counter_bits;
         c.mechanism.mac_len = rows[i].mac_len;
-        c.mechanism.data_len = rows[i].announced;
+        c.mechanism.data_len = rows[i].param_data_len;
         if (use_key(&object, &c) != rows[i].rv)
             fail_msg("row %zu (%s): not 0x%lx", i, km_mech(rows[i].type)->name, rows[i].rv);
 
@@ -182,34 +170,34 @@ static void parameters_from_a_hostile_client_are_refused(void **state)
     }
 }
 
-static void a_mac_is_cut_and_compared_in_its_length(void **state)
+static void a_truncated_mac_is_verified_at_its_length(void **state)
 {
     uint8_t key[16] = {1};
     uint8_t changed[16];
     Kml__Object object = KML__OBJECT__INIT;
     struct call full = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("bytes")};
-    struct call cut = full;
+    struct call truncated = full;
 
     (void)state;
 
     make_secret(CKK_AES, key, 16, &object);
     assert_int_equal(use_key(&object, &full), CKR_OK);
     assert_int_equal(full.out_len, 16);
-    cut.type = CKM_AES_CMAC_GENERAL;
-    cut.mechanism.mac_len = 5;
-    assert_int_equal(use_key(&object, &cut), CKR_OK);
-    assert_int_equal(cut.out_len, 5);
-    assert_memory_equal(cut.out, full.out, 5);
-    free(cut.out);
-    cut.op = VERIFY;
+    truncated.type = CKM_AES_CMAC_GENERAL;
+    truncated.mechanism.mac_len = 5;
+    assert_int_equal(use_key(&object, &truncated), CKR_OK);
+    assert_int_equal(truncated.out_len, 5);
+    assert_memory_equal(truncated.out, full.out, 5);
+    free(truncated.out);
+    truncated.op = VERIFY;
     memcpy(changed, full.out, 16);
-    cut.signature = BYTES(changed, 5);
-    assert_int_equal(use_key(&object, &cut), CKR_OK);
-    cut.signature.len = 6; /* more of it than the parameter says */
-    assert_int_equal(use_key(&object, &cut), CKR_SIGNATURE_LEN_RANGE);
-    cut.signature.len = 5;
+    truncated.signature = BYTES(changed, 5);
+    assert_int_equal(use_key(&object, &truncated), CKR_OK);
+    truncated.signature.len = 6; /* longer than the parameter specifies */
+    assert_int_equal(use_key(&object, &truncated), CKR_SIGNATURE_LEN_RANGE);
+    truncated.signature.len = 5;
     changed[4] ^= 1;
-    assert_int_equal(use_key(&object, &cut), CKR_SIGNATURE_INVALID);
+    assert_int_equal(use_key(&object, &truncated), CKR_SIGNATURE_INVALID);
     full.op = VERIFY;
     full.signature = BYTES(full.out, 16);
     full.data_is_digest = true;
@@ -221,9 +209,9 @@ static void a_mac_is_cut_and_compared_in_its_length(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(known_answers_there_and_back),
+        cmocka_unit_test(ciphers_give_the_known_answers_in_both_directions),
         cmocka_unit_test(parameters_from_a_hostile_client_are_refused),
-        cmocka_unit_test(a_mac_is_cut_and_compared_in_its_length),
+        cmocka_unit_test(a_truncated_mac_is_verified_at_its_length),
     };
 
     return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);

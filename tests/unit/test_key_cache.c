@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The cache of loaded keys: only the same bytes hit, the oldest go first, users keep what they
- * hold.
+ * The cache of loaded keys: exact matching, eviction order, limits, and the lifetime of references.
  */
 #include "tests/unit/unit.h"
 
@@ -13,7 +12,8 @@
 #define SEAL_LEN (KM_SEAL_OVERHEAD + 8)
 
 struct record {
-    uint8_t metadata[4], seal[SEAL_LEN];
+    uint8_t metadata[4];
+    uint8_t seal[SEAL_LEN];
     Kml__Object object;
 };
 
@@ -49,7 +49,7 @@ static bool has(struct km_key_cache *cache, unsigned number)
     return key != NULL;
 }
 
-static void only_the_same_bytes_hit(void **state)
+static void only_an_identical_record_hits(void **state)
 {
     struct km_key_cache *cache = km_key_cache_new(64);
     struct record r;
@@ -70,25 +70,25 @@ static void only_the_same_bytes_hit(void **state)
     km_key_cache_free(cache);
 }
 
-static void the_oldest_go_first(void **state)
+static void the_least_recently_used_key_is_evicted(void **state)
 {
     struct km_key_cache *cache = km_key_cache_new(4 * 16);
 
     (void)state;
 
     for (unsigned i = 0; i < 4; i++)
-        put(cache, 16 * i, false); /* one shard */
+        put(cache, 16 * i, false); /* all in one shard */
     assert_true(has(cache, 0));
     put(cache, 16 * 4, false);
     assert_true(has(cache, 0));
     assert_false(has(cache, 16));
     assert_int_equal(km_key_cache_count(cache), 4);
-    put(cache, 16 * 4, false); /* the same again is not kept twice */
+    put(cache, 16 * 4, false); /* a duplicate is not added */
     assert_int_equal(km_key_cache_count(cache), 4);
     km_key_cache_free(cache);
 }
 
-static void locked_memory_is_not_hoarded(void **state)
+static void secret_keys_have_a_lower_limit(void **state)
 {
     struct km_key_cache *cache = km_key_cache_new(16 * 16);
 
@@ -102,7 +102,7 @@ static void locked_memory_is_not_hoarded(void **state)
     km_key_cache_free(cache);
 }
 
-static void large_records_are_not_kept(void **state)
+static void large_records_are_not_cached(void **state)
 {
     static uint8_t metadata[KM_KEY_CACHE_RECORD_MAX];
     struct km_key_cache *cache = km_key_cache_new(64);
@@ -119,7 +119,7 @@ static void large_records_are_not_kept(void **state)
     km_key_cache_free(cache);
 }
 
-/* A session key made from the object whose id is full of `ancestor`. */
+/* Caches a session key whose ancestor's id consists of the byte `ancestor`. */
 static void put_descendant(struct km_key_cache *cache, unsigned number, uint8_t ancestor)
 {
     struct km_loaded_key *key = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
@@ -140,7 +140,7 @@ static void put_descendant(struct km_key_cache *cache, unsigned number, uint8_t 
     km_loaded_key_release(key);
 }
 
-static void descendants_go_with_their_ancestor(void **state)
+static void descendants_are_evicted_with_their_ancestor(void **state)
 {
     struct km_key_cache *cache = km_key_cache_new(64);
     uint8_t id[16];
@@ -161,7 +161,7 @@ static void descendants_go_with_their_ancestor(void **state)
     km_key_cache_free(cache);
 }
 
-static void what_is_held_outlives_its_place(void **state)
+static void a_reference_outlives_eviction(void **state)
 {
     struct km_key_cache *cache = km_key_cache_new(64);
     struct km_loaded_key *key;
@@ -187,12 +187,12 @@ static void what_is_held_outlives_its_place(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(only_the_same_bytes_hit),
-        cmocka_unit_test(the_oldest_go_first),
-        cmocka_unit_test(locked_memory_is_not_hoarded),
-        cmocka_unit_test(descendants_go_with_their_ancestor),
-        cmocka_unit_test(what_is_held_outlives_its_place),
-        cmocka_unit_test(large_records_are_not_kept),
+        cmocka_unit_test(only_an_identical_record_hits),
+        cmocka_unit_test(the_least_recently_used_key_is_evicted),
+        cmocka_unit_test(secret_keys_have_a_lower_limit),
+        cmocka_unit_test(descendants_are_evicted_with_their_ancestor),
+        cmocka_unit_test(a_reference_outlives_eviction),
+        cmocka_unit_test(large_records_are_not_cached),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

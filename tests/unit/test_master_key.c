@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Where the master key comes from, and what is refused.
+ * The sources of the master key: files, systemd credentials and passphrases.
  */
 #include "tests/unit/unit.h"
 
@@ -17,7 +17,7 @@
 
 #define HEX "000102030405060708090a0b0c0d0e0f101112131415161718191A1B1C1D1E1F"
 
-static char folder[64];
+static char directory[64];
 static struct km_error error;
 
 static const char *file(const char *name, const char *content, mode_t mode)
@@ -25,7 +25,7 @@ static const char *file(const char *name, const char *content, mode_t mode)
     static char path[PATH_MAX];
     int fd;
 
-    snprintf(path, sizeof(path), "%s/%s", folder, name);
+    snprintf(path, sizeof(path), "%s/%s", directory, name);
     unlink(path);
     fd = open(path, O_WRONLY | O_CREAT | O_EXCL, mode);
     assert_true(fd >= 0);
@@ -44,7 +44,7 @@ static enum km_err read_from(const char *prefix, const char *rest, struct km_sec
     return km_master_key_read(source, "c1", ret, &error);
 }
 
-static void a_hex_file_of_ones_own_is_read(void **state)
+static void a_private_hex_file_is_read(void **state)
 {
     struct km_secret key = KM_SECRET_EMPTY;
 
@@ -58,7 +58,7 @@ static void a_hex_file_of_ones_own_is_read(void **state)
     km_secret_free(&key);
 }
 
-static void files_that_others_read_or_that_are_no_key_are_refused(void **state)
+static void readable_or_malformed_files_are_refused(void **state)
 {
     struct km_secret key = KM_SECRET_EMPTY;
 
@@ -76,7 +76,7 @@ static void files_that_others_read_or_that_are_no_key_are_refused(void **state)
         KM_ERR_CONF);
     assert_null(strstr(error.reason, "xx01"));
     assert_int_equal(read_from("file:", "/nonexistent/key", &key), KM_ERR_IO);
-    assert_int_equal(read_from("file:", folder, &key), KM_ERR_CONF);
+    assert_int_equal(read_from("file:", directory, &key), KM_ERR_CONF);
     assert_int_equal(read_from("", "hsm:/k", &key), KM_ERR_CONF);
     assert_non_null(strstr(error.reason, "file:/path"));
 }
@@ -90,7 +90,7 @@ static void a_credential_is_found_by_name(void **state)
     file("master", HEX, 0440);
     unsetenv("CREDENTIALS_DIRECTORY");
     assert_int_equal(read_from("credential:", "master", &key), KM_ERR_CONF);
-    setenv("CREDENTIALS_DIRECTORY", folder, 1);
+    setenv("CREDENTIALS_DIRECTORY", directory, 1);
     assert_int_equal(read_from("credential:", "master", &key), KM_OK);
     assert_int_equal(key.data[31], 31);
     km_secret_free(&key);
@@ -124,8 +124,8 @@ static void a_passphrase_gives_each_cluster_its_own_key(void **state)
 static int set_up(void **state)
 {
     (void)state;
-    snprintf(folder, sizeof(folder), "master_key.XXXXXX");
-    return mkdtemp(folder) != NULL ? 0 : -1;
+    snprintf(directory, sizeof(directory), "master_key.XXXXXX");
+    return mkdtemp(directory) != NULL ? 0 : -1;
 }
 
 static int tear_down(void **state)
@@ -136,18 +136,18 @@ static int tear_down(void **state)
     (void)state;
 
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
-        snprintf(path, sizeof(path), "%s/%s", folder, names[i]);
+        snprintf(path, sizeof(path), "%s/%s", directory, names[i]);
         unlink(path);
     }
 
-    return rmdir(folder);
+    return rmdir(directory);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_hex_file_of_ones_own_is_read),
-        cmocka_unit_test(files_that_others_read_or_that_are_no_key_are_refused),
+        cmocka_unit_test(a_private_hex_file_is_read),
+        cmocka_unit_test(readable_or_malformed_files_are_refused),
         cmocka_unit_test(a_credential_is_found_by_name),
         cmocka_unit_test(a_passphrase_gives_each_cluster_its_own_key),
     };

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The mechanism table: found by type, no type twice, each row consistent in itself.
+ * The mechanism and hash tables: lookup, uniqueness and internal consistency.
  */
 #include "tests/unit/unit.h"
 
@@ -11,7 +11,7 @@
 #include <openssl/objects.h>
 #include <string.h>
 
-static void every_row_is_found_and_there_once(void **state)
+static void every_mechanism_has_exactly_one_row(void **state)
 {
     const struct km_mech *rows;
     size_t n;
@@ -28,7 +28,7 @@ static void every_row_is_found_and_there_once(void **state)
     assert_null(km_mech(CK_UNAVAILABLE_INFORMATION));
 }
 
-static void every_row_fits_itself(void **state)
+static void every_row_is_consistent(void **state)
 {
     const struct km_mech *rows;
     size_t n;
@@ -58,7 +58,7 @@ static void every_row_fits_itself(void **state)
     }
 }
 
-static void hashes_are_openssls(void **state)
+static void the_hash_table_agrees_with_openssl(void **state)
 {
     (void)state;
 
@@ -72,7 +72,8 @@ static void hashes_are_openssls(void **state)
         assert_int_equal(len, h->len);
         if (h->mgf != 0)
             assert_string_equal(km_mech_mgf_md(h->mgf, NULL), h->md);
-        if (h->oid != 0) { /* OpenSSL knows the same number */
+        /* OpenSSL maps the OID to the same hash. */
+        if (h->oid != 0) {
             uint8_t der[] = {0x06, 0x09, 0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02, h->oid};
             ASN1_OBJECT *oid = d2i_ASN1_OBJECT(NULL, &(const unsigned char *){der}, sizeof(der));
             assert_true(EVP_MD_is_a(md, OBJ_nid2sn(OBJ_obj2nid(oid))));
@@ -87,8 +88,8 @@ static void hashes_are_openssls(void **state)
     assert_null(km_mech_mgf_md(77, NULL));
 }
 
-/* Last: it stays so. */
-static void sha1_signs_where_it_is_allowed(void **state)
+/* This test must run last, because it changes the table permanently. */
+static void sha1_signs_only_when_allowed(void **state)
 {
     (void)state;
 
@@ -102,10 +103,10 @@ static void sha1_signs_where_it_is_allowed(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_row_is_found_and_there_once),
-        cmocka_unit_test(every_row_fits_itself),
-        cmocka_unit_test(hashes_are_openssls),
-        cmocka_unit_test(sha1_signs_where_it_is_allowed),
+        cmocka_unit_test(every_mechanism_has_exactly_one_row),
+        cmocka_unit_test(every_row_is_consistent),
+        cmocka_unit_test(the_hash_table_agrees_with_openssl),
+        cmocka_unit_test(sha1_signs_only_when_allowed),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -30,7 +30,7 @@ static Kmw__KdfPart *key_part[] = {PART(KEY_HANDLE, .bits = 8)};
 static Kmw__KdfPart *long_input[] = {PART(ITERATION_VARIABLE, .bits = 32),
                                      PART(BYTE_ARRAY, .data.len = 65536)};
 
-/* `word` must appear in the reason; NULL: the check must have passed. */
+/* `word` must appear in the reason. If it is NULL, the check must have passed. */
 static void expect(const struct km_mech *mech, CK_RV rv, const char *reason, const char *word)
 {
     if (rv != (word ? CKR_MECHANISM_PARAM_INVALID : CKR_OK))

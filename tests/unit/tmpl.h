@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates for tests: an array of CK_ATTRIBUTEs to a wire template and to a metadata, in one line
- * each.
+ * Test helpers that turn a list of attributes into a wire template or into object metadata.
  */
 #ifndef KM_TESTS_TMPL_H
 #define KM_TESTS_TMPL_H
@@ -45,8 +44,7 @@ static inline Kmw__Template *tmpl(const CK_ATTRIBUTE *attrs, size_t n)
     return t;
 }
 
-/* What km_template_new answers; the metadata in `*ret_metadata` if it is not NULL. Frees the
- * template. */
+/* Calls km_template_new and frees the template. The outputs may be NULL. */
 static inline CK_RV new_metadata(Kmw__Template *t, enum km_template_phase phase,
                                  CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class,
                                  Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets,
