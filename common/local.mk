@@ -10,6 +10,14 @@ BUILT_SOURCES += $(common_generated)
 CLEANFILES += $(common_generated)
 EXTRA_DIST += common/wire/wire.proto
 
+# Code for keymoot and keymootd only. It is a separate library to keep it out of the module.
+noinst_LTLIBRARIES += common/libkmtools.la
+common_libkmtools_la_SOURCES = \
+	common/crypto/issuer.c \
+	common/crypto/issuer.h \
+	common/util/options.c \
+	common/util/options.h
+
 common_libkmcommon_la_SOURCES = \
 	common/client/attempt.c \
 	common/client/attempt.h \

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymootd. Most of it is a library, so that the tests link the same code.
 sbin_PROGRAMS += keymootd
-keymootd_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
+keymootd_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
+	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(MICROHTTPD_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(GFSHARE_LIBS)
 EXTRA_DIST += conf/server.conf
 

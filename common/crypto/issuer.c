@@ -1,0 +1,189 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Creates keys and certificates with OpenSSL, for `keymoot pki` and `keymootd --dev`. The PEM text
+ * of a private key is held only in OpenSSL's secure memory. No state; any thread.
+ */
+#include "common/crypto/issuer.h"
+
+#include <openssl/bn.h>
+#include <openssl/err.h>
+#include <openssl/pem.h>
+#include <openssl/x509v3.h>
+#include <stdio.h>
+
+#define BACKDATE_S 300 /* allows for clock skew between machines */
+#define SERIAL_BITS 127
+
+const char *km_openssl_reason(void)
+{
+    const char *reason = ERR_reason_error_string(ERR_peek_last_error());
+
+    ERR_clear_error();
+    return reason ? reason : "no reason given";
+}
+
+enum km_err km_issuer_generate_key(EVP_PKEY **ret, struct km_error *error)
+{
+    EVP_PKEY *key = EVP_EC_gen("P-256");
+
+    if (!key)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot generate a key: %s", km_openssl_reason());
+
+    *ret = key;
+    return KM_OK;
+}
+
+static bool set_serial(X509 *cert)
+{
+    BIGNUM *serial = BN_new();
+    bool is_set = serial &&
+                  BN_rand(serial, SERIAL_BITS, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1 &&
+                  BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(cert));
+
+    BN_free(serial);
+    return is_set;
+}
+
+static bool add_subject_entry(X509 *cert, int nid, const char *value)
+{
+    return X509_NAME_add_entry_by_NID(X509_get_subject_name(cert), nid, MBSTRING_UTF8,
+                                      (const unsigned char *)value, -1, -1, 0) == 1;
+}
+
+static bool set_validity(X509 *cert, int days)
+{
+    int first_day = days < 0 ? days : 0;
+
+    return X509_time_adj_ex(X509_getm_notBefore(cert), first_day, -BACKDATE_S, NULL) &&
+           X509_time_adj_ex(X509_getm_notAfter(cert), days, 0, NULL);
+}
+
+static bool add_extensions(X509 *cert, X509 *signer, const struct km_cert_extension *extensions)
+{
+    X509V3_CTX ctx;
+
+    X509V3_set_ctx(&ctx, signer, cert, NULL, NULL, 0);
+    for (const struct km_cert_extension *row = extensions; row->nid != 0; row++) {
+        X509_EXTENSION *extension = X509V3_EXT_nconf_nid(NULL, &ctx, row->nid, row->value);
+        bool is_added = extension && X509_add_ext(cert, extension, -1) == 1;
+
+        X509_EXTENSION_free(extension);
+        if (!is_added)
+            return false;
+    }
+
+    return true;
+}
+
+enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_name,
+                           const struct km_cert_extension *extensions, EVP_PKEY *key, int days,
+                           X509 **ret, struct km_error *error)
+{
+    X509 *cert = X509_new();
+    X509 *signer = issuer->cert ? issuer->cert : cert;
+
+    bool is_signed = cert && X509_set_version(cert, X509_VERSION_3) == 1 && set_serial(cert) &&
+                     add_subject_entry(cert, NID_organizationName, issuer->cluster) &&
+                     add_subject_entry(cert, NID_commonName, common_name) &&
+                     X509_set_issuer_name(cert, X509_get_subject_name(signer)) == 1 &&
+                     set_validity(cert, days) && X509_set_pubkey(cert, key) == 1 &&
+                     add_extensions(cert, signer, extensions) &&
+                     X509_sign(cert, issuer->key, EVP_sha256()) > 0;
+
+    if (!is_signed) {
+        X509_free(cert);
+        return km_fail(error, KM_ERR_CRYPTO, "cannot create the certificate of %s: %s", common_name,
+                       km_openssl_reason());
+    }
+
+    *ret = cert;
+    return KM_OK;
+}
+
+enum km_err km_issuer_init(struct km_issuer *issuer, const char *cluster, int days,
+                           struct km_error *error)
+{
+    char constraint[KM_NAME_MAX + 32];
+    const struct km_cert_extension extensions[] = {
+        {NID_basic_constraints, "critical,CA:TRUE,pathlen:0"},
+        {NID_key_usage, "critical,keyCertSign,cRLSign"},
+        {NID_subject_key_identifier, "hash"},
+        {NID_name_constraints, constraint},
+        {0},
+    };
+
+    *issuer = (struct km_issuer){0};
+    snprintf(issuer->cluster, sizeof(issuer->cluster), "%s", cluster);
+    snprintf(constraint, sizeof(constraint), "critical,permitted;URI:%s", issuer->cluster);
+
+    enum km_err err = km_issuer_generate_key(&issuer->key, error);
+    if (err)
+        return err;
+
+    return km_issuer_sign(issuer, "keymoot CA", extensions, issuer->key, days, &issuer->cert,
+                          error);
+}
+
+void km_issuer_fini(struct km_issuer *issuer)
+{
+    X509_free(issuer->cert);
+    EVP_PKEY_free(issuer->key);
+    *issuer = (struct km_issuer){0};
+}
+
+enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_identity *id,
+                              EVP_PKEY *key, int days, X509 **ret, struct km_error *error)
+{
+    char alt_name[KM_IDENTITY_MAX + 8];
+    const struct km_cert_extension extensions[] = {
+        {NID_basic_constraints, "critical,CA:FALSE"},
+        {NID_key_usage, "critical,digitalSignature"},
+        {NID_ext_key_usage, id->role == KM_ROLE_SERVER ? "serverAuth,clientAuth" : "clientAuth"},
+        {NID_subject_alt_name, alt_name},
+        {NID_subject_key_identifier, "hash"},
+        {NID_authority_key_identifier, "keyid:always"},
+        {0},
+    };
+
+    snprintf(alt_name, sizeof(alt_name), "URI:%s", id->uri);
+    return km_issuer_sign(issuer, id->name, extensions, key, days, ret, error);
+}
+
+static enum km_err write_bio(const char *path, mode_t mode, BIO *pem, enum km_file_policy policy,
+                             struct km_error *error)
+{
+    char *text;
+    long len = BIO_get_mem_data(pem, &text);
+
+    return km_file_write(path, mode, text, (size_t)len, policy, error);
+}
+
+enum km_err km_pem_write_cert(const char *path, X509 *cert, enum km_file_policy policy,
+                              struct km_error *error)
+{
+    BIO *pem = BIO_new(BIO_s_mem());
+    enum km_err err;
+
+    if (pem && PEM_write_bio_X509(pem, cert) == 1)
+        err = write_bio(path, 0644, pem, policy, error);
+    else
+        err = km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
+
+    BIO_free(pem);
+    return err;
+}
+
+enum km_err km_pem_write_key(const char *path, EVP_PKEY *key, enum km_file_policy policy,
+                             struct km_error *error)
+{
+    BIO *pem = BIO_new(BIO_s_secmem());
+    enum km_err err;
+
+    if (pem && PEM_write_bio_PKCS8PrivateKey(pem, key, NULL, NULL, 0, NULL, NULL) == 1)
+        err = write_bio(path, 0600, pem, policy, error);
+    else
+        err = km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
+
+    BIO_free(pem);
+    return err;
+}

@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Table-driven parsing of long command-line options, for keymoot and keymootd.
+ */
+#ifndef KM_COMMON_UTIL_OPTIONS_H
+#define KM_COMMON_UTIL_OPTIONS_H
+
+#include "common/util/error.h"
+
+#include <stdbool.h>
+
+#define KM_OPTIONS_MAX 32 /* rows of one table */
+
+/* The type of an option's target. */
+enum km_option_kind {
+    KM_OPT_FLAG,   /* bool */
+    KM_OPT_TEXT,   /* const char *, borrowed from argv; never empty */
+    KM_OPT_NUMBER, /* unsigned, within [min, max] */
+};
+
+/* One row of an option table. The table ends with {0}. */
+struct km_option {
+    const char *name; /* without "--"; NULL for the operand, of which there is at most one */
+    enum km_option_kind kind;
+    void *target;            /* left unchanged if the option is not given */
+    const char *placeholder; /* the value's name in messages ("FILE"); NULL for flags */
+    const char *help;
+    bool is_required;
+    unsigned min;
+    unsigned max;
+};
+
+/* Parses argv[1] onwards into the targets of `options`. Abbreviated and repeated options are
+ * errors. Uses the global state of getopt_long(3), so main thread only. Errors: KM_ERR_ARG. */
+enum km_err km_options_parse(const struct km_option *options, int argc, char **argv,
+                             struct km_error *error) KM_CHECKED;
+
+#endif
