@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Tests. Each unit program is a cmocka program of one file; one block for each folder under test.
-unit_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(CMOCKA_LIBS)
+unit_libs = server/libkmserver.la common/libkmtools.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(CMOCKA_LIBS)
 unit_programs =
 EXTRA_DIST += tests/unit/wait.h
 manual_clock = tests/unit/manual_clock.c tests/unit/manual_clock.h
@@ -173,7 +173,7 @@ tests_unit_test_remote_SOURCES = tests/unit/test_remote.c tests/unit/fake_client
 tests_unit_test_remote_LDADD = $(module_libs)
 
 # --- common/ and server/net/: the path between them
-net_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(UV_LIBS) $(NNG_LIBS) $(CMOCKA_LIBS) -lpthread
+net_libs = server/libkmserver.la common/libkmtools.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(UV_LIBS) $(NNG_LIBS) $(CMOCKA_LIBS) -lpthread
 if HAVE_TEST_LIBS
 unit_programs += tests/unit/test_channel tests/unit/test_sp tests/unit/test_client_listener tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_admission
 unit_programs += tests/unit/test_decode tests/unit/test_client_listener_limits tests/unit/test_executor

@@ -28,7 +28,7 @@ built-sources: $(BUILT_SOURCES)
 fuzz_main = tests/fuzz/fuzz_main.c tests/fuzz/fuzz.h
 fuzz_mutator = tests/fuzz/message.c tests/fuzz/message.h tests/fuzz/mutator.c tests/fuzz/mutator.h \
 	tests/fuzz/variables.c tests/fuzz/variables.h
-fuzz_libs = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
+fuzz_libs = common/libkmtools.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
 
 tests_fuzz_fuzz_service_SOURCES = tests/fuzz/fuzz_service.c tests/fuzz/fuzz_service.h \
 	tests/fuzz/service_replica.c tests/fuzz/service_replica.h tests/fuzz/service_seeds.c \

@@ -1,82 +1,52 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A certificate authority in a temporary folder, made with OpenSSL calls.
+ * A certificate authority in a temporary directory. Unlike a real one, it has no name constraint
+ * and takes any extended key usage, so that tests can issue certificates that must be refused.
  */
 #include "tests/unit/pki.h"
 
 #include <assert.h>
-#include <fcntl.h>
-#include <openssl/ec.h>
-#include <openssl/pem.h>
+#include <openssl/x509v3.h>
 #include <openssl/x509v3.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-static void extend(X509 *cert, X509 *issuer, int nid, const char *value)
+#define CA_DAYS 30
+
+static void check(enum km_err err, const struct km_error *error)
 {
-    X509V3_CTX ctx;
-
-    X509V3_set_ctx(&ctx, issuer, cert, NULL, NULL, 0);
-    X509_EXTENSION *ext = X509V3_EXT_conf_nid(NULL, &ctx, nid, value);
-    assert(ext != NULL);
-    X509_add_ext(cert, ext, -1);
-    X509_EXTENSION_free(ext);
-}
-
-static X509 *make(struct pki *pki, EVP_PKEY *key, const char *cn, int days)
-{
-    X509 *cert = X509_new();
-
-    X509_set_version(cert, 2);
-    ASN1_INTEGER_set(X509_get_serialNumber(cert), ++pki->serial);
-    X509_gmtime_adj(X509_getm_notBefore(cert), -3 * 86400L);
-    X509_gmtime_adj(X509_getm_notAfter(cert), days * 86400L);
-    X509_set_pubkey(cert, key);
-    X509_NAME_add_entry_by_txt(X509_get_subject_name(cert), "CN", MBSTRING_ASC,
-                               (const unsigned char *)cn, -1, -1, 0);
-    X509_set_issuer_name(cert, X509_get_subject_name(pki->ca != NULL ? pki->ca : cert));
-    return cert;
-}
-
-static void write_pem(const char *path, X509 *cert, EVP_PKEY *key)
-{
-    int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC, 0600);
-    FILE *f = fdopen(fd, "w");
-
-    assert(f != NULL);
-    if (cert != NULL)
-        PEM_write_X509(f, cert);
-    if (key != NULL)
-        PEM_write_PrivateKey(f, key, NULL, NULL, 0, NULL, NULL);
-    fclose(f);
+    if (err != KM_OK)
+        fprintf(stderr, "%s\n", error->reason);
+    assert(err == KM_OK);
 }
 
 void pki_init(struct pki *pki)
 {
-    *pki = (struct pki){0};
-    strcpy(pki->dir, "/tmp/km-pki.XXXXXX");
-    assert(mkdtemp(pki->dir) != NULL);
-    pki->ca_key = EVP_EC_gen("P-256");
+    static const struct km_cert_extension extensions[] = {
+        {NID_basic_constraints, "critical,CA:TRUE"},
+        {NID_key_usage, "critical,keyCertSign"},
+        {0},
+    };
+    struct km_error error = {0};
+    struct km_issuer *ca = &pki->ca;
 
-    X509 *ca = make(pki, pki->ca_key, pki->dir, 30);
-    extend(ca, ca, NID_basic_constraints, "critical,CA:TRUE");
-    extend(ca, ca, NID_key_usage, "critical,keyCertSign");
-    X509_sign(ca, pki->ca_key, EVP_sha256());
-    pki->ca = ca;
+    *pki = (struct pki){.dir = "/tmp/km-pki.XXXXXX", .ca.cluster = "test"};
+    assert(mkdtemp(pki->dir) != NULL);
     snprintf(pki->ca_path, sizeof(pki->ca_path), "%s/ca.crt", pki->dir);
-    write_pem(pki->ca_path, ca, NULL);
+
+    check(km_issuer_generate_key(&ca->key, &error), &error);
+    check(km_issuer_sign(ca, pki->dir, extensions, ca->key, CA_DAYS, &ca->cert, &error), &error);
+    check(km_pem_write_cert(pki->ca_path, ca->cert, KM_FILE_CREATE, &error), &error);
 }
 
 void pki_fini(struct pki *pki)
 {
-    char command[128];
+    struct km_error error = {0};
 
-    snprintf(command, sizeof(command), "rm -rf %s", pki->dir);
-    assert(system(command) == 0);
-    X509_free(pki->ca);
-    EVP_PKEY_free(pki->ca_key);
+    check(km_directory_remove(pki->dir, &error), &error);
+    km_issuer_fini(&pki->ca);
 }
 
 const char *pki_path(struct pki *pki, const char *file, const char *suffix, char buf[160])
@@ -89,20 +59,25 @@ void pki_issue(struct pki *pki, const char *file, const char *uri, int days)
 {
     char path[160];
     char san[300];
-    EVP_PKEY *key = EVP_EC_gen("P-256");
-    X509 *cert = make(pki, key, file, days);
+    const char *role_usage = strstr(uri, "/server/") ? "serverAuth,clientAuth" : "clientAuth";
+    const char *usage = pki->usage ? pki->usage : role_usage;
+    const struct km_cert_extension extensions[] = {
+        {NID_subject_alt_name, san},
+        {usage[0] != '\0' ? NID_ext_key_usage : 0, usage},
+        {0},
+    };
+    struct km_error error = {0};
+    EVP_PKEY *key = NULL;
+    X509 *cert = NULL;
 
     snprintf(san, sizeof(san), "URI:%s", uri);
-    extend(cert, pki->ca, NID_subject_alt_name, san);
+    check(km_issuer_generate_key(&key, &error), &error);
+    check(km_issuer_sign(&pki->ca, file, extensions, key, days, &cert, &error), &error);
 
-    const char *usage = pki->usage != NULL                ? pki->usage
-                        : strstr(uri, "/server/") != NULL ? "serverAuth,clientAuth"
-                                                          : "clientAuth";
-    if (usage[0] != '\0')
-        extend(cert, pki->ca, NID_ext_key_usage, usage);
-    X509_sign(cert, pki->ca_key, EVP_sha256());
-    write_pem(pki_path(pki, file, "crt", path), cert, NULL);
-    write_pem(pki_path(pki, file, "key", path), NULL, key);
+    pki_path(pki, file, "crt", path);
+    check(km_pem_write_cert(path, cert, KM_FILE_REPLACE, &error), &error);
+    pki_path(pki, file, "key", path);
+    check(km_pem_write_key(path, key, KM_FILE_REPLACE, &error), &error);
     X509_free(cert);
     EVP_PKEY_free(key);
 }
@@ -117,8 +92,6 @@ struct km_tls *pki_tls(struct pki *pki, const char *file, struct pki *trust, boo
         km_tls_new("c1", pki_path(pki, file, "crt", cert), pki_path(pki, file, "key", key),
                    trust->ca_path, is_server, &tls, &error);
 
-    if (err != KM_OK)
-        fprintf(stderr, "%s\n", error.reason);
-    assert(err == KM_OK);
+    check(err, &error);
     return tls;
 }

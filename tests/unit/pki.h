@@ -1,20 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Throw-away certificates for tests, in a temporary folder that pki_fini removes.
+ * Temporary certificates for tests, in a directory that pki_fini removes. Failures abort.
  */
 #ifndef KM_TESTS_PKI_H
 #define KM_TESTS_PKI_H
 
+#include "common/crypto/issuer.h"
 #include "common/wire/channel.h"
 
 struct pki {
     char dir[64];
-    EVP_PKEY *ca_key;
-    X509 *ca;
+    struct km_issuer ca;
     char ca_path[128];
-    long serial;
-    const char *usage; /* extended key usage of what is issued next, "" for none; NULL: what its
-                          role needs */
+
+    /* Extended key usage of the next certificates: "" for none, NULL for that of their role. */
+    const char *usage;
 };
 
 void pki_init(struct pki *pki);
