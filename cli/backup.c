@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot backup. The order of the steps makes an interruption harmless: printed shares are out
- * before the file exists, the file appears complete or not at all, and the cluster learns of the
- * backup only after the file was synced and read back.
+ * keymoot backup. The order of the steps makes an interruption harmless: printed shares are
+ * flushed before the file exists, the file appears complete or not at all, and the cluster
+ * records the backup only after the file was synced and read back. Main thread.
  */
 #include "cli/cluster.h"
 #include "cli/custodian.h"
-#include "cli/file.h"
 
 #include "common/util/clock.h"
 #include "common/util/file.h"
@@ -32,7 +31,7 @@ struct job {
     const char *master_key_path;
     unsigned n_shares;
     unsigned quorum;
-    unsigned deadline_s;
+    unsigned timeout_s;
 
     struct km_client_conf conf;
     struct km_tls *signer;
@@ -45,8 +44,8 @@ struct job {
     struct km_store *store;
     Kml__ClusterState *cluster;
 
-    /* The head and what it points to. */
-    Kmw__BackupHeader head;
+    /* The header and the data that it points to. */
+    Kmw__BackupHeader header;
     uint8_t content_id[SHA256_DIGEST_LENGTH];
     ProtobufCBinaryData certificates[CHAIN_MAX];
     Kmw__BackupShare shares[KM_SHARES_MAX];
@@ -144,7 +143,7 @@ static enum cli_exit fetch_snapshot(struct job *job)
 
         request.op_case = KMW__REQUEST__OP_BACKUP;
         request.backup = &position;
-        code = cluster_ask(job->client, &request, NULL, &reply);
+        code = cluster_call(job->client, &request, &reply);
         if (code == CLI_OK)
             code = take_piece(reply, &position, &job->payload.snapshot);
         kmw__reply__free_unpacked(reply, NULL);
@@ -157,8 +156,8 @@ static enum cli_exit fetch_snapshot(struct job *job)
  * file. */
 static enum km_err compute_content_id(struct job *job)
 {
-    const Kmw__BackupHeader *head = &job->head;
-    const uint64_t numbers[] = {job->quorum, job->n_shares, head->has_master_key,
+    const Kmw__BackupHeader *header = &job->header;
+    const uint64_t numbers[] = {job->quorum, job->n_shares, header->has_master_key,
                                 job->cluster->master_key->version,
                                 km_keyset_list_newest(&job->key_sets.list)};
     struct km_token *tokens = NULL;
@@ -168,7 +167,7 @@ static enum km_err compute_content_id(struct job *job)
     bool is_ok = ctx && km_store_tokens(job->store, &tokens, &n_tokens) == KM_OK &&
                  EVP_DigestInit(ctx, EVP_sha256()) &&
                  EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
-                 EVP_DigestUpdate(ctx, head->history.data, head->history.len);
+                 EVP_DigestUpdate(ctx, header->history.data, header->history.len);
 
     for (size_t i = 0; i < job->n_shares && is_ok; i++)
         is_ok = EVP_DigestUpdate(ctx, job->custodians[i].key_id, sizeof(job->custodians[i].key_id));
@@ -186,11 +185,11 @@ static enum km_err compute_content_id(struct job *job)
     return is_ok ? KM_OK : KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
 }
 
-/* The head is derived from the snapshot itself, so a concurrent rotation cannot make the two
+/* The header is derived from the snapshot itself, so a concurrent rotation cannot make the two
  * disagree. */
 static enum km_err describe_snapshot(struct job *job)
 {
-    Kmw__BackupHeader *head = &job->head;
+    Kmw__BackupHeader *header = &job->header;
     struct km_keyset_list key_sets;
 
     enum km_err err = km_contents_load(job->payload.snapshot, &job->store);
@@ -203,17 +202,17 @@ static enum km_err describe_snapshot(struct job *job)
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
                               "the cluster has no master key yet; see `keymoot cluster status`");
 
-    head->version = KM_BACKUP_VERSION;
-    head->cluster = job->conf.cluster;
-    head->history = job->cluster->history;
-    head->index = km_store_index(job->store);
-    head->time_ms = km_utc_ms();
-    head->master_key_check = job->cluster->master_key->check;
-    head->has_master_key = job->master_key_path != NULL;
-    head->content_id = (ProtobufCBinaryData){sizeof(job->content_id), job->content_id};
+    header->version = KM_BACKUP_VERSION;
+    header->cluster = job->conf.cluster;
+    header->history = job->cluster->history;
+    header->index = km_store_index(job->store);
+    header->time_ms = km_utc_ms();
+    header->master_key_check = job->cluster->master_key->check;
+    header->has_master_key = job->master_key_path != NULL;
+    header->content_id = (ProtobufCBinaryData){sizeof(job->content_id), job->content_id};
 
     km_store_count_keysets(job->store, &key_sets);
-    head->key_sets = km_keyset_list_encode(&key_sets, &job->key_sets);
+    header->key_sets = km_keyset_list_encode(&key_sets, &job->key_sets);
     return compute_content_id(job);
 }
 
@@ -223,7 +222,7 @@ static enum km_err add_master_key(struct job *job)
     struct km_error error = {0};
 
     enum km_err err =
-        km_contents_read_master_key(&job->head, job->master_key_path, &job->master_key);
+        km_contents_read_master_key(&job->header, job->master_key_path, &job->master_key);
 
     if (err)
         return err;
@@ -240,7 +239,7 @@ static enum km_err add_master_key(struct job *job)
 
 static enum km_err add_certificate(struct job *job, const X509 *certificate)
 {
-    size_t i = job->head.n_certificates;
+    size_t i = job->header.n_certificates;
 
     int len = i < CHAIN_MAX ? i2d_X509(certificate, &job->certificates[i].data) : 0;
 
@@ -249,8 +248,8 @@ static enum km_err add_certificate(struct job *job, const X509 *certificate)
                               job->conf.certificate);
 
     job->certificates[i].len = (size_t)len;
-    job->head.certificates = job->certificates;
-    job->head.n_certificates++;
+    job->header.certificates = job->certificates;
+    job->header.n_certificates++;
     return KM_OK;
 }
 
@@ -274,7 +273,7 @@ static bool is_output_discarded(void)
            S_ISCHR(output.st_mode) && output.st_rdev == null.st_rdev;
 }
 
-/* Generates the key, and puts its shares into the head or on standard output. */
+/* Generates the key, and puts its shares into the header or on standard output. */
 static enum km_err distribute_shares(struct job *job)
 {
     struct km_secret shares = KM_SECRET_EMPTY;
@@ -305,9 +304,9 @@ static enum km_err distribute_shares(struct job *job)
     km_wipe(text, sizeof(text));
     km_secret_free(&shares);
 
-    job->head.quorum = job->quorum;
-    job->head.shares = job->share_list;
-    job->head.n_shares = job->n_shares;
+    job->header.quorum = job->quorum;
+    job->header.shares = job->share_list;
+    job->header.n_shares = job->n_shares;
 
     if (err || job->custodian_paths)
         return err;
@@ -327,21 +326,22 @@ static enum km_err read_own_file(const struct job *job, struct km_backup *ret)
     return err ? err : km_backup_check_signer(ret, job->conf.ca, &signer);
 }
 
-/* `ret` is the file as it was read back. */
+/* Writes the backup, and reads it back into `ret`. */
 static enum km_err write_file(struct job *job, struct km_backup *ret)
 {
     EVP_PKEY *signing_key = SSL_CTX_get0_privatekey(job->signer->ctx);
     ProtobufCBinaryData file = {0};
     struct km_backup_payload payload;
+    struct km_error error = {0};
 
     enum km_err err = add_signer(job);
 
     if (!err)
         err = distribute_shares(job);
     if (!err)
-        err = km_backup_encode(&job->head, &job->payload, &job->key, signing_key, &file);
-    if (!err)
-        err = cli_file_write(job->out, 0600, file.data, file.len, false /* is_forced */);
+        err = km_backup_encode(&job->header, &job->payload, &job->key, signing_key, &file);
+    if (!err && km_file_write(job->out, 0600, file.data, file.len, KM_FILE_CREATE, &error) != KM_OK)
+        err = KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
 
     free(file.data);
     if (err)
@@ -358,14 +358,15 @@ static enum km_err accept_existing_file(const struct job *job, struct km_backup 
 {
     struct km_error error = {0};
 
-    if (read_own_file(job, ret) != KM_OK || ret->head->content_id.len != sizeof(job->content_id) ||
-        memcmp(ret->head->content_id.data, job->content_id, sizeof(job->content_id)) != 0)
+    if (read_own_file(job, ret) != KM_OK ||
+        ret->header->content_id.len != sizeof(job->content_id) ||
+        memcmp(ret->header->content_id.data, job->content_id, sizeof(job->content_id)) != 0)
         return KM_LOG_FAILURE(
             KM_ERR_EXISTS,
             "%s exists already with other content and was left as it is; choose another name",
             job->out);
 
-    /* This run's output may just have overwritten the earlier one's. */
+    /* A shell redirection of this run may already have overwritten the earlier run's shares. */
     if (!job->custodian_paths)
         return KM_LOG_FAILURE(
             KM_ERR_EXISTS,
@@ -389,12 +390,12 @@ static enum cli_exit record_backup(const struct job *job, uint64_t index)
 
     done.index = index;
     done.key_sets = key_sets;
-    done.n_key_sets = km_contents_needed_sets(&job->head, key_sets);
+    done.n_key_sets = km_contents_needed_sets(&job->header, key_sets);
 
     request.op_case = KMW__REQUEST__OP_BACKUP_DONE;
     request.backup_done = &done;
 
-    enum cli_exit code = cluster_ask(job->client, &request, NULL, &reply);
+    enum cli_exit code = cluster_call(job->client, &request, &reply);
     if (code != CLI_OK)
         km_log(KM_LOG_ERROR,
                "%s is a complete backup, so keep it; but the cluster has not recorded it",
@@ -408,9 +409,8 @@ static enum cli_exit record_backup(const struct job *job, uint64_t index)
 static void warn_of_missing_master_key(const struct job *job)
 {
     Kmw__Reply *reply = NULL;
-    char why[CLUSTER_WHY_LEN];
 
-    if (cluster_peek_status(job->client, why, &reply) == CLI_OK &&
+    if (cluster_try_status(job->client, &reply, NULL) == CLI_OK &&
         reply->cluster_status->master_key_warning[0] != '\0')
         km_log(KM_LOG_WARN, "%s is useless without the master key, and a server reports: %s",
                job->out, reply->cluster_status->master_key_warning);
@@ -431,10 +431,10 @@ static enum cli_exit save_snapshot(struct job *job)
                                        : write_file(job, &backup);
 
     if (!err) {
-        km_contents_print_head(&backup);
+        km_contents_print_header(&backup);
         printf("%s: any %u of %u shares restore it%s\n", job->out, job->quorum, job->n_shares,
                job->master_key_path ? "" : ", with the master key, which is NOT in it");
-        code = record_backup(job, backup.head->index);
+        code = record_backup(job, backup.header->index);
     }
 
     km_backup_fini(&backup);
@@ -443,40 +443,43 @@ static enum cli_exit save_snapshot(struct job *job)
 
 enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
 {
-    struct job job = {.head = KMW__BACKUP_HEADER__INIT};
-    const struct cli_option options[] = {
-        {"out", CLI_TEXT, &job.out, "FILE", .help = "the backup; never overwritten",
+    struct job job = {.header = KMW__BACKUP_HEADER__INIT};
+    const struct km_option options[] = {
+        {"out", KM_OPT_TEXT, &job.out, "FILE", .help = "backup file to create; never overwritten",
          .is_required = true},
-        {"quorum", CLI_NUMBER, &job.quorum, "M", .help = "how many shares a restore needs",
+        {"quorum", KM_OPT_NUMBER, &job.quorum, "M", .help = "number of shares needed to restore",
          .is_required = true, .min = 1, .max = KM_SHARES_MAX},
-        {"custodians", CLI_TEXT, &job.custodian_paths, "CRT,CRT...",
+        {"custodians", KM_OPT_TEXT, &job.custodian_paths, "CRT,CRT...",
          .help = "encrypt one share for each of these custodian certificates"},
-        {"shares", CLI_NUMBER, &job.n_shares, "N", .help = "print N shares instead", .min = 1,
-         .max = KM_SHARES_MAX},
-        {"master-key", CLI_TEXT, &job.master_key_path, "FILE",
+        {"shares", KM_OPT_NUMBER, &job.n_shares, "N",
+         .help = "print N shares, instead of using --custodians", .min = 1, .max = KM_SHARES_MAX},
+        {"master-key", KM_OPT_TEXT, &job.master_key_path, "FILE",
          .help = "include the servers' master key; otherwise keep a copy of it elsewhere"},
-        CLUSTER_TIMEOUT_OPTION(&job.deadline_s),
+        CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
         CLUSTER_CONFIG_OPTION(&job.config),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "The file holds all tokens, keys, PINs and settings, and is signed with your operator's "
-        "certificate.\n"
-        "Test it with `keymoot backup verify`.",
-        "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt --master-key "
-        "/etc/keymoot/master.key"};
+        "The file contains all tokens, keys, PINs and replicated settings. It is encrypted under a "
+        "random key that is split into shares (Shamir's secret sharing), and signed with the "
+        "operator certificate.\n"
+        "Test the file with `keymoot backup verify`. A custodian obtains a share with "
+        "`keymoot backup share`.",
+        "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt "
+        "--master-key /etc/keymoot/master.key",
+    };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
     if ((job.custodian_paths == NULL) == (job.n_shares == 0))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --custodians or --shares");
 
     code = read_identities(&job);
     if (code == CLI_OK)
-        code = cluster_open(job.config, job.deadline_s, &job.client);
+        code = cluster_open(job.config, job.timeout_s, &job.client);
     if (code == CLI_OK)
         code = fetch_snapshot(&job);
     if (code == CLI_OK)

@@ -1,36 +1,42 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What every subcommand uses: its description, options from a table, exit codes, and tables or JSON
- * as output. Single-threaded. Errors go to stderr as one line that says what to do; output that is
- * data goes to stdout.
+ * What every keymoot command uses: exit statuses, option parsing, and table or JSON output. Results
+ * go to standard output; an error is one line on standard error. Main thread only.
  */
 #ifndef KM_CLI_CLI_H
 #define KM_CLI_CLI_H
 
 #include "common/util/confirm.h"
 #include "common/util/error.h"
+#include "common/util/options.h"
 
+#include <jansson.h>
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 #include <stdio.h>
 
-/* What the program's exit tells a script; printed by --help. */
-#define CLI_EXITS(X)                                                   \
-    X(OK, 0, "done")                                                   \
-    X(FAILED, 1, "failed; the message says why")                       \
-    X(USAGE, 2, "the command line is wrong")                           \
-    X(UNREACHABLE, 3, "no server of the cluster could answer in time") \
-    X(REFUSED, 4, "the cluster answered and refused")                  \
-    X(CONF, 5, "the configuration is wrong or cannot be read")
+/* The exit statuses: name, number, and the description that --help prints. */
+#define CLI_EXITS(X)                                             \
+    X(OK, 0, "success")                                          \
+    X(FAILED, 1, "failure")                                      \
+    X(USAGE, 2, "invalid command line")                          \
+    X(UNREACHABLE, 3, "the cluster is unreachable or timed out") \
+    X(REFUSED, 4, "the cluster refused the request")             \
+    X(CONF, 5, "invalid or unreadable configuration")
+
 enum cli_exit {
+    CLI_PROCEED = -1, /* not an exit status: the command may proceed */
 #define CLI_EXIT_ROW(name, number, text) CLI_##name = number,
     CLI_EXITS(CLI_EXIT_ROW)
 #undef CLI_EXIT_ROW
-        CLI_GO = -1, /* not an exit code: the command may proceed */
 };
 
+/* A row of commands.def: `keymoot GROUP NAME`. `run` gets the last word of the command in argv[0],
+ * followed by the options. */
 struct cli_command {
-    const char *group, *name; /* keymoot GROUP NAME */
+    const char *group;
+    const char *name; /* empty for a command of one word */
     enum cli_exit (*run)(const struct cli_command *self, int argc, char **argv);
     const char *summary;
 };
@@ -40,67 +46,79 @@ struct cli_command {
 #include "cli/commands.def"
 #undef COMMAND
 
-enum cli_kind {
-    CLI_FLAG,   /* bool */
-    CLI_TEXT,   /* const char *, borrowed from argv */
-    CLI_NUMBER, /* unsigned, within [min, max] */
-};
-struct cli_option {
-    const char *name; /* without "--"; NULL: the operand */
-    enum cli_kind kind;
-    void *target;
-    const char *placeholder; /* NULL for flags */
-    const char *help;
-    bool is_required;
-    unsigned min, max;
-};
-#define CLI_JSON_OPTION(target) {"json", CLI_FLAG, target, NULL, .help = "print JSON"}
-/* The two options of a destructive command; `target` points to a struct km_confirm_options. */
+/* --- options --- */
+
 /* clang-format off */
+#define CLI_JSON_OPTION(target) \
+    {"json", KM_OPT_FLAG, target, NULL, .help = "print the result as JSON"}
+#define CLI_DRY_RUN_OPTION(target) \
+    {"dry-run", KM_OPT_FLAG, target, NULL, .help = "show what would be done and change nothing"}
+#define CLI_SERVER_CONFIG_OPTION(target) \
+    {"config", KM_OPT_TEXT, target, "FILE", .help = "this server's server.conf", \
+     .is_required = true}
+
+/* The two options of a destructive command; `target` points to a struct km_confirm_options. */
 #define CLI_CONFIRM_OPTIONS(target) \
-    {"yes", CLI_FLAG, &(target)->yes, NULL, .help = "do not ask for confirmation"}, \
-    {"dry-run", CLI_FLAG, &(target)->dry_run, NULL, .help = "show what would be done and change nothing"}
+    {"yes", KM_OPT_FLAG, &(target)->yes, NULL, .help = "do not ask for confirmation"}, \
+    CLI_DRY_RUN_OPTION(&(target)->dry_run)
 /* clang-format on */
+
+/* A command's options and help text. */
 struct cli_usage {
-    const struct cli_option *options; /* ended by one with target NULL */
-    const char *text;                 /* what the summary leaves out; may be NULL */
-    const char *example;              /* arguments only */
+    const struct km_option *options;
+    const char *text;    /* printed after the summary, with \n between paragraphs; may be NULL */
+    const char *example; /* the arguments of an example */
 };
 
-/* Reads `argv` (without the command's own words) into the options' targets. Prints --help itself.
- * Returns CLI_GO, or the code to exit with. */
+/* Parses the options into their targets, or prints the help for --help. Logs usage errors. Returns
+ * CLI_PROCEED, or the exit status. */
 enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *usage, int argc,
                         char **argv);
 
-/* km_confirm for a subcommand. Returns CLI_GO if it may proceed, or the code to exit with. */
+/* Calls km_confirm. Returns CLI_PROCEED if the command may proceed, or the exit status. */
 enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *question);
 
-/* --- output --- */
+/* --- output; these functions exit the process if memory runs out --- */
 
+/* One column of a table. A list of them ends with {0}. */
 struct cli_column {
-    const char *heading; /* for people */
-    const char *json;    /* name of the member */
-    int json_type;       /* SCOLS_JSON_STRING, ... */
-    bool is_right;       /* numbers */
+    const char *heading; /* NULL: only in JSON; such columns come last */
+    const char *json_name;
 };
+
 struct cli_table;
 
-/* A table called `name`, printed for people or as JSON. Ends the program when out of memory. Freed
- * by cli_table_free. */
-struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, size_t n,
-                                bool is_json);
-/* The next cell; rows fill from left to right. The text is sanitized. */
+/* Creates a table that is printed as text or as the JSON object {"NAME": [row, ...]}. `name` and
+ * `columns` must outlive it. Free it with cli_table_free. */
+struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, bool is_json);
+
+/* Adds the next cell; rows fill from left to right. The text is sanitized. In JSON, an empty text
+ * becomes null. */
 void cli_table_cell(struct cli_table *table, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
-/* The next cell, from `len` arbitrary bytes. Long labels are cut. */
+
+/* Adds a text cell from `len` arbitrary bytes, truncating a long label. */
 void cli_table_label(struct cli_table *table, const void *data, size_t len);
-/* Prints it: a JSON object with the member `name`, or rows under headings; without headings if
- * `is_bare`. */
-void cli_table_print(struct cli_table *table, bool is_bare);
-/* JSON only: the member "name": [...] without the object around it, for a larger object. */
-void cli_table_print_member(struct cli_table *table);
+
+/* Adds an integer cell, which right-aligns its column. */
+void cli_table_number(struct cli_table *table, json_int_t number);
+
+/* Adds a cell that reads "yes" or "no", and is a boolean in JSON. */
+void cli_table_bool(struct cli_table *table, bool value);
+
+/* Prints the table to standard output. */
+void cli_table_print(const struct cli_table *table);
+
+/* Returns the rows of a JSON table as an array (borrowed), to embed in a larger object. */
+json_t *cli_table_get_json(const struct cli_table *table);
+
+/* Frees the table. NULL is fine. */
 void cli_table_free(struct cli_table *table);
-/* `text` as a JSON string with its quotes. */
-void cli_json_text(const char *text);
+
+/* Prints `value` to standard output and releases it. NULL counts as a failed allocation. */
+void cli_json_print(json_t *value);
+
+/* Logs "out of memory" and exits unless `has_succeeded`. */
+void cli_check_allocation(bool has_succeeded);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The one place where the command talks to a cluster. The client itself logs which servers it tried
- * and why each failed; here that becomes an exit code and advice.
+ * Sends requests to the cluster. The client library logs which servers it tried and why each
+ * failed; this file turns the final outcome into an exit status and a remedy. Main thread.
  */
 #include "cli/cluster.h"
 
@@ -9,57 +9,63 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 
-#include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-#define STANDARD_CONFIG "/etc/keymoot/client.conf"
-#define MESSAGE_LEN 1024
-#define ONE_DEADLINE_MS 1000 /* for a server that is asked although another one has answered */
+#define DEFAULT_CONFIG "/etc/keymoot/client.conf"
+#define SINGLE_SERVER_TIMEOUT_MS 1000
+#define POLL_INTERVAL_NS (200 * 1000 * 1000)
+#define LAG_POLLS_MAX 10 /* polls until a successful change must show in the status */
 
+#define CHECK_SERVERS "check that the servers are running at the addresses under [servers]"
+
+/* Error codes in replies. */
 static const struct {
     CK_RV rv;
     enum cli_exit code;
-    const char *name, *advice;
+    const char *name;
+    const char *advice;
 } refusals[] = {
     {CKR_FUNCTION_REJECTED, CLI_REFUSED, "CKR_FUNCTION_REJECTED",
-     "; use an identity that may (`keymoot pki issue --role operator` makes an operator's)"},
+     "; use a certificate with the required role (see `keymoot pki issue --role operator`)"},
     {CKR_ACTION_PROHIBITED, CLI_REFUSED, "CKR_ACTION_PROHIBITED", ""},
     {CKR_ARGUMENTS_BAD, CLI_REFUSED, "CKR_ARGUMENTS_BAD", ""},
     {CKR_FUNCTION_NOT_SUPPORTED, CLI_REFUSED, "CKR_FUNCTION_NOT_SUPPORTED",
-     "; is the server older than this command?"},
+     "; the server may be older than this command"},
     {CKR_FUNCTION_FAILED, CLI_REFUSED, "CKR_FUNCTION_FAILED", ""},
-    {CKR_DEVICE_ERROR, CLI_UNREACHABLE, "CKR_DEVICE_ERROR",
-     "; `keymoot cluster status` shows the servers"},
+    {CKR_DEVICE_ERROR, CLI_UNREACHABLE, "CKR_DEVICE_ERROR", "; see `keymoot cluster status`"},
     {CKR_GENERAL_ERROR, CLI_REFUSED, "CKR_GENERAL_ERROR", ""},
 };
 
+/* Failures to get a reply. */
 static const struct {
     enum km_err err;
     enum cli_exit code;
     const char *advice;
 } failures[] = {
-    {KM_ERR_TIMEOUT, CLI_UNREACHABLE,
-     "do the servers run, and are the addresses under [servers] right?"},
-    {KM_ERR_NET, CLI_UNREACHABLE,
-     "do the servers run, and are the addresses under [servers] right?"},
+    {KM_ERR_TIMEOUT, CLI_UNREACHABLE, CHECK_SERVERS},
+    {KM_ERR_NET, CLI_UNREACHABLE, CHECK_SERVERS},
     {KM_ERR_NOT_LEADER, CLI_UNREACHABLE,
-     "do most of the servers run, and do they reach each other?"},
+     "check that a majority of the voters are running and can reach each other"},
     {KM_ERR_UNDECIDED, CLI_UNREACHABLE,
-     "it may still happen; look at `keymoot cluster status` before another try"},
-    {KM_ERR_TLS, CLI_FAILED,
-     "`keymoot pki show` tells what the certificate, and the ca, say and until when"},
+     "the change may still take effect; check `keymoot cluster status` before retrying"},
+    {KM_ERR_TLS, CLI_FAILED, "check the certificate and the CA with `keymoot pki show`"},
     {KM_ERR_IDENTITY, CLI_FAILED,
-     "are these the servers of this cluster? `keymoot pki show` tells what a certificate says"},
+     "check with `keymoot pki show` that the servers belong to this cluster"},
 };
+
+/* How authoritative a status is. The leader hears from all servers. A server without a valid lease
+ * may have been removed long ago. */
+enum status_rank { RANK_NO_LEASE, RANK_FOLLOWER, RANK_LEADER };
 
 static const char *find_config(const char *config)
 {
-    const char *named = getenv("KEYMOOT_CONF");
+    const char *from_environment = getenv("KEYMOOT_CONF");
+
     if (config)
         return config;
-    return named && named[0] != '\0' ? named : STANDARD_CONFIG;
+    return from_environment && from_environment[0] != '\0' ? from_environment : DEFAULT_CONFIG;
 }
 
 enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
@@ -70,7 +76,7 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
         return CLI_OK;
 
     km_log(KM_LOG_ERROR, "%s%s", error.reason,
-           config ? "" : "; --config FILE or KEYMOOT_CONF names another file");
+           config ? "" : "; name another file with --config or KEYMOOT_CONF");
     return CLI_CONF;
 }
 
@@ -88,15 +94,15 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
     return CLI_CONF;
 }
 
-enum cli_exit cluster_open(const char *config, unsigned deadline_s, struct km_client **ret)
+enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret)
 {
     struct km_client_conf conf;
     enum cli_exit code = cluster_read_conf(config, &conf);
 
     if (code != CLI_OK)
         return code;
-    if (deadline_s != 0)
-        conf.timeout_ms = conf.attempt_timeout_ms = deadline_s * 1000;
+    if (timeout_s != 0)
+        conf.timeout_ms = conf.attempt_timeout_ms = timeout_s * 1000;
 
     code = open_conf(config, &conf, ret);
     if (code == CLI_OK)
@@ -104,37 +110,28 @@ enum cli_exit cluster_open(const char *config, unsigned deadline_s, struct km_cl
     return code;
 }
 
-/* To the caller's buffer, or to the log. */
-__attribute__((format(printf, 2, 3))) static void explain(char *ret_why, const char *format, ...)
+enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_s,
+                                           struct km_client **ret)
 {
-    char why[CLUSTER_WHY_LEN];
-
-    va_list args;
-    va_start(args, format);
-    vsnprintf(why, sizeof(why), format, args);
-    va_end(args);
-    if (ret_why)
-        memcpy(ret_why, why, sizeof(why));
-    else
-        km_log(KM_LOG_ERROR, "%s", why);
+    return cluster_open(config, timeout_s < CLUSTER_STEP_S ? timeout_s : CLUSTER_STEP_S, ret);
 }
 
-static enum cli_exit report_failure(enum km_err err, char *ret_why)
+static enum cli_exit describe_failure(enum km_err err, struct km_error *error)
 {
     for (size_t i = 0; i < sizeof(failures) / sizeof(failures[0]); i++) {
         if (failures[i].err != err)
             continue;
 
-        explain(ret_why, "the cluster did not answer: %s; %s", km_err_text(err),
-                failures[i].advice);
+        km_error_set(error, "no reply from the cluster: %s; %s", km_err_text(err),
+                     failures[i].advice);
         return failures[i].code;
     }
 
-    explain(ret_why, "the cluster could not be asked: %s", km_err_text(err));
+    km_error_set(error, "cannot send the request: %s", km_err_text(err));
     return CLI_FAILED;
 }
 
-static enum cli_exit report_refusal(const Kmw__Reply *reply, char *ret_why)
+static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *error)
 {
     char name[32];
     const char *advice = "";
@@ -149,21 +146,22 @@ static enum cli_exit report_refusal(const Kmw__Reply *reply, char *ret_why)
         }
     }
 
-    explain(ret_why, "the cluster %s: %.300s (%s)%s", code == CLI_REFUSED ? "refused" : "could not",
-            reply->reason[0] != '\0' ? reply->reason : "no reason given", name, advice);
+    km_error_set(error, "request %s: %.300s (%s)%s", code == CLI_REFUSED ? "refused" : "failed",
+                 reply->reason[0] != '\0' ? reply->reason : "no reason given", name, advice);
     return code;
 }
 
-enum cli_exit cluster_ask(struct km_client *client, Kmw__Request *request, char *ret_why,
-                          Kmw__Reply **ret)
+enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                               struct km_error *error)
 {
     Kmw__Reply *reply = NULL;
     enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
 
     if (err != KM_OK)
-        return report_failure(err, ret_why);
+        return describe_failure(err, error);
     if (reply->rv != CKR_OK) {
-        enum cli_exit code = report_refusal(reply, ret_why);
+        enum cli_exit code = describe_refusal(reply, error);
+
         kmw__reply__free_unpacked(reply, NULL);
         return code;
     }
@@ -172,7 +170,15 @@ enum cli_exit cluster_ask(struct km_client *client, Kmw__Request *request, char 
     return CLI_OK;
 }
 
-enum cli_exit cluster_change(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
+enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = cluster_try_call(client, request, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
 {
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
     Kmw__Request registration = KMW__REQUEST__INIT;
@@ -182,7 +188,7 @@ enum cli_exit cluster_change(struct km_client *client, Kmw__Request *request, Km
     registration.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
     registration.client_register = &body;
 
-    enum cli_exit code = cluster_ask(client, &registration, NULL, &reply);
+    enum cli_exit code = cluster_call(client, &registration, &reply);
     if (code != CLI_OK)
         return code;
 
@@ -191,7 +197,7 @@ enum cli_exit cluster_change(struct km_client *client, Kmw__Request *request, Km
     change.number = 1;
     kmw__reply__free_unpacked(reply, NULL);
     request->change = &change;
-    code = cluster_ask(client, request, NULL, ret);
+    code = cluster_call(client, request, ret);
     request->change = NULL;
     return code;
 }
@@ -207,7 +213,7 @@ enum cli_exit cluster_find_token(struct km_client *client, const char *label,
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
 
-    enum cli_exit code = cluster_ask(client, &request, NULL, &reply);
+    enum cli_exit code = cluster_call(client, &request, &reply);
     if (code != CLI_OK)
         return code;
 
@@ -226,13 +232,13 @@ enum cli_exit cluster_find_token(struct km_client *client, const char *label,
 
     kmw__reply__free_unpacked(reply, NULL);
     if (n == 0)
-        km_log(KM_LOG_ERROR, "there is no token '%s'; `keymoot token list` shows them", label);
+        km_log(KM_LOG_ERROR, "there is no token '%s'; see `keymoot token list`", label);
     else
-        km_log(KM_LOG_ERROR, "more than one token is called '%s'", label);
+        km_log(KM_LOG_ERROR, "more than one token has the label '%s'", label);
     return CLI_REFUSED;
 }
 
-enum cli_exit cluster_peek_status(struct km_client *client, char *ret_why, Kmw__Reply **ret)
+enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ClusterStatus status = KMW__CLUSTER_STATUS__INIT;
@@ -241,12 +247,11 @@ enum cli_exit cluster_peek_status(struct km_client *client, char *ret_why, Kmw__
     request.op_case = KMW__REQUEST__OP_CLUSTER_STATUS;
     request.cluster_status = &status;
 
-    enum cli_exit code = cluster_ask(client, &request, ret_why, &reply);
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
     if (code != CLI_OK)
         return code;
     if (reply->result_case != KMW__REPLY__RESULT_CLUSTER_STATUS || !reply->cluster_status) {
-        explain(ret_why,
-                "the server's answer is not the one to this question: is it another version?");
+        km_error_set(error, "the server's reply is not a cluster status; check its version");
         kmw__reply__free_unpacked(reply, NULL);
         return CLI_FAILED;
     }
@@ -255,16 +260,16 @@ enum cli_exit cluster_peek_status(struct km_client *client, char *ret_why, Kmw__
     return CLI_OK;
 }
 
-/* Who knows more: the leader hears from everybody; a server that is not fresh may have been removed
- * long ago. */
-static int rank(const Kmw__ClusterStatusReply *status)
+static enum status_rank rank(const Kmw__ClusterStatusReply *status)
 {
-    return !status->lease_valid ? 0 : status->answered_by != status->leader ? 1 : 2;
+    if (!status->lease_valid)
+        return RANK_NO_LEASE;
+    return status->answered_by == status->leader ? RANK_LEADER : RANK_FOLLOWER;
 }
 
-/* A client that asks nobody but this server; NULL: it was said why. */
-static struct km_client *open_alone(const char *config, const struct km_client_server *server,
-                                    unsigned deadline_ms)
+/* Creates a client that connects only to `server`. Logs the reason and returns NULL on failure. */
+static struct km_client *
+open_single_server(const char *config, const struct km_client_server *server, unsigned timeout_ms)
 {
     struct km_client_conf conf;
     struct km_client *client = NULL;
@@ -275,80 +280,90 @@ static struct km_client *open_alone(const char *config, const struct km_client_s
     conf.servers[0] = *server;
     conf.n_servers = 1;
     conf.is_failure_expected = true;
-    conf.timeout_ms = conf.connect_timeout_ms = conf.attempt_timeout_ms = deadline_ms;
+    conf.timeout_ms = conf.connect_timeout_ms = conf.attempt_timeout_ms = timeout_ms;
     return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;
 }
 
-/* The status as this server alone knows it; NULL when it does not answer. */
-static Kmw__Reply *ask_alone(const char *config, const struct km_client_server *server)
+/* Fetches the status from `server` only. Returns NULL if it does not reply. */
+static Kmw__Reply *fetch_single_status(const char *config, const struct km_client_server *server)
 {
-    struct km_client *client = open_alone(config, server, ONE_DEADLINE_MS);
+    struct km_client *client = open_single_server(config, server, SINGLE_SERVER_TIMEOUT_MS);
     Kmw__Reply *reply = NULL;
-    char why[CLUSTER_WHY_LEN];
 
-    if (!client || cluster_peek_status(client, why, &reply) != CLI_OK)
+    if (!client || cluster_try_status(client, &reply, NULL) != CLI_OK)
         reply = NULL;
     km_client_free(client);
     return reply;
 }
 
-/* Keeps the server's answer if it is worth more. */
-static void ask_one(const char *config, const struct km_client_server *server, Kmw__Reply **best)
+/* Replaces `*best` with the status from `server` if that ranks higher. */
+static void improve_status(const char *config, const struct km_client_server *server,
+                           Kmw__Reply **best)
 {
-    Kmw__Reply *reply = ask_alone(config, server);
+    Kmw__Reply *reply = fetch_single_status(config, server);
     if (reply && (!*best || rank(reply->cluster_status) > rank((*best)->cluster_status))) {
         Kmw__Reply *worse = *best;
         *best = reply;
         reply = worse;
     }
 
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
 }
 
 static struct km_client_server address_of(const Kmw__Server *server)
 {
-    struct km_client_server one = {0};
+    struct km_client_server entry = {0};
 
-    snprintf(one.name, sizeof(one.name), "%s", server->name);
-    snprintf(one.zone, sizeof(one.zone), "%s", server->zone);
-    snprintf(one.address, sizeof(one.address), "%s", server->address);
-    return one;
+    snprintf(entry.name, sizeof(entry.name), "%s", server->name);
+    snprintf(entry.zone, sizeof(entry.zone), "%s", server->zone);
+    snprintf(entry.address, sizeof(entry.address), "%s", server->address);
+    return entry;
 }
 
-Kmw__Reply *cluster_ask_server(const char *config, const Kmw__Server *server)
+Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *server)
 {
-    struct km_client_server one = address_of(server);
-    return ask_alone(config, &one);
+    struct km_client_server entry = address_of(server);
+
+    return fetch_single_status(config, &entry);
 }
 
-enum cli_exit cluster_tell_server(const char *config, const Kmw__Server *server,
-                                  Kmw__Request *request, char *ret_why, Kmw__Reply **ret)
+enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *server,
+                                      Kmw__Request *request, Kmw__Reply **ret,
+                                      struct km_error *error)
 {
-    struct km_client_server one = address_of(server);
-    struct km_client *client =
-        open_alone(config, &one, request->timeout_ms ? request->timeout_ms : ONE_DEADLINE_MS);
-    enum cli_exit code = client ? cluster_ask(client, request, ret_why, ret) : CLI_FAILED;
+    struct km_client_server entry = address_of(server);
+    unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : SINGLE_SERVER_TIMEOUT_MS;
+    struct km_client *client = open_single_server(config, &entry, timeout_ms);
+
+    if (!client) {
+        km_error_set(error, "cannot create a client for server %s", server->name);
+        return CLI_FAILED;
+    }
+
+    enum cli_exit code = cluster_try_call(client, request, ret, error);
 
     km_client_free(client);
     return code;
 }
 
-enum cli_exit cluster_ask_status(struct km_client *client, const char *config, Kmw__Reply **ret)
+enum cli_exit cluster_fetch_status(struct km_client *client, const char *config, Kmw__Reply **ret)
 {
+    struct km_error error = {0};
     struct km_client_conf conf;
     Kmw__Reply *best = NULL;
-    enum cli_exit code = cluster_peek_status(client, NULL, &best);
 
+    enum cli_exit code = cluster_try_status(client, &best, &error);
     if (code != CLI_OK)
-        return code;
-    if (rank(best->cluster_status) < 2 && cluster_read_conf(config, &conf) == CLI_OK) {
-        for (size_t i = 0; i < conf.n_servers && rank(best->cluster_status) < 2; i++) {
+        return KM_LOG_FAILURE(code, "%s", error.reason);
+
+    if (rank(best->cluster_status) != RANK_LEADER && cluster_read_conf(config, &conf) == CLI_OK) {
+        for (size_t i = 0; i < conf.n_servers && rank(best->cluster_status) != RANK_LEADER; i++) {
             const Kmw__Server *leader =
                 cluster_find(best->cluster_status, best->cluster_status->leader);
             bool is_leader = leader && strcmp(leader->name, conf.servers[i].name) == 0;
-            if (is_leader || rank(best->cluster_status) == 0)
-                ask_one(config, &conf.servers[i], &best);
+
+            if (is_leader || rank(best->cluster_status) == RANK_NO_LEASE)
+                improve_status(config, &conf.servers[i], &best);
         }
 
         km_client_conf_fini(&conf);
@@ -358,7 +373,7 @@ enum cli_exit cluster_ask_status(struct km_client *client, const char *config, K
     return CLI_OK;
 }
 
-Kmw__Reply *cluster_ask_others(const char *config, const char *name)
+Kmw__Reply *cluster_fetch_status_except(const char *config, const char *name)
 {
     struct km_client_conf conf;
     Kmw__Reply *best = NULL;
@@ -368,74 +383,75 @@ Kmw__Reply *cluster_ask_others(const char *config, const char *name)
 
     for (size_t i = 0; i < conf.n_servers && !(best && best->cluster_status->lease_valid); i++)
         if (strcmp(conf.servers[i].name, name) != 0)
-            ask_one(config, &conf.servers[i], &best);
+            improve_status(config, &conf.servers[i], &best);
 
     km_client_conf_fini(&conf);
     return best;
 }
 
-static enum cli_exit ask_standing(struct km_client *client, const char *config,
-                                  cluster_standing_fn standing, const void *arg,
-                                  enum cluster_standing *ret)
+static enum cli_exit fetch_progress(struct km_client *client, const char *config,
+                                    cluster_progress_fn progress_of, const void *arg,
+                                    enum cluster_progress *ret)
 {
     Kmw__Reply *reply = NULL;
-    enum cli_exit code = cluster_ask_status(client, config, &reply);
+    enum cli_exit code = cluster_fetch_status(client, config, &reply);
 
     if (code != CLI_OK)
         return code;
 
-    *ret =
-        reply->cluster_status->lease_valid ? standing(reply->cluster_status, arg) : CLUSTER_UNKNOWN;
+    *ret = reply->cluster_status->lease_valid ? progress_of(reply->cluster_status, arg)
+                                              : CLUSTER_UNKNOWN;
     kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
-#define BEHIND_ASKS 10 /* of 200 ms */
-
-enum cli_exit cluster_settle(struct km_client *client, const char *config, Kmw__Request *request,
-                             unsigned deadline_s, cluster_standing_fn standing, const void *arg)
+enum cli_exit cluster_reconfigure(struct km_client *client, const char *config,
+                                  Kmw__Request *request, unsigned timeout_s,
+                                  cluster_progress_fn progress_of, const void *arg)
 {
-    const struct timespec pause = {.tv_nsec = 200 * 1000 * 1000};
-    const int64_t end = km_boot_ms() + (int64_t)deadline_s * 1000;
-    enum cluster_standing now;
+    const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
+    const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
+    enum cluster_progress progress = CLUSTER_UNKNOWN;
 
     for (;;) {
-        char why[CLUSTER_WHY_LEN];
+        struct km_error error = {0};
         Kmw__Reply *reply = NULL;
-        enum cli_exit asked = cluster_ask(client, request, why, &reply);
-        if (asked == CLI_OK)
-            kmw__reply__free_unpacked(reply, NULL);
 
-        enum cli_exit code = ask_standing(client, config, standing, arg, &now);
+        enum cli_exit result = cluster_try_call(client, request, &reply, &error);
+        kmw__reply__free_unpacked(reply, NULL);
 
-        /* What was done and is not to be seen was asked of a server that is a moment behind; one
-         * that was removed stays behind. */
-        for (int asks = 0;
-             asks < BEHIND_ASKS && code == CLI_OK && asked == CLI_OK &&
-             (now == CLUSTER_NOT_BEGUN || now == CLUSTER_UNKNOWN) && km_boot_ms() < end;
-             asks++) {
+        enum cli_exit code = fetch_progress(client, config, progress_of, arg, &progress);
+
+        /* The status may come from a server that has not applied the change yet. The number of
+         * polls is bounded, because a removed server never applies it. */
+        for (int polls = 0; polls < LAG_POLLS_MAX && code == CLI_OK && result == CLI_OK; polls++) {
+            bool is_lagging = progress == CLUSTER_NOT_BEGUN || progress == CLUSTER_UNKNOWN;
+
+            if (!is_lagging || km_boot_ms() >= end_ms)
+                break;
+
             nanosleep(&pause, NULL);
-            code = ask_standing(client, config, standing, arg, &now);
+            code = fetch_progress(client, config, progress_of, arg, &progress);
         }
 
         if (code != CLI_OK)
-            return asked == CLI_OK ? CLI_OK : code;
-        if (now == CLUSTER_DONE ||
-            (asked == CLI_OK &&
-             now != CLUSTER_PENDING)) /* a standby is one before it has anything */
+            return result == CLI_OK ? CLI_OK : code;
+
+        /* A successful reply is not enough while a new standby is still catching up. */
+        if (progress == CLUSTER_DONE || (result == CLI_OK && progress != CLUSTER_PENDING))
             return CLI_OK;
 
-        /* A refusal of what has begun only says that it is not done yet; of what has not, it is
-         * meant. */
+        /* While the change is in progress, a refusal concerns only the repeated request. If the
+         * change has not begun, the refusal is final. */
         bool is_final =
-            asked != CLI_UNREACHABLE && now != CLUSTER_PENDING && now != CLUSTER_UNKNOWN;
-        if (is_final || now == CLUSTER_IMPOSSIBLE || km_boot_ms() >= end) {
-            if (now ==
-                CLUSTER_PENDING) /* what the last answer said is of a repetition of the request */
-                km_log(KM_LOG_ERROR, "not finished after %u s", deadline_s);
+            result != CLI_UNREACHABLE && progress != CLUSTER_PENDING && progress != CLUSTER_UNKNOWN;
+
+        if (is_final || progress == CLUSTER_IMPOSSIBLE || km_boot_ms() >= end_ms) {
+            if (progress == CLUSTER_PENDING)
+                km_log(KM_LOG_ERROR, "the change is not finished after %u s", timeout_s);
             else
-                km_log(KM_LOG_ERROR, "%s", why);
-            return asked == CLI_OK ? CLI_UNREACHABLE : asked;
+                km_log(KM_LOG_ERROR, "%s", error.reason);
+            return result == CLI_OK ? CLI_UNREACHABLE : result;
         }
 
         nanosleep(&pause, NULL);

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Asking the cluster, with the words for everything that can go wrong. All functions log their own
- * errors.
+ * Requests to the cluster. Functions that return enum cli_exit return CLI_OK or the exit status.
+ * They log the reason for a failure, unless they take a struct km_error. The caller frees replies
+ * with kmw__reply__free_unpacked(reply, NULL). `config` is the path of client.conf; NULL stands for
+ * $KEYMOOT_CONF or the default path. Main thread only.
  */
 #ifndef KM_CLI_CLUSTER_H
 #define KM_CLI_CLUSTER_H
@@ -12,113 +14,117 @@
 
 #include <limits.h>
 
-/* Rows of a command's options (cli.h). */
-#define CLUSTER_CONFIG_OPTION(target)    \
-    {"config", CLI_TEXT, target, "FILE", \
-     .help = "client.conf to use; else $KEYMOOT_CONF, else /etc/keymoot/client.conf"}
-#define CLUSTER_TIMEOUT_OPTION(target)                                                \
-    {"timeout",                                                                       \
-     CLI_NUMBER,                                                                      \
-     target,                                                                          \
-     "SECONDS",                                                                       \
-     .help = "how long to wait for an answer: timeout_ms of client.conf unless told", \
-     .min = 1,                                                                        \
-     .max = 86400}
-#define CLUSTER_MEMBER_OPTION(target)                 \
-    {"id",                                            \
-     CLI_NUMBER,                                      \
-     target,                                          \
-     "ID",                                            \
-     .help = "its number (`keymoot cluster status`)", \
-     .is_required = true,                             \
-     .min = 1,                                        \
-     .max = UINT_MAX}
-/* For cluster_settle; the target starts with CLUSTER_SETTLE_S. */
-#define CLUSTER_SETTLE_S 30
-#define CLUSTER_SETTLE_OPTION(target)                                                       \
-    {"timeout", CLI_NUMBER,  target, "SECONDS", .help = "how long to wait: 30 unless told", \
-     .min = 1,  .max = 86400}
+#define CLUSTER_RECONFIGURE_S 30 /* default timeout of a membership change */
+#define CLUSTER_STEP_S 8         /* timeout of one request within a longer procedure */
 
-/* Reads `config` (NULL: KEYMOOT_CONF or the standard place) and makes a client. `deadline_s`
- * replaces the configured deadlines unless 0. CLI_OK, or the code to exit with. The caller frees
- * with km_client_free. */
-enum cli_exit cluster_open(const char *config, unsigned deadline_s, struct km_client **ret);
+/* Rows for option tables. */
+/* clang-format off */
+#define CLUSTER_CONFIG_OPTION(target) \
+    {"config", KM_OPT_TEXT, target, "FILE", \
+     .help = "client configuration (default: $KEYMOOT_CONF, or /etc/keymoot/client.conf)"}
+#define CLUSTER_TIMEOUT_OPTION(target) \
+    {"timeout", KM_OPT_NUMBER, target, "SECONDS", \
+     .help = "time to wait for a reply (default: timeout_ms in client.conf)", \
+     .min = 1, .max = 86400}
+#define CLUSTER_MEMBER_OPTION(target) \
+    {"id", KM_OPT_NUMBER, target, "ID", .help = "server id, as in `keymoot cluster status`", \
+     .is_required = true, .min = 1, .max = UINT_MAX}
+#define CLUSTER_RECONFIGURE_OPTION(target) \
+    {"timeout", KM_OPT_NUMBER, target, "SECONDS", \
+     .help = "time to wait for the change (default: 30)", .min = 1, .max = 86400}
+/* clang-format on */
 
-/* Reads `config` as cluster_open does. CLI_OK, or the code to exit with. Free with
- * km_client_conf_fini. */
+/* --- connecting --- */
+
+/* Reads `config`. Free `ret` with km_client_conf_fini. */
 enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret);
 
-/* Sends `request` and hands out an answer that the cluster gave without refusing. CLI_OK, or the
- * code to exit with; why goes to `ret_why` (CLUSTER_WHY_LEN bytes), or into the log if that is
- * NULL. Freed with kmw__reply__free_unpacked(reply, NULL). */
-#define CLUSTER_WHY_LEN 512
-enum cli_exit cluster_ask(struct km_client *client, Kmw__Request *request, char *ret_why,
-                          Kmw__Reply **ret);
+/* Reads `config` and creates a client. `timeout_s` replaces the configured timeouts unless it is
+ * 0. Free the client with km_client_free. */
+enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret);
 
-/* The same for a change that happens exactly once, however often it has to be sent: registers, and
- * numbers it. Logs why not. */
-enum cli_exit cluster_change(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
+/* As cluster_open, for a membership change that may take `timeout_s` in total. */
+enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_s,
+                                           struct km_client **ret);
 
-/* The token of that label, in `*ret_reply`, which the caller frees; logs why not. Its id has 16
- * bytes. */
+/* --- requests --- */
+
+/* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK. */
+enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
+
+/* As cluster_call, but returns the reason instead of logging it. `error` may be NULL. */
+enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                               struct km_error *error);
+
+/* As cluster_try_call, but asks only `server`. The timeout is request->timeout_ms, or a second. */
+enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *server,
+                                      Kmw__Request *request, Kmw__Reply **ret,
+                                      struct km_error *error);
+
+/* As cluster_call, for a change that must be applied exactly once even if it is retried. Registers
+ * a client session and gives the request a sequence number. */
+enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
+
+/* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
 enum cli_exit cluster_find_token(struct km_client *client, const char *label,
                                  Kmw__Reply **ret_reply, Kmw__TokenInfo **ret);
 
-/* ClusterStatus as the first server that answers sees it, which may be behind. `ret_why` as for
- * cluster_ask. */
-enum cli_exit cluster_peek_status(struct km_client *client, char *ret_why, Kmw__Reply **ret);
-/* ClusterStatus, logging why not: the leader's own answer if it can be had, else one from a server
- * that is fresh, else any. `config` as for cluster_open. `(*ret)->cluster_status` is not NULL on
- * CLI_OK. */
-enum cli_exit cluster_ask_status(struct km_client *client, const char *config, Kmw__Reply **ret);
+/* --- cluster status; `cluster_status` is never NULL in these replies --- */
 
-/* The status as this one server knows it, at the address that a status gave for it; NULL when it
- * does not answer within a second or two. For what only it knows: its HSM. */
-Kmw__Reply *cluster_ask_server(const char *config, const Kmw__Server *server);
+/* Fetches the status from the leader if possible, else from a server with a valid lease, else from
+ * any server. */
+enum cli_exit cluster_fetch_status(struct km_client *client, const char *config, Kmw__Reply **ret);
 
-/* A request that this one server has to answer, within its `timeout_ms` or else a second or two.
- * As cluster_ask. */
-enum cli_exit cluster_tell_server(const char *config, const Kmw__Server *server,
-                                  Kmw__Request *request, char *ret_why, Kmw__Reply **ret);
+/* Fetches the status from the first server that replies, which may be out of date. */
+enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret,
+                                 struct km_error *error);
 
-/* How far a change of the members is, by a status. */
-enum cluster_standing {
+/* Fetches the status from `server` itself, for facts that only it knows, such as its HSM's state.
+ * Returns NULL if the server does not reply within a second or two. */
+Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *server);
+
+/* Fetches the status from a server in `config` that is not called `name`, if possible from one with
+ * a valid lease. Returns NULL if none replies. */
+Kmw__Reply *cluster_fetch_status_except(const char *config, const char *name);
+
+/* Returns the member with `id`, or NULL. */
+const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id);
+
+/* As cluster_find, but also finds removed servers. */
+const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id);
+
+/* Returns the highest feature level that all members support, or 0 if one has not reported its
+ * level. */
+unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);
+
+/* --- membership changes --- */
+
+enum cluster_progress {
     CLUSTER_DONE,
     CLUSTER_PENDING,
     CLUSTER_NOT_BEGUN,
     CLUSTER_IMPOSSIBLE,
-    CLUSTER_UNKNOWN
+    CLUSTER_UNKNOWN, /* the reporting server has no valid lease */
 };
-typedef enum cluster_standing (*cluster_standing_fn)(const Kmw__ClusterStatusReply *status,
+
+/* Determines the progress of a membership change from a status. */
+typedef enum cluster_progress (*cluster_progress_fn)(const Kmw__ClusterStatusReply *status,
                                                      const void *arg);
 
-/* Asks for a change of the members as often as it takes until it is done or `deadline_s` has
- * passed. A server answers each request within a few seconds, a lost answer may hide a success, and
- * leaders change: so the status decides. */
-enum cli_exit cluster_settle(struct km_client *client, const char *config, Kmw__Request *request,
-                             unsigned deadline_s, cluster_standing_fn standing, const void *arg);
-#define CLUSTER_STEP_S 8 /* for cluster_open: one request of several */
+/* Repeats the membership change `request` until it is done or `timeout_s` has passed. The status
+ * decides the outcome, because a server replies within a few seconds even if the change takes
+ * longer, a lost reply may hide a success, and the leader may change. */
+enum cli_exit cluster_reconfigure(struct km_client *client, const char *config,
+                                  Kmw__Request *request, unsigned timeout_s,
+                                  cluster_progress_fn progress_of, const void *arg);
 
-/* The status from a server in `config` that is not called `name`, if possible from one with a
- * lease. The caller frees it. NULL if none answers. */
-Kmw__Reply *cluster_ask_others(const char *config, const char *name);
-
-/* Prints what the removal of `server`, a present or removed member in `status`, would do. */
+/* Prints what the removal of `server`, a current or removed member in `status`, would do. */
 void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusReply *status,
                            const Kmw__Server *server);
 
 /* Removes `server` or completes its removal, publishes the revocation of its keys and prints the
- * lines for client.conf. CLI_OK, or the code to exit with. */
+ * lines for client.conf. */
 enum cli_exit cluster_remove(struct km_client *client, const char *config,
-                             const Kmw__Server *server, unsigned deadline_s);
-
-/* Like cluster_find, but also finds removed servers. */
-const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id);
-
-/* The server with `id` in a status, or NULL. */
-const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id);
-
-/* The highest feature level that every server of a status knows; 0: one has not told. */
-unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);
+                             const Kmw__Server *server, unsigned timeout_s);
 
 #endif

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster init: the data folder of a server is the server program's own affair, so this
- * becomes `keymootd
- * --init`, whose messages and exit code are this command's.
+ * keymoot cluster init: checks the options and executes `keymootd --init`, which creates the
+ * data directory. Main thread.
  */
 #include "cli/cli.h"
 #include "cli/daemon.h"
@@ -11,27 +10,27 @@ enum cli_exit cli_cluster_init(const struct cli_command *self, int argc, char **
 {
     const char *config = NULL;
     bool is_join = false;
-    const struct cli_option options[] = {
-        {"config", CLI_TEXT, &config, "FILE", .help = "the server's server.conf",
-         .is_required = true},
-        {"join", CLI_FLAG, &is_join, NULL,
-         .help = "it will join a running cluster (`keymoot cluster add`), not found a new one"},
+    const struct km_option options[] = {
+        CLI_SERVER_CONFIG_OPTION(&config),
+        {"join", KM_OPT_FLAG, &is_join, NULL,
+         .help = "prepare to join a running cluster with `keymoot cluster add`"},
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "Run it once for each server, on its machine. The first "
-                                    "servers, all named under [members] in server.conf, "
-                                    "found the\n"
-                                    "cluster together; every later one joins. The program is "
-                                    "$KEYMOOTD, or keymootd beside this one or in PATH.",
-                                    "--config /etc/keymoot/server.conf"};
+    const struct cli_usage usage = {
+        options,
+        "Run this once on each server. The initial servers, all listed under [members] in "
+        "server.conf, form a new cluster. Servers that are added later need --join.\n"
+        "The command runs `keymootd --init`. It looks for the program in $KEYMOOTD, next to "
+        "keymoot, and in PATH.",
+        "--config /etc/keymoot/server.conf",
+    };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     char *arguments[] = {
         "keymootd", "--init", "--config", (char *)config, is_join ? "--join" : NULL, NULL};
-    cli_become_daemon(arguments);
+    cli_exec_daemon(arguments);
     return CLI_FAILED;
 }

@@ -33,13 +33,12 @@ static void print_hsms(struct km_client *client, const Kmw__Server *server)
     Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    char ignored[CLUSTER_WHY_LEN];
     bool has_hsm = false;
     size_t n_working = 0;
 
     request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
     request.hsm_survey = &body;
-    if (cluster_ask(client, &request, ignored, &reply) != CLI_OK)
+    if (cluster_try_call(client, &request, &reply, NULL) != CLI_OK)
         return;
 
     const Kmw__HsmSurveyReply *survey =
@@ -87,11 +86,11 @@ void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusRep
     if (server->tls_keys.len == 0)
         printf("It never connected, so the cluster knows no certificate key to revoke.\n");
     else
-        printf("Certificate keys to revoke for good (a successor needs a new key):\n");
+        printf("Certificate keys to revoke permanently (a successor needs a new key):\n");
     print_keys(server);
 }
 
-static enum cluster_standing standing(const Kmw__ClusterStatusReply *status, const void *arg)
+static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
     const Kmw__Server *server = arg;
 
@@ -103,9 +102,8 @@ static void resend(const char *config, const Kmw__ClusterStatusReply *status, Km
 {
     const Kmw__Server *reporter = cluster_find(status, status->answered_by);
     Kmw__Reply *reply = NULL;
-    char why[CLUSTER_WHY_LEN];
 
-    if (reporter && cluster_tell_server(config, reporter, request, why, &reply) == CLI_OK)
+    if (reporter && cluster_try_call_server(config, reporter, request, &reply, NULL) == CLI_OK)
         kmw__reply__free_unpacked(reply, NULL);
 }
 
@@ -113,15 +111,15 @@ static void resend(const char *config, const Kmw__ClusterStatusReply *status, Km
  * compromised and may only have pretended to execute `request`, so the others are asked. */
 static enum cli_exit wait_for_revocation(struct km_client *client, const char *config,
                                          Kmw__Request *request, const char *name,
-                                         unsigned deadline_s, Kmw__Reply **ret)
+                                         unsigned timeout_s, Kmw__Reply **ret)
 {
     const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
-    const int64_t end_ms = km_boot_ms() + (int64_t)deadline_s * 1000;
+    const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
     const uint64_t id = request->cluster_remove->id;
 
     for (unsigned polls = 1; km_boot_ms() < end_ms; polls++) {
-        Kmw__Reply *reply = cluster_ask_others(config, name);
-        enum cli_exit code = reply ? CLI_OK : cluster_ask_status(client, config, &reply);
+        Kmw__Reply *reply = cluster_fetch_status_except(config, name);
+        enum cli_exit code = reply ? CLI_OK : cluster_fetch_status(client, config, &reply);
         if (code != CLI_OK)
             return code;
 
@@ -157,7 +155,7 @@ static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *requ
         km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s",
                km_err_text(err));
     else
-        code = cluster_ask(client, request, NULL, &reply);
+        code = cluster_call(client, request, &reply);
 
     kmw__reply__free_unpacked(reply, NULL);
     free(notice->data);
@@ -166,7 +164,7 @@ static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *requ
 }
 
 enum cli_exit cluster_remove(struct km_client *client, const char *config,
-                             const Kmw__Server *server, unsigned deadline_s)
+                             const Kmw__Server *server, unsigned timeout_s)
 {
     Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -176,13 +174,14 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config,
     request.op_case = KMW__REQUEST__OP_CLUSTER_REMOVE;
     request.cluster_remove = &body;
 
-    enum cli_exit code = cluster_settle(client, config, &request, deadline_s, standing, server);
+    enum cli_exit code =
+        cluster_reconfigure(client, config, &request, timeout_s, progress_of, server);
     if (code != CLI_OK)
         return code;
 
-    code = wait_for_revocation(client, config, &request, server->name, deadline_s, &reply);
+    code = wait_for_revocation(client, config, &request, server->name, timeout_s, &reply);
     if (code == CLI_OK)
-        printf("server %" PRIu64 " is no member any more\n", server->id);
+        printf("server %" PRIu64 " was removed\n", server->id);
 
     const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
     if (removed && removed->tls_keys.len > 0) {
@@ -204,46 +203,46 @@ enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char 
 {
     const char *config = NULL;
     unsigned id = 0;
-    unsigned deadline_s = CLUSTER_SETTLE_S;
+    unsigned timeout_s = CLUSTER_RECONFIGURE_S;
     struct km_confirm_options confirm = {0};
-    const struct cli_option options[] = {
+    const struct km_option options[] = {
         CLUSTER_MEMBER_OPTION(&id),
         CLI_CONFIRM_OPTIONS(&confirm),
-        CLUSTER_SETTLE_OPTION(&deadline_s),
+        CLUSTER_RECONFIGURE_OPTION(&timeout_s),
         CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "The server stops. Its id and its certificates' keys can never be used again.\n"
-        "Requires an operator's certificate. Repeat the command if it is interrupted.",
-        "--id 4"};
+        "The server stops. Its id and the keys of its certificates can never be used again. "
+        "Repeat the command if it is interrupted. It requires an operator certificate.",
+        "--id 4",
+    };
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
-    code = cluster_open(config, deadline_s < CLUSTER_STEP_S ? deadline_s : CLUSTER_STEP_S, &client);
+    code = cluster_open_for_reconfigure(config, timeout_s, &client);
     if (code == CLI_OK)
-        code = cluster_ask_status(client, config, &reply);
+        code = cluster_fetch_status(client, config, &reply);
     if (code != CLI_OK)
         goto out;
 
     const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
     if (!server) {
-        km_log(KM_LOG_ERROR,
-               "the cluster has no server %u; `keymoot cluster status` shows what it has", id);
+        km_log(KM_LOG_ERROR, "the cluster has no server %u; see `keymoot cluster status`", id);
         code = CLI_REFUSED;
         goto out;
     }
 
     cluster_print_removal(client, reply->cluster_status, server);
     code = cli_confirm(&confirm, "Remove this server?");
-    if (code == CLI_GO)
-        code = cluster_remove(client, config, server, deadline_s);
+    if (code == CLI_PROCEED)
+        code = cluster_remove(client, config, server, timeout_s);
 
 out:
     kmw__reply__free_unpacked(reply, NULL);

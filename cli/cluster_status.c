@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster status: what one server knows of the cluster.
+ * keymoot cluster status: prints the leader's view of the cluster, and what each server reports
+ * about its own health and HSM. Main thread.
  */
 #include "cli/cluster.h"
 
@@ -9,33 +10,21 @@
 #include "common/util/log.h"
 
 #include <inttypes.h>
-#include <libsmartcols.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 static const struct cli_column columns[] = {
-    {"ID", "id", SCOLS_JSON_NUMBER, true},
-    {"NAME", "name", SCOLS_JSON_STRING, false},
-    {"ZONE", "zone", SCOLS_JSON_STRING, false},
-    {"ROLE", "role", SCOLS_JSON_STRING, false},
-    {"LEADER", "leader", SCOLS_JSON_BOOLEAN, false},
-    {"UP", "up", SCOLS_JSON_BOOLEAN, false},
-    {"SERVING", "serving", SCOLS_JSON_BOOLEAN, false},
-    {"APPLIED", "applied", SCOLS_JSON_NUMBER, true},
-    {"LEVEL", "feature_level", SCOLS_JSON_NUMBER, true},
-    {"HSM", "hsm", SCOLS_JSON_STRING, false},
-    {"ADDRESS", "address", SCOLS_JSON_STRING, false},
-    {"PEER ADDRESS", "peer_address", SCOLS_JSON_STRING, false},
-    {NULL, "problem", SCOLS_JSON_STRING, false},
-    {NULL, "warning", SCOLS_JSON_STRING, false},
+    {"ID", "id"},           {"NAME", "name"},       {"ZONE", "zone"},
+    {"ROLE", "role"},       {"LEADER", "leader"},   {"UP", "up"},
+    {"SERVING", "serving"}, {"APPLIED", "applied"}, {"LEVEL", "feature_level"},
+    {"HSM", "hsm"},         {"ADDRESS", "address"}, {"PEER ADDRESS", "peer_address"},
+    {NULL, "problem"},      {NULL, "warning"},      {0},
 };
-
-#define JSON_ONLY_COLUMNS 2 /* the last ones */
 
 static const char *absence_reason(const Kmw__Server *server)
 {
-    return server->problem[0] != '\0' ? server->problem : "not heard of";
+    return server->problem[0] != '\0' ? server->problem : "no contact";
 }
 
 static void add_hsm(struct cli_table *table, const char *name, const Kmw__HsmStatus *hsm,
@@ -62,15 +51,15 @@ static void add_row(struct cli_table *table, const Kmw__Server *server,
     if (!server->is_up)
         problem = absence_reason(server);
 
-    cli_table_cell(table, "%" PRIu64, server->id);
+    cli_table_number(table, server->id);
     cli_table_cell(table, "%s", server->name);
     cli_table_cell(table, "%s", server->zone);
     cli_table_cell(table, "%s", server->role);
-    cli_table_cell(table, "%s", server->is_leader ? "yes" : "no");
-    cli_table_cell(table, "%s", server->is_up ? "yes" : "no");
-    cli_table_cell(table, "%s", problem[0] == '\0' ? "yes" : "no");
-    cli_table_cell(table, "%" PRIu64, server->applied);
-    cli_table_cell(table, "%u", server->feature_level);
+    cli_table_bool(table, server->is_leader);
+    cli_table_bool(table, server->is_up);
+    cli_table_bool(table, problem[0] == '\0');
+    cli_table_number(table, server->applied);
+    cli_table_number(table, server->feature_level);
     if (own)
         add_hsm(table, server->name, own->hsm, reasons);
     else
@@ -79,15 +68,13 @@ static void add_row(struct cli_table *table, const Kmw__Server *server,
     cli_table_cell(table, "%s", server->address);
     cli_table_cell(table, "%s", server->peer_address);
 
-    if (!reasons)
-        cli_table_cell(table, "%s", problem);
-    else if (server->is_up && problem[0] != '\0')
-        fprintf(reasons, "not serving: %s: %s\n", server->name, problem);
-
     const char *warning = own ? own->master_key_warning : "";
-    if (!reasons)
-        cli_table_cell(table, "%s", warning);
-    else if (warning[0] != '\0')
+    cli_table_cell(table, "%s", problem);
+    cli_table_cell(table, "%s", warning);
+
+    if (reasons && server->is_up && problem[0] != '\0')
+        fprintf(reasons, "not serving: %s: %s\n", server->name, problem);
+    if (reasons && warning[0] != '\0')
         fprintf(reasons, "warning: %s: %s\n", server->name, warning);
 }
 
@@ -98,7 +85,7 @@ static void fill(struct cli_table *table, const char *config, const Kmw__Cluster
 {
     for (size_t i = 0; i < status->n_servers; i++) {
         const Kmw__Server *server = status->servers[i];
-        Kmw__Reply *reply = server->is_up ? cluster_ask_server(config, server) : NULL;
+        Kmw__Reply *reply = server->is_up ? cluster_fetch_server_status(config, server) : NULL;
 
         add_row(table, server, reply ? reply->cluster_status : NULL, reasons);
         kmw__reply__free_unpacked(reply, NULL);
@@ -112,18 +99,17 @@ static uint64_t backup_age_s(const Kmw__ClusterStatusReply *status)
     return now_ms > status->backup_time_ms ? (now_ms - status->backup_time_ms) / 1000 : 0;
 }
 
-static void print_backup_json(const Kmw__ClusterStatusReply *status)
+static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
 {
     if (status->backup_index == 0)
-        printf("   \"last_backup\": null,\n");
-    else
-        printf("   \"last_backup\": {\"index\": %" PRIu64 ", \"time_ms\": %" PRIu64
-               ", \"age_s\": %" PRIu64 "},\n",
-               status->backup_index, status->backup_time_ms, backup_age_s(status));
+        return json_null();
 
-    printf("   \"backup_needs_old_master_key\": %s,\n",
-           status->backup_needs_old_master_key ? "true" : "false");
-    printf("   \"keys_since_backup\": %" PRIu64 ",\n", status->keys_since_backup);
+    /* clang-format off */
+    return json_pack("{s:I, s:I, s:I}",
+                     "index", (json_int_t)status->backup_index,
+                     "time_ms", (json_int_t)status->backup_time_ms,
+                     "age_s", (json_int_t)backup_age_s(status));
+    /* clang-format on */
 }
 
 static void print_backup(const Kmw__ClusterStatusReply *status)
@@ -151,15 +137,13 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
         puts("warning: the last backup needs an earlier master key; take a new backup");
 }
 
-static void print_history(const Kmw__ClusterStatusReply *status, bool is_json)
+static void print_history(const Kmw__ClusterStatusReply *status)
 {
     char hex[KM_HEX_SIZE(16)];
 
-    km_hex_encode(status->history.data, status->history.len, hex, sizeof(hex));
-    if (is_json)
-        printf("   \"history\": \"%s\",\n", hex);
-    else if (hex[0] != '\0')
-        printf("history %s\n", hex);
+    if (status->history.len > 0)
+        printf("history id: %s\n",
+               km_hex_encode(status->history.data, status->history.len, hex, sizeof(hex)));
 }
 
 static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
@@ -177,36 +161,43 @@ static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
 static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *table)
 {
     char digest[KM_HEX_SIZE(32)];
+    char history[KM_HEX_SIZE(16)];
+    json_t *leader = status->leader != 0 ? json_integer((json_int_t)status->leader) : json_null();
 
-    printf("{\n   \"cluster\": ");
-    cli_json_text(status->cluster);
-    printf(",\n   \"term\": %" PRIu64 ",\n   \"commit_index\": %" PRIu64 ",\n   \"leader_id\": ",
-           status->term, status->commit_index);
-    if (status->leader != 0)
-        printf("%" PRIu64, status->leader);
-    else
-        printf("null");
+    km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest));
+    km_hex_encode(status->history.data, status->history.len, history, sizeof(history));
 
-    printf(",\n   \"reported_by\": %" PRIu64
-           ",\n   \"lease_valid\": %s,\n   \"feature_level\": %u,\n   \"digest\": \"",
-           status->answered_by, status->lease_valid ? "true" : "false", status->feature_level);
-    fputs(km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest)), stdout);
-    printf("\",\n");
-    print_history(status, true /* is_json */);
-    printf("   \"auto_promote_voters\": %u,\n   \"auto_promote_after_s\": %u,\n",
-           status->auto_promote_voters, status->auto_promote_after_s);
-    print_backup_json(status);
-    cli_table_print_member(table);
-    printf("\n}\n");
+    /* clang-format off */
+    cli_json_print(json_pack(
+        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:b, s:I, s:O}",
+        "cluster", status->cluster,
+        "term", (json_int_t)status->term,
+        "commit_index", (json_int_t)status->commit_index,
+        "leader_id", leader,
+        "reported_by", (json_int_t)status->answered_by,
+        "lease_valid", status->lease_valid,
+        "feature_level", (json_int_t)status->feature_level,
+        "digest", digest,
+        "history", history,
+        "auto_promote_voters", (json_int_t)status->auto_promote_voters,
+        "auto_promote_after_s", (json_int_t)status->auto_promote_after_s,
+        "last_backup", last_backup_json(status),
+        "backup_needs_old_master_key", status->backup_needs_old_master_key,
+        "keys_since_backup", (json_int_t)status->keys_since_backup,
+        "servers", cli_table_get_json(table)));
+    /* clang-format on */
 }
 
 static const char *name_of(const Kmw__ClusterStatusReply *status, uint64_t id)
 {
     const Kmw__Server *server = cluster_find(status, id);
-    return server ? server->name : id == 0 ? "none" : "a server outside the configuration";
+
+    if (server)
+        return server->name;
+    return id == 0 ? "none" : "(not a member)";
 }
 
-/* Who is missing and why, and whether that is a majority: nobody should have to count. */
+/* Prints each server that is down with the reason, and whether the quorum is lost. */
 static void print_missing(const Kmw__ClusterStatusReply *status)
 {
     size_t n_voters = 0;
@@ -223,72 +214,79 @@ static void print_missing(const Kmw__ClusterStatusReply *status)
             printf("missing: %s: %s\n", s->name, absence_reason(s));
     }
 
-    if (2 * n_up <= n_voters && n_missing > 0)
-        printf("The MAJORITY IS LOST: until %zu more voter%s back, nothing can be changed, and "
-               "keys are used only in "
-               "their tokens' grace\n",
-               n_voters / 2 + 1 - n_up, n_voters / 2 + 1 - n_up == 1 ? " is" : "s are");
+    if (2 * n_up <= n_voters && n_missing > 0) {
+        size_t n_needed = n_voters / 2 + 1 - n_up;
+
+        printf("QUORUM LOST: %zu more voter%s needed. Changes fail, and keys work only within "
+               "their token's --degraded period.\n",
+               n_needed, n_needed == 1 ? " is" : "s are");
+    }
     if (n_missing > 0)
         printf("\n");
 }
 
-static void print_people(const Kmw__ClusterStatusReply *status, struct cli_table *table,
-                         const char *reasons)
+static void print_text(const Kmw__ClusterStatusReply *status, struct cli_table *table,
+                       const char *reasons)
 {
     printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n",
            status->cluster, name_of(status, status->leader), status->term, status->commit_index,
            status->feature_level);
     print_backup(status);
-    print_history(status, false /* is_json */);
+    print_history(status);
     if (status->auto_promote_voters > 0)
-        printf("automatic promotion: target of %u voters, replaced after being down for %u s\n",
+        printf("automatic promotion: target of %u voters, each replaced after %u s down\n",
                status->auto_promote_voters, status->auto_promote_after_s);
 
-    printf("answered by %s, which is %s\n\n", name_of(status, status->answered_by),
-           status->lease_valid ? "fresh"
-                               : "NOT fresh: this may be out of date, and it serves no keys now");
+    printf("reported by server %s (%s)\n\n", name_of(status, status->answered_by),
+           status->lease_valid ? "lease valid"
+                               : "NO VALID LEASE: may be out of date, serves no keys");
     print_missing(status);
     print_unfinished_removals(status);
     if (reasons[0] != '\0')
         printf("%s\n", reasons);
 
-    cli_table_print(table, false /* bare */);
+    cli_table_print(table);
     if (cluster_common_level(status) > status->feature_level)
-        printf("\nevery server knows feature level %u now: `keymoot cluster upgrade` takes it into "
-               "use\n",
-               cluster_common_level(status));
+        printf(
+            "\nall servers support feature level %u; run `keymoot cluster upgrade` to enable it\n",
+            cluster_common_level(status));
 }
 
 enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char **argv)
 {
     const char *config = NULL;
-    unsigned deadline_s = 0;
+    unsigned timeout_s = 0;
     bool is_json = false;
-    const struct cli_option options[] = {
+    const struct km_option options[] = {
         CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&deadline_s),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
         CLI_JSON_OPTION(&is_json),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "The leader answers if it can be reached: up and applied are what it knows. It "
-        "needs an operator's certificate.",
-        "--config operator.conf"};
+        "The report comes from the leader if it is reachable. The command requires an operator "
+        "certificate.\n"
+        "UP: the reporting server is in contact with this one. SERVING: it accepts key "
+        "operations. APPLIED: its last applied log index. LEVEL: the highest feature level that "
+        "it supports.",
+        "--config operator.conf",
+    };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
-    if ((code = cluster_open(config, deadline_s, &client)) != CLI_OK)
-        goto out;
-    if ((code = cluster_ask_status(client, config, &reply)) != CLI_OK)
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(client, config, &reply);
+    if (code != CLI_OK)
         goto out;
 
-    size_t n_columns = sizeof(columns) / sizeof(columns[0]) - (is_json ? 0 : JSON_ONLY_COLUMNS);
-    struct cli_table *table = cli_table_new("servers", columns, n_columns, is_json);
+    struct cli_table *table = cli_table_new("servers", columns, is_json);
     char *reasons = NULL;
     size_t reasons_len = 0;
     FILE *stream = is_json ? NULL : open_memstream(&reasons, &reasons_len);
@@ -299,14 +297,13 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
     if (is_json)
         print_json(reply->cluster_status, table);
     else
-        print_people(reply->cluster_status, table, reasons ? reasons : "");
+        print_text(reply->cluster_status, table, reasons ? reasons : "");
 
     free(reasons);
     cli_table_free(table);
 
 out:
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     return code;
 }

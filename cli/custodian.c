@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encrypting shares for custodians, and keymoot backup share. A share is addressed to a public key
- * rather than to a certificate, so it still opens after the certificate was renewed or lost.
+ * Encrypts shares for custodians, and implements `keymoot backup share`. A share is decrypted
+ * with the private key alone, so it survives the renewal or loss of the certificate. Main
+ * thread.
  */
 #include "cli/custodian.h"
 
@@ -29,30 +30,36 @@ static bool compute_key_id(const EVP_PKEY *key, uint8_t ret[SHA256_DIGEST_LENGTH
 static enum km_err read_custodian(const char *path, const struct km_client_conf *conf,
                                   struct custodian *ret)
 {
+    struct km_error error = {0};
     FILE *file = fopen(path, "re");
     if (!file)
         return KM_LOG_FAILURE(KM_ERR_CONF, "cannot read %s: %s", path, strerror(errno));
 
     STACK_OF(X509) *chain = sk_X509_new_null();
-    for (X509 *next; chain && (next = PEM_read_X509(file, NULL, NULL, NULL));)
+    while (chain) {
+        X509 *next = PEM_read_X509(file, NULL, NULL, NULL);
+
+        if (!next)
+            break;
         if (sk_X509_push(chain, next) <= 0)
             X509_free(next);
+    }
 
     fclose(file);
     km_openssl_clear_errors();
 
-    const char *refusal =
-        km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN, &ret->identity);
+    enum km_err err = km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN,
+                                            &ret->identity, &error);
     ret->certificate = sk_X509_shift(chain);
     sk_X509_pop_free(chain, X509_free);
 
-    if (!refusal && !compute_key_id(X509_get0_pubkey(ret->certificate), ret->key_id))
-        refusal = "unusable public key";
-    if (refusal)
+    if (!err && !compute_key_id(X509_get0_pubkey(ret->certificate), ret->key_id))
+        err = km_fail(&error, KM_ERR_CRYPTO, "unusable public key");
+    if (err)
         return KM_LOG_FAILURE(
             KM_ERR_CONF,
             "%s is not a custodian of cluster %s: %s; see `keymoot pki issue --role custodian`",
-            path, conf->cluster, refusal);
+            path, conf->cluster, error.reason);
 
     /* Refusing would stop scheduled backups. */
     if (X509_cmp_current_time(X509_get0_notAfter(ret->certificate)) < 0)
@@ -115,7 +122,7 @@ enum km_err custodian_seal(const struct custodian *custodian, const char *text,
     if (len <= 0)
         return KM_LOG_FAILURE(KM_ERR_CRYPTO,
                               "cannot encrypt a share for %s: %s; use an EC or RSA key",
-                              custodian->identity.uri, pki_reason());
+                              custodian->identity.uri, km_openssl_reason());
 
     ret->len = (size_t)len;
     return KM_OK;
@@ -155,10 +162,10 @@ static enum cli_exit print_own_share(const struct km_backup *backup, const char 
     BIO_free(file);
     if (!key)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot read a private key from %s: %s", key_path,
-                              pki_reason());
+                              km_openssl_reason());
 
-    for (size_t i = 0; i < backup->head->n_shares && !is_printed; i++)
-        is_printed = print_share(backup->head->shares[i], key);
+    for (size_t i = 0; i < backup->header->n_shares && !is_printed; i++)
+        is_printed = print_share(backup->header->shares[i], key);
 
     EVP_PKEY_free(key);
     if (!is_printed)
@@ -175,25 +182,26 @@ enum cli_exit cli_backup_share(const struct cli_command *self, int argc, char **
     const char *from = NULL;
     const char *key = NULL;
     const char *ca = NULL;
-    const char *certificate = NULL;
-    const struct cli_option options[] = {
-        {"from", CLI_TEXT, &from, "FILE", .help = "the backup", .is_required = true},
-        {"key", CLI_TEXT, &key, "FILE", .help = "the custodian's private key", .is_required = true},
-        {"ca", CLI_TEXT, &ca, "FILE",
+    const struct km_option options[] = {
+        {"from", KM_OPT_TEXT, &from, "FILE", .help = "backup file", .is_required = true},
+        {"key", KM_OPT_TEXT, &key, "FILE", .help = "the custodian's private key",
+         .is_required = true},
+        {"ca", KM_OPT_TEXT, &ca, "FILE",
          .help = "first check the backup's signer against this CA certificate"},
-        {"certificate", CLI_TEXT, &certificate, "FILE",
-         .help = "ignored; the key identifies the share"},
         {0},
     };
     const struct cli_usage usage = {
-        options, "Give the printed line to the operator who restores or verifies.",
-        "--from monday.kmb --key alice.key --ca ca.crt"};
+        options,
+        "Give the printed line to the operator who runs `keymoot restore` or "
+        "`keymoot backup verify`.",
+        "--from monday.kmb --key alice.key --ca ca.crt",
+    };
     struct km_backup backup = {0};
     struct km_identity signer;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     code = CLI_FAILED;

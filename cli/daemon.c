@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Finding keymootd.
+ * Locates keymootd and replaces the process with it. Main thread.
  */
 #include "cli/daemon.h"
 
@@ -14,17 +14,15 @@
 #include <string.h>
 #include <unistd.h>
 
-/* Where keymootd may be, seen from the folder of this program: built or installed together, or
- * installed as bin and sbin. */
+/* Paths relative to this program's directory: the same directory, or sbin next to bin. */
 static const char *const places[] = {"keymootd", "../sbin/keymootd"};
 
-void cli_become_daemon(char **arguments)
+void cli_exec_daemon(char **arguments)
 {
     const char *named = getenv("KEYMOOTD");
     if (named && named[0] != '\0') {
         execv(named, arguments);
-        km_log(KM_LOG_ERROR, "the server program %s (from KEYMOOTD) cannot be run: %s", named,
-               strerror(errno));
+        km_log(KM_LOG_ERROR, "cannot execute %s (from KEYMOOTD): %s", named, strerror(errno));
         return;
     }
 
@@ -32,16 +30,15 @@ void cli_become_daemon(char **arguments)
     ssize_t n = readlink("/proc/self/exe", self, sizeof(self) - 1);
     self[n > 0 ? n : 0] = '\0';
 
-    const char *folder = dirname(self);
+    const char *directory = dirname(self);
     for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++) {
         char path[2 * PATH_MAX];
-        snprintf(path, sizeof(path), "%s/%s", folder, places[i]);
+        snprintf(path, sizeof(path), "%s/%s", directory, places[i]);
         if (access(path, X_OK) == 0)
             execv(path, arguments);
     }
 
     execvp("keymootd", arguments);
     km_log(KM_LOG_ERROR,
-           "the server program keymootd was not found beside this one, nor in PATH; name it in the "
-           "environment: KEYMOOTD=/path/keymootd");
+           "cannot find keymootd next to keymoot or in PATH; set KEYMOOTD to its path");
 }

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The load of a drill: a program's threads, through the module, as any program has them. Each
- * thread writes its own log; they are read when the threads have ended.
+ * The application load of a drill: threads that call the PKCS#11 module. Each thread records its
+ * calls in its own log, which the main thread reads only after joining it.
  */
 #include "cli/drill.h"
 
 #include "common/util/log.h"
 #include "common/util/secret.h"
 
+#include <errno.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -16,7 +17,7 @@
 #include <unistd.h>
 
 #define THREADS_MAX 64
-#define PAUSE_US 2000 /* between a thread's calls: a drill watches, it does not push */
+#define PAUSE_US 2000 /* between a thread's calls; a drill is not a stress test */
 #define PIN_MAX 255
 #define LABEL "keymoot drill"
 
@@ -29,19 +30,20 @@ struct worker {
 struct drill_load {
     CK_FUNCTION_LIST *p11;
     CK_SLOT_ID slot;
-    CK_OBJECT_HANDLE key, object;
+    CK_OBJECT_HANDLE key;
+    CK_OBJECT_HANDLE object;
     CK_MECHANISM_TYPE mechanism;
     atomic_bool stop;
     atomic_ulong calls[DRILL_KINDS];
-    uint64_t acked; /* the writer's, until it has ended */
+    uint64_t acked; /* last acknowledged value; the writing thread owns it until it ends */
     unsigned long lost;
     unsigned n;
-    struct worker workers[THREADS_MAX + 1]; /* the last one writes */
+    struct worker workers[THREADS_MAX + 1]; /* the last one makes the changes */
 };
 
-static void note(struct worker *w, enum drill_kind kind, uint64_t start_ns, CK_RV rv)
+static void record_call(struct worker *w, enum drill_kind kind, uint64_t start_ns, CK_RV rv)
 {
-    load_note(&w->log, (struct load_call){.start_ns = start_ns, .kind = kind, .rv = rv});
+    load_record(&w->log, (struct load_call){.start_ns = start_ns, .kind = kind, .rv = rv});
     if (rv == CKR_OK)
         atomic_fetch_add(&w->load->calls[kind], 1);
 }
@@ -57,20 +59,20 @@ static CK_RV sign(struct drill_load *load, CK_SESSION_HANDLE session)
     return rv == CKR_OK ? load->p11->C_Sign(session, digest, sizeof(digest), signature, &len) : rv;
 }
 
-static void *use_on(void *arg)
+static void *run_signer(void *arg)
 {
     struct worker *w = arg;
 
     while (!atomic_load(&w->load->stop)) {
         uint64_t start = load_now_ns();
-        note(w, DRILL_USE, start, sign(w->load, w->session));
+        record_call(w, DRILL_USE, start, sign(w->load, w->session));
         usleep(PAUSE_US);
     }
 
     return NULL;
 }
 
-static void *change_on(void *arg)
+static void *run_writer(void *arg)
 {
     struct worker *w = arg;
 
@@ -78,7 +80,7 @@ static void *change_on(void *arg)
         CK_ATTRIBUTE t = {CKA_VALUE, &value, sizeof(value)};
         uint64_t start = load_now_ns();
         CK_RV rv = w->load->p11->C_SetAttributeValue(w->session, w->load->object, &t, 1);
-        note(w, DRILL_CHANGE, start, rv);
+        record_call(w, DRILL_CHANGE, start, rv);
         if (rv == CKR_OK)
             w->load->acked = value;
         usleep(PAUSE_US);
@@ -100,7 +102,7 @@ static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
     FILE *in = fopen(pin_file, "r");
 
     if (!in) {
-        km_log(KM_LOG_ERROR, "drill: %s: cannot be read", pin_file);
+        km_log(KM_LOG_ERROR, "drill: cannot read %s: %s", pin_file, strerror(errno));
         return CLI_FAILED;
     }
 
@@ -113,10 +115,10 @@ static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
 
     CK_RV rv = load->p11->C_Login(session, CKU_USER, pin.data, len);
     km_secret_free(&pin);
-    return rv == CKR_OK ? CLI_OK : failed("login with the PIN of --pin-file", rv);
+    return rv == CKR_OK ? CLI_OK : failed("cannot log in with the PIN in --pin-file", rv);
 }
 
-/* Any private key of the token that signs a digest. */
+/* Finds any private key of the token that can sign a digest. */
 static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session)
 {
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
@@ -144,7 +146,7 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
     return CLI_FAILED;
 }
 
-static enum cli_exit make_object(struct drill_load *load, CK_SESSION_HANDLE session)
+static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE session)
 {
     CK_OBJECT_CLASS class = CKO_DATA;
     CK_BBOOL yes = CK_TRUE;
@@ -157,55 +159,54 @@ static enum cli_exit make_object(struct drill_load *load, CK_SESSION_HANDLE sess
                         {CKA_VALUE, &value, sizeof(value)}};
     CK_RV rv = load_find(load->p11, session, LABEL, &load->object, &n);
 
-    if (rv == CKR_OK && n > 0) /* a drill that was broken off left it */
+    if (rv == CKR_OK && n > 0) /* left over from an aborted drill */
         rv = load->p11->C_DestroyObject(session, load->object);
     if (rv == CKR_OK)
         rv = load->p11->C_CreateObject(session, t, 5, &load->object);
-    return rv == CKR_OK ? CLI_OK : failed("making the data object '" LABEL "'", rv);
+    return rv == CKR_OK ? CLI_OK : failed("cannot create the data object '" LABEL "'", rv);
 }
 
-enum cli_exit drill_load_start(const struct drill_program *program, struct drill_load **ret)
+enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret)
 {
     struct drill_load *load = calloc(1, sizeof(*load));
-    enum cli_exit code;
-    CK_RV rv = CKR_HOST_MEMORY;
+    struct km_error error = {0};
 
-    if (!load)
-        return failed("starting the load", rv);
-    if (program->conf)
-        setenv("KEYMOOT_CONF", program->conf, true);
+    cli_check_allocation(load != NULL);
+    if (options->conf)
+        setenv("KEYMOOT_CONF", options->conf, true /* overwrite */);
 
-    const char *why = load_module(program->module, &load->p11);
-    if (why) {
-        km_log(KM_LOG_ERROR, "drill: --module: %s", why);
-        return CLI_FAILED;
-    }
+    if (load_module(options->module, &load->p11, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "drill: --module: %s", error.reason);
 
-    if (!load_slot(load->p11, program->token, &load->slot)) {
-        km_log(KM_LOG_ERROR,
-               "drill: there is no token '%s' for this program; `keymoot token list` shows what it "
-               "may see",
-               program->token);
-        return CLI_FAILED;
-    }
+    if (!load_slot(load->p11, options->token, &load->slot))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "drill: the identity in --client-config sees no token '%s'; "
+                              "see `keymoot token list`",
+                              options->token);
 
-    load->n = program->threads + 1;
+    load->n = options->threads + 1;
     for (unsigned i = 0; i < load->n; i++) {
+        CK_RV rv = load->p11->C_OpenSession(load->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL,
+                                            NULL, &load->workers[i].session);
+        if (rv != CKR_OK)
+            return failed("cannot open a session", rv);
+
         load->workers[i].load = load;
-        if ((rv = load->p11->C_OpenSession(load->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL,
-                                           NULL, &load->workers[i].session)) != CKR_OK)
-            return failed("C_OpenSession", rv);
     }
 
     CK_SESSION_HANDLE session = load->workers[0].session;
-    if ((code = log_in(load, session, program->pin_file)) != CLI_OK ||
-        (code = find_key(load, session)) != CLI_OK || (code = make_object(load, session)) != CLI_OK)
+    enum cli_exit code = log_in(load, session, options->pin_file);
+    if (code == CLI_OK)
+        code = find_key(load, session);
+    if (code == CLI_OK)
+        code = create_object(load, session);
+    if (code != CLI_OK)
         return code;
 
     for (unsigned i = 0; i < load->n; i++)
-        if (pthread_create(&load->workers[i].thread, NULL, i + 1 < load->n ? use_on : change_on,
-                           &load->workers[i]) != 0)
-            return failed("starting the load", CKR_HOST_MEMORY);
+        if (pthread_create(&load->workers[i].thread, NULL,
+                           i + 1 < load->n ? run_signer : run_writer, &load->workers[i]) != 0)
+            return KM_LOG_FAILURE(CLI_FAILED, "drill: cannot start a thread");
 
     *ret = load;
     return CLI_OK;
@@ -228,8 +229,8 @@ void drill_load_stop(struct drill_load *load)
     CK_SESSION_HANDLE session = load->workers[0].session;
     CK_RV rv = load->p11->C_GetAttributeValue(session, load->object, &t, 1);
     if (rv != CKR_OK)
-        km_log(KM_LOG_ERROR, "drill: what was written cannot be read (CKR 0x%lx): counted as lost",
-               rv);
+        km_log(KM_LOG_ERROR,
+               "drill: cannot read the data object (CKR 0x%lx); its changes count as lost", rv);
 
     load->lost = value < load->acked ? (unsigned long)(load->acked - value) : 0;
     load->p11->C_DestroyObject(session, load->object);

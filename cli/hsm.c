@@ -1,133 +1,159 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot hsm: the ceremony of an HSM's key sets. It happens on the server's machine, where HSM and
- * PINs are, so all of it becomes `keymootd --hsm` (server/tools/ceremony.h); here is only what each
- * command may be told.
+ * keymoot hsm init, join, sponsor, discard, status and rotate. These commands need the HSM and
+ * its PINs, so this file only parses their options and executes `keymootd --hsm`
+ * (server/tools/ceremony.h). Main thread.
  */
 #include "cli/cli.h"
 #include "cli/daemon.h"
 
 #include <string.h>
 
-#define SO_PIN_HELP                                                                           \
-    "where the HSM's SO PIN is, for scripts: file:/path or credential:NAME; otherwise it is " \
-    "asked for where needed"
-
-static const struct deed {
+/* The options and help text of one command. */
+static const struct hsm_command {
     const char *name;
-    const char *in, *in_help; /* the operand; NULL: none */
-    bool needs_in;
-    const char *out_help; /* --out; NULL: no such option */
-    bool checks_request, takes_so_pin;
+    const char *operand; /* NULL: none */
+    const char *operand_help;
+    bool needs_operand;
+    const char *out_help; /* NULL: no --out option */
+    bool checks_request;
+    bool takes_so_pin;
+    bool takes_no_sponsor;
     bool is_destructive;
-    const char *final, *final_help; /* a flag; NULL: none */
-    const char *text, *example;
-} deeds[] = {
+    const char *text;
+    const char *example;
+} commands[] = {
     {.name = "init",
-     .text = "Once for a cluster, on the first server whose server.conf has an [hsm] section.",
+     .text = "A key set is a group of keys inside the HSM that wrap and authenticate the "
+             "applications' keys. Run this once per cluster, on the first server whose server.conf "
+             "has an [hsm] section.",
      .example = "--config /etc/keymoot/server.conf"},
     {.name = "join",
-     .in = "GRANT",
-     .in_help = "the sponsor's answer; without it, a request is made",
-     .out_help = "where the request goes; NAME.request unless told",
-     .final = "no-sponsor",
-     .final_help = "the key sets can never leave this HSM again: it sponsors nobody",
-     .text = "In two steps: without GRANT it writes a request and shows its fingerprint. `keymoot "
-             "hsm sponsor` on a "
-             "server that has the\n"
-             "key sets answers with a grant, which is the second step's.",
+     .operand = "GRANT",
+     .operand_help = "grant file from `keymoot hsm sponsor`",
+     .out_help = "request file to write (default: SERVER.request)",
+     .takes_no_sponsor = true,
+     .text = "Run this twice. Without GRANT, it writes a request file and prints its fingerprint. "
+             "Pass the request to `keymoot hsm sponsor` on a server whose HSM has the key sets. "
+             "Then run this command again with the resulting grant.",
      .example = "--config /etc/keymoot/server.conf b.grant"},
     {.name = "sponsor",
-     .in = "REQUEST",
-     .in_help = "from `keymoot hsm join` on the other server",
-     .needs_in = true,
-     .out_help = "where the grant goes; NAME.grant unless told",
+     .operand = "REQUEST",
+     .operand_help = "request file from `keymoot hsm join`",
+     .needs_operand = true,
+     .out_help = "grant file to write (default: SERVER.grant)",
      .checks_request = true,
      .takes_so_pin = true,
-     .text = "It asks for the fingerprint that the other server shows. A request of another HSM "
-             "has another one, and "
-             "is refused.",
+     .text = "The command asks for the fingerprint that `keymoot hsm join` printed on the joining "
+             "server, and refuses a request that does not match it.",
      .example = "--config /etc/keymoot/server.conf b.request"},
     {.name = "discard",
      .is_destructive = true,
-     .text = "For an HSM that ran its own init or rotate, or has duplicate labels. Keys that the "
-             "cluster uses are kept.\n"
-             "The cluster must be running. Afterwards, run `keymoot hsm join`.",
+     .text = "Use this on an HSM that ran its own init or rotate, or has duplicate labels. Keys "
+             "that the cluster uses are kept. The cluster must be running. Afterwards, run "
+             "`keymoot hsm join`.",
      .example = "--config /etc/keymoot/server.conf --dry-run"},
     {.name = "status",
-     .text = "The server has to run.",
+     .text = "The server must be running.",
      .example = "--config /etc/keymoot/server.conf"},
     {.name = "rotate",
      .takes_so_pin = true,
-     .text = "The other HSMs get the new set with join and sponsor. Then this server moves all "
-             "keys to it, while they "
-             "are used; `keymoot hsm "
-             "status`\nshows how far it is. Repeating the command resumes an unfinished rotation.",
+     .text = "Copy the new key set to the other HSMs with `keymoot hsm join` and `sponsor`. This "
+             "server then rewraps all keys while they stay in use; `keymoot hsm status` shows the "
+             "progress. Repeating the command resumes an unfinished rotation.",
      .example = "--config /etc/keymoot/server.conf"},
 };
 
+/* Strings that are not given stay empty, which is how keymootd expects them. */
+struct hsm_options {
+    const char *config;
+    const char *operand;
+    const char *out;
+    const char *fingerprint;
+    const char *attestation;
+    const char *trust_anchor;
+    const char *so_pin;
+    bool no_sponsor;
+    struct km_confirm_options confirm;
+};
+
+/* Fills the zeroed table `ret` with the options of `command`. */
+static void list_options(const struct hsm_command *command, struct hsm_options *opt,
+                         struct km_option ret[KM_OPTIONS_MAX])
+{
+    const struct {
+        bool applies;
+        struct km_option option;
+    } rows[] = {
+        {true, CLI_SERVER_CONFIG_OPTION(&opt->config)},
+        {command->operand != NULL,
+         {NULL, KM_OPT_TEXT, &opt->operand, command->operand, .help = command->operand_help,
+          .is_required = command->needs_operand}},
+        {command->out_help != NULL,
+         {"out", KM_OPT_TEXT, &opt->out, "FILE", .help = command->out_help}},
+        {command->checks_request,
+         {"fingerprint", KM_OPT_TEXT, &opt->fingerprint, "DIGITS",
+          .help = "fingerprint of the request (default: prompt)"}},
+        {command->checks_request,
+         {"attestation", KM_OPT_TEXT, &opt->attestation, "FILE",
+          .help = "certificates that attest the joining HSM's transport key (PEM or PKCS#7)"}},
+        {command->checks_request,
+         {"trust-anchor", KM_OPT_TEXT, &opt->trust_anchor, "FILE",
+          .help = "root of the attestation: the vendor's or the HSM's own certificate"}},
+        {command->takes_so_pin,
+         {"so-pin", KM_OPT_TEXT, &opt->so_pin, "SOURCE",
+          .help = "the HSM's security officer PIN, as file:/path or credential:NAME (default: "
+                  "prompt if needed)"}},
+        {command->takes_no_sponsor,
+         {"no-sponsor", KM_OPT_FLAG, &opt->no_sponsor, NULL,
+          .help = "make the key sets non-extractable, so that this HSM cannot sponsor another"}},
+    };
+    const struct km_option confirm_options[] = {CLI_CONFIRM_OPTIONS(&opt->confirm)};
+
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
+        if (rows[i].applies)
+            *ret++ = rows[i].option;
+
+    if (command->is_destructive)
+        memcpy(ret, confirm_options, sizeof(confirm_options));
+}
+
 enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
 {
-    const char *config = NULL, *in = "", *out = "", *fingerprint = "", *attestation = "",
-               *anchor = "", *so_pin = "";
-    bool is_final = false;
-    struct km_confirm_options confirm = {0};
-    const struct cli_option confirm_options[] = {CLI_CONFIRM_OPTIONS(&confirm)};
-    const struct deed *deed = deeds;
-
-    while (strcmp(deed->name, self->name) != 0)
-        deed++;
-
-    struct cli_option options[10] = {
-        {"config", CLI_TEXT, &config, "FILE", .help = "the server's server.conf",
-         .is_required = true},
+    struct hsm_options opt = {
+        .operand = "",
+        .out = "",
+        .fingerprint = "",
+        .attestation = "",
+        .trust_anchor = "",
+        .so_pin = "",
     };
-    size_t n = 1;
-    if (deed->in)
-        options[n++] = (struct cli_option){
-            NULL, CLI_TEXT, &in, deed->in, .help = deed->in_help, .is_required = deed->needs_in};
-    if (deed->out_help)
-        options[n++] = (struct cli_option){"out", CLI_TEXT, &out, "FILE", .help = deed->out_help};
-    if (deed->checks_request) {
-        options[n++] = (struct cli_option){
-            "fingerprint", CLI_TEXT, &fingerprint, "DIGITS",
-            .help = "what the other server showed, for scripts; otherwise it is asked for"};
-        options[n++] = (struct cli_option){
-            "attestation", CLI_TEXT, &attestation, "FILE",
-            .help = "the other HSM's certificates for its transport key, PEM or PKCS#7"};
-        options[n++] = (struct cli_option){
-            "trust-anchor", CLI_TEXT, &anchor, "FILE",
-            .help = "the certificate that they have to lead to: its maker's, or its own"};
-    }
+    struct km_option options[KM_OPTIONS_MAX] = {0};
+    const struct hsm_command *command = commands;
 
-    if (deed->takes_so_pin)
-        options[n++] =
-            (struct cli_option){"so-pin", CLI_TEXT, &so_pin, "SOURCE", .help = SO_PIN_HELP};
-    if (deed->final)
-        options[n++] =
-            (struct cli_option){deed->final, CLI_FLAG, &is_final, NULL, .help = deed->final_help};
-    if (deed->is_destructive)
-        memcpy(&options[n], confirm_options, sizeof(confirm_options));
+    while (strcmp(command->name, self->name) != 0)
+        command++;
+    list_options(command, &opt, options);
 
-    const struct cli_usage usage = {options, deed->text, deed->example};
+    const struct cli_usage usage = {options, command->text, command->example};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     char *arguments[] = {"keymootd",
                          "--hsm",
-                         (char *)deed->name,
-                         (char *)config,
-                         (char *)in,
-                         (char *)out,
-                         (char *)fingerprint,
-                         (char *)attestation,
-                         (char *)anchor,
-                         (char *)so_pin,
-                         is_final ? "final" : "",
-                         confirm.yes ? "yes" : "",
-                         confirm.dry_run ? "dry-run" : "",
+                         (char *)command->name,
+                         (char *)opt.config,
+                         (char *)opt.operand,
+                         (char *)opt.out,
+                         (char *)opt.fingerprint,
+                         (char *)opt.attestation,
+                         (char *)opt.trust_anchor,
+                         (char *)opt.so_pin,
+                         opt.no_sponsor ? "final" : "",
+                         opt.confirm.yes ? "yes" : "",
+                         opt.confirm.dry_run ? "dry-run" : "",
                          NULL};
-    cli_become_daemon(arguments);
+    cli_exec_daemon(arguments);
     return CLI_FAILED;
 }

@@ -1,13 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot hsm adopt: selects objects in a server's HSM and has the server adopt them one at a time.
- * An interrupted run is completed by repeating it.
+ * keymoot hsm adopt: selects objects in a server's HSM and has the server adopt them one at a
+ * time. An interrupted run is completed by repeating it. Main thread.
  */
 #include "cli/hsm_objects.h"
 
 #include "common/util/hex.h"
 
-#include <libsmartcols.h>
 #include <openssl/pem.h>
 #include <string.h>
 
@@ -25,14 +24,15 @@ struct adoption {
 };
 
 static const struct cli_column columns[] = {
-    {"ID", "id", SCOLS_JSON_STRING, false},
-    {"LABEL", "label", SCOLS_JSON_STRING, false},
-    {"CLASS", "class", SCOLS_JSON_STRING, false},
-    {"TYPE", "type", SCOLS_JSON_STRING, false},
-    {"RESULT", "result", SCOLS_JSON_STRING, false},
-    {"HELD BY", "held_by", SCOLS_JSON_STRING, false},
-    {"NO ANSWER", "no_answer", SCOLS_JSON_STRING, false},
-    {"FINGERPRINT", "fingerprint", SCOLS_JSON_STRING, false},
+    {"ID", "id"},
+    {"LABEL", "label"},
+    {"CLASS", "class"},
+    {"TYPE", "type"},
+    {"RESULT", "result"},
+    {"HELD BY", "held_by"},
+    {"NO ANSWER", "no_answer"},
+    {"FINGERPRINT", "fingerprint"},
+    {0},
 };
 
 static bool equals(const ProtobufCBinaryData *bytes, const void *data, size_t len)
@@ -40,7 +40,7 @@ static bool equals(const ProtobufCBinaryData *bytes, const void *data, size_t le
     return bytes->len == len && (len == 0 || memcmp(bytes->data, data, len) == 0);
 }
 
-/* Keys of another history may have belonged to any token, so --all leaves them out. */
+/* Keys from before a restore or recovery may have belonged to any token, so --all skips them. */
 static bool is_selected(const struct adoption *adoption, const Kmw__HsmObject *object)
 {
     if (adoption->is_all)
@@ -88,8 +88,8 @@ static void report(struct cli_table *table, const Kmw__HsmAdopt *body,
                        "copy it to another HSM with the vendor's tools");
     if (reply->n_holders == 0 && reply->fingerprint.len > 0)
         hsm_object_log(KM_LOG_WARN, body->object,
-                       "no server finds this key with the names and uses that it was adopted with; "
-                       "destroy it in the token and adopt it again");
+                       "no HSM has this key with the label, id and usage attributes that it was "
+                       "adopted with; destroy it in the token and adopt it again");
     if (reply->shares_label)
         hsm_object_log(KM_LOG_WARN, body->object,
                        "the token has another object with this label; rename one, or select by id "
@@ -100,7 +100,7 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
                                struct cli_table *table)
 {
     static const Kmw__HsmAdoptReply nothing = KMW__HSM_ADOPT_REPLY__INIT;
-    char why[CLUSTER_WHY_LEN] = "the server's reply is not the result of an adoption";
+    struct km_error error = {0};
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
@@ -108,15 +108,17 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     request.op_case = KMW__REQUEST__OP_HSM_ADOPT;
     request.hsm_adopt = &adoption->body;
 
-    enum cli_exit code = cluster_ask(client, &request, why, &reply);
-    if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_HSM_ADOPT)
+    enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
+    if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_HSM_ADOPT) {
+        km_error_set(&error, "the server's reply is not the result of an adoption");
         code = CLI_FAILED;
+    }
 
     if (code == CLI_OK) {
         report(table, &adoption->body, reply->hsm_adopt);
     } else {
         add_row(table, adoption->body.object, code == CLI_REFUSED ? "refused" : "failed", &nothing);
-        hsm_object_log(KM_LOG_ERROR, adoption->body.object, why);
+        hsm_object_log(KM_LOG_ERROR, adoption->body.object, error.reason);
     }
 
     kmw__reply__free_unpacked(reply, NULL);
@@ -125,8 +127,7 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
 
 static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct adoption *adoption)
 {
-    struct cli_table *table =
-        cli_table_new("objects", columns, sizeof(columns) / sizeof(columns[0]), adoption->is_json);
+    struct cli_table *table = cli_table_new("objects", columns, adoption->is_json);
     enum cli_exit result = CLI_OK;
 
     for (size_t i = 0; i < objects->n && result != CLI_UNREACHABLE; i++) {
@@ -140,12 +141,12 @@ static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct ad
     }
 
     if (adoption->body.object) {
-        cli_table_print(table, false /* is_bare */);
+        cli_table_print(table);
     } else {
         km_log(KM_LOG_ERROR,
                "this server's HSM has no matching private key, secret key or certificate; "
-               "--all --dry-run lists foreign objects, `keymoot hsm orphans` those of other "
-               "histories");
+               "--all --dry-run lists the objects that keymoot did not create, and "
+               "`keymoot hsm orphans` those from before a restore");
         result = CLI_FAILED;
     }
 
@@ -192,33 +193,33 @@ enum cli_exit cli_hsm_adopt(const struct cli_command *self, int argc, char **arg
     const char *token = NULL;
     const char *public_key = NULL;
     bool dry_run = false;
-    const struct cli_option options[] = {
-        HSM_CONFIG_OPTION(&config),
-        {"token", CLI_TEXT, &token, "LABEL", .help = "the keymoot token that gets the objects",
+    const struct km_option options[] = {
+        CLI_SERVER_CONFIG_OPTION(&config),
+        {"token", KM_OPT_TEXT, &token, "LABEL", .help = "keymoot token to add the objects to",
          .is_required = true},
-        {"label", CLI_TEXT, &adoption.label, "LABEL",
+        {"label", KM_OPT_TEXT, &adoption.label, "LABEL",
          .help = "adopt the objects with this CKA_LABEL"},
-        {"id", CLI_TEXT, &adoption.id_text, "HEX", .help = "adopt the objects with this CKA_ID"},
-        {"all", CLI_FLAG, &adoption.is_all, NULL,
+        {"id", KM_OPT_TEXT, &adoption.id_text, "HEX", .help = "adopt the objects with this CKA_ID"},
+        {"all", KM_OPT_FLAG, &adoption.is_all, NULL,
          .help = "adopt all objects that keymoot did not create"},
-        {"public-key", CLI_TEXT, &public_key, "FILE",
-         .help = "the PEM public key of an EdDSA key that has none in the HSM"},
-        {"dry-run", CLI_FLAG, &dry_run, NULL, .help = "show what would be done and change nothing"},
+        {"public-key", KM_OPT_TEXT, &public_key, "FILE",
+         .help = "PEM public key, for an EdDSA key without one in the HSM"},
+        CLI_DRY_RUN_OPTION(&dry_run),
         CLI_JSON_OPTION(&adoption.is_json),
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "Run it on one running server whose HSM has the objects. They "
-                                    "are not changed, and keymoot never deletes "
-                                    "them.\n"
-                                    "Every user of the token can then use the keys. Repeat the "
-                                    "command to see which servers hold each key now.",
-                                    "--config /etc/keymoot/server.conf --token web --label www"};
+    const struct cli_usage usage = {
+        options,
+        "Run this on one running server whose HSM has the objects. keymoot never changes or "
+        "deletes them. Every user of the token can then use the keys. Repeat the command to see "
+        "which servers hold each key.",
+        "--config /etc/keymoot/server.conf --token web --label www",
+    };
     struct hsm_objects objects;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
     if (!parse_selection(&adoption))
         return CLI_USAGE;

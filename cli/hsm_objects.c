@@ -9,7 +9,7 @@
 
 #include <stdlib.h>
 
-#define DEADLINE_MS 30000
+#define TIMEOUT_MS 30000
 #define CONNECT_MS 5000
 
 struct identity {
@@ -18,12 +18,11 @@ struct identity {
     char *address;
 };
 
-#define SETTING(text, type, field)               \
-    {.section = "default",                       \
-     .key = text,                                \
-     .kind = type,                               \
-     .offset = offsetof(struct identity, field), \
-     .is_required = true}
+/* clang-format off */
+#define SETTING(text, type, field) \
+    {.section = "default", .key = text, .kind = type, \
+     .offset = offsetof(struct identity, field), .is_required = true}
+/* clang-format on */
 
 static const struct km_conf_row settings[] = {
     SETTING("cluster", KM_CONF_STRING, client.cluster),
@@ -37,8 +36,8 @@ static const struct km_conf_row settings[] = {
 
 static enum cli_exit open_client(const char *config, struct km_client **ret)
 {
-    struct identity self = {.client = {.timeout_ms = DEADLINE_MS,
-                                       .attempt_timeout_ms = DEADLINE_MS,
+    struct identity self = {.client = {.timeout_ms = TIMEOUT_MS,
+                                       .attempt_timeout_ms = TIMEOUT_MS,
                                        .connect_timeout_ms = CONNECT_MS,
                                        .n_servers = 1}};
     struct km_client_server *server = &self.client.servers[0];
@@ -93,7 +92,7 @@ enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hs
     while (code == CLI_OK) {
         Kmw__Reply *reply = NULL;
 
-        code = cluster_ask(ret->client, &request, NULL, &reply);
+        code = cluster_call(ret->client, &request, &reply);
         if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_HSM_LIST) {
             km_log(KM_LOG_ERROR, "the server's reply is not a list of HSM objects");
             code = CLI_FAILED;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The objects in one server's HSM, for `hsm adopt` and `hsm orphans`. These commands ask the
- * running server with its own certificate. All functions log their own errors.
+ * The objects in one server's HSM, for `hsm adopt` and `hsm orphans`. These commands
+ * authenticate to the running server with that server's own certificate. All functions log their
+ * own errors.
  */
 #ifndef KM_CLI_HSM_OBJECTS_H
 #define KM_CLI_HSM_OBJECTS_H
@@ -10,11 +11,8 @@
 
 #include "common/util/log.h"
 
-#define HSM_CONFIG_OPTION(target) \
-    {"config", CLI_TEXT, target, "FILE", .help = "the server's server.conf", .is_required = true}
-
 struct hsm_objects {
-    struct km_client *client; /* asks only that server */
+    struct km_client *client; /* connects only to that server */
     Kmw__HsmObject **list;
     size_t n;
 };

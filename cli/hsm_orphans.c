@@ -5,27 +5,24 @@
  */
 #include "cli/hsm_objects.h"
 
-#include <libsmartcols.h>
-
 #define MIN_AGE_S 3600 /* far longer than a key generation may take */
 
 static const struct cli_column columns[] = {
-    {"ID", "id", SCOLS_JSON_STRING, false},         {"LABEL", "label", SCOLS_JSON_STRING, false},
-    {"CLASS", "class", SCOLS_JSON_STRING, false},   {"TYPE", "type", SCOLS_JSON_STRING, false},
-    {"STATUS", "status", SCOLS_JSON_STRING, false},
+    {"ID", "id"},     {"LABEL", "label"},   {"CLASS", "class"},
+    {"TYPE", "type"}, {"STATUS", "status"}, {0},
 };
 
 static const struct category {
     Kmw__HsmObject__Kind kind;
     const char *status;
-    const char *why_kept; /* NULL: an orphan */
+    const char *why_kept; /* printed as a note; NULL for an orphan */
 } categories[] = {
     {KMW__HSM_OBJECT__KIND__ORPHAN, "orphan: no record", NULL},
     {KMW__HSM_OBJECT__KIND__TRANSPORT, "orphan: unfinished join", NULL},
     {KMW__HSM_OBJECT__KIND__RECENT, "kept: recent",
-     "A recent key may still be in the process of creation; see --min-age."},
+     "A recent key may belong to an unfinished key generation; see --min-age."},
     {KMW__HSM_OBJECT__KIND__OTHER_HISTORY, "kept: other history",
-     "A key of another history was created before a restore or recover, and another backup may "
+     "A key of another history was created before a restore or recovery; another backup may "
      "need it.\n"
      "`keymoot hsm adopt --token LABEL --id ID` makes it usable again."},
 };
@@ -42,8 +39,7 @@ static const struct category *category_of(const Kmw__HsmObject *object)
 /* Returns the number of orphans. */
 static size_t print_objects(const struct hsm_objects *objects)
 {
-    struct cli_table *table =
-        cli_table_new("objects", columns, sizeof(columns) / sizeof(columns[0]), false);
+    struct cli_table *table = cli_table_new("objects", columns, false /* is_json */);
     size_t counts[N_CATEGORIES] = {0};
     size_t n_orphans = 0;
     bool is_empty = true;
@@ -61,7 +57,7 @@ static size_t print_objects(const struct hsm_objects *objects)
     }
 
     if (!is_empty)
-        cli_table_print(table, false /* is_bare */);
+        cli_table_print(table);
     cli_table_free(table);
 
     for (size_t i = 0; i < N_CATEGORIES; i++) {
@@ -88,17 +84,17 @@ static enum cli_exit remove_orphans(const struct hsm_objects *objects, unsigned 
     for (size_t i = 0; i < objects->n && result != CLI_UNREACHABLE; i++) {
         const struct category *category = category_of(objects->list[i]);
         Kmw__Reply *reply = NULL;
-        char why[CLUSTER_WHY_LEN];
+        struct km_error error = {0};
         if (!category || category->why_kept)
             continue;
 
         body.object = objects->list[i];
-        enum cli_exit code = cluster_ask(objects->client, &request, why, &reply);
+        enum cli_exit code = cluster_try_call(objects->client, &request, &reply, &error);
         kmw__reply__free_unpacked(reply, NULL);
         if (code == CLI_OK) {
             n_removed++;
         } else {
-            hsm_object_log(KM_LOG_ERROR, body.object, why);
+            hsm_object_log(KM_LOG_ERROR, body.object, error.reason);
             result = code;
         }
     }
@@ -113,25 +109,26 @@ enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **a
     const char *config = NULL;
     unsigned min_age_s = MIN_AGE_S;
     bool removes = false;
-    const struct cli_option options[] = {
-        HSM_CONFIG_OPTION(&config),
-        {"remove", CLI_FLAG, &removes, NULL, .help = "destroy the orphans"},
-        {"min-age", CLI_NUMBER, &min_age_s, "SECONDS",
-         .help = "keep keys younger than this (default 3600)", .max = UINT_MAX},
+    const struct km_option options[] = {
+        CLI_SERVER_CONFIG_OPTION(&config),
+        {"remove", KM_OPT_FLAG, &removes, NULL, .help = "destroy the orphans"},
+        {"min-age", KM_OPT_NUMBER, &min_age_s, "SECONDS",
+         .help = "keep keys younger than this (default: 3600)", .max = UINT_MAX},
         CLI_CONFIRM_OPTIONS(&confirm),
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "Orphans are transport keys of unfinished joins, and native "
-                                    "keys whose record was destroyed or never written.\n"
-                                    "Adopted keys, and keys from before a restore, are never "
-                                    "orphans. The server must be running.",
-                                    "--config /etc/keymoot/server.conf"};
+    const struct cli_usage usage = {
+        options,
+        "Orphans are the transport keys of unfinished joins, and keys that keymoot generated in "
+        "the HSM but no token refers to. Adopted keys, and keys from before a restore, are never "
+        "orphans. The server must be running.",
+        "--config /etc/keymoot/server.conf",
+    };
     struct hsm_objects objects;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     code = hsm_objects_open(config, min_age_s, &objects);
@@ -145,7 +142,7 @@ enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **a
         goto out;
 
     code = cli_confirm(&confirm, "Destroy these orphans in the HSM?");
-    if (code == CLI_GO)
+    if (code == CLI_PROCEED)
         code = remove_orphans(&objects, min_age_s);
 
 out:

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot hsm retire and keymoot hsm reset: the commands that end the use of key sets. The servers
- * check the preconditions; this file shows the consequences and asks.
+ * keymoot hsm retire and reset: the commands that take key sets out of use. The servers check
+ * the preconditions; this file shows the consequences and asks for confirmation. Main thread.
  */
 #include "cli/cluster.h"
 
@@ -11,7 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#define TIMEOUT_S 30 /* a server waits for peers that are down */
+#define TIMEOUT_S 30 /* a server waits for peers that are down before it replies */
 
 struct command {
     const char *config;
@@ -25,7 +25,7 @@ static enum cli_exit run(const struct cli_command *self, int argc, char **argv, 
                          enum cli_exit (*action)(const struct command *command))
 {
     struct command command = {0};
-    const struct cli_option options[] = {
+    const struct km_option options[] = {
         CLUSTER_CONFIG_OPTION(&command.config),
         CLI_CONFIRM_OPTIONS(&command.confirm),
         {0},
@@ -37,14 +37,14 @@ static enum cli_exit run(const struct cli_command *self, int argc, char **argv, 
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
     request.hsm_survey = &survey;
     code = cluster_open(command.config, TIMEOUT_S, &command.client);
     if (code == CLI_OK)
-        code = cluster_ask(command.client, &request, NULL, &reply);
+        code = cluster_call(command.client, &request, &reply);
     if (code != CLI_OK)
         goto out;
 
@@ -67,7 +67,7 @@ out:
 static enum cli_exit send_request(const struct command *command, Kmw__Request *request)
 {
     Kmw__Reply *reply = NULL;
-    enum cli_exit code = cluster_ask(command->client, request, NULL, &reply);
+    enum cli_exit code = cluster_call(command->client, request, &reply);
 
     kmw__reply__free_unpacked(reply, NULL);
     return code;
@@ -142,23 +142,23 @@ static bool has_hsm(const Kmw__HsmSurveyReply *survey, const Kmw__Server *server
 static enum cli_exit destroy_everywhere(const struct command *command, Kmw__Request *request)
 {
     Kmw__Reply *status = NULL;
-    enum cli_exit code = cluster_ask_status(command->client, command->config, &status);
+    enum cli_exit code = cluster_fetch_status(command->client, command->config, &status);
 
     for (size_t i = 0; status && i < status->cluster_status->n_servers; i++) {
         const Kmw__Server *server = status->cluster_status->servers[i];
-        char why[CLUSTER_WHY_LEN] = "it does not answer";
+        struct km_error error = {0};
         Kmw__Reply *reply = NULL;
 
         if (!has_hsm(command->survey, server))
             continue;
 
         request->timeout_ms = TIMEOUT_S * 1000;
-        if (cluster_tell_server(command->config, server, request, why, &reply) == CLI_OK) {
+        if (cluster_try_call_server(command->config, server, request, &reply, &error) == CLI_OK) {
             printf("server %s: the retired key sets are destroyed\n", server->name);
         } else {
             km_log(KM_LOG_ERROR,
                    "server %s may still have retired key sets: %s; repeat this command",
-                   server->name, why);
+                   server->name, error.reason);
             code = CLI_FAILED;
         }
 
@@ -194,7 +194,7 @@ static enum cli_exit retire(const struct command *command)
            body.current);
 
     code = cli_confirm(&command->confirm, "Destroy these key sets?");
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     body.step = KMW__HSM_RETIRE__STEP__COMMIT;
@@ -209,10 +209,10 @@ static enum cli_exit retire(const struct command *command)
 enum cli_exit cli_hsm_retire(const struct cli_command *self, int argc, char **argv)
 {
     return run(self, argc, argv,
-               "The last step of `keymoot hsm rotate`. Every key must have moved to the new set, "
-               "every HSM must have it,\n"
-               "and there must be a backup since then. Needs an operator's certificate. Repeat it "
-               "after an interruption.",
+               "This is the last step of `keymoot hsm rotate`. Every key must have been rewrapped "
+               "under the new key set, every HSM must have that set, and a backup must have been "
+               "taken since. Repeat the command if it is interrupted. It requires an operator "
+               "certificate.",
                retire);
 }
 
@@ -240,7 +240,7 @@ static enum cli_exit reset(const struct command *command)
         "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
 
     enum cli_exit code = cli_confirm(&command->confirm, "Forget these key sets?");
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     request.op_case = KMW__REQUEST__OP_HSM_RESET;
@@ -251,8 +251,7 @@ static enum cli_exit reset(const struct command *command)
 enum cli_exit cli_hsm_reset(const struct cli_command *self, int argc, char **argv)
 {
     return run(self, argc, argv,
-               "To start again with new HSMs or another mode. Refused while any stored key needs a "
-               "key set.\n"
-               "Needs an operator's certificate.",
+               "Use this to start again with new HSMs or another mode. It changes no HSM, and is "
+               "refused while any stored key needs a key set. It requires an operator certificate.",
                reset);
 }

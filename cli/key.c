@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys as operators see them: by what their programs call them, never by what they are made of.
+ * Finds and prints keys for the `keymoot key` commands. Only labels, ids, states and
+ * fingerprints reach this program, never key material. Main thread.
  */
 #include "cli/key.h"
 
@@ -9,24 +10,24 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 
-#include <libsmartcols.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-#define ID_MAX 256 /* bytes of a CKA_ID that a person would type */
+#define ID_MAX 256 /* the longest CKA_ID that can be given or shown, in bytes */
 
 static const struct cli_column columns[] = {
-    {"ID", "id", SCOLS_JSON_STRING, false},
-    {"LABEL", "label", SCOLS_JSON_STRING, false},
-    {"CLASS", "class", SCOLS_JSON_STRING, false},
-    {"TYPE", "type", SCOLS_JSON_STRING, false},
-    {"STATE", "state", SCOLS_JSON_STRING, false},
-    {"SINCE", "since", SCOLS_JSON_STRING, false},
-    {"BACK END", "backend", SCOLS_JSON_STRING, false},
-    {"KEY SET", "key_set", SCOLS_JSON_NUMBER, true},
-    {"OBJECT", "object", SCOLS_JSON_STRING, false},
-    {"FINGERPRINT", "fingerprint", SCOLS_JSON_STRING, false},
+    {"ID", "id"},
+    {"LABEL", "label"},
+    {"CLASS", "class"},
+    {"TYPE", "type"},
+    {"STATE", "state"},
+    {"SINCE", "since"},
+    {"BACK END", "backend"},
+    {"KEY SET", "key_set"},
+    {"OBJECT", "object"},
+    {"FINGERPRINT", "fingerprint"},
+    {0},
 };
 
 static const struct {
@@ -65,14 +66,15 @@ bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)
     return true;
 }
 
-/* The attributes that the choice asks for; false, with a line in the log, if one cannot be read. */
-static bool put_choice(const struct key_choice *choice, Kmw__Template *template, Kmw__Attr *attrs,
-                       uint8_t id[ID_MAX])
+/* Converts the selector to a search template. Logs an error and returns false if --id is
+ * invalid. */
+static bool build_template(const struct key_selector *selector, Kmw__Template *template,
+                           Kmw__Attr *attrs, uint8_t id[ID_MAX])
 {
     size_t len = 0;
 
-    if (choice->id && !key_read_hex(choice->id, id, ID_MAX, &len)) {
-        km_log(KM_LOG_ERROR, "--id takes the key's CKA_ID in hexadecimal, not '%s'", choice->id);
+    if (selector->id && !key_read_hex(selector->id, id, ID_MAX, &len)) {
+        km_log(KM_LOG_ERROR, "--id takes the key's CKA_ID in hexadecimal, not '%s'", selector->id);
         return false;
     }
 
@@ -81,9 +83,9 @@ static bool put_choice(const struct key_choice *choice, Kmw__Template *template,
         const void *data;
         size_t len;
     } given[] = {
-        {CKA_ID, choice->id ? id : NULL, len},
-        {CKA_LABEL, choice->label, choice->label ? strlen(choice->label) : 0},
-        {CKA_UNIQUE_ID, choice->object, choice->object ? strlen(choice->object) : 0},
+        {CKA_ID, selector->id ? id : NULL, len},
+        {CKA_LABEL, selector->label, selector->label ? strlen(selector->label) : 0},
+        {CKA_UNIQUE_ID, selector->object, selector->object ? strlen(selector->object) : 0},
     };
 
     for (size_t i = 0; i < sizeof(given) / sizeof(given[0]); i++) {
@@ -100,18 +102,14 @@ static bool put_choice(const struct key_choice *choice, Kmw__Template *template,
     return true;
 }
 
-/* Takes over the reply. */
+/* Appends the keys in `reply` to the list, which takes ownership of the reply. */
 static void add_page(struct key_list *list, Kmw__Reply *reply)
 {
     const Kmw__KeyListReply *page = reply->key_list;
     Kmw__Reply **replies = realloc(list->replies, (list->n_replies + 1) * sizeof(*replies));
     Kmw__KeyInfo **keys = realloc(list->keys, (list->n + page->n_keys + 1) * sizeof(*keys));
 
-    if (!replies || !keys) {
-        km_log(KM_LOG_ERROR, "out of memory");
-        exit(CLI_FAILED);
-    }
-
+    cli_check_allocation(replies && keys);
     list->replies = replies;
     list->keys = keys;
     list->replies[list->n_replies++] = reply;
@@ -144,7 +142,7 @@ enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_
     return CLI_OK;
 }
 
-enum cli_exit key_find(struct km_client *client, const struct key_choice *choice,
+enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
                        uint8_t ret_token[16], struct key_list *ret)
 {
     Kmw__Template template = KMW__TEMPLATE__INIT;
@@ -155,10 +153,10 @@ enum cli_exit key_find(struct km_client *client, const struct key_choice *choice
     uint8_t id[ID_MAX];
 
     template.attrs = pointers;
-    if (!put_choice(choice, &template, attrs, id))
+    if (!build_template(selector, &template, attrs, id))
         return CLI_USAGE;
 
-    enum cli_exit code = key_find_token(client, choice->token, ret_token);
+    enum cli_exit code = key_find_token(client, selector->token, ret_token);
     if (code != CLI_OK)
         return code;
 
@@ -169,10 +167,9 @@ enum cli_exit key_find(struct km_client *client, const struct key_choice *choice
 
     do {
         Kmw__Reply *reply = NULL;
-        code = cluster_ask(client, &request, NULL, &reply);
+        code = cluster_call(client, &request, &reply);
         if (code == CLI_OK && !reply->key_list) {
-            km_log(KM_LOG_ERROR,
-                   "the server's answer is not the one to this question: is it another version?");
+            km_log(KM_LOG_ERROR, "the server's reply is not a key list; check its version");
             kmw__reply__free_unpacked(reply, NULL);
             code = CLI_FAILED;
         }
@@ -189,7 +186,7 @@ enum cli_exit key_find(struct km_client *client, const struct key_choice *choice
     return CLI_OK;
 }
 
-/* --- showing --- */
+/* --- printing --- */
 
 static const char *type_name(uint64_t type)
 {
@@ -225,8 +222,7 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
 
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
 {
-    struct cli_table *table =
-        cli_table_new("keys", columns, sizeof(columns) / sizeof(columns[0]), is_json);
+    struct cli_table *table = cli_table_new("keys", columns, is_json);
 
     for (size_t i = 0; i < n; i++) {
         const Kmw__KeyInfo *key = keys[i];
@@ -244,7 +240,7 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
         cli_table_cell(table, "%s", date);
         cli_table_cell(table, "%s", key->backend);
         if (is_json || key->key_set > 0)
-            cli_table_cell(table, "%u", key->key_set);
+            cli_table_number(table, key->key_set);
         else
             cli_table_cell(table, "%s", "");
 
@@ -252,9 +248,9 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
         hex_cell(table, &key->fingerprint);
     }
 
-    if (n > 0)
-        cli_table_print(table, false /* bare */);
+    if (n > 0 || is_json)
+        cli_table_print(table);
     else
-        printf(is_json ? "{\n   \"keys\": []\n}\n" : "no key\n");
+        puts("no keys");
     cli_table_free(table);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot key suspend, resume and revoke. They return once the new state is in effect on every
- * server.
+ * keymoot key suspend, resume and revoke. These commands return once the new state is in effect
+ * on every server. Main thread.
  */
 #include "cli/key.h"
 
@@ -11,20 +11,18 @@
 #include <string.h>
 
 #define FINGERPRINT_LEN 16
-#define KEYS_MAX 64 /* of one change */
-#define STATE_TEXT                                                                                 \
-    "Everything on the token that holds the same key changes with it: the other half of a pair, "  \
-    "and copies, however "                                                                         \
-    "they were made. "                                                                             \
-    "The command lists them. It returns when no server uses the key any more; keys that programs " \
-    "derived from it in "                                                                          \
-    "their sessions "                                                                              \
-    "stop, too. It needs an operator's or an officer's certificate."
+#define KEYS_MAX 64 /* object ids in one request */
+
+#define ROLE_TEXT "The command requires an operator or officer certificate."
+#define STATE_TEXT                                                                              \
+    "All objects on the token with the same key material are affected and listed: both halves " \
+    "of a key pair, and any copies. Session keys derived from the key stop working too. The "   \
+    "command returns once no server uses the key.\n" ROLE_TEXT
 
 struct options {
-    struct key_choice choice;
+    struct key_selector selector;
     const char *config;
-    unsigned deadline_s;
+    unsigned timeout_s;
     bool may_process;
     bool is_json;
     struct km_confirm_options confirm;
@@ -42,13 +40,9 @@ static bool is_one_key(const struct key_list *list)
     for (size_t i = 1; i < list->n; i++)
         if (!is_equal(list->keys[i]->fingerprint, first->fingerprint))
             return false;
-    if (first->fingerprint.len > 0 || list->n == 1)
-        return true;
 
-    /* Servers of earlier releases send no fingerprints. Accept what looks like one pair. */
-    const Kmw__KeyInfo *second = list->keys[1];
-    return list->n == 2 && first->class_ != second->class_ && first->key_type == second->key_type &&
-           is_equal(first->cka_id, second->cka_id);
+    /* Without a fingerprint, nothing shows that two objects hold the same key. */
+    return first->fingerprint.len > 0 || list->n == 1;
 }
 
 static bool has_only_public_keys(const struct key_list *list)
@@ -60,32 +54,32 @@ static bool has_only_public_keys(const struct key_list *list)
 }
 
 /* Refuses a selection that a client may have steered to another key. */
-static enum cli_exit check_selection(const struct key_choice *choice, const struct key_list *list,
-                                     bool is_json)
+static enum cli_exit check_selection(const struct key_selector *selector,
+                                     const struct key_list *list, bool is_json)
 {
     const char *fault = NULL;
 
     if (list->n == 0) {
         km_log(KM_LOG_ERROR,
-               "token '%s' has no such key; `keymoot key list` shows what it has, and "
-               "--fingerprint names a key even if its objects change",
-               choice->token);
+               "token '%s' has no such key; see `keymoot key list`, or use --fingerprint if the "
+               "key's objects may have been renamed or destroyed",
+               selector->token);
         return CLI_REFUSED;
     }
 
     if (!is_one_key(list))
         fault = "this names more than one key";
-    else if (!choice->object && has_only_public_keys(list))
+    else if (!selector->object && has_only_public_keys(list))
         fault = "this names only a public key";
     if (!fault)
         return CLI_OK;
 
     key_print(list->keys, list->n, is_json);
-    km_log(
-        KM_LOG_ERROR,
-        "%s, so nothing was changed; choose with --fingerprint or --object. Go by the private or "
-        "secret key in `keymoot key list`: a client needs no PIN to label a public key",
-        fault);
+    km_log(KM_LOG_ERROR,
+           "%s, so nothing was changed; use --fingerprint or --object with the value that "
+           "`keymoot key list` shows for the private or secret key (any client can relabel a "
+           "public key without a PIN)",
+           fault);
     return CLI_REFUSED;
 }
 
@@ -107,13 +101,13 @@ static bool is_affected(const Kmw__KeyInfo *key, const Kmw__KeySetState *body)
 static enum cli_exit confirm_revocation(struct km_client *client, const struct options *opt,
                                         const Kmw__KeySetState *body)
 {
-    const struct key_choice all = {.token = opt->choice.token};
+    const struct key_selector all = {.token = opt->selector.token};
     struct key_list list = {0};
     uint8_t token[16];
     size_t n = 0;
 
     if (opt->confirm.yes && !opt->confirm.dry_run)
-        return CLI_GO;
+        return CLI_PROCEED;
 
     enum cli_exit code = key_find(client, &all, token, &list);
     if (code != CLI_OK)
@@ -124,9 +118,9 @@ static enum cli_exit confirm_revocation(struct km_client *client, const struct o
             list.keys[n++] = list.keys[i];
 
     fprintf(stderr,
-            "These objects on token '%s' would be revoked. This cannot be undone; `keymoot key "
-            "suspend` can.\n",
-            opt->choice.token);
+            "These objects on token '%s' would be revoked. This cannot be undone; "
+            "to disable a key temporarily, use `keymoot key suspend`.\n",
+            opt->selector.token);
     key_print(list.keys, n, opt->is_json);
     key_list_free(&list);
     return cli_confirm(&opt->confirm, "Revoke this key?");
@@ -141,7 +135,7 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
     if (body.state == KMW__KEY_STATE__KEY_DEACTIVATED ||
         body.state == KMW__KEY_STATE__KEY_COMPROMISED) {
         enum cli_exit answer = confirm_revocation(client, opt, &body);
-        if (answer != CLI_GO)
+        if (answer != CLI_PROCEED)
             return answer;
     }
 
@@ -149,7 +143,7 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
     request.key_state = &body;
     request.token = (ProtobufCBinaryData){16, token};
 
-    enum cli_exit code = cluster_change(client, &request, &reply);
+    enum cli_exit code = cluster_call_once(client, &request, &reply);
     if (code != CLI_OK)
         return code;
     if (reply->key_list) {
@@ -175,15 +169,15 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
 static enum cli_exit change_by_attributes(struct km_client *client, const struct options *opt,
                                           Kmw__KeySetState body)
 {
-    const struct key_choice *choice = &opt->choice;
+    const struct key_selector *selector = &opt->selector;
     ProtobufCBinaryData ids[KEYS_MAX];
     struct key_list list = {0};
     uint8_t token[16];
 
-    enum cli_exit code = key_find(client, choice, token, &list);
+    enum cli_exit code = key_find(client, selector, token, &list);
 
     if (code == CLI_OK)
-        code = check_selection(choice, &list, opt->is_json);
+        code = check_selection(selector, &list, opt->is_json);
 
     if (code == CLI_OK) {
         body.fingerprint = list.keys[0]->fingerprint;
@@ -200,39 +194,39 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
 static enum cli_exit change_by_fingerprint(struct km_client *client, const struct options *opt,
                                            Kmw__KeySetState body)
 {
-    const struct key_choice *choice = &opt->choice;
+    const struct key_selector *selector = &opt->selector;
     uint8_t fingerprint[FINGERPRINT_LEN];
     uint8_t token[16];
     size_t len = 0;
 
-    if (!key_read_hex(choice->fingerprint, fingerprint, sizeof(fingerprint), &len) ||
+    if (!key_read_hex(selector->fingerprint, fingerprint, sizeof(fingerprint), &len) ||
         len != sizeof(fingerprint)) {
         km_log(KM_LOG_ERROR, "--fingerprint takes 32 hexadecimal digits, not '%s'",
-               choice->fingerprint);
+               selector->fingerprint);
         return CLI_USAGE;
     }
 
     body.fingerprint = (ProtobufCBinaryData){len, fingerprint};
 
-    enum cli_exit code = key_find_token(client, choice->token, token);
+    enum cli_exit code = key_find_token(client, selector->token, token);
     return code == CLI_OK ? change(client, opt, token, body) : code;
 }
 
 static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
 {
-    const struct key_choice *choice = &opt->choice;
+    const struct key_selector *selector = &opt->selector;
     Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
     struct km_client *client = NULL;
-    bool has_attributes = choice->id || choice->label || choice->object;
+    bool has_attributes = selector->id || selector->label || selector->object;
 
-    if (has_attributes == (choice->fingerprint != NULL)) {
+    if (has_attributes == (selector->fingerprint != NULL)) {
         km_log(KM_LOG_ERROR,
-               "which key? --id, --label or --object names it, or --fingerprint alone; "
-               "`keymoot key list` shows them");
+               "select a key either with --id, --label or --object, or with --fingerprint alone; "
+               "see `keymoot key list`");
         return CLI_USAGE;
     }
 
-    enum cli_exit code = cluster_open(opt->config, opt->deadline_s, &client);
+    enum cli_exit code = cluster_open(opt->config, opt->timeout_s, &client);
     if (code != CLI_OK)
         return code;
 
@@ -247,57 +241,58 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
     return code;
 }
 
-#define STATE_OPTIONS                                                                \
-    KEY_CHOICE_OPTIONS(&opt.choice),                                                 \
-        {"fingerprint", CLI_TEXT, &opt.choice.fingerprint, "HEX",                    \
-         .help = "the key's fingerprint, from `key list`"},                          \
-        CLUSTER_CONFIG_OPTION(&opt.config), CLUSTER_TIMEOUT_OPTION(&opt.deadline_s), \
-        CLI_JSON_OPTION(&opt.is_json)
-#define PROCESS_OPTION                            \
-    {"process", CLI_FLAG, &opt.may_process, NULL, \
-     .help = "let it go on to verify, decrypt and unwrap what was made before"}
+/* clang-format off */
+#define STATE_OPTIONS \
+    KEY_SELECTOR_OPTIONS(&opt.selector), \
+    {"fingerprint", KM_OPT_TEXT, &opt.selector.fingerprint, "HEX", \
+     .help = "select by fingerprint, from `keymoot key list`"}, \
+    CLUSTER_CONFIG_OPTION(&opt.config), \
+    CLUSTER_TIMEOUT_OPTION(&opt.timeout_s), \
+    CLI_JSON_OPTION(&opt.is_json)
+#define PROCESS_OPTION \
+    {"process", KM_OPT_FLAG, &opt.may_process, NULL, \
+     .help = "still allow verify, decrypt and unwrap"}
+/* clang-format on */
 
 enum cli_exit cli_key_suspend(const struct cli_command *self, int argc, char **argv)
 {
     struct options opt = {0};
-    const struct cli_option options[] = {STATE_OPTIONS, PROCESS_OPTION, {0}};
-    const struct cli_usage usage = {options, "`keymoot key resume` ends it. " STATE_TEXT,
+    const struct km_option options[] = {STATE_OPTIONS, PROCESS_OPTION, {0}};
+    const struct cli_usage usage = {options, "Undo this with `keymoot key resume`.\n" STATE_TEXT,
                                     "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    return code != CLI_GO ? code : run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
+    return code != CLI_PROCEED ? code : run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
 }
 
 enum cli_exit cli_key_resume(const struct cli_command *self, int argc, char **argv)
 {
     struct options opt = {0};
-    const struct cli_option options[] = {STATE_OPTIONS, {0}};
-    const struct cli_usage usage = {
-        options,
-        "A revoked key never comes back. It needs an operator's or an officer's certificate.",
-        "--token web --label tls"};
+    const struct km_option options[] = {STATE_OPTIONS, {0}};
+    const struct cli_usage usage = {options, "A revoked key cannot be resumed. " ROLE_TEXT,
+                                    "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    return code != CLI_GO ? code : run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
+    return code != CLI_PROCEED ? code : run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
 }
 
 enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **argv)
 {
     struct options opt = {0};
     bool is_retired = false;
-    const struct cli_option options[] = {
+    const struct km_option options[] = {
         STATE_OPTIONS,
         PROCESS_OPTION,
-        {"retired", CLI_FLAG, &is_retired, NULL,
+        {"retired", KM_OPT_FLAG, &is_retired, NULL,
          .help = "mark the key as retired instead of compromised"},
         CLI_CONFIRM_OPTIONS(&opt.confirm),
         {0},
     };
-    const struct cli_usage usage = {options, "This cannot be undone. " STATE_TEXT,
+    const struct cli_usage usage = {options, "This cannot be undone.\n" STATE_TEXT,
                                     "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     Kmw__KeyState state =
         is_retired ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
 
-    return code != CLI_GO ? code : run(&opt, state);
+    return code != CLI_PROCEED ? code : run(&opt, state);
 }

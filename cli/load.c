@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * See load.h. A log belongs to one thread; the module's functions are called on any.
+ * Helpers for PKCS#11 load generators. The functions may run on any thread, but each log belongs
+ * to one thread. This file links against no other part of keymoot.
  */
 #include "cli/load.h"
 
@@ -12,7 +13,13 @@
 
 #define SLOTS_MAX 1024
 
-const char *load_module(const char *path, CK_FUNCTION_LIST **ret)
+static enum km_err fail_module(const char *reason, struct km_error *error)
+{
+    snprintf(error->reason, sizeof(error->reason), "%s", reason);
+    return KM_ERR_IO;
+}
+
+enum km_err load_module(const char *path, CK_FUNCTION_LIST **ret, struct km_error *error)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
     CK_RV (*get)(CK_FUNCTION_LIST_PTR_PTR) = NULL;
@@ -20,16 +27,16 @@ const char *load_module(const char *path, CK_FUNCTION_LIST **ret)
     void *so = dlopen(path, RTLD_NOW | RTLD_LOCAL);
 
     if (!so)
-        return dlerror();
+        return fail_module(dlerror(), error);
 
     *(void **)&get = dlsym(so, "C_GetFunctionList");
     if (!get || get(&p11) != CKR_OK)
-        return "it is no PKCS#11 module";
+        return fail_module("not a PKCS#11 module", error);
     if (p11->C_Initialize(&args) != CKR_OK)
-        return "C_Initialize failed";
+        return fail_module("C_Initialize failed", error);
 
     *ret = p11;
-    return NULL;
+    return KM_OK;
 }
 
 bool load_slot(CK_FUNCTION_LIST *p11, const char *label, CK_SLOT_ID *ret)
@@ -48,7 +55,10 @@ bool load_slot(CK_FUNCTION_LIST *p11, const char *label, CK_SLOT_ID *ret)
             continue;
 
         bool is_free = !(info.flags & CKF_TOKEN_INITIALIZED);
-        if (label[0] ? is_free || memcmp(info.label, padded, sizeof(info.label)) : !is_free)
+        bool has_label = memcmp(info.label, padded, sizeof(info.label)) == 0;
+        bool matches = label[0] != '\0' ? !is_free && has_label : is_free;
+
+        if (!matches)
             continue;
 
         *ret = slots[i];
@@ -83,14 +93,14 @@ uint64_t load_now_ns(void)
     return (uint64_t)ts.tv_sec * 1000000000u + (uint64_t)ts.tv_nsec;
 }
 
-void load_note(struct load_log *log, struct load_call call)
+void load_record(struct load_log *log, struct load_call call)
 {
     call.end_ns = load_now_ns();
     if (log->n == log->max) {
         log->max = log->max ? log->max * 2 : 4096;
         log->calls = realloc(log->calls, log->max * sizeof(*log->calls));
         if (!log->calls) {
-            perror("noting a call");
+            perror("cannot record a call");
             exit(1);
         }
     }

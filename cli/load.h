@@ -1,46 +1,53 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A program's side of a PKCS#11 module, as seen by whoever watches it: load the module, find token
- * and object, note each call with its times. `keymoot drill` and the campaign of faults
- * (tests/cluster) measure with it. It knows nothing of keymoot.
+ * Helpers for a load generator that uses any PKCS#11 module: load the module, find a token and
+ * objects, and record the timing of each call. Used by `keymoot drill` and the fault tests in
+ * tests/cluster.
  */
 #ifndef KM_CLI_LOAD_H
 #define KM_CLI_LOAD_H
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/error.h"
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
-/* Loads the module `path` and initialises it for many threads. NULL, or what went wrong (static or
- * dlerror's text). The module stays loaded until the process ends. */
-const char *load_module(const char *path, CK_FUNCTION_LIST **ret);
+/* Loads the module at `path` and initializes it for multithreaded use. It stays loaded until the
+ * process ends. Errors: KM_ERR_IO. */
+enum km_err load_module(const char *path, CK_FUNCTION_LIST **ret,
+                        struct km_error *error) KM_CHECKED;
 
-/* The slot of the initialised token `label`; an empty label: the first slot with a token that is
- * not initialised. False: there is none. */
+/* Finds the slot of the initialized token `label` or, if `label` is empty, the first slot with
+ * an uninitialized token. Returns false if there is none. */
 bool load_slot(CK_FUNCTION_LIST *p11, const char *label, CK_SLOT_ID *ret);
 
-/* Objects labelled `label`: the first one's handle, and how many there are (2: two or more). */
+/* Finds objects with `label`. Returns the first handle and their number, counting at most 2. */
 CK_RV load_find(CK_FUNCTION_LIST *p11, CK_SESSION_HANDLE session, const char *label,
                 CK_OBJECT_HANDLE *ret, CK_ULONG *ret_n);
 
-/* CLOCK_MONOTONIC: the same in all processes of a machine. */
+/* Returns CLOCK_MONOTONIC, which all processes of a machine share. */
 uint64_t load_now_ns(void);
 
-/* One call. `kind`, `object` and `value` are the caller's. */
+/* One call. The caller defines the meaning of `kind`, `object` and `value`. */
 struct load_call {
-    uint64_t start_ns, end_ns;
-    uint64_t object, value;
+    uint64_t start_ns;
+    uint64_t end_ns;
+    uint64_t object;
+    uint64_t value;
     CK_RV rv;
     unsigned kind;
 };
-/* What one thread did; all zero at first. */
+
+/* The calls of one thread. Start with {0}, and free `calls` afterwards. */
 struct load_log {
     struct load_call *calls;
-    size_t n, max;
+    size_t n;
+    size_t max;
 };
-/* Adds `call`; its end is now. Ends the program when out of memory. */
-void load_note(struct load_log *log, struct load_call call);
+
+/* Appends `call`, with the current time as its end. Exits the process if memory runs out. */
+void load_record(struct load_log *log, struct load_call call);
 
 #endif

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymoot, the administration command.
 bin_PROGRAMS += keymoot
-keymoot_CFLAGS = $(AM_CFLAGS) $(SMARTCOLS_CFLAGS) \
+keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) \
 	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"'
-keymoot_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
-	$(SMARTCOLS_LIBS) $(GFSHARE_LIBS) -lpthread -ldl
+keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
+	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SMARTCOLS_LIBS) $(GFSHARE_LIBS) \
+	-lpthread -ldl
 EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/master-key.md docs/upgrade.md
 
 keymoot_SOURCES = \
@@ -28,8 +29,6 @@ keymoot_SOURCES = \
 	cli/drill.h \
 	cli/drill_load.c \
 	cli/drill_report.c \
-	cli/file.c \
-	cli/file.h \
 	cli/hsm.c \
 	cli/hsm_adopt.c \
 	cli/hsm_objects.c \
@@ -45,6 +44,7 @@ keymoot_SOURCES = \
 	cli/main.c \
 	cli/master_key.c \
 	cli/options.c \
+	cli/output.c \
 	cli/pki.c \
 	cli/pki.h \
 	cli/pki_init.c \
@@ -52,6 +52,5 @@ keymoot_SOURCES = \
 	cli/pki_master_key.c \
 	cli/pki_show.c \
 	cli/restore.c \
-	cli/table.c \
 	cli/token_list.c \
 	cli/token_set.c

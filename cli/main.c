@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot: the operator's hand. Finds the command in the table and runs it; each command is one
- * file. OpenSSL starts without the machine's configuration, which may well load this project's own
- * module.
+ * keymoot, the administration command: looks up the subcommand in commands.def and runs it.
+ * OpenSSL is initialized without the system's configuration, which might load keymoot's own
+ * PKCS#11 module.
  */
 #include "config.h"
 
@@ -25,21 +25,30 @@ static const struct cli_command commands[] = {
 #define N_COMMANDS (sizeof(commands) / sizeof(commands[0]))
 #define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
 
-static void help(FILE *out, const char *group)
+static void print_help(FILE *out, const char *group)
 {
-    fprintf(out, "Usage: keymoot %s COMMAND [OPTIONS]\n\n", group ? group : "GROUP");
+    if (group)
+        fprintf(out, "Usage: keymoot %s COMMAND [OPTIONS]\n\n", group);
+    else
+        fputs("Usage: keymoot COMMAND [OPTIONS]\n"
+              "       keymoot --version\n\n"
+              "Administer a keymoot cluster.\n\n",
+              out);
+
+    fputs("Commands:\n", out);
     for (size_t i = 0; i < N_COMMANDS; i++) {
+        char name[64];
+
         if (group && strcmp(commands[i].group, group) != 0)
             continue;
         if (!group && i > 0 && strcmp(commands[i].group, commands[i - 1].group) != 0)
             fputc('\n', out);
-        fprintf(out, "  keymoot %-10s %-14s %s\n", commands[i].group, commands[i].name,
-                commands[i].summary);
+
+        snprintf(name, sizeof(name), "%s %s", commands[i].group, commands[i].name);
+        fprintf(out, "  %-22s %s\n", name, commands[i].summary);
     }
 
-    fputs("\nEvery command explains itself with --help; `keymoot --version` prints the "
-          "version.\n\nExit codes:\n",
-          out);
+    fputs("\nAdd --help to a command to see its options.\n\nExit status:\n", out);
 #define CLI_EXIT_ROW(name, number, text) fprintf(out, "  %d  %s\n", number, text);
     CLI_EXITS(CLI_EXIT_ROW)
 #undef CLI_EXIT_ROW
@@ -50,24 +59,34 @@ static bool is_help(const char *word)
     return strcmp(word, "--help") == 0 || strcmp(word, "-h") == 0 || strcmp(word, "help") == 0;
 }
 
-/* Output that was lost (a full disk, a closed pipe) is a failure. */
-static enum cli_exit finish(enum cli_exit code)
+/* Returns the command, or NULL. If `name` is NULL, any command of the group matches. */
+static const struct cli_command *find_command(const char *group, const char *name)
+{
+    for (size_t i = 0; i < N_COMMANDS; i++)
+        if (strcmp(commands[i].group, group) == 0 && (!name || strcmp(commands[i].name, name) == 0))
+            return &commands[i];
+    return NULL;
+}
+
+/* Turns a write error on standard output, such as a full disk, into a failure. */
+static enum cli_exit check_output(enum cli_exit code)
 {
     if (fflush(stdout) == 0 && !ferror(stdout))
         return code;
-    km_log(KM_LOG_ERROR, "output could not be written");
+
+    km_log(KM_LOG_ERROR, "cannot write to standard output");
     return code == CLI_OK ? CLI_FAILED : code;
 }
 
 static enum cli_exit run(int argc, char **argv)
 {
     if (argc < 2) {
-        help(stderr, NULL);
+        print_help(stderr, NULL);
         return CLI_USAGE;
     }
 
     if (is_help(argv[1])) {
-        help(stdout, NULL);
+        print_help(stdout, NULL);
         return CLI_OK;
     }
 
@@ -76,38 +95,31 @@ static enum cli_exit run(int argc, char **argv)
         return CLI_OK;
     }
 
-    bool is_group = false;
-    for (size_t i = 0; i < N_COMMANDS; i++)
-        is_group |= strcmp(commands[i].group, argv[1]) == 0;
-    if (!is_group) {
-        km_log(KM_LOG_ERROR, "unknown command '%s'; `keymoot --help` lists them all", argv[1]);
-        return CLI_USAGE;
-    }
+    const char *group = argv[1];
+    if (!find_command(group, NULL))
+        return KM_LOG_FAILURE(CLI_USAGE, "unknown command '%s'; see `keymoot --help`", group);
 
-    for (size_t i = 0; i < N_COMMANDS; i++) { /* a command of one word */
-        bool is_alone = argc < 3 || strncmp(argv[2], "--", 2) == 0;
-        if (is_alone && strcmp(commands[i].group, argv[1]) == 0 && commands[i].name[0] == '\0')
-            return commands[i].run(&commands[i], argc - 2, argv + 2);
-    }
+    /* A command of one word, such as `keymoot restore`. */
+    const struct cli_command *command = find_command(group, "");
+    if (command && (argc < 3 || argv[2][0] == '-'))
+        return command->run(command, argc - 1, argv + 1);
 
     if (argc < 3) {
-        help(stderr, argv[1]);
+        print_help(stderr, group);
         return CLI_USAGE;
     }
 
     if (is_help(argv[2])) {
-        help(stdout, argv[1]);
+        print_help(stdout, group);
         return CLI_OK;
     }
 
-    for (size_t i = 0; i < N_COMMANDS; i++) {
-        if (strcmp(commands[i].group, argv[1]) == 0 && strcmp(commands[i].name, argv[2]) == 0)
-            return commands[i].run(&commands[i], argc - 3, argv + 3);
-    }
+    command = find_command(group, argv[2]);
+    if (!command)
+        return KM_LOG_FAILURE(CLI_USAGE, "unknown command '%s %s'; see `keymoot %s --help`", group,
+                              argv[2], group);
 
-    km_log(KM_LOG_ERROR, "unknown command '%s %s'; `keymoot %s --help` lists what there is",
-           argv[1], argv[2], argv[1]);
-    return CLI_USAGE;
+    return command->run(command, argc - 2, argv + 2);
 }
 
 int main(int argc, char **argv)
@@ -115,14 +127,14 @@ int main(int argc, char **argv)
     if (!km_file_reserve_standard_fds())
         return CLI_FAILED;
 
-    setlocale(LC_CTYPE, ""); /* or the tables would escape what is not ASCII */
+    /* In the C locale, libsmartcols would escape non-ASCII characters. */
+    setlocale(LC_CTYPE, "");
+
     if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
         return CLI_FAILED;
     if (OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1 ||
-        CRYPTO_secure_malloc_init(SECURE_HEAP, 32) == 0) {
-        km_log(KM_LOG_ERROR, "OpenSSL does not start: is there locked memory left (ulimit -l)?");
-        return CLI_FAILED;
-    }
-
-    return finish(run(argc, argv));
+        CRYPTO_secure_malloc_init(SECURE_HEAP, 32) == 0)
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "cannot initialize OpenSSL; check the locked memory limit (ulimit -l)");
+    return check_output(run(argc, argv));
 }

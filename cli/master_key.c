@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot master-key status, rotate and retire (docs/master-key.md). The commands see only check
- * values. They keep no state, so an interrupted one is simply repeated.
+ * values, never a key. They keep no state, so an interrupted one can be repeated. Main thread.
  */
 #include "cli/cluster.h"
 
@@ -10,7 +10,6 @@
 #include "common/util/log.h"
 
 #include <inttypes.h>
-#include <libsmartcols.h>
 #include <stdio.h>
 #include <string.h>
 #include <time.h>
@@ -27,7 +26,7 @@ struct member {
     const Kmw__MasterKeyStatusReply *keys; /* within `reply`; NULL if the server did not answer */
 };
 
-/* What all members say about the master key and their key files. */
+/* The members' reports about the master key and their key files. */
 struct survey {
     const char *config;
     struct km_client *client;
@@ -63,29 +62,29 @@ static bool has_key(const struct member *member, ProtobufCBinaryData check)
 
 /* --- requests --- */
 
-/* Asks `server`, or any server if it is NULL. Otherwise as cluster_ask. */
-static enum cli_exit ask(const struct survey *survey, const Kmw__Server *server,
-                         Kmw__Request *request, char *ret_why, Kmw__Reply **ret)
+/* Sends `request` to `server`, or to any server if it is NULL. Otherwise as cluster_try_call. */
+static enum cli_exit call_server(const struct survey *survey, const Kmw__Server *server,
+                                 Kmw__Request *request, Kmw__Reply **ret, struct km_error *error)
 {
     if (!server)
-        return cluster_ask(survey->client, request, ret_why, ret);
+        return cluster_try_call(survey->client, request, ret, error);
 
     request->timeout_ms = server->is_up ? CLUSTER_STEP_S * 1000 : 0;
-    return cluster_tell_server(survey->config, server, request, ret_why, ret);
+    return cluster_try_call_server(survey->config, server, request, ret, error);
 }
 
-/* A server that is named reads its key files again. The caller frees the result's `reply`. */
-static struct member ask_status(const struct survey *survey, const Kmw__Server *server)
+/* Fetches the status from `server`, which rereads its key files, or from any server if it is NULL.
+ * The caller frees the result's `reply`. */
+static struct member fetch_key_status(const struct survey *survey, const Kmw__Server *server)
 {
     Kmw__MasterKeyStatus body = KMW__MASTER_KEY_STATUS__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     struct member ret = {.server = server};
-    char why[CLUSTER_WHY_LEN];
 
     body.reads_files = server != NULL;
     request.op_case = KMW__REQUEST__OP_MASTER_KEY_STATUS;
     request.master_key_status = &body;
-    if (ask(survey, server, &request, why, &ret.reply) != CLI_OK)
+    if (call_server(survey, server, &request, &ret.reply, NULL) != CLI_OK)
         return ret;
 
     if (ret.reply->result_case == KMW__REPLY__RESULT_MASTER_KEY_STATUS &&
@@ -100,16 +99,18 @@ static enum cli_exit run_step(const struct survey *survey, const Kmw__Server *se
     Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    char why[CLUSTER_WHY_LEN] = "";
+    struct km_error error = {0};
 
     body.step = step;
     body.check = check;
     request.op_case = KMW__REQUEST__OP_MASTER_KEY_CHANGE;
     request.master_key_change = &body;
 
-    enum cli_exit code = ask(survey, server, &request, server ? why : NULL, &reply);
+    enum cli_exit code = call_server(survey, server, &request, &reply, &error);
     if (code != CLI_OK && server)
-        km_log(KM_LOG_ERROR, "server %s: %s", server->name, why);
+        km_log(KM_LOG_ERROR, "server %s: %s", server->name, error.reason);
+    else if (code != CLI_OK)
+        km_log(KM_LOG_ERROR, "%s", error.reason);
 
     kmw__reply__free_unpacked(reply, NULL);
     return code;
@@ -120,13 +121,13 @@ static enum cli_exit survey_open(struct survey *survey, bool needs_lease)
 {
     enum cli_exit code = cluster_open(survey->config, 0, &survey->client);
     if (code == CLI_OK)
-        code = cluster_ask_status(survey->client, survey->config, &survey->cluster);
+        code = cluster_fetch_status(survey->client, survey->config, &survey->cluster);
     if (code != CLI_OK)
         return code;
 
     const Kmw__ClusterStatusReply *cluster = survey->cluster->cluster_status;
     for (size_t i = 0; i < cluster->n_servers && i < SERVERS_MAX; i++) {
-        struct member member = ask_status(survey, cluster->servers[i]);
+        struct member member = fetch_key_status(survey, cluster->servers[i]);
 
         survey->members[survey->n_members++] = member;
         if (member.keys && (member.keys->lease_valid || (!survey->state && !needs_lease)))
@@ -172,13 +173,13 @@ static const char *advice(const struct member *member, ProtobufCBinaryData curre
 static struct cli_table *member_table(const struct survey *survey, bool is_json)
 {
     static const struct cli_column columns[] = {
-        {"SERVER", "name", SCOLS_JSON_STRING, false},
-        {"MASTER_KEY", "master_key", SCOLS_JSON_STRING, false},
-        {"NEXT_MASTER_KEY", "next_master_key", SCOLS_JSON_STRING, false},
-        {"NOTE", "note", SCOLS_JSON_STRING, false},
+        {"SERVER", "name"},
+        {"MASTER_KEY", "master_key"},
+        {"NEXT_MASTER_KEY", "next_master_key"},
+        {"NOTE", "note"},
+        {0},
     };
-    struct cli_table *table =
-        cli_table_new("servers", columns, sizeof(columns) / sizeof(columns[0]), is_json);
+    struct cli_table *table = cli_table_new("servers", columns, is_json);
 
     for (size_t i = 0; i < survey->n_members; i++) {
         const struct member *member = &survey->members[i];
@@ -217,12 +218,14 @@ static void print_status(const struct survey *survey, bool is_json)
         km_log(KM_LOG_WARN, "no server has a lease, so this may be out of date");
 
     if (is_json) {
-        printf("{\"master_key\": \"%s\", \"resealing\": %s, \"records_left\": %" PRIu64
-               ", \"old_keys\": %zu,\n",
-               format_check(state->check).text, state->is_resealing ? "true" : "false",
-               state->records_left, state->n_old_keys);
-        cli_table_print_member(table);
-        puts("}");
+        /* clang-format off */
+        cli_json_print(json_pack("{s:s, s:b, s:I, s:I, s:O}",
+                                 "master_key", format_check(state->check).text,
+                                 "resealing", state->is_resealing,
+                                 "records_left", (json_int_t)state->records_left,
+                                 "old_keys", (json_int_t)state->n_old_keys,
+                                 "servers", cli_table_get_json(table)));
+        /* clang-format on */
     } else {
         printf("Master key: %s\n", format_check(state->check).text);
         print_old_keys(state);
@@ -230,7 +233,7 @@ static void print_status(const struct survey *survey, bool is_json)
             printf("Resealing:  %" PRIu64 " records left\n", state->records_left);
 
         putchar('\n');
-        cli_table_print(table, false /* is_bare */);
+        cli_table_print(table);
     }
 
     cli_table_free(table);
@@ -240,17 +243,18 @@ enum cli_exit cli_master_key_status(const struct cli_command *self, int argc, ch
 {
     struct survey survey = {0};
     bool is_json = false;
-    const struct cli_option options[] = {
+    const struct km_option options[] = {
         CLUSTER_CONFIG_OPTION(&survey.config), CLI_JSON_OPTION(&is_json), {0}};
     const struct cli_usage usage = {
         options,
-        "Keys are shown by their check values. Each server reads its key files again.",
+        "Each server rereads its key files. Keys are identified by check values, which reveal "
+        "nothing about them.",
         "--config operator.conf",
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     code = survey_open(&survey, false /* needs_lease */);
@@ -299,7 +303,7 @@ static ProtobufCBinaryData find_target(const struct survey *survey)
     return is_repeated ? current : find_replacement(survey);
 }
 
-/* Logs why the member cannot switch to `target`. */
+/* Returns whether the member has the key `target`, and logs the reason if not. */
 static bool is_ready(const struct member *member, ProtobufCBinaryData target)
 {
     const char *name = member->server->name;
@@ -355,7 +359,7 @@ static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned st
     int64_t next_print_ms = 0;
 
     while (km_now_ms() - progress_ms < (int64_t)stall_s * 1000) {
-        struct member any = ask_status(survey, NULL);
+        struct member any = fetch_key_status(survey, NULL);
         bool is_done = any.keys && !any.keys->is_resealing;
         uint64_t left = any.keys ? any.keys->records_left : fewest;
 
@@ -412,23 +416,22 @@ enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, ch
 {
     struct survey survey = {0};
     unsigned stall_s = STALL_S;
-    const struct cli_option options[] = {
+    const struct km_option options[] = {
         CLUSTER_CONFIG_OPTION(&survey.config),
-        {"timeout", CLI_NUMBER, &stall_s, "SECONDS",
-         .help = "how long to wait without progress (default 60)", .min = 1, .max = 86400},
+        {"timeout", KM_OPT_NUMBER, &stall_s, "SECONDS",
+         .help = "time to wait without progress (default: 60)", .min = 1, .max = 86400},
         {0},
     };
     const struct cli_usage usage = {
         options,
         "First install the new key on every server, next to the old key file and with \".next\" "
-        "appended\n"
-        "to its name. Applications keep running. If the command is interrupted, repeat it.",
+        "appended to its name. Applications keep running. Repeat the command if it is interrupted.",
         "--config operator.conf",
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     setvbuf(stdout, NULL, _IOLBF, 0);
@@ -452,7 +455,7 @@ static enum cli_exit retire(const struct survey *survey, const struct km_confirm
              "Token objects and PINs are not affected.");
 
         code = cli_confirm(confirm, "Retire the old master keys now?");
-        if (code != CLI_GO)
+        if (code != CLI_PROCEED)
             return code;
 
         code = run_step(survey, NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
@@ -468,19 +471,19 @@ enum cli_exit cli_master_key_retire(const struct cli_command *self, int argc, ch
 {
     struct survey survey = {0};
     struct km_confirm_options confirm = {0};
-    const struct cli_option options[] = {
+    const struct km_option options[] = {
         CLUSTER_CONFIG_OPTION(&survey.config), CLI_CONFIRM_OPTIONS(&confirm), {0}};
     const struct cli_usage usage = {
         options,
-        "Use this if an old key was disclosed. Otherwise the servers retire it about a week after "
-        "the\n"
-        "rotation, when no application can notice.",
+        "This ends the logins and destroys the session keys that were issued under old master "
+        "keys. Use it if an old key was disclosed. Otherwise the servers retire an old key about a "
+        "week after the rotation, without any effect on applications.",
         "--config operator.conf --dry-run",
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     code = survey_open(&survey, true /* needs_lease */);

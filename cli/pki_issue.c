@@ -1,29 +1,38 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot pki issue: a certificate whose one URI SAN is the identity, and its key.
+ * keymoot pki issue: creates a key and a certificate whose only subject alternative name is the
+ * identity's URI. Main thread.
  */
 #include "cli/cli.h"
 #include "cli/pki.h"
 
-#include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/sanitize.h"
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
 #include <string.h>
-#include <time.h>
 
-#define ROLES_ROW(name, text) text " "
+#define ROLES_ROW(name, text) " " text
 #define ROLES_TEXT KM_ROLES(ROLES_ROW)
 
-/* Makes a new key, unless that would overwrite one that cannot be replaced: a custodian's key opens
- * the shares of existing backups. */
-static enum km_err choose_key(const struct km_identity *id, const char *cert_path,
-                              const char *key_path, EVP_PKEY **ret)
+struct issue_options {
+    const char *dir;
+    const char *role;
+    const char *name;
+    const char *out;
+    unsigned days;
+    bool is_forced;
+};
+
+/* For --force: generates a new key, unless that would overwrite one that is still needed. A
+ * custodian's key decrypts the shares of existing backups. */
+static enum km_err choose_key(const struct km_identity *id, const struct pki_paths *paths,
+                              EVP_PKEY **ret, struct km_error *error)
 {
     struct km_identity old;
 
-    BIO *file = BIO_new_file(cert_path, "re");
+    BIO *file = BIO_new_file(paths->cert, "re");
     X509 *cert = file ? PEM_read_bio_X509(file, NULL, NULL, NULL) : NULL;
     bool is_ca = cert && X509_check_ca(cert) == 1;
     bool is_custodian =
@@ -33,146 +42,136 @@ static enum km_err choose_key(const struct km_identity *id, const char *cert_pat
     BIO_free(file);
 
     if (is_ca || (is_custodian && strcmp(old.uri, id->uri) != 0))
-        return KM_LOG_FAILURE(KM_ERR_EXISTS,
-                              "%s belongs to %s, whose key is still needed; choose another name",
-                              cert_path, is_ca ? "a certificate authority" : old.uri);
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s belongs to %s, whose key is still needed; choose another name",
+                       paths->cert, is_ca ? "a certificate authority" : old.uri);
     if (!is_custodian)
-        return pki_key_new(ret);
+        return km_issuer_generate_key(ret, error);
 
-    if (!km_file_exists(key_path)) {
+    if (!km_file_exists(paths->key)) {
         km_log(KM_LOG_WARN, "%s gets a new key and must keep the old one to open earlier backups",
                id->uri);
-        return pki_key_new(ret);
+        return km_issuer_generate_key(ret, error);
     }
 
-    file = BIO_new_file(key_path, "re");
+    file = BIO_new_file(paths->key, "re");
     *ret = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, (char *)"") : NULL;
     BIO_free(file);
     if (!*ret)
-        return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: %s; keep it, and use --out", key_path,
-                              pki_reason());
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s; keep it, and use --out", paths->key,
+                       km_openssl_reason());
 
-    printf("%s is kept, since it opens earlier backups; for a new key, use --out\n", key_path);
+    printf("%s is kept, since it opens earlier backups; for a new key, use --out\n", paths->key);
     return KM_OK;
 }
 
-static enum km_err issue(const struct pki_ca *ca, const struct km_identity *id, unsigned days,
-                         const char *cert_path, const char *key_path, bool is_forced)
+/* A certificate that outlives its CA would stop working before its stated expiry. */
+static enum km_err check_ca_lifetime(const struct km_issuer *ca, unsigned days,
+                                     struct km_error *error)
 {
+    char expiry[PKI_TIME_SIZE];
+    int days_left = pki_days_left(ca->cert);
+
+    if ((int)days <= days_left)
+        return KM_OK;
+
+    pki_format_time(X509_get0_notAfter(ca->cert), expiry);
+    if (days_left > 0)
+        return km_fail(error, KM_ERR_CONF,
+                       "the CA expires on %s; use --days %d or fewer, or create a new CA", expiry,
+                       days_left);
+    return km_fail(error, KM_ERR_CONF,
+                   "the CA is valid only until %s; create a new one with `keymoot pki init`",
+                   expiry);
+}
+
+static enum km_err issue(const struct issue_options *opt, const struct km_issuer *ca,
+                         struct km_error *error)
+{
+    char uri[KM_IDENTITY_MAX];
+    char expiry[PKI_TIME_SIZE];
+    struct km_identity id;
+    struct pki_paths paths;
     EVP_PKEY *key = NULL;
     X509 *cert = NULL;
+    enum km_err err;
 
-    enum km_err err = is_forced ? choose_key(id, cert_path, key_path, &key) : pki_key_new(&key);
+    snprintf(uri, sizeof(uri), "spiffe://%s/%s/%s", ca->cluster, opt->role, opt->name);
+    if (km_identity_parse(uri, &id) != KM_OK)
+        return km_fail(error, KM_ERR_IDENTITY, "%s/ca.crt has an invalid cluster name", opt->dir);
 
-    if (err || (err = pki_certify(ca, id, days, key, &cert)) != KM_OK)
-        goto out;
-    if ((err = pki_pair_write(cert_path, cert, key_path, key, is_forced)) != KM_OK)
-        goto out;
+    if (opt->out)
+        err = pki_paths_init(&paths, NULL, opt->out, error);
+    else
+        err = pki_paths_init(&paths, opt->dir, opt->name, error);
+    if (!err)
+        err = check_ca_lifetime(ca, opt->days, error);
+    if (err)
+        return err;
 
-    char until[32];
-    long left;
-    pki_time_text(X509_get0_notAfter(cert), until, &left);
-    printf("%s until %s: %s, %s (keep it secret)\n", id->uri, until, cert_path, key_path);
+    if (opt->is_forced)
+        err = choose_key(&id, &paths, &key, error);
+    else
+        err = km_issuer_generate_key(&key, error);
+    if (!err)
+        err = km_issuer_certify(ca, &id, key, (int)opt->days, &cert, error);
+    if (!err)
+        err = pki_pair_write(&paths, cert, key, opt->is_forced, error);
 
-out:
+    if (!err)
+        printf("Issued %s, valid until %s.\n"
+               "  certificate: %s\n"
+               "  private key: %s (keep it secret)\n",
+               id.uri, pki_format_time(X509_get0_notAfter(cert), expiry), paths.cert, paths.key);
+
     X509_free(cert);
     EVP_PKEY_free(key);
     return err;
 }
 
-/* A certificate that outlives its authority would stop working on a day that nobody expects. */
-static bool is_within(const struct pki_ca *ca, unsigned days)
-{
-    char until[32];
-    long left;
-
-    pki_time_text(X509_get0_notAfter(ca->cert), until, &left);
-    if ((long)days <= left)
-        return true;
-    if (left > 0)
-        km_log(KM_LOG_ERROR,
-               "the authority ends on %s: give --days %ld or fewer, or make a new authority", until,
-               left);
-    else
-        km_log(KM_LOG_ERROR, "the authority ended on %s: make a new one with `keymoot pki init`",
-               until);
-    return false;
-}
-
 enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **argv)
 {
-    const char *dir = NULL;
-    const char *role_text = NULL;
-    const char *name = NULL;
-    const char *out = NULL;
-    unsigned days = PKI_DAYS;
-    bool is_forced = false;
-    const struct cli_option options[] = {
-        {"dir", CLI_TEXT, &dir, "DIR", .help = "folder of the authority (`keymoot pki init`)",
+    struct issue_options opt = {.days = PKI_DAYS};
+    const struct km_option options[] = {
+        {"dir", KM_OPT_TEXT, &opt.dir, "DIR", .help = "CA directory, from `keymoot pki init`",
          .is_required = true},
-        {"role", CLI_TEXT, &role_text, "ROLE", .help = "one of " ROLES_TEXT, .is_required = true},
-        {"name", CLI_TEXT, &name, "NAME", .help = "whom it speaks for: up to 64 of a-z 0-9 . - _",
+        {"role", KM_OPT_TEXT, &opt.role, "ROLE", .help = "one of:" ROLES_TEXT, .is_required = true},
+        {"name", KM_OPT_TEXT, &opt.name, "NAME", .help = "name of the holder: " KM_NAME_SYNTAX,
          .is_required = true},
-        {"days", CLI_NUMBER, &days, "DAYS", .help = "how long it is valid: 365 unless told",
+        {"days", KM_OPT_NUMBER, &opt.days, "DAYS", .help = "validity period (default: 365)",
          .min = 1, .max = PKI_CA_DAYS},
-        {"out", CLI_TEXT, &out, "PREFIX",
-         .help = "writes PREFIX.crt and PREFIX.key instead of DIR/NAME.crt and .key"},
-        {"force", CLI_FLAG, &is_forced, NULL, .help = "replace old files"},
+        {"out", KM_OPT_TEXT, &opt.out, "PREFIX",
+         .help = "write PREFIX.crt and PREFIX.key (default: DIR/NAME)"},
+        {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace existing files"},
         {0},
     };
-    const struct cli_usage usage = {options, NULL,
-                                    "--dir pki --role client --name web-1 --days 90"};
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    const struct cli_usage usage = {
+        options,
+        "Use the role server for keymootd and client for an application. An operator administers "
+        "the cluster, an officer manages key states and token settings, and a custodian holds a "
+        "share of each backup's key.",
+        "--dir pki --role client --name web-1 --days 90",
+    };
+    struct km_error error = {0};
+    struct km_issuer ca = {0};
+    enum km_role role;
 
-    if (code != CLI_GO)
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
         return code;
 
-    enum km_role role;
-    if (km_role_parse(role_text, &role) != KM_OK) {
-        km_log(KM_LOG_ERROR, "unknown role '%s': expected one of " ROLES_TEXT, role_text);
-        return CLI_USAGE;
-    }
+    if (km_role_parse(opt.role, &role) != KM_OK)
+        return KM_LOG_FAILURE(CLI_USAGE, "unknown role '%s': expected one of" ROLES_TEXT, opt.role);
+    if (!km_is_name(opt.name))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX, opt.name);
+    if (!opt.out && strcmp(opt.name, "ca") == 0)
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "ca.crt and ca.key are the CA's own files; use another name or --out");
 
-    struct pki_ca ca = {0};
-    struct km_identity id;
-    char uri[KM_IDENTITY_MAX];
-    char base[PKI_PATH_MAX];
-    char cert_path[PKI_PATH_MAX];
-    char key_path[PKI_PATH_MAX];
+    enum km_err err = pki_ca_read(opt.dir, &ca, &error);
+    if (!err)
+        err = issue(&opt, &ca, &error);
 
-    code = CLI_FAILED;
-    if (pki_ca_read(dir, &ca) != KM_OK)
-        goto out;
-    if (snprintf(uri, sizeof(uri), "spiffe://%s/%s/%s", ca.cluster, role_text, name) >=
-            (int)sizeof(uri) ||
-        km_identity_parse(uri, &id) != KM_OK) {
-        km_log(KM_LOG_ERROR, "'%s' cannot be a name: expected 1 to %d of a-z 0-9 . - _", name,
-               KM_NAME_MAX);
-        code = CLI_USAGE;
-        goto out;
-    }
-
-    if (!out && strcmp(name, "ca") == 0) {
-        km_log(KM_LOG_ERROR,
-               "ca.crt and ca.key are the authority's own files: choose another name or --out");
-        code = CLI_USAGE;
-        goto out;
-    }
-
-    snprintf(base, sizeof(base), "%s/%s", dir, name);
-    if (snprintf(cert_path, sizeof(cert_path), "%s.crt", out ? out : base) >=
-            (int)sizeof(cert_path) ||
-        snprintf(key_path, sizeof(key_path), "%s.key", out ? out : base) >= (int)sizeof(key_path)) {
-        km_log(KM_LOG_ERROR, "%s: name too long", out ? out : base);
-        goto out;
-    }
-
-    if (!is_within(&ca, days))
-        goto out;
-    if (issue(&ca, &id, days, cert_path, key_path, is_forced) == KM_OK)
-        code = CLI_OK;
-
-out:
-    pki_ca_fini(&ca);
-    return code;
+    km_issuer_fini(&ca);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }

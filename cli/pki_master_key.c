@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot pki master-key: 32 random bytes as hexadecimal digits, under which the built-in back end
- * seals every key.
+ * keymoot pki master-key: writes 32 random bytes as hexadecimal digits. The built-in back end
+ * encrypts all stored keys under this master key. Main thread.
  */
 #include "cli/cli.h"
-#include "cli/file.h"
 
+#include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
@@ -15,27 +15,26 @@
 
 #define MASTER_KEY_LEN 32
 
-static enum km_err write_key(const char *path)
+static enum km_err write_key(const char *path, struct km_error *error)
 {
     struct km_secret key = KM_SECRET_EMPTY;
     struct km_secret text = KM_SECRET_EMPTY;
     enum km_err err;
 
-    if ((err = km_secret_new(&key, MASTER_KEY_LEN)) != KM_OK ||
-        (err = km_secret_new(&text, 2 * MASTER_KEY_LEN + 1)) != KM_OK) {
-        km_log(KM_LOG_ERROR, "%s: is there locked memory left (ulimit -l)?", km_err_text(err));
+    if (km_secret_new(&key, MASTER_KEY_LEN) != KM_OK ||
+        km_secret_new(&text, KM_HEX_SIZE(MASTER_KEY_LEN)) != KM_OK) {
+        err = km_fail(error, KM_ERR_NOMEM, "no locked memory for the master key; see ulimit -l");
         goto out;
     }
 
     if (RAND_priv_bytes(key.data, MASTER_KEY_LEN) != 1) {
-        km_log(KM_LOG_ERROR, "OpenSSL gives no random bytes");
-        err = KM_ERR_CRYPTO;
+        err = km_fail(error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
         goto out;
     }
 
     km_hex_encode(key.data, key.len, (char *)text.data, text.len);
     text.data[2 * MASTER_KEY_LEN] = '\n';
-    err = cli_file_write(path, 0600, text.data, text.len, false /* forced */);
+    err = km_file_write(path, 0600, text.data, text.len, KM_FILE_CREATE, error);
 
 out:
     km_secret_free(&key);
@@ -46,26 +45,29 @@ out:
 enum cli_exit cli_pki_master_key(const struct cli_command *self, int argc, char **argv)
 {
     const char *out = NULL;
-    const struct cli_option options[] = {
-        {"out", CLI_TEXT, &out, "FILE", .help = "file to write; an old one is never replaced",
+    const struct km_option options[] = {
+        {"out", KM_OPT_TEXT, &out, "FILE", .help = "key file to create; never overwritten",
          .is_required = true},
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "All servers of a cluster have the same one (server.conf: master_key = "
-        "file:/path). Whoever has it and a server's data\n"
-        "has the keys; whoever loses it has lost them.",
-        "--out /etc/keymoot/master.key"};
+        "The master key encrypts the keys that the servers store. Install the same file on all "
+        "servers and name it in server.conf: master_key = file:/path.\n"
+        "Anyone who has this file and a server's data can decrypt those keys. If every copy of "
+        "the file is lost, so are the keys.",
+        "--out /etc/keymoot/master.key",
+    };
+    struct km_error error = {0};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     /* There is no --force: replacing a master key in use would lose every key that it sealed. */
-    if (write_key(out) != KM_OK)
-        return CLI_FAILED;
+    if (write_key(out, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    printf("master key: %s (keep it secret, and a copy of it in a safe place)\n", out);
+    printf("Created the master key %s. Keep it secret, and keep a copy in a safe place.\n", out);
     return CLI_OK;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot token list: the tokens as this identity sees them, which is also what its programs see as
- * slots.
+ * keymoot token list: prints the tokens that the caller's identity may see. An application with
+ * the same identity sees them as its PKCS#11 slots. Main thread.
  */
 #include "cli/cluster.h"
 
@@ -9,98 +9,83 @@
 #include "common/util/log.h"
 
 #include <inttypes.h>
-#include <libsmartcols.h>
 
 static const struct cli_column columns[] = {
-    {"SLOT", "slot", SCOLS_JSON_NUMBER, true},
-    {"LABEL", "label", SCOLS_JSON_STRING, false},
-    {"SERIAL", "serial", SCOLS_JSON_STRING, false},
-    {"OBJECTS", "objects", SCOLS_JSON_NUMBER, true},
-    {"USER PIN", "user_pin", SCOLS_JSON_STRING, false},
-    {"SO PIN", "so_pin", SCOLS_JSON_STRING, false},
-    {"INSTANCE", "instance", SCOLS_JSON_NUMBER, true},
-    {"CONSISTENCY", "consistency", SCOLS_JSON_STRING, false},
-    {"DEGRADED", "degraded", SCOLS_JSON_STRING, false},
+    {"SLOT", "slot"},         {"LABEL", "label"},
+    {"SERIAL", "serial"},     {"OBJECTS", "objects"},
+    {"USER PIN", "user_pin"}, {"SO PIN", "so_pin"},
+    {"INSTANCE", "instance"}, {"CONSISTENCY", "consistency"},
+    {"DEGRADED", "degraded"}, {0},
 };
 
-static const char *pin_state(uint64_t flags, CK_FLAGS locked, CK_FLAGS final_try, CK_FLAGS low,
-                             bool is_set)
+static const char *pin_state(uint64_t flags, CK_FLAGS locked, CK_FLAGS final_try, CK_FLAGS low)
 {
-    return !is_set             ? "not set"
-           : flags & locked    ? "locked"
-           : flags & final_try ? "one try left"
-           : flags & low       ? "wrong tries"
-                               : "set";
+    if (flags & locked)
+        return "locked";
+    if (flags & final_try)
+        return "one try left";
+    return flags & low ? "failed attempts" : "set";
 }
 
-static void fill(struct cli_table *table, const Kmw__TokenListReply *list)
+static void add_row(struct cli_table *table, const Kmw__TokenInfo *token)
 {
-    for (size_t i = 0; i < list->n_tokens; i++) {
-        const Kmw__TokenInfo *t = list->tokens[i];
-        cli_table_cell(table, "%" PRIu64, t->slot);
-        cli_table_cell(table, "%s", t->label);
-        cli_table_cell(table, "%s", t->serial);
-        cli_table_cell(table, "%" PRIu64, t->objects);
-        cli_table_cell(table, "%s",
-                       pin_state(t->flags, CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY,
-                                 CKF_USER_PIN_COUNT_LOW,
-                                 (t->flags & CKF_USER_PIN_INITIALIZED) != 0));
-        cli_table_cell(table, "%s",
-                       pin_state(t->flags, CKF_SO_PIN_LOCKED, CKF_SO_PIN_FINAL_TRY,
-                                 CKF_SO_PIN_COUNT_LOW, true));
-        cli_table_cell(table, "%" PRIu64, t->instance);
-        cli_table_cell(table, "%s", t->is_strict ? "strict" : "lease");
-        if (t->grace_ms == 0)
-            cli_table_cell(table, "refuse");
-        else
-            cli_table_cell(table, "use for %" PRIu64 "%s",
-                           t->grace_ms / (t->grace_ms % 60000 != 0 ? 1000 : 60000),
-                           t->grace_ms % 60000 != 0 ? " s" : " min");
-    }
+    const char *so_pin =
+        pin_state(token->flags, CKF_SO_PIN_LOCKED, CKF_SO_PIN_FINAL_TRY, CKF_SO_PIN_COUNT_LOW);
+    const char *user_pin = pin_state(token->flags, CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY,
+                                     CKF_USER_PIN_COUNT_LOW);
+
+    cli_table_number(table, token->slot);
+    cli_table_cell(table, "%s", token->label);
+    cli_table_cell(table, "%s", token->serial);
+    cli_table_number(table, token->objects);
+    cli_table_cell(table, "%s", token->flags & CKF_USER_PIN_INITIALIZED ? user_pin : "not set");
+    cli_table_cell(table, "%s", so_pin);
+    cli_table_number(table, token->instance);
+    cli_table_cell(table, "%s", token->is_strict ? "strict" : "lease");
+
+    if (token->grace_ms == 0)
+        cli_table_cell(table, "refuse");
+    else if (token->grace_ms % 60000 == 0)
+        cli_table_cell(table, "use for %" PRIu64 " min", token->grace_ms / 60000);
+    else
+        cli_table_cell(table, "use for %" PRIu64 " s", token->grace_ms / 1000);
 }
 
 static void print_json(const Kmw__TokenListReply *list, struct cli_table *table)
 {
-    printf("{\n   \"free_slot\": ");
-    if (list->free_slot != 0)
-        printf("%" PRIu64, list->free_slot);
-    else
-        printf("null");
-    if (list->n_tokens > 0) {
-        printf(",\n");
-        cli_table_print_member(table);
-        printf("\n}\n");
-    } else
-        printf(",\n   \"tokens\": []\n}\n");
+    json_t *slot = list->free_slot != 0 ? json_integer((json_int_t)list->free_slot) : json_null();
+
+    cli_json_print(json_pack("{s:o, s:O}", "free_slot", slot, "tokens", cli_table_get_json(table)));
 }
 
-static void print_people(const Kmw__TokenListReply *list, struct cli_table *table)
+static void print_text(const Kmw__TokenListReply *list, struct cli_table *table)
 {
     if (list->n_tokens > 0)
-        cli_table_print(table, false /* bare */);
+        cli_table_print(table);
     else
-        printf("no token that this identity may see\n");
+        puts("no tokens are visible to this identity");
+
     if (list->free_slot != 0)
-        printf("\nThis identity may make a token in slot %" PRIu64
-               " (C_InitToken; pkcs11-tool --init-token --slot %" PRIu64 ").\n",
+        printf("\nThis identity may create a token in slot %" PRIu64
+               " (C_InitToken, or pkcs11-tool --init-token --slot %" PRIu64 ").\n",
                list->free_slot, list->free_slot);
 }
 
 enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **argv)
 {
     const char *config = NULL;
-    unsigned deadline_s = 0;
+    unsigned timeout_s = 0;
     bool is_json = false;
-    const struct cli_option options[] = {
+    const struct km_option options[] = {
         CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&deadline_s),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
         CLI_JSON_OPTION(&is_json),
         {0},
     };
     const struct cli_usage usage = {options, NULL, "--config client.conf"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
@@ -110,26 +95,31 @@ enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **ar
 
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
-    if ((code = cluster_open(config, deadline_s, &client)) != CLI_OK)
-        return code;
-    if ((code = cluster_ask(client, &request, NULL, &reply)) != CLI_OK)
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_call(client, &request, &reply);
+    if (code != CLI_OK)
         goto out;
+
     if (reply->result_case != KMW__REPLY__RESULT_TOKEN_LIST || !reply->token_list) {
-        km_log(KM_LOG_ERROR,
-               "the server's answer is not the one to this question: is it another version?");
+        km_log(KM_LOG_ERROR, "the server's reply is not a token list; check its version");
         code = CLI_FAILED;
         goto out;
     }
 
-    struct cli_table *table =
-        cli_table_new("tokens", columns, sizeof(columns) / sizeof(columns[0]), is_json);
-    fill(table, reply->token_list);
-    (is_json ? print_json : print_people)(reply->token_list, table);
+    struct cli_table *table = cli_table_new("tokens", columns, is_json);
+    for (size_t i = 0; i < reply->token_list->n_tokens; i++)
+        add_row(table, reply->token_list->tokens[i]);
+
+    if (is_json)
+        print_json(reply->token_list, table);
+    else
+        print_text(reply->token_list, table);
     cli_table_free(table);
 
 out:
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     return code;
 }

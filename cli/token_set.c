@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot token set: how a token is kept fresh, and what happens to its keys' use when the majority
- * is lost.
+ * keymoot token set: changes a token's consistency mode, and how long its keys stay usable after
+ * the quorum is lost. Main thread.
  */
 #include "cli/cluster.h"
 
@@ -18,11 +18,11 @@ static bool read_consistency(const char *text, bool *ret_is_strict)
     if (*ret_is_strict || strcmp(text, "lease") == 0)
         return true;
 
-    km_log(KM_LOG_ERROR, "--consistency is lease or strict, not '%s'", text);
+    km_log(KM_LOG_ERROR, "--consistency takes lease or strict, not '%s'", text);
     return false;
 }
 
-/* "refuse", or a time: 90s, 10m, 2h. */
+/* Parses "refuse" or a duration such as 90s, 10m or 2h. The default unit is minutes. */
 static bool read_degraded(const char *text, uint64_t *ret_grace_ms)
 {
     static const struct {
@@ -42,7 +42,7 @@ static bool read_degraded(const char *text, uint64_t *ret_grace_ms)
         return true;
 
     km_log(KM_LOG_ERROR,
-           "--degraded is refuse, or for how long to go on: 90s, 10m, at most 24h; not '%s'", text);
+           "--degraded takes refuse or a duration such as 90s or 10m, at most 24h, not '%s'", text);
     return false;
 }
 
@@ -52,27 +52,29 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
     const char *label = NULL;
     const char *consistency = NULL;
     const char *degraded = NULL;
-    unsigned deadline_s = 0;
-    const struct cli_option options[] = {
-        {"token", CLI_TEXT, &label, "LABEL", .help = "the token's label", .is_required = true},
-        {"consistency", CLI_TEXT, &consistency, "lease|strict",
-         .help = "strict: a majority confirms each use"},
-        {"degraded", CLI_TEXT, &degraded, "refuse|TIME",
-         .help = "how long use goes on when the majority is lost"},
+    unsigned timeout_s = 0;
+    const struct km_option options[] = {
+        {"token", KM_OPT_TEXT, &label, "LABEL", .help = "token label", .is_required = true},
+        {"consistency", KM_OPT_TEXT, &consistency, "MODE",
+         .help = "lease: a server uses keys while its lease is valid; strict: a quorum confirms "
+                 "each use"},
+        {"degraded", KM_OPT_TEXT, &degraded, "refuse|TIME",
+         .help = "how long keys stay usable after the quorum is lost, such as 90s or 10m"},
         CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&deadline_s),
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "With a time in --degraded, revoking a key of the token waits as long for servers "
-        "that cannot be reached: they may go on "
-        "using it. A strict token has no such grace. What is not given stays. It needs an "
-        "operator's or an officer's certificate.",
-        "--token web --consistency strict"};
+        "Settings that are not given stay unchanged. The command requires an operator or officer "
+        "certificate.\n"
+        "With --degraded TIME, revoking a key of this token waits up to TIME for unreachable "
+        "servers, because they may still be using it. A strict token cannot have such a period.",
+        "--token web --consistency strict",
+    };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_GO)
+    if (code != CLI_PROCEED)
         return code;
 
     struct km_client *client = NULL;
@@ -83,9 +85,10 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
     uint8_t id[16];
     bool is_strict;
 
-    if ((code = cluster_open(config, deadline_s, &client)) != CLI_OK)
-        return code;
-    if ((code = cluster_find_token(client, label, &reply, &token)) != CLI_OK)
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_find_token(client, label, &reply, &token);
+    if (code != CLI_OK)
         goto out;
 
     memcpy(id, token->id.data, sizeof(id));
@@ -103,12 +106,13 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
     request.token = (ProtobufCBinaryData){sizeof(id), id};
     kmw__reply__free_unpacked(reply, NULL);
     reply = NULL;
-    if ((code = cluster_change(client, &request, &reply)) == CLI_OK)
-        printf("token %s is set; `keymoot token list` shows how\n", label);
+
+    code = cluster_call_once(client, &request, &reply);
+    if (code == CLI_OK)
+        printf("token %s was updated\n", label);
 
 out:
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     return code;
 }

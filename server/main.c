@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymootd: one key server. Reads its configuration, starts the server on the main thread's loop,
- * and turns signals into a clean stop or a reload. Everything that goes wrong at the start is one
- * line that says what to do.
+ * The entry point of keymootd: reads the configuration, runs the server's event loop on the main
+ * thread, and turns signals into a clean shutdown or a reload. A failure at startup is reported
+ * as one line with a remedy.
  */
 #include "server/tools/ceremony.h"
 #include "server/config/conf.h"
@@ -15,9 +15,9 @@
 #include "common/pkcs11/mech.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/options.h"
 
 #include <config.h>
-#include <getopt.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,7 +27,7 @@
 #include <systemd/sd-daemon.h>
 #include <unistd.h>
 
-#define STOP_MAX_S 20 /* a stop that takes longer ends in SIGALRM */
+#define STOP_MAX_S 20 /* a shutdown that takes longer is ended by SIGALRM */
 
 enum { EXIT_USAGE = 2, EXIT_CONF = 78 /* EX_CONFIG */ };
 
@@ -36,37 +36,62 @@ struct daemon {
     struct km_server_conf conf;
     struct km_server *server;
     uv_loop_t loop;
-    uv_signal_t terminate, interrupt, hangup;
-    bool is_stopping, is_over;
+    uv_signal_t terminate;
+    uv_signal_t interrupt;
+    uv_signal_t hangup;
+    bool is_stopping;
+    bool has_stopped;
     int exit_code;
 };
 
+struct arguments {
+    const char *config;
+    bool check;
+    bool init;
+    bool join;
+    bool dev;
+    bool version;
+    bool help;
+    struct km_dev_options dev_options;
+};
+
 static const char usage[] =
-    "usage: keymootd --config FILE [--check | --init [--join]]\n"
+    "Usage: keymootd --config FILE [--check | --init [--join]]\n"
     "       keymootd --dev [--dir DIR] [--port N]\n"
     "\n"
-    "  --config FILE   runs the server that FILE (server.conf) describes\n"
-    "  --check         only reads the configuration and says whether it is good\n"
-    "  --init          makes the server's data folder: it founds the cluster together with the "
-    "others\n"
-    "                  that FILE names under [members], or, with --join, waits to be added to a "
-    "running one\n"
-    "  --restore, --verify, --recover   as the first option: what `keymoot restore`, `keymoot "
-    "backup verify`\n"
-    "                  and `keymoot recover` run, with their options\n"
-    "  --dev           one server for trying and developing: loopback only, throw-away "
-    "certificates and token,\n"
-    "                  everything gone when it ends; --dir: in this new folder, --port: at this "
-    "port\n"
-    "  --version, --help\n"
+    "Run a keymoot key server.\n"
     "\n"
-    "Signals: TERM and INT stop cleanly, HUP reads certificates and log level again.\n"
-    "Exit codes: 0 stopped, 1 failed, 2 wrong options, 70 the disk failed, 78 wrong "
-    "configuration.\n";
+    "Options:\n"
+    "  --config FILE  server configuration (server.conf)\n"
+    "  --check        validate the configuration and exit\n"
+    "  --init         create the data directory and exit; the servers listed under\n"
+    "                 [members] form a new cluster\n"
+    "  --join         with --init: prepare to join a running cluster instead\n"
+    "  --dev          run a single development server on the loopback interface,\n"
+    "                 with temporary certificates and a token; all data is deleted\n"
+    "                 when it exits\n"
+    "  --dir DIR      with --dev: use this new or empty directory\n"
+    "  --port N       with --dev: listen for clients on this port\n"
+    "  --version      print the version\n"
+    "  --help         print this help\n"
+    "\n"
+    "keymoot runs this program with --restore, --verify, --recover or --hsm as the\n"
+    "first option; see `keymoot --help`.\n"
+    "\n"
+    "Signals:\n"
+    "  TERM, INT      shut down cleanly\n"
+    "  HUP            reload the certificates and the log level\n"
+    "\n"
+    "Exit status:\n"
+    "   0  success\n"
+    "   1  failure\n"
+    "   2  invalid command line\n"
+    "  70  disk failure\n"
+    "  78  invalid configuration\n";
 
-static void on_unwatched(uv_handle_t *handle)
+static void on_signals_closed(uv_handle_t *handle)
 {
-    ((struct daemon *)handle->data)->is_over = true;
+    ((struct daemon *)handle->data)->has_stopped = true;
 }
 
 static void on_stopped(void *arg, bool is_failed)
@@ -76,9 +101,11 @@ static void on_stopped(void *arg, bool is_failed)
     daemon->server = NULL;
     if (is_failed)
         daemon->exit_code = EXIT_FAILURE;
+
+    /* libuv completes all three in the same loop iteration, so one callback is enough. */
     uv_close((uv_handle_t *)&daemon->terminate, NULL);
     uv_close((uv_handle_t *)&daemon->interrupt, NULL);
-    uv_close((uv_handle_t *)&daemon->hangup, on_unwatched); /* all three at the same time */
+    uv_close((uv_handle_t *)&daemon->hangup, on_signals_closed);
 }
 
 static void on_terminate(uv_signal_t *handle, int signal)
@@ -96,7 +123,7 @@ static void on_terminate(uv_signal_t *handle, int signal)
         km_server_stop(daemon->server);
 }
 
-/* The rest of the configuration stays as it was at the start; what cannot be taken over is said. */
+/* Reloads the certificates and the log level. All other settings need a restart. */
 static void on_hangup(uv_signal_t *handle, int signal)
 {
     struct daemon *daemon = handle->data;
@@ -116,9 +143,9 @@ static void on_hangup(uv_signal_t *handle, int signal)
     }
 
     if (err)
-        km_log(KM_LOG_ERROR, "reload: %s; going on as before", error.reason);
+        km_log(KM_LOG_ERROR, "reload failed: %s; keeping the previous certificates", error.reason);
     else
-        km_log(KM_LOG_INFO, "certificates and log level were read again");
+        km_log(KM_LOG_INFO, "reloaded the certificates and the log level");
     sd_notify(0, "READY=1");
 }
 
@@ -129,13 +156,13 @@ static void watch(struct daemon *daemon, uv_signal_t *handle, uv_signal_cb cb, i
     uv_signal_start(handle, cb, signal);
 }
 
-/* Keys are plaintext in here while they are used: no core file, no debugger or /proc/PID/mem of
- * another user's process. */
-static void hide_memory(void)
+/* This process holds plaintext keys. Disable core dumps, and access through ptrace or
+ * /proc/PID/mem by unprivileged processes. */
+static void disable_core_dumps(void)
 {
     static const struct rlimit none = {0, 0};
     if (prctl(PR_SET_DUMPABLE, 0) || setrlimit(RLIMIT_CORE, &none))
-        fprintf(stderr, "keymootd: this process cannot be kept from leaving a core file\n");
+        fprintf(stderr, "keymootd: warning: cannot disable core dumps\n");
 }
 
 static void raise_limits(void)
@@ -167,11 +194,10 @@ static int run(struct daemon *daemon)
                           &daemon->server, &error);
     if (err) {
         if (err == KM_ERR_CORRUPT)
-            snprintf(error.reason + strlen(error.reason),
-                     sizeof(error.reason) - strlen(error.reason),
-                     " (with an empty folder, and `keymoot cluster replace` to take it in; or, if "
-                     "no server has more, "
-                     "`keymoot recover`)");
+            km_error_set(&error,
+                         "%s (use an empty data directory and `keymoot cluster replace`; if no "
+                         "other server has newer data, use `keymoot recover`)",
+                         error.reason);
 
         km_log(KM_LOG_ERROR, "cannot start: %s", error.reason);
         if (strcmp(conf->log, "stderr"))
@@ -182,15 +208,17 @@ static int run(struct daemon *daemon)
     watch(daemon, &daemon->terminate, on_terminate, SIGTERM);
     watch(daemon, &daemon->interrupt, on_terminate, SIGINT);
     watch(daemon, &daemon->hangup, on_hangup, SIGHUP);
-    km_log(KM_LOG_INFO, "server %u (%s) of cluster %s listens at %s, for other servers at %s",
-           conf->id, conf->name, conf->cluster, conf->address, conf->peer_address);
+    km_log(KM_LOG_INFO,
+           "server %u (%s) of cluster %s listens at %s for clients and at %s for peers", conf->id,
+           conf->name, conf->cluster, conf->address, conf->peer_address);
     sd_notify(0, "READY=1");
 
-    while (!daemon->is_over)
+    while (!daemon->has_stopped)
         uv_run(&daemon->loop, UV_RUN_ONCE);
     km_log(KM_LOG_INFO, "stopped");
-    if (uv_loop_close(&daemon->loop) !=
-        0) { /* a name is being looked up still, and exit() would wait for that */
+
+    /* The loop is still busy only during a host name lookup, and exit() would wait for that. */
+    if (uv_loop_close(&daemon->loop) != 0) {
         fflush(NULL);
         _exit(daemon->exit_code);
     }
@@ -215,44 +243,59 @@ static int init(const struct km_server_conf *conf, bool is_join)
     if (is_join)
         printf("; start it, then run `keymoot cluster add`\n");
     else
-        printf(", one of the %zu that found cluster %s\n", conf->n_members, conf->cluster);
+        printf(", one of the %zu initial members of cluster %s\n", conf->n_members, conf->cluster);
     return EXIT_SUCCESS;
 }
 
-static int misused(const char *why)
+static enum km_err check_arguments(const struct arguments *args, struct km_error *error)
 {
-    fprintf(stderr, "keymootd: %s\n%s", why, usage);
-    return EXIT_USAGE;
+    if (args->dev && (args->config || args->init || args->join || args->check))
+        return km_fail(error, KM_ERR_ARG,
+                       "--dev cannot be combined with --config, --check, --init or --join");
+    if (!args->dev && !args->config)
+        return km_fail(error, KM_ERR_ARG, "--config FILE or --dev is required");
+    if (!args->dev && (args->dev_options.dir || args->dev_options.port))
+        return km_fail(error, KM_ERR_ARG, "--dir and --port require --dev");
+    if (args->check && args->init)
+        return km_fail(error, KM_ERR_ARG, "--check cannot be combined with --init");
+    if (args->join && !args->init)
+        return km_fail(error, KM_ERR_ARG, "--join requires --init");
+    return KM_OK;
+}
+
+static enum km_err parse_arguments(int argc, char **argv, struct arguments *ret,
+                                   struct km_error *error)
+{
+    const struct km_option options[] = {
+        {"config", KM_OPT_TEXT, &ret->config, .placeholder = "FILE"},
+        {"check", KM_OPT_FLAG, .target = &ret->check},
+        {"init", KM_OPT_FLAG, .target = &ret->init},
+        {"join", KM_OPT_FLAG, .target = &ret->join},
+        {"dev", KM_OPT_FLAG, .target = &ret->dev},
+        {"dir", KM_OPT_TEXT, &ret->dev_options.dir, .placeholder = "DIR"},
+        {"port", KM_OPT_NUMBER, &ret->dev_options.port, "N", .min = 1, .max = 65535},
+        {"version", KM_OPT_FLAG, .target = &ret->version},
+        {"help", KM_OPT_FLAG, .target = &ret->help},
+        {0},
+    };
+
+    enum km_err err = km_options_parse(options, argc, argv, error);
+    if (err || ret->help || ret->version)
+        return err;
+
+    return check_arguments(ret, error);
 }
 
 int main(int argc, char **argv)
 {
-    enum { CONFIG = 1, CHECK, INIT, JOIN, DEV, DIR, PORT, VERSION_, HELP };
-    static const struct option options[] = {
-        {"config", required_argument, NULL, CONFIG},
-        {"check", no_argument, NULL, CHECK},
-        {"init", no_argument, NULL, INIT},
-        {"join", no_argument, NULL, JOIN},
-        {"dev", no_argument, NULL, DEV},
-        {"dir", required_argument, NULL, DIR},
-        {"port", required_argument, NULL, PORT},
-        {"version", no_argument, NULL, VERSION_},
-        {"help", no_argument, NULL, HELP},
-        {0},
-    };
     static struct daemon daemon;
-    struct km_dev_options dev = {0};
-    bool is_check = false;
-    bool is_init = false;
-    bool is_join = false;
-    bool is_dev = false;
+    struct arguments args = {0};
     struct km_error error = {0};
-    char *end;
 
     if (!km_file_reserve_standard_fds())
         return EXIT_FAILURE;
 
-    hide_memory();
+    disable_core_dumps();
     int child = km_hsm_child(argv);
     if (child >= 0)
         return child;
@@ -261,55 +304,20 @@ int main(int argc, char **argv)
     if (argc > 1 && km_recovery_is_command(argv[1]))
         return km_recovery_main(argc - 1, argv + 1);
 
-    for (int option; (option = getopt_long(argc, argv, "", options, NULL)) != -1;) {
-        switch (option) {
-        case CONFIG:
-            daemon.conf_path = optarg;
-            break;
-        case CHECK:
-            is_check = true;
-            break;
-        case INIT:
-            is_init = true;
-            break;
-        case JOIN:
-            is_join = true;
-            break;
-        case DEV:
-            is_dev = true;
-            break;
-        case DIR:
-            dev.dir = optarg;
-            break;
-        case PORT:
-            dev.port = (unsigned)strtoul(optarg, &end, 10);
-            if (*end || dev.port < 1 || dev.port > 65535)
-                return misused("--port: expected a number from 1 to 65535");
-            break;
-        case VERSION_:
-            puts(PACKAGE_STRING);
-            return EXIT_SUCCESS;
-        case HELP:
-            fputs(usage, stdout);
-            return EXIT_SUCCESS;
-        default:
-            fputs(usage, stderr);
-            return EXIT_USAGE;
-        }
+    if (parse_arguments(argc, argv, &args, &error) != KM_OK) {
+        fprintf(stderr, "keymootd: %s; see `keymootd --help`\n", error.reason);
+        return EXIT_USAGE;
     }
 
-    if (optind < argc)
-        return misused("no arguments but options");
-    if (is_dev)
-        return daemon.conf_path || is_init || is_join || is_check
-                   ? misused("--dev makes its own configuration and joins nothing")
-                   : km_dev_run(&dev);
-    if (!daemon.conf_path || dev.dir || dev.port)
-        return misused(daemon.conf_path ? "--dir and --port are for --dev"
-                                        : "--config FILE or --dev is needed");
-    if ((is_join && !is_init) || (is_check && is_init))
-        return misused(is_check ? "--check and --init do not go together" : "--join is for --init");
+    if (args.help || args.version) {
+        fputs(args.help ? usage : PACKAGE_STRING "\n", stdout);
+        return EXIT_SUCCESS;
+    }
 
+    if (args.dev)
+        return km_dev_run(&args.dev_options);
+
+    daemon.conf_path = args.config;
     enum km_err err = km_server_conf_read(daemon.conf_path, &daemon.conf, &error);
     if (err) {
         fprintf(stderr, "keymootd: %s\n", error.reason);
@@ -320,10 +328,11 @@ int main(int argc, char **argv)
         km_mech_allow_sha1_signatures();
 
     int code = EXIT_SUCCESS;
-    if (is_check)
-        printf("%s: good\n%s", daemon.conf_path, km_conf_hsm_limits(&daemon.conf.hsm));
+    if (args.check)
+        printf("%s: configuration is valid\n%s", daemon.conf_path,
+               km_conf_hsm_limits(&daemon.conf.hsm));
     else
-        code = is_init ? init(&daemon.conf, is_join) : run(&daemon);
+        code = args.init ? init(&daemon.conf, args.join) : run(&daemon);
 
     km_server_conf_fini(&daemon.conf);
     return code;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * server.conf: the table of its keys, and the few rules that look at more than one of them. Read at
- * the start and again on SIGHUP. Main thread.
+ * The keys of server.conf, and the checks that involve more than one of them. The main thread
+ * reads the file at startup and on SIGHUP.
  */
 #include "server/config/conf.h"
 
@@ -16,7 +16,7 @@
 
 #define MEMBER_FORM "<name> <zone> <client host:port> <peer host:port>"
 
-/* id = name zone host:port host:port */
+/* Parses a line of [members]: id = name zone host:port host:port */
 static const char *each_member(void *target, const char *name, const char *value)
 {
     struct km_server_conf *conf = target;
@@ -29,7 +29,7 @@ static const char *each_member(void *target, const char *name, const char *value
 
     member.id = strtoull(name, &end, 10);
     if (member.id == 0 || *end || strspn(name, "0123456789") != strlen(name))
-        return "a server's id: a number from 1 on";
+        return "a server id of 1 or more";
     if (sscanf(value, "%64s %64s %255s %255s %c", member.name, member.zone, member.address,
                member.peer_address, &excess) != 4)
         return MEMBER_FORM;
@@ -173,67 +173,69 @@ static const struct km_conf_row rows[] = {
     {0},
 };
 
-/* NULL, or the key that does not fit and, in `ret_expected`, what would. */
-static const char *check(const struct km_server_conf *conf, const char **ret_expected)
+static enum km_err fail_key(const char *key, const char *expected, struct km_error *error)
 {
-    *ret_expected = KM_NAME_SYNTAX;
-    if (!km_is_name(conf->cluster))
-        return "cluster";
-    if (!km_is_name(conf->name))
-        return "name";
-    if (!km_is_name(conf->zone))
-        return "zone";
+    return km_fail(error, KM_ERR_CONF, "%s: expected %s", key, expected);
+}
 
-    *ret_expected = "<host>:<port>";
-    if (!km_is_address(conf->address))
-        return "address";
-    if (!km_is_address(conf->peer_address))
-        return "peer_address";
-    if (conf->http_address && !km_is_address(conf->http_address))
-        return "http_address";
-
-    *ret_expected = "another address than `address`";
-    if (!strcmp(conf->address, conf->peer_address))
-        return "peer_address";
-
-    *ret_expected = "stderr, syslog, none or an absolute file name";
-    if (strcmp(conf->log, "stderr") && strcmp(conf->log, "syslog") && strcmp(conf->log, "none") &&
-        conf->log[0] != '/')
-        return "log";
-
-    *ret_expected = "at most a third of election_ms";
-    if (conf->heartbeat_ms * 3 > conf->election_ms)
-        return "heartbeat_ms";
-
-    *ret_expected = "this server's line under [members] to say the same as name, zone, address and "
-                    "peer_address";
+/* This server's id, and no other, must be listed with this server's name, zone and addresses. */
+static enum km_err check_members(const struct km_server_conf *conf, struct km_error *error)
+{
     for (size_t i = 0; i < conf->n_members; i++) {
         const struct km_member *m = &conf->members[i];
         bool is_same = !strcmp(m->name, conf->name) && !strcmp(m->zone, conf->zone) &&
                        !strcmp(m->address, conf->address) &&
                        !strcmp(m->peer_address, conf->peer_address);
+
         if ((m->id == conf->id) != is_same)
-            return "members";
+            return fail_key("[members]",
+                            "this server's entry to match id, name, zone, address and peer_address",
+                            error);
     }
 
-    return NULL;
+    return KM_OK;
 }
 
-static enum km_err check_whole(const char *path, struct km_server_conf *conf,
-                               struct km_error *error)
+static bool is_log_target(const char *log)
 {
-    const char *expected;
-    const char *key = check(conf, &expected);
+    return !strcmp(log, "stderr") || !strcmp(log, "syslog") || !strcmp(log, "none") ||
+           log[0] == '/';
+}
+
+static enum km_err check_settings(const struct km_server_conf *conf, struct km_error *error)
+{
+    if (!km_is_name(conf->cluster))
+        return fail_key("cluster", KM_NAME_SYNTAX, error);
+    if (!km_is_name(conf->name))
+        return fail_key("name", KM_NAME_SYNTAX, error);
+    if (!km_is_name(conf->zone))
+        return fail_key("zone", KM_NAME_SYNTAX, error);
+
+    if (!km_is_address(conf->address))
+        return fail_key("address", "<host>:<port>", error);
+    if (!km_is_address(conf->peer_address))
+        return fail_key("peer_address", "<host>:<port>", error);
+    if (conf->http_address && !km_is_address(conf->http_address))
+        return fail_key("http_address", "<host>:<port>", error);
+    if (!strcmp(conf->address, conf->peer_address))
+        return fail_key("peer_address", "a value different from address", error);
+
+    if (!is_log_target(conf->log))
+        return fail_key("log", "stderr, syslog, none or an absolute file name", error);
+    if (conf->heartbeat_ms * 3 > conf->election_ms)
+        return fail_key("heartbeat_ms", "at most a third of election_ms", error);
+
+    return check_members(conf, error);
+}
+
+static enum km_err validate(const char *path, struct km_server_conf *conf, struct km_error *error)
+{
     struct km_error cause = {0};
 
-    if (key)
-        km_error_set(error, "%s: %s: expected %s", path, key, expected);
-    else if (!km_conf_hsm_check(&conf->hsm, conf->cluster, &cause))
-        km_error_set(error, "%s: %s", path, cause.reason);
-    else
-        return KM_OK;
-
-    return KM_ERR_CONF;
+    if (check_settings(conf, &cause) != KM_OK ||
+        !km_conf_hsm_check(&conf->hsm, conf->cluster, &cause))
+        return km_fail(error, KM_ERR_CONF, "%s: %s", path, cause.reason);
+    return KM_OK;
 }
 
 /* Returns `path` without trailing slashes and with `suffix` appended, malloc'ed; or NULL. */
@@ -250,17 +252,22 @@ static char *with_suffix(const char *path, const char *suffix)
     return ret;
 }
 
-/* Skips paths that are NULL. False: out of memory. */
+/* Copies the paths that are not NULL. Returns false if memory runs out. */
 static bool copy_paths(char **to, const char *const *paths, size_t n)
 {
-    for (size_t i = 0; i < n; i++)
-        if (paths[i] && !(*to++ = strdup(paths[i])))
+    for (size_t i = 0; i < n; i++) {
+        if (!paths[i])
+            continue;
+
+        *to = strdup(paths[i]);
+        if (!*to++)
             return false;
+    }
     return true;
 }
 
-/* Done here, so that every command that opens the HSM gets the same sandbox. False: out of memory.
- */
+/* Lists the files that the HSM sandbox protects. This is done here so that every command that
+ * opens the HSM gets the same sandbox. Returns false if memory runs out. */
 static bool list_protected_paths(const char *conf_path, struct km_server_conf *conf)
 {
     char master_key[PATH_MAX];
@@ -300,7 +307,7 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
     if (!err && !list_protected_paths(path, ret))
         err = KM_ERR_NOMEM;
     if (!err)
-        err = check_whole(path, ret, error);
+        err = validate(path, ret, error);
 
     ret->model = "keymoot";
     if (err)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * server.conf, see conf/server.conf.
+ * The settings in server.conf. conf/server.conf documents each of them.
  */
 #ifndef KM_CONFIG_CONF_H
 #define KM_CONFIG_CONF_H
@@ -13,37 +13,53 @@
 #include "server/raft/replica.h"
 
 struct km_server_conf {
-    char *cluster, *name, *zone, *address, *peer_address;
+    char *cluster;
+    char *name;
+    char *zone;
+    char *address;
+    char *peer_address;
     char *http_address; /* NULL: none */
-    char *data_dir, *watermark_dir;
-    char *certificate, *key, *ca, *master_key;
+    char *data_dir;
+    char *watermark_dir;
+    char *certificate;
+    char *key;
+    char *ca;
+    char *master_key;
     char *next_master_key; /* never NULL; the file exists only around a rotation */
     char *log;
     unsigned id;
     int log_level; /* enum km_log_level */
     int audit;     /* enum km_audit_class */
-    unsigned election_ms, heartbeat_ms;
+    unsigned election_ms;
+    unsigned heartbeat_ms;
     unsigned workers; /* 0: 2 * (number of cores + 2) */
-    unsigned blocking_workers, queue_max;
+    unsigned blocking_workers;
+    unsigned queue_max;
     unsigned request_deadline_ms;
     unsigned login_max_age_min;
     unsigned erase_within_s;
-    bool sha1_signatures; /* km_mech_allow_sha1_signatures */
-    unsigned connections_max, unauthenticated_max, unauthenticated_per_source, handshake_ms;
+    bool sha1_signatures; /* see km_mech_allow_sha1_signatures */
+    unsigned connections_max;
+    unsigned unauthenticated_max;
+    unsigned unauthenticated_per_source;
+    unsigned handshake_ms;
     Kml__Quota quota;                         /* [limits] */
-    struct km_member members[KM_SERVERS_MAX]; /* those that found the cluster, by id */
+    struct km_member members[KM_SERVERS_MAX]; /* the initial members, sorted by id */
     size_t n_members;
     const char *model;                       /* not from the file: "keymoot", or "DEV" with --dev */
-    struct km_access *access;                /* never NULL */
-    struct km_token_setting *key_separation; /* never NULL */
-    struct km_token_setting *placement;      /* never NULL */
+    struct km_access *access;                /* [access]; never NULL */
+    struct km_token_setting *key_separation; /* [key_separation]; never NULL */
+    struct km_token_setting *placement;      /* [backend]; never NULL */
     struct km_conf_hsm hsm;
 };
 
-/* Reads `path`. On failure `ret` holds nothing and `error` says file, line, key and what was
- * expected. Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. Free with km_server_conf_fini. */
+/* Reads and validates `path`. Free `ret` with km_server_conf_fini; after a failure it holds
+ * nothing, and `error` names the file, the key and what was expected. Errors: KM_ERR_CONF,
+ * KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
                                 struct km_error *error) KM_CHECKED;
+
+/* Frees the content of `conf` and zeroes it. */
 void km_server_conf_fini(struct km_server_conf *conf);
 
 #endif

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- *     magic | length, head | ciphertext | GCM tag | signature, length
+ * Encodes and decodes the backup file. No state; any thread. The layout is:
  *
- * The cipher is AES-256-GCM under a key that is used once, so the nonce is zero. Everything before
- * the ciphertext is associated data, so a genuine ciphertext cannot be signed again under another
- * head.
+ *     magic | length, header | ciphertext | GCM tag | signature, length
+ *
+ * The cipher is AES-256-GCM under a key that is used once, so the nonce is zero. Everything
+ * before the ciphertext is associated data, so a genuine ciphertext cannot be signed again under
+ * another header.
  */
 #include "server/recovery/backup_file.h"
 
@@ -23,8 +25,8 @@
 #define MAGIC_LEN 8
 #define LENGTH_LEN 4
 #define TAG_LEN 16
-#define HEAD_MAX (1024 * 1024)
-#define CIPHER_STEP (1 << 30) /* OpenSSL counts in int */
+#define HEADER_MAX (1024 * 1024)
+#define CIPHER_STEP (1 << 30) /* OpenSSL takes lengths as int */
 #define SIGNED_PREFIX "keymoot backup "
 #define SIGNED_TEXT_SIZE (sizeof(SIGNED_PREFIX) + 2 * SHA256_DIGEST_LENGTH)
 
@@ -134,7 +136,7 @@ static bool has_valid_signature(struct km_backup *backup)
     const uint8_t *signature = backup->data + backup->signature_offset;
     size_t len = backup->len - backup->signature_offset - LENGTH_LEN;
     char text[SIGNED_TEXT_SIZE];
-    X509 *certificate = decode_certificate(backup->head->certificates[0]);
+    X509 *certificate = decode_certificate(backup->header->certificates[0]);
     EVP_PKEY *key = certificate ? X509_get0_pubkey(certificate) : NULL;
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
@@ -147,42 +149,45 @@ static bool has_valid_signature(struct km_backup *backup)
     return is_valid;
 }
 
-const char *km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster,
-                                  enum km_role role, struct km_identity *ret)
+enum km_err km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster,
+                                  enum km_role role, struct km_identity *ret,
+                                  struct km_error *error)
 {
     X509 *leaf = sk_X509_value(chain, 0);
-    const char *refusal = NULL;
+    enum km_err err = KM_OK;
 
     if (!leaf || km_identity_of(leaf, ret) != KM_OK)
-        return "no certificate with a keymoot identity";
+        return km_fail(error, KM_ERR_IDENTITY, "no certificate with a keymoot identity");
     if (ret->role != role)
-        return "the certificate has another role";
+        return km_fail(error, KM_ERR_IDENTITY, "the certificate has another role");
     if (strcmp(ret->cluster, cluster) != 0)
-        return "the certificate belongs to another cluster";
+        return km_fail(error, KM_ERR_IDENTITY, "the certificate belongs to another cluster");
 
     X509_STORE *trusted = X509_STORE_new();
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
     if (!trusted || !ctx || X509_STORE_load_file(trusted, ca) != 1 ||
         X509_STORE_set_flags(trusted, X509_V_FLAG_NO_CHECK_TIME) != 1 ||
         X509_STORE_CTX_init(ctx, trusted, leaf, chain) != 1)
-        refusal = "cannot load the CA certificate";
+        err = km_fail(error, KM_ERR_IDENTITY, "cannot load the CA certificate");
     else if (X509_verify_cert(ctx) != 1)
-        refusal = X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx));
+        err = km_fail(error, KM_ERR_IDENTITY, "%s",
+                      X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
 
     X509_STORE_CTX_free(ctx);
     X509_STORE_free(trusted);
-    return refusal;
+    return err;
 }
 
 enum km_err km_backup_check_signer(const struct km_backup *backup, const char *ca,
                                    struct km_identity *ret)
 {
-    const Kmw__BackupHeader *head = backup->head;
+    const Kmw__BackupHeader *header = backup->header;
+    struct km_error error = {0};
 
     STACK_OF(X509) *chain = sk_X509_new_null();
 
-    for (size_t i = 0; chain && i < head->n_certificates; i++) {
-        X509 *certificate = decode_certificate(head->certificates[i]);
+    for (size_t i = 0; chain && i < header->n_certificates; i++) {
+        X509 *certificate = decode_certificate(header->certificates[i]);
 
         if (!certificate || sk_X509_push(chain, certificate) <= 0) {
             X509_free(certificate);
@@ -190,26 +195,27 @@ enum km_err km_backup_check_signer(const struct km_backup *backup, const char *c
         }
     }
 
-    const char *refusal = km_backup_check_chain(chain, ca, head->cluster, KM_ROLE_OPERATOR, ret);
+    enum km_err err =
+        km_backup_check_chain(chain, ca, header->cluster, KM_ROLE_OPERATOR, ret, &error);
     sk_X509_pop_free(chain, X509_free);
-    if (refusal)
+    if (err)
         return KM_LOG_FAILURE(KM_ERR_IDENTITY,
                               "%s is not signed by an operator of cluster %s according to %s: %s",
-                              backup->path, head->cluster, ca, refusal);
+                              backup->path, header->cluster, ca, error.reason);
 
     return KM_OK;
 }
 
 /* --- the file --- */
 
-enum km_err km_backup_encode(const Kmw__BackupHeader *head, const struct km_backup_payload *payload,
-                             const struct km_secret *key, EVP_PKEY *signer,
-                             ProtobufCBinaryData *ret)
+enum km_err km_backup_encode(const Kmw__BackupHeader *header,
+                             const struct km_backup_payload *payload, const struct km_secret *key,
+                             EVP_PKEY *signer, ProtobufCBinaryData *ret)
 {
-    size_t head_len = kmw__backup_header__get_packed_size(head);
+    size_t header_len = kmw__backup_header__get_packed_size(header);
     size_t payload_len = 2 * LENGTH_LEN + payload->master_key.len + payload->master_key_file.len +
                          payload->snapshot.len;
-    struct km_backup backup = {.payload_offset = MAGIC_LEN + LENGTH_LEN + head_len};
+    struct km_backup backup = {.payload_offset = MAGIC_LEN + LENGTH_LEN + header_len};
 
     backup.signature_offset = backup.payload_offset + payload_len + TAG_LEN;
     backup.len = backup.signature_offset + (size_t)EVP_PKEY_get_size(signer) + LENGTH_LEN;
@@ -219,8 +225,8 @@ enum km_err km_backup_encode(const Kmw__BackupHeader *head, const struct km_back
                               backup.len);
 
     memcpy(backup.data, MAGIC, MAGIC_LEN);
-    uint8_t *at = put_length(backup.data + MAGIC_LEN, head_len);
-    at += kmw__backup_header__pack(head, at);
+    uint8_t *at = put_length(backup.data + MAGIC_LEN, header_len);
+    at += kmw__backup_header__pack(header, at);
     at = put_field(at, payload->master_key);
     at = put_field(at, payload->master_key_file);
     memcpy(at, payload->snapshot.data, payload->snapshot.len);
@@ -242,20 +248,21 @@ static enum km_err decode(struct km_backup *backup)
         return KM_ERR_CORRUPT;
 
     ProtobufCBinaryData rest = {backup->len - MAGIC_LEN, backup->data + MAGIC_LEN};
-    if (!take_field(&rest, &packed) || packed.len > HEAD_MAX || rest.len < TAG_LEN + LENGTH_LEN)
+    if (!take_field(&rest, &packed) || packed.len > HEADER_MAX || rest.len < TAG_LEN + LENGTH_LEN)
         return KM_ERR_CORRUPT;
 
-    Kmw__BackupHeader *head = kmw__backup_header__unpack(NULL, packed.len, packed.data);
-    backup->head = head;
-    if (!head || km_sanitize_message(&head->base) != KM_OK)
+    Kmw__BackupHeader *header = kmw__backup_header__unpack(NULL, packed.len, packed.data);
+    backup->header = header;
+    if (!header || km_sanitize_message(&header->base) != KM_OK)
         return KM_ERR_CORRUPT;
-    if (head->version != KM_BACKUP_VERSION)
+    if (header->version != KM_BACKUP_VERSION)
         return KM_ERR_VERSION;
-    if (head->quorum == 0 || head->quorum > head->n_shares || head->n_shares > KM_SHARES_MAX)
+    if (header->quorum == 0 || header->quorum > header->n_shares ||
+        header->n_shares > KM_SHARES_MAX)
         return KM_ERR_CORRUPT;
 
     size_t signature_len = get_length(backup->data + backup->len - LENGTH_LEN);
-    if (signature_len > rest.len - TAG_LEN - LENGTH_LEN || head->n_certificates == 0)
+    if (signature_len > rest.len - TAG_LEN - LENGTH_LEN || header->n_certificates == 0)
         return KM_ERR_CORRUPT;
 
     backup->payload_offset = backup->len - rest.len;
@@ -283,7 +290,7 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
         km_log(KM_LOG_ERROR,
                "%s has backup format %u, but this release reads format %d; use the release that "
                "wrote it",
-               path, backup.head->version, KM_BACKUP_VERSION);
+               path, backup.header->version, KM_BACKUP_VERSION);
     else
         km_log(KM_LOG_ERROR, "%s is not a keymoot backup, or was changed after it was signed",
                path);
@@ -311,7 +318,7 @@ enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *
 
 void km_backup_fini(struct km_backup *backup)
 {
-    kmw__backup_header__free_unpacked(backup->head, NULL);
+    kmw__backup_header__free_unpacked(backup->header, NULL);
     if (backup->data)
         km_wipe(backup->data, backup->len);
     free(backup->data);

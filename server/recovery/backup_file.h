@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The backup file (PROTOCOL.md, "A backup"), for keymoot and keymootd. All functions log their own
- * errors.
+ * The backup file (see PROTOCOL.md), for keymoot and keymootd. Functions log their own errors
+ * unless they take a struct km_error.
  */
 #ifndef KM_RECOVERY_BACKUP_FILE_H
 #define KM_RECOVERY_BACKUP_FILE_H
@@ -24,7 +24,7 @@ struct km_backup_payload {
 
 struct km_backup {
     const char *path; /* borrowed */
-    Kmw__BackupHeader *head;
+    Kmw__BackupHeader *header;
     char fingerprint[KM_HEX_SIZE(SHA256_DIGEST_LENGTH)]; /* of everything but the signature */
     uint8_t *data;
     size_t len;
@@ -33,15 +33,15 @@ struct km_backup {
 };
 
 /* Encrypts `payload` under `key`, which must not be used for anything else, and signs the result
- * with `signer`, the key of head->certificates[0]. The caller frees `ret->data`. Errors:
+ * with `signer`, the key of header->certificates[0]. The caller frees `ret->data`. Errors:
  * KM_ERR_NOMEM, KM_ERR_CRYPTO. */
-enum km_err km_backup_encode(const Kmw__BackupHeader *head, const struct km_backup_payload *payload,
-                             const struct km_secret *key, EVP_PKEY *signer,
-                             ProtobufCBinaryData *ret) KM_CHECKED;
+enum km_err km_backup_encode(const Kmw__BackupHeader *header,
+                             const struct km_backup_payload *payload, const struct km_secret *key,
+                             EVP_PKEY *signer, ProtobufCBinaryData *ret) KM_CHECKED;
 
-/* Reads a file and checks its signature against the certificate in it, which says nothing yet about
- * the signer. The head's strings are safe to print. Free with km_backup_fini. Errors: those of
- * km_file_read, KM_ERR_CORRUPT, KM_ERR_VERSION. */
+/* Reads a file and checks its signature against the embedded certificate. That does not
+ * authenticate the signer; see km_backup_check_signer. The header's strings are safe to print.
+ * Free with km_backup_fini. Errors: those of km_file_read, KM_ERR_CORRUPT, KM_ERR_VERSION. */
 enum km_err km_backup_read(const char *path, struct km_backup *ret) KM_CHECKED;
 
 /* Checks that an operator of the backup's cluster signed it, according to the CA certificates in
@@ -59,8 +59,9 @@ void km_backup_fini(struct km_backup *backup);
 
 /* Checks that the first certificate of `chain` has `role` in `cluster` and leads to a CA
  * certificate in the file `ca`. Validity periods are ignored, because a backup outlives them.
- * Returns NULL, or the reason for a refusal as static text; logs nothing. */
-const char *km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster,
-                                  enum km_role role, struct km_identity *ret);
+ * Errors: KM_ERR_IDENTITY. */
+enum km_err km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster,
+                                  enum km_role role, struct km_identity *ret,
+                                  struct km_error *error) KM_CHECKED;
 
 #endif

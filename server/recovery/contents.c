@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Descriptions and checks that backup, restore and recover share.
+ * Summarizes a snapshot or a backup and checks its master key, for backup, restore and recover.
+ * Main thread.
  */
 #include "server/recovery/contents.h"
 
@@ -63,54 +64,56 @@ enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TE
     return KM_OK;
 }
 
-size_t km_contents_needed_sets(const Kmw__BackupHeader *head, uint32_t ret[KM_KEYSETS_MAX])
+size_t km_contents_needed_sets(const Kmw__BackupHeader *header, uint32_t ret[KM_KEYSETS_MAX])
 {
     struct km_keyset_list list;
     size_t n = 0;
 
-    km_keyset_list_decode(head->key_sets, &list);
+    km_keyset_list_decode(header->key_sets, &list);
     for (size_t i = 0; i < list.n; i++)
         if (list.sets[i].records > 0)
             ret[n++] = list.sets[i].number;
     return n;
 }
 
-void km_contents_print_head(const struct km_backup *backup)
+void km_contents_print_header(const struct km_backup *backup)
 {
-    const Kmw__BackupHeader *head = backup->head;
+    const Kmw__BackupHeader *header = backup->header;
     char time[TIME_TEXT_SIZE];
     char hex[KM_HEX_SIZE(32)];
     struct km_keyset_list list;
 
-    printf("cluster:     %s\n", head->cluster);
+    printf("cluster:     %s\n", header->cluster);
     printf("history:     %s\n",
-           km_hex_encode(head->history.data, head->history.len, hex, sizeof(hex)));
-    printf("taken:       %s (index %" PRIu64 ")\n", format_time(head->time_ms, time), head->index);
+           km_hex_encode(header->history.data, header->history.len, hex, sizeof(hex)));
+    printf("taken:       %s (index %" PRIu64 ")\n", format_time(header->time_ms, time),
+           header->index);
     printf("fingerprint: %s\n", backup->fingerprint);
     printf("master key:  %s (%s)\n",
-           km_hex_encode(head->master_key_check.data, head->master_key_check.len, hex, sizeof(hex)),
-           head->has_master_key ? "included" : "NOT included");
+           km_hex_encode(header->master_key_check.data, header->master_key_check.len, hex,
+                         sizeof(hex)),
+           header->has_master_key ? "included" : "NOT included");
 
-    km_keyset_list_decode(head->key_sets, &list);
+    km_keyset_list_decode(header->key_sets, &list);
     for (const struct km_keyset_info *set = list.sets; set < list.sets + list.n; set++)
         if (set->records > 0)
             printf("HSM key set: %u (%s), keys: %" PRIu64 "\n", set->number,
                    km_keyset_fingerprint(set, hex), set->records);
 
-    for (size_t i = 0; i < head->n_shares; i++)
-        if (head->shares[i]->custodian[0] != '\0')
-            printf("custodian:   %s\n", head->shares[i]->custodian);
+    for (size_t i = 0; i < header->n_shares; i++)
+        if (header->shares[i]->custodian[0] != '\0')
+            printf("custodian:   %s\n", header->shares[i]->custodian);
 }
 
-bool km_contents_needs_master_key(const Kmw__BackupHeader *head, const struct km_secret *key)
+bool km_contents_needs_master_key(const Kmw__BackupHeader *header, const struct km_secret *key)
 {
     uint8_t check[KM_MASTER_CHECK_LEN];
 
     return km_master_key_check(key, check) == KM_OK &&
-           km_master_check_is(head->master_key_check, check);
+           km_master_check_is(header->master_key_check, check);
 }
 
-enum km_err km_contents_read_master_key(const Kmw__BackupHeader *head, const char *path,
+enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const char *path,
                                         struct km_secret *ret)
 {
     static const char *const kinds[] = {"file", "passphrase-file"};
@@ -123,8 +126,8 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHeader *head, const cha
         struct km_secret key = KM_SECRET_EMPTY;
 
         snprintf(source, sizeof(source), "%s:%s", kinds[i], path);
-        err = km_master_key_read(source, head->cluster, &key, &error);
-        if (!err && km_contents_needs_master_key(head, &key)) {
+        err = km_master_key_read(source, header->cluster, &key, &error);
+        if (!err && km_contents_needs_master_key(header, &key)) {
             *ret = km_secret_take(&key);
             return KM_OK;
         }
@@ -135,7 +138,8 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHeader *head, const cha
     if (err)
         return KM_LOG_FAILURE(err, "%s", error.reason);
 
-    km_hex_encode(head->master_key_check.data, head->master_key_check.len, check, sizeof(check));
+    km_hex_encode(header->master_key_check.data, header->master_key_check.len, check,
+                  sizeof(check));
     return KM_LOG_FAILURE(
         KM_ERR_DENIED,
         "%s is not the master key that this backup needs (check value %s); keep the file, and "

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a state or a backup contains and needs, for keymoot and keymootd. The stores here belong to
- * the calling thread alone. All functions log their own errors.
+ * What a snapshot or a backup contains, and which keys it needs; for keymoot and keymootd. A
+ * store that is passed here must not be used by another thread. All functions log their own
+ * errors.
  */
 #ifndef KM_RECOVERY_CONTENTS_H
 #define KM_RECOVERY_CONTENTS_H
@@ -23,18 +24,18 @@ enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TE
 
 /* Writes the numbers of the key sets that the backup's records need, ascending, and returns their
  * count. */
-size_t km_contents_needed_sets(const Kmw__BackupHeader *head, uint32_t ret[KM_KEYSETS_MAX]);
+size_t km_contents_needed_sets(const Kmw__BackupHeader *header, uint32_t ret[KM_KEYSETS_MAX]);
 
 /* Prints a backup's origin and the keys that it needs to standard output. */
-void km_contents_print_head(const struct km_backup *backup);
+void km_contents_print_header(const struct km_backup *backup);
 
 /* Reads a file that holds a master key in hexadecimal or a passphrase, and checks that it is the
- * key that `head` names. The caller frees `ret`. Errors: KM_ERR_DENIED (another key), as
+ * key that `header` names. The caller frees `ret`. Errors: KM_ERR_DENIED (another key), as
  * km_master_key_read. */
-enum km_err km_contents_read_master_key(const Kmw__BackupHeader *head, const char *path,
+enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const char *path,
                                         struct km_secret *ret) KM_CHECKED;
 
-/* True if `key` is the master key that `head` names. */
-bool km_contents_needs_master_key(const Kmw__BackupHeader *head, const struct km_secret *key);
+/* True if `key` is the master key that `header` names. */
+bool km_contents_needs_master_key(const Kmw__BackupHeader *header, const struct km_secret *key);
 
 #endif

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A new log is built in a staging directory, which is renamed to `raft` last. A server opens only
- * `raft`, so it never sees a partial log.
+ * Creates a server's Raft log atomically. Main thread. A new log is built in a staging
+ * directory, which is renamed to `raft` last. A server opens only `raft`, so it never sees a
+ * partial log.
  *
- * Nothing else has to change at the same moment. The mark outside the data directory names the old
- * log's random instance id and does not apply to the new log. The audit record travels in the file
- * `origin` inside the new log, until the server's first start. That file also lets a repeated
- * command recognise its own result.
+ * Nothing else has to change at the same moment. The durability watermark outside the data
+ * directory names the old log's random instance id and does not apply to the new log. The audit
+ * record is kept in the file `origin` inside the new log until the server's first start. That
+ * file also lets a repeated command recognise its own result.
  */
 #include "server/recovery/data_dir.h"
 
@@ -151,7 +152,7 @@ static bool has_log(const struct km_data_dir *dir)
     if (!stream)
         return km_file_exists(dir->log);
 
-    for (const struct dirent *entry; (entry = readdir(stream));)
+    for (const struct dirent *entry = readdir(stream); entry; entry = readdir(stream))
         entries += strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0;
     closedir(stream);
     return entries > 0;
@@ -186,9 +187,8 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
 
     if (log->members && !includes_self(conf, log))
         return km_fail(&dir->error, KM_ERR_CONF,
-                       "id %u is not under [members]; list all founding servers there, or join a "
-                       "running cluster "
-                       "with `keymoot cluster init --join`",
+                       "id %u is not under [members]; list all initial servers there, or join a "
+                       "running cluster with `keymoot cluster init --join`",
                        conf->id);
 
     /* The earlier run may have ended between its rename and the sync. */
@@ -201,14 +201,14 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     if (log->origin == KM_ORIGIN_RECOVER && km_file_exists(dir->old_log))
         return km_fail(&dir->error, KM_ERR_EXISTS,
                        "this server was recovered already, and %s/raft.before-recover holds its "
-                       "state from before that; "
-                       "to recover again, first move that directory to a safe place",
+                       "state from before that; to recover again, first move that directory to a "
+                       "safe place",
                        conf->data_dir);
     if (log->origin != KM_ORIGIN_RECOVER && has_log(dir))
         return km_fail(&dir->error, KM_ERR_EXISTS,
                        "%s already holds a server's data, possibly the only copy of its keys, and "
-                       "was not changed; "
-                       "keep it, and set data_dir to a new directory if you want to start afresh",
+                       "was not changed; keep it, and set data_dir to a new directory to start "
+                       "afresh",
                        conf->data_dir);
 
     /* A start-up script that runs `cluster init` must not turn a failed restore into an empty
@@ -218,8 +218,7 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     if (founds_empty_cluster && km_file_exists(staging_path(dir, KM_ORIGIN_RESTORE, staging)))
         return km_fail(&dir->error, KM_ERR_EXISTS,
                        "%s: `keymoot restore` was interrupted; run it again, or set data_dir to a "
-                       "new directory "
-                       "for an empty cluster",
+                       "new directory for an empty cluster",
                        conf->data_dir);
 
     return KM_OK;
@@ -430,12 +429,9 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
     if (!err)
         err = km_file_rename(staging, dir->log, &dir->error);
 
-    if (err) {
-        size_t len = strlen(dir->error.reason);
-
-        snprintf(dir->error.reason + len, sizeof(dir->error.reason) - len,
-                 "; fix the cause and run `keymoot %s` again", origins[log->origin].command);
-    }
+    if (err)
+        km_error_set(&dir->error, "%s; fix the cause and run `keymoot %s` again", dir->error.reason,
+                     origins[log->origin].command);
 
     return err;
 }
@@ -470,7 +466,7 @@ enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bo
     return err;
 }
 
-/* --- a server's start --- */
+/* --- server startup --- */
 
 static enum km_err audit_origin(char *origin, struct km_audit *audit)
 {

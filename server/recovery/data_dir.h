@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Creates a server's Raft log, all or nothing, for `cluster init`, `restore` and `recover`.
- * Main thread. On failure, `dir->message` has the object, the cause and the remedy.
+ * Creates a server's Raft log atomically, for `cluster init`, `restore` and `recover`. Main
+ * thread. After a failure, `dir->error` has the reason.
  */
 #ifndef KM_RECOVERY_DATA_DIR_H
 #define KM_RECOVERY_DATA_DIR_H
@@ -13,9 +13,10 @@
 
 #include <limits.h>
 
+/* The command that creates a log. */
 enum km_origin { KM_ORIGIN_INIT, KM_ORIGIN_RESTORE, KM_ORIGIN_RECOVER, KM_ORIGINS };
 
-/* What a new log begins with. Everything is borrowed. */
+/* The initial content of a new log. Everything is borrowed. */
 struct km_new_log {
     enum km_origin origin;
     const char *source;              /* one line that identifies the command's input */
@@ -70,9 +71,9 @@ enum km_err km_data_dir_check_complete(struct km_data_dir *dir) KM_CHECKED;
  * KM_ERR_NOMEM. */
 enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit) KM_CHECKED;
 
-/* `cluster init`: creates an empty log for a founding member or, with `is_join`, for a server that
- * will be added. `ret_is_repeat` as in km_data_dir_check. Errors, with `error`: as
- * km_data_dir_create. */
+/* Implements `cluster init`: creates an empty log for an initial member or, with `is_join`, for
+ * a server that will be added. `ret_is_repeat` is like `ret_is_done` of km_data_dir_check.
+ * Errors: as km_data_dir_create. */
 enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat,
                              struct km_error *error) KM_CHECKED;
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A built-in key is unsealed and loaded. An HSM key gets the check that a new key gets
- * (km_hsm_check_key), which creates only session objects in the HSM.
+ * Tests that the keys of a backup work. A built-in key is decrypted and loaded. An HSM key gets
+ * the same check as a newly created one, which creates only session objects in the HSM. Main
+ * thread.
  */
 #include "server/recovery/key_check.h"
 
@@ -68,7 +69,7 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
     return KM_OK;
 }
 
-enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *head)
+enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *header)
 {
     char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
     struct km_error error = {0};
@@ -76,7 +77,7 @@ enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *h
     struct km_keyset_list listed;
 
     km_hsm_status(hsm, &status);
-    km_keyset_list_decode(head->key_sets, &listed);
+    km_keyset_list_decode(header->key_sets, &listed);
 
     for (const struct km_keyset_info *set = listed.sets; set < listed.sets + listed.n; set++)
         if (set->records > 0 && !km_keyset_list_has(&status.sets, set))
@@ -124,7 +125,7 @@ static void print_key(const char *verdict, struct km_store *store, const struct 
 
     snprintf(line, sizeof(line), "%s: key '%s' (%s) on token '%s': %s", verdict, label_text,
              km_hex_encode(object->id, KM_ID_LEN, id, sizeof(id)), token.label,
-             reason[0] != '\0' ? reason : "its record does not open");
+             reason[0] != '\0' ? reason : "its record cannot be decrypted");
     km_sanitize_text(line);
     puts(line);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tries the keys of a backup with the back ends that a server would use. Main thread. All functions
- * log their own errors.
+ * Tests the keys of a backup with the back ends that a server would use. Main thread. All
+ * functions log their own errors.
  */
 #ifndef KM_RECOVERY_KEY_CHECK_H
 #define KM_RECOVERY_KEY_CHECK_H
@@ -13,8 +13,7 @@
 struct km_key_counts {
     size_t working;
     size_t unusable;
-    size_t
-        unchecked; /* there is no HSM, or they are native or adopted keys that it does not hold */
+    size_t unchecked; /* no HSM is configured, or it lacks these native or adopted keys */
 };
 
 /* Starts the sandboxed back end for the HSM of `conf` and waits until it is up. The sandbox also
@@ -23,8 +22,9 @@ struct km_key_counts {
 enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char *secret_path,
                                   struct km_backend **ret) KM_CHECKED;
 
-/* Checks by content that `hsm` holds every key set that `head` names. Errors: KM_ERR_NOT_FOUND. */
-enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *head) KM_CHECKED;
+/* Checks by content that `hsm` holds every key set that `header` names. Errors: KM_ERR_NOT_FOUND.
+ */
+enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *header) KM_CHECKED;
 
 /* Opens every record of `store` and prints a line for each one that does not work. Takes
  * `master_key`. `hsm` may be NULL; otherwise `store` must outlive it. Errors: as km_builtin_open

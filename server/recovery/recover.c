@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot recover: the state of one surviving server becomes the first snapshot of a new log. Every
- * entry is applied, committed or not, since the lost majority may have acknowledged it.
+ * keymoot recover: the state of one surviving server becomes the first snapshot of a new log.
+ * Every entry is applied, committed or not, since the lost majority may have acknowledged it.
+ * Main thread.
  */
 #include "server/recovery/recovery.h"
 
@@ -249,9 +250,8 @@ static void print_losses(struct recovery *recovery)
         printf("  - log entries that cannot be applied: %zu\n", recovery->n_skipped);
     print_lost_members(recovery);
     printf("  - all logins\n"
-           "Of several survivors, recover only the one with the highest index. The others must "
-           "stay stopped\n"
-           "until they join again with a new id and an empty data directory.\n");
+           "If several servers survive, recover only the one with the highest index. The others\n"
+           "must stay stopped until they rejoin with a new id and an empty data directory.\n");
 }
 
 /* A script may send the cluster's name after its "skip" answers instead of passing --yes. */
@@ -268,17 +268,16 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
 {
     const struct km_server_conf *conf = recovery->conf;
 
-    printf("%s: %s as server %u (%s) in a cluster of 1; start keymootd\nThe previous state is in "
-           "%s.\n",
+    printf("%s: %s as server %u (%s) in a cluster of 1; start keymootd\n"
+           "The previous state is in %s.\n",
            conf->data_dir, outcome, conf->id, conf->name, recovery->dir.old_log);
 
     if (km_old_log_is_superseded(conf->data_dir))
         printf("The server removes it as soon as it is in service; move it elsewhere first to keep "
                "it.\n");
     else
-        printf("It is kept because it has entries that were skipped. Destroyed keys are not erased "
-               "from it,\n"
-               "so remove it when you no longer need it.\n");
+        printf("It is kept because it has entries that were skipped. Destroyed keys are not\n"
+               "erased from it, so remove it when you no longer need it.\n");
 }
 
 static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)

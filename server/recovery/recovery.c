@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The command line of keymootd --restore, --verify and --recover. cli/restore.c has the help texts
- * and checks which options belong to which command.
+ * The command line of keymootd --restore, --verify and --recover. cli/restore.c has the help
+ * texts and checks which options belong to which command. Main thread.
  */
 #include "server/recovery/recovery.h"
 
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/options.h"
 
-#include <getopt.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -28,42 +28,22 @@ bool km_recovery_is_command(const char *argument)
            strcmp(argument, "--recover") == 0;
 }
 
-static bool parse(int argc, char **argv, struct arguments *ret)
+static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km_error *error)
 {
-    const struct {
-        const char *name;
-        const char **text;
-        bool *flag;
-    } table[] = {
-        {"config", .text = &ret->config},
-        {"from", .text = &ret->restore.from},
-        {"ca", .text = &ret->restore.ca},
-        {"fingerprint", .text = &ret->restore.fingerprint},
-        {"master-key", .text = &ret->restore.master_key},
-        {"allow-unusable-keys", .flag = &ret->restore.allow_unusable_keys},
-        {"header-only", .flag = &ret->restore.header_only},
-        {"yes", .flag = &ret->confirm.yes},
-        {"dry-run", .flag = &ret->confirm.dry_run},
+    const struct km_option options[] = {
+        {"config", KM_OPT_TEXT, &ret->config, .placeholder = "FILE"},
+        {"from", KM_OPT_TEXT, &ret->restore.from, .placeholder = "FILE"},
+        {"ca", KM_OPT_TEXT, &ret->restore.ca, .placeholder = "FILE"},
+        {"fingerprint", KM_OPT_TEXT, &ret->restore.fingerprint, .placeholder = "HEX"},
+        {"master-key", KM_OPT_TEXT, &ret->restore.master_key, .placeholder = "FILE"},
+        {"allow-unusable-keys", KM_OPT_FLAG, .target = &ret->restore.allow_unusable_keys},
+        {"header-only", KM_OPT_FLAG, .target = &ret->restore.header_only},
+        {"yes", KM_OPT_FLAG, .target = &ret->confirm.yes},
+        {"dry-run", KM_OPT_FLAG, .target = &ret->confirm.dry_run},
+        {0},
     };
 
-    enum { N_OPTIONS = sizeof(table) / sizeof(table[0]) };
-    struct option options[N_OPTIONS + 1] = {0};
-
-    for (int i = 0; i < N_OPTIONS; i++)
-        options[i] = (struct option){table[i].name, table[i].text ? required_argument : no_argument,
-                                     NULL, i};
-
-    for (int i; (i = getopt_long(argc, argv, "", options, NULL)) != -1;) {
-        if (i >= N_OPTIONS)
-            return false;
-
-        if (table[i].text)
-            *table[i].text = optarg;
-        else
-            *table[i].flag = true;
-    }
-
-    return optind == argc;
+    return km_options_parse(options, argc, argv, error);
 }
 
 static enum km_err run(const char *command, const struct km_server_conf *conf,
@@ -95,9 +75,8 @@ int km_recovery_main(int argc, char **argv)
     if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
         return EXIT_FAILURE;
 
-    if (!parse(argc, argv, &arguments))
-        return KM_LOG_FAILURE(EXIT_USAGE, "invalid arguments for %s; see `keymoot --help`",
-                              argv[0]);
+    if (parse(argc, argv, &arguments, &error) != KM_OK)
+        return KM_LOG_FAILURE(EXIT_USAGE, "%s; see `keymoot --help`", error.reason);
     if (arguments.config && km_server_conf_read(arguments.config, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(EXIT_CONF, "%s (--config takes a server.conf)", error.reason);
 

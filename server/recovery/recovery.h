@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The commands `restore`, `backup verify` and `recover`, which keymoot hands over to keymootd. They
- * run on the main thread without a server, use the standard streams, and log their own errors. See
- * docs/backup.md.
+ * The commands `restore`, `backup verify` and `recover`, for which keymoot executes keymootd.
+ * They run on the main thread without a server, use the standard streams, and log their own
+ * errors. See docs/backup.md.
  */
 #ifndef KM_RECOVERY_RECOVERY_H
 #define KM_RECOVERY_RECOVERY_H

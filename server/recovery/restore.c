@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot restore and keymoot backup verify. Both take the same steps, and restore writes only
- * after the last of them. Everything that the signed head allows is checked before the custodians
- * are asked for their shares.
+ * after the last of them. Everything that can be checked from the signed header is checked
+ * before the custodians are asked for their shares. Main thread.
  */
 #include "server/recovery/recovery.h"
 
@@ -79,14 +79,14 @@ static enum km_err authenticate(const struct job *job)
     return KM_OK;
 }
 
-static enum km_err read_head(struct job *job)
+static enum km_err read_header(struct job *job)
 {
     enum km_err err = km_backup_read(job->options->from, &job->backup);
     if (err)
         return err;
 
-    const char *cluster = job->backup.head->cluster;
-    km_contents_print_head(&job->backup);
+    const char *cluster = job->backup.header->cluster;
+    km_contents_print_header(&job->backup);
     if (job->conf && strcmp(job->conf->cluster, cluster) != 0)
         return KM_LOG_FAILURE(
             KM_ERR_CONF,
@@ -108,7 +108,7 @@ static enum km_err read_configured_key(const struct job *job, struct km_secret *
     for (size_t i = 0; i < sizeof(sources) / sizeof(sources[0]); i++) {
         km_secret_free(ret);
         err = km_master_key_read(sources[i], job->conf->cluster, ret, error);
-        if (!err && km_contents_needs_master_key(job->backup.head, ret))
+        if (!err && km_contents_needs_master_key(job->backup.header, ret))
             return KM_OK;
     }
 
@@ -118,7 +118,7 @@ static enum km_err read_configured_key(const struct job *job, struct km_secret *
 
 static const char *wrong_key_remedy(const struct job *job)
 {
-    if (job->backup.head->has_master_key)
+    if (job->backup.header->has_master_key)
         return "set master_key in server.conf to a new file, which `restore --master-key` writes";
     if (job->is_restore)
         return "set master_key in server.conf to the one that was in use when the backup was taken";
@@ -133,21 +133,21 @@ static enum km_err find_master_key(struct job *job)
 
     /* Verifying a backup from before a rotation must not require a change to server.conf. */
     bool uses_configured_key =
-        job->conf && (job->is_restore || (!path && !job->backup.head->has_master_key));
+        job->conf && (job->is_restore || (!path && !job->backup.header->has_master_key));
     if (uses_configured_key && read_configured_key(job, &job->master_key, &error) == KM_ERR_DENIED)
         return KM_LOG_FAILURE(
             KM_ERR_DENIED, "%s is not the master key that this backup needs; keep that key, and %s",
             job->conf->master_key, wrong_key_remedy(job));
 
-    bool will_write = job->is_restore && job->backup.head->has_master_key;
+    bool will_write = job->is_restore && job->backup.header->has_master_key;
     if (path && (km_file_exists(path) || !will_write)) {
         km_secret_free(&job->master_key);
-        return km_contents_read_master_key(job->backup.head, path, &job->master_key);
+        return km_contents_read_master_key(job->backup.header, path, &job->master_key);
     }
 
     if (job->master_key.data)
         return KM_OK;
-    if (!job->backup.head->has_master_key)
+    if (!job->backup.header->has_master_key)
         return KM_LOG_FAILURE(
             KM_ERR_NOT_FOUND,
             "%s; the backup does not include its master key, so name its file with --master-key",
@@ -166,7 +166,7 @@ static enum km_err find_key_sets(struct job *job)
     enum km_err err = KM_OK;
     uint32_t numbers[KM_KEYSETS_MAX];
 
-    if (km_contents_needed_sets(job->backup.head, numbers) == 0)
+    if (km_contents_needed_sets(job->backup.header, numbers) == 0)
         return KM_OK;
 
     /* A server without an HSM is fine if another member can have one. */
@@ -177,7 +177,7 @@ static enum km_err find_key_sets(struct job *job)
                              "the backup has HSM keys; give a server.conf with an [hsm] section");
 
     if (job->hsm)
-        err = km_key_check_sets(job->hsm, job->backup.head);
+        err = km_key_check_sets(job->hsm, job->backup.header);
     if (err && !job->options->allow_unusable_keys)
         return KM_LOG_FAILURE(err, "HSM keys would not work here; " OVERRIDE_HINT);
 
@@ -203,13 +203,13 @@ static enum km_err decrypt(struct job *job)
 {
     struct km_secret key = KM_SECRET_EMPTY;
 
-    enum km_err err = km_shares_ask(job->backup.head->quorum, &key);
+    enum km_err err = km_shares_ask(job->backup.header->quorum, &key);
 
     if (!err)
         err = km_backup_decrypt(&job->backup, &key, &job->payload);
     km_secret_free(&key);
 
-    if (!err && job->backup.head->has_master_key)
+    if (!err && job->backup.header->has_master_key)
         err = take_included_master_key(job);
     if (!err)
         err = km_contents_load(job->payload.snapshot, &job->store);
@@ -247,7 +247,7 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
 {
     struct job job = {.conf = conf, .options = options};
 
-    enum km_err err = read_head(&job);
+    enum km_err err = read_header(&job);
 
     if (!err)
         err = check_contents(&job);
@@ -275,7 +275,7 @@ static enum km_err write_master_key(struct job *job)
     struct km_error error = {0};
     enum km_err err;
 
-    if (!path || !job->backup.head->has_master_key)
+    if (!path || !job->backup.header->has_master_key)
         return KM_OK;
 
     /* An existing file was checked earlier, but an interrupted run may not have synced it. */
@@ -292,14 +292,14 @@ static enum km_err write_master_key(struct job *job)
 /* Every server must arrive at the same state, so this depends on nothing but the backup. */
 static void begin_history(struct job *job)
 {
-    const Kmw__BackupHeader *head = job->backup.head;
+    const Kmw__BackupHeader *header = job->backup.header;
     Kml__BackupRecord record = KML__BACKUP_RECORD__INIT;
     uint32_t key_sets[KM_KEYSETS_MAX];
 
     record.index = km_store_index(job->store);
-    record.time_ms = head->time_ms;
+    record.time_ms = header->time_ms;
     record.key_sets = key_sets;
-    record.n_key_sets = km_contents_needed_sets(head, key_sets);
+    record.n_key_sets = km_contents_needed_sets(header, key_sets);
 
     km_store_set_backup(job->store, &record);
     km_store_end_history(job->store, false /* is_recovery */);
@@ -377,7 +377,7 @@ enum km_err km_restore(const struct km_server_conf *conf, const struct km_restor
 {
     struct job job = {.conf = conf, .options = options, .is_restore = true};
 
-    enum km_err err = read_head(&job);
+    enum km_err err = read_header(&job);
 
     if (!err)
         err = restore_authentic(&job);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Splitting and combining a backup's key. A share's checksum only detects typing errors.
+ * Splits a backup's key into shares and combines them. A share's checksum only detects typing
+ * errors. Main thread.
  */
 #include "server/recovery/shares.h"
 

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The development server: makes a folder, certificates, configuration files, a data folder and a
- * token, runs, and removes it all. Main thread, but for the making of the token.
+ * The development server: creates a directory with certificates, configuration files, a log and
+ * a token, runs the server, and deletes everything on exit. Main thread, except that a libuv
+ * worker creates the token.
  */
-#define _GNU_SOURCE /* nftw */
+#include "config.h"
 #include "server/tools/dev.h"
 
+#include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "server/recovery/data_dir.h"
@@ -14,8 +16,6 @@
 #include <arpa/inet.h>
 #include <dirent.h>
 #include <errno.h>
-#include <fcntl.h>
-#include <ftw.h>
 #include <libgen.h>
 #include <limits.h>
 #include <openssl/rand.h>
@@ -28,39 +28,32 @@
 #define STOP_MAX_S 20
 
 struct dev {
-    char dir[2048], conf_path[PATH_MAX];
-    unsigned port, peer_port;
-    char so_pin[KM_DEV_PIN_LEN + 1], pin[KM_DEV_PIN_LEN + 1];
+    char dir[2048];
+    char conf_path[PATH_MAX];
+    unsigned port;
+    unsigned peer_port;
+    char so_pin[KM_DEV_PIN_LEN + 1];
+    char pin[KM_DEV_PIN_LEN + 1];
     uv_loop_t loop;
-    uv_signal_t terminate, interrupt;
-    uv_work_t making;
+    uv_signal_t terminate;
+    uv_signal_t interrupt;
+    uv_work_t token_work;
     struct km_server_conf conf;
     struct km_server *server;
     enum km_err token_err;
     struct km_error error;
-    bool has_token, is_stopping, is_failed;
+    bool is_token_work_done;
+    bool is_stopping;
+    bool is_failed;
 };
 
-static int fail(const char *what, const char *why)
+static int fail(const char *subject, const char *reason)
 {
-    fprintf(stderr, "keymootd --dev: %s: %s\n", what, why);
+    fprintf(stderr, "keymootd --dev: %s: %s\n", subject, reason);
     return EXIT_FAILURE;
 }
 
-/* --- the folder --- */
-
-static int remove_one(const char *path, const struct stat *st, int type, struct FTW *ftw)
-{
-    (void)st, (void)type, (void)ftw;
-    return remove(path);
-}
-
-/* Everything in it was made by this process. */
-static void remove_dir(struct dev *dev)
-{
-    if (nftw(dev->dir, remove_one, 16, FTW_DEPTH | FTW_PHYS))
-        fail(dev->dir, "could not be removed wholly");
-}
+/* --- the directory --- */
 
 static bool is_empty(const char *path)
 {
@@ -76,24 +69,23 @@ static bool is_empty(const char *path)
     return n == 2; /* . and .. */
 }
 
-static int make_dir(struct dev *dev, const char *asked)
+static int make_dir(struct dev *dev, const char *requested)
 {
     const char *temporary = getenv("TMPDIR");
-    if (!asked) {
+    if (!requested) {
         snprintf(dev->dir, sizeof(dev->dir), "%s/keymoot-dev.XXXXXX",
                  temporary && *temporary ? temporary : "/tmp");
         return mkdtemp(dev->dir) ? 0 : fail(dev->dir, strerror(errno));
     }
 
-    if (mkdir(asked, 0700) && errno != EEXIST)
-        return fail(asked, strerror(errno));
-    if (!is_empty(asked))
-        return fail(asked, "is not empty; a development server works in a new folder only, never "
-                           "in one with data");
+    if (mkdir(requested, 0700) && errno != EEXIST)
+        return fail(requested, strerror(errno));
+    if (!is_empty(requested))
+        return fail(requested, "is not empty; a development server needs a new or empty directory");
 
     char full[PATH_MAX];
-    if (!realpath(asked, full) || strlen(full) >= sizeof(dev->dir))
-        return fail(asked, "path too long");
+    if (!realpath(requested, full) || strlen(full) >= sizeof(dev->dir))
+        return fail(requested, "path too long");
 
     strcpy(dev->dir, full);
     return 0;
@@ -122,70 +114,102 @@ static unsigned reserve_port(void)
     return ntohs(address.sin_port);
 }
 
-static bool write_file(struct dev *dev, const char *name, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-static bool write_file(struct dev *dev, const char *name, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static enum km_err
+write_file(struct dev *dev, const char *name, const char *format, ...)
 {
     char path[PATH_MAX];
-
+    char text[2 * PATH_MAX];
     va_list args;
-    snprintf(path, sizeof(path), "%s/%s", dev->dir, name);
-
-    int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (fd < 0)
-        return false;
 
     va_start(args, format);
-    bool is_ok = vdprintf(fd, format, args) > 0;
+    vsnprintf(text, sizeof(text), format, args);
     va_end(args);
-    return close(fd) == 0 && is_ok;
+
+    snprintf(path, sizeof(path), "%s/%s", dev->dir, name);
+    enum km_err err = km_file_write(path, 0600, text, strlen(text), KM_FILE_CREATE, &dev->error);
+
+    km_wipe(text, sizeof(text));
+    return err;
 }
 
-static bool write_client(struct dev *dev, const char *name, const char *who)
+static enum km_err write_client_conf(struct dev *dev, const char *name, const char *identity)
 {
-    return write_file(
-        dev, name,
-        "# keymootd --dev made this; it goes when the server ends.\ncluster = " KM_DEV_CLUSTER
-        "\nzone = dev\n"
-        "certificate = %s.crt\nkey = %s.key\nca = ca.crt\n[servers]\ndev = dev 127.0.0.1:%u\n",
-        who, who, dev->port);
+    return write_file(dev, name,
+                      "# Created by keymootd --dev, and deleted when it exits.\n"
+                      "cluster = " KM_DEV_CLUSTER "\n"
+                      "zone = dev\n"
+                      "certificate = %s.crt\n"
+                      "key = %s.key\n"
+                      "ca = ca.crt\n"
+                      "[servers]\n"
+                      "dev = dev 127.0.0.1:%u\n",
+                      identity, identity, dev->port);
 }
 
-static bool write_all(struct dev *dev)
+static enum km_err write_server_conf(struct dev *dev)
+{
+    snprintf(dev->conf_path, sizeof(dev->conf_path), "%s/server.conf", dev->dir);
+    return write_file(dev, "server.conf",
+                      "cluster = " KM_DEV_CLUSTER "\n"
+                      "name = dev\n"
+                      "id = 1\n"
+                      "zone = dev\n"
+                      "address = 127.0.0.1:%u\n"
+                      "peer_address = 127.0.0.1:%u\n"
+                      "data_dir = data\n"
+                      "certificate = dev.crt\n"
+                      "key = dev.key\n"
+                      "ca = ca.crt\n"
+                      "master_key = file:%s/master.key\n"
+                      "log_level = warn\n"
+                      "[members]\n"
+                      "1 = dev dev 127.0.0.1:%u 127.0.0.1:%u\n"
+                      "[access]\n"
+                      "app = create, token:*\n",
+                      dev->port, dev->peer_port, dev->dir, dev->port, dev->peer_port);
+}
+
+/* Generates the PINs, and generates and writes the master key. */
+static enum km_err create_secrets(struct dev *dev)
 {
     uint8_t master[32];
     uint8_t pins[2][KM_DEV_PIN_LEN];
-    char hex[65];
+    char hex[KM_HEX_SIZE(sizeof(master))];
 
     if (RAND_priv_bytes(master, sizeof(master)) != 1 || RAND_bytes(pins[0], sizeof(pins)) != 1)
-        return false;
+        return km_fail(&dev->error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
 
-    km_hex_encode(master, sizeof(master), hex, sizeof(hex));
     for (size_t i = 0; i < KM_DEV_PIN_LEN; i++) {
         dev->so_pin[i] = (char)('0' + pins[0][i] % 10);
         dev->pin[i] = (char)('0' + pins[1][i] % 10);
     }
 
-    bool is_ok =
-        write_file(dev, "master.key", "%s\n", hex) && write_client(dev, "client.conf", "app") &&
-        write_client(dev, "operator.conf", "ops") &&
-        write_file(
-            dev, "server.conf",
-            "cluster = " KM_DEV_CLUSTER "\nname = dev\nid = 1\nzone = dev\naddress = "
-            "127.0.0.1:%u\npeer_address = 127.0.0.1:%u\n"
-            "data_dir = data\ncertificate = dev.crt\nkey = dev.key\nca = ca.crt\nmaster_key = "
-            "file:%s/master.key\nlog_level = warn\n"
-            "[members]\n1 = dev dev 127.0.0.1:%u 127.0.0.1:%u\n[access]\napp = create, token:*\n",
-            dev->port, dev->peer_port, dev->dir, dev->port, dev->peer_port);
+    km_hex_encode(master, sizeof(master), hex, sizeof(hex));
+    enum km_err err = write_file(dev, "master.key", "%s\n", hex);
+
     km_wipe(master, sizeof(master));
     km_wipe(hex, sizeof(hex));
-    snprintf(dev->conf_path, sizeof(dev->conf_path), "%s/server.conf", dev->dir);
-    return is_ok;
+    return err;
+}
+
+static enum km_err create_files(struct dev *dev)
+{
+    enum km_err err = km_dev_create_certificates(dev->dir, &dev->error);
+
+    if (!err)
+        err = create_secrets(dev);
+    if (!err)
+        err = write_client_conf(dev, "client.conf", "app");
+    if (!err)
+        err = write_client_conf(dev, "operator.conf", "ops");
+    if (!err)
+        err = write_server_conf(dev);
+    return err;
 }
 
 /* --- running --- */
 
-/* Beside the build's programs, or where `make install` puts it. */
+/* Looks for the PKCS#11 module in the build tree, and where `make install` puts it. */
 static void find_module(char ret[PATH_MAX])
 {
     static const char *const places[] = {
@@ -196,9 +220,9 @@ static void find_module(char ret[PATH_MAX])
     ssize_t n = readlink("/proc/self/exe", self, sizeof(self) - 1);
 
     self[n > 0 ? n : 0] = '\0';
-    const char *folder = dirname(self);
+    const char *directory = dirname(self);
     for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++) {
-        snprintf(path, sizeof(path), "%s/%s", folder, places[i]);
+        snprintf(path, sizeof(path), "%s/%s", directory, places[i]);
         if (realpath(path, ret))
             return;
     }
@@ -211,8 +235,7 @@ static void print_banner(struct dev *dev)
     char module[PATH_MAX];
 
     find_module(module);
-    printf("# keymoot development server, for development only: token, keys and certificates go "
-           "when it ends.\n"
+    printf("# keymoot server for development only: all keys are deleted when it exits.\n"
            "# token \"dev\", user PIN %s, SO PIN %s, at 127.0.0.1:%u\n"
            "export KEYMOOT_CONF=%s/client.conf\n"
            "export KEYMOOT_MODULE=%s\n",
@@ -223,8 +246,10 @@ static void print_banner(struct dev *dev)
 static void stop(struct dev *dev)
 {
     dev->is_stopping = true;
-    if (dev->server &&
-        dev->has_token) /* the maker of the token uses the service; on_token stops afterwards */
+
+    /* The worker that creates the token uses the service. If it is still running, its completion
+     * callback stops the server. */
+    if (dev->server && dev->is_token_work_done)
         km_server_stop(dev->server);
 }
 
@@ -245,21 +270,21 @@ static void on_stopped(void *arg, bool is_failed)
     uv_close((uv_handle_t *)&dev->interrupt, NULL);
 }
 
-static void make_token(uv_work_t *work)
+static void create_token(uv_work_t *work)
 {
     struct dev *dev = work->data;
     dev->token_err =
-        km_dev_token(km_server_service(dev->server), dev->so_pin, dev->pin, &dev->error);
+        km_dev_create_token(km_server_service(dev->server), dev->so_pin, dev->pin, &dev->error);
 }
 
-static void on_token(uv_work_t *work, int status)
+static void on_token_created(uv_work_t *work, int status)
 {
     struct dev *dev = work->data;
 
     (void)status;
-    dev->has_token = true;
+    dev->is_token_work_done = true;
     if (dev->token_err) {
-        fail("the token cannot be made", dev->error.reason);
+        fail("cannot create the token", dev->error.reason);
         dev->is_failed = true;
         stop(dev);
     } else if (dev->is_stopping) {
@@ -284,7 +309,7 @@ static int serve(struct dev *dev)
 
     dev->conf.model = "DEV";
     if (km_log_open("keymootd", "stderr", KM_LOG_WARN))
-        return fail("log", "cannot be opened");
+        return fail("stderr", "cannot open the log");
 
     uv_loop_init(&dev->loop);
     err = km_data_dir_init(&dev->conf, false /* join */, &(bool){false} /* ret_is_repeat */,
@@ -295,8 +320,8 @@ static int serve(struct dev *dev)
     if (!err) {
         watch(dev, &dev->terminate, SIGTERM);
         watch(dev, &dev->interrupt, SIGINT);
-        dev->making.data = dev;
-        uv_queue_work(&dev->loop, &dev->making, make_token, on_token);
+        dev->token_work.data = dev;
+        uv_queue_work(&dev->loop, &dev->token_work, create_token, on_token_created);
         uv_run(&dev->loop, UV_RUN_DEFAULT);
     }
 
@@ -312,7 +337,6 @@ static int serve(struct dev *dev)
 int km_dev_run(const struct km_dev_options *options)
 {
     static struct dev dev;
-    static const char *const names[] = {"server/dev", "client/app", "operator/ops"};
 
     signal(SIGPIPE, SIG_IGN);
     dev.port = options->port ? options->port : reserve_port();
@@ -322,16 +346,13 @@ int km_dev_run(const struct km_dev_options *options)
     if (make_dir(&dev, options->dir))
         return EXIT_FAILURE;
 
-    int code;
-    if (km_dev_pki(dev.dir, names, sizeof(names) / sizeof(names[0])))
-        code = fail(dev.dir, "certificates cannot be made");
-    else if (!write_all(&dev))
-        code = fail(dev.dir, strerror(errno));
-    else
-        code = serve(&dev);
+    int code = create_files(&dev) == KM_OK ? serve(&dev) : fail("setup failed", dev.error.reason);
 
     km_wipe(dev.pin, sizeof(dev.pin));
     km_wipe(dev.so_pin, sizeof(dev.so_pin));
-    remove_dir(&dev);
+
+    /* The directory was empty, so this process created everything in it. */
+    if (km_directory_remove(dev.dir, &dev.error) != KM_OK)
+        fail("cleanup failed", dev.error.reason);
     return code;
 }

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymootd --dev: one server for trying and developing, in a new folder that goes when it ends.
- * Loopback only, certificates of its own cluster "dev", a token "dev" with random PINs that are
- * printed. It takes no configuration file, so nothing of a real cluster (data, members, HSMs) can
- * get into it.
+ * keymootd --dev: a single development server in a new directory that is deleted on exit. It
+ * listens only on loopback, and creates its own cluster "dev" with certificates and a token
+ * "dev", whose random PINs it prints. It accepts no configuration file, so it cannot touch the
+ * data, members or HSMs of a real cluster.
  */
 #ifndef KM_TOOLS_DEV_H
 #define KM_TOOLS_DEV_H
@@ -15,20 +15,20 @@
 
 struct km_dev_options {
     const char *dir; /* new or empty; NULL: a temporary one */
-    unsigned port;   /* clients'; 0: any free one */
+    unsigned port;   /* for clients; 0: any free port */
 };
 
-/* Runs until a signal comes; returns the exit code. */
+/* Runs the server until SIGTERM or SIGINT, and returns the exit status. Main thread. */
 int km_dev_run(const struct km_dev_options *options);
 
-/* Makes ca.crt, and for each of `names` ("server/dev", "client/app") name.crt and name.key, in
- * folder `dir`. The CA's key is never written. Errors: KM_ERR_CRYPTO, KM_ERR_IO. */
-enum km_err km_dev_pki(const char *dir, const char *const *names, unsigned n) KM_CHECKED;
+/* Writes ca.crt to `dir`, and a certificate and key each for the server "dev", the client "app" and
+ * the operator "ops". Errors: KM_ERR_CRYPTO, KM_ERR_IO. */
+enum km_err km_dev_create_certificates(const char *dir, struct km_error *error) KM_CHECKED;
 
 struct km_service;
-/* Initialises the free slot as token "dev" for client "app" through the service. Blocks; not on the
- * loop thread. Errors: KM_ERR_TIMEOUT, KM_ERR_DENIED with `error`. */
-enum km_err km_dev_token(struct km_service *service, const char *so_pin, const char *pin,
-                         struct km_error *error) KM_CHECKED;
+/* Initializes the free slot as token "dev" for client "app". Blocks, so it must not run on the
+ * event loop's thread. Errors: KM_ERR_DENIED. */
+enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, const char *pin,
+                                struct km_error *error) KM_CHECKED;
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The token of --dev, made as a client would make it: registered, initialised, the SO logged in,
- * the user's PIN set.
+ * Creates the token of `keymootd --dev` with the requests that a client would send: register,
+ * initialize the token, log in as SO, set the user PIN. Runs on a libuv worker thread.
  */
 #include "server/tools/dev.h"
 
@@ -12,26 +12,29 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define TRIES 100
+#define ATTEMPTS_MAX 100
+#define RETRY_DELAY_NS (20 * 1000 * 1000)
 
-struct maker {
+struct local_client {
     struct km_service *service;
-    struct km_identity who;
-    uint64_t session, number;
+    struct km_identity identity;
+    uint64_t session;
+    uint64_t number; /* of the last change */
     uint8_t token[16];
     struct km_error *error;
 };
 
-/* Asks until there is an answer; NULL when there is none, or a refusal. */
-static Kmw__Reply *ask(struct maker *maker, Kmw__Request *request, bool is_change)
+/* Sends `request`, and retries while the server is not ready. Returns NULL and sets the error if
+ * the request fails. */
+static Kmw__Reply *call(struct local_client *client, Kmw__Request *request, bool is_change)
 {
     Kmw__Change change = KMW__CHANGE__INIT;
 
     request->version = KM_WIRE_VERSION;
     request->program = (char *)(uintptr_t)"keymootd --dev";
     if (is_change) {
-        change.session = maker->session;
-        change.number = ++maker->number;
+        change.session = client->session;
+        change.number = ++client->number;
         change.acked = change.number - 1;
         request->change = &change;
     }
@@ -46,17 +49,17 @@ static Kmw__Reply *ask(struct maker *maker, Kmw__Request *request, bool is_chang
         return NULL;
 
     kmw__request__pack(request, packed);
-    for (unsigned i = 0; i < TRIES; i++) { /* each try waits for the server inside */
-        km_service_call(maker->service, &maker->who, packed, len, &reply_packed, &reply_len);
+    for (unsigned i = 0; i < ATTEMPTS_MAX; i++) {
+        km_service_call(client->service, &client->identity, packed, len, &reply_packed, &reply_len);
         reply = reply_packed ? kmw__reply__unpack(NULL, reply_len, reply_packed) : NULL;
         free(reply_packed);
         if (!reply || reply->verdict == KMW__REPLY__VERDICT__ANSWER)
             break;
 
-        km_error_set(maker->error, "%s", reply->reason);
+        km_error_set(client->error, "%s", reply->reason);
         kmw__reply__free_unpacked(reply, NULL);
         reply = NULL;
-        nanosleep(&(struct timespec){0, 20000000}, NULL); /* BUSY and RETRY_OTHER ask for a pause */
+        nanosleep(&(struct timespec){.tv_nsec = RETRY_DELAY_NS}, NULL);
     }
 
     km_wipe(packed, len);
@@ -64,14 +67,14 @@ static Kmw__Reply *ask(struct maker *maker, Kmw__Request *request, bool is_chang
     if (reply && reply->rv == CKR_OK)
         return reply;
     if (reply) {
-        km_error_set(maker->error, "%s", reply->reason);
+        km_error_set(client->error, "%s", reply->reason);
         kmw__reply__free_unpacked(reply, NULL);
     }
 
     return NULL;
 }
 
-static bool register_client(struct maker *maker)
+static bool register_client(struct local_client *client)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
@@ -79,16 +82,16 @@ static bool register_client(struct maker *maker)
     request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
     request.client_register = &body;
 
-    Kmw__Reply *reply = ask(maker, &request, false);
+    Kmw__Reply *reply = call(client, &request, false /* is_change */);
     if (!reply)
         return false;
 
-    maker->session = reply->client_register->session;
+    client->session = reply->client_register->session;
     kmw__reply__free_unpacked(reply, NULL);
     return true;
 }
 
-static bool init_token(struct maker *maker, const char *so_pin)
+static bool init_token(struct local_client *client, const char *so_pin)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
@@ -97,7 +100,7 @@ static bool init_token(struct maker *maker, const char *so_pin)
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
 
-    Kmw__Reply *reply = ask(maker, &request, false);
+    Kmw__Reply *reply = call(client, &request, false /* is_change */);
     if (!reply)
         return false;
 
@@ -107,16 +110,16 @@ static bool init_token(struct maker *maker, const char *so_pin)
     body.label = (char *)(uintptr_t)"dev";
     request.op_case = KMW__REQUEST__OP_TOKEN_INIT;
     request.token_init = &body;
-    reply = ask(maker, &request, true);
+    reply = call(client, &request, true /* is_change */);
     if (!reply)
         return false;
 
-    memcpy(maker->token, reply->token_init->token->id.data, sizeof(maker->token));
+    memcpy(client->token, reply->token_init->token->id.data, sizeof(client->token));
     kmw__reply__free_unpacked(reply, NULL);
     return true;
 }
 
-static bool init_pin(struct maker *maker, const char *so_pin, const char *pin)
+static bool init_pin(struct local_client *client, const char *so_pin, const char *pin)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Login login = KMW__LOGIN__INIT;
@@ -126,14 +129,14 @@ static bool init_pin(struct maker *maker, const char *so_pin, const char *pin)
     if (RAND_bytes(attempt, sizeof(attempt)) != 1)
         return false;
 
-    request.token = (ProtobufCBinaryData){sizeof(maker->token), maker->token};
+    request.token = (ProtobufCBinaryData){sizeof(client->token), client->token};
     login.user_type = CKU_SO;
     login.pin = (ProtobufCBinaryData){strlen(so_pin), (uint8_t *)(uintptr_t)so_pin};
     login.attempt = (ProtobufCBinaryData){sizeof(attempt), attempt};
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &login;
 
-    Kmw__Reply *logged_in = ask(maker, &request, false);
+    Kmw__Reply *logged_in = call(client, &request, false /* is_change */);
     if (!logged_in)
         return false;
 
@@ -142,26 +145,25 @@ static bool init_pin(struct maker *maker, const char *so_pin, const char *pin)
     request.op_case = KMW__REQUEST__OP_PIN_INIT;
     request.pin_init = &body;
 
-    Kmw__Reply *reply = ask(maker, &request, true);
+    Kmw__Reply *reply = call(client, &request, true /* is_change */);
     bool is_ok = reply != NULL;
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
 
+    kmw__reply__free_unpacked(reply, NULL);
     kmw__reply__free_unpacked(logged_in, NULL);
     return is_ok;
 }
 
-enum km_err km_dev_token(struct km_service *service, const char *so_pin, const char *pin,
-                         struct km_error *error)
+enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, const char *pin,
+                                struct km_error *error)
 {
-    struct maker maker = {.service = service, .error = error};
+    struct local_client client = {.service = service, .error = error};
 
     km_error_set(error, "no answer from the server");
-    enum km_err err = km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &maker.who);
+    enum km_err err = km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &client.identity);
     if (err)
         return err;
 
-    return register_client(&maker) && init_token(&maker, so_pin) && init_pin(&maker, so_pin, pin)
+    return register_client(&client) && init_token(&client, so_pin) && init_pin(&client, so_pin, pin)
                ? KM_OK
                : KM_ERR_DENIED;
 }

@@ -57,7 +57,7 @@ class BackupCase(ClusterTest):
         return self.pki / f"{name}.crt"
 
     def open_share(self, path, name):
-        files = ["--key", self.pki / f"{name}.key", "--certificate", self.pki / f"{name}.crt"]
+        files = ["--key", self.pki / f"{name}.key"]
         return self.assert_succeeds(execute([KEYMOOT, "backup", "share", "--from", path, *files]))
 
     def edit_config(self, old, new):

@@ -1,225 +1,302 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
-# The command line without a cluster: certificates, and what is said about each mistake.
+# Tests the commands that need no cluster: help, option parsing, `keymoot pki`, and error messages.
+# shellcheck source=tests/lib.sh
 . "$(dirname "$0")/../lib.sh"
 
 keymoot=$bin/keymoot
 pki=$scratch/pki
+output=$scratch/output
+conf=$scratch/client.conf
+servers=('[servers]' 'a = a 127.0.0.1:7199')
 
-# says CODE TEXT ARGUMENT...: the command ends with CODE and says TEXT, on stderr if it failed.
-says() {
-    local code=$1 text=$2 rc=0
+# expect STATUS TEXT ARGUMENT...: keymoot exits with STATUS and prints TEXT, on standard error if it
+# fails. Leaves that stream in $output.
+expect() {
+    local status=$1 text=$2 rc=0
     shift 2
+
     "$keymoot" "$@" >"$scratch/out" 2>"$scratch/err" || rc=$?
-    [ "$rc" -eq "$code" ] || {
+    if [ "$rc" -ne "$status" ]; then
         cat "$scratch/out" "$scratch/err"
-        fail "keymoot $* ended with $rc, expected $code"
-    }
-    [ "$code" -ne 0 ] || cp "$scratch/out" "$scratch/said"
-    [ "$code" -eq 0 ] || cp "$scratch/err" "$scratch/said"
-    grep -qF -- "$text" "$scratch/said" || {
-        cat "$scratch/said"
-        fail "keymoot $* does not say: $text"
-    }
+        fail "keymoot $* exited with $rc, expected $status"
+    fi
+
+    if [ "$status" -eq 0 ]; then cp "$scratch/out" "$output"; else cp "$scratch/err" "$output"; fi
+    grep -qF -- "$text" "$output" || fail_with_log "$output" "keymoot $* did not print: $text"
 }
 
-every_command_explains_itself() {
-    local group name option
-    says 0 "keymoot pki        init" --help
-    says 0 "Exit codes:" help
-    says 0 "keymoot cluster    status" cluster --help
-    says 0 "keymoot " --version
-    sed -n 's/^COMMAND("\([^"]*\)", "\([^"]*\)".*/\1 \2/p' "$src/cli/commands.def" >"$scratch/commands"
+fits_a_terminal() { [ "$(wc -L <"$output")" -le 80 ] || fail "the help of $1 is too wide"; }
+
+# new_key FILE OPTION...: runs `openssl req` with a new P-256 key, which it writes to FILE.
+new_key() {
+    openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$@" 2>/dev/null
+}
+
+every_command_has_help() {
+    local command option required
+    expect 0 "  pki init " --help
+    fits_a_terminal keymoot
+    expect 0 "Exit status:" help
+    expect 0 "  cluster status " cluster --help
+    expect 0 "keymoot " --version
+    keymoot=$bin/keymootd expect 0 "Usage: keymootd" --help
+    fits_a_terminal keymootd
+
+    sed -n 's/^COMMAND("\([^"]*\)", "\([^"]*\)".*/\1 \2/p' "$src/cli/commands.def" \
+        >"$scratch/commands"
     [ "$(wc -l <"$scratch/commands")" -ge 9 ]
-    while read -r group name; do
-        says 0 "Usage: keymoot $group${name:+ $name} " "$group" ${name:+"$name"} --help
-        says 0 "Example:" "$group" ${name:+"$name"} --help
-        [ "$(wc -L <"$scratch/said")" -le 80 ] || fail "the help of $group $name is wider than a terminal"
-        sed -n '/^Example:/,$p' "$scratch/said" >"$scratch/example"
-        # What the usage shows without brackets has to be in the example.
-        for option in $(sed '/^$/,$d; s/\[[^]]*]//g' "$scratch/said" | grep -oE -- '--[a-z-]+'); do
-            grep -q -e "$option " "$scratch/example" || fail "the example of $group $name lacks $option"
+
+    while read -ra command; do
+        expect 0 "Usage: keymoot ${command[*]} " "${command[@]}" --help
+        expect 0 "Example:" "${command[@]}" --help
+        fits_a_terminal "${command[*]}"
+
+        # The example must use every required option.
+        sed -n '/^Example:/,$p' "$output" >"$scratch/example"
+        required=$(sed '/^$/,$d; s/\[[^]]*]//g' "$output" | { grep -oE -- '--[a-z-]+' || true; })
+        for option in $required; do
+            grep -q -e "$option " "$scratch/example" ||
+                fail "the example of ${command[*]} lacks $option"
         done
-        says 2 "unknown option '--nonsense'; see \`keymoot $group${name:+ $name} --help\`" "$group" ${name:+"$name"} --nonsense
+
+        expect 2 "unknown option '--nonsense'; see \`keymoot ${command[*]} --help\`" \
+            "${command[@]}" --nonsense
     done <"$scratch/commands"
 }
 
-a_wrong_command_line_ends_with_2() {
-    says 2 "Usage: keymoot"
-    says 2 "Usage: keymoot pki" pki
-    says 2 "unknown command 'pkj'; \`keymoot --help\` lists them all" pkj init
-    says 2 "unknown command 'pki make'; \`keymoot pki --help\`" pki make
-    says 2 "--dir is missing" pki init --cluster prod
-    says 2 "--dir needs a value: DIR" pki init --cluster prod --dir
-    says 2 "--dir is empty" pki init --cluster prod --dir ''
-    says 2 "--dir is given twice" pki init --cluster prod --dir a --dir=b
-    says 2 "--force takes no value" pki init --force=yes
-    says 2 "unexpected word 'extra'" pki init extra
-    says 2 "FILE is missing" pki show
-    says 2 "--days takes a number from 1 to 3650, not '0'" pki issue --dir "$pki" --role client --name n --days 0
-    says 2 "not '-1'" pki issue --dir "$pki" --role client --name n --days=-1
-    says 2 "not '4294967297'" pki issue --dir "$pki" --role client --name n --days 4294967297
-    says 2 "'Prod' cannot be a cluster's name" pki init --dir "$pki" --cluster Prod
-    says 2 "unknown role 'root': expected one of server client operator" pki issue --dir "$pki" --role root --name n
-    says 2 "'h' is no address: expected HOST:PORT" cluster add --id 4 --name d --zone d --address h --peer h:1
-    says 2 "'D' cannot be a name" cluster add --id 4 --name D --zone d --address h:1 --peer h:2
-    says 2 "--id takes a number" cluster remove --id four
+an_invalid_command_line_exits_with_2() {
+    local issue=(pki issue --dir "$pki" --name n)
+    local add=(cluster add --id 4 --zone d --peer h:2)
+
+    expect 2 "Usage: keymoot"
+    expect 2 "Usage: keymoot pki" pki
+    expect 2 "unknown command 'pkj'; see \`keymoot --help\`" pkj init
+    expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
+    expect 2 "--dir is missing" pki init --cluster prod
+    expect 2 "--dir needs a value: DIR" pki init --cluster prod --dir
+    expect 2 "--dir is empty" pki init --cluster prod --dir ''
+    expect 2 "--dir is given twice" pki init --cluster prod --dir a --dir=b
+    expect 2 "--force takes no value" pki init --force=yes
+    expect 2 "unexpected argument 'extra'" pki init extra
+    expect 2 "unexpected argument '--force'" pki init -- --force
+    expect 2 "unknown option '-f'" pki init -f
+    expect 2 "FILE is missing" pki show
+    expect 2 "FILE is given twice" pki show a --json b
+    expect 2 "--days takes a number from 1 to 3650, not '0'" "${issue[@]}" --role client --days 0
+    expect 2 "not '-1'" "${issue[@]}" --role client --days=-1
+    expect 2 "not '4294967297'" "${issue[@]}" --role client --days 4294967297
+    expect 2 "invalid cluster name 'Prod'" pki init --dir "$pki" --cluster Prod
+    expect 2 "unknown role 'root': expected one of server client operator" "${issue[@]}" --role root
+    expect 2 "invalid address 'h': expected HOST:PORT" "${add[@]}" --name d --address h
+    expect 2 "invalid name 'D'" "${add[@]}" --name D --address h:1
+    expect 2 "--id takes a number" cluster remove --id four
 }
 
-an_authority_issues_certificates_that_verify() {
-    local role
-    says 0 "authority of cluster prod" pki init --dir "$pki" --cluster prod
+options_cannot_be_abbreviated() {
+    expect 2 "unknown option '--y'" cluster remove --id 3 --y
+    expect 2 "unknown option '--forc'" pki init --dir "$pki" --cluster prod --forc
+    expect 2 "unknown option '--di=x'" pki init --di=x --cluster prod
+    keymoot=$bin/keymootd expect 2 "unknown option '--ini'" --config x.conf --ini
+    keymoot=$bin/keymootd expect 2 "unknown option '--y'" --recover --config x.conf --y
+}
+
+a_ca_issues_certificates_that_verify() {
+    local role cert
+    expect 0 "CA of cluster prod" pki init --dir "$pki" --cluster prod
     [ "$(stat -c %a "$pki")" = 700 ]
     [ "$(stat -c %a "$pki/ca.key")" = 600 ]
+
     for role in server client operator officer auditor custodian; do
-        says 0 "spiffe://prod/$role/x-$role" pki issue --dir "$pki" --role $role --name x-$role --days 90
+        cert=$pki/x-$role.crt
+        expect 0 "spiffe://prod/$role/x-$role" \
+            pki issue --dir "$pki" --role $role --name x-$role --days 90
         [ "$(stat -c %a "$pki/x-$role.key")" = 600 ]
-        openssl verify -x509_strict -CAfile "$pki/ca.crt" "$pki/x-$role.crt" >/dev/null
-        says 0 "spiffe://prod/$role/x-$role" pki show "$pki/x-$role.crt"
-        openssl verify -purpose sslclient -CAfile "$pki/ca.crt" "$pki/x-$role.crt" >/dev/null
-        [ "$(openssl x509 -in "$pki/x-$role.crt" -noout -ext subjectAltName | grep -c 'URI:')" = 1 ]
+        openssl verify -x509_strict -CAfile "$pki/ca.crt" "$cert" >/dev/null
+        expect 0 "spiffe://prod/$role/x-$role" pki show "$cert"
+        openssl verify -purpose sslclient -CAfile "$pki/ca.crt" "$cert" >/dev/null
+        [ "$(openssl x509 -in "$cert" -noout -ext subjectAltName | grep -c 'URI:')" = 1 ]
     done
+
     openssl verify -purpose sslserver -CAfile "$pki/ca.crt" "$pki/x-server.crt" >/dev/null
-    if openssl verify -purpose sslserver -CAfile "$pki/ca.crt" "$pki/x-client.crt" >/dev/null 2>&1; then
-        fail "a client's certificate is good for a server"
+    if openssl verify -purpose sslserver -CAfile "$pki/ca.crt" "$pki/x-client.crt" &>/dev/null; then
+        fail "a client's certificate is valid for a server"
     fi
-    says 0 "spiffe://prod/client/y" pki issue --dir "$pki" --role client --name y --out "$scratch/elsewhere"
+
+    expect 0 "spiffe://prod/client/y" \
+        pki issue --dir "$pki" --role client --name y --out "$scratch/elsewhere"
     [ -f "$scratch/elsewhere.crt" ] && [ -f "$scratch/elsewhere.key" ] && [ ! -e "$pki/y.crt" ]
 }
 
-an_authority_cannot_speak_for_another_cluster() {
-    "$keymoot" pki init --dir "$scratch/other" --cluster other >/dev/null
-    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$scratch/f.key" -subj /CN=f -out "$scratch/f.csr" 2>/dev/null
+a_ca_cannot_certify_for_another_cluster() {
+    local other=$scratch/other
+    "$keymoot" pki init --dir "$other" --cluster other >/dev/null
+    new_key "$scratch/f.key" -new -subj /CN=f -out "$scratch/f.csr"
     printf 'subjectAltName=URI:spiffe://prod/operator/f\n' >"$scratch/f.ext"
-    openssl x509 -req -in "$scratch/f.csr" -CA "$scratch/other/ca.crt" -CAkey "$scratch/other/ca.key" -extfile "$scratch/f.ext" \
-        -out "$scratch/f.crt" 2>/dev/null
-    if openssl verify -CAfile "$scratch/other/ca.crt" "$scratch/f.crt" >"$scratch/said" 2>&1; then
-        fail "a certificate for cluster prod by the authority of cluster other verifies"
+    openssl x509 -req -in "$scratch/f.csr" -CA "$other/ca.crt" -CAkey "$other/ca.key" \
+        -extfile "$scratch/f.ext" -out "$scratch/f.crt" 2>/dev/null
+
+    if openssl verify -CAfile "$other/ca.crt" "$scratch/f.crt" >"$output" 2>&1; then
+        fail "a certificate for cluster prod from the CA of cluster other is valid"
     fi
-    grep -q 'permitted subtree violation' "$scratch/said"
+    grep -q 'permitted subtree violation' "$output"
 }
 
-nothing_is_replaced_unless_told() {
+files_are_replaced_only_with_force() {
+    local issue=(pki issue --dir "$pki" --role client)
     local before
     before=$(sha256sum "$pki/ca.key" "$pki/x-client.key")
-    says 1 "ca.key exists already" pki init --dir "$pki" --cluster prod
-    says 1 "x-client.key exists already" pki issue --dir "$pki" --role client --name x-client
+
+    expect 1 "ca.key exists already" pki init --dir "$pki" --cluster prod
+    expect 1 "x-client.key exists already" "${issue[@]}" --name x-client
     [ "$before" = "$(sha256sum "$pki/ca.key" "$pki/x-client.key")" ]
-    says 0 "spiffe" pki issue --dir "$pki" --role client --name x-client --force
+    expect 0 "spiffe" "${issue[@]}" --name x-client --force
     [ "$before" != "$(sha256sum "$pki/ca.key" "$pki/x-client.key")" ]
-    says 2 "the authority's own files" pki issue --dir "$pki" --role client --name ca --force
-    says 0 "master key" pki master-key --out "$scratch/master.key"
-    says 1 "exists already and was left as it is" pki master-key --out "$scratch/master.key"
+    expect 2 "the CA's own files" "${issue[@]}" --name ca --force
+
+    expect 0 "master key" pki master-key --out "$scratch/master.key"
+    expect 1 "exists already and was left as it is" pki master-key --out "$scratch/master.key"
     [ "$(stat -c %a "$scratch/master.key")" = 600 ]
     grep -qxE '[0-9a-f]{64}' "$scratch/master.key"
     [ -z "$(find "$scratch" -name '*.key.??????' -o -name '*.crt.??????')" ]
 }
 
-certificates_are_shown_for_people_and_machines() {
+certificates_are_shown_as_text_and_json() {
     cat "$pki/x-server.crt" "$pki/ca.crt" >"$scratch/chain"
-    says 0 "certificate authority of cluster prod" pki show "$scratch/chain"
-    "$keymoot" pki show "$scratch/chain" --json | tr -d ' \n' >"$scratch/json"
-    grep -q '^{"certificates":\[{"identity":"spiffe://prod/server/x-server","kind":"server",.*"kind":"authority".*\]}$' "$scratch/json"
-    says 1 "cannot be read: No such file" pki show "$scratch/missing"
-    says 1 "holds no certificate in PEM form" pki show "$pki/ca.key"
-    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout /dev/null -subj /CN=plain -out "$scratch/plain" 2>/dev/null
-    openssl x509 -in "$scratch/plain" -noout
-    says 0 "CN=plain" pki show "$scratch/plain"
+    expect 0 "certificate authority of cluster prod" pki show "$scratch/chain"
+    "$keymoot" pki show "$scratch/chain" --json | jq -e '
+        keys == ["certificates"] and
+        (.certificates | map([.identity, .kind])) ==
+            [["spiffe://prod/server/x-server", "server"], [null, "authority"]] and
+        (.certificates[0].days_left | type) == "number"' >/dev/null
+
+    expect 1 "cannot read $scratch/missing: No such file" pki show "$scratch/missing"
+    expect 1 "contains no PEM certificate" pki show "$pki/ca.key"
+    new_key /dev/null -x509 -subj /CN=plain -out "$scratch/plain"
+    expect 0 "CN=plain" pki show "$scratch/plain"
 }
 
-a_bad_authority_is_named() {
-    says 1 "ca.crt cannot be read" pki issue --dir "$scratch/nowhere" --role client --name n
-    cp -r "$pki" "$scratch/bad"
-    chmod 644 "$scratch/bad/ca.key"
-    says 1 "make it private with \`chmod 600" pki issue --dir "$scratch/bad" --role client --name n
-    chmod 600 "$scratch/bad/ca.key"
-    cp "$pki/x-client.key" "$scratch/bad/ca.key"
-    says 1 "does not belong to" pki issue --dir "$scratch/bad" --role client --name n
-    echo nonsense >"$scratch/bad/ca.crt"
-    says 1 "holds no certificate in PEM form" pki issue --dir "$scratch/bad" --role client --name n
-    says 1 "cannot create the directory" pki init --dir "$scratch/no/such/folder" --cluster prod
-    says 2 "cannot be a name" pki issue --dir "$pki" --role client --name 'A b'
+problems_with_the_ca_are_reported() {
+    local bad=$scratch/bad
+    local issue=(pki issue --role client --name n --dir)
+
+    expect 1 "cannot read $scratch/nowhere/ca.crt" "${issue[@]}" "$scratch/nowhere"
+    cp -r "$pki" "$bad"
+    chmod 644 "$bad/ca.key"
+    expect 1 "mode 0644 is too open; run \`chmod 600" "${issue[@]}" "$bad"
+    chmod 600 "$bad/ca.key"
+    cp "$pki/x-client.key" "$bad/ca.key"
+    expect 1 "does not belong to" "${issue[@]}" "$bad"
+    echo nonsense >"$bad/ca.crt"
+    expect 1 "contains no PEM certificate" "${issue[@]}" "$bad"
+
+    expect 1 "cannot create the directory" pki init --dir "$scratch/no/such/path" --cluster prod
+    expect 2 "invalid name 'A b'" pki issue --dir "$pki" --role client --name 'A b'
 }
 
-# conf LINE...: a client.conf that is good but for the lines given, which stand from line 5 on.
-conf() {
-    printf '%s\n' 'cluster = prod' "certificate = $pki/x-operator.crt" "key = $pki/x-operator.key" "ca = $pki/ca.crt" "$@" >"$scratch/client.conf"
+# write_conf LINE...: writes $conf with four valid lines, followed by the given ones.
+write_conf() {
+    printf '%s\n' 'cluster = prod' "certificate = $pki/x-operator.crt" \
+        "key = $pki/x-operator.key" "ca = $pki/ca.crt" "$@" >"$conf"
 }
 
-a_mistake_in_the_configuration_is_named_by_line_and_key() {
-    local f=$scratch/client.conf
-    says 5 "$scratch/none.conf: cannot be read: No such file or directory" cluster status --config "$scratch/none.conf"
-    KEYMOOT_CONF=$scratch/env.conf says 5 "$scratch/env.conf: cannot be read: No such file or directory; --config FILE or KEYMOOT_CONF names another file" token list
-    conf 'zoom = a' '[servers]' 'a = a 127.0.0.1:7199'
-    says 5 "$f:5: [default] zoom: found an unknown key, expected one of cluster, zone, certificate" cluster status --config "$f"
-    conf 'timeout_ms = soon' '[servers]' 'a = a 127.0.0.1:7199'
-    says 5 "$f:5: [default] timeout_ms: found \"soon\", expected a number from" cluster status --config "$f"
-    conf '[servers]' 'a = 127.0.0.1'
-    says 5 "$f:6: [servers] a: found \"127.0.0.1\", expected" token list --config "$f"
-    conf
-    says 5 "[servers]: found nothing, expected at least one" token list --config "$f"
-    conf '[server]' 'a = a 127.0.0.1:7199'
-    says 5 "$f:5: [server]: found an unknown section, expected one of [servers]" token list --config "$f"
-    conf 'zone = $ENV::HOME' '[servers]' 'a = a 127.0.0.1:7199'
-    says 5 "$f:5: [default] zone: found a variable" token list --config "$f"
-    printf 'zone = a\n[servers]\na = a 127.0.0.1:7199\n' >"$f"
-    says 5 "[default] cluster: found nothing, expected a value (this key is required)" token list --config "$f"
+# expect_conf_error TEXT: $conf is refused with this message.
+expect_conf_error() {
+    expect 5 "$1" cluster status --config "$conf"
+    expect 5 "$1" token list --config "$conf"
 }
 
-bad_certificates_in_the_configuration_are_named() {
-    conf '[servers]' 'a = a 127.0.0.1:7199'
-    sed -i "s|x-operator.crt|missing.crt|" "$scratch/client.conf"
-    says 5 "missing.crt" cluster status --config "$scratch/client.conf"
-    conf '[servers]' 'a = a 127.0.0.1:7199'
-    sed -i "s|x-operator.key|x-client.key|" "$scratch/client.conf"
-    says 5 "x-client.key" cluster status --config "$scratch/client.conf"
-    conf '[servers]' 'a = a 127.0.0.1:7199'
-    sed -i "s|cluster = prod|cluster = other|" "$scratch/client.conf"
-    says 5 "prod" cluster status --config "$scratch/client.conf"
+configuration_errors_name_the_line_and_key() {
+    local missing="cannot be read: No such file or directory"
+    expect 5 "$scratch/none.conf: $missing" cluster status --config "$scratch/none.conf"
+    KEYMOOT_CONF=$scratch/env.conf expect 5 \
+        "$scratch/env.conf: $missing; name another file with --config or KEYMOOT_CONF" token list
+
+    write_conf 'zoom = a' "${servers[@]}"
+    expect_conf_error \
+        "$conf:5: [default] zoom: found an unknown key, expected one of cluster, zone, certificate"
+    write_conf 'timeout_ms = soon' "${servers[@]}"
+    expect_conf_error "$conf:5: [default] timeout_ms: found \"soon\", expected a number from"
+    write_conf '[servers]' 'a = 127.0.0.1'
+    expect_conf_error "$conf:6: [servers] a: found \"127.0.0.1\", expected"
+    write_conf
+    expect_conf_error "[servers]: found nothing, expected at least one"
+    write_conf '[server]' 'a = a 127.0.0.1:7199'
+    expect_conf_error "$conf:5: [server]: found an unknown section, expected one of [servers]"
+    write_conf "zone = \$ENV::HOME" "${servers[@]}"
+    expect_conf_error "$conf:5: [default] zone: found a variable"
+    printf '%s\n' 'zone = a' "${servers[@]}" >"$conf"
+    expect_conf_error "[default] cluster: found nothing, expected a value (this key is required)"
 }
 
-the_sample_is_good_as_far_as_it_can_be() {
-    # Everything in it is accepted; only the certificate that it names is not there.
-    cp "$src/conf/client.conf" "$scratch/sample.conf"
-    says 5 "app.crt" token list --config "$scratch/sample.conf"
+unusable_certificates_in_the_configuration_are_named() {
+    write_conf "${servers[@]}"
+    sed -i "s|x-operator.crt|missing.crt|" "$conf"
+    expect_conf_error "missing.crt"
+
+    write_conf "${servers[@]}"
+    sed -i "s|x-operator.key|x-client.key|" "$conf"
+    expect_conf_error "x-client.key"
+
+    write_conf "${servers[@]}"
+    sed -i "s|cluster = prod|cluster = other|" "$conf"
+    expect_conf_error "prod"
 }
 
-a_cluster_that_is_down_ends_with_3() {
-    conf 'timeout_ms = 500' '[servers]' 'a = a 127.0.0.1:7199'
-    says 3 "do the servers run" cluster status --config "$scratch/client.conf"
-    says 3 "do the servers run" token list --config "$scratch/client.conf"
-    says 3 "do the servers run" cluster remove --id 3 --timeout 1 --config "$scratch/client.conf"
+# The only error is that the certificate that it names does not exist.
+the_sample_configuration_parses() {
+    cp "$src/conf/client.conf" "$conf"
+    expect_conf_error "app.crt"
 }
 
-cluster_init_is_the_server_programs_affair() {
-    printf '#!/bin/sh\necho "$@"\nexit 42\n' >"$scratch/keymootd"
-    chmod 755 "$scratch/keymootd"
+an_unreachable_cluster_exits_with_3() {
+    local advice="check that the servers are running"
+    write_conf 'timeout_ms = 500' "${servers[@]}"
+    expect 3 "$advice" cluster status --config "$conf"
+    expect 3 "$advice" token list --config "$conf"
+    expect 3 "$advice" cluster remove --id 3 --timeout 1 --config "$conf"
+}
+
+cluster_init_executes_keymootd() {
+    local init=(cluster init --config x.conf)
     local rc=0
-    KEYMOOTD=$scratch/keymootd "$keymoot" cluster init --config x.conf --join >"$scratch/said" || rc=$?
+    printf '#!/bin/sh\necho "$@" >&2\nexit 42\n' >"$scratch/keymootd"
+    chmod 755 "$scratch/keymootd"
+
+    KEYMOOTD=$scratch/keymootd "$keymoot" "${init[@]}" --join 2>"$output" || rc=$?
     [ "$rc" -eq 42 ]
-    [ "$(cat "$scratch/said")" = "--init --config x.conf --join" ]
-    KEYMOOTD=$scratch/none says 1 "from KEYMOOTD) cannot be run: No such file" cluster init --config x.conf
+    [ "$(cat "$output")" = "--init --config x.conf --join" ]
+    KEYMOOTD=$scratch/none expect 1 "(from KEYMOOTD): No such file" "${init[@]}"
+
+    # Next to keymoot.
     cp "$keymoot" "$scratch/keymoot"
-    rc=0
-    "$scratch/keymoot" cluster init --config x.conf >"$scratch/said" || rc=$?
-    [ "$rc" -eq 42 ] # beside the program
+    keymoot=$scratch/keymoot expect 42 --init "${init[@]}"
+
+    # In PATH.
     mkdir "$scratch/alone"
     mv "$scratch/keymoot" "$scratch/alone/"
-    rc=0
-    PATH=$scratch:$PATH "$scratch/alone/keymoot" cluster init --config x.conf >"$scratch/said" || rc=$?
-    [ "$rc" -eq 42 ] # in PATH
+    PATH=$scratch:$PATH keymoot=$scratch/alone/keymoot expect 42 --init "${init[@]}"
 }
 
-output_that_is_lost_is_a_failure() {
+a_write_error_on_standard_output_is_a_failure() {
     local rc=0
-    "$keymoot" --help >/dev/full 2>"$scratch/said" || rc=$?
+    "$keymoot" --help >/dev/full 2>"$output" || rc=$?
     [ "$rc" -eq 1 ]
-    grep -q "could not be written" "$scratch/said"
+    grep -q "cannot write to standard output" "$output"
 }
 
-run_tests every_command_explains_itself a_wrong_command_line_ends_with_2 an_authority_issues_certificates_that_verify \
-    an_authority_cannot_speak_for_another_cluster nothing_is_replaced_unless_told \
-    certificates_are_shown_for_people_and_machines a_bad_authority_is_named \
-    a_mistake_in_the_configuration_is_named_by_line_and_key bad_certificates_in_the_configuration_are_named \
-    the_sample_is_good_as_far_as_it_can_be a_cluster_that_is_down_ends_with_3 \
-    cluster_init_is_the_server_programs_affair output_that_is_lost_is_a_failure
+run_tests \
+    every_command_has_help \
+    an_invalid_command_line_exits_with_2 \
+    options_cannot_be_abbreviated \
+    a_ca_issues_certificates_that_verify \
+    a_ca_cannot_certify_for_another_cluster \
+    files_are_replaced_only_with_force \
+    certificates_are_shown_as_text_and_json \
+    problems_with_the_ca_are_reported \
+    configuration_errors_name_the_line_and_key \
+    unusable_certificates_in_the_configuration_are_named \
+    the_sample_configuration_parses \
+    an_unreachable_cluster_exits_with_3 \
+    cluster_init_executes_keymootd \
+    a_write_error_on_standard_output_is_a_failure

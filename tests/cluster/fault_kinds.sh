@@ -426,7 +426,7 @@ cert_on() {
 }
 cert_seen() {
     case $2 in
-    renewed) logged "$1" "were read again" | tail -1 ;;
+    renewed) logged "$1" "reloaded the certificates" | tail -1 ;;
     *) logged "*" "handshake failed.*(expired|unknown ca)" | tail -1 ;;
     esac
 }

@@ -116,9 +116,10 @@ static enum heard heard(CK_RV rv)
 static void note(struct worker *w, enum verb verb, uint64_t object, uint64_t start_ns,
                  uint64_t value, CK_RV rv)
 {
-    load_note(&w->log,
-              (struct load_call){
-                  .start_ns = start_ns, .object = object, .value = value, .rv = rv, .kind = verb});
+    load_record(
+        &w->log,
+        (struct load_call){
+            .start_ns = start_ns, .object = object, .value = value, .rv = rv, .kind = verb});
     uint64_t took = w->log.calls[w->log.n - 1].end_ns - start_ns;
     enum group group = group_of[verb];
     uint_fast64_t longest = atomic_load(&shared->groups[group].longest_ns);
@@ -400,9 +401,9 @@ static void start_module(const char *conf)
     CK_RV rv;
 
     setenv("KEYMOOT_CONF", conf, true);
-    const char *why = load_module(opt.module, &p11);
-    if (why) {
-        fprintf(stderr, "load: %s: %s\n", opt.module, why);
+    struct km_error error = {0};
+    if (load_module(opt.module, &p11, &error) != KM_OK) {
+        fprintf(stderr, "load: %s: %s\n", opt.module, error.reason);
         exit(1);
     }
 

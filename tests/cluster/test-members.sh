@@ -85,7 +85,7 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
         cat "$scratch/why"
         fail "the refusal does not name the remedy"
     }
-    ops replace --id 3 --by 3 2>&1 | contains 'a new server needs a new number'
+    ops replace --id 3 --by 3 2>&1 | contains 'a new server needs a new id'
     rm -rf "$c/c/data"
     sed -i 's/^id = 3$/id = 13/; s/^3 = /13 = /' "$c/c/server.conf"
     "$bin/keymoot" pki issue --dir "$c/pki" --role server --name c --force >/dev/null

@@ -25,7 +25,7 @@ signs() {
 share() {
     local name
     for name; do
-        "$keymoot" backup share --from "$scratch/backup" --certificate "$c/pki/$name.crt" \
+        "$keymoot" backup share --from "$scratch/backup" \
             --key "$c/pki/$name.key" || return
     done
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * server.conf: the sample is good, and what is wrong is said with its line or key.
+ * server.conf: the sample file is valid, and errors name the offending key or the expected
+ * value.
  */
 #include "tests/unit/unit.h"
 
@@ -12,9 +13,17 @@
 #include <string.h>
 #include <unistd.h>
 
-static const char good[] = "cluster = c\nname = a\nid = 1\nzone = z\naddress = "
-                           "127.0.0.1:1\npeer_address = 127.0.0.1:2\ndata_dir = d\n"
-                           "certificate = a.crt\nkey = a.key\nca = ca.crt\nmaster_key = file:/m\n";
+static const char good[] = "cluster = c\n"
+                           "name = a\n"
+                           "id = 1\n"
+                           "zone = z\n"
+                           "address = 127.0.0.1:1\n"
+                           "peer_address = 127.0.0.1:2\n"
+                           "data_dir = d\n"
+                           "certificate = a.crt\n"
+                           "key = a.key\n"
+                           "ca = ca.crt\n"
+                           "master_key = file:/m\n";
 
 /* Reads `good` followed by `more`. */
 static enum km_err read_text(const char *more, struct km_server_conf *ret, struct km_error *error)
@@ -31,7 +40,7 @@ static enum km_err read_text(const char *more, struct km_server_conf *ret, struc
     return err;
 }
 
-static void the_sample_is_good(void **state)
+static void the_sample_is_valid(void **state)
 {
     struct km_server_conf conf;
     struct km_error error = {0};
@@ -52,33 +61,32 @@ static void the_sample_is_good(void **state)
 
 static void members_are_in_the_order_of_their_ids(void **state)
 {
+    static const char members[] = "[members]\n"
+                                  "10 = x z 127.0.0.1:5 127.0.0.1:6\n"
+                                  "2 = b z 127.0.0.1:3 127.0.0.1:4\n"
+                                  "1 = a z 127.0.0.1:1 127.0.0.1:2\n";
     struct km_server_conf conf;
     struct km_error error = {0};
 
     (void)state;
-    assert_int_equal(
-        read_text(
-            "[members]\n10 = x z 127.0.0.1:5 127.0.0.1:6\n2 = b z 127.0.0.1:3 127.0.0.1:4\n1 = a z "
-            "127.0.0.1:1 127.0.0.1:2\n",
-            &conf, &error),
-        KM_OK);
+    assert_int_equal(read_text(members, &conf, &error), KM_OK);
     assert_int_equal(conf.members[0].id, 1);
     assert_int_equal(conf.members[1].id, 2);
     assert_int_equal(conf.members[2].id, 10);
     km_server_conf_fini(&conf);
 }
 
-static void mistakes_are_named(void **state)
+static void errors_name_the_problem(void **state)
 {
     static const struct {
         const char *text;
-        const char *said;
+        const char *expected;
     } mistakes[] = {
         {"colour = red\n", "colour"},
         {"audit = maybe\n", "batched"},
         {"heartbeat_ms = 200\n", "election_ms"},
         {"log = file.log\n", "absolute"},
-        {"[members]\n0 = a z 127.0.0.1:1 127.0.0.1:2\n", "from 1 on"},
+        {"[members]\n0 = a z 127.0.0.1:1 127.0.0.1:2\n", "1 or more"},
         {"[members]\n1 = a z 127.0.0.1:1\n", "peer host:port"},
         {"[members]\n1 = a z 127.0.0.1:1 127.0.0.1:2\n01 = b z 127.0.0.1:3 127.0.0.1:4\n",
          "each id once"},
@@ -100,7 +108,7 @@ static void mistakes_are_named(void **state)
 
     for (size_t i = 0; i < sizeof(mistakes) / sizeof(mistakes[0]); i++) {
         assert_int_equal(read_text(mistakes[i].text, &conf, &error), KM_ERR_CONF);
-        if (!strstr(error.reason, mistakes[i].said))
+        if (!strstr(error.reason, mistakes[i].expected))
             fail_msg("%s: %s", mistakes[i].text, error.reason);
     }
 }
@@ -108,9 +116,9 @@ static void mistakes_are_named(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_sample_is_good),
+        cmocka_unit_test(the_sample_is_valid),
         cmocka_unit_test(members_are_in_the_order_of_their_ids),
-        cmocka_unit_test(mistakes_are_named),
+        cmocka_unit_test(errors_name_the_problem),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
