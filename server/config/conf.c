@@ -149,7 +149,7 @@ static const struct km_conf_row rows[] = {
     NUMBER(workers, 0, 1024, "0"),
     NUMBER(blocking_workers, 4, 1024, "64"),
     NUMBER(queue_max, 16, 1000000, "4096"),
-    NUMBER(request_deadline_ms, 100, 60000, "5000"),
+    NUMBER(request_timeout_ms, 100, 60000, "5000"),
     NUMBER(login_max_age_min, 1, 14400, "720"),
     {.section = "default",
      .key = "sha1_signatures",

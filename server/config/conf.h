@@ -35,7 +35,7 @@ struct km_server_conf {
     unsigned workers; /* 0: 2 * (number of cores + 2) */
     unsigned blocking_workers;
     unsigned queue_max;
-    unsigned request_deadline_ms;
+    unsigned request_timeout_ms;
     unsigned login_max_age_min;
     unsigned erase_within_s;
     bool sha1_signatures; /* see km_mech_allow_sha1_signatures */

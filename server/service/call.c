@@ -50,7 +50,7 @@ void km_call_reset(struct km_call *call)
 
 void km_call_renew_deadline(struct km_call *call)
 {
-    unsigned timeout_ms = call->service->conf.request_deadline_ms;
+    unsigned timeout_ms = call->service->conf.request_timeout_ms;
 
     if (call->in->timeout_ms > 0 && call->in->timeout_ms < timeout_ms)
         timeout_ms = call->in->timeout_ms;

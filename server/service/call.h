@@ -132,7 +132,7 @@ enum km_flow km_call_run_on_worker(struct km_call *call, km_step_fn *step);
 /* The context that a slow operation with the call's resolved keys needs. */
 enum km_exec_context km_call_worker_context(const struct km_call *call);
 
-/* Sets the deadline to request_deadline_ms from now, or to the shorter time that the request names.
+/* Sets the deadline to request_timeout_ms from now, or to the shorter time that the request names.
  */
 void km_call_renew_deadline(struct km_call *call);
 

@@ -30,7 +30,7 @@ struct km_service_conf {
     unsigned hsm_threads;      /* threads for operations with HSM keys; 0 without an HSM */
     unsigned keygen_threads;   /* threads for slow key generation; 0: as many as `workers` */
     unsigned queue_max;        /* queued and running requests, before the reply is BUSY */
-    unsigned request_deadline_ms;
+    unsigned request_timeout_ms;
     unsigned login_max_age_ms; /* lifetime of a login ticket */
 
     const struct km_token_setting

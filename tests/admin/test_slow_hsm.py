@@ -134,7 +134,7 @@ class Generation(SlowHsmTest):
 
     @slow
     def test_an_hsm_that_does_not_block_and_a_short_request_deadline(self):
-        self.check(4, "aes", "token", blocks=False, request_deadline_ms=100)
+        self.check(4, "aes", "token", blocks=False, request_timeout_ms=100)
 
     @slow
     def test_a_token_key_in_240_seconds(self):

@@ -247,7 +247,7 @@ void server_start(const Kmf__Script *script)
         .workers = 1,
         .blocking_workers = 1,
         .queue_max = 64,
-        .request_deadline_ms = 5000,
+        .request_timeout_ms = 5000,
         .login_max_age_ms = 3600 * 1000,
         .key_separation = server.key_separation,
     };

@@ -150,7 +150,7 @@ int kit_setup(void **state)
                                          .workers = 2,
                                          .blocking_workers = 4,
                                          .queue_max = 64,
-                                         .request_deadline_ms = 60000,
+                                         .request_timeout_ms = 60000,
                                          .login_max_age_ms = 3600000};
 
     (void)state;
