@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * CRC-32C by the processor's own instruction where there is one, else by eight tables. Both give
- * the same bytes; a test compares them. Any thread.
+ * Computes CRC-32C with the SSE 4.2 instruction if it is available, and with slicing-by-8 tables
+ * otherwise. A test checks that both agree. Any thread.
  */
 #include "server/disk/crc32c.h"
 
@@ -69,8 +69,7 @@ uint32_t km_crc32c(uint32_t crc, const void *data, size_t len)
     if (len == 0)
         return crc;
 #if defined(__x86_64__)
-    /* Short pieces by the tables too, so that a wrong table would not go unnoticed on machines that
-     * have the instruction. */
+    /* Short inputs always use the tables, so that they are exercised on all machines. */
     if (len >= 16 && __builtin_cpu_supports("sse4.2"))
         return ~update_by_processor(~crc, data, len);
 #endif

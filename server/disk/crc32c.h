@@ -1,19 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * CRC-32C (Castagnoli, RFC 3720 12.1), the checksum of everything on disk: it finds every flip of
- * up to three bits in a row of our sizes and every burst of up to 32 bits. It guards against
- * damage, not against an attacker, who could compute it.
+ * CRC-32C (Castagnoli, RFC 3720 12.1), the checksum of all data on disk. At the record sizes
+ * used here, it detects any three flipped bits and any burst error of up to 32 bits. It protects
+ * against corruption, not against an attacker. Any thread.
  */
-#ifndef KM_RAFT_CRC32C_H
-#define KM_RAFT_CRC32C_H
+#ifndef KM_DISK_CRC32C_H
+#define KM_DISK_CRC32C_H
 
 #include <stddef.h>
 #include <stdint.h>
 
-/* The checksum of what gave `crc` (0: nothing) followed by `data`. */
+/* Extends the checksum `crc` with `len` bytes. Start with 0. */
 uint32_t km_crc32c(uint32_t crc, const void *data, size_t len);
 
-/* Followed by one number as 8 bytes, little-endian. */
+/* Extends `crc` with `number` as 8 little-endian bytes. */
 uint32_t km_crc32c_u64(uint32_t crc, uint64_t number);
 
 #endif

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The data folder's identity file and lock. The file is text, so that a person can see whose folder
- * it is; its last line is a checksum of the lines before. Format in PROTOCOL.md, "Disk". Used while
- * a server starts, on the thread that starts it.
+ * Locks the data directory, and reads and writes its identity file. The file is text, so that an
+ * operator can see which server owns the directory. Its last line is a checksum of the others.
+ * PROTOCOL.md describes the format. Runs on the thread that starts the server.
  */
 #include "server/disk/directory.h"
 
@@ -27,9 +27,8 @@ enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 && (errno == ENOENT || errno == ENOTDIR))
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "%s: %s: is its file system mounted? Otherwise use `keymoot restore` for a "
-                       "backup, or keymootd "
-                       "--init for a new, empty server",
+                       "%s: %s; check that its file system is mounted, restore a backup with "
+                       "`keymoot restore`, or create a new, empty server with `keymootd --init`",
                        dir, strerror(errno));
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
@@ -38,7 +37,7 @@ enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error
         close(fd);
         if (saved == EWOULDBLOCK)
             return km_fail(error, KM_ERR_BUSY, "%s: in use by another process", dir);
-        return km_fail(error, KM_ERR_IO, "%s: locking: %s", dir, strerror(saved));
+        return km_fail(error, KM_ERR_IO, "cannot lock %s: %s", dir, strerror(saved));
     }
 
     *ret_fd = fd;
@@ -70,7 +69,7 @@ enum km_err km_disk_identity_init(const char *cluster, uint64_t server_id, const
                        "server name: expected 1 to %d printable characters without spaces",
                        KM_DISK_NAME_MAX);
     if (server_id == 0)
-        return km_fail(error, KM_ERR_ARG, "server id: expected a number from 1 on");
+        return km_fail(error, KM_ERR_ARG, "server id: expected a positive number");
 
     struct km_disk_identity identity = {.server_id = server_id};
     strcpy(identity.cluster, cluster);
@@ -83,7 +82,7 @@ enum km_err km_disk_identity_init(const char *cluster, uint64_t server_id, const
     return KM_OK;
 }
 
-/* The whole file; returns its length. */
+/* Formats the contents of the identity file and returns their length. */
 static size_t format_identity(const struct km_disk_identity *identity, char text[FILE_MAX])
 {
     char instance[2 * KM_DISK_INSTANCE_LEN + 1];
@@ -115,7 +114,8 @@ enum km_err km_disk_identity_write(int dir_fd, const struct km_disk_identity *id
     if (!is_ok ||
         renameat(dir_fd, KM_DISK_IDENTITY_FILE ".new", dir_fd, KM_DISK_IDENTITY_FILE) != 0 ||
         fsync(dir_fd) != 0)
-        return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": writing: %s", strerror(errno));
+        return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": cannot write: %s",
+                       strerror(errno));
 
     return KM_OK;
 }
@@ -124,14 +124,13 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
                                   struct km_error *error)
 {
     char text[FILE_MAX + 1];
-    char again[FILE_MAX];
+    char expected[FILE_MAX];
     int fd = openat(dir_fd, KM_DISK_IDENTITY_FILE, O_RDONLY | O_CLOEXEC);
 
     if (fd < 0 && errno == ENOENT)
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "%s: no identity file: not the data folder of a server, or lost. A new "
-                       "server's folder is made by "
-                       "keymootd --init",
+                       "%s: no identity file: this is not a data directory, or the file was lost; "
+                       "to create a new server, run `keymootd --init`",
                        dir);
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": %s", strerror(errno));
@@ -145,14 +144,16 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
     text[n] = 0;
 
     int version = 0;
-    unsigned crc; /* compared as text below */
+    unsigned crc; /* verified by the comparison below */
     unsigned long long id = 0;
     char instance[2 * KM_DISK_INSTANCE_LEN + 1] = "";
     struct km_disk_identity identity = {0};
 
     if (sscanf(text, FIRST_LINE " %d", &version) == 1 && version > FORMAT_VERSION)
         return km_fail(error, KM_ERR_VERSION,
-                       KM_DISK_IDENTITY_FILE ": format %d: written by a newer keymoot", version);
+                       KM_DISK_IDENTITY_FILE
+                       ": format %d was written by a newer keymoot; install that release",
+                       version);
     if (version > 0 && version < FORMAT_VERSION)
         return km_fail(error, KM_ERR_VERSION,
                        "%s: data format %d is from a development version and cannot be upgraded; "
@@ -168,9 +169,9 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
 
     bool is_ok = fields == 6 && km_hex_decode(instance, identity.instance, KM_DISK_INSTANCE_LEN);
 
-    /* Printed again it must be the same bytes, every one. */
-    is_ok = is_ok && format_identity(&identity, again) == (size_t)n &&
-            memcmp(text, again, (size_t)n) == 0;
+    /* Formatting the parsed values must reproduce the file exactly, including its checksum. */
+    is_ok = is_ok && format_identity(&identity, expected) == (size_t)n &&
+            memcmp(text, expected, (size_t)n) == 0;
     if (!is_ok)
         return km_fail(error, KM_ERR_CORRUPT,
                        KM_DISK_IDENTITY_FILE ": the file is damaged; restore it from a backup or "

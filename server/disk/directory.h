@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The data folder: who it belongs to (the identity file) and that one process uses it (a lock on
- * the folder itself). A folder with an identity file was provisioned completely, so whatever else
- * is missing in it was lost.
+ * The lock and the identity file of the directory that holds a server's Raft state. The lock
+ * keeps other processes out. The identity file names the owning server and is written last
+ * during provisioning, so if it exists, any other missing file has been lost.
  */
 #ifndef KM_DISK_DIRECTORY_H
 #define KM_DISK_DIRECTORY_H
@@ -16,25 +16,26 @@
 struct km_disk_identity {
     char cluster[KM_DISK_NAME_MAX + 1], name[KM_DISK_NAME_MAX + 1];
     uint64_t server_id;
-    uint8_t instance[KM_DISK_INSTANCE_LEN]; /* random, made with the folder; the database and the
-                                               mark carry it too */
+
+    /* A random id, chosen during provisioning. The database and the watermark contain it too. */
+    uint8_t instance[KM_DISK_INSTANCE_LEN];
 };
 
-/* Opens `dir` and locks it for this process as long as `*ret_fd` is open. Errors: KM_ERR_NOT_FOUND,
- * KM_ERR_BUSY, KM_ERR_IO. */
+/* Opens `dir` and locks it until `*ret_fd` is closed. Errors: KM_ERR_NOT_FOUND, KM_ERR_BUSY,
+ * KM_ERR_IO. */
 enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error *error) KM_CHECKED;
 
-/* Reads and checks the identity file. Errors: KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_VERSION,
- * KM_ERR_IO. */
+/* Reads and verifies the identity file. `dir` is used in messages only. Errors:
+ * KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_VERSION, KM_ERR_IO. */
 enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_identity *ret,
                                   struct km_error *error) KM_CHECKED;
 
-/* Writes it, atomically and synced; it must not exist. Errors: KM_ERR_IO. */
+/* Creates the identity file atomically and durably. It must not exist yet. Errors: KM_ERR_IO. */
 enum km_err km_disk_identity_write(int dir_fd, const struct km_disk_identity *identity,
                                    struct km_error *error) KM_CHECKED;
 
-/* Fills `ret` with a fresh instance. Errors: KM_ERR_ARG (a name that would not survive the file),
- * KM_ERR_IO. */
+/* Fills `*ret` with the given values and a new instance id. Errors: KM_ERR_ARG (invalid name or
+ * id), KM_ERR_IO. */
 enum km_err km_disk_identity_init(const char *cluster, uint64_t server_id, const char *name,
                                   struct km_disk_identity *ret, struct km_error *error) KM_CHECKED;
 

@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The disk that raft_io stands on: term, vote, entries and snapshots, durable. Two implementations:
- * disk_sqlite.c (SQLite in a storage thread, with the mark file, design D7) and the simulator's.
- * raft_io (io.c) decides what is written in which order; a disk writes it.
+ * The interface to a server's durable Raft state: term, vote, log and snapshot. disk_sqlite.c
+ * and the simulator implement it, and server/raft/io.c uses it.
  *
- * Thread: every function is called on the loop thread, and every callback runs there, never inside
- * the request. Requests take effect and complete in the order in which they were issued (FIFO),
- * with two exceptions that keep appends from waiting for megabytes: an own snapshot (trailing > 0)
- * and snapshot_get may complete after appends that were issued later. A disk never reports a failed
- * write: it ends the process by name (fail-stop), since libraft cannot survive one (facts:
- * raft_io).
+ * Requests take effect and complete in FIFO order. There are two exceptions, so that appends
+ * never wait for a large snapshot: a local snapshot (trailing > 0) and snapshot_get may complete
+ * after later appends. A failed write is never reported, because libraft cannot recover from
+ * one; the implementation logs it and terminates the process.
+ *
+ * Thread: all operations and callbacks run on the event loop. A callback never runs inside the
+ * call that requested it.
  */
-#ifndef KM_RAFT_DISK_H
-#define KM_RAFT_DISK_H
+#ifndef KM_DISK_DISK_H
+#define KM_DISK_DISK_H
 
 #include "common/util/error.h"
 
@@ -23,61 +23,69 @@
 typedef void (*km_disk_cb)(void *arg);
 typedef void (*km_disk_snapshot_cb)(void *arg, struct raft_snapshot *snapshot);
 
-/* What a server says it has on its disk, or what another one remembers of that. Nothing of it ever
- * goes back; a folder that was put back from an older copy does. */
+/* How far a server's durable state has advanced, as that server reported it to its peers. A
+ * watermark never decreases, unless the data directory is restored from an older copy. */
 struct km_peer_watermark {
-    uint64_t id; /* of the server */
+    uint64_t id; /* the server */
     raft_term term;
-    raft_id vote;    /* in that term; 0: none */
-    raft_index last; /* newest entry that was written in that term; 0: none. Those of earlier terms
-                        may be truncated */
+    raft_id vote; /* in that term; 0 if none */
+
+    /* The last durable entry of that term, or 0. Entries of earlier terms do not count, because
+     * they may still be truncated. */
+    raft_index last;
 };
 #define KM_PEER_WATERMARKS_MAX 64
 
-/* What a start finds. Memory is raft_malloc'ed in the form that raft_io->load must return. */
+/* The state that was loaded from disk, allocated with raft_malloc as raft_io's `load` must
+ * return it. */
 struct km_disk_state {
     raft_term term;
     raft_id voted_for;
-    struct raft_snapshot *snapshot; /* NULL: none */
+    struct raft_snapshot *snapshot; /* NULL if there is none */
     raft_index start_index;
-    struct raft_entry *entries; /* batch NULL, each buf.base raft_malloc'ed */
+    struct raft_entry *entries; /* `batch` is NULL; each buf.base is a separate allocation */
     size_t n_entries;
-    struct km_peer_watermark peer_watermarks[KM_PEER_WATERMARKS_MAX]; /* of the other servers */
+    struct km_peer_watermark peer_watermarks[KM_PEER_WATERMARKS_MAX];
     size_t n_peer_watermarks;
 };
 
 struct km_disk;
 struct km_disk_ops {
-    /* Reads and verifies everything. Errors: KM_ERR_CORRUPT with the reason in `error` (the server
-     * must not vote, lead or serve). */
+    /* Reads and verifies the whole state, which the caller then owns. After an error
+     * (KM_ERR_CORRUPT, KM_ERR_IO, KM_ERR_NOMEM) the server must not vote, lead or serve. */
     enum km_err (*load)(struct km_disk *disk, struct km_disk_state *ret, struct km_error *error);
-    /* Writes term 1, vote 0 and entry 1 (the configuration) in one transaction. Errors:
-     * KM_ERR_EXISTS unless pristine. */
+    /* Writes term 1, no vote, and the configuration as entry 1, in one transaction. Errors:
+     * KM_ERR_EXISTS unless the disk is empty. */
     enum km_err (*bootstrap)(struct km_disk *disk, const struct raft_configuration *configuration);
-    /* Durable before they return. A new term clears the vote; the same term again is a no-op. */
+    /* These two are durable when they return. A new term clears the vote; setting the current
+     * term again does nothing. */
     void (*set_term)(struct km_disk *disk, raft_term term);
     void (*set_vote)(struct km_disk *disk, raft_id server_id);
-    /* Writes `n` entries from `first` on; the array and payloads stay valid until `cb`. */
+    /* Appends `n` entries, the first at index `first`. The array and its payloads must stay
+     * valid until `cb`. */
     void (*append)(struct km_disk *disk, raft_index first, const struct raft_entry *entries,
                    unsigned n, km_disk_cb cb, void *arg);
-    /* Deletes entries >= index; returns at once, takes effect in the order of the queue. */
+    /* Queues the deletion of all entries from `index` on, and returns immediately. */
     void (*truncate)(struct km_disk *disk, raft_index index);
-    /* Stores a snapshot. trailing > 0: own; entries > snapshot->index - trailing stay. trailing 0:
-     * installed; the whole log goes. */
+    /* Stores a snapshot. If `trailing` is positive, the snapshot is local and the entries above
+     * snapshot->index - trailing are kept. If it is 0, the snapshot came from the leader and
+     * replaces the whole log. */
     void (*snapshot_put)(struct km_disk *disk, unsigned trailing,
                          const struct raft_snapshot *snapshot, km_disk_cb cb, void *arg);
-    /* Hands over the newest snapshot: struct, bufs[1] and base raft_malloc'ed. Never fails. */
+    /* Reads the latest snapshot and passes its ownership to `cb`. The structure, its single
+     * buffer and the data are raft_malloc'ed. Never fails. */
     void (*snapshot_get)(struct km_disk *disk, km_disk_snapshot_cb cb, void *arg);
     /* Overwrites, in the background, all remains of the entries and snapshots that completed
      * requests have dropped. An orderly close waits for it. */
     void (*scrub)(struct km_disk *disk);
-    /* Keeps the other servers' claims, in place of those before; durable soon. A failure costs no
-     * more than that memory. */
+    /* Replaces the saved watermarks of the other servers, in the background. A failure only
+     * loses those watermarks. */
     void (*save_peer_watermarks)(struct km_disk *disk,
                                  const struct km_peer_watermark *peer_watermarks, size_t n);
-    /* Free space as libraft's `capacity` wants it: KiB, at most 65535. */
+    /* Returns the free space in KiB, capped at 65535, for raft_io's `capacity`. */
     unsigned short (*capacity)(struct km_disk *disk);
-    /* Completes what is queued, fires its callbacks, then `cb`; the disk is freed afterwards. */
+    /* Completes the queued requests and runs their callbacks. Then frees the disk and calls
+     * `cb`. */
     void (*close)(struct km_disk *disk, km_disk_cb cb, void *arg);
 };
 struct km_disk {

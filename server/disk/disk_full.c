@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * SQLite writes through a table of system calls, in which it lets others put their own. So its
- * transactions know nothing of a full disk: the write that found no space is repeated until there
- * is some, and then goes on in the middle of the transaction. Giving the transaction up instead
- * would need every change of the writer's state to be taken back; ending the process, as before,
- * needs somebody to start it again.
+ * Replaces the pwrite in SQLite's table of system calls with one that retries while the disk is
+ * full. A transaction therefore pauses and later resumes, without seeing an error. Aborting it
+ * instead would require undoing every change to the writer's state, and exiting would require a
+ * restart. Writes run on the storage thread; the flags may be used on any thread.
  */
 #include "server/disk/disk_full.h"
 
@@ -17,7 +16,8 @@
 
 #define RETRY_US 100000
 
-static atomic_bool is_waiting, is_waiting_disabled = true; /* unless somebody wants it */
+static atomic_bool is_waiting;
+static atomic_bool is_waiting_disabled = true;
 
 bool km_disk_is_full(void)
 {
@@ -41,22 +41,22 @@ ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at)
     while ((n = pwrite(fd, data, len, at)) < 0 && has_no_space(errno) &&
            !atomic_load(&is_waiting_disabled)) {
         if (!atomic_exchange(&is_waiting, true))
-            km_log(KM_LOG_ERROR, "raft: no space left on the disk: this server takes part in "
-                                 "nothing until there is some");
+            km_log(KM_LOG_ERROR,
+                   "raft: no space left on the disk: this server is paused until space is freed");
         usleep(RETRY_US);
         errno = ENOSPC;
     }
 
     if (n >= 0 && atomic_load_explicit(&is_waiting, memory_order_relaxed) &&
         atomic_exchange(&is_waiting, false))
-        km_log(KM_LOG_WARN, "raft: there is space again: this server goes on");
+        km_log(KM_LOG_WARN, "raft: disk space is available again; this server resumes");
     return n;
 }
 
 void km_disk_full_enable_waiting(void)
 {
     static const char *const calls[] = {
-        "pwrite", "pwrite64"}; /* which one it uses depends on how it was built */
+        "pwrite", "pwrite64"}; /* SQLite uses one of these, depending on how it was built. */
     sqlite3_vfs *vfs = sqlite3_vfs_find(NULL);
 
     atomic_store(&is_waiting_disabled, false);

@@ -1,23 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A full disk is waited out: whoever writes raft.db stands still until there is space, and the
- * replica takes part in nothing meanwhile, as if its process were stopped. One for the process,
- * like the disk. Any thread.
+ * Handles a full disk by waiting. A write that finds no space blocks until there is some, and
+ * the replica does not participate in the cluster meanwhile. The state is global to the process.
+ * Any thread.
  */
-#ifndef KM_RAFT_DISK_FULL_H
-#define KM_RAFT_DISK_FULL_H
+#ifndef KM_DISK_DISK_FULL_H
+#define KM_DISK_DISK_FULL_H
 
 #include <stdbool.h>
 #include <sys/types.h>
 
-/* From now on writes of SQLite wait for space. Without this (tests, provisioning) a full disk ends
- * the process by name. Before the database is opened. */
+/* Makes SQLite's writes wait for space. Call it before opening the database. Without it, as in
+ * tests and provisioning, a full disk terminates the process. */
 void km_disk_full_enable_waiting(void);
-/* No more: the server is to stop, and what cannot be written now is left. */
+
+/* Lets waiting and future writes fail, so that the server can shut down. */
 void km_disk_full_stop_waiting(void);
-/* pwrite(2), which waits likewise. */
+
+/* Like pwrite(2), but waits for space if waiting is enabled. */
 ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at);
-/* True while a write waits. */
+
+/* Returns true while a write is waiting for space. */
 bool km_disk_is_full(void);
 
 #endif

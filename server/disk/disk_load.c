@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a start accepts: the rows in raft.db are each whole (sql.c), together they are a snapshot
- * and an unbroken log that continues it (here), and they contain what the mark remembers (here).
- * Anything else is a refusal with its reason; nothing is repaired, since a repaired server would
- * have forgotten what it promised. Runs on the storage thread while the loop thread waits.
+ * Loads the Raft state at startup. sql.c verifies each row; this file verifies that the rows
+ * form a snapshot and a contiguous log that continues it, and that they reach the watermark.
+ *
+ * Nothing is ever repaired, because a repaired server could have lost votes or entries that it
+ * acknowledged. Runs on the storage thread while the event loop waits.
  */
 #include "server/disk/disk_load.h"
 
@@ -88,7 +89,7 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: the snapshot's row is missing: the snapshot is damaged; " REBUILD);
     if (err)
-        return km_fail(error, err, "raft.db: %s", km_sql_error(sql));
+        return km_fail(error, err, "raft.db: %s", sql->error.reason);
 
     uint64_t len = row.len;
     uint64_t n_chunks = row.n_chunks;
@@ -97,8 +98,7 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
 
     err = km_disk_snapshot_new(&row, &snapshot);
     if (err == KM_ERR_CORRUPT)
-        return km_fail(error, err,
-                       "raft.db: the snapshot's configuration is not decodable; " REBUILD);
+        return km_fail(error, err, "raft.db: cannot decode the snapshot's configuration; " REBUILD);
     if (err)
         return km_fail(error, err, "raft.db: snapshot of %llu bytes: out of memory", (ull)len);
     if (n_chunks != (len + KM_SQL_CHUNK_LEN - 1) / KM_SQL_CHUNK_LEN)
@@ -111,7 +111,7 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
         size_t chunk_len = km_disk_chunk_len(len, n);
         err = km_sql_get_chunk(sql, id, n, chunk, chunk_len);
         if (err)
-            err = km_fail(error, err, "raft.db: %s", km_sql_error(sql));
+            err = km_fail(error, err, "raft.db: %s", sql->error.reason);
         else
             crc = km_crc32c(crc, chunk, chunk_len);
     }
@@ -127,33 +127,33 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
     return KM_OK;
 }
 
-struct reading {
+struct entry_loader {
     struct km_disk_state *state;
     size_t capacity;
-    uint64_t term;    /* of the row before */
-    bool has_message; /* take_entry refused and said why */
+    uint64_t term;    /* of the previous entry */
+    bool has_message; /* take_entry failed and has set `error` */
     struct km_error *error;
 };
 
-/* Takes one row if it continues the log. */
+/* Appends one row to the loaded state, after checking that it continues the log. */
 static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type, const void *data,
                               size_t len)
 {
-    struct reading *reading = arg;
-    struct km_disk_state *state = reading->state;
-    struct km_error *error = reading->error;
+    struct entry_loader *entry_loader = arg;
+    struct km_disk_state *state = entry_loader->state;
+    struct km_error *error = entry_loader->error;
 
-    reading->has_message = true;
+    entry_loader->has_message = true;
     uint64_t expected = state->start_index + state->n_entries;
-    if (index != expected || state->n_entries == reading->capacity)
+    if (index != expected || state->n_entries == entry_loader->capacity)
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: entry %llu is missing: the log is damaged; " REBUILD,
                        (ull)expected);
-    if (term < reading->term || term > state->term)
+    if (term < entry_loader->term || term > state->term)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: entry %llu: term %llu, but the one before has %llu and the server "
-                       "%llu; " REBUILD,
-                       (ull)index, (ull)term, (ull)reading->term, (ull)state->term);
+                       "raft.db: entry %llu has term %llu, but the previous entry has term %llu "
+                       "and the current term is %llu; " REBUILD,
+                       (ull)index, (ull)term, (ull)entry_loader->term, (ull)state->term);
 
     struct raft_entry entry = {
         .term = term, .type = (enum raft_entry_type)type, .buf = {.len = len}};
@@ -168,16 +168,16 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
             raft_configuration_close(&configuration);
             raft_free(entry.buf.base);
             return km_fail(error, KM_ERR_CORRUPT,
-                           "raft.db: entry %llu: its configuration is not decodable; " REBUILD,
+                           "raft.db: entry %llu: cannot decode its configuration; " REBUILD,
                            (ull)index);
         }
 
         raft_configuration_close(&configuration);
     }
 
-    reading->term = term;
+    entry_loader->term = term;
     state->entries[state->n_entries++] = entry;
-    reading->has_message = false;
+    entry_loader->has_message = false;
     return KM_OK;
 }
 
@@ -188,21 +188,21 @@ static enum km_err load_entries(struct km_sql *sql, struct km_disk_state *state,
     enum km_err err = km_sql_count_entries(sql, state->start_index, &n_rows);
 
     if (err)
-        return km_fail(error, err, "raft.db: %s", km_sql_error(sql));
+        return km_fail(error, err, "raft.db: %s", sql->error.reason);
     if (n_rows == 0)
         return KM_OK;
     if (!(state->entries = raft_calloc(n_rows, sizeof(*state->entries))))
         return km_fail(error, KM_ERR_NOMEM, "raft.db: %llu entries: out of memory", (ull)n_rows);
 
-    struct reading reading = {.state = state, .capacity = n_rows, .error = error};
-    err = km_sql_each_entry(sql, state->start_index, take_entry, &reading);
-    if (err && !reading.has_message)
-        err = km_fail(error, err, "raft.db: %s", km_sql_error(sql));
+    struct entry_loader entry_loader = {.state = state, .capacity = n_rows, .error = error};
+    err = km_sql_each_entry(sql, state->start_index, take_entry, &entry_loader);
+    if (err && !entry_loader.has_message)
+        err = km_fail(error, err, "raft.db: %s", sql->error.reason);
     return err;
 }
 
-/* Snapshot and log fit each other in the way libraft takes for granted. */
-static enum km_err check_shape(const struct km_disk_state *state, struct km_error *error)
+/* Checks that the snapshot and the log are consistent, which libraft assumes. */
+static enum km_err check_consistency(const struct km_disk_state *state, struct km_error *error)
 {
     const struct raft_snapshot *snapshot = state->snapshot;
     uint64_t first = state->start_index;
@@ -215,33 +215,36 @@ static enum km_err check_shape(const struct km_disk_state *state, struct km_erro
                        "raft.db: entry %llu is missing: the log begins at %llu; " REBUILD,
                        (ull)index + 1, (ull)first);
     if (last < index)
-        return km_fail(
-            error, KM_ERR_CORRUPT,
-            "raft.db: entry %llu is missing: the log ends before the snapshot's %llu; " REBUILD,
-            (ull)last + 1, (ull)index);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: entry %llu is missing: the log ends before the snapshot at index "
+                       "%llu; " REBUILD,
+                       (ull)last + 1, (ull)index);
     if (term > state->term ||
         (snapshot && (index == 0 || term == 0 || snapshot->configuration_index > index)))
-        return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: snapshot of entry %llu, term %llu, in term %llu; " REBUILD,
-                       (ull)index, (ull)term, (ull)state->term);
+        return km_fail(
+            error, KM_ERR_CORRUPT,
+            "raft.db: invalid snapshot (index %llu, term %llu, current term %llu); " REBUILD,
+            (ull)index, (ull)term, (ull)state->term);
     if (!snapshot && state->n_entries > 0 && state->entries[0].type != RAFT_CHANGE)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry 1 is no configuration; " REBUILD);
+        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry 1 is not a configuration; " REBUILD);
     if (snapshot && index >= first && state->entries[index - first].term != term)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: entry %llu has term %llu, the snapshot %llu; " REBUILD, (ull)index,
-                       (ull)state->entries[index - first].term, (ull)term);
+                       "raft.db: entry %llu has term %llu, but the snapshot says %llu; " REBUILD,
+                       (ull)index, (ull)state->entries[index - first].term, (ull)term);
 
     if (snapshot && index + 1 == first && state->n_entries > 0 && state->entries[0].term < term)
-        return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: entry %llu has term %llu, the snapshot before it %llu; " REBUILD,
-                       (ull)first, (ull)state->entries[0].term, (ull)term);
+        return km_fail(
+            error, KM_ERR_CORRUPT,
+            "raft.db: entry %llu has term %llu, but the snapshot before it has term %llu; " REBUILD,
+            (ull)first, (ull)state->entries[0].term, (ull)term);
     if (state->term == 0 && (state->n_entries > 0 || state->voted_for != 0))
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entries or a vote in term 0; " REBUILD);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: there are entries or a vote, but no term; " REBUILD);
 
     return KM_OK;
 }
 
-/* The log reaches as far as the mark remembers, and what is there is what was there. */
+/* Checks that the log reaches the watermark's last entry, and has the same term there. */
 static enum km_err check_watermark(const struct km_disk_state *state,
                                    const struct km_watermark *watermark, struct km_error *error)
 {
@@ -252,10 +255,11 @@ static enum km_err check_watermark(const struct km_disk_state *state,
     uint64_t found = term;
 
     if (index > last)
-        return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: the log ends at entry %llu, %s says %llu: its end is lost or the "
-                       "file is old; " REBUILD,
-                       (ull)last, km_watermark_name(watermark), (ull)index);
+        return km_fail(
+            error, KM_ERR_CORRUPT,
+            "raft.db: the log ends at entry %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
+            "; " REBUILD,
+            (ull)last, km_watermark_name(watermark), (ull)index);
     if (index == 0)
         return KM_OK;
     if (index >= first)
@@ -263,10 +267,11 @@ static enum km_err check_watermark(const struct km_disk_state *state,
     else if (state->snapshot && index == state->snapshot->index)
         found = state->snapshot->term;
     if (found != term)
-        return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: entry %llu has term %llu, %s says %llu: the log's end is lost or "
-                       "the file is old; " REBUILD,
-                       (ull)index, (ull)found, km_watermark_name(watermark), (ull)term);
+        return km_fail(
+            error, KM_ERR_CORRUPT,
+            "raft.db: entry %llu has term %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
+            "; " REBUILD,
+            (ull)index, (ull)found, km_watermark_name(watermark), (ull)term);
 
     return KM_OK;
 }
@@ -282,7 +287,7 @@ enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta,
     if (meta->snapshot != 0)
         err = load_snapshot(sql, meta->snapshot, &state.snapshot, error);
     err = err ? err : load_entries(sql, &state, error);
-    err = err ? err : check_shape(&state, error);
+    err = err ? err : check_consistency(&state, error);
     err = err ? err : check_watermark(&state, watermark, error);
     if (err) {
         km_disk_state_free(&state);

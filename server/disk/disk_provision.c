@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Making a data folder, once. The identity file comes last: with it the folder is complete, without
- * it it is not a data folder. On the caller's thread.
+ * Creates a data directory. The identity file is written last, so a directory that has one is
+ * complete. Runs on the caller's thread.
  */
 #include "server/disk/disk_sqlite.h"
 
@@ -21,7 +21,7 @@
 static enum km_err expect_empty(int dir_fd, const char *dir, struct km_error *error)
 {
     if (faccessat(dir_fd, KM_DISK_IDENTITY_FILE, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
-        return km_fail(error, KM_ERR_EXISTS, "%s: is a server's data folder already", dir);
+        return km_fail(error, KM_ERR_EXISTS, "%s: already contains a server's data", dir);
 
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *stream = fd >= 0 ? fdopendir(fd) : NULL;
@@ -37,14 +37,14 @@ static enum km_err expect_empty(int dir_fd, const char *dir, struct km_error *er
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
             strcmp(entry->d_name, "lost+found") != 0)
             err = km_fail(error, KM_ERR_EXISTS,
-                          "%s: not empty (%s), and not a data folder: choose another one", dir,
+                          "%s: not empty (contains %s); choose an empty or new directory", dir,
                           entry->d_name);
 
     closedir(stream);
     return err;
 }
 
-/* The entry `dir` in its parent is durable too. */
+/* Makes the directory entry of `dir` durable. */
 static bool sync_parent(const char *dir)
 {
     char *copy = strdup(dir);
@@ -67,7 +67,7 @@ enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t ser
     if (err)
         return err;
     if (mkdir(dir, 0700) != 0 && errno != EEXIST)
-        return km_fail(error, KM_ERR_IO, "%s: making it: %s", dir, strerror(errno));
+        return km_fail(error, KM_ERR_IO, "cannot create %s: %s", dir, strerror(errno));
 
     err = km_disk_directory_open(dir, &dir_fd, error);
     if (err)
@@ -77,7 +77,8 @@ enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t ser
     if (err)
         goto out;
     if (fchmod(dir_fd, 0700) != 0) {
-        err = km_fail(error, KM_ERR_IO, "%s: mode 0700: %s", dir, strerror(errno));
+        err = km_fail(error, KM_ERR_IO, "cannot set the mode of %s to 0700: %s", dir,
+                      strerror(errno));
         goto out;
     }
 

@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The queue between the loop thread and the storage thread, and the storage thread's order of work:
+ * Runs the storage thread, and the queues between it and the event loop:
  *
- *     loop thread                     storage thread
- *     append, truncate, put, get  ->  queue: everything in it up to a snapshot = one transaction
- *     set_term, set_vote (waits)  ->  call:  next transaction
- *     callbacks, in order         <-  done   (uv_async)
+ *     event loop                         storage thread
+ *     append, truncate, put, get    ->   queue: batched into one transaction, up to the next put
+ *     set_term, set_vote (blocking) ->   call:  runs as the next transaction
+ *     callbacks, in order           <-   done   (uv_async)
  *
- * Between two transactions of the queue a snapshot that is being written or read, and the removal
- * of what older snapshots left, each advance by one step, so that appends never wait for megabytes.
- * A snapshot that is being installed (trailing 0) replaces the log: the queue waits until it is
- * complete.
+ * Between two batches, the storage thread performs one step each of writing a snapshot, reading
+ * a snapshot and deleting obsolete rows, so appends never wait for a large snapshot. A snapshot
+ * from the leader (trailing 0) replaces the log, so the queue waits until it is complete.
  *
- * A term or vote may overtake appends in the queue: it only promises more, earlier.
+ * A term or vote may overtake queued appends. That is safe: it only makes the server's
+ * commitment durable earlier.
  */
 #include "server/disk/disk_sqlite.h"
 
@@ -30,7 +30,7 @@
 #include <string.h>
 #include <time.h>
 
-#define GROUP_BYTES_MAX (8u * 1024 * 1024) /* what one transaction takes of the queue */
+#define GROUP_BYTES_MAX (8u * 1024 * 1024) /* maximum bytes of entries per transaction */
 
 enum op { APPEND, TRUNCATE, PUT, GET };
 
@@ -39,7 +39,7 @@ struct request {
     enum op op;
     raft_index index;
     const struct raft_entry *entries;
-    unsigned n; /* entries, or trailing */
+    unsigned n; /* the number of entries for APPEND; `trailing` for PUT */
     const struct raft_snapshot *snapshot;
     struct raft_snapshot *read_snapshot;
     km_disk_cb cb;
@@ -51,7 +51,7 @@ struct list {
     struct request *head, **tail;
 };
 
-/* What the loop thread waits for; at most one. */
+/* A request that blocks the event loop until it is done. There is at most one. */
 struct call {
     enum { LOAD, BOOTSTRAP, VOTE } kind;
     raft_term term;
@@ -65,27 +65,31 @@ struct call {
 
 struct sqlite_disk {
     struct km_disk base;
-    /* Loop thread. */
+    /* Used by the event loop only. */
     uv_async_t async;
     pthread_t thread;
     raft_term term;
     raft_id vote;
-    bool is_loaded, is_closing;
+    bool is_loaded;
+    bool is_closing;
     km_disk_cb close_cb;
     void *close_arg;
-    /* Both, under the lock. */
+    /* Shared; protected by `lock` unless atomic. */
     pthread_mutex_t lock;
-    pthread_cond_t work, call_done;
-    struct list queue, done;
+    pthread_cond_t work;
+    pthread_cond_t call_done;
+    struct list queue;
+    struct list done;
     struct call *call;
-    bool is_quitting, is_finished;
-    struct km_peer_watermark *peer_watermarks; /* to be written; the newest only */
+    bool is_quitting;
+    bool is_finished;
+    struct km_peer_watermark *peer_watermarks; /* waiting to be written, or NULL */
     size_t n_peer_watermarks;
     atomic_ushort capacity;
     atomic_bool wants_scrub;
-    /* Storage thread. */
+    /* Used by the storage thread only. */
     struct km_disk_writer writer;
-    struct list gets;    /* reads of the snapshot that wait for their turn */
+    struct list gets;    /* pending snapshot reads */
     struct request *put; /* the snapshot that is being written */
 };
 
@@ -139,7 +143,7 @@ static void run_call(struct sqlite_disk *disk, struct call *call)
     case VOTE:
         km_disk_writer_begin(writer);
         km_disk_writer_set_vote(writer, call->term, call->vote);
-        km_disk_writer_commit(writer, true /* mark synced */);
+        km_disk_writer_commit(writer, true /* sync the watermark */);
         break;
     }
 
@@ -151,7 +155,7 @@ static void run_call(struct sqlite_disk *disk, struct call *call)
     pthread_mutex_unlock(&disk->lock);
 }
 
-/* Can the queue's head be begun? Under the lock. */
+/* Returns true if the first queued request can start. The caller holds the lock. */
 static bool queue_is_ready(const struct sqlite_disk *disk)
 {
     const struct request *head = disk->queue.head;
@@ -164,8 +168,8 @@ static bool queue_is_ready(const struct sqlite_disk *disk)
     return head->op != PUT || !disk->put;
 }
 
-/* Takes appends and truncations up to the next snapshot or the limit; a snapshot only when it is
- * first. Under the lock. */
+/* Moves appends and truncations to `group`, up to the size limit or the next snapshot. A
+ * snapshot starts only if `group` is empty. The caller holds the lock. */
 static void take_group(struct sqlite_disk *disk, struct list *group)
 {
     size_t bytes = 0;
@@ -245,7 +249,8 @@ static void advance_get(struct sqlite_disk *disk, struct list *finished)
     list_push(finished, request);
 }
 
-/* Waits for work, at most a second: then the mark may want its sync. Under the lock. */
+/* Waits for work, but at most one second, so that the watermark is synced regularly. The caller
+ * holds the lock. */
 static void wait_for_work(struct sqlite_disk *disk)
 {
     struct timespec until = km_clock_after(CLOCK_MONOTONIC, 1000);
@@ -275,8 +280,9 @@ static void *storage_main(void *arg)
         bool is_last = disk->is_quitting && !disk->queue.head && !group.head && !call &&
                        !disk->put && !disk->gets.head;
         pthread_mutex_unlock(&disk->lock);
-        if (peer_watermarks) /* at the latest a second after they came: wait_for_work is no longer
-                              */
+
+        /* Peer watermarks do not wake this thread, so they wait for up to a second. */
+        if (peer_watermarks)
             km_disk_writer_save_peer_watermarks(writer, peer_watermarks, n_peer_watermarks);
 
         free(peer_watermarks);
@@ -418,8 +424,7 @@ static void set_term(struct km_disk *base, raft_term term)
 
     assert(term >= disk->term);
 
-    /* libraft sets the current term again with every vote it grants; clearing the vote then would
-     * forget it. */
+    /* libraft sets the current term again with every vote. That must not clear the vote. */
     if (term != disk->term)
         set_vote_in(disk, term, 0);
 }
@@ -427,7 +432,7 @@ static void set_term(struct km_disk *base, raft_term term)
 static void set_vote(struct km_disk *base, raft_id server_id)
 {
     struct sqlite_disk *disk = from_base(base);
-    assert(disk->vote == 0 || disk->vote == server_id); /* one vote in a term */
+    assert(disk->vote == 0 || disk->vote == server_id); /* at most one vote per term */
     if (server_id != disk->vote)
         set_vote_in(disk, disk->term, server_id);
 }
@@ -580,7 +585,7 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, cons
     }
 
     if (!km_thread_start(&disk->thread, NULL, "km-disk", storage_main, disk)) {
-        km_error_set(error, "starting the storage thread failed");
+        km_error_set(error, "cannot start the storage thread");
         km_disk_writer_close(&disk->writer);
         uv_close((uv_handle_t *)&disk->async, free_unstarted);
         return KM_ERR_NOMEM;

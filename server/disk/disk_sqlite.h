@@ -1,43 +1,44 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * struct km_disk over one SQLite database (raft.db) and the mark file, in a data folder of its own
- * (design D7). The formats are in PROTOCOL.md, "Disk".
+ * Implements struct km_disk with one SQLite database (raft.db) and a watermark file, in a
+ * directory of their own. PROTOCOL.md describes the formats.
  *
- * Fail-stop: when a write fails (no space, I/O error, memory), the process logs one line that names
- * the file and the error and ends with _exit(KM_DISK_EXIT). Nothing that was not durable has been
- * acknowledged; a restart continues from what is on disk.
+ * If a write fails, the process logs the file and the error and calls _exit(KM_DISK_EXIT). Only
+ * durable data has been acknowledged, so a restart can continue from what is on disk.
  *
- * A folder is made once, by km_disk_provision (keymootd --init). From then on a file that is
- * missing, cut, damaged, older than what the mark remembers, or another server's, is a refusal and
- * never a fresh start: a server that forgot its votes or acknowledged entries must not take part.
+ * The directory is created once, by km_disk_provision (keymootd --init). After that, the server
+ * refuses to start if a file is missing, truncated, damaged, older than the watermark or from
+ * another server. It never starts with empty state instead, because a server that has lost votes
+ * or acknowledged entries must not participate.
  */
-#ifndef KM_RAFT_DISK_SQLITE_H
-#define KM_RAFT_DISK_SQLITE_H
+#ifndef KM_DISK_DISK_SQLITE_H
+#define KM_DISK_DISK_SQLITE_H
 
 #include "server/disk/disk.h"
 
 #include <uv.h>
 
-#define KM_DISK_EXIT                                                                              \
-    70 /* exit status after a failed write: EX_SOFTWARE; the supervisor may restart, with a pause \
-        */
+/* The exit status after a failed write (EX_SOFTWARE). A supervisor may restart the server after
+ * a delay. */
+#define KM_DISK_EXIT 70
 
-/* Makes the data folder `dir` (0700): an empty database, the mark and, last, the identity file, all
- * synced. `dir` may exist if it is empty; its parent must exist. `cluster` and `name` are
- * printable, without spaces, at most 64 bytes; server_id is not 0. Errors, each with its reason in
- * `error`: KM_ERR_ARG, KM_ERR_EXISTS (not empty; an interrupted call leaves such a folder too),
- * KM_ERR_IO. */
+/* Creates the directory `dir` (mode 0700) with an empty database, the watermark and the identity
+ * file, and syncs them. `dir` may exist if it is empty; its parent must exist. `cluster` and
+ * `name` have 1 to 64 printable characters without spaces, and `server_id` is not 0. Errors:
+ * KM_ERR_ARG, KM_ERR_EXISTS (not empty, possibly after an interrupted call), KM_ERR_IO. */
 enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t server_id,
                               const char *name, struct km_error *error) KM_CHECKED;
 
-/* Opens a provisioned folder, locks it against other processes and starts the storage thread.
- * `watermark_dir` is the folder outside of it for a copy of the mark (mark.h), made if it is
- * missing; NULL: none is kept or looked at. Callbacks run on `loop`'s thread, which must be the
- * caller's. The disk is freed by its close method. load() must come before anything but bootstrap()
- * and close(). Errors, each with its reason in `error`: KM_ERR_NOT_FOUND (no folder, or not
- * provisioned), KM_ERR_CONF (another server's or cluster's), KM_ERR_BUSY (in use by a process),
- * KM_ERR_VERSION (a newer keymoot wrote it), KM_ERR_CORRUPT (damaged or files missing), KM_ERR_IO,
- * KM_ERR_NOMEM. */
+/* Opens and locks a provisioned directory and starts the storage thread. Call it on `loop`'s
+ * thread, where the callbacks also run. Only `bootstrap` and `close` may precede `load`; `close`
+ * frees the disk.
+ *
+ * `watermark_dir` is a directory outside `dir` for a copy of the watermark (watermark.h), and is
+ * created if necessary. If it is NULL, no copy is written or checked.
+ *
+ * Errors: KM_ERR_NOT_FOUND (missing or not provisioned), KM_ERR_CONF (belongs to another server
+ * or cluster), KM_ERR_BUSY (locked by another process), KM_ERR_VERSION (unsupported format),
+ * KM_ERR_CORRUPT (damaged or missing files), KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, const char *cluster,
                                 uint64_t server_id, const char *name, uv_loop_t *loop,
                                 struct km_disk **ret, struct km_error *error) KM_CHECKED;

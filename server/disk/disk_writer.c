@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the storage thread does to raft.db and the mark, and in which order: a transaction, then the
- * mark (the mark never claims more than is durable); before a transaction that takes entries away,
- * the lowered mark. A failure ends the process.
+ * Writes raft.db and the watermark on the storage thread. A failed write terminates the process.
+ *
+ * Invariant: the watermark never exceeds the durable state. It is raised after a transaction
+ * commits, and lowered before a transaction that removes entries.
  */
 #include "server/disk/disk_writer.h"
 
@@ -29,35 +30,35 @@
 _Noreturn void km_disk_stop_process(const char *dir, const char *what, const char *reason)
 {
     km_log(KM_LOG_ERROR,
-           "%s/%s: %s: stopping, since nothing may be acknowledged that is not on disk", dir, what,
-           reason);
+           "%s/%s: %s: stopping, because data that is not on disk must not be acknowledged", dir,
+           what, reason);
     _exit(KM_DISK_EXIT);
 }
 
-/* Everything that writes goes through one of these two. */
-static void must(struct km_disk_writer *writer, enum km_err err)
+/* These two terminate the process if a database or watermark operation failed. */
+static void check_database(struct km_disk_writer *writer, enum km_err err)
 {
-    if (err == KM_ERR_IO || (err == KM_ERR_CORRUPT && km_sql_error(&writer->sql)[0] != 0))
-        km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE, km_sql_error(&writer->sql));
+    if (err == KM_ERR_IO || (err == KM_ERR_CORRUPT && writer->sql.error.reason[0] != 0))
+        km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE, writer->sql.error.reason);
     if (err)
         km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE,
                              err == KM_ERR_NOT_FOUND ? "a row is missing" : km_err_text(err));
 }
 
-static void must_watermark(struct km_disk_writer *writer, enum km_err err)
+static void check_watermark(struct km_disk_writer *writer, enum km_err err)
 {
     if (err)
         km_disk_stop_process(writer->dir, KM_WATERMARK_FILE, strerror(errno));
 }
 
-/* --- start and end --- */
+/* --- opening and loading --- */
 
 static enum km_err check_files(const struct km_disk_writer *writer, struct km_error *error)
 {
     if (faccessat(writer->dir_fd, KM_DISK_DATABASE_FILE, F_OK, 0) != 0)
         return km_fail(error, errno == ENOENT ? KM_ERR_CORRUPT : KM_ERR_IO,
                        KM_DISK_DATABASE_FILE
-                       ": %s, but the folder was initialised: votes and entries "
+                       ": %s, but the directory was initialized: votes and entries "
                        "are lost; rebuild this server under a new id",
                        errno == ENOENT ? "file missing" : strerror(errno));
     return KM_OK;
@@ -85,12 +86,10 @@ enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, cons
     err = err ? err : check_files(&writer, error);
     err = err ? err : km_watermark_open(writer.dir_fd, watermark_dir, &writer.watermark, error);
     if (!err && watermark_dir && writer.watermark.copy_fd < 0)
-        km_log(
-            KM_LOG_WARN,
-            "watermark_dir: %s: %s: without it only the other servers notice when an older copy of "
-            "the data folder is put "
-            "back",
-            watermark_dir, strerror(errno));
+        km_log(KM_LOG_WARN,
+               "watermark_dir: %s: %s; without it, only the other servers can detect that the data "
+               "directory was restored from an older copy",
+               watermark_dir, strerror(errno));
 
     err = err ? err : km_sql_open(dir, identity.instance, &writer.sql, &writer.meta, error);
     err = err ? err
@@ -103,7 +102,7 @@ enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, cons
 
     *ret = writer;
 
-    /* SQLite keeps a pointer to the struct for its hook. */
+    /* SQLite's hook holds a pointer to the structure, which has just been copied. */
     km_sql_rebind(&ret->sql);
     return KM_OK;
 }
@@ -133,9 +132,9 @@ static void write_watermark(struct km_disk_writer *writer, bool is_synced)
         !(is_synced && writer->watermark.is_dirty) && !writer->watermark.is_damaged)
         return;
 
-    writer->watermark.is_damaged =
-        false; /* the slot that was unreadable is the one that is written next */
-    must_watermark(writer, km_watermark_write(&writer->watermark, &state, is_synced));
+    /* The next write goes to the damaged slot and repairs it. */
+    writer->watermark.is_damaged = false;
+    check_watermark(writer, km_watermark_write(&writer->watermark, &state, is_synced));
     if (is_synced)
         writer->synced_ms = km_now_ms();
 }
@@ -166,18 +165,18 @@ enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_st
     writer->next_snapshot = writer->meta.snapshot + 1;
     writer->is_collecting = true;
 
-    /* What a killed process wrote but did not sync may be read back here and still be gone after a
-     * power cut. libraft takes it for durable. */
-    must(writer, km_sql_accept(&writer->sql));
-    must(writer, km_sql_begin(&writer->sql));
-    must(writer, km_sql_delete_unfinished(&writer->sql, writer->meta.snapshot));
-    must(writer, km_sql_commit(&writer->sql));
+    /* Data that a killed process wrote without syncing is readable now, but could be lost in a
+     * power failure. libraft assumes that it is durable, so make it so. */
+    check_database(writer, km_sql_accept(&writer->sql));
+    check_database(writer, km_sql_begin(&writer->sql));
+    check_database(writer, km_sql_delete_unfinished(&writer->sql, writer->meta.snapshot));
+    check_database(writer, km_sql_commit(&writer->sql));
     write_watermark(writer, true);
     if (km_peer_watermarks_read(writer->dir_fd, state.peer_watermarks, &state.n_peer_watermarks,
                                 &writer->peer_watermarks_sequence) != KM_OK)
         km_log(KM_LOG_WARN,
                "%s/" KM_PEER_WATERMARKS_FILE
-               ": cannot be read: what the other servers had on their disks is forgotten",
+               ": unreadable; discarding the saved watermarks of the other servers",
                writer->dir);
 
     *ret = state;
@@ -189,7 +188,7 @@ enum km_err km_disk_writer_bootstrap(struct km_disk_writer *writer,
 {
     uint64_t n = 0;
 
-    must(writer, km_sql_count_entries(&writer->sql, 0, &n));
+    check_database(writer, km_sql_count_entries(&writer->sql, 0, &n));
     if (writer->meta.term != 0 || writer->meta.vote != 0 || writer->meta.snapshot != 0 || n != 0 ||
         writer->watermark.state.term != 0)
         return KM_ERR_EXISTS;
@@ -198,7 +197,7 @@ enum km_err km_disk_writer_bootstrap(struct km_disk_writer *writer,
     if (raft_configuration_encode(configuration, &entry.buf) != 0)
         return KM_ERR_NOMEM;
 
-    must(writer, km_sql_accept(&writer->sql));
+    check_database(writer, km_sql_accept(&writer->sql));
     km_disk_writer_begin(writer);
     km_disk_writer_set_vote(writer, 1, 0);
     writer->last = 0;
@@ -212,7 +211,7 @@ enum km_err km_disk_writer_bootstrap(struct km_disk_writer *writer,
 
 void km_disk_writer_begin(struct km_disk_writer *writer)
 {
-    must(writer, km_sql_begin(&writer->sql));
+    check_database(writer, km_sql_begin(&writer->sql));
 }
 
 void km_disk_writer_set_vote(struct km_disk_writer *writer, uint64_t term, uint64_t vote)
@@ -227,7 +226,7 @@ void km_disk_writer_append(struct km_disk_writer *writer, uint64_t first,
 {
     assert(first == writer->last + 1);
     for (unsigned i = 0; i < n; i++)
-        must(writer, km_sql_put_entry(&writer->sql, first + i, &entries[i]));
+        check_database(writer, km_sql_put_entry(&writer->sql, first + i, &entries[i]));
     if (n == 0)
         return;
 
@@ -238,19 +237,19 @@ void km_disk_writer_append(struct km_disk_writer *writer, uint64_t first,
 void km_disk_writer_truncate(struct km_disk_writer *writer, uint64_t index)
 {
     if (index > writer->last)
-        return; /* the usual case: libraft truncates before every append */
+        return; /* the common case: libraft truncates before every append */
 
     assert(index > writer->snapshot_index && index >= writer->meta.first);
     uint64_t before = index - 1;
     uint64_t term = 0;
     if (before >= writer->meta.first)
-        must(writer, km_sql_entry_term(&writer->sql, before, &term));
+        check_database(writer, km_sql_entry_term(&writer->sql, before, &term));
     else if (before == writer->snapshot_index)
         term = writer->snapshot_term;
     if (index <= writer->watermark.state.last)
-        must_watermark(writer, km_watermark_lower(&writer->watermark, before, term));
+        check_watermark(writer, km_watermark_lower(&writer->watermark, before, term));
 
-    must(writer, km_sql_delete_entries_from(&writer->sql, index));
+    check_database(writer, km_sql_delete_entries_from(&writer->sql, index));
     writer->last = before;
     writer->last_term = term;
 }
@@ -258,9 +257,9 @@ void km_disk_writer_truncate(struct km_disk_writer *writer, uint64_t index)
 void km_disk_writer_commit(struct km_disk_writer *writer, bool is_vote)
 {
     if (writer->is_meta_changed)
-        must(writer, km_sql_put_meta(&writer->sql, &writer->meta));
+        check_database(writer, km_sql_put_meta(&writer->sql, &writer->meta));
     writer->is_meta_changed = false;
-    must(writer, km_sql_commit(&writer->sql));
+    check_database(writer, km_sql_commit(&writer->sql));
     write_watermark(writer, is_vote);
 }
 
@@ -279,12 +278,15 @@ void km_disk_writer_put_start(struct km_disk_writer *writer, const struct raft_s
 
     for (unsigned i = 0; i < snapshot->n_bufs; i++)
         put.len += snapshot->bufs[i].len;
-    if (!put.chunk && !(put.chunk = malloc(KM_SQL_CHUNK_LEN)))
-        must(writer, KM_ERR_NOMEM);
+    if (!put.chunk)
+        put.chunk = malloc(KM_SQL_CHUNK_LEN);
+    if (!put.chunk)
+        check_database(writer, KM_ERR_NOMEM);
+
     writer->put = put;
 }
 
-/* Fills the chunk from as many buffers as it takes; returns its length. */
+/* Fills put->chunk from the snapshot's buffers and returns its length. */
 static size_t next_chunk(struct km_disk_put *put)
 {
     size_t len = 0;
@@ -307,7 +309,7 @@ static size_t next_chunk(struct km_disk_put *put)
     return len;
 }
 
-/* The transaction that makes the written chunks the snapshot. */
+/* Makes the written chunks the current snapshot, as part of the open transaction. */
 static void finish_put(struct km_disk_writer *writer)
 {
     struct km_disk_put *put = &writer->put;
@@ -321,17 +323,18 @@ static void finish_put(struct km_disk_writer *writer)
                                   .data_crc = put->crc};
 
     if (raft_configuration_encode(&snapshot->configuration, &row.configuration) != 0)
-        must(writer, KM_ERR_NOMEM);
-    must(writer, km_sql_put_snapshot(&writer->sql, &row));
+        check_database(writer, KM_ERR_NOMEM);
+    check_database(writer, km_sql_put_snapshot(&writer->sql, &row));
     raft_free(row.configuration.base);
     if (put->trailing == 0) {
-        /* Installed. The log below is collected in steps; what lies above it must go at once. */
+        /* The snapshot came from the leader. Entries above it must be deleted now; those below
+         * it are collected later. */
         const struct km_watermark_state *watermark = &writer->watermark.state;
         if (watermark->last > row.index ||
             (watermark->last == row.index && watermark->last_term != row.term))
-            must_watermark(writer, km_watermark_lower(&writer->watermark, 0, 0));
+            check_watermark(writer, km_watermark_lower(&writer->watermark, 0, 0));
 
-        must(writer, km_sql_delete_entries_from(&writer->sql, row.index + 1));
+        check_database(writer, km_sql_delete_entries_from(&writer->sql, row.index + 1));
         writer->meta.first = row.index + 1;
         writer->last = row.index;
         writer->last_term = row.term;
@@ -357,7 +360,8 @@ bool km_disk_writer_put_step(struct km_disk_writer *writer)
         if (len == 0)
             break;
 
-        must(writer, km_sql_put_chunk(&writer->sql, put->id, put->n_chunks++, put->chunk, len));
+        check_database(writer,
+                       km_sql_put_chunk(&writer->sql, put->id, put->n_chunks++, put->chunk, len));
         put->crc = km_crc32c(put->crc, put->chunk, len);
     }
 
@@ -376,10 +380,10 @@ void km_disk_writer_get_start(struct km_disk_writer *writer)
     struct km_sql_snapshot row = {0};
 
     assert(!writer->get.snapshot && writer->meta.snapshot != 0);
-    must(writer, km_sql_get_snapshot(&writer->sql, writer->meta.snapshot, &row));
+    check_database(writer, km_sql_get_snapshot(&writer->sql, writer->meta.snapshot, &row));
 
     struct km_disk_get get = {.id = row.id, .n_chunks = row.n_chunks, .expected = row.data_crc};
-    must(writer, km_disk_snapshot_new(&row, &get.snapshot));
+    check_database(writer, km_disk_snapshot_new(&row, &get.snapshot));
     writer->get = get;
 }
 
@@ -391,7 +395,7 @@ struct raft_snapshot *km_disk_writer_get_step(struct km_disk_writer *writer)
     for (int i = 0; i < CHUNKS_PER_STEP && get->n < get->n_chunks; i++, get->n++) {
         uint8_t *chunk = (uint8_t *)buf->base + get->n * KM_SQL_CHUNK_LEN;
         size_t len = km_disk_chunk_len(buf->len, get->n);
-        must(writer, km_sql_get_chunk(&writer->sql, get->id, get->n, chunk, len));
+        check_database(writer, km_sql_get_chunk(&writer->sql, get->id, get->n, chunk, len));
         get->crc = km_crc32c(get->crc, chunk, len);
     }
 
@@ -405,7 +409,7 @@ struct raft_snapshot *km_disk_writer_get_step(struct km_disk_writer *writer)
     return snapshot;
 }
 
-/* --- in between --- */
+/* --- maintenance --- */
 
 void km_disk_writer_save_peer_watermarks(struct km_disk_writer *writer,
                                          const struct km_peer_watermark *peer_watermarks, size_t n)
@@ -418,23 +422,23 @@ void km_disk_writer_save_peer_watermarks(struct km_disk_writer *writer,
 void km_disk_writer_collect(struct km_disk_writer *writer)
 {
     bool is_done = false;
-    /* A snapshot that is being read stays until it is. */
+    /* Keep a snapshot that is being read. */
     uint64_t snapshot = writer->get.snapshot ? writer->get.id : writer->meta.snapshot;
-    must(writer, km_sql_begin(&writer->sql));
-    must(writer, km_sql_collect(&writer->sql, writer->meta.first, snapshot, &is_done));
-    must(writer, km_sql_commit(&writer->sql));
+    check_database(writer, km_sql_begin(&writer->sql));
+    check_database(writer, km_sql_collect(&writer->sql, writer->meta.first, snapshot, &is_done));
+    check_database(writer, km_sql_commit(&writer->sql));
     writer->is_collecting = !is_done || snapshot != writer->meta.snapshot;
 }
 
 void km_disk_writer_scrub(struct km_disk_writer *writer)
 {
     assert(!writer->is_collecting);
-    must(writer, km_sql_scrub(&writer->sql));
+    check_database(writer, km_sql_scrub(&writer->sql));
 }
 
 void km_disk_writer_maintain(struct km_disk_writer *writer)
 {
-    must(writer, km_sql_checkpoint(&writer->sql));
+    check_database(writer, km_sql_checkpoint(&writer->sql));
     if (!writer->watermark.is_dirty)
         return;
 
@@ -442,7 +446,7 @@ void km_disk_writer_maintain(struct km_disk_writer *writer)
     if (now - writer->synced_ms < WATERMARK_SYNC_MS)
         return;
 
-    must_watermark(writer, km_watermark_sync(&writer->watermark));
+    check_watermark(writer, km_watermark_sync(&writer->watermark));
     writer->synced_ms = now;
 }
 
@@ -453,8 +457,8 @@ unsigned short km_disk_writer_capacity(const struct km_disk_writer *writer)
     if (fstatvfs(writer->dir_fd, &fs) != 0)
         return 0;
 
-    uint64_t kib = (uint64_t)fs.f_bavail * fs.f_frsize / 1024,
-             reserved = writer->snapshot_len / 1024;
+    uint64_t kib = (uint64_t)fs.f_bavail * fs.f_frsize / 1024;
+    uint64_t reserved = writer->snapshot_len / 1024;
     kib = kib > reserved ? kib - reserved : 0;
     return kib < UINT16_MAX ? (unsigned short)kib : UINT16_MAX;
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The proof that an old log is superseded is a copy of its mark inside the new log. The mark names
- * the log's random instance id and its last entry, so the proof ends if either directory is
- * exchanged.
+ * Removes the log that `keymoot recover` replaced. The proof that an old log is superseded is a
+ * copy of its watermark inside the new log. The watermark names the old log's random instance id
+ * and last entry, so the proof no longer matches if either directory is exchanged. Any thread.
  */
 #include "server/disk/old_log.h"
 

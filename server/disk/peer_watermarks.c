@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Two slots in pages of their own, written in turn, as in the mark: a power cut may tear the one
- * that is being written, and the other is a second old.
+ * Reads and writes the peer watermarks. The file has two slots in separate pages, which are
+ * written alternately. If a power failure tears one, the other still holds the previous version.
+ * Runs on the storage thread.
  */
 #include "server/disk/peer_watermarks.h"
 
@@ -14,11 +15,12 @@
 #include <unistd.h>
 
 #define SLOT_LEN 4096
-#define HEADER_LEN \
-    32 /* magic, version, number of claims, sequence, crc of what follows up to the end, 0 */
+
+/* magic, version, number of records, sequence number, CRC of the records, padding */
+#define HEADER_LEN 32
 #define RECORD_LEN 32
 _Static_assert(HEADER_LEN + KM_PEER_WATERMARKS_MAX * RECORD_LEN <= SLOT_LEN,
-               "a slot holds them all");
+               "all records must fit in one slot");
 
 static const char magic[8] = "KMCLAIM\n";
 
@@ -27,8 +29,10 @@ static bool read_slot(const uint8_t *slot, struct km_peer_watermark *ret, size_t
 {
     struct km_reader r = {slot, SLOT_LEN, false};
     const uint8_t *found = km_get(&r, sizeof(magic));
-    uint64_t version = km_get_uint(&r, 4), n = km_get_bounded(&r, 4, KM_PEER_WATERMARKS_MAX),
-             sequence = km_get_uint(&r, 8), crc = km_get_uint(&r, 4);
+    uint64_t version = km_get_uint(&r, 4);
+    uint64_t n = km_get_bounded(&r, 4, KM_PEER_WATERMARKS_MAX);
+    uint64_t sequence = km_get_uint(&r, 8);
+    uint64_t crc = km_get_uint(&r, 4);
 
     (void)km_get_uint(&r, 4);
     if (r.is_bad || memcmp(found, magic, sizeof(magic)) != 0 || version != 1 ||
@@ -62,7 +66,8 @@ enum km_err km_peer_watermarks_read(int dir_fd, struct km_peer_watermark *ret, s
     if (fd < 0)
         return errno == ENOENT ? KM_OK : KM_ERR_CORRUPT;
 
-    (void)!pread(fd, slots, sizeof(slots), 0); /* what is missing stays zero, which is no slot */
+    /* After a short read, the rest stays zero and is not a valid slot. */
+    (void)!pread(fd, slots, sizeof(slots), 0);
     close(fd);
 
     for (int i = 0; i < 2; i++) {
@@ -105,7 +110,7 @@ enum km_err km_peer_watermarks_write(int dir_fd, uint64_t sequence,
     km_put_uint(&header, n, 4);
     km_put_uint(&header, sequence, 8);
     km_put_uint(&header, km_crc32c((uint32_t)sequence, slot + HEADER_LEN, body.len), 4);
-    errno = ENOSPC; /* what a short write means */
+    errno = ENOSPC; /* reported if the write is short */
 
     bool is_ok =
         pwrite(fd, slot, sizeof(slot), (off_t)(sequence % 2 * SLOT_LEN)) == (ssize_t)sizeof(slot) &&

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * raft.db through SQLite. Every row that is read is checked against its checksum here, so nobody
- * above meets a row that was not written. Used by the thread that starts the server, then by the
- * storage thread only.
+ * Accesses raft.db through SQLite. Every row is verified against its checksum before it is
+ * returned. Used by the thread that starts the server, and then only by the storage thread.
  */
 #include "server/disk/sql.h"
 
@@ -19,22 +18,17 @@
 #define APPLICATION_ID 0x4b4d5246 /* "KMRF" */
 #define CHUNK_ID(snapshot, n) ((snapshot) * KM_SQL_CHUNKS_MAX + (n))
 
-static const char schema[] = "CREATE TABLE meta (id INTEGER PRIMARY KEY CHECK (id = 1), format "
-                             "INTEGER NOT NULL, instance BLOB NOT NULL,"
-                             " term INTEGER NOT NULL, vote INTEGER NOT NULL, first INTEGER NOT "
-                             "NULL, snapshot INTEGER NOT NULL, crc INTEGER NOT "
-                             "NULL);"
-                             "CREATE TABLE log (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, "
-                             "type INTEGER NOT NULL, data BLOB NOT NULL,"
-                             " crc INTEGER NOT NULL);"
-                             "CREATE TABLE snapshot (id INTEGER PRIMARY KEY, idx INTEGER NOT NULL, "
-                             "term INTEGER NOT NULL, conf_idx INTEGER NOT "
-                             "NULL,"
-                             " conf BLOB NOT NULL, len INTEGER NOT NULL, chunks INTEGER NOT NULL, "
-                             "data_crc INTEGER NOT NULL, crc INTEGER NOT "
-                             "NULL);"
-                             "CREATE TABLE chunk (id INTEGER PRIMARY KEY, padding BLOB NOT NULL, "
-                             "data BLOB NOT NULL, crc INTEGER NOT NULL);";
+static const char schema[] =
+    "CREATE TABLE meta (id INTEGER PRIMARY KEY CHECK (id = 1), format INTEGER NOT NULL,"
+    " instance BLOB NOT NULL, term INTEGER NOT NULL, vote INTEGER NOT NULL,"
+    " first INTEGER NOT NULL, snapshot INTEGER NOT NULL, crc INTEGER NOT NULL);"
+    "CREATE TABLE log (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, type INTEGER NOT NULL,"
+    " data BLOB NOT NULL, crc INTEGER NOT NULL);"
+    "CREATE TABLE snapshot (id INTEGER PRIMARY KEY, idx INTEGER NOT NULL, term INTEGER NOT NULL,"
+    " conf_idx INTEGER NOT NULL, conf BLOB NOT NULL, len INTEGER NOT NULL,"
+    " chunks INTEGER NOT NULL, data_crc INTEGER NOT NULL, crc INTEGER NOT NULL);"
+    "CREATE TABLE chunk (id INTEGER PRIMARY KEY, padding BLOB NOT NULL, data BLOB NOT NULL,"
+    " crc INTEGER NOT NULL);";
 
 static const char *const statement_text[KM_SQL_STATEMENTS] = {
 #define KM_SQL_ROW(name, text) [KM_SQL_##name] = (text),
@@ -42,34 +36,19 @@ static const char *const statement_text[KM_SQL_STATEMENTS] = {
 #undef KM_SQL_ROW
 };
 
-const char *km_sql_error(const struct km_sql *sql)
-{
-    return sql->error;
-}
-
-__attribute__((format(printf, 2, 3))) static enum km_err corrupt(struct km_sql *sql,
-                                                                 const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    vsnprintf(sql->error, sizeof(sql->error), format, args);
-    va_end(args);
-    return KM_ERR_CORRUPT;
-}
-
-/* Notes SQLite's words for the failure; damage that SQLite itself noticed is ours to call damage.
- */
+/* Records SQLite's message for the last failure, and maps its code to KM_ERR_CORRUPT or
+ * KM_ERR_IO. */
 static enum km_err failed(struct km_sql *sql)
 {
     int rc = sqlite3_errcode(sql->db) & 0xff;
     int os = sqlite3_system_errno(sql->db);
 
-    snprintf(sql->error, sizeof(sql->error), "%s%s%s", sqlite3_errmsg(sql->db), os ? ": " : "",
-             os ? strerror(os) : "");
+    km_error_set(&sql->error, "%s%s%s", sqlite3_errmsg(sql->db), os ? ": " : "",
+                 os ? strerror(os) : "");
     return rc == SQLITE_CORRUPT || rc == SQLITE_NOTADB ? KM_ERR_CORRUPT : KM_ERR_IO;
 }
 
-/* --- running statements: bind numbers and at most one blob, step, read, reset --- */
+/* --- running statements --- */
 
 static void bind_u64(sqlite3_stmt *stmt, int column, uint64_t value)
 {
@@ -80,8 +59,8 @@ static void bind_u64(sqlite3_stmt *stmt, int column, uint64_t value)
 
 static void bind_blob(sqlite3_stmt *stmt, int column, const void *data, size_t len)
 {
-    /* NULL would bind SQL's NULL, which the tables refuse; len is bounded far below 2 GiB by
-     * whoever made the row. */
+    /* A NULL pointer would bind SQL NULL, which the tables refuse. Callers keep `len` far below
+     * SQLite's limit. */
     int rc = sqlite3_bind_blob64(stmt, column, len > 0 ? data : "", len, SQLITE_STATIC);
     assert(rc == SQLITE_OK);
     (void)rc;
@@ -101,7 +80,8 @@ static enum km_err run_u64(struct km_sql *sql, enum km_sql_statement which, uint
     return run(sql, which);
 }
 
-/* Steps to the first row; reset is the caller's after KM_OK. KM_ERR_NOT_FOUND: none. */
+/* Steps to the first row. After KM_OK, the caller resets the statement. Returns KM_ERR_NOT_FOUND
+ * if there are no rows. */
 static enum km_err first_row(struct km_sql *sql, sqlite3_stmt *stmt)
 {
     int rc = sqlite3_step(stmt);
@@ -118,8 +98,8 @@ static uint64_t column_u64(sqlite3_stmt *stmt, int column)
     return (uint64_t)sqlite3_column_int64(stmt, column);
 }
 
-/* A value that changed its type could still read as the right number; it was not what was written.
- */
+/* Checks the column types ('i': integer, 'b': blob). SQLite converts types silently, so a
+ * damaged value could still read as the right number. */
 static bool columns_are(sqlite3_stmt *stmt, const char *types)
 {
     for (int i = 0; types[i] != 0; i++)
@@ -128,7 +108,7 @@ static bool columns_are(sqlite3_stmt *stmt, const char *types)
     return true;
 }
 
-/* --- checksums: the fields of a row in the order of the table, numbers as 8 bytes --- */
+/* --- checksums: a row's fields in column order, with integers as 8 bytes --- */
 
 static uint32_t meta_crc(const struct km_sql *sql, const struct km_sql_meta *meta)
 {
@@ -197,7 +177,7 @@ static enum km_err expect(struct km_sql *sql, const char *pragma, const char *ex
     err = err ? err : first_row(sql, stmt);
     const char *found = err ? NULL : (const char *)sqlite3_column_text(stmt, 0);
     if (!err && (!found || strcmp(found, expected) != 0))
-        err = corrupt(sql, "%s: %s", pragma, found ? found : "no answer");
+        err = km_fail(&sql->error, KM_ERR_CORRUPT, "%s: %s", pragma, found ? found : "no result");
 
     sqlite3_finalize(stmt);
     return err;
@@ -208,7 +188,7 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
     char path[4096];
 
     if ((size_t)snprintf(path, sizeof(path), "%s/" KM_DISK_DATABASE_FILE, dir) >= sizeof(path)) {
-        snprintf(sql->error, sizeof(sql->error), "path too long");
+        km_error_set(&sql->error, "path too long");
         return KM_ERR_ARG;
     }
 
@@ -219,19 +199,19 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
     sqlite3_extended_result_codes(sql->db, 1);
     sqlite3_db_config(sql->db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
 
-    /* EXCLUSIVE before the first access: then there is no shared-memory file. */
+    /* Setting EXCLUSIVE before the first access avoids the shared-memory file. */
     enum km_err err = execute(
         sql, "PRAGMA locking_mode=EXCLUSIVE; PRAGMA cell_size_check=ON; PRAGMA page_size=4096;"
              "PRAGMA trusted_schema=OFF; PRAGMA temp_store=MEMORY; PRAGMA secure_delete=ON;");
     err = err ? err : expect(sql, "PRAGMA journal_mode=WAL", "wal");
     err = err ? err : execute(sql, "PRAGMA synchronous=FULL; PRAGMA journal_size_limit=67108864;");
     err = err ? err : expect(sql, "PRAGMA synchronous", "2");
-    if (err == KM_OK &&
-        sqlite3_db_readonly(sql->db, "main") == 1) /* SQLite says so at the first write only */
-        err = corrupt(
-            sql,
-            "cannot be written: its owner or rights are wrong, or else its header is damaged; then "
-            "rebuild this server under a new id");
+
+    /* SQLite itself would report this only at the first write. */
+    if (err == KM_OK && sqlite3_db_readonly(sql->db, "main") == 1)
+        err = km_fail(&sql->error, KM_ERR_CORRUPT,
+                      "cannot be written: check its owner and permissions; if they are correct, "
+                      "its header is damaged: rebuild this server under a new id");
 
     km_sql_rebind(sql);
     return err;
@@ -239,8 +219,8 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
 
 void km_sql_rebind(struct km_sql *sql)
 {
-    sqlite3_wal_hook(sql->db, on_wal_commit,
-                     sql); /* instead of SQLite's own checkpoints, whose errors are lost */
+    /* The hook replaces SQLite's automatic checkpoints, which discard their errors. */
+    sqlite3_wal_hook(sql->db, on_wal_commit, sql);
 }
 
 static enum km_err prepare(struct km_sql *sql)
@@ -253,7 +233,7 @@ static enum km_err prepare(struct km_sql *sql)
 
         enum km_err err = failed(sql);
 
-        /* "no such table" is the caller's mistake to SQLite, damage to us. */
+        /* SQLite reports a missing table as a generic error, but here it means corruption. */
         return sqlite3_errcode(sql->db) == SQLITE_ERROR ? KM_ERR_CORRUPT : err;
     }
 
@@ -291,7 +271,7 @@ enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, struc
     err = err ? err : km_sql_put_meta(&sql, meta);
     err = err ? err : km_sql_accept(&sql);
     if (err)
-        km_error_set(error, KM_DISK_DATABASE_FILE ": making it: %s", sql.error);
+        km_error_set(error, KM_DISK_DATABASE_FILE ": cannot create it: %s", sql.error.reason);
 
     km_sql_close(&sql);
     return err;
@@ -304,7 +284,7 @@ static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_DISK_I
     enum km_err err = first_row(sql, stmt);
 
     if (err == KM_ERR_NOT_FOUND)
-        return corrupt(sql, "meta row missing");
+        return km_fail(&sql->error, KM_ERR_CORRUPT, "meta row missing");
     if (err)
         return err;
 
@@ -320,13 +300,16 @@ static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_DISK_I
     bool is_intact = columns_are(stmt, "ibiiiii") && column_u64(stmt, 6) == meta_crc(sql, &meta);
     sqlite3_reset(stmt);
     if (format > KM_SQL_FORMAT && format < 1000)
-        return corrupt(sql, "format %llu: written by a newer keymoot", (unsigned long long)format),
-               KM_ERR_VERSION;
+        return km_fail(&sql->error, KM_ERR_VERSION,
+                       "format %llu was written by a newer keymoot; install that release",
+                       (unsigned long long)format);
     if (!is_same)
-        return corrupt(sql, "belongs to another data folder than identity does");
+        return km_fail(&sql->error, KM_ERR_CORRUPT,
+                       "belongs to another data directory than the identity file");
     if (!is_intact || format != KM_SQL_FORMAT)
-        return corrupt(sql, "meta row: checksum differs: term and vote are damaged; rebuild this "
-                            "server under a new id");
+        return km_fail(&sql->error, KM_ERR_CORRUPT,
+                       "meta row: checksum differs: term and vote are damaged; rebuild this "
+                       "server under a new id");
 
     *ret = meta;
     return KM_OK;
@@ -343,10 +326,10 @@ enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE
     err = err ? err : prepare(ret);
     err = err ? err : get_meta(ret, instance, ret_meta);
     if (err) {
-        /* What SQLite itself finds wrong with the file says nothing of what to do. */
-        bool is_damaged = err == KM_ERR_CORRUPT && !strstr(ret->error, "folder") &&
-                          !strstr(ret->error, "rebuild");
-        km_error_set(error, KM_DISK_DATABASE_FILE ": %s%s", ret->error,
+        /* SQLite's own messages lack a remedy, so add one. */
+        bool is_damaged = err == KM_ERR_CORRUPT && !strstr(ret->error.reason, "data directory") &&
+                          !strstr(ret->error.reason, "rebuild");
+        km_error_set(error, KM_DISK_DATABASE_FILE ": %s%s", ret->error.reason,
                      is_damaged ? ": the file is damaged; rebuild this server under a new id" : "");
         km_sql_close(ret);
     }
@@ -372,10 +355,8 @@ enum km_err km_sql_checkpoint(struct km_sql *sql)
         return KM_OK;
 
     sql->wal_pages = 0;
-    return sqlite3_wal_checkpoint_v2(sql->db, NULL, SQLITE_CHECKPOINT_PASSIVE, NULL, NULL) ==
-                   SQLITE_OK
-               ? KM_OK
-               : failed(sql);
+    int rc = sqlite3_wal_checkpoint_v2(sql->db, NULL, SQLITE_CHECKPOINT_PASSIVE, NULL, NULL);
+    return rc == SQLITE_OK ? KM_OK : failed(sql);
 }
 
 /* secure_delete zeroes deleted rows and freed pages, but not the copies that rebalancing leaves in
@@ -436,19 +417,20 @@ enum km_err km_sql_each_entry(struct km_sql *sql, uint64_t first, km_sql_entry_f
         return err == KM_ERR_NOT_FOUND ? KM_OK : err;
 
     for (;;) {
-        uint64_t index = column_u64(stmt, 0), term = column_u64(stmt, 1),
-                 type = column_u64(stmt, 2);
+        uint64_t index = column_u64(stmt, 0);
+        uint64_t term = column_u64(stmt, 1);
+        uint64_t type = column_u64(stmt, 2);
         const void *data = sqlite3_column_blob(stmt, 3);
         size_t len = (size_t)sqlite3_column_bytes(stmt, 3);
         if (!columns_are(stmt, "iiibi") ||
             column_u64(stmt, 4) != entry_crc(sql, index, term, type, data, len))
-            err = corrupt(sql,
+            err = km_fail(&sql->error, KM_ERR_CORRUPT,
                           "entry %llu: checksum differs: the log is damaged; rebuild this server "
                           "under a new id",
                           (unsigned long long)index);
         else if (type != RAFT_COMMAND && type != RAFT_BARRIER && type != RAFT_CHANGE)
-            err = corrupt(sql, "entry %llu: unknown type %llu", (unsigned long long)index,
-                          (unsigned long long)type);
+            err = km_fail(&sql->error, KM_ERR_CORRUPT, "entry %llu: unknown type %llu",
+                          (unsigned long long)index, (unsigned long long)type);
         else
             err = each(arg, index, term, (int)type, data, len);
         if (err)
@@ -467,7 +449,7 @@ enum km_err km_sql_each_entry(struct km_sql *sql, uint64_t first, km_sql_entry_f
     return err;
 }
 
-/* The one number that `which` selects for `key`. */
+/* Runs a statement that selects one integer for `key`. */
 static enum km_err select_u64(struct km_sql *sql, enum km_sql_statement which, uint64_t key,
                               uint64_t *ret)
 {
@@ -517,7 +499,7 @@ enum km_err km_sql_get_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, 
     bind_u64(stmt, 1, CHUNK_ID(snapshot, n));
     enum km_err err = first_row(sql, stmt);
     if (err == KM_ERR_NOT_FOUND)
-        return corrupt(sql,
+        return km_fail(&sql->error, KM_ERR_CORRUPT,
                        "snapshot chunk %llu is missing: the snapshot is damaged; rebuild this "
                        "server under a new id",
                        (unsigned long long)n);
@@ -528,7 +510,7 @@ enum km_err km_sql_get_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, 
     size_t found = (size_t)sqlite3_column_bytes(stmt, 0);
     if (!columns_are(stmt, "bi") || found != len ||
         column_u64(stmt, 1) != chunk_crc(sql, CHUNK_ID(snapshot, n), data, found))
-        err = corrupt(sql,
+        err = km_fail(&sql->error, KM_ERR_CORRUPT,
                       "snapshot chunk %llu: checksum differs: the snapshot is damaged; rebuild "
                       "this server under a new id",
                       (unsigned long long)n);
@@ -578,8 +560,9 @@ enum km_err km_sql_get_snapshot(struct km_sql *sql, uint64_t id, struct km_sql_s
     void *copy = NULL;
     if (!columns_are(stmt, "iiibiiii") || column_u64(stmt, 6) > UINT32_MAX ||
         column_u64(stmt, 7) != snapshot_crc(sql, &snapshot))
-        err = corrupt(sql, "snapshot row: checksum differs: the snapshot is damaged; rebuild this "
-                           "server under a new id");
+        err = km_fail(&sql->error, KM_ERR_CORRUPT,
+                      "snapshot row: checksum differs: the snapshot is damaged; rebuild this "
+                      "server under a new id");
     else if (!(copy = raft_malloc(snapshot.configuration.len + 1)))
         err = KM_ERR_NOMEM;
     else

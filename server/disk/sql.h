@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * raft.db: the tables, the statements and the checksums of their rows. Tables in PROTOCOL.md,
- * "Disk". One connection in WAL mode, synchronous=FULL: a commit that returned is durable.
+ * The tables of raft.db, with a checksum in every row. PROTOCOL.md describes them. There is one
+ * connection, in WAL mode with synchronous=FULL, so a commit is durable when it returns.
  *
- * Thread: one at a time. Errors are KM_ERR_IO (SQLite or the file system: km_sql_error says what)
- * or KM_ERR_CORRUPT (a row that is not what was written: km_sql_error says which).
+ * Unless noted otherwise, functions fail with KM_ERR_IO (SQLite or the file system failed) or
+ * KM_ERR_CORRUPT (damaged data), and leave the reason in `sql->error`. Only one thread may use a
+ * connection at a time.
  */
-#ifndef KM_RAFT_SQL_H
-#define KM_RAFT_SQL_H
+#ifndef KM_DISK_SQL_H
+#define KM_DISK_SQL_H
 
 #include "common/util/error.h"
 #include "server/disk/watermark.h"
@@ -20,7 +21,6 @@
 #define KM_SQL_FORMAT 1
 #define KM_SQL_CHUNK_LEN (256u * 1024)
 #define KM_SQL_CHUNKS_MAX (1u << 20) /* per snapshot: 256 GiB */
-#define KM_SQL_ERROR_MAX 400
 
 enum km_sql_statement {
 #define KM_SQL_ROW(name, text) KM_SQL_##name,
@@ -32,86 +32,113 @@ enum km_sql_statement {
 struct km_sql {
     sqlite3 *db;
     sqlite3_stmt *statement[KM_SQL_STATEMENTS];
-    uint32_t seed; /* every row's checksum starts with the instance's: rows of another folder don't
-                      pass */
-    int wal_pages; /* in the write-ahead log after the last commit */
-    char error[KM_SQL_ERROR_MAX];
+
+    /* The initial value of all checksums. It derives from the instance id, so rows from another
+     * directory fail verification. */
+    uint32_t seed;
+    int wal_pages;         /* the size of the write-ahead log after the last commit */
+    struct km_error error; /* the last failure */
 };
 
 struct km_sql_meta {
     uint8_t instance[KM_DISK_INSTANCE_LEN];
-    uint64_t term, vote;
-    uint64_t first;    /* rows of `log` below are left over from before a snapshot */
-    uint64_t snapshot; /* id of the newest complete snapshot; 0: none. Other ids are left over */
+    uint64_t term;
+    uint64_t vote;
+    uint64_t first; /* The index of the first entry. Lower rows of `log` await deletion. */
+
+    /* The id of the latest complete snapshot, or 0. Rows with other ids await deletion. */
+    uint64_t snapshot;
 };
 
 struct km_sql_snapshot {
     uint64_t id, index, term, configuration_index;
-    uint64_t len, n_chunks;
-    uint32_t data_crc;                /* of the whole content */
-    struct raft_buffer configuration; /* as raft_configuration_encode made it; what was read is the
-                                         caller's to raft_free */
+    uint64_t len;
+    uint64_t n_chunks;
+    uint32_t data_crc; /* of all chunks together */
+
+    /* In the format of raft_configuration_encode. After km_sql_get_snapshot, the caller frees it
+     * with raft_free. */
+    struct raft_buffer configuration;
 };
 
-/* Makes the file in the folder `dir`, which must not have one. */
+/* Creates the database in `dir`, where none may exist yet. */
 enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta,
                           struct km_error *error) KM_CHECKED;
-/* Opens it, never makes it, checks SQLite's own structure and that `instance` wrote it. Errors
- * also: KM_ERR_VERSION. */
+
+/* Opens an existing database, runs SQLite's integrity check, and verifies that it belongs to
+ * `instance`. Can also fail with KM_ERR_VERSION. */
 enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE_LEN],
                         struct km_sql *ret, struct km_sql_meta *ret_meta,
                         struct km_error *error) KM_CHECKED;
-/* Until this is called, closing leaves the write-ahead log as it was found: what a refused start
- * saw stays to be looked at. What a killed process wrote may not be durable yet; this makes it so.
- */
+
+/* Checkpoints the write-ahead log, which makes durable whatever a killed process left unsynced.
+ * Until this is called, closing leaves the write-ahead log untouched, so that it can be examined
+ * after a refused start. */
 enum km_err km_sql_accept(struct km_sql *sql) KM_CHECKED;
 
 /* Leaves no byte of a deleted entry or chunk in the database or its write-ahead log. It rewrites
  * the remaining entries in one transaction of its own. Errors: KM_ERR_IO, KM_ERR_CORRUPT,
  * KM_ERR_NOMEM. */
 enum km_err km_sql_scrub(struct km_sql *sql) KM_CHECKED;
-void km_sql_close(struct km_sql *sql);
-/* Tells SQLite the struct's new place after it was copied. */
-void km_sql_rebind(struct km_sql *sql);
-/* What the last failure was, in words. */
-const char *km_sql_error(const struct km_sql *sql);
 
+/* Closes the database. Accepts a zeroed structure. */
+void km_sql_close(struct km_sql *sql);
+
+/* Registers the structure's new address with SQLite after it has been copied. */
+void km_sql_rebind(struct km_sql *sql);
+
+/* Begin and commit a write transaction. */
 enum km_err km_sql_begin(struct km_sql *sql) KM_CHECKED;
 enum km_err km_sql_commit(struct km_sql *sql) KM_CHECKED;
-/* Copies the write-ahead log into the file if it has grown enough. Not within a transaction. */
+
+/* Checkpoints the write-ahead log if it is large enough. Call it outside a transaction. */
 enum km_err km_sql_checkpoint(struct km_sql *sql) KM_CHECKED;
 
+/* Replaces the single row of the `meta` table. */
 enum km_err km_sql_put_meta(struct km_sql *sql, const struct km_sql_meta *meta) KM_CHECKED;
 
+/* Inserts a log entry. `index` must be unused. */
 enum km_err km_sql_put_entry(struct km_sql *sql, uint64_t index,
                              const struct raft_entry *entry) KM_CHECKED;
-/* Reads the rows from `first` on, in order, each verified, and calls `each` (data is borrowed; its
- * error ends the reading). */
+
+/* Receives one log entry. `data` is valid during the call. An error stops the iteration. */
 typedef enum km_err (*km_sql_entry_fn)(void *arg, uint64_t index, uint64_t term, int type,
                                        const void *data, size_t len);
+
+/* Verifies the entries from `first` on, in order, and calls `each` for them. */
 enum km_err km_sql_each_entry(struct km_sql *sql, uint64_t first, km_sql_entry_fn each,
                               void *arg) KM_CHECKED;
-/* The term of one row. KM_ERR_NOT_FOUND: no such row. */
+
+/* Gets the term of one entry. Fails with KM_ERR_NOT_FOUND if there is no such entry. */
 enum km_err km_sql_entry_term(struct km_sql *sql, uint64_t index, uint64_t *ret_term) KM_CHECKED;
-/* How many rows from `first` on. */
+
+/* Counts the entries from `first` on. */
 enum km_err km_sql_count_entries(struct km_sql *sql, uint64_t first, uint64_t *ret) KM_CHECKED;
+
+/* Deletes the entries from `index` on. */
 enum km_err km_sql_delete_entries_from(struct km_sql *sql, uint64_t index) KM_CHECKED;
 
+/* Inserts chunk `n` of a snapshot. `len` is at most KM_SQL_CHUNK_LEN. */
 enum km_err km_sql_put_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, const void *data,
                              size_t len) KM_CHECKED;
-/* Reads and verifies one chunk into `ret`, which must want exactly `len` bytes. */
+
+/* Reads and verifies chunk `n` of a snapshot, which must have exactly `len` bytes. */
 enum km_err km_sql_get_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, void *ret,
                              size_t len) KM_CHECKED;
+
+/* Inserts the row that describes a complete snapshot. */
 enum km_err km_sql_put_snapshot(struct km_sql *sql,
                                 const struct km_sql_snapshot *snapshot) KM_CHECKED;
-/* KM_ERR_NOT_FOUND: no such row. */
+
+/* Reads and verifies a snapshot's row. Can also fail with KM_ERR_NOT_FOUND or KM_ERR_NOMEM. */
 enum km_err km_sql_get_snapshot(struct km_sql *sql, uint64_t id,
                                 struct km_sql_snapshot *ret) KM_CHECKED;
 
-/* Deletes what a crash left of snapshots newer than `snapshot`. */
+/* Deletes the remains of snapshots newer than `snapshot`, which a crash interrupted. */
 enum km_err km_sql_delete_unfinished(struct km_sql *sql, uint64_t snapshot) KM_CHECKED;
-/* One step of deleting entries below `first` and snapshots below `snapshot`; `*ret_done` when
- * nothing is left. In a transaction. */
+
+/* Deletes a bounded number of entries below `first` and of rows of snapshots older than
+ * `snapshot`. Sets `*ret_done` if none were left. Call it inside a transaction. */
 enum km_err km_sql_collect(struct km_sql *sql, uint64_t first, uint64_t snapshot,
                            bool *ret_done) KM_CHECKED;
 

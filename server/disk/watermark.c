@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The mark file: two slots, each in a page of its own and smaller than a sector, written in turn,
- * so that one is whole whatever happens to the other. Layout in PROTOCOL.md, "Disk". Used by the
- * storage thread after the start.
+ * Reads and writes the watermark file. It has two slots, each smaller than a sector and in its
+ * own page. They are written alternately, so one always survives a torn write. PROTOCOL.md
+ * describes the format. After startup, only the storage thread uses it.
  */
 #include "server/disk/watermark.h"
 
@@ -27,11 +27,16 @@ struct slot {
     uint32_t version;
     uint32_t reserved;
     uint8_t instance[KM_DISK_INSTANCE_LEN];
-    uint64_t sequence, term, vote, last, last_term;
-    uint32_t crc; /* over all before */
+    uint64_t sequence;
+    uint64_t term;
+    uint64_t vote;
+    uint64_t last;
+    uint64_t last_term;
+    uint32_t crc; /* of the preceding fields */
     uint32_t end;
 };
-_Static_assert(sizeof(struct slot) == 80 && offsetof(struct slot, crc) == 72, "no holes");
+_Static_assert(sizeof(struct slot) == 80 && offsetof(struct slot, crc) == 72,
+               "struct slot must have no padding");
 
 static struct slot encode_slot(uint64_t sequence, const struct km_watermark_state *state)
 {
@@ -83,12 +88,12 @@ enum km_err km_watermark_create(int dir_fd, const struct km_watermark_state *sta
     return is_ok ? KM_OK : KM_ERR_IO;
 }
 
-/* What the slots of a file hold: the number of readable ones, whether a newer keymoot wrote one. */
+/* The result of reading both slots of a file. */
 struct slots {
     int n_readable;
-    bool is_newer;
+    bool has_newer_format;
     uint64_t sequence;
-    struct km_watermark_state state; /* of the newest */
+    struct km_watermark_state state; /* from the newest valid slot */
 };
 
 static bool read_slots(int fd, struct slots *ret)
@@ -105,7 +110,7 @@ static bool read_slots(int fd, struct slots *ret)
             le64toh(slot.sequence) % 2 != (uint64_t)i)
             continue;
         if (le32toh(slot.version) != FORMAT_VERSION) {
-            slots.is_newer = true;
+            slots.has_newer_format = true;
             continue;
         }
 
@@ -124,7 +129,7 @@ static bool read_slots(int fd, struct slots *ret)
     return true;
 }
 
-/* The copy counts if it is this folder's and newer. */
+/* Opens the external copy, and adopts its state if it has the same instance id and is newer. */
 static void open_copy(const char *copy_dir, struct km_watermark *watermark)
 {
     struct slots slots;
@@ -171,10 +176,10 @@ enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_waterm
     }
 
     if (!read_slots(watermark.fd, &slots)) {
-        km_error_set(error, "mark: reading: %s", strerror(errno));
+        km_error_set(error, "mark: cannot read: %s", strerror(errno));
         err = KM_ERR_IO;
-    } else if (slots.is_newer) {
-        km_error_set(error, "mark: written by a newer keymoot");
+    } else if (slots.has_newer_format) {
+        km_error_set(error, "mark: written by a newer keymoot; install that release");
         err = KM_ERR_VERSION;
     } else if (slots.n_readable == 0) {
         km_error_set(error, "mark: checksum differs in both slots: the file is damaged; rebuild "
@@ -202,8 +207,9 @@ enum km_err km_watermark_write(struct km_watermark *watermark,
         return KM_ERR_IO;
 
     watermark->sequence++;
-    if (watermark->copy_fd >=
-        0) /* if it fails, the copy is older than the mark, and so without effect */
+
+    /* Ignore a failure: the copy is then older than the watermark, and has no effect. */
+    if (watermark->copy_fd >= 0)
         (void)!pwrite(watermark->copy_fd, &slot, sizeof(slot), slot_offset(&slot));
     watermark->is_from_copy = false;
     watermark->state = *state;
@@ -218,7 +224,7 @@ enum km_err km_watermark_lower(struct km_watermark *watermark, uint64_t last, ui
     state.last = last;
     state.last_term = last_term;
 
-    /* Synced one after the other: a power cut may tear one slot, never both. */
+    /* Sync each write separately, so that a power failure cannot tear both slots. */
     enum km_err err = km_watermark_write(watermark, &state, true);
     return err ? err : km_watermark_write(watermark, &state, true);
 }
@@ -233,7 +239,7 @@ enum km_err km_watermark_sync(struct km_watermark *watermark)
 
 const char *km_watermark_name(const struct km_watermark *watermark)
 {
-    return watermark->is_from_copy ? "the mark outside the folder" : "the mark";
+    return watermark->is_from_copy ? "the external watermark" : "the watermark";
 }
 
 enum km_err km_watermark_check_vote(const struct km_watermark *watermark,
@@ -243,27 +249,27 @@ enum km_err km_watermark_check_vote(const struct km_watermark *watermark,
     const struct km_watermark_state *state = &watermark->state;
 
     if (memcmp(state->instance, instance, KM_DISK_INSTANCE_LEN) != 0) {
-        km_error_set(error, "mark: belongs to another data folder than raft.db and identity do");
+        km_error_set(error,
+                     "mark: belongs to another data directory than raft.db and the identity file");
         return KM_ERR_CORRUPT;
     }
 
     if (term < state->term) {
         km_error_set(error,
-                     "raft.db: the term is %llu, %s says %llu: the end of the log is lost or the "
-                     "file is old; rebuild this "
-                     "server under a new id",
+                     "raft.db: the term is %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
+                     "; rebuild this server under a new id",
                      (unsigned long long)term, km_watermark_name(watermark),
                      (unsigned long long)state->term);
         return KM_ERR_CORRUPT;
     }
 
     if (term == state->term && state->vote != 0 && vote != state->vote) {
-        km_error_set(error,
-                     "raft.db: the vote of term %llu is %llu, %s says %llu: the end of the log is "
-                     "lost or the file is old; "
-                     "rebuild this server under a new id",
-                     (unsigned long long)term, (unsigned long long)vote,
-                     km_watermark_name(watermark), (unsigned long long)state->vote);
+        km_error_set(
+            error,
+            "raft.db: the vote of term %llu is %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
+            "; rebuild this server under a new id",
+            (unsigned long long)term, (unsigned long long)vote, km_watermark_name(watermark),
+            (unsigned long long)state->vote);
         return KM_ERR_CORRUPT;
     }
 

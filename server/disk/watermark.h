@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The mark: what the database must at least contain. SQLite takes a damaged frame of its
- * write-ahead log for the log's end and opens cleanly without what followed; a start that finds
- * less than the mark remembers is refused (design D7).
+ * The durability watermark: a small file ("mark") that records the term, vote and last entry
+ * that the database must contain. SQLite treats a damaged frame of its write-ahead log as the
+ * end of that log, and silently discards what follows. The server refuses to start if the
+ * database is behind the watermark.
  *
- * Invariant: the mark never claims what is not durable. So it is written after a commit, and
- * lowered before a transaction that takes something away.
+ * A copy is kept outside the data directory. It is unaffected when that directory is restored
+ * from an older backup, and so reveals the restore.
  *
- * A copy of it lies outside the data folder. It stays where it is when an older copy of that folder
- * is put back, which then contains less than the mark remembers.
+ * Invariant: the watermark never exceeds the durable state. Write it after a commit, and lower
+ * it before a transaction that removes entries.
  *
- * Thread: one at a time. Functions that write set errno; the caller stops the process.
+ * Only one thread may use a watermark at a time. Functions that write set errno when they fail;
+ * the caller then terminates the process.
  */
 #ifndef KM_DISK_WATERMARK_H
 #define KM_DISK_WATERMARK_H
@@ -24,55 +26,61 @@
 #define KM_WATERMARK_FILE "mark"
 #define KM_DISK_INSTANCE_LEN 16
 
+/* The cause that messages give when the database is behind the watermark. */
+#define KM_WATERMARK_DATA_LOST "recent writes were lost or the file is an old copy"
+
 struct km_watermark_state {
     uint8_t instance[KM_DISK_INSTANCE_LEN];
-    uint64_t term, vote;
-    uint64_t last, last_term; /* the last entry that is durable, or the last that the snapshot
-                                 stands for; 0: no claim */
+    uint64_t term;
+    uint64_t vote;
+
+    /* The index and term of the last durable entry, which may be covered by the snapshot. An
+     * index of 0 requires nothing. */
+    uint64_t last;
+    uint64_t last_term;
 };
 
 struct km_watermark {
-    int fd, copy_fd; /* -1: none */
+    int fd, copy_fd; /* -1 if not open */
     uint64_t sequence;
     struct km_watermark_state state;
     bool is_dirty;     /* written since the last sync */
-    bool is_from_copy; /* `state` was read there, since it is newer */
-    bool is_damaged;   /* found one slot unreadable at the start; harmless, the other one is used */
+    bool is_from_copy; /* `state` came from the external copy, which was newer */
+    bool is_damaged;   /* one slot was invalid at startup, so the other is used */
 };
 
-/* Makes the file in `dir_fd` (it must not exist) with both slots, synced. Errors: KM_ERR_IO with
- * errno. */
+/* Creates and syncs the file in `dir_fd`, where it must not exist yet. Errors: KM_ERR_IO. */
 enum km_err km_watermark_create(int dir_fd, const struct km_watermark_state *state) KM_CHECKED;
 
-/* Reads the newest readable slot, of the copy in the folder `outside`, too, which is made if it is
- * missing. NULL: no copy is kept; outside_fd is -1 with errno if that failed, which costs no more
- * than what the copy is good for. Errors, with the reason in `error`: KM_ERR_CORRUPT (missing, cut,
- * no slot readable), KM_ERR_VERSION, KM_ERR_IO. */
+/* Opens the watermark and reads the newest valid slot, also considering the copy in `copy_dir`.
+ * That directory is created if necessary; if it is NULL, no copy is kept. Failing to open the
+ * copy is not an error, but leaves copy_fd at -1 and sets errno. Errors: KM_ERR_CORRUPT
+ * (missing, or no valid slot), KM_ERR_VERSION, KM_ERR_IO. */
 enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_watermark *ret,
                               struct km_error *error) KM_CHECKED;
 
-/* Writes `state` to the slot that does not hold the newest one; with `is_synced` it is durable
- * afterwards. Errors: KM_ERR_IO. */
+/* Writes `state` over the older slot, and syncs it if `is_synced` is set. Errors: KM_ERR_IO. */
 enum km_err km_watermark_write(struct km_watermark *watermark,
                                const struct km_watermark_state *state, bool is_synced) KM_CHECKED;
 
-/* Takes back a claim: both slots are written and durable, so that neither remembers more. Errors:
- * KM_ERR_IO. */
+/* Lowers the last entry, and writes and syncs both slots so that neither keeps the higher value.
+ * Errors: KM_ERR_IO. */
 enum km_err km_watermark_lower(struct km_watermark *watermark, uint64_t last,
                                uint64_t last_term) KM_CHECKED;
 
-/* Makes what was written durable. Errors: KM_ERR_IO. */
+/* Makes the last write durable. Errors: KM_ERR_IO. */
 enum km_err km_watermark_sync(struct km_watermark *watermark) KM_CHECKED;
 
-/* For messages: which of the two `state` was read from. */
+/* Returns a static name, for messages, of the file that `state` was read from. */
 const char *km_watermark_name(const struct km_watermark *watermark);
 
-/* Compares what the database says with the mark. Errors: KM_ERR_CORRUPT with the reason. Entries
- * are compared by the caller. */
+/* Checks the database's instance id, term and vote against the watermark. The caller checks the
+ * entries. Errors: KM_ERR_CORRUPT. */
 enum km_err km_watermark_check_vote(const struct km_watermark *watermark,
                                     const uint8_t instance[KM_DISK_INSTANCE_LEN], uint64_t term,
                                     uint64_t vote, struct km_error *error) KM_CHECKED;
 
+/* Closes the files that are open. */
 void km_watermark_close(struct km_watermark *watermark);
 
 #endif

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * libraft's messages as bytes and back. libraft validates nothing that it receives, so every count
- * and length is bounded here before it sees them, and a configuration is walked before libraft may
- * decode it. Invariant: encode(decode(x)) = x, and no byte string makes decode allocate more than a
- * small multiple of its own length. Any thread; no state.
+ * Encodes and decodes libraft's messages. libraft does not validate its input, so every count,
+ * length and configuration is checked here first.
+ *
+ * Invariants: encode(decode(x)) = x, and decoding allocates at most a small multiple of the
+ * input's size. Stateless; any thread.
  */
 #include "server/raft/codec.h"
 
@@ -168,7 +169,8 @@ enum km_err km_codec_encode_snapshot_header(const struct raft_message *message, 
     if (err != KM_OK)
         return err;
 
-    len.data = header + *ret_len - 4; /* the data's length is the last field before them */
+    /* Patch the data length, which is the last field of the header. */
+    len.data = header + *ret_len - 4;
     km_put_uint(&len, message->install_snapshot.data.len, 4);
     *ret = header;
     return KM_OK;
@@ -179,8 +181,8 @@ enum km_err km_codec_check_configuration(const uint8_t *data, size_t len)
     struct km_reader r = {data, len, false};
     uint64_t n;
 
-    /* libraft's own layout: format 1, number, then id, address with its NUL, role of each; padded
-     * to a multiple of 8. */
+    /* libraft's format: version 1, the number of servers, and for each server its id,
+     * NUL-terminated address and role. The whole is padded to a multiple of 8 bytes. */
     if (km_get_uint(&r, 1) != 1)
         return KM_ERR_PROTO;
 
@@ -236,9 +238,9 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
         return KM_OK;
 
     args->entries = raft_calloc(args->n_entries, sizeof(*args->entries));
-    batch = raft_malloc(
-        total +
-        1); /* never NULL, not even for entries without bytes: libraft frees entries[0].batch */
+
+    /* Allocate a batch even if all entries are empty: libraft frees entries[0].batch. */
+    batch = raft_malloc(total + 1);
     if (!args->entries || !batch) {
         raft_free(batch);
         raft_free(args->entries);
@@ -328,7 +330,8 @@ bool km_codec_is_term_sane(const uint8_t *data, size_t len, raft_term current_te
 {
     struct km_reader r = {data, len, false};
 
-    (void)km_get(&r, 3); /* every message begins with our version, type, libraft's version, term */
+    /* Skip the codec version, the message type and libraft's version. The term follows. */
+    (void)km_get(&r, 3);
     return km_get_uint(&r, 8) <= current_term + KM_CODEC_TERM_JUMP;
 }
 

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * struct raft_io over disk, link and world: life, clock and storage; the other methods are in
+ * Implements the setup, clock and storage methods of struct raft_io. The other methods are in
  * io_message.c and io_snapshot.c.
  *
- * A failed write never comes back here: the disk ends the process. Invariant: no method returns an
- * error once raft_start returned, and no callback of the disk runs inside a method. Loop thread.
+ * Invariants: no method fails after raft_start, because the disk terminates the process when a
+ * write fails, and no disk callback runs inside a method. Runs on the event loop.
  */
 #include "common/util/log.h"
 #include "server/raft/io_private.h"
@@ -28,7 +28,6 @@ struct io_put {
     raft_term last_term;
 };
 
-/* Memory for a few words; a server without it cannot keep its promises to libraft. */
 void *km_io_check_alloc(void *memory)
 {
     if (!memory) {
@@ -117,7 +116,7 @@ static int io_start(struct raft_io *raft_io, unsigned msecs, raft_io_tick_cb tic
 {
     struct km_io *io = km_io_self(raft_io);
 
-    (void)msecs; /* replica.c ticks in this rhythm */
+    (void)msecs; /* replica.c calls km_io_tick at this interval */
     io->tick = tick;
     io->recv = recv;
     return 0;
@@ -127,7 +126,7 @@ static int io_bootstrap(struct raft_io *raft_io, const struct raft_configuration
 {
     (void)raft_io;
     (void)configuration;
-    return RAFT_CANTBOOTSTRAP; /* provisioning writes the first entry through the disk */
+    return RAFT_CANTBOOTSTRAP; /* provisioning writes the first entry directly to the disk */
 }
 
 static int io_recover(struct raft_io *raft_io, const struct raft_configuration *configuration)
@@ -141,8 +140,8 @@ static int io_set_term(struct raft_io *raft_io, raft_term term)
 {
     struct km_io *io = km_io_self(raft_io);
 
-    if (term == io->term) /* libraft sets the term again with each vote; that must not forget one
-                             already sent */
+    /* libraft sets the same term again with each vote. That must not clear a vote already cast. */
+    if (term == io->term)
         return 0;
 
     io->term = term;
@@ -193,7 +192,8 @@ static int io_truncate(struct raft_io *raft_io, raft_index index)
 {
     struct km_io *io = km_io_self(raft_io);
 
-    if (index < io->next_index) { /* libraft truncates before every append, mostly nothing */
+    /* libraft calls this before every append, usually with nothing to remove. */
+    if (index < io->next_index) {
         io->disk->ops->truncate(io->disk, index);
         io->next_index = index;
     }
@@ -244,13 +244,13 @@ static int io_snapshot_put(struct raft_io *raft_io, unsigned trailing,
     return 0;
 }
 
-/* --- clock, life --- */
+/* --- clock and shutdown --- */
 
 static raft_time io_time(struct raft_io *raft_io)
 {
     struct km_io *io = km_io_self(raft_io);
 
-    /* read anew for each message: a stale time would shorten election timers */
+    /* Do not cache the time: a stale value would shorten the election timers. */
     return io->platform->boottime_us(io->platform) / 1000;
 }
 
@@ -320,9 +320,10 @@ enum km_err km_io_new(struct km_platform *platform, struct km_disk *disk,
     io->term = state->term;
     io->vote = state->voted_for;
     io->stored = state->start_index + state->n_entries - 1;
-    io->stored_term = state->n_entries > 0 ? state->entries[state->n_entries - 1].term
-                      : state->snapshot    ? state->snapshot->term
-                                           : 0;
+    if (state->n_entries > 0)
+        io->stored_term = state->entries[state->n_entries - 1].term;
+    else if (state->snapshot)
+        io->stored_term = state->snapshot->term;
     memset(state, 0, sizeof(*state));
     io->events = io->sender.events = events;
     io->arg = io->sender.arg = arg;
@@ -380,18 +381,18 @@ enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error
     if (state->start_index == 0 || (!snapshot && state->start_index != 1) ||
         (snapshot && state->start_index > snapshot->index + 1) ||
         (snapshot && last < snapshot->index)) {
-        km_error_set(error, "log and snapshot do not join");
+        km_error_set(error, "the Raft log does not continue the snapshot");
         return KM_ERR_CORRUPT;
     }
 
     if (state->term == 0 && (state->voted_for != 0 || snapshot || state->n_entries != 0)) {
-        km_error_set(error, "entries or a vote without a term");
+        km_error_set(error, "the Raft state has entries or a vote, but no term");
         return KM_ERR_CORRUPT;
     }
 
     if (snapshot && (snapshot->index == 0 || snapshot->term == 0 || snapshot->term > state->term ||
                      snapshot->n_bufs != 1 || snapshot->configuration.n == 0)) {
-        km_error_set(error, "the snapshot's description is damaged");
+        km_error_set(error, "the snapshot's metadata is damaged");
         return KM_ERR_CORRUPT;
     }
 

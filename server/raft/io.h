@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * struct raft_io, libraft's view of disk, network and clock, over struct km_disk, struct km_link's
- * messages and struct km_platform. It keeps every rule that libraft asks of it and keeps libraft's
- * own bugs out (list in io_private.h).
+ * Implements struct raft_io, libraft's interface to storage, network and clock, on top of struct
+ * km_disk, the replica's messages and struct km_platform. It also works around the libraft bugs
+ * that io_private.h lists.
  *
- * Thread: loop thread.
+ * Thread: the event loop.
  */
 #ifndef KM_RAFT_IO_H
 #define KM_RAFT_IO_H
@@ -15,63 +15,76 @@
 struct km_io;
 struct km_peer_control;
 
+/* Callbacks from this layer to the replica. */
 struct km_io_events {
-    /* Takes a message for `id`: malloc'ed, its first KM_PEER_HEADER_LEN bytes free for the head.
-     * `ack_term` is not 0 when it is an accepted AppendEntriesResult of that term. */
+    /* Sends a Raft message to server `id` and takes ownership of `data` (malloc'ed), whose first
+     * KM_PEER_HEADER_LEN bytes are reserved for the header. `ack_term` is the term of a
+     * successful AppendEntriesResult, and 0 for all other messages. */
     void (*send)(void *arg, uint64_t id, uint8_t *data, size_t len, raft_term ack_term);
-    /* The same with one of the messages that are no raft message; `kind` is enum km_peer_kind. */
+    /* Sends a control message. `kind` is an enum km_peer_kind. */
     void (*send_control)(void *arg, uint64_t id, int kind, const struct km_peer_control *control);
 
-    /* `id` was heard within the last second. */
+    /* Returns true if a message from `id` arrived within the last second. */
     bool (*is_reachable)(void *arg, uint64_t id);
-    /* A callback of the disk went into libraft: completed requests may wait. Never called inside a
-     * raft_io method. */
+    /* Called after a disk completion was passed to libraft, which may have completed requests.
+     * Never called from inside a raft_io method. */
     void (*on_disk_event)(void *arg);
 };
 
-/* `state` is what the disk's load found; taken, and handed to libraft by raft_start. Errors:
- * KM_ERR_NOMEM. */
+/* Creates the I/O layer. On success it takes over the contents of `state`, as loaded from
+ * `disk`, and passes them to libraft during raft_start. The other arguments are borrowed until
+ * km_io_free. Errors: KM_ERR_NOMEM. */
 enum km_err km_io_new(struct km_platform *platform, struct km_disk *disk,
                       struct km_disk_state *state, const struct km_io_events *events, void *arg,
                       struct km_io **ret) KM_CHECKED;
-/* For raft_init. */
+
+/* Returns the interface to pass to raft_init. */
 struct raft_io *km_io_raft(struct km_io *io);
-/* The newest configuration that the disk had, committed or not, and its index; 0 and none for a
- * server that joins. The caller closes it. */
+
+/* Copies the latest configuration in `state`, committed or not, to `*ret` and returns its index.
+ * For a joining server the configuration is empty and the index is 0. The caller closes `*ret`. */
 raft_index km_io_configuration(const struct km_disk_state *state, struct raft_configuration *ret);
-/* What is durable now; `id` is this server's. */
+
+/* Returns this server's current watermark: its durable term, vote and last entry. */
 struct km_peer_watermark km_io_watermark(const struct km_io *io);
-/* After raft_close's callback, or if raft was never initialised. */
+
+/* Frees `io`, which may be NULL. Call it after raft_close's callback, or if raft_init never
+ * succeeded. */
 void km_io_free(struct km_io *io);
 
-/* The heartbeat's timer: lets libraft's time go on, and starts waiting reads of snapshots. Nothing
- * before raft_start. */
+/* Advances libraft's timers and starts pending snapshot reads. Call it once per heartbeat
+ * interval. Does nothing before raft_start. */
 void km_io_tick(struct km_io *io);
 
-/* Ends this server's leadership by a new term, in which it may lead again. */
+/* Makes a leader step down by moving to the next term. It may be elected again. */
 void km_io_step_down(struct km_io *io);
 
-/* A raft message from `id`, whose address in the configuration is `address`. `before` is called
- * with the term of an AppendEntries or InstallSnapshot once it is decoded and before libraft sees
- * it. Errors: KM_ERR_PROTO, KM_ERR_VERSION, KM_ERR_NOMEM. */
+/* Decodes a Raft message from server `id`, whose address in the configuration is `address`, and
+ * passes it to libraft. For an AppendEntries or InstallSnapshot, `on_leader_message` is called
+ * with the message's term just before libraft sees it. Errors: KM_ERR_PROTO, KM_ERR_VERSION,
+ * KM_ERR_NOMEM. */
 enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, const uint8_t *data,
                           size_t len,
                           void (*on_leader_message)(void *arg, raft_term term)) KM_CHECKED;
 
-/* A piece of a raft message from `id`, answered at once; the last one does what km_io_receive does.
- * Errors: as there. */
+/* Stores and acknowledges one chunk of an InstallSnapshot. After the last chunk it calls
+ * km_io_receive and returns its result. */
 enum km_err km_io_receive_chunk(struct km_io *io, uint64_t id, const char *address,
                                 const struct km_peer_control *chunk,
                                 void (*on_leader_message)(void *arg, raft_term term)) KM_CHECKED;
-/* An answer to a piece of ours. */
+
+/* Handles the acknowledgement of a chunk that this server sent. */
 void km_io_on_chunk_reply(struct km_io *io, uint64_t id, const struct km_peer_control *reply);
-/* The link to `id` is lost: nobody else waits any longer for it to install the snapshot that it
- * has. */
+
+/* Reports that the connection to `id` was lost. If `id` was installing a snapshot, other
+ * followers no longer wait for it to finish. */
 void km_io_on_link_lost(struct km_io *io, uint64_t id);
-/* The server `id` began a new life: what was sent to its last one is gone. */
+
+/* Reports that server `id` has restarted, and aborts any snapshot transfer to it. */
 void km_io_on_peer_restart(struct km_io *io, uint64_t id);
 
-/* Entries and snapshot as libraft will take them unseen. Errors: KM_ERR_CORRUPT with the reason. */
+/* Checks that the log and the snapshot in `state` are consistent, because libraft does not.
+ * Errors: KM_ERR_CORRUPT. */
 enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error *error) KM_CHECKED;
 
 #endif

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * How elections of libraft's become faster, and safe for a sole voter: who campaigns when, who may
- * vote already, and in which term a server leads. All of it goes through what libraft reads anyway,
- * its timers and its messages. Loop thread.
+ * Makes libraft's elections faster, and safe for a sole voter. It decides when this server
+ * campaigns, when it may vote, and in which term a sole voter leads. It does so by adjusting
+ * libraft's timers and injecting messages. Runs on the event loop.
  */
 #include "server/raft/io_private.h"
 
-#define ELECTION_SLOTS 6 /* elections are begun in turn, a sixth of the election timeout apart */
+/* Voters start their elections one sixth of the election timeout apart. */
+#define ELECTION_SLOTS 6
 
 bool km_io_is_sole_voter(const struct km_io *io, const struct raft_configuration *configuration)
 {
@@ -22,7 +23,7 @@ bool km_io_is_sole_voter(const struct km_io *io, const struct raft_configuration
     return is_self && voters == 1;
 }
 
-/* A refused request for its vote is what makes libraft take a new term. */
+/* libraft has no function to start a term, so inject a vote request that it will refuse. */
 void km_io_renew_sole_term(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
@@ -35,13 +36,15 @@ void km_io_renew_sole_term(struct km_io *io)
     io->sole_term = raft_current_term(raft) + 1;
     m.request_vote = (struct raft_request_vote){
         .version = 2, .term = io->sole_term, .candidate_id = io->id, .disrupt_leader = true};
-    io->recv(&io->raft_io, &m); /* the refusal goes to this server itself: send drops it */
+
+    /* km_io_send drops the refusal, which is addressed to this server. */
+    io->recv(&io->raft_io, &m);
 }
 
-/* libraft's follower refuses a vote until its own timer has run out, which is once to twice the
- * election timeout, so that an election waits for the later of two timers. What Raft asks for is
- * one election timeout since it heard its leader (dissertation 4.2.3), and the leases rest on no
- * more. */
+/* A libraft follower refuses votes until its own randomized timer expires, after one to two
+ * election timeouts, so an election would wait for the later of two timers. Raft only requires
+ * one election timeout since the last contact with the leader (dissertation 4.2.3), and the
+ * leases assume no more than that. */
 void km_io_forget_silent_leader(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
@@ -51,10 +54,10 @@ void km_io_forget_silent_leader(struct km_io *io)
         km_raft_forget_leader(raft);
 }
 
-/* Who may campaign first goes by rank among the voters, not by lot: at random the first of two
- * followers waits a third of an election timeout longer than it must, and now and then both
- * campaign at once. Who is refused a pre-vote asks again in the same rhythm, since that costs
- * nobody a term: the other one may have heard the leader a little later. */
+/* Voters time out in the order of their ids. With random timeouts, the first of two followers
+ * would wait a third of an election timeout longer than necessary, and both would sometimes
+ * campaign at once. A refused pre-vote is retried on the same schedule: it does not raise any
+ * term, and the other server may merely have heard the leader slightly later. */
 void km_io_stagger_elections(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
@@ -86,8 +89,8 @@ static bool wins_tie(const struct km_io *io, const struct raft_request_vote *oth
     return io->id < other->candidate_id;
 }
 
-/* Two candidates of one term have voted for themselves, and would wait for the lots that they drew.
- * The one for whom the other can vote asks again soon. */
+/* Two candidates in the same term have each voted for themselves, and would both wait for a new
+ * random timeout. Instead, the one that the other can vote for retries soon. */
 void km_io_break_tie(struct km_io *io, const struct raft_request_vote *other)
 {
     struct raft *raft = km_io_core(io);
@@ -97,7 +100,7 @@ void km_io_break_tie(struct km_io *io, const struct raft_request_vote *other)
         km_raft_set_randomized_timeout(raft, km_raft_election_timeout_ms(raft) / ELECTION_SLOTS);
 }
 
-/* libraft has no call for it: it is what a reply from a later term does. */
+/* libraft has no function to step down, so inject a reply from a later term. */
 void km_io_step_down(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);

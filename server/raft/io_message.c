@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Raft messages out and in, and what libraft gets wrong in them (letters: io_private.h). Loop
- * thread.
+ * Sends and receives Raft messages, and corrects those that trigger libraft's bugs. io_private.h
+ * describes the bugs by letter. Runs on the event loop.
  */
 #include "common/util/log.h"
 #include "server/raft/io_private.h"
@@ -16,7 +16,7 @@ void km_io_send_part(struct km_io *io, const struct raft_message *message, unsig
     size_t len = 0;
     enum km_err err = km_codec_encode(message, first, n, KM_PEER_HEADER_LEN, &data, &len);
 
-    if (err != KM_OK) { /* lost, as on a network; libraft sends again */
+    if (err != KM_OK) { /* Treat it as message loss: libraft will retry. */
         km_log(KM_LOG_WARN, "raft: cannot send message of type %d to server %llu: %s",
                message->type, message->server_id, km_err_text(err));
         return;
@@ -46,7 +46,7 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
         } while (first < m.append_entries.n_entries);
         break;
     case RAFT_APPEND_ENTRIES_RESULT:
-        /* not set by libraft when it rejects an old term: stack bytes */
+        /* When libraft rejects a stale term, it leaves this field uninitialized. */
         if (io->receiving_term != 0 && m.append_entries_result.term > io->receiving_term)
             m.append_entries_result.last_log_index = 0;
 
@@ -59,12 +59,14 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
             return 0;
         break;
     case RAFT_REQUEST_VOTE:
+        /* bug H */
         if (m.request_vote.term != io->disrupt_term)
             m.request_vote.disrupt_leader = false;
 
         km_io_send_part(io, &m, 0, 0, 0);
         break;
     case RAFT_REQUEST_VOTE_RESULT:
+        /* bug T */
         if (!m.request_vote_result.vote_granted && m.request_vote_result.term < io->term &&
             !KM_MUTANT(KM_MUTANT_BUG_T))
             m.request_vote_result.term = io->term;
@@ -81,8 +83,8 @@ out:
     return 0;
 }
 
-/* What this server's snapshot covers is committed, hence the same in every leader's log: the
- * message is taken to begin behind it. */
+/* Strips the entries that this server's snapshot covers (bug N). They are committed, and
+ * therefore identical in every leader's log. */
 static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
 {
     struct raft *raft = km_io_core(io);
@@ -100,8 +102,8 @@ static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
     args->prev_log_term = km_raft_snapshot_term(raft);
     args->n_entries -= n;
     if (args->n_entries > 0) {
-        memmove(args->entries, args->entries + n,
-                args->n_entries * sizeof(*args->entries)); /* each knows the batch */
+        /* Every entry points to the batch, so the first ones can be discarded. */
+        memmove(args->entries, args->entries + n, args->n_entries * sizeof(*args->entries));
     } else if (n > 0) {
         raft_free(args->entries[0].batch);
         raft_free(args->entries);
@@ -109,6 +111,7 @@ static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
     }
 }
 
+/* Prevents the message from lowering this server's commit index (bug O). */
 static void cap_leader_commit(struct km_io *io, struct raft_append_entries *args)
 {
     raft_index commit = raft_commit_index(km_io_core(io));
@@ -118,8 +121,8 @@ static void cap_leader_commit(struct km_io *io, struct raft_append_entries *args
         args->leader_commit = commit;
 }
 
-/* A leader proposes a membership entry only when the one before it is committed, so the commit
- * index that comes with it covers that one. */
+/* Delivers the commit index before a configuration entry (bug Q). A leader proposes such an
+ * entry only after the previous one is committed, so this index covers the previous one. */
 static void commit_before_change(struct km_io *io, const struct raft_message *message)
 {
     struct raft_message m = *message;
@@ -140,7 +143,8 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
     struct raft_message m;
     enum km_err err;
 
-    if (!io->recv || io->is_closing) /* not started yet (boot wait): lost, as on a network */
+    /* Drop messages that arrive before raft_start or after raft_close. */
+    if (!io->recv || io->is_closing)
         return KM_OK;
     if (!km_codec_is_term_sane(data, len, raft_current_term(km_io_core(io))))
         return KM_ERR_PROTO;
@@ -161,8 +165,8 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         commit_before_change(io, &m);
         break;
     case RAFT_INSTALL_SNAPSHOT:
-        /* libraft would leak it while another one is installed; its sender does not send it again
-         * for a long time */
+        /* Defer the message while any snapshot is being written. libraft would leak it or crash
+         * (bug C), and dropping it would delay the retry (bug G). */
         if (km_raft_is_installing_snapshot(km_io_core(io)) ||
             (io->n_local_puts > 0 && !KM_MUTANT(KM_MUTANT_BUG_C))) {
             if (io->has_deferred)
@@ -178,8 +182,8 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         on_leader_message(io->arg, m.install_snapshot.term);
         break;
     case RAFT_APPEND_ENTRIES_RESULT:
-        /* it is installed; the answer that said so may be lost, and this one refuse what comes
-         * later */
+        /* The follower has installed the snapshot. Its confirmation may have been lost, so a
+         * rejection of later entries counts too. */
         if (io->sender.stage == KM_SENDING_INSTALLING && id == io->sender.to &&
             m.append_entries_result.last_log_index >= io->sending_index)
             km_snapshot_sender_reset(&io->sender);
@@ -189,6 +193,7 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         km_io_break_tie(io, &m.request_vote);
         break;
     case RAFT_REQUEST_VOTE_RESULT:
+        /* bug I */
         if (raft_state(km_io_core(io)) != RAFT_CANDIDATE)
             return KM_OK;
         break;

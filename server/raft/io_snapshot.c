@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Snapshots for other servers: libraft's requests to read one, of which one at a time is served,
- * and the way of what was read. Loop thread.
+ * Serves libraft's requests to read the snapshot, and sends it to followers that need it. At
+ * most one read and one transfer are in progress at a time (bug E in io_private.h). Runs on the
+ * event loop.
  */
 #include "common/util/log.h"
 #include "server/raft/io_private.h"
@@ -9,11 +10,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define GET_PAUSE_US 1000000              /* between two reads of the snapshot */
-#define DUMMY_INDEX ((raft_index)1 << 62) /* index of the snapshot that send throws away */
+#define GET_PAUSE_US 1000000              /* minimum interval between snapshot reads */
+#define DUMMY_INDEX ((raft_index)1 << 62) /* marks a snapshot that must not be sent */
 
-/* Completes a read of the snapshot without one: libraft's only way out that frees everything is a
- * message that send throws away. */
+/* Cancels a read request. libraft mishandles an error status here, so return a dummy snapshot,
+ * which km_io_send_snapshot then discards. */
 static void complete_with_dummy(struct raft_io_snapshot_get *req)
 {
     struct raft_snapshot *snapshot = km_io_check_alloc(raft_calloc(1, sizeof(*snapshot)));
@@ -24,7 +25,7 @@ static void complete_with_dummy(struct raft_io_snapshot_get *req)
     req->cb(req, snapshot, 0);
 }
 
-/* All that ask now ask again, if they still need it. */
+/* Cancels all queued read requests. libraft asks again if it still needs the snapshot. */
 static void dismiss_gets(struct km_io *io)
 {
     struct raft_io_snapshot_get *gets[KM_IO_GETS_MAX];
@@ -37,8 +38,8 @@ static void dismiss_gets(struct km_io *io)
         complete_with_dummy(gets[i]);
 }
 
-/* libraft does not say for whom it asks, and asks many times for the same server. One of them sends
- * it. */
+/* libraft does not say which follower a request is for, and issues many for the same one.
+ * Complete the first request and cancel the others. */
 static void on_get(void *arg, struct raft_snapshot *snapshot)
 {
     struct km_io *io = arg;
@@ -93,8 +94,8 @@ static bool is_member(struct raft *raft, raft_id id)
     return false;
 }
 
-/* A server that is removed or silent gets no snapshot; one that has all pieces may be silent while
- * it installs them. */
+/* Returns false if the receiver has been removed or is unreachable. A receiver that has all
+ * chunks may be silent while it installs them. */
 static bool is_wanted(struct km_io *io)
 {
     return is_member(km_io_core(io), io->sender.to) &&
@@ -102,7 +103,8 @@ static bool is_wanted(struct km_io *io)
             io->events->is_reachable(io->arg, io->sender.to));
 }
 
-/* Gives libraft its memory back once no piece is needed any more, and ends what nobody needs. */
+/* Aborts the transfer if it is obsolete, and returns the snapshot data to libraft once no chunk
+ * needs to be sent again. */
 static void update_sender(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
@@ -126,12 +128,14 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
         io->sender.stage != KM_SENDING_NONE || io->sending_req)
         return false;
 
-    /* Others would wait for it: a server that is gone, and one that would refuse it from an earlier
-     * leadership. */
+    /* Skip a transfer from an earlier term or to an unreachable server. It could not succeed,
+     * and other followers would have to wait for it. */
     if (message->install_snapshot.term != raft_current_term(km_io_core(io)) ||
         (!io->events->is_reachable(io->arg, message->server_id) &&
          !KM_MUTANT(KM_MUTANT_WAIT_FOR_LOST_RECEIVER)))
         return false;
+
+    /* bug A */
     if (message->install_snapshot.last_index == io->got_index && !KM_MUTANT(KM_MUTANT_BUG_A))
         message->install_snapshot.last_term = io->got_term;
 
@@ -149,8 +153,8 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
     return true;
 }
 
-/* libraft takes a server that did not answer between two ticks for unreachable, and begins its
- * snapshot anew instead of sending it a heartbeat: then there is nothing that it could answer. */
+/* libraft sends no heartbeats to a follower that waits for a snapshot, so the follower has
+ * nothing to reply to and counts as unreachable (bug U). Send them here. */
 static void send_heartbeats(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
@@ -176,8 +180,8 @@ void km_io_snapshot_tick(struct km_io *io)
     if (is_leader && io->n_gets > 0 && !KM_MUTANT(KM_MUTANT_BUG_U))
         send_heartbeats(io);
 
-    /* most likely for the server that is installing it; a second copy would stop that one for as
-     * long as the first */
+    /* Requests made during a transfer are most likely for the same follower. A second copy would
+     * only block it again. */
     if (io->sender.stage != KM_SENDING_NONE || (!is_leader && !io->is_getting))
         dismiss_gets(io);
     start_get(io);
@@ -185,7 +189,7 @@ void km_io_snapshot_tick(struct km_io *io)
 
 void km_io_snapshot_close(struct km_io *io)
 {
-    if (!io->is_getting) /* else the read that is under way completes them */
+    if (!io->is_getting) /* otherwise on_get completes them */
         dismiss_gets(io);
     update_sender(io);
 }
@@ -203,11 +207,12 @@ enum km_err km_io_receive_chunk(struct km_io *io, uint64_t id, const char *addre
 
     is_complete = km_snapshot_receiver_add(&io->receiver, id, chunk, &reply);
     io->events->send_control(io->arg, id, KM_PEER_CHUNK_REPLY, &reply);
-    if (is_complete)
+    if (is_complete) {
         err =
             km_io_receive(io, id, address, io->receiver.data, io->receiver.len, on_leader_message);
-    if (is_complete)
         km_snapshot_receiver_reset(&io->receiver);
+    }
+
     return err;
 }
 

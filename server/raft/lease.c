@@ -1,57 +1,82 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Leases (design D8). Write E for the election timeout, S = 0.75 E for the span; "echo" for a
- * member's acknowledgement that carries a stamp of the leader back, in the leader's term, together
- * with libraft's accepted result.
+ * Computes leader leases and the grants that extend them to followers. Runs on the event loop,
+ * except where lease.h says otherwise.
  *
- * Rules. (1) The leader of T holds its lease until s + S, where s is the newest of its stamps such
- * that a majority of the voters of its latest configuration echoed s or later; only once a barrier
- * of T is applied, and never again in T after a transfer was begun. (2) A grant to a member counts
- * there once the commit index in it is applied, from the member's own stamp f that it echoes, for
- * at most S and at most what remained of the lease. (3) A revocation at index i succeeds when every
- * grant that was given before i was committed has run out at the leader's clock (receipt of f +
- * duration + margin) or its member has applied i, and (4) not before S + margin after the leader's
- * election.
+ * Definitions
  *
- * Claim A: while the lease of the leader L of T runs, nobody is leader of a later term. Suppose X
- * is the first such leader, by the votes of V. L's latest configuration and X's are equal or
- * neighbours (no change is proposed before a barrier of the own term, and a configuration that is
- * two older lacks a committed entry, so its owner gets no majority), so some m in V echoed s or
- * later. m cannot echo for T after it voted in a later term, so it heard L at s or later, and then
- * voted. If m is L: L votes only when it no longer is leader, and leaving leadership ends the lease
- * first. Otherwise m had L as its leader, and a follower that has a leader refuses votes and
- * pre-votes without looking at their term until its own timer, at least E after it last heard L,
- * has run out: E > S, and the difference, a quarter of E, is more than clocks drift in that time.
- * What could make m vote earlier:
- *   - a restart: replica.c lets no message in for one E after the start (boot wait), unless the
- * server was never started before;
- *   - disrupt_leader: it is set by a server that got TimeoutNow, which L sends only after dropping
- * its lease for all of T. libraft keeps the flag when such a candidate times out and campaigns on
- * in later terms; io_message.c clears it in every term but the one after the TimeoutNow, in which L
- * has no lease;
- *   - a message of a leader of a later term: X was the first.
- * So a leader that holds its lease has applied everything that was ever answered, and may answer
- * reads alone.
+ * - E is the election timeout, and S = 0.75 E is the lease duration (span_us).
+ * - M is the margin for clock drift and rounding (margin_us).
+ * - Every message carries its sender's timestamp. A member "echoes" a leader's timestamp by
+ *   returning it with a successful AppendEntries result in that leader's term.
+ * - A revocation is a command after which something must no longer be usable, such as the
+ *   destruction of a key.
  *
- * Claim B: grants may outlive their leader's leadership, and do: L can meet a later term in a reply
- * (of a candidate that won its pre-votes, was cut off and came back), step down, and give its own
- * vote at once, while a third server still holds a grant of L. Then X is leader before that grant
- * has run out. This is what (4) is for. Every lease of an earlier term ends at most S after a stamp
- * s that some voter of X echoed before it voted for X, that is, before X's election; every grant
- * ends no later than the lease it was cut from. So S + margin after X's election nothing older than
- * X's term is in use, whatever became of those who gave it. Grants of X's own term fall under (3).
- * Hence: no use that starts after a revocation returned succeeds. Rule (4) does not rest on claim
- * A, so revocations stay safe even if a server skips its boot wait; reads do not.
+ * Rules
  *
- * Grace (tokens that are used for G more after freshness has ended). By the same argument nothing
- * was fresh later than max(end of its grant, S + margin after the election), so a member stops G
- * after that at the latest, or when it has applied i; the leader knows of the latter by what the
- * member says. A server that left the configuration says nothing any more, and a new leader does
- * not know its grants: it stops G after the moment at which this server saw it leave (a server that
- * starts may have missed that, so its start counts).
+ * 1. Let s be the leader's newest timestamp such that a majority of the voters in its latest
+ *    configuration has echoed s or a later one. The leader's lease lasts until s + S. It is
+ *    valid only after a barrier of the leader's term has been applied, and ends for the rest of
+ *    the term when a leadership transfer starts.
+ * 2. A grant contains the leader's commit index and a timestamp f from one of the member's own
+ *    acknowledgements. It takes effect when the member has applied that index. It runs from f,
+ *    for at most S and at most the remainder of the leader's lease. Because it runs from f and
+ *    not from its arrival, a grant that waited in the socket of a paused process has already
+ *    expired when it is read.
+ * 3. A revocation at index i completes only when, for each grant issued before i was committed,
+ *    the member has applied i or the grant has expired by the leader's clock (arrival of f +
+ *    duration + M).
+ * 4. No revocation completes earlier than S + M after the leader's election.
  *
- * Why a grant echoes f: the member counts from when it spoke, not from when it heard, so a grant
- * that lay in a stopped process's socket is worthless when it is read.
+ * Theorem A: while the leader L of term T holds its lease, no later term has a leader.
+ *
+ * Proof. Suppose that X is the first leader of a later term. The latest configurations of L and
+ * X are equal or differ by one change: no change is proposed before a barrier of the proposer's
+ * term, and a server that is two changes behind lacks a committed entry and cannot be elected.
+ * Their majorities therefore intersect, so some server m both voted for X and echoed s or a
+ * later timestamp. m cannot echo for T after voting in a later term. Hence m heard from L at
+ * time s or later, and voted afterwards.
+ *
+ * If m is L, it voted only after stepping down, which ended the lease. Otherwise m was following
+ * L. A follower that has a leader refuses votes and pre-votes, whatever their term, until at
+ * least E after it last heard from that leader. E exceeds S by E / 4, which is more than clocks
+ * drift in that time, so the lease expired before m voted. Three events could make m vote
+ * earlier, and each is excluded:
+ *
+ * - m restarts and forgets its leader. replica.c accepts no Raft message for E after a start
+ *   (the boot wait), unless the server has never run before.
+ * - The vote request has disrupt_leader set. A server sets it after receiving TimeoutNow, which
+ *   L sends only after giving up its lease for the rest of T. libraft keeps the flag in later
+ *   elections (bug H in io_private.h), so io_message.c clears it in every term but the one that
+ *   follows the TimeoutNow.
+ * - m hears from a leader of a later term. But X was the first.
+ *
+ * It follows that a leader with a valid lease has every acknowledged change, and can serve reads
+ * without contacting other servers.
+ *
+ * Theorem B: no use of an object that starts after its revocation completed can succeed.
+ *
+ * Proof. Let X be the leader that completes the revocation. Rule 3 covers the grants of X's own
+ * term. Grants of earlier terms can outlive the leadership that issued them: a leader may see a
+ * later term in a reply (from a candidate that won its pre-vote, was partitioned and returned),
+ * step down and vote at once, while a third server still holds its grant. However, every lease
+ * of an earlier term ends at most S after a timestamp that one of X's voters echoed before
+ * voting for X, and thus before X's election. No grant outlasts the lease that it came from. So
+ * all leases and grants of earlier terms have expired S + M after X's election, and rule 4 waits
+ * that long.
+ *
+ * This proof does not use theorem A. Revocations therefore remain safe if a server skips its
+ * boot wait; reads do not.
+ *
+ * Grace periods
+ *
+ * A token may allow key use for a time G after a server's lease has expired. By the argument
+ * above, a member's lease ends no later than the end of its grant or S + M after the election,
+ * whichever is later. The member stops using the object G after that, or when it has applied i,
+ * which it reports to the leader. A removed server reports nothing, and a new leader does not
+ * know its grants. The revocation therefore also waits until S + M + G after this server last
+ * saw a member leave. A server may have missed a removal while it was down, so its own start
+ * counts as one.
  */
 #include "server/raft/lease.h"
 #include "server/raft/mutant.h"
@@ -59,7 +84,7 @@
 #include <assert.h>
 #include <string.h>
 
-/* What two clocks may drift apart in a span, and what rounding adds. */
+/* The maximum drift between two clocks during one lease, plus an allowance for rounding. */
 static uint64_t margin_us(const struct km_lease *lease)
 {
     return lease->span_us / 64 + 1000;
@@ -100,7 +125,7 @@ bool km_lease_was_valid(const struct km_lease *lease, uint64_t now_us, uint64_t 
     return until_us != 0 && now_us < until_us + grace_us;
 }
 
-/* When the leader's lease ends; 0: it has none. */
+/* Returns when the leader's lease ends (rule 1), or 0 if it has none. */
 static uint64_t lease_end_us(const struct km_lease *lease, uint64_t now_us)
 {
     uint64_t echoed[KM_LEASE_MEMBERS_MAX];
@@ -117,7 +142,7 @@ static uint64_t lease_end_us(const struct km_lease *lease, uint64_t now_us)
         if (!member->is_member || !member->is_voter)
             continue;
 
-        for (; at > 0 && echoed[at - 1] < value; at--) /* newest first */
+        for (; at > 0 && echoed[at - 1] < value; at--) /* insertion sort, newest first */
             echoed[at] = echoed[at - 1];
         echoed[at] = value;
         n++;
@@ -128,9 +153,12 @@ static uint64_t lease_end_us(const struct km_lease *lease, uint64_t now_us)
     if (KM_MUTANT(KM_MUTANT_NO_MAJORITY))
         return echoed[0] + lease->span_us;
 
-    return echoed[n / 2] == 0
-               ? 0
-               : echoed[n / 2] + (KM_MUTANT(KM_MUTANT_LONG_LEASE) ? 2 : 1) * lease->span_us;
+    if (echoed[n / 2] == 0)
+        return 0;
+    if (KM_MUTANT(KM_MUTANT_LONG_LEASE))
+        return echoed[n / 2] + 2 * lease->span_us;
+
+    return echoed[n / 2] + lease->span_us;
 }
 
 static bool has_barrier(const struct km_lease *lease)
@@ -256,7 +284,8 @@ void km_lease_on_member_applied(struct km_lease *lease, uint64_t id, uint64_t ap
 {
     struct km_lease_member *member = find(lease, id);
 
-    /* Not its greatest ever: a member that starts again has no grants until it gets new ones. */
+    /* The index may decrease: a restarted member applies its log again, and holds no grant until
+     * it receives a new one. */
     if (member)
         member->applied = applied;
 }
@@ -315,8 +344,8 @@ void km_lease_on_grant(struct km_lease *lease, uint64_t term, uint64_t commit, u
         return;
     }
 
-    /* Commit indexes only grow within a term. When there is no room the newest waits in place of
-     * the one before: the oldest are the first to count. */
+    /* Commit indexes only grow within a term. If the queue is full, replace its newest element:
+     * the oldest ones will take effect first. */
     at = lease->n_pending < KM_LEASE_PENDING_MAX ? lease->n_pending++ : KM_LEASE_PENDING_MAX - 1;
     lease->pending[at].commit = commit;
     lease->pending[at].until_us = until_us;

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The way to the other servers: whole messages of bytes, authenticated, in order per direction and
- * connection, but lost whenever it suits the network. Two implementations: net/peers.c (SP and TLS)
- * and the simulator's. What is inside (raft messages, lease stamps, forwarded proposals) is the
- * replica's business (peer.c).
+ * The interface through which a replica exchanges messages with the other servers. Messages are
+ * authenticated, delivered whole, and ordered within one connection and direction, but any of
+ * them may be lost. server/net/peers.c and the simulator implement it. peer.h defines the
+ * contents.
  *
- * Thread: send and the callbacks on the loop thread.
+ * Thread: all operations and callbacks run on the event loop.
  */
 #ifndef KM_RAFT_LINK_H
 #define KM_RAFT_LINK_H
@@ -17,18 +17,23 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define KM_LINK_QUEUE_MAX (32u * 1024 * 1024) /* bytes queued per peer at most; more is dropped */
+/* Bytes queued per peer. Further messages are dropped. */
+#define KM_LINK_QUEUE_MAX (32u * 1024 * 1024)
 #define KM_LINK_MESSAGE_MAX (1024u * 1024 * 1024)
-#define KM_LINK_REASON_MAX 224 /* bytes of a reason, with its NUL */
+#define KM_LINK_REASON_MAX 224 /* bytes, including the terminating NUL */
 
 struct km_link;
 struct km_link_member {
     uint64_t id;
-    const char *name;          /* spiffe://<cluster>/server/<name> */
-    const char *address;       /* host:port of its peer listener */
-    const uint8_t *member_key; /* KM_MEMBER_KEY_LEN bytes that it must prove; NULL: not bound yet */
+    const char *name;    /* spiffe://<cluster>/server/<name> */
+    const char *address; /* host:port of its peer listener */
+
+    /* The public key (KM_MEMBER_KEY_LEN bytes) that the member must prove, or NULL if none is
+     * recorded yet. */
+    const uint8_t *member_key;
 };
-/* A part that is all zero is not known yet, and matches any. */
+
+/* Identifies a cluster's log. An all-zero field is not known yet and matches any value. */
 struct km_link_history {
     uint8_t origin[KM_HISTORY_LEN];
     uint8_t id[KM_HISTORY_LEN];
@@ -38,37 +43,37 @@ struct km_link_keys {
     uint8_t tls_key[KM_TLS_KEY_LEN];
 };
 struct km_link_events {
-    /* A message from server `id`, who proved to be that server; `data` is borrowed. */
+    /* A message arrived from the authenticated server `id`. `data` is valid during the call. */
     void (*on_message)(void *arg, uint64_t id, const uint8_t *data, size_t len);
-    /* The outgoing connection to `id` came up or went down. Messages in flight at a change may be
+    /* The outgoing connection to `id` was established or lost. Messages in flight may have been
      * lost. */
     void (*on_state)(void *arg, uint64_t id, bool is_up);
-    /* Why there is no connection with `id`, in a line for operators; said again when the reason
-     * changes. NULL: not wanted. */
+    /* Connecting to `id` failed. `reason` is one line for operators. Called again when the
+     * reason changes. May be NULL. */
     void (*on_connect_error)(void *arg, uint64_t id, const char *reason);
-    /* Like on_trouble, for a mismatch of history or keys. `is_excluded`: the cluster that `id` is
-     * part of will never admit this server's data directory. An empty `why` withdraws the last one.
-     * May be NULL. */
+    /* Like on_connect_error, for a mismatch of history or keys. `is_excluded` means that the
+     * cluster of `id` will never admit this server's data directory. An empty `reason` withdraws
+     * the previous one. May be NULL. */
     void (*on_mismatch)(void *arg, uint64_t id, const char *reason, bool is_excluded);
     /* Member `id` has proved that `keymoot recover` made it the successor of this server's history.
      * May be NULL. */
     void (*on_superseded)(void *arg, uint64_t id);
 };
 struct km_link_ops {
-    /* Names who receives events. Called once before anything else. */
+    /* Sets the callbacks. Called before any other operation, and again at shutdown. */
     void (*listen)(struct km_link *link, const struct km_link_events *events, void *arg);
-    /* The servers there are: `n` times id, certificate name and peer address. Connections to others
-     * are closed and refused. */
+    /* Sets the `n` servers to connect to. Connections with all other servers are closed and
+     * refused. */
     void (*set_members)(struct km_link *link, const struct km_link_member *members, size_t n);
-    /* Sends or drops; never blocks, never fails. `data` (malloc'ed) is taken. */
+    /* Sends a message or drops it; never blocks. Takes ownership of `data` (malloc'ed). */
     void (*send)(struct km_link *link, uint64_t id, uint8_t *data, size_t len);
 
-    /* The next two are NULL in a simulated link, which authenticates nothing. */
+    /* The next two are NULL in the simulator, which has no authentication. */
 
-    /* Sets this server's history. Servers of another one are disconnected and refused. */
+    /* Sets this server's history. Servers with a different one are disconnected and refused. */
     void (*set_history)(struct km_link *link, const struct km_link_history *history);
-    /* Gets this server's own keys, or those that member `id` has proved. False if it is not
-     * connected. */
+    /* Gets this server's own keys, or those that member `id` has proved. Returns false if that
+     * member is not connected. */
     bool (*get_keys)(struct km_link *link, uint64_t id, struct km_link_keys *ret);
 };
 struct km_link {

@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The envelope of every message between servers. A link gives whole messages in order per
- * connection, but messages of an old connection may come after those of a newer one; the order
- * check drops them, since libraft's progress tracking breaks on stale rejects. Any thread; no state
- * but the caller's.
+ * Encodes, decodes and orders the messages between servers. A link preserves order only within
+ * one connection, so messages from a closed connection can arrive late. They are dropped here,
+ * because stale rejections corrupt libraft's state (bug D in io_private.h). Any thread.
  */
 #include "server/raft/peer.h"
 
@@ -102,8 +101,8 @@ bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head
             oldest = i;
     }
 
-    if (order->incarnations[at].epoch != header->epoch &&
-        order->incarnations[at].epoch != 0) { /* never heard of */
+    /* An unknown incarnation takes the least recently used slot. */
+    if (order->incarnations[at].epoch != header->epoch && order->incarnations[at].epoch != 0) {
         at = oldest;
         if (now_us < order->incarnations[order->current].heard_us + silence_us)
             return false;

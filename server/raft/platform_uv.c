@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The world of a real server. CLOCK_BOOTTIME, since a lease must run out while the machine sleeps
- * too.
+ * Implements struct km_platform with libuv. The monotonic clock is CLOCK_BOOTTIME, because a
+ * lease must also expire while the machine is suspended. platform_uv.h lists the threads.
  */
 #include "server/raft/platform_uv.h"
 
@@ -18,7 +18,7 @@ struct uv_platform {
     void *timer_arg;
     void (*wake_cb)(void *arg);
     void *wake_arg;
-    int n_open; /* handles */
+    int n_open; /* handles that are not closed yet */
 };
 
 static uint64_t read_clock(clockid_t id, uint64_t per_second)
@@ -48,7 +48,8 @@ static uint64_t random_u64(struct km_platform *base)
     (void)base;
     uint64_t number;
 
-    /* Eight bytes are never interrupted or cut once the pool is ready (getrandom(2)). */
+    /* Once the pool is initialized, a request this small is never interrupted or short
+     * (getrandom(2)). */
     ssize_t n = getrandom(&number, sizeof(number), 0);
     assert(n == (ssize_t)sizeof(number));
     (void)n;
@@ -111,7 +112,7 @@ enum km_err km_platform_uv_new(uv_loop_t *loop, struct km_platform **ret)
         return KM_ERR_IO;
     }
 
-    int rv = uv_timer_init(loop, &platform->timer); /* never fails (libuv's manual) */
+    int rv = uv_timer_init(loop, &platform->timer); /* documented to always succeed */
     assert(rv == 0);
     (void)rv;
     platform->n_open = 2;

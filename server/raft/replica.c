@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The replica's life and its dealings with libraft: start with the boot wait, ticks, what to do
- * after each event, the state machine, stop.
+ * Starts and stops the replica, implements libraft's state machine, and runs the work that
+ * follows each event.
  *
- * libraft completes requests only into a queue of its own that it does not empty for us, so
- * km_replica_pump does, after each event and never inside one. Invariants: nothing is proposed
- * before a barrier of the own term was applied; libraft's state is compared with what was seen last
- * before any message leaves, so that a lease ends before a vote is given. Loop thread, except what
- * replica.h marks [any].
+ * A starting server first waits for one election timeout (the boot wait; see lease.c) and until
+ * a majority has accepted its watermark. Only then does it start libraft.
+ *
+ * Invariants: no client command is proposed before a barrier of the leader's term has been
+ * applied. The lease learns libraft's state before any message is sent, so it ends before this
+ * server votes for another. Runs on the event loop, except for the functions that replica.h
+ * marks [any].
  */
 #include "server/raft/replica_private.h"
 
@@ -21,10 +23,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define SNAPSHOT_SHARE 4 /* a snapshot waits for as many entries as a fourth of the objects */
-#define LOG_BYTES_TARGET \
-    (32u << 20)          /* of commands between snapshots, and of those kept behind one */
-#define HEARD_US 1000000 /* in which a server that gets a snapshot is heard */
+/* Snapshots are at least (number of objects / SNAPSHOT_SHARE) entries apart. */
+#define SNAPSHOT_SHARE 4
+
+/* The target size of the commands between two snapshots, and of those kept after one. */
+#define LOG_BYTES_TARGET (32u << 20)
+#define HEARD_US 1000000 /* a peer that was heard this recently counts as reachable */
 
 uint64_t km_replica_now_us(const struct km_replica *replica)
 {
@@ -106,7 +110,7 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void *
     if (err != KM_OK) {
         free(applied);
         stop_at_entry(replica, buf, err);
-        return RAFT_SHUTDOWN; /* nothing is applied any more */
+        return RAFT_SHUTDOWN; /* libraft stops applying entries */
     }
 
     replica->log_commands++;
@@ -117,11 +121,11 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void *
     return 0;
 }
 
-/* Keeps fewer entries behind the snapshot that is being taken if recent commands were large. */
+/* Keeps fewer entries after the current snapshot if recent commands were large. */
 static void adjust_trailing(struct km_replica *replica)
 {
     _Static_assert(LOG_BYTES_TARGET >= KM_COMMAND_MAX,
-                   "to the disk, 0 entries means an installed snapshot");
+                   "trailing must not be 0, which the disk takes for an installed snapshot");
     uint64_t entries = replica->conf.snapshot_trailing;
 
     if (replica->log_bytes > LOG_BYTES_TARGET) {
@@ -134,9 +138,9 @@ static void adjust_trailing(struct km_replica *replica)
                                (unsigned)km_erasure_begin_snapshot(replica, entries));
 }
 
-/* Each snapshot writes every object anew, so a large store waits for more changes between two.
- * Bytes count as well: the log is in memory too, and refused commands are in it although no quota
- * covers them. */
+/* Each snapshot rewrites every object, so a large store takes snapshots less often. A large log
+ * forces one, because the log is also held in memory and includes refused commands, which no
+ * quota limits. */
 static void adjust_snapshot_threshold(struct km_replica *replica)
 {
     size_t entries = km_store_object_count(replica->store) / SNAPSHOT_SHARE;
@@ -149,7 +153,8 @@ static void adjust_snapshot_threshold(struct km_replica *replica)
     raft_set_snapshot_threshold(replica->raft, (unsigned)entries);
 }
 
-/* The disk copies the parts on its own thread; meanwhile the store keeps them alive. */
+/* Returns the store's image without copying it. The parts stay valid until
+ * fsm_snapshot_finalize, while the storage thread writes them. */
 static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs)
 {
     struct km_replica *replica = fsm->data;
@@ -161,9 +166,9 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
                        offsetof(struct km_snapshot_part, len) == offsetof(struct raft_buffer, len),
                    "a part is a raft_buffer");
 
-    /* Entries were applied in one go, a membership entry among them, and libraft has not taken note
-     * of that one yet: it would store the configuration before it, and lose the change when it
-     * starts from this snapshot. It asks again at the next event. */
+    /* A configuration entry has been applied, but libraft has not marked it as committed yet, so
+     * the snapshot would store the previous configuration (bug L in io_private.h). libraft
+     * retries at the next event. */
     if (km_raft_uncommitted_configuration_index(replica->raft) != 0 &&
         km_raft_uncommitted_configuration_index(replica->raft) <=
             raft_last_applied(replica->raft) &&
@@ -172,8 +177,8 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
 
     err = km_store_snapshot_parts(replica->store, &parts, &n);
     if (err != KM_OK || n > UINT_MAX) {
-        km_log(KM_LOG_WARN, "raft: no snapshot: %s", km_err_text(err));
-        return RAFT_NOMEM; /* tried again at the next event */
+        km_log(KM_LOG_WARN, "raft: cannot take a snapshot: %s", km_err_text(err));
+        return RAFT_NOMEM; /* libraft retries at the next event */
     }
 
     adjust_trailing(replica);
@@ -251,8 +256,8 @@ static void on_barrier(struct raft_barrier *req, int status)
     km_log(KM_LOG_INFO, "raft: leader of term %llu", replica->barrier_term);
 }
 
-/* Nothing was ever written to this log. A server that has just started has an empty
- * store, too, but a log that it will apply. */
+/* Returns true if the log holds only the initial configuration. An empty store is not
+ * sufficient: a restarted server has one too. */
 static bool is_new_cluster(struct km_replica *replica)
 {
     return km_store_index(replica->store) == 0 && raft_last_index(replica->raft) <= 1;
@@ -271,7 +276,7 @@ static void start_barrier(struct km_replica *replica)
     replica->barrier.data = replica;
     replica->barrier_term = raft_current_term(replica->raft);
 
-    /* else at the next tick */
+    /* If this fails, the next tick retries. */
     replica->is_barrier_pending = raft_barrier(replica->raft, &replica->barrier, on_barrier) == 0;
 }
 
@@ -285,7 +290,7 @@ void km_replica_sync_lease(struct km_replica *replica)
                       km_replica_now_us(replica));
 }
 
-/* A change of state, term, leader or configuration since the last look. */
+/* Handles any change of role, term, leader or configuration since the last call. */
 static void observe_raft(struct km_replica *replica)
 {
     struct raft *raft = replica->raft;
@@ -342,8 +347,9 @@ void km_replica_advance(struct km_replica *replica)
 {
     if (!replica->is_started || replica->phase == KM_CLOSING)
         return;
-    if (!km_replica_has_lease(
-            replica)) /* the time must be right before the first request is served */
+
+    /* The cluster's time must be correct before the first request is served. */
+    if (!km_replica_has_lease(replica))
         km_replica_update_clock(replica);
 
     drain_completed(replica);
@@ -360,7 +366,7 @@ void km_replica_advance(struct km_replica *replica)
     km_proposals_run(replica);
     km_reads_run(replica);
     km_changes_run(replica);
-    observe_raft(replica); /* what was just proposed may have changed the configuration */
+    observe_raft(replica); /* a proposal may have changed the configuration */
     advance_shutdown(replica);
 }
 
@@ -407,7 +413,7 @@ static enum km_err start_raft(struct km_replica *replica, struct km_error *error
     int rv = raft_start(raft);
 
     if (rv != 0) {
-        km_error_set(error, "raft does not start: %s %s", raft_strerror(rv), raft_errmsg(raft));
+        km_error_set(error, "cannot start Raft: %s %s", raft_strerror(rv), raft_errmsg(raft));
         return KM_ERR_CORRUPT;
     }
 
@@ -420,7 +426,7 @@ static enum km_err start_raft(struct km_replica *replica, struct km_error *error
     return KM_OK;
 }
 
-/* Who waits for this server's heartbeats or answers waits as long, so an operator wants to know. */
+/* Logs a late tick. A stalled event loop delays heartbeats and replies. */
 static void log_stall(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);
@@ -428,7 +434,8 @@ static void log_stall(struct km_replica *replica)
 
     if (replica->ticked_us != 0 && gap_ms > replica->conf.election_ms / 2)
         km_log(KM_LOG_WARN,
-               "raft: nothing was done for %llu ms: this machine is too busy, or was stopped",
+               "raft: event loop stalled for %llu ms; the machine is overloaded or the process was "
+               "suspended",
                (unsigned long long)gap_ms);
     replica->ticked_us = now_us;
 }
@@ -446,7 +453,9 @@ static void on_tick(void *arg)
     if (!replica->is_started) {
         if (km_replica_now_us(replica) < replica->boot_end_us)
             return;
-        if (!km_watermarks_have_quorum(replica)) { /* it may wait for days, and says for whom */
+
+        /* This can last indefinitely, so report the missing servers. */
+        if (!km_watermarks_have_quorum(replica)) {
             km_replica_publish(replica);
             km_replica_log_quorum_change(replica);
         } else if (start_raft(replica, &error) != KM_OK) {
@@ -459,8 +468,9 @@ static void on_tick(void *arg)
     log_stall(replica);
     km_erasure_tick(replica);
     adjust_snapshot_threshold(replica);
-    if (!km_disk_is_full()) /* else as if it were stopped: libraft would want to write a term or a
-                               vote */
+
+    /* Pause libraft while the disk is full. It might try to write a term or a vote. */
+    if (!km_disk_is_full())
         km_io_tick(replica->io);
 
     km_replica_sync_lease(replica);
@@ -499,7 +509,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     err = km_io_check_state(&state, error);
     if (err != KM_OK)
-        return err; /* what was loaded is lost: the server does not go on */
+        return err; /* the loaded state is leaked, but the server exits anyway */
 
     replica = calloc(1, sizeof(*replica));
     if (!replica)
@@ -535,11 +545,13 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     TAILQ_INIT(&replica->indexed);
     TAILQ_INIT(&replica->changes);
     STAILQ_INIT(&replica->inbox);
-    do
-        replica->epoch = platform->random(platform);
 
-    while (replica->epoch == 0);
-    replica->next_id = replica->epoch; /* an answer to an earlier life's question is none to ours */
+    do {
+        replica->epoch = platform->random(platform);
+    } while (replica->epoch == 0);
+
+    /* Start at a random id, so that replies to an earlier incarnation match no request. */
+    replica->next_id = replica->epoch;
     km_lease_init(&replica->lease, conf->id, replica->conf.election_ms,
                   conf->skip_boot_wait ? 0 : km_replica_now_us(replica));
     replica->boot_end_us =
@@ -550,8 +562,9 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     memcpy(replica->peer_watermarks, state.peer_watermarks, sizeof(replica->peer_watermarks));
     replica->n_peer_watermarks = state.n_peer_watermarks;
-    replica->learned_index =
-        km_io_configuration(&state, &replica->learned); /* who is asked before the start */
+
+    /* These servers must accept our watermark before libraft starts. */
+    replica->learned_index = km_io_configuration(&state, &replica->learned);
     km_keys_init(replica, &state);
     err = km_io_new(platform, disk, &state, &io_events, replica, &replica->io);
     if (err != KM_OK)
@@ -569,6 +582,8 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
         goto out;
 
     km_raft_set_user_data(replica->raft, replica);
+
+    /* Set the election timeout before the heartbeat (bug F in io_private.h). */
     raft_set_election_timeout(replica->raft, replica->conf.election_ms);
     raft_set_heartbeat_timeout(replica->raft, replica->conf.heartbeat_ms);
     raft_set_install_snapshot_timeout(replica->raft, KM_REPLICA_INSTALL_MS);
@@ -606,7 +621,7 @@ static void on_raft_closed(struct raft *raft)
     cb(arg);
 }
 
-/* World and link outlive the replica by a little. */
+/* The platform and the link briefly outlive the replica. */
 static void ignore_wake(void *arg)
 {
     (void)arg;
@@ -645,8 +660,8 @@ static void on_transfer(struct raft_transfer *req)
     replica->is_transfer_pending = false;
 }
 
-/* Handing over: what is in libraft is let through first, since it ignores a transfer to a server
- * that is still writing. */
+/* Advances a leader's shutdown. Pending entries and revocations complete first, because libraft
+ * ignores a transfer to a server that is still writing entries. */
 static void advance_shutdown(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);

@@ -18,7 +18,7 @@
 
 #define SAMPLE_AGE_MAX_US 10000000
 
-/* A run of the sorted clocks. */
+/* A group of clocks that agree within KM_CLOCK_TOLERANCE_MS. */
 struct group {
     size_t size;
     uint64_t median_ms;
@@ -67,7 +67,7 @@ static void check_local_clock(struct km_replica *replica, uint64_t own_ms, uint6
     uint64_t error_ms = distance(own_ms, cluster_ms);
     bool was_wrong = atomic_load(&replica->is_clock_wrong);
 
-    /* The margin keeps a clock at the limit from changing its state with every message. */
+    /* Hysteresis: a clock at the limit must not change its state with every message. */
     bool is_wrong = error_ms > (was_wrong ? KM_CLOCK_TOLERANCE_MS * 9 / 10 : KM_CLOCK_TOLERANCE_MS);
 
     if (is_wrong && !was_wrong)
@@ -92,13 +92,13 @@ void km_replica_update_clock(struct km_replica *replica)
         if (km_replica_has_heard(replica, &replica->peers[i], SAMPLE_AGE_MAX_US))
             clocks[n++] = boot_ms + replica->peers[i].clock_offset_ms;
 
-    /* A server that is cut off may still serve in a token's grace period. It keeps the last agreed
-     * time. */
+    /* A partitioned server may still serve during a token's grace period. It keeps the last
+     * agreed time. */
     if (n > 1 || raft_state(replica->raft) == RAFT_LEADER || !replica->is_started)
         atomic_store(&replica->clock_offset_ms,
                      choose_time(clocks, n, km_store_time_ms(replica->store)) - boot_ms);
 
-    /* A tie is not decided until the log has been applied. */
+    /* A tie between clocks cannot be resolved until the log has been applied. */
     if (km_replica_had_lease(replica, KM_GRACE_MAX_MS))
         check_local_clock(replica, own_ms, boot_ms + atomic_load(&replica->clock_offset_ms));
 }

@@ -84,7 +84,7 @@ uint64_t km_erasure_begin_snapshot(struct km_replica *replica, uint64_t trailing
 
     if (km_erasure_needs_snapshot(replica) && index - erasure->due < trailing)
         trailing = index - erasure->due;
-    if (trailing == 0) /* to the disk, 0 means an installed snapshot */
+    if (trailing == 0) /* the disk takes 0 to mean an installed snapshot */
         trailing = 1;
 
     erasure->compacting = index > trailing ? index - trailing : 0;

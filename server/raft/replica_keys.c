@@ -55,7 +55,7 @@ void km_keys_tls_key(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS
 
 /* --- every server --- */
 
-/* Takes `cluster`. */
+/* Makes `cluster` the current record and takes ownership of it. */
 static void install(struct km_replica *replica, Kml__ClusterState *cluster)
 {
     struct km_link_history history = {0};
@@ -80,8 +80,9 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
     if (cluster->origin.len == KM_HISTORY_LEN)
         memcpy(history.origin, cluster->origin.data, KM_HISTORY_LEN);
     else if (replica->keys.preview_index > 0 || cluster->history.len > 0)
-        memset(history.origin, 0xff,
-               KM_HISTORY_LEN); /* never restored, and not an empty server that joins */
+        /* All ones: the log exists and was never restored. Zeros would mean an empty, joining
+         * server. */
+        memset(history.origin, 0xff, KM_HISTORY_LEN);
 
     struct km_reader id = {history.id, KM_HISTORY_LEN, false};
     atomic_store(&replica->keys.history_tag, km_get_uint(&id, 8));
@@ -211,7 +212,8 @@ static bool submit_next(struct km_replica *replica)
     const Kml__ClusterState *cluster = replica->keys.cluster;
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
 
-    if (cluster->history.len != KM_HISTORY_LEN) { /* the disks were full at the election */
+    /* the disks were full when this leader was elected */
+    if (cluster->history.len != KM_HISTORY_LEN) {
         km_proposals_begin_history(replica, on_recorded);
         return true;
     }

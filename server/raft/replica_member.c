@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Membership: add (spare, then standby, then voter), promote, demote and remove, at the leader or
- * forwarded to it, one at a time. Each step is begun from what the configuration says now, so that
- * an add that was cut short is taken up where it stopped. Loop thread, but for post.
+ * Membership changes: add (as spare, then standby, then voter), promote, demote and remove. A
+ * follower forwards them to the leader, which runs one at a time.
+ *
+ * Each step is derived from the current configuration, so repeating an interrupted addition
+ * resumes it. Runs on the event loop, except for km_member_change and its wrappers.
  */
 #include "server/raft/replica_private.h"
 
@@ -12,38 +14,38 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define CHANGE_MS 60000 /* at the leader, for one that another server forwarded */
+#define CHANGE_MS 60000 /* the leader's timeout for a forwarded change */
 #define RETRY_US 100000
 
-static void finish(struct km_member_change *c, enum km_err err)
+static void finish(struct km_member_change *change, enum km_err err)
 {
-    struct km_replica *replica = c->replica;
+    struct km_replica *replica = change->replica;
 
-    TAILQ_REMOVE(&replica->changes, c, link);
-    if (c->requester != 0) {
-        struct km_peer_control control = {.id = c->request_id, .err = err};
+    TAILQ_REMOVE(&replica->changes, change, link);
+    if (change->requester != 0) {
+        struct km_peer_control control = {.id = change->request_id, .err = err};
 
-        km_replica_send_control(replica, c->requester, KM_PEER_CHANGE_REPLY, &control);
+        km_replica_send_control(replica, change->requester, KM_PEER_CHANGE_REPLY, &control);
     } else {
-        c->cb(c->arg, err, 0, NULL);
+        change->cb(change->arg, err, 0, NULL);
     }
 
-    free(c->wait);
-    free(c);
+    free(change->wait);
+    free(change);
 }
 
-void km_changes_add(struct km_replica *replica, struct km_member_change *c)
+void km_changes_add(struct km_replica *replica, struct km_member_change *change)
 {
     bool is_first = TAILQ_EMPTY(&replica->changes);
 
-    c->replica = replica;
-    c->stage = KM_STAGE_WAITING;
-    if (c->deadline_us == 0)
-        c->deadline_us = km_replica_now_us(replica) + CHANGE_MS * 1000;
+    change->replica = replica;
+    change->stage = KM_STAGE_WAITING;
+    if (change->deadline_us == 0)
+        change->deadline_us = km_replica_now_us(replica) + CHANGE_MS * 1000;
 
-    TAILQ_INSERT_TAIL(&replica->changes, c, link);
+    TAILQ_INSERT_TAIL(&replica->changes, change, link);
     if (!is_first)
-        finish(c, KM_ERR_BUSY);
+        finish(change, KM_ERR_BUSY);
 }
 
 /* --- at the leader --- */
@@ -59,7 +61,8 @@ static const struct raft_server *find(const struct km_replica *replica, uint64_t
     return NULL;
 }
 
-/* A certificate name stands for one member. */
+/* Returns true if a member has the name in `packed`. A certificate name must identify one
+ * member. */
 static bool is_name_taken(const struct km_replica *replica, const char *packed)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
@@ -74,39 +77,41 @@ static bool is_name_taken(const struct km_replica *replica, const char *packed)
 
 static void on_changed(struct raft_change *req, int status)
 {
-    struct km_member_change *c = req->data;
-    struct km_replica *replica = c->replica;
+    struct km_member_change *change = req->data;
+    struct km_replica *replica = change->replica;
     uint64_t now_us = km_replica_now_us(replica);
 
     replica->is_changing = false;
-    c->stage = KM_STAGE_WAITING;
-    if (status == RAFT_NOCONNECTION) { /* it does not catch up; tried again until the deadline */
-        c->retry_us = now_us + RETRY_US;
+    change->stage = KM_STAGE_WAITING;
+
+    /* The server has not caught up. Retry until the deadline. */
+    if (status == RAFT_NOCONNECTION) {
+        change->retry_us = now_us + RETRY_US;
     } else if (status != 0) {
-        finish(c, KM_ERR_UNDECIDED);
-    } else if (c->operation == KM_MEMBER_REMOVE) {
-        struct km_replica_peer *peer = km_replica_peer(replica, c->id, false);
+        finish(change, KM_ERR_UNDECIDED);
+    } else if (change->operation == KM_MEMBER_REMOVE) {
+        struct km_replica_peer *peer = km_replica_peer(replica, change->id, false);
 
         if (peer) {
             peer->removal_notice_until_us = now_us + KM_REPLICA_REMOVAL_NOTICE_MS * 1000;
             peer->removal_index = km_raft_committed_configuration_index(replica->raft);
         }
 
-        c->wait = malloc(sizeof(*c->wait));
-        if (!c->wait) {
-            finish(c, KM_ERR_UNDECIDED);
+        change->wait = malloc(sizeof(*change->wait));
+        if (!change->wait) {
+            finish(change, KM_ERR_UNDECIDED);
             return;
         }
 
         km_lease_wait_init(&replica->lease, km_raft_committed_configuration_index(replica->raft),
-                           now_us, 0 /* grace */, c->wait);
-        c->stage = KM_STAGE_LEASE_WAIT;
+                           now_us, 0 /* grace */, change->wait);
+        change->stage = KM_STAGE_LEASE_WAIT;
     }
 }
 
 static void on_leadership_transferred(struct raft_transfer *req)
 {
-    (void)req; /* whoever leads now, km_changes_run goes on from there */
+    (void)req; /* km_changes_run continues with the new leader */
 }
 
 static bool has_other_voter(const struct km_replica *replica)
@@ -121,19 +126,20 @@ static bool has_other_voter(const struct km_replica *replica)
     return false;
 }
 
-/* This server leads and is to be removed: the next leader does that. A handover that fails ends in
- * a new term all the same, since the lease is gone for the rest of this one. */
-static void transfer_before_leaving(struct km_member_change *c, uint64_t now_us)
+/* Transfers leadership so that the next leader can remove or demote this server (bug P in
+ * io_private.h). If the transfer fails, step down anyway: the lease is gone for the rest of this
+ * term. */
+static void transfer_before_leaving(struct km_member_change *change, uint64_t now_us)
 {
-    struct km_replica *replica = c->replica;
+    struct km_replica *replica = change->replica;
     struct raft *raft = replica->raft;
 
     if (!has_other_voter(replica)) {
-        finish(c, KM_ERR_DENIED);
+        finish(change, KM_ERR_DENIED);
         return;
     }
 
-    c->retry_us = now_us + RETRY_US;
+    change->retry_us = now_us + RETRY_US;
     if (replica->leaving_term != raft_current_term(raft)) {
         if (km_raft_has_transfer_request(raft))
             return;
@@ -143,100 +149,103 @@ static void transfer_before_leaving(struct km_member_change *c, uint64_t now_us)
         replica->leaving_term = raft_current_term(raft);
         if (raft_transfer(raft, &replica->leaving, 0, on_leadership_transferred) != 0) {
             km_io_step_down(replica->io);
-            finish(c, KM_ERR_NOT_LEADER);
+            finish(change, KM_ERR_NOT_LEADER);
         }
     } else if (raft_transferee(raft) == 0) {
         km_io_step_down(replica->io);
     }
 }
 
-static bool does_add(enum km_member_operation operation)
+static bool is_addition(enum km_member_operation operation)
 {
     return operation == KM_MEMBER_ADD || operation == KM_MEMBER_ADD_STANDBY;
 }
 
-/* What the server is to become, but for KM_MEMBER_REMOVE. */
+/* Returns the member's final role. Not meaningful for KM_MEMBER_REMOVE. */
 static int role_after(enum km_member_operation operation)
 {
     return operation == KM_MEMBER_ADD || operation == KM_MEMBER_PROMOTE ? RAFT_VOTER : RAFT_STANDBY;
 }
 
-static void step(struct km_member_change *c, uint64_t now_us)
+static void run_next_step(struct km_member_change *change, uint64_t now_us)
 {
-    struct km_replica *replica = c->replica;
+    struct km_replica *replica = change->replica;
     struct raft *raft = replica->raft;
-    const struct raft_server *server = find(replica, c->id);
-    bool is_begun = c->term != 0;
+    const struct raft_server *server = find(replica, change->id);
+    bool has_started = change->term != 0;
     int rv;
 
     if (replica->is_changing || km_raft_uncommitted_configuration_index(raft) != 0) {
-        c->retry_us = now_us + RETRY_US;
+        change->retry_us = now_us + RETRY_US;
         return;
     }
 
-    if ((c->operation == KM_MEMBER_REMOVE || c->operation == KM_MEMBER_DEMOTE) &&
-        c->id == replica->conf.id && server && !KM_MUTANT(KM_MUTANT_BUG_P)) {
-        transfer_before_leaving(c, now_us); /* one that was forwarded is answered NOT_LEADER then,
-                             and asked of the next leader */
+    if ((change->operation == KM_MEMBER_REMOVE || change->operation == KM_MEMBER_DEMOTE) &&
+        change->id == replica->conf.id && server && !KM_MUTANT(KM_MUTANT_BUG_P)) {
+        /* A forwarded change then fails with KM_ERR_NOT_LEADER, and its sender retries at the
+         * next leader. */
+        transfer_before_leaving(change, now_us);
         return;
     }
 
-    c->change.data = c;
-    c->term = raft_current_term(raft);
-    if (c->operation == KM_MEMBER_REMOVE) {
+    change->change.data = change;
+    change->term = raft_current_term(raft);
+    if (change->operation == KM_MEMBER_REMOVE) {
         if (!server) {
-            finish(c, KM_ERR_NOT_FOUND);
+            finish(change, KM_ERR_NOT_FOUND);
             return;
         }
 
-        rv = raft_remove(raft, &c->change, c->id, on_changed);
-    } else if (!server && !does_add(c->operation)) {
-        finish(c, KM_ERR_NOT_FOUND);
+        rv = raft_remove(raft, &change->change, change->id, on_changed);
+    } else if (!server && !is_addition(change->operation)) {
+        finish(change, KM_ERR_NOT_FOUND);
         return;
-    } else if (!server && km_server_record(replica->keys.cluster, c->id)) {
-        finish(c, KM_ERR_EXISTS); /* the id of a removed server */
+    } else if (!server && km_server_record(replica->keys.cluster, change->id)) {
+        finish(change, KM_ERR_EXISTS); /* the id belongs to a removed server */
         return;
     } else if (!server) {
-        if (is_name_taken(replica, c->address) ||
+        if (is_name_taken(replica, change->address) ||
             km_raft_configuration(raft)->n >= KM_REPLICA_MEMBERS_MAX) {
-            finish(c, is_name_taken(replica, c->address) ? KM_ERR_EXISTS : KM_ERR_BUSY);
+            finish(change, is_name_taken(replica, change->address) ? KM_ERR_EXISTS : KM_ERR_BUSY);
             return;
         }
 
-        rv = raft_add(raft, &c->change, c->id, c->address, on_changed);
-    } else if (does_add(c->operation) &&
-               (server->role == RAFT_VOTER || strcmp(server->address, c->address) != 0)) {
-        finish(c, is_begun && strcmp(server->address, c->address) == 0 ? KM_OK : KM_ERR_EXISTS);
+        rv = raft_add(raft, &change->change, change->id, change->address, on_changed);
+    } else if (is_addition(change->operation) &&
+               (server->role == RAFT_VOTER || strcmp(server->address, change->address) != 0)) {
+        finish(change, has_started && strcmp(server->address, change->address) == 0
+                           ? KM_OK
+                           : KM_ERR_EXISTS);
         return;
-    } else if (server->role == role_after(c->operation)) {
-        finish(c, KM_OK);
+    } else if (server->role == role_after(change->operation)) {
+        finish(change, KM_OK);
         return;
     } else {
-        rv = raft_assign(raft, &c->change, c->id,
-                         server->role == RAFT_SPARE ? RAFT_STANDBY : role_after(c->operation),
+        rv = raft_assign(raft, &change->change, change->id,
+                         server->role == RAFT_SPARE ? RAFT_STANDBY : role_after(change->operation),
                          on_changed);
     }
 
     if (rv == 0) {
-        c->stage = KM_STAGE_CHANGING;
+        change->stage = KM_STAGE_CHANGING;
         replica->is_changing = true;
         return;
     }
 
-    km_raft_forget_change(raft, &c->change);
+    km_raft_forget_change(raft, &change->change);
     if (rv == RAFT_DUPLICATEID || rv == RAFT_DUPLICATEADDRESS)
-        finish(c, KM_ERR_EXISTS);
+        finish(change, KM_ERR_EXISTS);
     else if (rv == RAFT_NOSPACE)
-        finish(c, KM_ERR_FULL);
+        finish(change, KM_ERR_FULL);
     else
-        c->retry_us = now_us + RETRY_US;
+        change->retry_us = now_us + RETRY_US;
 }
 
 void km_changes_on_request(struct km_replica *replica, uint64_t from,
                            const struct km_peer_control *control)
 {
     struct km_peer_control refusal = {.id = control->id, .err = KM_ERR_NOMEM};
-    struct km_member_change *c = NULL;
+    struct km_member_change *change = NULL;
     struct km_member member;
 
     refusal.err = KM_ERR_NOT_LEADER;
@@ -249,27 +258,27 @@ void km_changes_on_request(struct km_replica *replica, uint64_t from,
         control->len >= KM_MEMBER_PACKED_MAX || control->index == 0)
         goto refuse;
 
-    c = calloc(1, sizeof(*c));
+    change = calloc(1, sizeof(*change));
     refusal.err = KM_ERR_NOMEM;
-    if (!c)
+    if (!change)
         goto refuse;
 
-    memcpy(c->address, control->bytes, control->len);
+    memcpy(change->address, control->bytes, control->len);
     refusal.err = KM_ERR_ARG;
-    if (does_add((enum km_member_operation)control->code) &&
-        (km_member_unpack(c->address, &member) != KM_OK ||
-         km_member_pack(&member, c->address) != KM_OK))
+    if (is_addition((enum km_member_operation)control->code) &&
+        (km_member_unpack(change->address, &member) != KM_OK ||
+         km_member_pack(&member, change->address) != KM_OK))
         goto refuse;
 
-    c->operation = (enum km_member_operation)control->code;
-    c->id = control->index;
-    c->requester = from;
-    c->request_id = control->id;
-    km_changes_add(replica, c);
+    change->operation = (enum km_member_operation)control->code;
+    change->id = control->index;
+    change->requester = from;
+    change->request_id = control->id;
+    km_changes_add(replica, change);
     return;
 
 refuse:
-    free(c);
+    free(change);
     km_replica_send_control(replica, from, KM_PEER_CHANGE_REPLY, &refusal);
 }
 
@@ -283,8 +292,9 @@ static void send_removal_notices(struct km_replica *replica, uint64_t now_us)
             continue;
         if (now_us >= peer->removal_notice_until_us) {
             peer->removal_notice_until_us = 0;
-            km_replica_link_members(
-                replica); /* moves the peers: the others have their turn at the next look */
+
+            /* This reorders the peers, so handle the remaining ones in the next call. */
+            km_replica_link_members(replica);
             return;
         }
 
@@ -294,115 +304,117 @@ static void send_removal_notices(struct km_replica *replica, uint64_t now_us)
 
 /* --- at a follower --- */
 
-static void forward(struct km_member_change *c, uint64_t leader)
+static void forward(struct km_member_change *change, uint64_t leader)
 {
-    struct km_replica *replica = c->replica;
+    struct km_replica *replica = change->replica;
     struct km_peer_control control = {.id = ++replica->next_id,
-                                      .code = c->operation,
-                                      .index = c->id,
-                                      .bytes = (const uint8_t *)c->address,
-                                      .len = strlen(c->address)};
+                                      .code = change->operation,
+                                      .index = change->id,
+                                      .bytes = (const uint8_t *)change->address,
+                                      .len = strlen(change->address)};
 
-    c->forward_id = control.id;
-    c->leader = leader;
-    c->term = raft_current_term(replica->raft);
-    c->stage = KM_STAGE_FORWARDED;
+    change->forward_id = control.id;
+    change->leader = leader;
+    change->term = raft_current_term(replica->raft);
+    change->stage = KM_STAGE_FORWARDED;
     km_replica_send_control(replica, leader, KM_PEER_CHANGE, &control);
 }
 
 void km_changes_on_reply(struct km_replica *replica, uint64_t from,
                          const struct km_peer_control *control)
 {
-    struct km_member_change *c = TAILQ_FIRST(&replica->changes);
+    struct km_member_change *change = TAILQ_FIRST(&replica->changes);
 
-    if (!c || c->stage != KM_STAGE_FORWARDED || c->forward_id != control->id || c->leader != from)
+    if (!change || change->stage != KM_STAGE_FORWARDED || change->forward_id != control->id ||
+        change->leader != from)
         return;
     if (control->err == KM_ERR_NOT_LEADER) {
-        c->stage = KM_STAGE_WAITING;
-        c->term = 0;
-        c->retry_us = km_replica_now_us(replica) + RETRY_US;
+        change->stage = KM_STAGE_WAITING;
+        change->term = 0;
+        change->retry_us = km_replica_now_us(replica) + RETRY_US;
         return;
     }
 
-    finish(c, control->err);
+    finish(change, control->err);
 }
 
-/* --- all of them --- */
+/* --- on every server --- */
 
 void km_changes_run(struct km_replica *replica)
 {
-    struct km_member_change *c = TAILQ_FIRST(&replica->changes);
+    struct km_member_change *change = TAILQ_FIRST(&replica->changes);
     uint64_t now_us = km_replica_now_us(replica);
     uint64_t leader = km_replica_leader(replica);
     bool is_leader = raft_state(replica->raft) == RAFT_LEADER;
 
     send_removal_notices(replica, now_us);
-    if (!c)
+    if (!change)
         return;
 
-    switch (c->stage) {
+    switch (change->stage) {
     case KM_STAGE_WAITING:
-        if (now_us >= c->deadline_us)
-            finish(c, c->term != 0 ? KM_ERR_TIMEOUT : KM_ERR_NOT_LEADER);
-        else if (c->term != 0 && !is_leader)
-            finish(c, KM_ERR_UNDECIDED);
-        else if (now_us < c->retry_us || replica->phase != KM_RUNNING)
+        if (now_us >= change->deadline_us)
+            finish(change, change->term != 0 ? KM_ERR_TIMEOUT : KM_ERR_NOT_LEADER);
+        else if (change->term != 0 && !is_leader)
+            finish(change, KM_ERR_UNDECIDED);
+        else if (now_us < change->retry_us || replica->phase != KM_RUNNING)
             break;
         else if (is_leader && (km_replica_is_ready(replica) ||
                                replica->leaving_term == raft_current_term(replica->raft)))
-            step(c, now_us);
-        else if (leader != 0 && leader != replica->conf.id && c->requester == 0)
-            forward(c, leader);
-        else if (c->requester != 0 && !is_leader)
-            finish(c, KM_ERR_NOT_LEADER);
+            run_next_step(change, now_us);
+        else if (leader != 0 && leader != replica->conf.id && change->requester == 0)
+            forward(change, leader);
+        else if (change->requester != 0 && !is_leader)
+            finish(change, KM_ERR_NOT_LEADER);
         break;
     case KM_STAGE_FORWARDED:
-        if (now_us >= c->deadline_us || leader != c->leader ||
-            raft_current_term(replica->raft) != c->term)
-            finish(c, KM_ERR_UNDECIDED);
+        if (now_us >= change->deadline_us || leader != change->leader ||
+            raft_current_term(replica->raft) != change->term)
+            finish(change, KM_ERR_UNDECIDED);
         break;
     case KM_STAGE_CHANGING:
-        break; /* libraft answers, at the latest when the leadership is lost */
+        break; /* libraft calls on_changed, at the latest when leadership is lost */
     case KM_STAGE_LEASE_WAIT:
-        if (km_lease_wait_is_over(&replica->lease, c->wait, now_us))
-            finish(c, KM_OK);
+        if (km_lease_wait_is_over(&replica->lease, change->wait, now_us))
+            finish(change, KM_OK);
         break;
     }
 }
 
 void km_changes_fail(struct km_replica *replica)
 {
-    struct km_member_change *c = TAILQ_FIRST(&replica->changes);
+    struct km_member_change *change = TAILQ_FIRST(&replica->changes);
 
-    if (c && c->stage != KM_STAGE_CHANGING)
-        finish(c, c->stage == KM_STAGE_WAITING && c->term == 0 ? KM_ERR_CLOSED : KM_ERR_UNDECIDED);
+    if (change && change->stage != KM_STAGE_CHANGING)
+        finish(change, change->stage == KM_STAGE_WAITING && change->term == 0 ? KM_ERR_CLOSED
+                                                                              : KM_ERR_UNDECIDED);
 }
 
 void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id,
                       const char *address, unsigned deadline_ms, km_propose_cb cb, void *arg)
 {
     struct km_inbox_item *request = calloc(1, sizeof(*request));
-    struct km_member_change *c = calloc(1, sizeof(*c));
+    struct km_member_change *change = calloc(1, sizeof(*change));
 
-    if (!request || !c) {
+    if (!request || !change) {
         free(request);
-        free(c);
+        free(change);
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
 
-    c->operation = operation;
-    c->id = id;
-    snprintf(c->address, sizeof(c->address), "%s", address);
-    c->deadline_us = km_replica_now_us(replica) + 1000 * (uint64_t)deadline_ms;
-    c->cb = cb;
-    c->arg = arg;
-    request->change = c;
+    change->operation = operation;
+    change->id = id;
+    snprintf(change->address, sizeof(change->address), "%s", address);
+    change->deadline_us = km_replica_now_us(replica) + 1000 * (uint64_t)deadline_ms;
+    change->cb = cb;
+    change->arg = arg;
+    request->change = change;
     if (km_replica_post(replica, request))
         return;
 
     free(request);
-    free(c);
+    free(change);
     cb(arg, KM_ERR_CLOSED, 0, NULL);
 }
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The replica and the other servers: who they are, what arrives from them, what the head of each
- * message says. A message is believed only if version and election settings are this server's and
- * it is newer than all before it. Loop thread.
+ * Maintains the list of peers, and sends and receives their messages. A message is accepted only
+ * if its protocol version and election settings match this server's, and it is newer than all
+ * earlier messages from that peer. Runs on the event loop.
  */
 #include "server/raft/replica_private.h"
 
@@ -16,7 +16,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define REJECTION_LOG_INTERVAL_US 60000000 /* between two lines in the log about one peer */
+#define REJECTION_LOG_INTERVAL_US 60000000 /* per peer */
 
 /* --- members --- */
 
@@ -94,8 +94,7 @@ bool km_replica_is_member(const struct km_replica *replica, uint64_t id)
             configuration_has(km_raft_committed_configuration(raft), id));
 }
 
-/* Another server's word about the members only serves to find the leader. Its index proves nothing.
- */
+/* A learned configuration only serves to reach the leader. Its index is not authoritative. */
 static bool is_learned_obsolete(const struct km_replica *replica)
 {
     if (replica->learned_index == 0)
@@ -114,8 +113,8 @@ static void add_peers(struct km_replica *replica, const struct raft_configuratio
         if (!peer)
             continue;
 
-        /* Its predecessor at this very place is not called any more: two links to one server would
-         * push each other out. */
+        /* Stop connecting to a replaced server with the same address. Two connections to one
+         * server would displace each other. */
         for (size_t j = 0; j < replica->n_peers; j++)
             if (strcmp(replica->peers[j].address, server->address) == 0 &&
                 replica->peers[j].id != server->id)
@@ -133,8 +132,8 @@ void km_replica_link_members(struct km_replica *replica)
     struct km_link_member linked[KM_REPLICA_PEERS_MAX];
     uint64_t ids[KM_LEASE_MEMBERS_MAX];
     uint64_t now_us = km_replica_now_us(replica);
-    bool is_voter[KM_LEASE_MEMBERS_MAX],
-        is_member = configuration_has(configuration, replica->conf.id);
+    bool is_voter[KM_LEASE_MEMBERS_MAX];
+    bool is_member = configuration_has(configuration, replica->conf.id);
     size_t n = 0;
     size_t kept = 0;
 
@@ -151,8 +150,8 @@ void km_replica_link_members(struct km_replica *replica)
 
     km_lease_set_members(&replica->lease, ids, is_voter, n, now_us);
 
-    /* Those of the last committed configuration too: a change that was never committed must not
-     * shut its members out. */
+    /* Include the last committed configuration: a change that never commits must not disconnect
+     * its members. */
     n = 0;
     if (!KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS))
         add_peers(replica, km_raft_committed_configuration(replica->raft));
@@ -160,8 +159,8 @@ void km_replica_link_members(struct km_replica *replica)
     add_peers(replica, &replica->learned);
     add_peers(replica, configuration);
 
-    /* Those who are gone stay for their farewell; a server that is not a member yet keeps those it
-     * was told of. */
+    /* Keep removed servers while they are being notified. A server that is not a member yet
+     * keeps all peers that it knows. */
     for (size_t i = 0; i < replica->n_peers; i++)
         if (configuration_has(configuration, replica->peers[i].id) ||
             configuration_has(&replica->learned, replica->peers[i].id) ||
@@ -206,8 +205,8 @@ void km_replica_check_removed(struct km_replica *replica)
         km_raft_uncommitted_configuration_index(raft) != 0)
         return;
 
-    /* Absent from a committed configuration after it was in one. Before that, a joining server
-     * reads of times without it. */
+    /* This server was removed if a committed configuration lacks it after an earlier one had it.
+     * A joining server first replays configurations from before it was added. */
     if (configuration_has(km_raft_configuration(raft), replica->conf.id))
         replica->was_member = true;
     else if (replica->was_member && replica->phase == KM_RUNNING && TAILQ_EMPTY(&replica->changes))
@@ -216,8 +215,8 @@ void km_replica_check_removed(struct km_replica *replica)
 
 /* --- sending --- */
 
-/* If libraft follows the sender of the message it was just given, that message renewed its election
- * timer. */
+/* Records the timestamp to echo. If libraft follows the sender of the current message, that
+ * message has reset its election timer. */
 static void record_leader_stamp(struct km_replica *replica)
 {
     struct raft *raft = replica->raft;
@@ -254,7 +253,7 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
     }
 
     header.sequence = ++replica->sequence;
-    km_replica_sync_lease(replica); /* before a vote can leave */
+    km_replica_sync_lease(replica); /* the lease must end before a vote is sent */
     if (ack_term != 0 && ack_term == header.term) {
         record_leader_stamp(replica);
         header.echo_us = km_lease_echo(&replica->lease, ack_term);
@@ -275,14 +274,14 @@ void km_replica_send_control(struct km_replica *replica, uint64_t id, enum km_pe
     size_t len = 0;
     uint8_t *data = km_peer_control_encode(control, &len);
 
-    if (data) /* else as if the network had lost it */
+    if (data) /* otherwise treat the message as lost */
         km_replica_send(replica, id, kind, data, len, 0);
 }
 
 /* --- receiving --- */
 
 static void log_rejection(struct km_replica *replica, struct km_replica_peer *peer,
-                          const char *what)
+                          const char *reason)
 {
     uint64_t now_us = km_replica_now_us(replica);
 
@@ -291,11 +290,11 @@ static void log_rejection(struct km_replica *replica, struct km_replica_peer *pe
         return;
 
     peer->rejection_logged_us = now_us;
-    km_log(KM_LOG_WARN, "raft: message of server %llu refused: %s", (unsigned long long)peer->id,
-           what);
+    km_log(KM_LOG_WARN, "raft: rejected a message from server %llu: %s",
+           (unsigned long long)peer->id, reason);
 }
 
-void on_leader_message(void *arg, raft_term term)
+static void on_leader_message(void *arg, raft_term term)
 {
     struct km_replica *replica = arg;
 
@@ -310,9 +309,9 @@ static void on_removal_notice(struct km_replica *replica, const struct km_peer_c
         km_replica_fatal(replica, "this server was removed from the cluster");
 }
 
-/* A server that was away while members were replaced does not let the new ones in, and may never
- * hear the leader. So whoever sees that it knows less sends what it knows; that changes nothing but
- * who is let in. */
+/* Sends the committed configuration to a peer that has an older one. A server that was down
+ * while members were replaced would refuse the new ones, and might never hear from the leader.
+ * The message only affects which servers the receiver connects to. */
 static void send_members(struct km_replica *replica, struct km_replica_peer *peer, uint64_t now_us)
 {
     struct km_peer_control control = {.index =
@@ -359,8 +358,8 @@ static void on_chunk_reply(struct km_replica *replica, uint64_t from,
     km_io_on_chunk_reply(replica->io, from, control);
 }
 
-static void on_note(struct km_replica *replica, struct km_replica_peer *peer,
-                    enum km_peer_kind kind, const uint8_t *body, size_t len)
+static void on_control(struct km_replica *replica, struct km_replica_peer *peer,
+                       enum km_peer_kind kind, const uint8_t *body, size_t len)
 {
     static void (*const handlers[])(struct km_replica *, uint64_t,
                                     const struct km_peer_control *) = {
@@ -379,7 +378,7 @@ static void on_note(struct km_replica *replica, struct km_replica_peer *peer,
     struct km_peer_control control;
 
     if (km_peer_control_decode(body, len, &control) != KM_OK)
-        log_rejection(replica, peer, "malformed");
+        log_rejection(replica, peer, "malformed control message");
     else if (kind == KM_PEER_REMOVAL_NOTICE)
         on_removal_notice(replica, &control);
     else if (kind == KM_PEER_MEMBERS)
@@ -388,8 +387,8 @@ static void on_note(struct km_replica *replica, struct km_replica_peer *peer,
         handlers[kind](replica, peer->id, &control);
 }
 
-/* A raft message, or a piece of one. */
-static enum km_err hand_to_raft(struct km_replica *replica, struct km_replica_peer *peer,
+/* Passes on a Raft message or a snapshot chunk. */
+static enum km_err pass_to_raft(struct km_replica *replica, struct km_replica_peer *peer,
                                 enum km_peer_kind kind, const uint8_t *body, size_t len)
 {
     struct km_peer_control chunk;
@@ -399,9 +398,10 @@ static enum km_err hand_to_raft(struct km_replica *replica, struct km_replica_pe
         return km_io_receive(replica->io, peer->id, peer->address, body, len, on_leader_message);
 
     err = km_peer_control_decode(body, len, &chunk);
-    return err != KM_OK ? err
-                        : km_io_receive_chunk(replica->io, peer->id, peer->address, &chunk,
-                                              on_leader_message);
+    if (err != KM_OK)
+        return err;
+
+    return km_io_receive_chunk(replica->io, peer->id, peer->address, &chunk, on_leader_message);
 }
 
 static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
@@ -415,7 +415,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 
     if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id ||
         km_disk_is_full())
-        return; /* no space for what it may ask to be written: as if the network had lost it */
+        return; /* While the disk is full, drop all messages: they might require a write. */
     if (peer->removal_notice_until_us != 0 || km_keys_is_removed(replica, id))
         return;
 
@@ -433,7 +433,9 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 
     if (header.election_ms != replica->conf.election_ms ||
         header.heartbeat_ms != replica->conf.heartbeat_ms) {
-        log_rejection(replica, peer, "its election timeout or heartbeat differs");
+        log_rejection(
+            replica, peer,
+            "its election timeout or heartbeat differs; use the same settings on all servers");
         return;
     }
 
@@ -451,13 +453,14 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     peer->clock_offset_ms = header.utc_ms - now_us / 1000;
     peer->applied = header.applied;
     peer->feature_level = header.feature_level;
-    if (!replica->is_started) { /* all but claims, and whom to ask for them: as if the network had
-                                   lost it */
+
+    /* Before libraft has started, accept only watermarks and configurations. */
+    if (!replica->is_started) {
 
         if (header.kind == KM_PEER_WATERMARK || header.kind == KM_PEER_WATERMARK_REPLY ||
             header.kind == KM_PEER_MEMBERS)
-            on_note(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
-                    len - KM_PEER_HEADER_LEN);
+            on_control(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
+                       len - KM_PEER_HEADER_LEN);
         return;
     }
 
@@ -467,7 +470,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     if (header.kind == KM_PEER_RAFT || header.kind == KM_PEER_CHUNK) {
         replica->incoming.id = id;
         replica->incoming.stamp_us = header.stamp_us;
-        err = hand_to_raft(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
+        err = pass_to_raft(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
                            len - KM_PEER_HEADER_LEN);
         record_leader_stamp(replica);
         replica->incoming.is_set = false;
@@ -489,8 +492,8 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     if (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_CHUNK) {
         peer = km_replica_peer(replica, id, true);
         if (peer)
-            on_note(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
-                    len - KM_PEER_HEADER_LEN);
+            on_control(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
+                       len - KM_PEER_HEADER_LEN);
         km_replica_advance(replica);
     }
 }
@@ -549,7 +552,7 @@ static void on_mismatch(void *arg, uint64_t id, const char *reason, bool is_excl
     struct km_replica_peer *peer = km_replica_peer(replica, id, false);
     char message[KM_LINK_REASON_MAX + 100];
 
-    if (!peer || peer->is_up) /* an impostor says nothing about a member that is connected */
+    if (!peer || peer->is_up) /* An impostor must not affect the status of a connected member. */
         return;
 
     snprintf(peer->mismatch, sizeof(peer->mismatch), "%s", reason);

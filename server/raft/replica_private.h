@@ -1,11 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the files of the replica share: its state, and who calls whom. replica.c is life and
- * libraft; replica_peer.c talks to other servers; replica_propose.c, replica_read.c and
- * replica_member.c are the three things one can ask of it; replica_wait.c waits for them on
- * workers' threads.
+ * State and functions shared by the files that implement the replica:
  *
- * Everything here belongs to the loop thread, except the inbox, the status and the atomics.
+ *   replica.c            start, stop, the state machine, and the work after each event
+ *   replica_peer.c       the list of peers; sending and receiving messages
+ *   replica_propose.c    commands
+ *   replica_read.c       linearizable reads
+ *   replica_member.c     membership changes
+ *   replica_wait.c       blocking wrappers for worker threads
+ *   replica_keys.c       members' keys and the history id
+ *   replica_status.c     status for operators
+ *   replica_clock.c      the cluster's time of day
+ *   replica_erase.c      erasure of obsolete records from disk
+ *   replica_watermark.c  detection of restored data directories
+ *
+ * Thread: the event loop, except for the atomics, the fields under `lock`, and functions marked
+ * [any].
  */
 #ifndef KM_RAFT_REPLICA_PRIVATE_H
 #define KM_RAFT_REPLICA_PRIVATE_H
@@ -22,24 +32,25 @@
 #include <sys/queue.h>
 
 #define KM_REPLICA_MEMBERS_MAX 32
-#define KM_REPLICA_PEERS_MAX 64       /* members, and removed ones that are told so */
-#define KM_REPLICA_PROPOSALS_MAX 4096 /* in work; more are BUSY */
+#define KM_REPLICA_PEERS_MAX 64 /* members, and removed servers that are being notified */
+
+/* Maximum number of pending proposals. More fail with KM_ERR_BUSY. */
+#define KM_REPLICA_PROPOSALS_MAX 4096
 #define KM_REPLICA_READS_MAX 65536
-#define KM_REPLICA_WAIT_MS 5000           /* for a leader, or for its answer */
-#define KM_REPLICA_REMOVAL_NOTICE_MS 2000 /* how long a removed member is told that it is */
+#define KM_REPLICA_WAIT_MS 5000           /* timeout for finding a leader and getting its reply */
+#define KM_REPLICA_REMOVAL_NOTICE_MS 2000 /* how long a removed member is sent removal notices */
 #define KM_REPLICA_INFLIGHT 256
 #define KM_REPLICA_INSTALL_MS 2000
-#define KM_REPLICA_RESERVE_KIB                                         \
-    4096 /* free on the disks of a majority, else commands are refused \
-          */
 
-/* Where a proposal is. */
+/* Commands are refused unless a majority has this much free disk space. */
+#define KM_REPLICA_RESERVE_KIB 4096
+
 enum km_proposal_state {
-    KM_PROPOSAL_WAITING,    /* for a leader, or for its barrier */
-    KM_PROPOSAL_IN_RAFT,    /* libraft has it */
-    KM_PROPOSAL_FORWARDED,  /* the leader has it */
-    KM_PROPOSAL_LEASE_WAIT, /* applied; older grants must run out or be superseded */
-    KM_PROPOSAL_APPLYING,   /* the leader answered; this server has not applied it yet */
+    KM_PROPOSAL_WAITING,    /* for a leader, or for the leader's barrier */
+    KM_PROPOSAL_IN_RAFT,    /* submitted to libraft */
+    KM_PROPOSAL_FORWARDED,  /* sent to the leader */
+    KM_PROPOSAL_LEASE_WAIT, /* applied; waiting for older grants to end */
+    KM_PROPOSAL_APPLYING,   /* the leader replied; not yet applied on this server */
 };
 struct km_proposal {
     TAILQ_ENTRY(km_proposal) link;
@@ -47,24 +58,29 @@ struct km_proposal {
     struct km_replica *replica;
     struct raft_apply apply;
     Kml__Command *command;
-    bool waits_for_leases; /* wait for older grants whatever the command is */
-    uint64_t deadline_us, retry_us;
-    km_propose_cb cb; /* asked here, or ... */
+    bool waits_for_leases; /* wait for older grants even if the command revokes nothing */
+    uint64_t deadline_us;
+    uint64_t retry_us;
+    km_propose_cb cb; /* set for a local request */
     void *arg;
-    uint64_t requester, request_id;    /* ... by that member under that number */
-    uint64_t forward_id, leader, term; /* to whom it was forwarded */
+    uint64_t requester; /* set for a request that another member forwarded */
+    uint64_t request_id;
+    uint64_t forward_id; /* the request to the leader, if it was forwarded */
+    uint64_t leader;
+    uint64_t term;
     uint64_t index;
     Kml__Result *result;
     struct km_lease_wait *wait;
 };
 TAILQ_HEAD(km_proposals, km_proposal);
 
-/* A read, or a wait for an index. */
+/* A linearizable read that has not completed yet. */
 struct km_pending_read {
     TAILQ_ENTRY(km_pending_read) link;
-    uint64_t index; /* 0: the leader's commit index is not known yet */
-    bool is_strict; /* a majority has to confirm it, whatever the leases say, in a round that began
-                       after ... */
+    uint64_t index; /* 0 until the leader's commit index is known */
+
+    /* Needs a majority's confirmation, in a round that started after since_us. */
+    bool is_strict;
     uint64_t since_us;
     uint64_t deadline_us;
     km_propose_cb cb;
@@ -93,11 +109,15 @@ struct km_member_change {
     struct raft_change change;
     uint64_t id;
     char address[KM_MEMBER_PACKED_MAX];
-    uint64_t deadline_us, retry_us;
+    uint64_t deadline_us;
+    uint64_t retry_us;
     km_propose_cb cb;
     void *arg;
-    uint64_t requester, request_id;
-    uint64_t forward_id, leader, term;
+    uint64_t requester;
+    uint64_t request_id;
+    uint64_t forward_id;
+    uint64_t leader;
+    uint64_t term;
     struct km_lease_wait *wait;
 };
 TAILQ_HEAD(km_member_changes, km_member_change);
@@ -107,32 +127,37 @@ struct km_replica_peer {
     struct km_peer_order order;
     uint64_t heard_us;
     bool is_up;
-    char down_reason[KM_LINK_REASON_MAX]; /* why it is not heard, as far as the link knows */
-    char mismatch[KM_LINK_REASON_MAX]; /* of history or keys at the last contact; kept when it stops
-                                        */
-    bool excludes_us;                  /* see km_link_events.on_mismatch */
-    uint64_t clock_offset_ms;          /* its time of day minus our CLOCK_BOOTTIME */
+    char down_reason[KM_LINK_REASON_MAX]; /* the link's last connection error */
+
+    /* The mismatch of history or keys at the last contact. Kept while the peer is down. */
+    char mismatch[KM_LINK_REASON_MAX];
+    bool excludes_us;         /* see km_link_events.on_mismatch */
+    uint64_t clock_offset_ms; /* its time of day minus our CLOCK_BOOTTIME */
     uint64_t applied;
-    uint32_t feature_level;   /* highest that it knows, as it said last; 0: not heard of */
-    uint64_t read_request_id; /* its read that waits for our lease; 0: none */
-    uint64_t read_since_us;   /* or for a round that began after this; 0: the lease is enough */
-    uint64_t confirmed;       /* the last round that it confirmed */
-    uint64_t removal_notice_until_us, removal_index; /* it was removed */
+    uint32_t feature_level;   /* the highest that it supports; 0 if unknown */
+    uint64_t read_request_id; /* its pending read, or 0 */
+
+    /* When that read arrived if it is strict; 0 if the lease is sufficient. */
+    uint64_t read_since_us;
+    uint64_t confirmed;               /* the last round that it confirmed */
+    uint64_t removal_notice_until_us; /* set once it has been removed */
+    uint64_t removal_index;
     char address[KM_MEMBER_PACKED_MAX];
-    uint64_t rejection_logged_us, members_sent_us;
+    uint64_t rejection_logged_us;
+    uint64_t members_sent_us;
 
-    bool has_replied; /* its claim (replica_claim.c) */
+    bool has_replied; /* to our watermark */
 
-    bool has_no_space; /* its disk is full, as it said last */
+    bool has_no_space; /* it reported that its disk is full */
 };
 
-/* What an entry answered, until the callbacks of its event have run. */
+/* The result of an applied command. Kept until the callbacks of the current event have run. */
 struct km_applied_result {
     struct km_applied_result *next;
     Kml__Result *result;
 };
 
-/* Something that another thread asked for. */
+/* A request from another thread. Exactly one pointer is set. */
 struct km_inbox_item {
     STAILQ_ENTRY(km_inbox_item) link;
     struct km_proposal *proposal;
@@ -169,12 +194,12 @@ struct km_replica {
     struct km_io *io;
     struct raft *raft;
     struct raft_fsm fsm;
-    bool is_started; /* raft_start was called: the boot wait is over */
+    bool is_started; /* the boot wait is over and raft_start has succeeded */
     uint64_t boot_end_us;
-    uint64_t ticked_us;      /* when the last tick came */
+    uint64_t ticked_us;      /* the time of the last tick */
     uint64_t log_commands;   /* applied since the last snapshot */
-    uint64_t log_bytes;      /* their size */
-    uint64_t quorum_lost_us; /* since when the majority is missing; 0: it is not */
+    uint64_t log_bytes;      /* their total size */
+    uint64_t quorum_lost_us; /* 0 while there is a quorum */
     bool is_quorum_loss_logged;
     struct km_applied_result *applied_results;
 
@@ -185,32 +210,39 @@ struct km_replica {
     struct km_lease lease;
     _Atomic uint64_t applied;
     _Atomic uint64_t members_index;
-    _Atomic bool is_leader; /* with a barrier of its own term applied */
-    uint64_t epoch;         /* of this start */
-    uint64_t sequence; /* of the last message sent. One for all: a new server may already have heard
-                          what was meant for the one whose name and address it took */
-    uint64_t next_id;  /* of questions to the leader */
+    _Atomic bool is_leader; /* and a barrier of its term has been applied */
+    uint64_t epoch;         /* random; identifies this incarnation */
 
-    enum raft_state seen_state; /* what libraft said at the last look */
+    /* The sequence number of the last message sent. It is shared by all peers, because a new
+     * server may have received messages meant for the server whose name and address it took
+     * over. */
+    uint64_t sequence;
+    uint64_t next_id; /* the last request id that was used */
+
+    enum raft_state seen_state; /* libraft's state at the last observe_raft */
     raft_term seen_term;
     uint64_t seen_leader;
-    raft_index seen_committed, seen_uncommitted;
+    raft_index seen_committed;
+    raft_index seen_uncommitted;
     bool was_member;
     struct raft_barrier barrier;
     bool is_barrier_pending;
     raft_term barrier_term;
-    struct raft_barrier noop_barrier; /* see nudge in replica_propose.c */
-    bool is_noop_pending, needs_noop;
+    struct raft_barrier noop_barrier; /* see send_noop_barrier in replica_propose.c */
+    bool is_noop_pending;
+    bool needs_noop;
 
     struct km_replica_peer peers[KM_REPLICA_PEERS_MAX];
     size_t n_peers;
-    struct raft_configuration
-        learned; /* newer than ours, as another member told us: its servers are let in */
+
+    /* A configuration that libraft does not have yet, from the disk or from another member. Its
+     * servers may connect. */
+    struct raft_configuration learned;
     uint64_t learned_index;
-    uint64_t learned_from; /* 0: this server's own disk */
+    uint64_t learned_from; /* the member that sent it, or 0 for this server's disk */
     struct {
-        Kml__ClusterState
-            *cluster; /* from the store, or from the disk while `is_preview`; set under `lock` */
+        /* From the store, or from the disk while `is_preview` is set. Written under `lock`. */
+        Kml__ClusterState *cluster;
         uint8_t own_tls_key[KM_TLS_KEY_LEN]; /* under `lock` */
         bool is_preview;
         uint64_t preview_index; /* the end of the log at start */
@@ -219,32 +251,40 @@ struct km_replica {
         _Atomic uint64_t history_tag;
         _Atomic uint64_t n_notices;
     } keys;
-    struct km_peer_watermark
-        peer_watermarks[KM_PEER_WATERMARKS_MAX]; /* what the others had on their disks */
+
+    /* the last watermark of each peer */
+    struct km_peer_watermark peer_watermarks[KM_PEER_WATERMARKS_MAX];
     size_t n_peer_watermarks;
     bool has_unsaved_watermarks;
-    uint64_t watermark_sent_us; /* when this server last said what it has */
+    uint64_t watermark_sent_us; /* when this server last announced its watermark */
     struct {
         bool is_set;
-        uint64_t id, stamp_us;
+        uint64_t id;
+        uint64_t stamp_us;
         raft_term term;
-    } incoming; /* the leader's message that libraft is looking at */
+    } incoming; /* the leader's message that libraft is processing */
 
     struct km_proposals proposals;
     size_t n_proposals;
-    struct km_pending_reads reads;     /* not asked yet */
-    struct km_pending_reads requested; /* in the question `ask_id` */
-    struct km_pending_reads indexed;   /* wait for an index to be applied */
+    struct km_pending_reads reads;     /* not yet sent to the leader */
+    struct km_pending_reads requested; /* covered by the request `read_request_id` */
+    struct km_pending_reads indexed;   /* waiting for their index to be applied */
     size_t n_reads;
-    uint64_t read_request_id, read_leader, read_deadline_us;
+    uint64_t read_request_id;
+    uint64_t read_leader;
+    uint64_t read_deadline_us;
     uint64_t round,
-        round_us; /* leader: what the others are to confirm, and when that began; 0: nothing */
+
+        /* Leader: the id and start time of the current confirmation round. The id is 0 if there
+         * is none. */
+        round_us;
     raft_term round_term;
-    uint64_t confirmed_us; /* when the newest confirmed round of round_term began */
+    uint64_t confirmed_us; /* the start of the last confirmed round in round_term */
     struct km_member_changes changes;
-    bool is_changing;       /* libraft has a membership change of ours */
-    raft_term leaving_term; /* in which leadership is being handed over, to be removed by the next
-                               leader */
+    bool is_changing; /* libraft is processing a membership change */
+
+    /* The term in which this leader transferred leadership so that it can be removed or demoted. */
+    raft_term leaving_term;
     struct raft_transfer leaving;
 
     enum { KM_RUNNING, KM_HANDING_OVER, KM_TRANSFERRING, KM_CLOSING } phase;
@@ -254,122 +294,194 @@ struct km_replica {
     void (*stop_cb)(void *arg);
     void *stop_arg;
 
-    pthread_mutex_t lock; /* inbox, status */
+    pthread_mutex_t lock; /* protects the inbox and the status */
     struct km_inbox inbox;
     bool is_inbox_closed;
     struct km_replica_status status;
     struct km_member status_members[KM_REPLICA_MEMBERS_MAX];
 };
 
-/* replica.c */
+/* --- replica.c ---
+ * */
+
+/* [any] Returns the platform's monotonic time. */
 uint64_t km_replica_now_us(const struct km_replica *replica);
+
+/* Drops the lease and tells the server to stop. Only the first call has an effect. */
 void km_replica_fatal(struct km_replica *replica, const char *reason);
-/* After every event that went into libraft: completed requests, changes of state, what waits. */
+
+/* Runs the callbacks of completed requests, handles state changes and advances pending work.
+ * Call it after every event that was passed to libraft, and never from inside libraft. */
 void km_replica_advance(struct km_replica *replica);
-/* Tells the lease what libraft's state is now; before anything is sent. */
+
+/* Passes libraft's term and role to the lease. Call it before sending any message. */
 void km_replica_sync_lease(struct km_replica *replica);
-/* True for the leader once its barrier is applied. */
+
+/* Returns true if this server is the leader and has applied its barrier. */
 bool km_replica_is_ready(const struct km_replica *replica);
-/* The known leader; 0: none. */
+
+/* Returns the id of the current leader, or 0 if it is unknown. */
 uint64_t km_replica_leader(struct km_replica *replica);
-/* Posts to the loop; false once the replica is stopping. */
+
+/* [any] Queues `request` for the event loop, which takes ownership. Returns false, leaving it
+ * with the caller, if the replica is stopping. */
 bool km_replica_post(struct km_replica *replica, struct km_inbox_item *request);
 
-/* replica_peer.c */
+/* --- replica_peer.c --- */
+
+/* Returns the peer `id`, adding it if `may_add` is set. Returns NULL if it is unknown or the
+ * table is full. km_replica_link_members invalidates the pointer. */
 struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id, bool may_add);
+
+/* Rebuilds the list of peers from the known configurations, and passes it to the lease and the
+ * link. */
 void km_replica_link_members(struct km_replica *replica);
-/* True if `id` is in both the newest and the committed configuration. */
+
+/* Returns true if `id` is in both the latest and the committed configuration. */
 bool km_replica_is_member(const struct km_replica *replica, uint64_t id);
-/* Drops peers that only an obsolete announcement named, and ends a server that finds itself
- * removed. */
+
+/* Drops the peers that only an obsolete learned configuration named, and stops this server if it
+ * has been removed. */
 void km_replica_check_removed(struct km_replica *replica);
+
+/* Fills in the header that is reserved at the start of `data`, and sends the message. Takes
+ * ownership of `data`. See struct km_io_events for `ack_term`. */
 void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint8_t *data,
                      size_t len, raft_term ack_term);
+
+/* Encodes and sends a control message. A failure is treated as message loss. */
 void km_replica_send_control(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
                              const struct km_peer_control *control);
-void on_leader_message(void *replica, raft_term term);
-extern const struct km_link_events km_replica_link_events, km_replica_closed_link_events;
 
-/* replica_keys.c */
-/* Reads history and keys from the disk, so that peers can be judged before the log is applied. */
+/* The link's callbacks while the replica runs, and after it has closed. */
+extern const struct km_link_events km_replica_link_events;
+extern const struct km_link_events km_replica_closed_link_events;
+
+/* --- replica_keys.c --- */
+/* Reads the history and the keys from the disk, so that peers can be verified before the log is
+ * applied. */
 void km_keys_init(struct km_replica *replica, const struct km_disk_state *state);
+
 /* Passes changes in the store on to the link. */
 void km_keys_refresh(struct km_replica *replica);
-/* At the leader, submits the next missing binding or revocation. */
+
+/* Leader: submits the next missing key binding or revocation. */
 void km_keys_run(struct km_replica *replica);
-/* The key that `id` is bound to, borrowed until the next refresh, or NULL. */
+
+/* Returns the key that `id` is bound to, or NULL. It is valid until the next refresh. */
 const uint8_t *km_keys_member_key(const struct km_replica *replica, uint64_t id);
-/* The fingerprint of the TLS key that `id` uses now; zero if unknown. */
+
+/* Gets the fingerprint of the current TLS key of `id`, or zeros if it is unknown. */
 void km_keys_tls_key(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS_KEY_LEN]);
-/* True if `id` was removed in this history. */
+
+/* Returns true if `id` was removed in this history. */
 bool km_keys_is_removed(const struct km_replica *replica, uint64_t id);
 
-/* replica_status.c */
+/* --- replica_status.c --- */
+
+/* Returns true if a message from `peer` arrived within the last `within_us`. */
 bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer,
                           uint64_t within_us);
-/* Takes down who is there for km_replica_status. */
+
+/* Updates the data that km_replica_status returns. */
 void km_replica_publish(struct km_replica *replica);
-/* The server's log says when the majority is lost and when it is back: not of a moment, as at each
- * start. */
+
+/* Logs the loss and the return of the quorum. Brief losses, as at each start, are not logged. */
 void km_replica_log_quorum_change(struct km_replica *replica);
 
-/* replica_clock.c */
+/* --- replica_clock.c --- */
 /* Recomputes the cluster's time, and logs when this server's clock starts or stops differing from
  * it. */
 void km_replica_update_clock(struct km_replica *replica);
 
-/* replica_erase.c */
+/* --- replica_erase.c --- */
 /* Advances the schedule of erasure. Call it on each tick, before libraft's. */
 void km_erasure_tick(struct km_replica *replica);
+
 /* True if libraft must take a snapshot regardless of the log's length. */
 bool km_erasure_needs_snapshot(const struct km_replica *replica);
+
 /* Returns how many entries to keep behind the snapshot that is being taken: 1 to `trailing`. */
 uint64_t km_erasure_begin_snapshot(struct km_replica *replica, uint64_t trailing);
+
 /* Reports that the log on disk no longer includes the entries up to `index`. */
 void km_erasure_on_compacted(struct km_replica *replica, uint64_t index);
 
-/* replica_claim.c */
+/* --- replica_watermark.c --- */
+
+/* Announces this server's watermark when that is due, and saves the peers' watermarks. */
 void km_watermarks_tick(struct km_replica *replica);
-/* Before the start: enough others know of nothing newer. */
+
+/* Returns true once a majority of the voters, counting this server, has replied to its
+ * watermark. */
 bool km_watermarks_have_quorum(struct km_replica *replica);
-/* Tells `id` what is on this server's disk. */
+
+/* Sends this server's watermark to `id`. */
 void km_watermarks_announce(struct km_replica *replica, uint64_t id);
-/* Puts this server's claim behind the raft message `data`, which it may move. NULL when out of
- * memory. */
+
+/* Appends this server's watermark to the Raft message `data` and updates `*len`. Returns the
+ * reallocated message. If out of memory, frees it and returns NULL. */
 uint8_t *km_watermarks_attach(struct km_replica *replica, uint8_t *data, size_t *len);
-/* Takes the claim of `from` off the end of a raft message. False if there is none, or if `from` has
- * forgotten something: then it is told so, and the message counts for nothing. */
+
+/* Checks the watermark at the end of a Raft message and subtracts it from `*len`. Returns false
+ * if the message must be dropped: the watermark is missing, or older than the recorded one, in
+ * which case the sender is notified. */
 bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
                           const uint8_t *data, size_t *len);
+
+/* Handle KM_PEER_WATERMARK and its reply. A negative reply stops this server. */
 void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
                                    const struct km_peer_control *control);
 void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
                             const struct km_peer_control *control);
 
-/* replica_propose.c */
+/* --- replica_propose.c --- */
+
+/* Queues `proposal` and takes ownership of it. */
 void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal);
+
+/* Advances all pending proposals and completes those that are done or have timed out. */
 void km_proposals_run(struct km_replica *replica);
-/* The first leader's first entry: a new cluster begins at the feature level of its founders. */
+
+/* Submits a new cluster's first command, which sets the feature level to that of this release. */
 void km_proposals_set_initial_level(struct km_replica *replica);
+
 /* Appends a copy of `command` to the log of this leader, without waiting for its barrier. `cb` may
  * be NULL; its argument is the replica. */
 void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_propose_cb cb);
+
 /* Submits a random history id. */
 void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb);
+
+/* Fails the proposals that libraft does not hold. Called at shutdown. */
 void km_proposals_fail(struct km_replica *replica);
+
+/* Handle KM_PEER_PROPOSE and its reply. */
 void km_proposals_on_request(struct km_replica *replica, uint64_t from,
                              const struct km_peer_control *control);
 void km_proposals_on_reply(struct km_replica *replica, uint64_t from,
                            const struct km_peer_control *control);
+
+/* [any] The asynchronous form of km_replica_await_revocations. It proposes a Tick command that
+ * waits for older grants. */
 void km_replica_propose_lease_wait(struct km_replica *replica, const uint8_t *token,
-                                   km_propose_cb cb,
-                                   void *arg); /* [any] see km_replica_await_revocations */
+                                   km_propose_cb cb, void *arg);
+
+/* Frees `proposal` with its command and result. Accepts NULL. */
 void km_proposal_free(struct km_proposal *proposal);
 
-/* replica_read.c */
+/* --- replica_read.c --- */
+
+/* Queues `read` and takes ownership of it. */
 void km_reads_add(struct km_replica *replica, struct km_pending_read *read);
+
+/* Advances all pending reads and completes those that are done or have timed out. */
 void km_reads_run(struct km_replica *replica);
+
+/* Fails all pending reads with KM_ERR_CLOSED. */
 void km_reads_fail(struct km_replica *replica);
+
+/* Handle KM_PEER_READ, KM_PEER_CONFIRM and their replies. */
 void km_reads_on_request(struct km_replica *replica, uint64_t from,
                          const struct km_peer_control *control);
 void km_reads_on_confirm(struct km_replica *replica, uint64_t from,
@@ -379,17 +491,30 @@ void km_reads_on_confirm_reply(struct km_replica *replica, uint64_t from,
 void km_reads_on_reply(struct km_replica *replica, uint64_t from,
                        const struct km_peer_control *control);
 
-/* replica_member.c */
+/* --- replica_member.c --- */
+
+/* [any] The asynchronous form of km_replica_add, for a voter with the packed `address`. */
 void km_member_add(struct km_replica *replica, uint64_t id, const char *address,
-                   unsigned deadline_ms, km_propose_cb cb, void *arg); /* [any] */
+                   unsigned deadline_ms, km_propose_cb cb, void *arg);
+
+/* [any] The asynchronous form of km_replica_remove. */
 void km_member_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms,
-                      km_propose_cb cb, void *arg); /* [any] */
-/* [any] PROMOTE, DEMOTE, or one of the above. `address` is empty but for those that add. */
+                      km_propose_cb cb, void *arg);
+
+/* [any] Starts any membership change. `address` is empty unless the operation adds a member. */
 void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id,
                       const char *address, unsigned deadline_ms, km_propose_cb cb, void *arg);
+
+/* Queues `change` and takes ownership of it. It fails with KM_ERR_BUSY if another is pending. */
 void km_changes_add(struct km_replica *replica, struct km_member_change *change);
+
+/* Advances the pending change and sends removal notices. */
 void km_changes_run(struct km_replica *replica);
+
+/* Fails the pending change unless libraft holds it. Called at shutdown. */
 void km_changes_fail(struct km_replica *replica);
+
+/* Handle KM_PEER_CHANGE and its reply. */
 void km_changes_on_request(struct km_replica *replica, uint64_t from,
                            const struct km_peer_control *control);
 void km_changes_on_reply(struct km_replica *replica, uint64_t from,

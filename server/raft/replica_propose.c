@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Proposals: from a caller here or a member that forwarded them, through libraft at the leader,
- * back to who asked. A proposal is answered exactly once, and never with an error that says "not
- * done" once libraft or the leader had it: then it is UNDECIDED, and a retry with the same origin
- * gets the first result. Commands that revoke are answered only when no older grant is left
- * (lease.h).
+ * Takes commands from local callers and from other members, submits them to libraft or forwards
+ * them to the leader, and returns their results.
+ *
+ * Invariants: each proposal completes exactly once. If libraft or the leader may have accepted
+ * it, a failure is reported as KM_ERR_UNDECIDED, and a retry with the same origin gets the
+ * original result. A revoking command completes only after all older grants have ended
+ * (lease.h). Runs on the event loop, except for the functions marked [any] in the headers.
  */
 #include "server/raft/replica_private.h"
 
@@ -28,47 +30,51 @@ void km_proposal_free(struct km_proposal *proposal)
     free(proposal);
 }
 
-static void reply_to_requester(struct km_proposal *p, enum km_err err)
+static void reply_to_requester(struct km_proposal *proposal, enum km_err err)
 {
-    struct km_peer_control control = {.id = p->request_id, .err = err, .index = p->index};
+    struct km_peer_control control = {
+        .id = proposal->request_id, .err = err, .index = proposal->index};
     uint8_t *packed = NULL;
 
     if (err == KM_OK) {
-        control.len = kml__result__get_packed_size(p->result);
+        control.len = kml__result__get_packed_size(proposal->result);
         packed = malloc(control.len + 1);
         if (!packed)
-            control = (struct km_peer_control){.id = p->request_id, .err = KM_ERR_UNDECIDED};
+            control = (struct km_peer_control){.id = proposal->request_id, .err = KM_ERR_UNDECIDED};
         else
-            kml__result__pack(p->result, packed);
+            kml__result__pack(proposal->result, packed);
         control.bytes = packed;
     }
 
-    km_replica_send_control(p->replica, p->requester, KM_PEER_PROPOSE_REPLY, &control);
+    km_replica_send_control(proposal->replica, proposal->requester, KM_PEER_PROPOSE_REPLY,
+                            &control);
     free(packed);
 }
 
-/* Answers and frees. The callback may ask for more: that goes through the inbox. */
-static void finish(struct km_proposal *p, enum km_err err)
+/* Reports the outcome and frees the proposal. New requests from the callback go through the
+ * inbox, so the list stays intact. */
+static void finish(struct km_proposal *proposal, enum km_err err)
 {
-    struct km_replica *replica = p->replica;
+    struct km_replica *replica = proposal->replica;
 
-    TAILQ_REMOVE(&replica->proposals, p, link);
+    TAILQ_REMOVE(&replica->proposals, proposal, link);
     replica->n_proposals--;
-    if (p->requester != 0)
-        reply_to_requester(p, err);
+    if (proposal->requester != 0)
+        reply_to_requester(proposal, err);
     else
-        p->cb(p->arg, err, err == KM_OK ? p->index : 0, err == KM_OK ? p->result : NULL);
-    km_proposal_free(p);
+        proposal->cb(proposal->arg, err, err == KM_OK ? proposal->index : 0,
+                     err == KM_OK ? proposal->result : NULL);
+    km_proposal_free(proposal);
 }
 
-void km_proposals_add(struct km_replica *replica, struct km_proposal *p)
+void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal)
 {
-    p->replica = replica;
-    p->state = KM_PROPOSAL_WAITING;
-    p->deadline_us = km_replica_now_us(replica) + KM_REPLICA_WAIT_MS * 1000;
-    TAILQ_INSERT_TAIL(&replica->proposals, p, link);
+    proposal->replica = replica;
+    proposal->state = KM_PROPOSAL_WAITING;
+    proposal->deadline_us = km_replica_now_us(replica) + KM_REPLICA_WAIT_MS * 1000;
+    TAILQ_INSERT_TAIL(&replica->proposals, proposal, link);
     if (++replica->n_proposals > KM_REPLICA_PROPOSALS_MAX)
-        finish(p, KM_ERR_BUSY);
+        finish(proposal, KM_ERR_BUSY);
 }
 
 static bool does_revoke(const Kml__Command *command)
@@ -97,9 +103,9 @@ static void on_noop_barrier(struct raft_barrier *req, int status)
         send_noop_barrier(replica);
 }
 
-/* The others learn of a commit index with the next entry or the next heartbeat. Where somebody
- * waits for them to apply it, an empty entry spares him the heartbeat: a destruction took 60 ms,
- * and takes 5. One at a time, so a busy log pays little. */
+/* Appends an empty entry so that followers learn the commit index now instead of at the next
+ * heartbeat. Used when a request waits for them to apply a command. At most one is pending,
+ * which keeps the overhead low on a busy log. */
 static void send_noop_barrier(struct km_replica *replica)
 {
     replica->needs_noop = replica->is_noop_pending;
@@ -114,43 +120,44 @@ static void send_noop_barrier(struct km_replica *replica)
 
 static void on_applied(struct raft_apply *req, int status, void *result)
 {
-    struct km_proposal *p = req->data;
-    struct km_replica *replica = p->replica;
+    struct km_proposal *proposal = req->data;
+    struct km_replica *replica = proposal->replica;
     struct km_applied_result *applied = result;
 
     if (status != 0) {
-        finish(p, KM_ERR_UNDECIDED);
+        finish(proposal, KM_ERR_UNDECIDED);
         return;
     }
 
     assert(applied && applied->result);
-    p->index = km_raft_apply_index(req);
-    p->result = applied->result;
+    proposal->index = km_raft_apply_index(req);
+    proposal->result = applied->result;
     applied->result = NULL;
 
-    bool waits_for_leases = p->waits_for_leases || does_revoke(p->command);
-    if (waits_for_leases || p->requester != 0)
+    bool waits_for_leases = proposal->waits_for_leases || does_revoke(proposal->command);
+    if (waits_for_leases || proposal->requester != 0)
         send_noop_barrier(replica);
     if (!waits_for_leases) {
-        finish(p, KM_OK);
+        finish(proposal, KM_OK);
         return;
     }
 
-    p->wait = malloc(sizeof(*p->wait));
-    if (!p->wait || raft_state(replica->raft) != RAFT_LEADER) {
-        finish(p, KM_ERR_UNDECIDED); /* done, but maybe not everywhere: a retry waits for that */
+    proposal->wait = malloc(sizeof(*proposal->wait));
+    if (!proposal->wait || raft_state(replica->raft) != RAFT_LEADER) {
+        /* The command was applied, but older grants may remain. A retry waits for them. */
+        finish(proposal, KM_ERR_UNDECIDED);
         return;
     }
 
     km_replica_sync_lease(replica);
-    km_lease_wait_init(&replica->lease, p->index, km_replica_now_us(replica),
-                       1000 * km_store_revocation_wait_ms(replica->store, p->command), p->wait);
-    p->term = raft_current_term(replica->raft);
-    p->state = KM_PROPOSAL_LEASE_WAIT;
+    km_lease_wait_init(&replica->lease, proposal->index, km_replica_now_us(replica),
+                       1000 * km_store_revocation_wait_ms(replica->store, proposal->command), proposal->wait);
+    proposal->term = raft_current_term(replica->raft);
+    proposal->state = KM_PROPOSAL_LEASE_WAIT;
 }
 
-/* Has the member announced that it knows this feature level? Those who found a cluster do it with
- * one release. */
+/* Returns true if member `id` supports feature level `level`. In a new cluster, members that
+ * have not reported yet are assumed to run this release. */
 static bool supports_level(const struct km_replica *replica, uint64_t id, uint32_t level)
 {
     uint32_t known = km_store_index(replica->store) == 0 ? KM_FEATURE_LEVEL : 0;
@@ -161,8 +168,9 @@ static bool supports_level(const struct km_replica *replica, uint64_t id, uint32
     return level <= (id == replica->conf.id ? KM_FEATURE_LEVEL : known);
 }
 
-/* An entry above the committed feature level would stop every server; a level that some member does
- * not know would stop that one. `leader` is who would propose it: an older release does not ask. */
+/* Returns false if the command would stop a server: it exceeds the committed feature level, or
+ * it sets a level that some member does not support. `leader` is the server that would propose
+ * it. */
 static bool is_level_allowed(const struct km_replica *replica, const Kml__Command *command,
                              uint64_t leader)
 {
@@ -209,51 +217,52 @@ static enum km_err encode_checked(const struct km_replica *replica, Kml__Command
     return KM_OK;
 }
 
-static void propose(struct km_proposal *p)
+static void propose(struct km_proposal *proposal)
 {
-    struct km_replica *replica = p->replica;
+    struct km_replica *replica = proposal->replica;
     struct raft_buffer buf;
     int rv;
 
-    if (!is_level_allowed(replica, p->command, replica->conf.id)) {
-        finish(p, KM_ERR_VERSION);
+    if (!is_level_allowed(replica, proposal->command, replica->conf.id)) {
+        finish(proposal, KM_ERR_VERSION);
         return;
     }
 
-    /* Before its barrier, a leader may not know the log's time, which decides between clocks. */
-    p->command->time_ms = km_replica_is_leader(replica) ? km_replica_time_ms(replica) : 0;
-    if (KM_MUTANT(KM_MUTANT_NO_ORIGIN) && p->command->origin) {
-        kml__origin__free_unpacked(p->command->origin, NULL);
-        p->command->origin = NULL;
+    /* Before its barrier, a leader may not know the log's time, which breaks ties between
+     * clocks. */
+    proposal->command->time_ms = km_replica_is_leader(replica) ? km_replica_time_ms(replica) : 0;
+    if (KM_MUTANT(KM_MUTANT_NO_ORIGIN) && proposal->command->origin) {
+        kml__origin__free_unpacked(proposal->command->origin, NULL);
+        proposal->command->origin = NULL;
     }
 
-    Kml__Command command = *p->command;
+    Kml__Command command = *proposal->command;
     command.quota = NULL;
     if (command.origin && km_store_feature_level(replica->store) >= KM_FEATURE_LEVEL_QUOTAS)
         command.quota = (Kml__Quota *)(uintptr_t)replica->conf.quota;
 
     enum km_err err = encode_checked(replica, &command, &buf);
     if (err) {
-        finish(p, err);
+        finish(proposal, err);
         return;
     }
 
-    p->apply.data = p;
-    p->term = raft_current_term(replica->raft);
-    p->state = KM_PROPOSAL_IN_RAFT;
+    proposal->apply.data = proposal;
+    proposal->term = raft_current_term(replica->raft);
+    proposal->state = KM_PROPOSAL_IN_RAFT;
     raft_set_capacity_threshold(replica->raft, KM_REPLICA_RESERVE_KIB);
-    rv = raft_apply(replica->raft, &p->apply, &buf, 1, on_applied);
+    rv = raft_apply(replica->raft, &proposal->apply, &buf, 1, on_applied);
     if (!KM_MUTANT(KM_MUTANT_BUG_S))
-        raft_set_capacity_threshold(replica->raft,
-                                    0); /* barriers and members go into the reserve */
+        /* Barriers and membership changes may use the reserve (bug S in io_private.h). */
+        raft_set_capacity_threshold(replica->raft, 0);
     if (rv == 0)
         return;
     if (rv == RAFT_NOTLEADER || rv == RAFT_NOSPACE)
-        raft_free(buf.base); /* libraft freed it, or may have, in every other case */
+        raft_free(buf.base); /* After any other error, libraft may have freed it. */
     if (rv == RAFT_NOTLEADER)
-        p->state = KM_PROPOSAL_WAITING;
+        proposal->state = KM_PROPOSAL_WAITING;
     else
-        finish(p, rv == RAFT_NOSPACE ? KM_ERR_FULL : KM_ERR_UNDECIDED);
+        finish(proposal, rv == RAFT_NOSPACE ? KM_ERR_FULL : KM_ERR_UNDECIDED);
 }
 
 static void ignore_result(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
@@ -263,19 +272,19 @@ static void ignore_result(void *arg, enum km_err err, uint64_t index, const Kml_
 
 void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_propose_cb cb)
 {
-    struct km_proposal *p = km_io_check_alloc(calloc(1, sizeof(*p)));
+    struct km_proposal *proposal = km_io_check_alloc(calloc(1, sizeof(*proposal)));
     uint8_t *packed = km_io_check_alloc(malloc(kml__command__get_packed_size(command)));
 
-    p->command =
+    proposal->command =
         km_io_check_alloc(kml__command__unpack(NULL, kml__command__pack(command, packed), packed));
     free(packed);
 
-    p->cb = cb ? cb : ignore_result;
-    p->arg = replica;
-    p->replica = replica;
-    TAILQ_INSERT_TAIL(&replica->proposals, p, link);
+    proposal->cb = cb ? cb : ignore_result;
+    proposal->arg = replica;
+    proposal->replica = replica;
+    TAILQ_INSERT_TAIL(&replica->proposals, proposal, link);
     replica->n_proposals++;
-    propose(p); /* its deadline has passed, so it is neither retried nor forwarded */
+    propose(proposal); /* its deadline has passed, so it is neither retried nor forwarded */
 }
 
 void km_proposals_set_initial_level(struct km_replica *replica)
@@ -306,29 +315,31 @@ void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb)
 
 /* --- at a follower --- */
 
-static void forward(struct km_proposal *p, uint64_t leader)
+static void forward(struct km_proposal *proposal, uint64_t leader)
 {
-    struct km_replica *replica = p->replica;
+    struct km_replica *replica = proposal->replica;
 
-    if (!is_level_allowed(replica, p->command, leader)) {
-        finish(p, KM_ERR_VERSION);
+    if (!is_level_allowed(replica, proposal->command, leader)) {
+        finish(proposal, KM_ERR_VERSION);
         return;
     }
 
-    /* The leader checks again, unless it runs an older release. */
+    /* The leader checks again, but a local check avoids forwarding an invalid command. */
     struct raft_buffer buf;
-    enum km_err err = encode_checked(replica, p->command, &buf);
+    enum km_err err = encode_checked(replica, proposal->command, &buf);
     if (err) {
-        finish(p, err);
+        finish(proposal, err);
         return;
     }
 
-    struct km_peer_control control = {
-        .id = ++replica->next_id, .code = p->waits_for_leases, .bytes = buf.base, .len = buf.len};
-    p->forward_id = control.id;
-    p->leader = leader;
-    p->term = raft_current_term(replica->raft);
-    p->state = KM_PROPOSAL_FORWARDED;
+    struct km_peer_control control = {.id = ++replica->next_id,
+                                      .code = proposal->waits_for_leases,
+                                      .bytes = buf.base,
+                                      .len = buf.len};
+    proposal->forward_id = control.id;
+    proposal->leader = leader;
+    proposal->term = raft_current_term(replica->raft);
+    proposal->state = KM_PROPOSAL_FORWARDED;
     km_replica_send_control(replica, leader, KM_PEER_PROPOSE, &control);
     raft_free(buf.base);
 }
@@ -336,33 +347,36 @@ static void forward(struct km_proposal *p, uint64_t leader)
 void km_proposals_on_reply(struct km_replica *replica, uint64_t from,
                            const struct km_peer_control *control)
 {
-    struct km_proposal *p;
+    struct km_proposal *proposal;
 
-    TAILQ_FOREACH(p, &replica->proposals, link)
-    if (p->state == KM_PROPOSAL_FORWARDED && p->forward_id == control->id && p->leader == from)
+    TAILQ_FOREACH(proposal, &replica->proposals, link)
+    if (proposal->state == KM_PROPOSAL_FORWARDED && proposal->forward_id == control->id &&
+        proposal->leader == from)
         break;
-    if (!p)
+    if (!proposal)
         return;
-    if (control->err == KM_ERR_NOT_LEADER ||
-        control->err == KM_ERR_CLOSED) { /* surely not proposed: ask the next leader */
-        p->state = KM_PROPOSAL_WAITING;
-        p->retry_us = km_replica_now_us(replica) + 1000 * (uint64_t)replica->conf.heartbeat_ms;
+
+    /* The command was not proposed, so retry at the next leader. */
+    if (control->err == KM_ERR_NOT_LEADER || control->err == KM_ERR_CLOSED) {
+        proposal->state = KM_PROPOSAL_WAITING;
+        proposal->retry_us =
+            km_replica_now_us(replica) + 1000 * (uint64_t)replica->conf.heartbeat_ms;
         return;
     }
 
     if (control->err != KM_OK) {
-        finish(p, control->err);
+        finish(proposal, control->err);
         return;
     }
 
-    p->result = kml__result__unpack(NULL, control->len, control->bytes);
-    if (!p->result) {
-        finish(p, KM_ERR_UNDECIDED);
+    proposal->result = kml__result__unpack(NULL, control->len, control->bytes);
+    if (!proposal->result) {
+        finish(proposal, KM_ERR_UNDECIDED);
         return;
     }
 
-    p->index = control->index;
-    p->state = KM_PROPOSAL_APPLYING;
+    proposal->index = control->index;
+    proposal->state = KM_PROPOSAL_APPLYING;
 }
 
 /* Commands that state what the leader itself has observed. */
@@ -377,7 +391,7 @@ void km_proposals_on_request(struct km_replica *replica, uint64_t from,
                              const struct km_peer_control *control)
 {
     struct km_peer_control refusal = {.id = control->id, .err = KM_ERR_NOMEM};
-    struct km_proposal *p = NULL;
+    struct km_proposal *proposal = NULL;
 
     if (raft_state(replica->raft) != RAFT_LEADER || replica->phase != KM_RUNNING ||
         !km_replica_is_member(replica, from)) {
@@ -385,69 +399,73 @@ void km_proposals_on_request(struct km_replica *replica, uint64_t from,
         goto refuse;
     }
 
-    p = calloc(1, sizeof(*p));
-    if (!p)
+    proposal = calloc(1, sizeof(*proposal));
+    if (!proposal)
         goto refuse;
 
-    p->command = kml__command__unpack(NULL, control->len, control->bytes);
+    proposal->command = kml__command__unpack(NULL, control->len, control->bytes);
     refusal.err = KM_ERR_PROTO;
-    if (!p->command || is_leader_only(p->command))
+    if (!proposal->command || is_leader_only(proposal->command))
         goto refuse;
 
-    p->requester = from;
-    p->request_id = control->id;
-    p->waits_for_leases = control->code == 1;
-    km_proposals_add(replica, p);
+    proposal->requester = from;
+    proposal->request_id = control->id;
+    proposal->waits_for_leases = control->code == 1;
+    km_proposals_add(replica, proposal);
     return;
 
 refuse:
-    km_proposal_free(p);
+    km_proposal_free(proposal);
     km_replica_send_control(replica, from, KM_PEER_PROPOSE_REPLY, &refusal);
 }
 
-/* --- all of them --- */
+/* --- on every server --- */
 
-static void run(struct km_proposal *p, uint64_t now_us)
+static void run(struct km_proposal *proposal, uint64_t now_us)
 {
-    struct km_replica *replica = p->replica;
+    struct km_replica *replica = proposal->replica;
     uint64_t leader = km_replica_leader(replica);
-    bool is_late = now_us >= p->deadline_us;
+    bool is_late = now_us >= proposal->deadline_us;
 
-    switch (p->state) {
+    switch (proposal->state) {
     case KM_PROPOSAL_WAITING:
-        if (is_late || (p->requester != 0 && (raft_state(replica->raft) != RAFT_LEADER ||
-                                              !km_replica_is_member(replica, p->requester))))
-            finish(p, KM_ERR_NOT_LEADER);
-        else if (now_us >= p->retry_us && raft_state(replica->raft) == RAFT_LEADER &&
+        if (is_late ||
+            (proposal->requester != 0 && (raft_state(replica->raft) != RAFT_LEADER ||
+                                          !km_replica_is_member(replica, proposal->requester))))
+            finish(proposal, KM_ERR_NOT_LEADER);
+        else if (now_us >= proposal->retry_us && raft_state(replica->raft) == RAFT_LEADER &&
                  km_replica_is_ready(replica) && replica->phase == KM_RUNNING)
-            propose(p);
-        else if (now_us >= p->retry_us && leader != 0 && leader != replica->conf.id)
-            forward(p, leader);
+            propose(proposal);
+        else if (now_us >= proposal->retry_us && leader != 0 && leader != replica->conf.id)
+            forward(proposal, leader);
         break;
     case KM_PROPOSAL_IN_RAFT:
         break;
     case KM_PROPOSAL_FORWARDED:
-        if (is_late || leader != p->leader || raft_current_term(replica->raft) != p->term)
-            finish(p, KM_ERR_UNDECIDED);
+        if (is_late || leader != proposal->leader ||
+            raft_current_term(replica->raft) != proposal->term)
+            finish(proposal, KM_ERR_UNDECIDED);
         break;
     case KM_PROPOSAL_LEASE_WAIT:
-        if (raft_state(replica->raft) != RAFT_LEADER || raft_current_term(replica->raft) != p->term)
-            finish(p, KM_ERR_UNDECIDED); /* grants of other leaders are not known here */
-        else if (km_lease_wait_is_over(&replica->lease, p->wait, now_us))
-            finish(p, KM_OK);
+        if (raft_state(replica->raft) != RAFT_LEADER ||
+            raft_current_term(replica->raft) != proposal->term)
+            finish(proposal,
+                   KM_ERR_UNDECIDED); /* this server does not know the next leader's grants */
+        else if (km_lease_wait_is_over(&replica->lease, proposal->wait, now_us))
+            finish(proposal, KM_OK);
         break;
     case KM_PROPOSAL_APPLYING:
-        if (raft_last_applied(replica->raft) >= p->index)
-            finish(p, KM_OK);
+        if (raft_last_applied(replica->raft) >= proposal->index)
+            finish(proposal, KM_OK);
         else if (is_late)
-            finish(p, KM_ERR_UNDECIDED);
+            finish(proposal, KM_ERR_UNDECIDED);
         break;
     }
 }
 
 void km_proposals_run(struct km_replica *replica)
 {
-    struct km_proposal *p;
+    struct km_proposal *proposal;
     struct km_proposal *next;
     uint64_t now_us;
 
@@ -455,21 +473,22 @@ void km_proposals_run(struct km_replica *replica)
         return;
 
     now_us = km_replica_now_us(replica);
-    for (p = TAILQ_FIRST(&replica->proposals); p; p = next) {
-        next = TAILQ_NEXT(p, link);
-        run(p, now_us);
+    for (proposal = TAILQ_FIRST(&replica->proposals); proposal; proposal = next) {
+        next = TAILQ_NEXT(proposal, link);
+        run(proposal, now_us);
     }
 }
 
 void km_proposals_fail(struct km_replica *replica)
 {
-    struct km_proposal *p;
+    struct km_proposal *proposal;
     struct km_proposal *next;
 
-    for (p = TAILQ_FIRST(&replica->proposals); p; p = next) {
-        next = TAILQ_NEXT(p, link);
-        if (p->state != KM_PROPOSAL_IN_RAFT) /* those libraft fails when it closes */
-            finish(p, p->state == KM_PROPOSAL_WAITING ? KM_ERR_CLOSED : KM_ERR_UNDECIDED);
+    for (proposal = TAILQ_FIRST(&replica->proposals); proposal; proposal = next) {
+        next = TAILQ_NEXT(proposal, link);
+        if (proposal->state != KM_PROPOSAL_IN_RAFT) /* libraft fails its own when it closes */
+            finish(proposal,
+                   proposal->state == KM_PROPOSAL_WAITING ? KM_ERR_CLOSED : KM_ERR_UNDECIDED);
     }
 }
 
@@ -477,11 +496,11 @@ static void post(struct km_replica *replica, Kml__Command *command, bool waits_f
                  km_propose_cb cb, void *arg)
 {
     struct km_inbox_item *request = calloc(1, sizeof(*request));
-    struct km_proposal *p = calloc(1, sizeof(*p));
+    struct km_proposal *proposal = calloc(1, sizeof(*proposal));
 
-    if (!request || !p || !command) {
+    if (!request || !proposal || !command) {
         free(request);
-        free(p);
+        free(proposal);
         if (command)
             kml__command__free_unpacked(command, NULL);
 
@@ -489,15 +508,15 @@ static void post(struct km_replica *replica, Kml__Command *command, bool waits_f
         return;
     }
 
-    p->command = command;
-    p->waits_for_leases = waits_for_leases;
-    p->cb = cb;
-    p->arg = arg;
-    request->proposal = p;
+    proposal->command = command;
+    proposal->waits_for_leases = waits_for_leases;
+    proposal->cb = cb;
+    proposal->arg = arg;
+    request->proposal = proposal;
     if (km_replica_post(replica, request))
         return;
 
-    km_proposal_free(p);
+    km_proposal_free(proposal);
     free(request);
     cb(arg, KM_ERR_CLOSED, 0, NULL);
 }

@@ -1,13 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads: what the store says is at least as new as the moment of the question, once the leader's
- * commit index of a later moment is applied here. A leader that holds its lease answers alone;
- * other servers ask it, one question at a time for all reads that came before it was sent.
+ * Linearizable reads. A read obtains the leader's commit index and completes once this server
+ * has applied it. A leader with a valid lease supplies the index itself. A follower has one
+ * request to the leader in flight, which covers all reads that arrived before it was sent.
  *
- * A strict read trusts no clock: the leader of term T asks the others whether they are still in T,
- * in a round that begins after the read came. Who says so has voted for nobody later, so if a
- * majority does, nobody led a later term when the round began, and the leader's commit index then
- * had everything that was ever answered (Raft dissertation 6.4). One round serves all who wait.
+ * A strict read does not depend on clocks (Raft dissertation 6.4). The leader of term T asks the
+ * voters whether they are still in T, in a round that starts after the read arrived. A server
+ * that confirms has not voted in a later term. If a majority confirms, no later leader existed
+ * when the round started, so the leader's commit index covers every change acknowledged by then.
+ * One round serves all waiting reads.
+ *
+ * Runs on the event loop, except for km_replica_read and km_replica_confirm.
  */
 #include "server/raft/replica_private.h"
 
@@ -43,8 +46,9 @@ void km_reads_add(struct km_replica *replica, struct km_pending_read *read)
         finish(replica, &replica->reads, read, KM_ERR_BUSY);
 }
 
-/* True if this server's commit index now is the cluster's: by its lease, or (`since_us` not 0) by a
- * round that began later than that. */
+/* Returns true if this server's commit index is known to be the cluster's. If `since_us` is 0,
+ * the lease proves it. Otherwise a round must have been confirmed that started at or after
+ * `since_us`. */
 static bool can_serve_read(struct km_replica *replica, uint64_t since_us)
 {
     if (raft_state(replica->raft) != RAFT_LEADER || !km_replica_is_ready(replica))
@@ -57,7 +61,7 @@ static bool can_serve_read(struct km_replica *replica, uint64_t since_us)
            KM_MUTANT(KM_MUTANT_STALE_READ);
 }
 
-static void reply(struct km_replica *replica, uint64_t to, uint64_t id, enum km_err err)
+static void send_reply(struct km_replica *replica, uint64_t to, uint64_t id, enum km_err err)
 {
     struct km_peer_control control = {
         .id = id, .err = err, .index = err == KM_OK ? raft_commit_index(replica->raft) : 0};
@@ -72,17 +76,17 @@ void km_reads_on_request(struct km_replica *replica, uint64_t from,
     uint64_t since_us = control->code == 1 ? km_replica_now_us(replica) : 0;
 
     if (!peer || raft_state(replica->raft) != RAFT_LEADER) {
-        reply(replica, from, control->id, KM_ERR_NOT_LEADER);
+        send_reply(replica, from, control->id, KM_ERR_NOT_LEADER);
     } else if (can_serve_read(replica, since_us)) {
-        reply(replica, from, control->id, KM_OK);
+        send_reply(replica, from, control->id, KM_OK);
     } else {
-        peer->read_request_id =
-            control->id; /* until the lease or the round comes, or the leadership goes */
+        /* Reply once the lease is valid, the round is confirmed, or leadership is lost. */
+        peer->read_request_id = control->id;
         peer->read_since_us = since_us;
     }
 }
 
-/* --- rounds --- */
+/* --- confirmation rounds --- */
 
 static void count_round(struct km_replica *replica)
 {
@@ -109,7 +113,7 @@ static void count_round(struct km_replica *replica)
     replica->round = 0;
 }
 
-static bool wants_round(const struct km_replica *replica)
+static bool needs_round(const struct km_replica *replica)
 {
     const struct km_pending_read *read;
 
@@ -124,8 +128,8 @@ static bool wants_round(const struct km_replica *replica)
     return false;
 }
 
-/* Leader: begins a round if somebody waits for one; begins it anew if its messages seem to be lost.
- */
+/* Leader: starts a round if a read needs one, or restarts a round that has taken a heartbeat
+ * interval. */
 static void run_round(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
@@ -139,7 +143,7 @@ static void run_round(struct km_replica *replica, uint64_t now_us)
     if (!km_replica_is_ready(replica) ||
         (replica->round != 0 &&
          now_us < replica->round_us + 1000 * (uint64_t)replica->conf.heartbeat_ms) ||
-        !wants_round(replica))
+        !needs_round(replica))
         return;
 
     replica->round = control.id = ++replica->next_id;
@@ -176,7 +180,7 @@ void km_reads_on_confirm_reply(struct km_replica *replica, uint64_t from,
     count_round(replica);
 }
 
-/* --- answers --- */
+/* --- completing reads --- */
 
 void km_reads_on_reply(struct km_replica *replica, uint64_t from,
                        const struct km_peer_control *control)
@@ -217,7 +221,7 @@ static void finish_expired(struct km_replica *replica, struct km_pending_reads *
     }
 }
 
-/* Leader: its own reads that may be answered wait for the commit index to be applied. */
+/* Leader: assigns the commit index to the local reads that can be served. */
 static void resolve_local_reads(struct km_replica *replica)
 {
     struct km_pending_read *read;
@@ -258,9 +262,9 @@ void km_reads_run(struct km_replica *replica)
         if (peer->read_request_id == 0)
             continue;
         if (raft_state(replica->raft) != RAFT_LEADER)
-            reply(replica, peer->id, peer->read_request_id, KM_ERR_NOT_LEADER);
+            send_reply(replica, peer->id, peer->read_request_id, KM_ERR_NOT_LEADER);
         else if (can_serve_read(replica, peer->read_since_us))
-            reply(replica, peer->id, peer->read_request_id, KM_OK);
+            send_reply(replica, peer->id, peer->read_request_id, KM_OK);
         else
             continue;
         peer->read_request_id = 0;
@@ -271,7 +275,8 @@ void km_reads_run(struct km_replica *replica)
 
     if (replica->read_request_id != 0 &&
         (leader != replica->read_leader || now_us >= replica->read_deadline_us)) {
-        replica->read_request_id = 0; /* lost, or its server is not the leader any more: ask anew */
+        /* The request was lost or the leader changed, so ask again. */
+        replica->read_request_id = 0;
         move_all(&replica->requested, &replica->reads, 0);
     }
 

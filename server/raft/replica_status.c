@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Who of the cluster is there, as this server hears them: for operators and for errors that name
- * who is missing. The loop thread publishes; [any] reads.
+ * Reports which members this server can reach, for operators and for error messages. The event
+ * loop publishes the status under the replica's lock, and any thread may read it.
  */
 #include "server/raft/replica_private.h"
 
@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define QUORUM_LOSS_LOG_DELAY_US 1000000 /* without a majority, until the log says so */
+#define QUORUM_LOSS_LOG_DELAY_US 1000000 /* a quorum loss is logged after this long */
 
 bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer,
                           uint64_t within_us)
@@ -20,25 +20,26 @@ bool km_replica_has_heard(const struct km_replica *replica, const struct km_repl
     return peer->heard_us != 0 && peer->heard_us + within_us > km_replica_now_us(replica);
 }
 
-/* Why `peer` is missing; one that was heard before has the right addresses. */
+/* Writes the reason why `peer` counts as down. If it has ever sent a message, its addresses are
+ * correct. */
 static void describe_down_peer(const struct km_replica_peer *peer, uint64_t now_us,
                                char ret[KM_LINK_REASON_MAX])
 {
     if (peer->is_up && peer->has_no_space)
         snprintf(ret, KM_LINK_REASON_MAX,
-                 "its disk is full; it goes on by itself when there is space");
+                 "its disk is full; it resumes automatically when space is freed");
     else if (peer->mismatch[0] != 0 && !peer->is_up)
         snprintf(ret, KM_LINK_REASON_MAX, "%s", peer->mismatch);
     else if (peer->down_reason[0] != 0 || !peer->is_up)
         snprintf(ret, KM_LINK_REASON_MAX, "%s", peer->down_reason);
     else if (peer->heard_us != 0)
         snprintf(ret, KM_LINK_REASON_MAX,
-                 "it is reached, but has been silent for %llu s: does it hang?",
+                 "connected, but silent for %llu s; the process may be hung",
                  (unsigned long long)((now_us - peer->heard_us) / 1000000));
     else
         snprintf(ret, KM_LINK_REASON_MAX,
-                 "it is reached, but does not reach this server: are the addresses under its "
-                 "[members] right?");
+                 "connected, but it does not connect back; check the addresses in its [members] "
+                 "section");
 }
 
 void km_replica_publish(struct km_replica *replica)
@@ -51,8 +52,8 @@ void km_replica_publish(struct km_replica *replica)
     };
     const struct raft_configuration *configuration =
         replica->is_started ? km_raft_configuration(replica->raft) : &replica->learned;
-    uint64_t now_us = km_replica_now_us(replica),
-             recent_us = (uint64_t)replica->conf.election_ms * 1000;
+    uint64_t now_us = km_replica_now_us(replica);
+    uint64_t recent_us = (uint64_t)replica->conf.election_ms * 1000;
 
     pthread_mutex_lock(&replica->lock);
     for (unsigned i = 0; i < configuration->n && status.n_members < KM_REPLICA_MEMBERS_MAX; i++) {
@@ -68,8 +69,8 @@ void km_replica_publish(struct km_replica *replica)
         member->role = configuration->servers[i].role;
         member->is_leader = member->id == status.leader;
 
-        /* The leader hears each member all the time; a link may lead to somebody who took a lost
-         * server's place and name. */
+        /* The leader expects regular messages from each member. For it, a connection is not
+         * enough: that may lead to a new server with a lost member's name and address. */
         member->is_up = is_self || (peer && !peer->has_no_space &&
                                     ((peer->is_up && status.leader != replica->conf.id) ||
                                      km_replica_has_heard(replica, peer, recent_us)));
@@ -77,8 +78,14 @@ void km_replica_publish(struct km_replica *replica)
         if (!member->is_up && peer)
             describe_down_peer(peer, now_us, member->down_reason);
 
-        member->applied = is_self ? status.applied : peer ? peer->applied : 0;
-        member->feature_level = is_self ? KM_FEATURE_LEVEL : peer ? peer->feature_level : 0;
+        if (is_self) {
+            member->applied = status.applied;
+            member->feature_level = KM_FEATURE_LEVEL;
+        } else if (peer) {
+            member->applied = peer->applied;
+            member->feature_level = peer->feature_level;
+        }
+
         km_keys_tls_key(replica, member->id, member->tls_key);
         status.n_members++;
     }
@@ -195,7 +202,7 @@ void km_replica_log_quorum_change(struct km_replica *replica)
 
     if (!lacks_quorum) {
         if (replica->is_quorum_loss_logged)
-            km_log(KM_LOG_INFO, "raft: the majority of the servers is back");
+            km_log(KM_LOG_INFO, "raft: quorum restored");
         replica->is_quorum_loss_logged = false;
         replica->quorum_lost_us = 0;
     } else if (replica->quorum_lost_us == 0) {
@@ -203,9 +210,8 @@ void km_replica_log_quorum_change(struct km_replica *replica)
     } else if (!replica->is_quorum_loss_logged &&
                now_us > replica->quorum_lost_us + QUORUM_LOSS_LOG_DELAY_US) {
         km_log(KM_LOG_ERROR,
-               "raft: the majority of the servers is lost, missing %s: changes are refused, and "
-               "keys are used only in "
-               "their tokens' grace",
+               "raft: quorum lost, missing %s: changes are refused, and keys can be used only "
+               "during their token's grace period",
                missing);
         replica->is_quorum_loss_logged = true;
     }

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The waiting forms, for workers. A waiter is shared by the worker and the callback; whoever comes
- * last frees it, so a worker that gives up at its deadline leaves nothing behind. Never on the loop
- * thread.
+ * Blocking wrappers around the replica's asynchronous requests, for worker threads. They must
+ * not be called on the event loop.
+ *
+ * The worker and the callback share a waiter. Whichever finishes last frees it, so a timeout
+ * leaks nothing.
  */
 #include "server/raft/replica_private.h"
 
@@ -15,7 +17,8 @@
 struct waiter {
     pthread_mutex_t lock;
     pthread_cond_t cond;
-    bool is_done, is_abandoned;
+    bool is_done;
+    bool is_abandoned;
     enum km_err err;
     uint64_t index;
     Kml__Result *result;
@@ -23,27 +26,27 @@ struct waiter {
 
 static struct waiter *waiter_new(void)
 {
-    struct waiter *w = calloc(1, sizeof(*w));
+    struct waiter *waiter = calloc(1, sizeof(*waiter));
     pthread_condattr_t attr;
 
-    if (!w)
+    if (!waiter)
         return NULL;
 
-    pthread_mutex_init(&w->lock, NULL);
+    pthread_mutex_init(&waiter->lock, NULL);
     pthread_condattr_init(&attr);
     pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&w->cond, &attr);
+    pthread_cond_init(&waiter->cond, &attr);
     pthread_condattr_destroy(&attr);
-    return w;
+    return waiter;
 }
 
-static void waiter_free(struct waiter *w)
+static void waiter_free(struct waiter *waiter)
 {
-    if (w->result)
-        kml__result__free_unpacked(w->result, NULL);
-    pthread_cond_destroy(&w->cond);
-    pthread_mutex_destroy(&w->lock);
-    free(w);
+    if (waiter->result)
+        kml__result__free_unpacked(waiter->result, NULL);
+    pthread_cond_destroy(&waiter->cond);
+    pthread_mutex_destroy(&waiter->lock);
+    free(waiter);
 }
 
 static Kml__Result *copy_of(const Kml__Result *result)
@@ -63,102 +66,103 @@ static Kml__Result *copy_of(const Kml__Result *result)
 
 static void on_done(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
 {
-    struct waiter *w = arg;
+    struct waiter *waiter = arg;
     bool is_abandoned;
 
-    pthread_mutex_lock(&w->lock);
-    w->err = err;
-    w->index = index;
-    if (result && !w->is_abandoned) {
-        w->result = copy_of(result);
-        if (!w->result)
-            w->err = KM_ERR_UNDECIDED;
+    pthread_mutex_lock(&waiter->lock);
+    waiter->err = err;
+    waiter->index = index;
+    if (result && !waiter->is_abandoned) {
+        waiter->result = copy_of(result);
+        if (!waiter->result)
+            waiter->err = KM_ERR_UNDECIDED;
     }
 
-    w->is_done = true;
-    is_abandoned = w->is_abandoned;
-    pthread_cond_signal(&w->cond);
-    pthread_mutex_unlock(&w->lock);
+    waiter->is_done = true;
+    is_abandoned = waiter->is_abandoned;
+    pthread_cond_signal(&waiter->cond);
+    pthread_mutex_unlock(&waiter->lock);
     if (is_abandoned)
-        waiter_free(w);
+        waiter_free(waiter);
 }
 
-/* Waits; on `late` the waiter is the callback's. */
-static enum km_err wait_for(struct waiter *w, unsigned deadline_ms, enum km_err timeout_err,
+/* Waits for the callback and frees `waiter`. On a timeout it returns `timeout_err`, and the
+ * callback frees the waiter later. */
+static enum km_err wait_for(struct waiter *waiter, unsigned deadline_ms, enum km_err timeout_err,
                             uint64_t *ret_index, Kml__Result **ret)
 {
     struct timespec end = km_clock_after(CLOCK_MONOTONIC, deadline_ms);
     enum km_err err;
     int rc = 0;
 
-    pthread_mutex_lock(&w->lock);
-    while (!w->is_done && rc != ETIMEDOUT)
-        rc = pthread_cond_timedwait(&w->cond, &w->lock, &end);
-    if (!w->is_done) {
-        w->is_abandoned = true;
-        pthread_mutex_unlock(&w->lock);
+    pthread_mutex_lock(&waiter->lock);
+    while (!waiter->is_done && rc != ETIMEDOUT)
+        rc = pthread_cond_timedwait(&waiter->cond, &waiter->lock, &end);
+    if (!waiter->is_done) {
+        waiter->is_abandoned = true;
+        pthread_mutex_unlock(&waiter->lock);
         return timeout_err;
     }
 
-    pthread_mutex_unlock(&w->lock);
-    err = w->err;
+    pthread_mutex_unlock(&waiter->lock);
+    err = waiter->err;
     if (err == KM_OK && ret_index)
-        *ret_index = w->index;
+        *ret_index = waiter->index;
     if (err == KM_OK && ret) {
-        *ret = w->result;
-        w->result = NULL;
+        *ret = waiter->result;
+        waiter->result = NULL;
     }
 
-    waiter_free(w);
+    waiter_free(waiter);
     return err;
 }
 
 enum km_err km_replica_change(struct km_replica *replica, Kml__Command *command,
                               unsigned deadline_ms, uint64_t *ret_index, Kml__Result **ret)
 {
-    struct waiter *w = waiter_new();
+    struct waiter *waiter = waiter_new();
 
-    if (!w) {
+    if (!waiter) {
         kml__command__free_unpacked(command, NULL);
         return KM_ERR_NOMEM;
     }
 
-    km_replica_propose(replica, command, on_done, w);
-    return wait_for(w, deadline_ms, KM_ERR_UNDECIDED, ret_index, ret);
+    km_replica_propose(replica, command, on_done, waiter);
+    return wait_for(waiter, deadline_ms, KM_ERR_UNDECIDED, ret_index, ret);
 }
 
 enum km_err km_replica_sync(struct km_replica *replica, unsigned deadline_ms)
 {
-    struct waiter *w = waiter_new();
+    struct waiter *waiter = waiter_new();
 
-    if (!w)
+    if (!waiter)
         return KM_ERR_NOMEM;
 
-    km_replica_read(replica, on_done, w);
-    return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+    km_replica_read(replica, on_done, waiter);
+    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
 enum km_err km_replica_sync_strict(struct km_replica *replica, unsigned deadline_ms)
 {
-    struct waiter *w = waiter_new();
+    struct waiter *waiter = waiter_new();
 
-    if (!w)
+    if (!waiter)
         return KM_ERR_NOMEM;
 
-    km_replica_confirm(replica, on_done, w);
-    return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+    km_replica_confirm(replica, on_done, waiter);
+    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
 enum km_err km_replica_await_revocations(struct km_replica *replica, const uint8_t token[KM_ID_LEN],
                                          unsigned deadline_ms)
 {
-    struct waiter *w = waiter_new();
+    struct waiter *waiter = waiter_new();
 
-    if (!w)
+    if (!waiter)
         return KM_ERR_NOMEM;
 
-    km_replica_propose_lease_wait(replica, token, on_done, w);
-    return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+    km_replica_propose_lease_wait(replica, token, on_done, waiter);
+    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
 enum km_err km_replica_add(struct km_replica *replica, const struct km_member *member,
@@ -166,36 +170,36 @@ enum km_err km_replica_add(struct km_replica *replica, const struct km_member *m
 {
     char packed[KM_MEMBER_PACKED_MAX];
     enum km_err err = km_member_pack(member, packed);
-    struct waiter *w;
+    struct waiter *waiter;
 
     if (err != KM_OK)
         return err;
     if (member->id == 0)
         return KM_ERR_ARG;
 
-    w = waiter_new();
-    if (!w)
+    waiter = waiter_new();
+    if (!waiter)
         return KM_ERR_NOMEM;
 
     km_member_change(replica, member->role == RAFT_STANDBY ? KM_MEMBER_ADD_STANDBY : KM_MEMBER_ADD,
-                     member->id, packed, deadline_ms, on_done, w);
-    return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+                     member->id, packed, deadline_ms, on_done, waiter);
+    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
 static enum km_err change_member(struct km_replica *replica, enum km_member_operation operation,
                                  uint64_t id, unsigned deadline_ms)
 {
-    struct waiter *w;
+    struct waiter *waiter;
 
     if (id == 0)
         return KM_ERR_ARG;
 
-    w = waiter_new();
-    if (!w)
+    waiter = waiter_new();
+    if (!waiter)
         return KM_ERR_NOMEM;
 
-    km_member_change(replica, operation, id, "", deadline_ms, on_done, w);
-    return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+    km_member_change(replica, operation, id, "", deadline_ms, on_done, waiter);
+    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
 enum km_err km_replica_assign(struct km_replica *replica, uint64_t id, int role,

@@ -1,16 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Servers remember each other. A data folder that was put back from an older copy is whole, passes
- * every check of its own, and has forgotten votes and entries that it answered for. So each server
- * says with every raft message what it has on its disk (struct km_peer_watermark): whoever it
- * promised a vote or an entry knows by the same message that it has it. One that claims less than
- * another one remembers is told so and stops by name. A server that starts asks before it takes
- * part: it neither votes nor leads nor serves until as many voters have answered as make a majority
- * with it, which it needs for anything else too; the boot wait gives the others time as well.
+ * Detects a server whose data directory was restored from an older copy. Such a directory passes
+ * all local checks, but has lost votes and entries that the server acknowledged.
  *
- * Once a second it is said in any case, and what was heard is kept on the disk. So what this does
- * not see is a promise of which only servers knew that are away, or that were killed within that
- * second. Of most such copies the server's own mark knows (server/disk/watermark.h). Loop thread.
+ * Each server attaches its watermark (struct km_peer_watermark) to every Raft message, so a peer
+ * that receives a vote or an acknowledgement also learns that it is durable. If a watermark is
+ * older than the one that a peer has recorded, the peer says so and the sender stops with an
+ * error. A starting server does not vote, lead or serve until a majority of the voters, counting
+ * itself, has replied to its watermark. It needs that majority anyway, and the boot wait gives
+ * the other servers time to object too.
+ *
+ * Watermarks are also announced and saved to disk once a second. A restored copy escapes this
+ * check only if all servers that know better are down, or were killed before they saved the
+ * watermark. The local watermark (server/disk/watermark.h) detects most of those cases. Runs on
+ * the event loop.
  */
 #include "server/raft/replica_private.h"
 
@@ -23,7 +26,7 @@
 #include <string.h>
 
 #define ANNOUNCE_INTERVAL_US 1000000
-#define WATERMARK_LEN 24 /* behind a raft message */
+#define WATERMARK_LEN 24 /* bytes appended to a Raft message */
 
 static struct km_peer_watermark *find(struct km_replica *replica, uint64_t id)
 {
@@ -33,15 +36,18 @@ static struct km_peer_watermark *find(struct km_replica *replica, uint64_t id)
     return NULL;
 }
 
-static bool is_older(const struct km_peer_watermark *now, const struct km_peer_watermark *then)
+static bool is_older(const struct km_peer_watermark *announced,
+                     const struct km_peer_watermark *recorded)
 {
-    if (now->term != then->term)
-        return now->term < then->term;
-    return now->last < then->last || (then->vote != 0 && now->vote != then->vote);
+    if (announced->term != recorded->term)
+        return announced->term < recorded->term;
+    return announced->last < recorded->last ||
+           (recorded->vote != 0 && announced->vote != recorded->vote);
 }
 
-static void send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint64_t epoch,
-                 enum km_err err, const struct km_peer_watermark *watermark)
+static void send_watermark(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
+                           uint64_t epoch, enum km_err err,
+                           const struct km_peer_watermark *watermark)
 {
     uint8_t bytes[16];
     struct km_writer w = {bytes, 0};
@@ -63,7 +69,7 @@ static struct km_peer_watermark decode_watermark(uint64_t id, const struct km_pe
     return watermark;
 }
 
-/* When there is no room, someone who is no member any more makes it. */
+/* Adds a record for `id`. If the table is full, it replaces that of a former member. */
 static struct km_peer_watermark *add(struct km_replica *replica, uint64_t id)
 {
     size_t at = 0;
@@ -79,15 +85,16 @@ static struct km_peer_watermark *add(struct km_replica *replica, uint64_t id)
     return &replica->peer_watermarks[at];
 }
 
-/* False if it is less than `claim->id` had before; it is told so, in the life that it said it in.
- */
+/* Records a peer's watermark. If it is older than the recorded one, notifies the peer's
+ * incarnation `epoch` and returns false. */
 static bool record_watermark(struct km_replica *replica, uint64_t epoch,
                              const struct km_peer_watermark *watermark)
 {
     struct km_peer_watermark *known = find(replica, watermark->id);
 
     if (known && is_older(watermark, known) && !KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS)) {
-        send(replica, watermark->id, KM_PEER_WATERMARK_REPLY, epoch, KM_ERR_CORRUPT, known);
+        send_watermark(replica, watermark->id, KM_PEER_WATERMARK_REPLY, epoch, KM_ERR_CORRUPT,
+                       known);
         return false;
     }
 
@@ -145,7 +152,7 @@ void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
         peer->has_no_space = control->err == KM_ERR_FULL;
 
     if (record_watermark(replica, control->id, &watermark))
-        send(replica, from, KM_PEER_WATERMARK_REPLY, control->id, KM_OK, &watermark);
+        send_watermark(replica, from, KM_PEER_WATERMARK_REPLY, control->id, KM_OK, &watermark);
 }
 
 void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
@@ -154,9 +161,9 @@ void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
     struct km_replica_peer *peer = km_replica_peer(replica, from, false);
     struct km_peer_watermark known = decode_watermark(from, control);
     struct km_peer_watermark own = km_io_watermark(replica->io);
-    char reason[300];
+    char reason[400];
 
-    if (control->id != replica->epoch) /* for an earlier life of this server */
+    if (control->id != replica->epoch) /* the reply is for an earlier incarnation */
         return;
     if (peer)
         peer->has_replied = true;
@@ -165,11 +172,9 @@ void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
         return;
 
     snprintf(reason, sizeof(reason),
-             "this server's data are older than what server %llu remembers of them (term %llu and "
-             "entry %llu; there "
-             "were term %llu and entry %llu): an old copy "
-             "was put back. It may not vote, lead or serve; rebuild it under a new id (keymoot "
-             "cluster replace)",
+             "this server's data directory is older than server %llu has seen it (now term %llu, "
+             "entry %llu; previously term %llu, entry %llu): an old copy was restored; rebuild "
+             "this server under a new id with `keymoot cluster replace`",
              (unsigned long long)from, own.term, own.last, known.term, known.last);
     km_replica_fatal(replica, reason);
 }
@@ -178,16 +183,15 @@ void km_watermarks_announce(struct km_replica *replica, uint64_t id)
 {
     struct km_peer_watermark own = km_io_watermark(replica->io);
 
-    send(replica, id, KM_PEER_WATERMARK, replica->epoch, km_disk_is_full() ? KM_ERR_FULL : KM_OK,
-         &own);
+    send_watermark(replica, id, KM_PEER_WATERMARK, replica->epoch,
+                   km_disk_is_full() ? KM_ERR_FULL : KM_OK, &own);
 }
 
 void km_watermarks_tick(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);
 
-    /* Until it has started, to everyone who has not answered, at each tick: there is a boot wait to
-     * make use of. */
+    /* Before libraft has started, announce on every tick to each peer that has not replied. */
     if (replica->is_started && now_us < replica->watermark_sent_us + ANNOUNCE_INTERVAL_US)
         return;
 
@@ -205,7 +209,7 @@ bool km_watermarks_have_quorum(struct km_replica *replica)
 {
     const struct raft_configuration *configuration = &replica->learned;
     unsigned n_voters = 0;
-    unsigned n_answered = 0;
+    unsigned n_replied = 0;
 
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct km_replica_peer *peer =
@@ -215,9 +219,9 @@ bool km_watermarks_have_quorum(struct km_replica *replica)
             continue;
 
         n_voters++;
-        n_answered += configuration->servers[i].id == replica->conf.id ||
-                      KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS) || (peer && peer->has_replied);
+        n_replied += configuration->servers[i].id == replica->conf.id ||
+                     KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS) || (peer && peer->has_replied);
     }
 
-    return n_answered > n_voters / 2 || n_voters == 0;
+    return n_replied > n_voters / 2 || n_voters == 0;
 }

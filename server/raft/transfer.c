@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Pieces go in order; the receiver answers each with how much it has, and a piece that does not
- * follow on that is dropped. So what was lost shows as silence, and the sender goes on from the
- * last answer.
+ * Sends and receives a snapshot in chunks, using go-back-N. The receiver accepts chunks only in
+ * order and acknowledges each with the number of bytes that it has. After a timeout, the sender
+ * resumes from the last acknowledgement. Runs on the event loop.
  */
 #include "server/raft/transfer.h"
 
@@ -12,11 +12,13 @@
 #include <string.h>
 
 #define CHUNK_LEN ((size_t)256 * 1024)
-#define WINDOW_LEN \
-    (4 * CHUNK_LEN) /* bytes that wait for an answer: what a heartbeat may have in front of it */
-#define RESEND_US 1000000 /* of silence, before the rest is sent again */
-#define TIMEOUT_US \
-    30000000 /* for an answer on a slow line, and for the one that says that it is installed */
+
+/* Maximum unacknowledged bytes. A heartbeat can be queued behind at most this much. */
+#define WINDOW_LEN (4 * CHUNK_LEN)
+#define RESEND_US 1000000 /* silence before unacknowledged chunks are resent */
+
+/* Silence before the transfer is aborted. It allows for a slow link and for the installation. */
+#define TIMEOUT_US 30000000
 #define MESSAGE_MAX \
     ((size_t)KM_CODEC_SNAPSHOT_MAX + KM_CODEC_SERVERS_MAX * (KM_CODEC_ADDRESS_MAX + 16) + 256)
 
@@ -25,7 +27,7 @@ static size_t total(const struct km_snapshot_sender *sender)
     return sender->header_len + sender->len;
 }
 
-/* The next piece: of the head, or of the snapshot, never of both. */
+/* Sends the next chunk, which holds part of either the header or the data. */
 static void send_chunk(struct km_snapshot_sender *sender, uint64_t now_us)
 {
     bool is_header = sender->sent < sender->header_len;
@@ -139,7 +141,7 @@ bool km_snapshot_receiver_add(struct km_snapshot_receiver *receiver, uint64_t fr
         *receiver = (struct km_snapshot_receiver){
             .from = from, .number = chunk->id, .data = malloc(chunk->code), .len = chunk->code};
         if (!receiver->data)
-            receiver->number = 0; /* as if it had not come */
+            receiver->number = 0; /* treat the chunk as lost */
     }
 
     if (receiver->data && chunk->index == receiver->at &&

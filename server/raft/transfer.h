@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A snapshot on its way to another server: in pieces, a few of them ahead of their answers, so that
- * neither the loops of both servers nor the heartbeats between them wait for megabytes. What
- * travels is the very InstallSnapshot that codec.h makes. PROTOCOL.md, "Between servers".
+ * Transfers an encoded InstallSnapshot in chunks, with a bounded window of unacknowledged data,
+ * so that a large snapshot delays neither the event loops nor the heartbeats. PROTOCOL.md
+ * describes the messages.
  *
- * Thread: loop thread. No memory is kept beyond what is named.
+ * Thread: the event loop.
  */
 #ifndef KM_RAFT_TRANSFER_H
 #define KM_RAFT_TRANSFER_H
@@ -12,48 +12,60 @@
 #include "server/raft/io.h"
 #include "server/raft/peer.h"
 
-/* The sender's end. Set to 0 before the first use. */
+/* The sending side. Set `events` and `arg`, and zero the rest, before the first use. */
 struct km_snapshot_sender {
     const struct km_io_events *events;
     void *arg;
     enum {
         KM_SENDING_NONE,
         KM_SENDING_CHUNKS,
-        KM_SENDING_INSTALLING
-    } stage;             /* WAITS: all is there, and being installed */
-    uint64_t to, number; /* which server, which transfer */
-    uint8_t *header;     /* the message but for the snapshot */
+        KM_SENDING_INSTALLING, /* the receiver has all chunks and is installing them */
+    } stage;
+    uint64_t to; /* the receiving server, and the transfer's id */
+    uint64_t number;
+    uint8_t *header; /* the encoded message without the snapshot data */
     size_t header_len;
-    const uint8_t *data; /* the snapshot, borrowed until the pieces are answered */
+    const uint8_t *data; /* the snapshot data; borrowed until all chunks are acknowledged */
     size_t len;
-    size_t sent, acknowledged; /* of both together */
-    uint64_t sent_us, heard_us;
+    size_t sent; /* bytes of header and data together */
+    size_t acknowledged;
+    uint64_t sent_us;
+    uint64_t heard_us;
 };
-/* Begins to send `message`, an InstallSnapshot, whose data stay the caller's and must not go before
- * the stage is another than KM_SENDING_PIECES. `number` is new. Errors: KM_ERR_NOMEM,
+
+/* Starts sending the InstallSnapshot `message`. The snapshot data must stay valid while the
+ * stage is KM_SENDING_CHUNKS. `number` must differ from earlier transfers. Errors: KM_ERR_NOMEM,
  * KM_ERR_TOO_LARGE. */
 enum km_err km_snapshot_sender_start(struct km_snapshot_sender *sender,
                                      const struct raft_message *message, uint64_t number,
                                      uint64_t now_us) KM_CHECKED;
-/* The other end's answer to a piece. */
+
+/* Handles an acknowledgement and sends further chunks. */
 void km_snapshot_sender_on_reply(struct km_snapshot_sender *sender, uint64_t from,
                                  const struct km_peer_control *control, uint64_t now_us);
-/* Sends again what was lost, and gives up in the end. */
+
+/* Resends unacknowledged chunks after a second of silence, and aborts the transfer after 30
+ * seconds. */
 void km_snapshot_sender_tick(struct km_snapshot_sender *sender, uint64_t now_us);
-/* The other end took the snapshot, began anew, or does not matter any more. */
+
+/* Ends the transfer, if any, and frees its memory. */
 void km_snapshot_sender_reset(struct km_snapshot_sender *sender);
 
-/* The receiver's end. Set to 0 before the first use. */
+/* The receiving side. Zero it before the first use. */
 struct km_snapshot_receiver {
     uint64_t from, number;
-    uint8_t *data; /* NULL: nothing, or all of `number` was taken */
-    size_t len, at;
+    uint8_t *data; /* NULL if there is no transfer, or transfer `number` has ended */
+    size_t len;
+    size_t at;
 };
-/* Takes a piece and says in `*ret_answer` what to answer. True when the message is whole: `data`
- * and `len` are it, until km_snapshot_receiver_reset. */
+
+/* Stores a chunk and fills in the acknowledgement to send. Returns true when the message is
+ * complete; it stays in `data` and `len` until km_snapshot_receiver_reset. */
 bool km_snapshot_receiver_add(struct km_snapshot_receiver *receiver, uint64_t from,
                               const struct km_peer_control *chunk,
                               struct km_peer_control *ret_reply);
+
+/* Frees the received data. */
 void km_snapshot_receiver_reset(struct km_snapshot_receiver *receiver);
 
 #endif

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Little-endian numbers and counted bytes: one writer and one reader for what servers say to each
- * other. The writer either counts (data NULL) or fills room that was counted before; the reader
- * never reads past its end and remembers the first error, so callers check once.
+ * A writer and a reader for little-endian integers and byte strings.
+ *
+ * The writer does not check bounds: run it once with `data` NULL to compute the size, then again
+ * with a buffer of that size. The reader never reads past its end and remembers the first error,
+ * so callers check `is_bad` once at the end.
  */
 #ifndef KM_UTIL_BYTES_H
 #define KM_UTIL_BYTES_H
@@ -13,10 +15,11 @@
 #include <string.h>
 
 struct km_writer {
-    uint8_t *data; /* NULL: count only */
+    uint8_t *data; /* NULL to only count bytes */
     size_t len;
 };
 
+/* Appends `len` bytes. */
 static inline void km_put(struct km_writer *w, const void *data, size_t len)
 {
     if (w->data && len > 0)
@@ -24,6 +27,7 @@ static inline void km_put(struct km_writer *w, const void *data, size_t len)
     w->len += len;
 }
 
+/* Appends the low `width` bytes (at most 8) of `value`. */
 static inline void km_put_uint(struct km_writer *w, uint64_t value, unsigned width)
 {
     uint8_t bytes[8];
@@ -39,7 +43,7 @@ struct km_reader {
     bool is_bad;
 };
 
-/* The next `len` bytes, borrowed, or NULL. */
+/* Consumes `len` bytes and returns a pointer to them, or NULL on error. */
 static inline const uint8_t *km_get(struct km_reader *r, size_t len)
 {
     const uint8_t *at = r->data;
@@ -53,6 +57,7 @@ static inline const uint8_t *km_get(struct km_reader *r, size_t len)
     return at;
 }
 
+/* Reads an integer of `width` bytes (at most 8). Returns 0 on error. */
 static inline uint64_t km_get_uint(struct km_reader *r, unsigned width)
 {
     const uint8_t *bytes = km_get(r, width);
@@ -63,7 +68,7 @@ static inline uint64_t km_get_uint(struct km_reader *r, unsigned width)
     return value;
 }
 
-/* A number that must not be above `max`. */
+/* Like km_get_uint, but a value above `max` is an error. */
 static inline uint64_t km_get_bounded(struct km_reader *r, unsigned width, uint64_t max)
 {
     uint64_t value = km_get_uint(r, width);

@@ -145,7 +145,7 @@ static void on_fatal(void *arg, const char *reason)
     trace("server %llu: fatal: %s", (unsigned long long)incarnation->node->id, reason);
     incarnation->is_fatal = true;
     if (strstr(reason, "removed") == NULL &&
-        !(incarnation->node->has_stale_disk && strstr(reason, "an old copy was put back") != NULL))
+        !(incarnation->node->has_stale_disk && strstr(reason, "an old copy was restored") != NULL))
         fail("server %llu: fatal: %s", (unsigned long long)incarnation->node->id, reason);
 }
 

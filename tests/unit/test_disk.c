@@ -135,7 +135,7 @@ static void bad_provisioning_is_refused_by_name(void **state)
     }
 
     assert_int_equal(km_disk_provision(dir, "c", 1, "a", &error), KM_ERR_EXISTS);
-    assert_non_null(strstr(error.reason, "data folder already"));
+    assert_non_null(strstr(error.reason, "already contains a server's data"));
 }
 
 static void another_servers_folder_is_refused(void **state)

@@ -267,13 +267,14 @@ static void changed_rows_are_refused_by_name(void **state)
         {"UPDATE log SET data = CAST(data AS TEXT) WHERE idx = 517", "entry 517: checksum differs"},
         {"DELETE FROM log WHERE idx = 517", "entry 517 is missing"},
         {"DELETE FROM log WHERE idx <= 450", "entry 301 is missing"},
-        {"DELETE FROM log WHERE idx = 699", "the log ends at entry 698, the mark says 699"},
+        {"DELETE FROM log WHERE idx = 699",
+         "the log ends at entry 698, but the watermark says 699"},
         {"DELETE FROM log", "entry 301 is missing: the log ends before the snapshot"},
         {"UPDATE meta SET term = 9", "meta row: checksum differs"},
         {"UPDATE meta SET vote = 3", "meta row: checksum differs"},
         {"UPDATE meta SET first = 302", "meta row: checksum differs"},
         {"UPDATE meta SET snapshot = 0", "meta row: checksum differs"},
-        {"UPDATE meta SET instance = zeroblob(16)", "belongs to another data folder"},
+        {"UPDATE meta SET instance = zeroblob(16)", "belongs to another data directory"},
         {"UPDATE meta SET format = 2", "written by a newer keymoot"},
         {"DELETE FROM meta", "meta row missing"},
         {"DROP TABLE log", "no such table"},
@@ -364,7 +365,7 @@ static void missing_and_cut_files_are_refused_by_name(void **state)
     assert_int_equal(unlink(path_in(dir, "raft.db")) | unlink(path_in(dir, "raft.db-wal")) |
                          unlink(path_in(dir, "mark")),
                      0);
-    refuses(dir, "but the folder was initialised");
+    refuses(dir, "but the directory was initialized");
 }
 
 static void old_and_foreign_files_are_refused_by_name(void **state)
@@ -380,12 +381,12 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
     const char *dir = fixture_copy(live);
     replace(dir, "raft.db", closed);
     assert_int_equal(unlink(path_in(dir, "raft.db-wal")), 0);
-    refuses(dir, "the term is 4, the mark says 5");
+    refuses(dir, "the term is 4, but the watermark says 5");
 
     dir = fixture_copy(reused);
     replace(dir, "raft.db", live);
     replace(dir, "raft.db-wal", live);
-    refuses(dir, "the term is 5, the mark says 6");
+    refuses(dir, "the term is 5, but the watermark says 6");
 
     dir = fixture_copy(reused);
     replace(dir, "raft.db-wal", live);
@@ -395,8 +396,8 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
     for (int i = 0; i < 3; i++) {
         dir = fixture_copy(closed);
         replace(dir, files[i], other);
-        refuses(dir, i == 1 ? "mark: belongs to another data folder"
-                            : "raft.db: belongs to another data folder");
+        refuses(dir, i == 1 ? "mark: belongs to another data directory"
+                            : "raft.db: belongs to another data directory");
     }
 
     /* A header that only a later SQLite may write (https://sqlite.org/fileformat.html 1.3.3). */
@@ -431,13 +432,14 @@ static void an_older_copy_of_the_whole_folder_is_refused(void **state)
     must_open(&fixture, dir);
     fixture_append(&fixture, 1, 50);
     fixture_close(&fixture);
-    refuses(copy, "the mark outside the folder says 22: its end is lost or the file is old");
+    refuses(copy,
+            "the external watermark says 22: recent writes were lost or the file is an old copy");
 
     copy = fixture_copy(dir);
     must_open(&fixture, dir);
     fixture.disk->ops->set_vote(fixture.disk, 3);
     fixture_close(&fixture);
-    refuses(copy, "the vote of term 1 is 0, the mark outside the folder says 3");
+    refuses(copy, "the vote of term 1 is 0, but the external watermark says 3");
 
     must_open(&fixture, dir);
     fixture_truncate(&fixture, 10);
@@ -490,7 +492,7 @@ static void truncated_entries_do_not_pass_for_their_successors(void **state)
     fixture_close(&fixture);
     in_a_killed_process(dir, replace_the_tail);
     assert_int_equal(unlink(path_in(dir, "raft.db-wal")), 0);
-    refuses(dir, "entry 105 has term 1, the mark says 9");
+    refuses(dir, "entry 105 has term 1, but the watermark says 9");
 }
 
 int main(void)
