@@ -18,7 +18,7 @@
 #include <sys/random.h>
 #include <unistd.h>
 
-#define FIRST_LINE "keymoot data folder"
+#define FIRST_LINE "keymoot data folder" /* part of the file format */
 #define FORMAT_VERSION 2
 #define FILE_MAX 1024
 

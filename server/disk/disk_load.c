@@ -56,9 +56,12 @@ enum km_err km_disk_snapshot_new(struct km_sql_snapshot *row, struct raft_snapsh
     snapshot->term = row->term;
     snapshot->configuration_index = row->configuration_index;
     snapshot->n_bufs = 1;
-    if (!(snapshot->bufs = raft_calloc(1, sizeof(*snapshot->bufs))))
+    snapshot->bufs = raft_calloc(1, sizeof(*snapshot->bufs));
+    if (!snapshot->bufs)
         goto out;
-    if (!(snapshot->bufs[0].base = raft_malloc(row->len + 1)))
+
+    snapshot->bufs[0].base = raft_malloc(row->len + 1);
+    if (!snapshot->bufs[0].base)
         goto out;
 
     snapshot->bufs[0].len = row->len;
@@ -157,10 +160,13 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
 
     struct raft_entry entry = {
         .term = term, .type = (enum raft_entry_type)type, .buf = {.len = len}};
-    if (len > 0 && !(entry.buf.base = raft_malloc(len)))
-        return km_fail(error, KM_ERR_NOMEM, "raft.db: entry %llu: out of memory", (ull)index);
-    if (len > 0)
+    if (len > 0) {
+        entry.buf.base = raft_malloc(len);
+        if (!entry.buf.base)
+            return km_fail(error, KM_ERR_NOMEM, "raft.db: entry %llu: out of memory", (ull)index);
         memcpy(entry.buf.base, data, len);
+    }
+
     if (type == RAFT_CHANGE) {
         struct raft_configuration configuration;
         raft_configuration_init(&configuration);
@@ -191,7 +197,9 @@ static enum km_err load_entries(struct km_sql *sql, struct km_disk_state *state,
         return km_fail(error, err, "raft.db: %s", sql->error.reason);
     if (n_rows == 0)
         return KM_OK;
-    if (!(state->entries = raft_calloc(n_rows, sizeof(*state->entries))))
+
+    state->entries = raft_calloc(n_rows, sizeof(*state->entries));
+    if (!state->entries)
         return km_fail(error, KM_ERR_NOMEM, "raft.db: %llu entries: out of memory", (ull)n_rows);
 
     struct entry_loader entry_loader = {.state = state, .capacity = n_rows, .error = error};

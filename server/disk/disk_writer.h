@@ -39,10 +39,8 @@ struct km_disk_writer {
     struct km_sql sql;
     struct km_watermark watermark;
     struct km_sql_meta meta;
-    uint64_t last,
-
-        /* The index and term of the last entry, including those in the open transaction. */
-        last_term;
+    uint64_t last; /* the last entry, including those in the open transaction */
+    uint64_t last_term;
     uint64_t snapshot_index;
     uint64_t snapshot_term;
     uint64_t snapshot_len;

@@ -673,8 +673,8 @@ static void advance_shutdown(struct km_replica *replica)
         struct km_proposal *proposal;
         bool is_busy = raft_last_applied(replica->raft) < raft_last_index(replica->raft);
 
-        TAILQ_FOREACH(proposal, &replica->proposals, link)
-        is_busy = is_busy || proposal->state == KM_PROPOSAL_LEASE_WAIT;
+        TAILQ_FOREACH (proposal, &replica->proposals, link)
+            is_busy = is_busy || proposal->state == KM_PROPOSAL_LEASE_WAIT;
         if (is_busy)
             return;
 

@@ -39,8 +39,8 @@
 #define KM_REPLICA_READS_MAX 65536
 #define KM_REPLICA_WAIT_MS 5000           /* timeout for finding a leader and getting its reply */
 #define KM_REPLICA_REMOVAL_NOTICE_MS 2000 /* how long a removed member is sent removal notices */
-#define KM_REPLICA_INFLIGHT 256
-#define KM_REPLICA_INSTALL_MS 2000
+#define KM_REPLICA_INFLIGHT 256           /* unacknowledged entries per follower */
+#define KM_REPLICA_INSTALL_MS 2000        /* before libraft retries an InstallSnapshot */
 
 /* Commands are refused unless a majority has this much free disk space. */
 #define KM_REPLICA_RESERVE_KIB 4096
@@ -146,8 +146,7 @@ struct km_replica_peer {
     uint64_t rejection_logged_us;
     uint64_t members_sent_us;
 
-    bool has_replied; /* to our watermark */
-
+    bool has_replied;  /* to our watermark */
     bool has_no_space; /* it reported that its disk is full */
 };
 
@@ -170,7 +169,7 @@ STAILQ_HEAD(km_inbox, km_inbox_item);
 struct km_erasure {
     uint64_t noted;      /* obsolete when the current period began */
     uint64_t due;        /* to be erased now */
-    uint64_t compacting; /* dropped by the latest own snapshot, once that is written */
+    uint64_t compacting; /* dropped by the latest local snapshot, once that is written */
     uint64_t compacted;  /* dropped from the log */
     uint64_t scrubbed;   /* passed to the disk's scrub */
     uint64_t period_end_us;
@@ -273,11 +272,8 @@ struct km_replica {
     uint64_t read_request_id;
     uint64_t read_leader;
     uint64_t read_deadline_us;
-    uint64_t round,
-
-        /* Leader: the id and start time of the current confirmation round. The id is 0 if there
-         * is none. */
-        round_us;
+    uint64_t round;    /* leader: the id of the current confirmation round, or 0 */
+    uint64_t round_us; /* when that round started */
     raft_term round_term;
     uint64_t confirmed_us; /* the start of the last confirmed round in round_term */
     struct km_member_changes changes;
@@ -301,8 +297,7 @@ struct km_replica {
     struct km_member status_members[KM_REPLICA_MEMBERS_MAX];
 };
 
-/* --- replica.c ---
- * */
+/* --- replica.c --- */
 
 /* [any] Returns the platform's monotonic time. */
 uint64_t km_replica_now_us(const struct km_replica *replica);

@@ -151,7 +151,8 @@ static void on_applied(struct raft_apply *req, int status, void *result)
 
     km_replica_sync_lease(replica);
     km_lease_wait_init(&replica->lease, proposal->index, km_replica_now_us(replica),
-                       1000 * km_store_revocation_wait_ms(replica->store, proposal->command), proposal->wait);
+                       1000 * km_store_revocation_wait_ms(replica->store, proposal->command),
+                       proposal->wait);
     proposal->term = raft_current_term(replica->raft);
     proposal->state = KM_PROPOSAL_LEASE_WAIT;
 }
@@ -349,10 +350,10 @@ void km_proposals_on_reply(struct km_replica *replica, uint64_t from,
 {
     struct km_proposal *proposal;
 
-    TAILQ_FOREACH(proposal, &replica->proposals, link)
-    if (proposal->state == KM_PROPOSAL_FORWARDED && proposal->forward_id == control->id &&
-        proposal->leader == from)
-        break;
+    TAILQ_FOREACH (proposal, &replica->proposals, link)
+        if (proposal->state == KM_PROPOSAL_FORWARDED && proposal->forward_id == control->id &&
+            proposal->leader == from)
+            break;
     if (!proposal)
         return;
 

@@ -122,9 +122,9 @@ static bool needs_round(const struct km_replica *replica)
             replica->peers[i].read_since_us > replica->confirmed_us)
             return true;
 
-    TAILQ_FOREACH(read, &replica->reads, link)
-    if (read->is_strict && read->since_us > replica->confirmed_us)
-        return true;
+    TAILQ_FOREACH (read, &replica->reads, link)
+        if (read->is_strict && read->since_us > replica->confirmed_us)
+            return true;
     return false;
 }
 
@@ -242,9 +242,9 @@ static bool has_strict(const struct km_pending_reads *reads)
 {
     const struct km_pending_read *read;
 
-    TAILQ_FOREACH(read, reads, link)
-    if (read->is_strict)
-        return true;
+    TAILQ_FOREACH (read, reads, link)
+        if (read->is_strict)
+            return true;
     return false;
 }
 

@@ -21,8 +21,8 @@ struct km_snapshot_sender {
         KM_SENDING_CHUNKS,
         KM_SENDING_INSTALLING, /* the receiver has all chunks and is installing them */
     } stage;
-    uint64_t to; /* the receiving server, and the transfer's id */
-    uint64_t number;
+    uint64_t to;     /* the receiving server */
+    uint64_t number; /* the transfer's id */
     uint8_t *header; /* the encoded message without the snapshot data */
     size_t header_len;
     const uint8_t *data; /* the snapshot data; borrowed until all chunks are acknowledged */

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What must hold at every step: one leader a term, equal stores at equal index, and no leader of a
- * later term while a lease runs.
+ * The invariants that are checked after every event: each term has one leader, stores are equal
+ * at equal indexes, and no lease is valid while a later term has a leader. Also checks
+ * convergence at the end of a run.
  */
 #include "tests/sim/sim.h"
 
@@ -11,7 +12,7 @@
 
 #define TERMS_MAX 65536
 
-static const struct incarnation *leaders[TERMS_MAX]; /* lives are never freed */
+static const struct incarnation *leaders[TERMS_MAX]; /* incarnations are never freed */
 static uint8_t (*digests)[32];
 static uint8_t *has_digest;
 static size_t n_digests;
@@ -36,7 +37,7 @@ static void check_digest(struct node *node, uint64_t index)
         memcpy(digests[index], digest, 32);
         has_digest[index] = 1;
     } else if (memcmp(digests[index], digest, 32) != 0) {
-        fail("server %llu: its store at index %llu is another than an earlier one at that index",
+        fail("server %llu: its store at index %llu differs from another store at that index",
              (unsigned long long)node->id, (unsigned long long)index);
     }
 }
@@ -69,14 +70,14 @@ void check_entry(const struct node *node, raft_index index, const struct raft_en
     while (seen[at].index != 0 && (seen[at].index != index || seen[at].term != entry->term))
         at = (at + 1) % SEEN_MAX;
     if (seen[at].index != 0 && seen[at].hash != hash)
-        fail("server %llu: its entry %llu of term %llu is another than an earlier one of that "
-             "index and term",
+        fail("server %llu: its entry %llu of term %llu differs from another entry with that index "
+             "and term",
              (unsigned long long)node->id, index, entry->term);
     seen[at] = (struct seen){index, entry->term, hash};
 }
 
-/* What a leader was asked for is answered, or failed when its leadership ends: left behind, it
- * would get another command's result. */
+/* A leader's requests must complete or fail when its leadership ends. One that stayed pending
+ * would receive another command's result. */
 static void check_pending(void *arg, raft_index index, const struct raft_apply *command)
 {
     const struct node *node = arg;
@@ -97,7 +98,7 @@ void check_node(struct node *node)
 
     if (incarnation == NULL || incarnation->replica == NULL || incarnation->store == NULL)
         return;
-    if (incarnation->is_fatal) { /* removed: its supervisor leaves it stopped */
+    if (incarnation->is_fatal) { /* A removed server is not restarted. */
         node->is_removed = true;
         server_crash(node, false);
         return;
@@ -106,8 +107,8 @@ void check_node(struct node *node)
     if (!incarnation->replica->is_started)
         return;
     if (node->has_stale_disk)
-        fail("server %llu takes part with an old copy of its disk, though another one remembers "
-             "what it had",
+        fail("server %llu participates with an old copy of its disk, although a peer has seen a "
+             "newer watermark",
              (unsigned long long)node->id);
 
     raft = incarnation->replica->raft;
@@ -127,7 +128,8 @@ void check_node(struct node *node)
             trace("server %llu: leader of term %llu", (unsigned long long)node->id,
                   raft_current_term(raft));
         } else if (leaders[raft_current_term(raft)] != incarnation) {
-            fail("servers %llu and %llu both lead term %llu, or one does again after a restart",
+            fail("servers %llu and %llu both lead term %llu (possibly one server before and after "
+                 "a restart)",
                  (unsigned long long)leaders[raft_current_term(raft)]->node->id,
                  (unsigned long long)node->id, raft_current_term(raft));
         }
@@ -153,7 +155,7 @@ void check_node(struct node *node)
             node != sim.failed_leader && sim.n_gaps < GAPS_MAX) {
             sim.gaps_us[sim.n_gaps++] = (uint32_t)(sim.now - sim.leader_failed_us);
             sim.failed_leader = NULL;
-            trace("changes go on after %u ms", sim.gaps_us[sim.n_gaps - 1] / 1000);
+            trace("changes resume after %u ms", sim.gaps_us[sim.n_gaps - 1] / 1000);
         }
 
         if (sim.now + 3000 * MS < sim.end_us && raft_state(raft) == RAFT_LEADER)
@@ -163,7 +165,7 @@ void check_node(struct node *node)
     }
 }
 
-/* Claim A of lease.c. A paused leader's lease runs on by its clock. */
+/* Theorem A in server/raft/lease.c. A paused leader's lease keeps running by its own clock. */
 void check_leases(void)
 {
     if (sim.is_strict)
@@ -194,7 +196,7 @@ void check_leases(void)
              (unsigned long long)holder->incarnation->replica->lease.term, newest);
 }
 
-static void show(const struct node *node)
+static void trace_node(const struct node *node)
 {
     struct raft *raft;
     char text[200];
@@ -217,16 +219,16 @@ static void show(const struct node *node)
           km_raft_uncommitted_configuration_index(raft), node->incarnation->n_linked);
 }
 
-/* Healed for seconds: everyone who is a member is level with the leader. */
+/* All faults ended seconds ago, so every member must have caught up with the leader. */
 void check_end(void)
 {
     const struct node *leader = leader_node();
     const struct raft_configuration *configuration;
 
     for (unsigned i = 0; i < sim.n_nodes; i++)
-        show(&sim.nodes[i]);
+        trace_node(&sim.nodes[i]);
     if (leader == NULL)
-        fail("no leader at the end, seconds after everything was healed");
+        fail("no leader at the end, seconds after all faults ended");
 
     configuration = km_raft_configuration(leader->incarnation->replica->raft);
     for (unsigned i = 0; i < configuration->n; i++) {
@@ -236,8 +238,7 @@ void check_end(void)
             continue;
         if (km_store_index(node->incarnation->store) + 50 <
             km_store_index(leader->incarnation->store))
-            fail("server %llu is at index %llu, the leader at %llu, seconds after everything was "
-                 "healed",
+            fail("server %llu is at index %llu, the leader at %llu, seconds after all faults ended",
                  (unsigned long long)node->id,
                  (unsigned long long)km_store_index(node->incarnation->store),
                  (unsigned long long)km_store_index(leader->incarnation->store));
@@ -245,7 +246,7 @@ void check_end(void)
             fail("server %llu knows %u members, the leader %u", (unsigned long long)node->id,
                  km_raft_configuration(node->incarnation->replica->raft)->n, configuration->n);
         if (km_store_feature_level(node->incarnation->store) != KM_FEATURE_LEVEL)
-            fail("server %llu is at feature level %u, which every member has left behind",
+            fail("server %llu is at feature level %u, although all members support a higher one",
                  (unsigned long long)node->id, km_store_feature_level(node->incarnation->store));
         if (sim.erase_period_ms != 0 && !sim.is_strict &&
             node->incarnation->scrubbed < sim.obsolete_index)
@@ -254,7 +255,7 @@ void check_end(void)
                  (unsigned long long)node->id, (unsigned long long)node->incarnation->scrubbed,
                  (unsigned long long)sim.obsolete_index);
         if (!sim.is_strict && !km_replica_has_lease(node->incarnation->replica))
-            fail("server %llu is not fresh, seconds after everything was healed",
+            fail("server %llu has no lease, seconds after all faults ended",
                  (unsigned long long)node->id);
     }
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Clients, and what they hold the cluster to. Each has one operation at a time and retries it at
- * another server, a change under the same number, until it is answered. A thing is changed by one
- * client at a time and used by all.
+ * The simulated clients, and the checks on their results. Each client runs one operation at a
+ * time and retries it at other servers until it gets a reply. A retried change keeps its
+ * operation number. Only one client changes a given key at a time, but all of them use it.
  */
 #include "tests/sim/client.h"
 
@@ -18,10 +18,11 @@
 struct key keys[KEYS_MAX];
 static unsigned n_keys;
 
-/* Identities that guess the PIN of the token: failed attempts only, so counters only grow. */
+/* Identities that guess the token's PIN. They always fail, so their counters only grow. */
 static struct {
     bool is_busy;
-    uint32_t issued, acked;
+    uint32_t issued;
+    uint32_t acked;
     uint64_t acked_index;
 } guessers[GUESSERS];
 
@@ -29,7 +30,9 @@ static const char *const op_names[] = {"register", "init token", "set token", "c
                                        "destroy",  "guess",      "use",       "read"};
 
 static struct client clients[CLIENTS];
-static bool is_token_created, is_token_set, are_stopped;
+static bool is_token_created;
+static bool is_token_set;
+static bool are_stopped;
 static uint64_t token_index;
 
 static void next_op(void *arg);
@@ -192,9 +195,9 @@ Kml__Command *command_of(const struct client *op)
     return c;
 }
 
-/* --- what an answer says --- */
+/* --- replies --- */
 
-static void done(struct client *client)
+static void finish_operation(struct client *client)
 {
     client->has_operation = false;
     if (!are_stopped)
@@ -228,9 +231,8 @@ static void check_change(struct client *client, const struct attempt *a)
 
     if (client->kind == OP_GUESS ? a->rv != CKR_PIN_INCORRECT && a->rv != CKR_PIN_LOCKED
                                  : a->rv != CKR_OK)
-        fail("%s: answered with 0x%llx by server %llu: it was not done exactly once",
-             name_of(client), (unsigned long long)a->rv,
-             (unsigned long long)a->incarnation->node->id);
+        fail("%s: result 0x%llx from server %llu: it was not applied exactly once", name_of(client),
+             (unsigned long long)a->rv, (unsigned long long)a->incarnation->node->id);
     sim.changes++;
     client->acked = client->number;
 
@@ -284,23 +286,23 @@ static void on_reply(void *arg)
 
     mix((uint64_t)a->err << 32 | a->rv);
     if (a->err != KM_OK) {
-        trace("%s: server %llu says %s", name_of(client),
+        trace("%s: server %llu returns %s", name_of(client),
               (unsigned long long)a->incarnation->node->id, km_err_text(a->err));
         if (a->err != KM_ERR_UNDECIDED && a->err != KM_ERR_NOT_LEADER && a->err != KM_ERR_CLOSED &&
             a->err != KM_ERR_BUSY && a->err != KM_ERR_TIMEOUT && a->err != KM_ERR_NOT_FRESH &&
             a->err != KM_ERR_FULL && (a->err != KM_ERR_VERSION || client->kind != OP_SET))
-            fail("%s: server %llu says %s", name_of(client),
+            fail("%s: server %llu returns %s", name_of(client),
                  (unsigned long long)a->incarnation->node->id, km_err_text(a->err));
         if (a->err == KM_ERR_NOT_FRESH)
             sim.redirects++;
         retry(client, rnd_between(1 * MS, 30 * MS));
     } else {
-        trace("%s: server %llu says rv 0x%llx at index %llu", name_of(client),
+        trace("%s: server %llu returns rv 0x%llx at index %llu", name_of(client),
               (unsigned long long)a->incarnation->node->id, (unsigned long long)a->rv,
               (unsigned long long)a->index);
         if (client->kind < OP_USE)
             check_change(client, a);
-        done(client);
+        finish_operation(client);
     }
 
     free(a);
@@ -309,8 +311,9 @@ static void on_reply(void *arg)
 void send_reply(struct attempt *a, enum km_err err)
 {
     a->err = err;
-    at(sim.now + rnd_between(100, 1500), NULL, on_reply,
-       a); /* the server may be gone when it arrives */
+
+    /* the server may have crashed by the time it arrives */
+    at(sim.now + rnd_between(100, 1500), NULL, on_reply, a);
 }
 
 /* --- clients --- */
@@ -320,8 +323,7 @@ static void on_timeout(void *arg)
     struct attempt *a = arg;
 
     if (a->client->has_operation && a->client->attempt == a->attempt) {
-        trace("%s: server %llu does not answer", name_of(a->client),
-              (unsigned long long)a->op.session);
+        trace("%s: server %llu timed out", name_of(a->client), (unsigned long long)a->op.session);
         retry(a->client, 0);
     }
 
@@ -333,11 +335,11 @@ static void send_op(void *arg)
     struct client *client = arg;
     struct node *node = NULL;
     struct attempt *a;
-    struct attempt *watch;
+    struct attempt *timeout;
 
     for (int i = 0; i < 10 && (node == NULL || node->is_removed || node->id == client->last_server);
          i++)
-        node = &sim.nodes[rnd_below(sim.n_nodes)]; /* a retry goes elsewhere */
+        node = &sim.nodes[rnd_below(sim.n_nodes)]; /* retry at a different server */
     client->last_server = node->id;
     if (node->incarnation == NULL || node->incarnation->replica == NULL) {
         retry(client, node->is_removed ? 0 : rnd_between(2 * MS, 20 * MS));
@@ -350,20 +352,21 @@ static void send_op(void *arg)
     a->incarnation = node->incarnation;
     a->attempt = client->attempt;
     a->op = *client;
-    watch = calloc(1, sizeof(*watch));
-    *watch = *a;
-    watch->op.session = node->id;
+    timeout = calloc(1, sizeof(*timeout));
+    *timeout = *a;
+    timeout->op.session = node->id;
     at(sim.now + rnd_between(100, 1500), a->incarnation, service_handle, a);
     at(sim.now + (chance(0.3) ? rnd_between(30 * MS, 300 * MS) : 1500 * MS), NULL, on_timeout,
-       watch);
+       timeout);
 }
 
-/* The process died, its machine did not: connections are reset. */
+/* Only the process died, so the machine resets its connections. */
 void clients_cut(const struct node *node)
 {
     for (unsigned i = 0; i < CLIENTS; i++)
         if (clients[i].has_operation && clients[i].is_sent && clients[i].last_server == node->id) {
-            trace("%s: server %llu is gone", name_of(&clients[i]), (unsigned long long)node->id);
+            trace("%s: server %llu closed the connection", name_of(&clients[i]),
+                  (unsigned long long)node->id);
             retry(&clients[i], rnd_between(100, 1500));
         }
 }
@@ -382,7 +385,7 @@ static int pick_key(bool for_change)
     return -1;
 }
 
-static enum op_kind choose(struct client *client)
+static enum op_kind choose_operation(struct client *client)
 {
     uint64_t roll = rnd_below(100);
     int key;
@@ -435,12 +438,12 @@ static void next_op(void *arg)
 
     if (are_stopped)
         return;
-    if (!is_token_created && client->id != 0) { /* the first one makes the token */
+    if (!is_token_created && client->id != 0) { /* Client 0 creates the token. */
         at(sim.now + 20 * MS, NULL, next_op, client);
         return;
     }
 
-    client->kind = choose(client);
+    client->kind = choose_operation(client);
     if ((client->kind == OP_USE || client->kind == OP_READ) && keys[client->key].state == UNUSED) {
         at(sim.now + 5 * MS, NULL, next_op, client);
         return;
@@ -477,8 +480,8 @@ bool clients_are_idle(void)
     return true;
 }
 
-/* No acknowledged change is lost: each one is there wherever its index is. Counters never go back.
- */
+/* An acknowledged change must be present on every server that has applied its index, and PIN
+ * counters must never decrease. */
 void clients_check(struct node *node)
 {
     struct km_store *store = node->incarnation->store;
@@ -491,7 +494,8 @@ void clients_check(struct node *node)
     if (!is_token_created || index < token_index || n_keys == 0)
         return;
 
-    /* one of them at each step; index, not chance: a check changes nothing */
+    /* Check one key and one guesser per step. Derive them from the index: drawing a random
+     * number would change the run. */
     key = (unsigned)(index * 7919u % n_keys);
     guesser = (unsigned)(index % GUESSERS);
     id_bytes(TOKEN, token);
@@ -500,7 +504,8 @@ void clients_check(struct node *node)
         const struct km_object *object = km_store_object(store, id);
 
         if (object == NULL)
-            fail("server %llu, index %llu: thing %u is lost; it was acknowledged at index %llu",
+            fail("server %llu, index %llu: key %u is missing; its creation was acknowledged at "
+                 "index %llu",
                  (unsigned long long)node->id, (unsigned long long)index, key,
                  (unsigned long long)keys[key].created_index);
         km_object_unref(object);
@@ -510,7 +515,8 @@ void clients_check(struct node *node)
         const struct km_object *object = km_store_object(store, id);
 
         if (object != NULL)
-            fail("server %llu, index %llu: thing %u is back; its destruction was acknowledged at "
+            fail("server %llu, index %llu: key %u has reappeared; its destruction was acknowledged "
+                 "at "
                  "index %llu",
                  (unsigned long long)node->id, (unsigned long long)index, key,
                  (unsigned long long)keys[key].destroyed_index);

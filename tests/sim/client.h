@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What simulated clients (client.c) and the service that they ask (service.c) share. Nobody else
- * includes it.
+ * Definitions shared by the simulated clients (client.c) and the simulated service (service.c).
  */
 #ifndef KM_SIM_CLIENT_H
 #define KM_SIM_CLIENT_H
@@ -13,10 +12,12 @@
 enum key_state { UNUSED, BEING_CREATED, LIVE, BEING_DESTROYED, DESTROYED };
 struct key {
     enum key_state state;
-    bool is_busy;                      /* a client changes it */
-    uint64_t version;                  /* newest that was acknowledged */
-    uint64_t created_us, destroyed_us; /* when that was acknowledged */
-    uint64_t created_index, destroyed_index;
+    bool is_busy;        /* a client is changing it */
+    uint64_t version;    /* the latest acknowledged version */
+    uint64_t created_us; /* when the change was acknowledged */
+    uint64_t destroyed_us;
+    uint64_t created_index;
+    uint64_t destroyed_index;
 };
 extern struct key keys[KEYS_MAX];
 
@@ -34,16 +35,21 @@ enum op_kind {
 
 struct client {
     unsigned id;
-    uint64_t session, number, acked;
+    uint64_t session;
+    uint64_t number;
+    uint64_t acked;
     enum op_kind kind;
-    unsigned key; /* or guesser */
+    unsigned key; /* or the index of a PIN guesser */
     uint64_t began_us;
-    uint64_t version; /* what must be seen at least: as known when the operation began */
+
+    /* The latest version acknowledged when the operation began. It must not see an older one. */
+    uint64_t version;
     uint32_t guesses;
     enum key_state key_state;
     uint64_t last_server;
-    unsigned attempt;            /* of this client, ever: answers of earlier ones are stale */
-    bool has_operation, is_sent; /* has an operation; has asked a server and hears nothing yet */
+    unsigned attempt; /* counts all attempts; replies to earlier ones are stale */
+    bool has_operation;
+    bool is_sent; /* it is waiting for a server's reply */
 };
 
 /* One attempt of one operation at one server. */
@@ -51,25 +57,40 @@ struct attempt {
     struct client *client;
     struct incarnation *incarnation;
     unsigned attempt;
-    struct client op; /* as it was sent */
+    struct client op; /* a copy of the client when it sent the request */
     enum km_err err;
-    uint64_t rv, session, index, version, failed;
-    bool was_retried, is_found;
+    uint64_t rv;
+    uint64_t session;
+    uint64_t index;
+    uint64_t version;
+    uint64_t failed;
+    bool was_retried;
+    bool is_found;
 };
 
+/* Builds the 16-byte id with number `n`. */
 void id_bytes(uint64_t n, uint8_t id[KM_ID_LEN]);
+
+/* Returns the id number of a key. */
 uint64_t key_id(unsigned key);
+
+/* Get the client identity and the request hash of an operation. */
 void identity_of(const struct client *op, char ret[64]);
 void hash_of(const struct client *op, uint8_t hash[32]);
-/* malloc'ed, for km_replica_propose. */
+
+/* Returns the operation's command, malloc'ed for km_replica_propose. */
 Kml__Command *command_of(const struct client *op);
+
+/* Returns true if the operation must wait for older grants. */
 bool does_revoke(enum op_kind kind);
-/* For messages; static storage. */
+
+/* Describes the client's operation for messages, in static storage. */
 const char *name_of(const struct client *client);
 
-/* A struct attempt arrives at its server, which ends with `answer`. */
+/* Handles a struct attempt that has arrived at its server. Ends with a call to send_reply. */
 void service_handle(void *arg);
-/* Takes the attempt. */
-void send_reply(struct attempt *a, enum km_err err);
+
+/* Sends the reply to the client, and takes ownership of the attempt. */
+void send_reply(struct attempt *attempt, enum km_err err);
 
 #endif

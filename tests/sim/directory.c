@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A server's data folder: what disk_sqlite.c's storage thread does with the real layer
- * (disk_writer.c and all below it), one transaction at a time, on the simulated file system. disk.c
- * decides when; its model knows what a start must find.
+ * Runs the real storage layer (server/disk/disk_writer.c and below) on the simulated file
+ * system, one transaction at a time, as the storage thread would. disk.c schedules the
+ * operations, and its model defines what a restart must find.
  */
 #include "tests/sim/sim.h"
 
@@ -23,7 +23,7 @@ static void names_of(const struct node *node, char dir[32], char name[32])
     snprintf(name, 32, "s%llu", (unsigned long long)node->id);
 }
 
-/* km_disk_provision without its looks around, and with an identity from the seed. */
+/* Like km_disk_provision, but without its checks, and with an instance id derived from the seed. */
 void directory_create(const struct node *node)
 {
     struct km_disk_identity identity = {.cluster = CLUSTER, .server_id = node->id};
@@ -40,7 +40,8 @@ void directory_create(const struct node *node)
     if (km_sql_create(dir, &meta, &error) != KM_OK ||
         km_watermark_create(dir_fd, &watermark) != KM_OK ||
         km_disk_identity_write(dir_fd, &identity, &error) != KM_OK)
-        fail("server %llu: no folder: %s", (unsigned long long)node->id, error.reason);
+        fail("server %llu: cannot create its data directory: %s", (unsigned long long)node->id,
+             error.reason);
 }
 
 static enum km_err open_writer(const struct node *node, struct km_disk_writer *ret,
@@ -60,7 +61,7 @@ void directory_bootstrap(const struct node *node, const struct raft_configuratio
 
     if (open_writer(node, &writer, &error) != KM_OK ||
         km_disk_writer_bootstrap(&writer, configuration) != KM_OK)
-        fail("server %llu: its folder takes no first entry: %s", (unsigned long long)node->id,
+        fail("server %llu: cannot bootstrap its data directory: %s", (unsigned long long)node->id,
              error.reason);
     km_disk_writer_close(&writer);
 }
@@ -176,12 +177,12 @@ const char *directory_difference(const struct node *node, const struct km_disk_s
         !is_same(state->peer_watermarks,
                  state->n_peer_watermarks * sizeof(state->peer_watermarks[0]),
                  node->peer_watermarks, node->n_peer_watermarks * sizeof(node->peer_watermarks[0])))
-        return "memory of the others";
+        return "peer watermarks";
 
     return NULL;
 }
 
-/* A rule left out on purpose, where the linker lets us in (--wrap, tests/local.mk). */
+/* Implements the no-crc mutant through the linker's --wrap (tests/local.mk). */
 uint32_t __real_km_crc32c(uint32_t crc, const void *data, size_t len);
 uint32_t __wrap_km_crc32c(uint32_t crc, const void *data, size_t len);
 uint32_t __wrap_km_crc32c(uint32_t crc, const void *data, size_t len)

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulated disk: what is durable lives in the node, what is under way in a FIFO queue. A crash
- * makes a random part of the queue's head durable and loses the rest, without a callback, as a real
- * one may. Own snapshots and reads of snapshots run beside the queue, as disk.h allows.
+ * The simulated disk. Durable state is kept in the node, and pending writes in a FIFO queue. A
+ * crash makes a random prefix of the queue durable and discards the rest, without callbacks.
+ * Local snapshots and snapshot reads bypass the queue, as server/disk/disk.h allows.
  *
- * In runs with folders this is the model, and the real storage layer (folder.c) does the same
- * beside it: what a start reads back must be what the model has, or the folder was damaged and the
- * start is refused.
+ * If sim.has_real_storage is set, this is the reference model, and the real storage layer
+ * (directory.c) performs the same operations. A restart must then load exactly what the model
+ * has, or refuse to start because the files were damaged.
  */
 #include "tests/sim/sim.h"
 
@@ -146,7 +146,7 @@ static struct disk_op *pop_op(struct node *node)
     return op;
 }
 
-/* The folder has everything of a transaction as soon as its first operation is done. */
+/* The real storage layer commits a whole transaction when its first operation completes. */
 static void write_directory(struct disk_op *op)
 {
     if (!sim.has_real_storage || op->is_written)
@@ -197,7 +197,7 @@ static void enqueue(struct incarnation *incarnation, struct disk_op op)
 
     node->disk_free_at += op.kind == OP_TRUNCATE ? 20 : latency(node);
 
-    /* answered at once, written 30 ms later, the entries copied as a page cache would */
+    /* Acknowledge now and write 30 ms later. Copy the entries, as a page cache would. */
     if (sim.mutant.no_sync && op.kind == OP_APPEND) {
         struct raft_entry *copies = calloc(op.n, sizeof(*copies));
 
@@ -217,8 +217,8 @@ static void enqueue(struct incarnation *incarnation, struct disk_op op)
     at(node->disk_free_at, incarnation, on_done, incarnation);
 }
 
-/* What is read back is what was written, with or without the transaction that a crash interrupted.
- */
+/* The loaded state must match the model, with or without the transaction that a crash
+ * interrupted. */
 static enum km_err load_directory(struct incarnation *incarnation, struct km_disk_state *ret,
                                   struct km_error *error)
 {
@@ -235,9 +235,9 @@ static enum km_err load_directory(struct incarnation *incarnation, struct km_dis
 
     node->interrupted = NULL;
     if ((what = directory_difference(node, ret)) != NULL)
-        fail("server %llu: its folder gives back another %s than it was given%s",
+        fail("server %llu: the loaded state differs from the model: %s%s",
              (unsigned long long)node->id, what,
-             node->is_flipped ? ", and does not name the flipped bit" : "");
+             node->is_flipped ? " (the flipped bit was not detected)" : "");
     return KM_OK;
 }
 
@@ -310,8 +310,8 @@ static void write_vote(struct incarnation *incarnation)
                                           .n = (unsigned)incarnation->node->vote});
 }
 
-/* Durable by itself: what is queued before it may still be lost, which is worse than a real disk's
- * order and must do no harm either. */
+/* The term is durable at once, while earlier queued writes may still be lost. That is weaker
+ * than a real disk's ordering, and must be harmless too. */
 static void disk_set_term(struct km_disk *disk, raft_term term)
 {
     struct node *node = incarnation_of(disk)->node;
@@ -388,8 +388,9 @@ static void disk_snapshot_put(struct km_disk *disk, unsigned trailing,
                            .cb = cb,
                            .arg = arg};
     incarnation->local_put = op;
-    if (incarnation->node->disk_free_at >
-        sim.now) /* it may be late, but overtakes no append that came before it */
+
+    /* It may be slow, but never overtakes an earlier append. */
+    if (incarnation->node->disk_free_at > sim.now)
         at(incarnation->node->disk_free_at + rnd_between(1 * MS, 150 * MS), incarnation,
            on_local_snapshot, op);
     else
@@ -409,7 +410,7 @@ static void on_get(void *arg)
 
         if (found->index != node->snapshot.index || found->bufs[0].len != node->snapshot_buf.len ||
             memcmp(found->bufs[0].base, node->snapshot_buf.base, node->snapshot_buf.len) != 0)
-            fail("server %llu: its folder gives another snapshot to the others than it was given",
+            fail("server %llu: the snapshot that was read differs from the one written",
                  (unsigned long long)node->id);
         km_disk_snapshot_free(found);
     }
@@ -497,17 +498,20 @@ static void disk_close(struct km_disk *disk, km_disk_cb cb, void *arg)
         incarnation->node->disk_free_at > sim.now ? incarnation->node->disk_free_at : sim.now;
 
     *closing = (struct closing){incarnation, cb, arg};
-    at(end + 200 * MS, incarnation, on_close, closing); /* after every snapshot under way */
+
+    /* after all pending snapshot operations */
+    at(end + 200 * MS, incarnation, on_close, closing);
 }
 
-/* The crash comes in the middle of a transaction: of the queue's next one, else of an own snapshot,
- * else of a vote. */
+/* Interrupts a transaction: the next one in the queue, otherwise a local snapshot, otherwise a
+ * vote. */
 static void crash_directory(struct node *node, struct incarnation *incarnation, bool is_power_out)
 {
     while (node->ops != NULL && node->ops->is_written)
         make_durable(node, pop_op(node));
-    if (incarnation->replica != NULL &&
-        incarnation->writer.dir != NULL) { /* has read its folder, and not closed it */
+
+    /* The directory has been loaded and is still open. */
+    if (incarnation->replica != NULL && incarnation->writer.dir != NULL) {
         bool is_scrubbing = sim.erase_period_ms != 0 && !incarnation->has_ended && chance(0.3);
 
         if (is_scrubbing &&
@@ -549,7 +553,7 @@ void disk_crash(struct node *node, struct incarnation *incarnation, bool is_powe
         node->start = node->ops->snapshot->index + 1;
     }
 
-    trace("server %llu: %u writes under way became durable, the others are lost",
+    trace("server %llu: %u pending writes became durable, the others are lost",
           (unsigned long long)node->id, kept);
     node->ops = NULL;
     node->ops_tail = &node->ops;
@@ -558,7 +562,7 @@ void disk_crash(struct node *node, struct incarnation *incarnation, bool is_powe
         node->vote = 0;
 }
 
-/* --- an old copy of a data folder --- */
+/* --- restoring an old copy --- */
 
 void disk_copy(const struct node *node, struct node *ret)
 {
@@ -578,7 +582,7 @@ void disk_copy(const struct node *node, struct node *ret)
     ret->snapshot_buf.base = copy(node->snapshot_buf.base, node->snapshot_buf.len);
 }
 
-/* Whether its disk has less than it said. */
+/* Returns true if the node's disk is behind a watermark that it announced. */
 static bool is_behind(const struct node *node, const struct km_peer_watermark *announced)
 {
     bool has_own = node->n_entries > 0 && node->entries[node->n_entries - 1].term == node->term;
@@ -614,7 +618,7 @@ void disk_restore_copy(struct node *node, const struct node *copy)
                                          is_behind(node, &sim.nodes[i].peer_watermarks[k]));
     }
 
-    trace("server %llu: a copy of its disk is put back, term %llu, log to %llu%s",
+    trace("server %llu: an old copy of its disk is restored, term %llu, log to %llu%s",
           (unsigned long long)node->id, node->term, node->start + node->n_entries - 1,
           node->has_stale_disk ? ": too old" : "");
 }

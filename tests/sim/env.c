@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Time, chance and the trace of a run: a heap of events ordered by (time, number), one random
- * generator, one running hash.
+ * The core of the simulator: the event queue (a heap ordered by time and sequence number), the
+ * random number generator, the trace, and the hash that detects nondeterminism.
  */
 #include "tests/sim/sim.h"
 
@@ -19,7 +19,8 @@ struct event {
     void *arg;
 };
 static struct event *heap;
-static size_t n_heap, cap_heap;
+static size_t n_heap;
+static size_t cap_heap;
 
 #define TRACE_LINES 200000
 static char (*lines)[200];
@@ -158,7 +159,8 @@ bool run_next(void)
     if (event.incarnation != NULL && event.incarnation->is_over)
         return true;
     if (event.incarnation != NULL && event.incarnation->node->paused_until > sim.now) {
-        event.at = event.incarnation->node->paused_until; /* keeps its number: the order stays */
+        /* It keeps its sequence number, which preserves the order. */
+        event.at = event.incarnation->node->paused_until;
         push(event);
         return true;
     }

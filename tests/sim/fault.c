@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What goes wrong at random, and what an operator does about it.
+ * Injects random faults and membership changes, and plays the operator who repairs the cluster.
  */
 #include "tests/sim/fault.h"
 
@@ -31,7 +31,8 @@ void boot_later(void *arg)
 {
     struct node *node = arg;
 
-    if (node->incarnation != NULL && node->incarnation->is_stopping) /* its disk is slow */
+    /* its shutdown has not finished yet */
+    if (node->incarnation != NULL && node->incarnation->is_stopping)
         at(sim.now + 100 * MS, NULL, boot_later, node);
     else if (node->incarnation == NULL && !node->is_removed)
         server_boot(node, false);
@@ -51,7 +52,7 @@ void heal_network(void *arg)
     if (sim.is_healed)
         return;
 
-    trace("the network is whole again");
+    trace("partitions healed");
     memset(sim.cut, 0, sizeof(sim.cut));
 }
 
@@ -112,8 +113,8 @@ void remove_member(const struct node *at_node, struct node *node)
     km_member_remove(at_node->incarnation->replica, node->id, 4000, on_changed, node);
 }
 
-/* Until it is a voter, as an operator would: an add that was cut short leaves a member that gets no
- * log. */
+/* Retries until the node is a voter, as an operator would. An interrupted addition can leave a
+ * spare, which receives no entries. */
 static void add(void *arg)
 {
     struct node *node = arg;
@@ -128,7 +129,7 @@ static void add(void *arg)
     }
 
     sim.is_changing = true;
-    trace("member %llu is to come, asked at %llu", (unsigned long long)node->id,
+    trace("adding member %llu, requested at server %llu", (unsigned long long)node->id,
           (unsigned long long)at_node->id);
     km_member_add(at_node->incarnation->replica, node->id, node->address, 6000, on_changed, node);
 }
@@ -146,7 +147,7 @@ void change_members(void)
     configuration = km_raft_configuration(at_node->incarnation->replica->raft);
     if (configuration->n > 2 && (configuration->n > 4 || chance(0.5) || sim.n_nodes == NODES_MAX)) {
         node = node_by_id(configuration->servers[rnd_below(configuration->n)].id);
-        trace("member %llu is to go, asked at %llu", (unsigned long long)node->id,
+        trace("removing member %llu, requested at server %llu", (unsigned long long)node->id,
               (unsigned long long)at_node->id);
         remove_member(at_node, node);
     } else if ((node = node_new()) != NULL) {
@@ -157,8 +158,7 @@ void change_members(void)
 
 /* --- flipped bits --- */
 
-/* What an operator does with a server that refuses its folder: another one takes its place, under a
- * new id. */
+/* Removes a server that refuses its damaged data directory, so that a new one can replace it. */
 static void replace(void *arg)
 {
     struct node *node = arg;
@@ -172,7 +172,7 @@ static void replace(void *arg)
         return;
     }
 
-    trace("member %llu is to be replaced, asked at %llu", (unsigned long long)node->id,
+    trace("replacing member %llu, requested at server %llu", (unsigned long long)node->id,
           (unsigned long long)at_node->id);
     remove_member(at_node, node);
 }
@@ -211,7 +211,7 @@ void corrupt_disk(struct node *node)
     if (n_voters < 3)
         return;
 
-    sim.is_changing = true; /* nobody else may be missed meanwhile */
+    sim.is_changing = true; /* no other server may be lost meanwhile */
     server_crash(node, false);
     files_flip(node);
     node->is_flipped = true;
@@ -219,7 +219,20 @@ void corrupt_disk(struct node *node)
     at(sim.now + rnd_between(20 * MS, 500 * MS), NULL, boot_corrupted, node);
 }
 
-/* --- at random --- */
+/* --- random faults --- */
+
+static void cut_random_link(void)
+{
+    unsigned a = (unsigned)rnd_below(sim.n_nodes);
+    unsigned b = (unsigned)rnd_below(sim.n_nodes);
+
+    if (a == b)
+        return;
+
+    net_cut(a, b, true);
+    net_cut(b, a, chance(0.5));
+    trace("link %u-%u is cut", a + 1, b + 1);
+}
 
 static void next_fault(void *arg)
 {
@@ -263,14 +276,8 @@ static void next_fault(void *arg)
 
         at(sim.now + rnd_between(50 * MS, 2000 * MS), NULL, heal_network, NULL);
         break;
-    case 6: /* one link, one way or both */
-        for (unsigned a = (unsigned)rnd_below(sim.n_nodes), b = (unsigned)rnd_below(sim.n_nodes),
-                      once = 0;
-             a != b && once == 0; once++) {
-            net_cut(a, b, true);
-            net_cut(b, a, chance(0.5));
-            trace("link %u-%u is cut", a + 1, b + 1);
-        }
+    case 6: /* partition one link, in one or both directions */
+        cut_random_link();
 
         at(sim.now + rnd_between(100 * MS, 2500 * MS), NULL, heal_network, NULL);
         break;
@@ -296,12 +303,12 @@ static void next_fault(void *arg)
         }
         break;
     case 11:
-        if (chance(0.15)) { /* the power goes everywhere */
+        if (chance(0.15)) { /* power failure on all machines */
             for (unsigned i = 0; i < sim.n_nodes; i++)
                 crash(&sim.nodes[i], rnd_between(20 * MS, 600 * MS));
         }
         break;
-    case 12: /* little room left, on a majority */
+    case 12: /* most disks are nearly full */
         for (unsigned i = 0; i < sim.n_nodes; i++)
             if (chance(0.7))
                 sim.nodes[i].disk_full_until = sim.now + rnd_between(300 * MS, 2500 * MS);
@@ -324,7 +331,7 @@ void faults_start(void)
 
 void faults_heal(void)
 {
-    trace("everything is healed");
+    trace("all faults ended");
     net_heal();
 
     for (unsigned i = 0; i < sim.n_nodes; i++) {
@@ -335,8 +342,7 @@ void faults_heal(void)
     }
 }
 
-/* Servers of which it is not known whether they were added or removed: whoever is no member is
- * switched off. */
+/* The outcome of some membership changes is unknown, so compare with the leader's configuration. */
 void faults_decommission(void *arg)
 {
     const struct node *leader = leader_node();

@@ -1,25 +1,36 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What faults at random (fault.c) and scenes (scene.c) share. Nobody else includes it.
+ * Fault injection helpers shared by the random faults (fault.c) and the scenarios (scenario.c).
  */
 #ifndef KM_SIM_FAULT_H
 #define KM_SIM_FAULT_H
 
 #include "tests/sim/sim.h"
 
+/* Returns the node's index in sim.nodes. */
 unsigned index_of(const struct node *node);
-/* Timers: a server that is down starts; the network is whole again. */
+
+/* Event callbacks: restart the node `arg` if it is down; end all partitions. */
 void boot_later(void *arg);
 void heal_network(void *arg);
-/* NULL, or a server that is down already: nothing happens. */
+
+/* Crashes a server and restarts it after `down_us`. Does nothing if it is NULL or down. */
 void crash(struct node *node, uint64_t down_us);
+
+/* Blocks the node's incoming messages, its outgoing messages, or both. */
 void isolate(const struct node *node, bool is_in, bool has_operation);
-/* A bit flips on the disk of a server that is down, if the others can do without it. */
+
+/* Crashes a server, flips a bit on its disk and restarts it, if the cluster can afford to lose
+ * it. */
 void corrupt_disk(struct node *node);
-/* What an operator does with a removed server, if it has not stopped by itself. `arg`: its node. */
+
+/* Event callback: shuts down the node `arg` permanently, as an operator does after its removal. */
 void decommission(void *arg);
-/* One is added or removed, if no other change is under way (sim.is_changing). */
+
+/* Adds or removes a random member, unless a change is in progress (sim.is_changing). */
 void change_members(void);
+
+/* Asks `at_node` to remove `node`. */
 void remove_member(const struct node *at_node, struct node *node);
 
 #endif

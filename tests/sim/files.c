@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulated file system under the real storage layer (disk_writer.c, sql.c, mark.c, claims.c,
- * folder.c): a folder for each server, seen by SQLite as its VFS and by the others through the
- * system calls that the linker redirects here
- * (--wrap, tests/local.mk). What was written and not synced is kept apart: a killed process leaves
- * it in the page cache, a power cut keeps, tears or loses each piece by itself.
+ * The simulated file system under the real storage layer, with one directory per server. SQLite
+ * reaches it through a VFS, and the rest of server/disk through system calls that the linker
+ * redirects (--wrap in tests/local.mk).
  *
- * A process may end in the middle of all this: by a power cut or a kill before its n-th write, or
- * by itself, by name (km_disk_stop_process).
+ * Unsynced writes are tracked separately. They survive a killed process, as in a page cache. A
+ * power failure keeps, tears or discards each of them independently.
+ *
+ * A process can end in the middle of an operation: it is killed before its n-th write, or it
+ * calls km_disk_stop_process. Both cases longjmp back to process_run.
  */
 #include "tests/sim/sim.h"
 
@@ -25,32 +26,38 @@
 #include <unistd.h>
 
 #define FILES_MAX 8
-#define FIRST_FD (1 << 20) /* of ours; a folder's is followed by those of its files */
+
+/* The first simulated descriptor. Each directory's is followed by those of its files. */
+#define FIRST_FD (1 << 20)
 #define SECTOR 512
 
-struct change { /* written, or cut to `at`, and not synced */
+struct change { /* An unsynced write, or a truncation to `at`. */
     struct change *next;
-    bool is_cut;
-    size_t at, len;
-    size_t old_len, n_old; /* of the file; of what was there from `at` on */
-    uint8_t data[];        /* new, old */
+    bool is_truncation;
+    size_t at;
+    size_t len;
+    size_t old_len; /* the previous file size, and the bytes overwritten from `at` on */
+    size_t n_old;
+    uint8_t data[]; /* the new bytes, then the old ones */
 };
 struct file {
     char name[24];
     uint8_t *data;
-    size_t len, cap;        /* a file of length 0 is none */
-    struct change *changes; /* the newest first */
+    size_t len; /* a file of length 0 counts as absent */
+    size_t cap;
+    struct change *changes; /* newest first */
 };
 static struct file directories[NODES_MAX][FILES_MAX];
 
-/* --- processes that end --- */
+/* --- process termination --- */
 
 static jmp_buf *process_end;
-static unsigned writes_left; /* 0: no end in sight */
+static unsigned writes_left; /* 0 means unlimited */
 
 bool process_run(void (*fn)(void *arg), void *arg, unsigned n_writes)
 {
-    jmp_buf end, *volatile outer = process_end;
+    jmp_buf end;
+    jmp_buf *volatile outer = process_end;
     volatile bool has_ended = false;
 
     if (setjmp(end) == 0) {
@@ -83,8 +90,8 @@ _Noreturn void __wrap__exit(int status)
 
 /* --- files --- */
 
-/* What is new in it below `zero_end` is zero, as in a file with holes; the rest is about to be
- * written. */
+/* Resizes the file and zeroes the new bytes below `zero_end`, like a hole. The caller fills in
+ * the rest. */
 static void file_resize(struct file *file, size_t len, size_t zero_end)
 {
     if (len > file->cap) {
@@ -101,7 +108,7 @@ static void file_resize(struct file *file, size_t len, size_t zero_end)
 
 static void apply(struct file *file, const struct change *change)
 {
-    if (change->is_cut || change->at + change->len > file->len)
+    if (change->is_truncation || change->at + change->len > file->len)
         file_resize(file, change->at + change->len, change->at);
     memcpy(file->data + change->at, change->data, change->len);
 }
@@ -112,13 +119,14 @@ static void undo(struct file *file, const struct change *change)
     memcpy(file->data + change->at, change->data + change->len, change->n_old);
 }
 
-/* Writes `data`, or cuts the file if that is NULL. */
+/* Writes `data` at `at`, or truncates the file there if `data` is NULL. */
 static void file_change(struct file *file, size_t at, const void *data, size_t len)
 {
-    size_t n_old = at >= file->len                        ? 0
-                   : data == NULL || at + len > file->len ? file->len - at
-                                                          : len;
+    size_t n_old = at < file->len ? file->len - at : 0;
     struct change *change;
+
+    if (data != NULL && n_old > len)
+        n_old = len;
 
     before_write();
     change = malloc(sizeof(*change) + len + n_old);
@@ -132,11 +140,13 @@ static void file_change(struct file *file, size_t at, const void *data, size_t l
     apply(file, change);
 }
 
-/* Returns how much there was. */
+/* Returns the number of bytes read. */
 static size_t file_read(const struct file *file, void *ret, size_t len, size_t at)
 {
-    size_t n = at >= file->len ? 0 : file->len - at < len ? file->len - at : len;
+    size_t n = at < file->len ? file->len - at : 0;
 
+    if (n > len)
+        n = len;
     if (n > 0)
         memcpy(ret, file->data + at, n);
     return n;
@@ -153,16 +163,16 @@ static void file_sync(struct file *file)
     }
 }
 
-/* NULL: none of that name, and not to be made. */
-static struct file *file_find(unsigned node, const char *name, bool is_made)
+/* Finds a file, and creates it if `may_create` is set. Returns NULL if it does not exist. */
+static struct file *file_find(unsigned node, const char *name, bool may_create)
 {
     for (unsigned i = 1; i < FILES_MAX; i++) {
         struct file *file = &directories[node][i];
 
-        if (file->name[0] == 0 && is_made)
+        if (file->name[0] == 0 && may_create)
             strcpy(file->name, name);
         if (strcmp(file->name, name) == 0)
-            return file->len > 0 || is_made ? file : NULL;
+            return file->len > 0 || may_create ? file : NULL;
     }
 
     return NULL;
@@ -173,19 +183,20 @@ static void file_cut_power(struct file *file)
     struct change *change;
     struct change *oldest = NULL;
 
-    while ((change = file->changes) != NULL) { /* back to what was synced */
+    while ((change = file->changes) != NULL) { /* Roll back to the synced state. */
         undo(file, change);
         file->changes = change->next;
         change->next = oldest;
         oldest = change;
     }
 
-    while ((change = oldest) != NULL) { /* and what the disk had written by itself */
+    /* Replay the writes that reached the disk anyway, whole or torn. */
+    while ((change = oldest) != NULL) {
         uint64_t roll = rnd_below(3);
 
-        if (roll == 2 && !change->is_cut)
+        if (roll == 2 && !change->is_truncation)
             change->len = rnd_below(change->len / SECTOR + 1) * SECTOR;
-        if (roll > 0 && (change->is_cut || change->len > 0))
+        if (roll > 0 && (change->is_truncation || change->len > 0))
             apply(file, change);
 
         oldest = change->next;
@@ -208,17 +219,17 @@ void files_flip(const struct node *node)
     do
         file = &directory[rnd_between(1, FILES_MAX - 1)];
     while (file->len == 0);
-    file_sync(file); /* what the page cache had was written before the disk lost it */
+    file_sync(file); /* the cached writes reached the disk before the damage */
     at = rnd_below(file->len);
     file->data[at] ^= (uint8_t)(1 << rnd_below(8));
     trace("server %llu: a bit of %s flips, at %zu of %zu", (unsigned long long)node->id, file->name,
           at, file->len);
 }
 
-/* --- SQLite's view --- */
+/* --- the SQLite VFS --- */
 
-/* "/sim/3" or "/sim/3/name": the node's number from 0 on, -1 if it is no path of ours; *ret_name is
- * "" for the folder. */
+/* Parses "/sim/ID" or "/sim/ID/NAME". Returns the node's index, or -1 for any other path.
+ * `*ret_name` is "" for the directory itself. */
 static int path_parse(const char *path, const char **ret_name)
 {
     char *end;
@@ -306,8 +317,8 @@ static int vfs_sector(sqlite3_file *base)
     return 4096;
 }
 
-static int vfs_characteristics(
-    sqlite3_file *base) /* those that SQLite takes for granted on a disk of ours, too */
+/* The same as SQLite assumes for a real disk. */
+static int vfs_characteristics(sqlite3_file *base)
 {
     (void)base;
     return SQLITE_IOCAP_POWERSAFE_OVERWRITE;
@@ -413,7 +424,7 @@ void files_start(void)
                               .xSleep = vfs_sleep,
                               .xCurrentTime = vfs_time};
 
-    /* No locks that an ended process would leave behind, and no temporary files. */
+    /* Disable mutexes, which a terminated process would leave locked, and temporary files. */
     if (sqlite3_config(SQLITE_CONFIG_SINGLETHREAD) != SQLITE_OK ||
         sqlite3_config(SQLITE_CONFIG_MEMSTATUS, 0) != SQLITE_OK ||
         sqlite3_config(SQLITE_CONFIG_STMTJRNL_SPILL, -1) != SQLITE_OK ||
@@ -421,7 +432,7 @@ void files_start(void)
         abort();
 }
 
-/* --- system calls, for descriptors and paths of ours --- */
+/* --- system calls on simulated paths and descriptors --- */
 
 static int fd_of(unsigned node, const struct file *file)
 {
@@ -478,7 +489,7 @@ WRAP(int, renameat, int from_fd, const char *from, int to_fd, const char *to)
 
     (void)to_fd;
 
-    /* only where no file has that name, and nothing happens meanwhile: a folder is being made */
+    /* Only provisioning renames: the target does not exist, and no fault can interrupt it. */
     strcpy(file->name, to);
     return 0;
 }
@@ -505,7 +516,7 @@ WRAP(ssize_t, pwrite, int fd, const void *data, size_t len, off_t at)
     return (ssize_t)len;
 }
 
-/* Ours are read and written whole, once. */
+/* Simulated files that use read and write are accessed whole, in one call. */
 WRAP(ssize_t, read, int fd, void *ret, size_t len)
 {
     return fd >= FIRST_FD ? __wrap_pread(fd, ret, len, 0) : __real_read(fd, ret, len);
@@ -536,7 +547,7 @@ WRAP(int, fsync, int fd)
         return __wrap_fdatasync(fd);
 
     for (unsigned i = 1; i < FILES_MAX; i++)
-        if (directory[i].len == 0) /* what was removed from it */
+        if (directory[i].len == 0) /* a deleted file */
             file_sync(&directory[i]);
     return 0;
 }

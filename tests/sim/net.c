@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulated network: one connection for each ordered pair of servers, FIFO, with delay, loss,
- * one-way cuts and resets. After a reset some messages of the old connection still arrive, late,
- * between those of the new one, and some arrive twice: what link.h allows.
+ * The simulated network. Each ordered pair of servers has one FIFO connection, with delay, loss,
+ * duplication, one-way partitions and resets. After a reset, some messages from the old
+ * connection still arrive among those of the new one, as server/raft/link.h allows.
  */
 #include "tests/sim/sim.h"
 
@@ -14,14 +14,16 @@ struct message {
     struct incarnation *receiver;
     unsigned connection;
     bool is_late;
-    struct km_peer_watermark watermark; /* what its sender had on its disk */
-    uint64_t arrives_us; /* in the receiver's socket, where it may lie while that is paused */
+    struct km_peer_watermark watermark; /* the sender's watermark when it sent the message */
+
+    /* When it reaches the receiver's socket, where it waits if the receiver is paused. */
+    uint64_t arrives_us;
     size_t len;
     uint8_t *data;
 };
 
 static struct {
-    unsigned number; /* grows with each reset */
+    unsigned number; /* increases with each reset */
     uint64_t last_us;
 } connections[NODES_MAX][NODES_MAX];
 
@@ -35,7 +37,7 @@ static unsigned index_of(const struct node *node)
     return (unsigned)(node - sim.nodes);
 }
 
-static bool knows(const struct incarnation *incarnation, uint64_t id)
+static bool is_linked(const struct incarnation *incarnation, uint64_t id)
 {
     for (size_t i = 0; i < incarnation->n_linked; i++)
         if (incarnation->linked[i] == id)
@@ -80,7 +82,8 @@ static void deliver(void *arg)
             at(m->arrives_us, m->receiver, on_late, m);
             return;
         }
-    } else if ((!sim.cut[from][to] || m->arrives_us < sim.now) && knows(m->receiver, m->from->id)) {
+    } else if ((!sim.cut[from][to] || m->arrives_us < sim.now) &&
+               is_linked(m->receiver, m->from->id)) {
         mix(m->from->id << 8 | m->to->id);
         if (m->watermark.id != 0 && m->receiver->replica != NULL &&
             m->receiver->replica->is_started)
@@ -92,7 +95,7 @@ static void deliver(void *arg)
     free(m);
 }
 
-/* With a raft message a server promises something. */
+/* Returns the sender's watermark for a Raft message, and zeros for any other. */
 static struct km_peer_watermark watermark_of(const struct node *from, const uint8_t *data,
                                              size_t len)
 {
@@ -110,8 +113,9 @@ static void send_copy(struct node *from, struct node *to, const uint8_t *data, s
     unsigned f = index_of(from);
     unsigned t = index_of(to);
     struct message *m = malloc(sizeof(*m));
-    uint64_t when = sim.now + rnd_between(100, sim.delay_max_us) + len / 50 +
-                    extra_us; /* 50 bytes a microsecond */
+
+    /* The bandwidth is 50 bytes per microsecond. */
+    uint64_t when = sim.now + rnd_between(100, sim.delay_max_us) + len / 50 + extra_us;
 
     if (chance(0.005))
         when += rnd_between(5 * MS, 60 * MS);
@@ -132,7 +136,7 @@ static void link_send(struct km_link *link, uint64_t id, uint8_t *data, size_t l
     struct node *to = node_by_id(id);
 
     mix_bytes(data, len < 256 ? len : 256);
-    if (to != NULL && to->incarnation != NULL && knows(incarnation, id) &&
+    if (to != NULL && to->incarnation != NULL && is_linked(incarnation, id) &&
         !sim.cut[index_of(incarnation->node)][index_of(to)] && !chance(sim.loss)) {
         send_copy(incarnation->node, to, data, len, 0);
         if (chance(sim.loss / 2))
@@ -147,7 +151,8 @@ void net_cut(unsigned from, unsigned to, bool is_cut)
     sim.cut[from][to] = is_cut;
 }
 
-/* `node` sees its link to `other` end, and begin again if that lives. */
+/* Tells `node` that its connection to `other` was lost, and re-established if `other` is
+ * running. */
 static void report_reset(struct node *node, const struct node *other)
 {
     if (node->incarnation == NULL || node->incarnation->events == NULL ||

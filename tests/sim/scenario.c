@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Scenes: faults in an order that leads straight to one rule, which the weather of fault.c seldom
- * does.
+ * Scenarios: scripted sequences of faults. Each exercises one safety rule that the random faults
+ * in fault.c rarely reach.
  */
 #include "tests/sim/fault.h"
 
@@ -35,8 +35,8 @@ static void pause_writes(uint64_t us)
     at(sim.now + us, NULL, resume_writes, NULL);
 }
 
-/* A follower with a grant is cut off in the moment in which the leader hands over: the grant
- * outlives the leadership that gave it. */
+/* Partitions a follower that holds a grant just as the leader transfers leadership, so that the
+ * grant outlives the leadership that issued it. */
 static void handover(struct node *leader)
 {
     struct node *cut = follower(leader, NULL);
@@ -66,7 +66,7 @@ static void restart_at_once(void *arg)
 
 static void isolate_now(void *arg)
 {
-    if (!sim.is_healed) /* nobody would mend it */
+    if (!sim.is_healed) /* nothing would heal a later partition */
         isolate(arg, true, true);
 }
 
@@ -95,8 +95,8 @@ void scenario_on_truncate(struct node *node)
         at(sim.now, NULL, restart_at_once, node);
 }
 
-/* A candidate that only a follower can hear; the follower forgets in a restart that it has a
- * leader. */
+/* Partitions one follower from the leader, so that it campaigns, and repeatedly restarts the
+ * other, which makes it forget its leader. */
 static void restart(struct node *leader)
 {
     struct node *candidate = follower(leader, NULL);
@@ -114,8 +114,8 @@ static void restart(struct node *leader)
     at(sim.now + 1150 * MS, NULL, heal_network, NULL);
 }
 
-/* Whoever gave a vote starts again at once, on a slow network: the next candidate of the same term
- * asks it too. */
+/* On a slow network, servers restart right after voting (scenario_on_vote). A second candidate
+ * of the same term then asks for their vote. */
 static void elections(struct node *leader)
 {
     sim.delay_max_us = 300 * MS;
@@ -123,7 +123,8 @@ static void elections(struct node *leader)
     crash(leader, rnd_between(500 * MS, 900 * MS));
 }
 
-/* A follower is stopped, and cut off before it goes on: what lies in its socket is all it hears. */
+/* Pauses a follower and partitions it before it resumes, so that it reads only the stale
+ * messages in its socket. */
 static void follower_paused(struct node *leader)
 {
     struct node *node = follower(leader, NULL);
@@ -136,7 +137,7 @@ static void follower_paused(struct node *leader)
     at(sim.now + 900 * MS, NULL, heal_network, NULL);
 }
 
-/* Short logs, and a server that falls behind them and meets the same entries twice. */
+/* With short logs, makes a follower fall behind the snapshot and receive entries twice. */
 static void snapshots(struct node *leader)
 {
     struct node *lagging = follower(leader, NULL);
@@ -158,7 +159,7 @@ static void snapshots(struct node *leader)
     at(sim.now + rnd_between(100 * MS, 800 * MS), NULL, heal_network, NULL);
 }
 
-struct old {
+struct backup {
     struct node *node, copy;
 };
 
@@ -174,42 +175,42 @@ static void remove_stale(void *arg)
 
 static void restore_copy(void *arg)
 {
-    struct old *old = arg;
+    struct backup *backup = arg;
 
-    if (sim.is_healed || old->node->incarnation == NULL || old->node->incarnation->is_stopping ||
-        old->node->is_leaving)
+    if (sim.is_healed || backup->node->incarnation == NULL ||
+        backup->node->incarnation->is_stopping || backup->node->is_leaving)
         return;
 
-    server_crash(old->node, false);
-    disk_restore_copy(old->node, &old->copy);
-    server_boot(old->node, false);
-    if (old->node->has_stale_disk)
-        at(sim.now + 900 * MS, NULL, remove_stale, old->node);
+    server_crash(backup->node, false);
+    disk_restore_copy(backup->node, &backup->copy);
+    server_boot(backup->node, false);
+    if (backup->node->has_stale_disk)
+        at(sim.now + 900 * MS, NULL, remove_stale, backup->node);
 }
 
-/* A server's data folder is put back from a copy that was made seconds or milliseconds ago. */
+/* Restores a server's data directory from a copy that is milliseconds or seconds old. */
 static void stale_disk(struct node *leader)
 {
-    struct old *old = malloc(sizeof(*old));
+    struct backup *backup = malloc(sizeof(*backup));
 
-    old->node = follower(leader, NULL);
+    backup->node = follower(leader, NULL);
     if (km_raft_configuration(leader->incarnation->replica->raft)->n < 3)
         change_members();
-    if (old->node == NULL || km_raft_configuration(leader->incarnation->replica->raft)->n < 3)
+    if (backup->node == NULL || km_raft_configuration(leader->incarnation->replica->raft)->n < 3)
         return;
 
-    disk_copy(old->node, &old->copy);
+    disk_copy(backup->node, &backup->copy);
     at(sim.now + (chance(0.5) ? 2200 * MS : rnd_between(5 * MS, 900 * MS)), NULL, restore_copy,
-       old);
+       backup);
 }
 
-/* What does it cost the changes when a leader is killed, stopped in good order or paused? On a
- * network and with disks that are well. */
+/* Starts measuring how long changes are interrupted after the leader is killed, shut down or
+ * paused. The network and the disks are healthy. */
 static void start_failover_timer(const struct node *leader)
 {
     sim.loss = 0;
     sim.failed_leader = leader;
-    trace("the leader, server %llu, is struck", (unsigned long long)leader->id);
+    trace("taking down the leader, server %llu", (unsigned long long)leader->id);
     sim.leader_failed_us = sim.now;
 }
 
@@ -230,7 +231,7 @@ static void leader_stopped(struct node *leader)
 static void leader_paused(struct node *leader)
 {
     start_failover_timer(leader);
-    sim.is_reading = true; /* what lies in its socket is answered first when it goes on */
+    sim.is_reading = true; /* When it resumes, it first handles the reads in its socket. */
     server_pause(leader, 1500 * MS);
 }
 
@@ -241,7 +242,7 @@ static void change_now(void *arg)
         change_members();
 }
 
-/* A server is away while others come and go. */
+/* Keeps one server down while members are added and removed. */
 static void members_replaced(struct node *leader)
 {
     crash(follower(leader, NULL), 2600 * MS);
@@ -249,7 +250,7 @@ static void members_replaced(struct node *leader)
         at(sim.now + (100 + i * 450) * MS, NULL, change_now, NULL);
 }
 
-/* A follower with a grant is cut off, and at once no member any more. */
+/* Partitions a follower that holds a grant, and removes it immediately. */
 static void removed(struct node *leader)
 {
     struct node *node = follower(leader, NULL);
@@ -266,8 +267,8 @@ static void removed(struct node *leader)
     remove_member(leader, node);
 }
 
-/* A leader that nobody hears removes another one, or itself where there are two: a change that is
- * in its log only. */
+/* A partitioned leader removes a member (itself, if there are two), so that the change exists
+ * only in its own log. */
 static void uncommitted_change(struct node *leader)
 {
     unsigned n = km_raft_configuration(leader->incarnation->replica->raft)->n;
@@ -284,15 +285,15 @@ static void uncommitted_change(struct node *leader)
     remove_member(leader, n == 2 ? leader : follower(leader, NULL));
 }
 
-/* Servers start again while answers to their last questions are on the way. */
+/* Restarts servers while replies to their last requests are in flight. */
 static void quick_restart(struct node *leader)
 {
     sim.delay_max_us = 60 * MS;
     restart_at_once(chance(0.2) ? leader : follower(leader, NULL));
 }
 
-/* A server joins just before the first snapshot, over a slow network: it is sent the log's
- * beginning twice, and compacts it in between. */
+/* Adds a server over a slow network just before the first snapshot. It receives the start of the
+ * log twice, and compacts it in between. */
 static void joining(struct node *leader)
 {
     raft_index last = raft_last_index(leader->incarnation->replica->raft);
@@ -303,7 +304,7 @@ static void joining(struct node *leader)
     }
 }
 
-/* A server is cut off from the others for a while, and clients still reach it. */
+/* Partitions a server from its peers for a while. Clients can still reach it. */
 static void isolated(struct node *leader)
 {
     isolate(sim.is_strict || chance(0.5) ? leader : follower(leader, NULL), true, true);
@@ -321,8 +322,8 @@ static void power_cut(void *arg)
     at(sim.now + rnd_between(20 * MS, 200 * MS), NULL, boot_later, node);
 }
 
-/* Servers are killed in the middle of a write, start at once, and then the power goes; leaders come
- * back with entries that nobody else has; bits flip. */
+/* Stresses the storage layer. Servers are killed during a write, restart, and then lose power.
+ * Leaders return with uncommitted entries. Bits are flipped. */
 static void disks(struct node *leader)
 {
     struct node *node = chance(0.5) ? leader : follower(leader, NULL);
@@ -340,8 +341,8 @@ static void disks(struct node *leader)
     }
 }
 
-/* One follower falls behind the log, and then the leader is lost for good: the other one cannot
- * lead without the first, and reads its snapshot for longer than an election timeout. */
+/* One follower falls behind the log, and then the leader is lost permanently. The other follower
+ * needs the first for a quorum, but takes longer than an election timeout to read its snapshot. */
 static void lose(void *arg)
 {
     heal_network(NULL);
@@ -372,18 +373,18 @@ static void leader_lost(struct node *leader)
     at(sim.now + 6500 * MS, NULL, expect_barrier, NULL);
 }
 
-/* Two followers fall behind the log, and the first that gets a snapshot is lost for good while it
- * installs it. */
+/* Two followers fall behind the log. The first to receive a snapshot is lost permanently while
+ * it installs it. */
 static struct node *behind[2];
-static raft_index due; /* where the leader was then */
+static raft_index expected_index; /* the leader's commit index at that moment */
 
 static void expect_second(void *arg)
 {
     const struct node *second = arg;
 
-    if (second->incarnation != NULL && atomic_load(&second->incarnation->replica->applied) < due)
-        fail("server %llu waits for its snapshot, seconds after another one was lost that was "
-             "getting one",
+    if (second->incarnation != NULL &&
+        atomic_load(&second->incarnation->replica->applied) < expected_index)
+        fail("server %llu waits for its snapshot, seconds after the previous receiver was lost",
              (unsigned long long)second->id);
 }
 
@@ -399,7 +400,7 @@ static void lose_first(void *arg)
 
     for (int i = 0; i < 2 && sender && sender->stage == KM_SENDING_INSTALLING; i++)
         if (behind[i]->id == sender->to) {
-            due = raft_commit_index(leader->incarnation->replica->raft);
+            expected_index = raft_commit_index(leader->incarnation->replica->raft);
             decommission(behind[i]);
             at(sim.now + 5000 * MS, NULL, expect_second, behind[1 - i]);
             return;
@@ -410,8 +411,15 @@ static void lose_first(void *arg)
 
 static void receiver_lost(struct node *leader)
 {
-    if (behind[0] != NULL || !(behind[0] = follower(leader, NULL)) ||
-        !(behind[1] = follower(leader, behind[0])))
+    if (behind[0] != NULL)
+        return;
+
+    behind[0] = follower(leader, NULL);
+    if (behind[0] == NULL)
+        return;
+
+    behind[1] = follower(leader, behind[0]);
+    if (behind[1] == NULL)
         return;
 
     for (int i = 0; i < 2; i++) {
@@ -426,7 +434,8 @@ static void receiver_lost(struct node *leader)
 static const struct scenario {
     const char *name;
     void (*run)(struct node *leader);
-    unsigned n_nodes, pause_ms;
+    unsigned n_nodes;
+    unsigned pause_ms;
 } scenarios[] = {
     {"handover", handover, 5, 1900},
     {"restart", restart, 3, 2200},

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Servers: their worlds, and how they start, crash, stop and pause.
+ * The simulated servers: their struct km_platform, and how they start, crash, stop and pause.
  */
 #include "tests/sim/sim.h"
 
@@ -13,7 +13,7 @@ static struct incarnation *incarnation_of(struct km_platform *platform)
     return (struct incarnation *)((char *)platform - offsetof(struct incarnation, platform));
 }
 
-/* --- world --- */
+/* --- platform --- */
 
 static uint64_t platform_boottime_us(struct km_platform *platform)
 {
@@ -65,8 +65,9 @@ static void platform_set_timer(struct km_platform *platform, unsigned interval_m
 
     timer = malloc(sizeof(*timer));
     *timer = (struct timer){incarnation, incarnation->timer_generation};
-    at(sim.now + rnd_between(1, interval_ms * MS), incarnation, on_timer,
-       timer); /* servers do not tick together */
+
+    /* Servers do not tick in step. */
+    at(sim.now + rnd_between(1, interval_ms * MS), incarnation, on_timer, timer);
 }
 
 static void on_wake(void *arg)
@@ -120,10 +121,12 @@ struct node *node_new(void)
     node->start = 1;
     node->ops_tail = &node->ops;
     node->clock_base = rnd_between(1000 * MS, 100000000 * (uint64_t)MS);
-    node->clock_ppm =
-        (int64_t)rnd_below(10001) - 5000; /* half a percent: ten times what crystals do */
+
+    /* Up to 0.5 percent, ten times the drift of a real clock. */
+    node->clock_ppm = (int64_t)rnd_below(10001) - 5000;
     if (sim.is_strict)
-        node->clock_ppm = node->clock_ppm < 0 ? -600000 : 600000; /* no lease is worth anything */
+        /* enough to invalidate any lease */
+        node->clock_ppm = node->clock_ppm < 0 ? -600000 : 600000;
 
     node->utc_skew_ms = (int64_t)rnd_below(4001) - 2000;
     memset(&member, 0, sizeof(member));
@@ -149,7 +152,7 @@ static void on_fatal(void *arg, const char *reason)
         fail("server %llu: fatal: %s", (unsigned long long)incarnation->node->id, reason);
 }
 
-/* What a process does from its beginning on; it may end in it. */
+/* The arguments and result of a server's startup, during which its process may end. */
 struct start {
     struct incarnation *incarnation;
     const struct km_replica_conf *conf;
@@ -167,14 +170,14 @@ static void start(void *arg)
                               &incarnation->replica, &s->error);
 }
 
-/* A start that fails is right for a damaged folder, if it says which file it was. */
-static void refuse(struct node *node, const char *message)
+/* A start may fail only after a bit was flipped, and its message must name the damaged file. */
+static void on_start_failed(struct node *node, const char *message)
 {
     if (!node->is_flipped ||
         (strstr(message, "raft.db") == NULL && strstr(message, "mark") == NULL &&
          strstr(message, "identity") == NULL))
         fail("server %llu does not start: %s", (unsigned long long)node->id, message);
-    trace("server %llu: refuses its folder: %s", (unsigned long long)node->id, message);
+    trace("server %llu: refuses its data directory: %s", (unsigned long long)node->id, message);
     sim.refusals++;
     node->incarnation->is_over = true;
     node->incarnation = NULL;
@@ -196,7 +199,7 @@ void server_boot(struct node *node, bool is_first)
         .skip_boot_wait = is_first || sim.mutant.no_boot_wait,
         .peers = peers,
     };
-    struct start s = {incarnation, &conf, KM_ERR_IO, {.reason = "raft.db: stopped by itself"}};
+    struct start s = {incarnation, &conf, KM_ERR_IO, {.reason = "raft.db: the process terminated"}};
 
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         if (km_member_unpack(sim.nodes[i].address, &peers[i]) != KM_OK)
@@ -220,7 +223,7 @@ void server_boot(struct node *node, bool is_first)
           (unsigned long long)node->id, node->term, node->start, node->start + node->n_entries - 1,
           node->snapshot.index);
     if (!process_run(start, &s, 0) || s.err != KM_OK) {
-        refuse(node, s.error.reason);
+        on_start_failed(node, s.error.reason);
         return;
     }
 
@@ -243,7 +246,7 @@ void server_crash(struct node *node, bool is_reboot)
         return;
 
     trace("server %llu: crashes%s", (unsigned long long)node->id,
-          is_reboot ? " with its machine" : "");
+          is_reboot ? " and loses power" : "");
     sim.crashes++;
     incarnation->is_over = true;
     node->incarnation = NULL;
@@ -251,7 +254,7 @@ void server_crash(struct node *node, bool is_reboot)
     disk_crash(node, incarnation, is_reboot);
     if (!is_reboot)
         clients_cut(node);
-    if (is_reboot) /* the clock begins anew */
+    if (is_reboot) /* A reboot resets the clock. */
         node->clock_base = rnd_between(1000 * MS, 4000 * MS) - sim.now -
                            (uint64_t)((int64_t)sim.now * node->clock_ppm / 1000000);
 
@@ -262,7 +265,7 @@ void server_crash(struct node *node, bool is_reboot)
 void server_ended(struct incarnation *incarnation)
 {
     if (incarnation == NULL || !incarnation->node->is_flipped)
-        fail("server %llu stopped by itself, though its folder is whole",
+        fail("server %llu terminated although its data directory is intact",
              incarnation != NULL ? (unsigned long long)incarnation->node->id : 0);
     incarnation->has_ended = true;
     server_crash(incarnation->node, false);
@@ -292,7 +295,7 @@ void server_stop(struct node *node)
     if (incarnation == NULL || incarnation->is_stopping)
         return;
 
-    trace("server %llu: told to stop", (unsigned long long)node->id);
+    trace("server %llu: shutting down", (unsigned long long)node->id);
     incarnation->is_stopping = true;
     km_replica_stop(incarnation->replica, on_stopped, incarnation);
 }

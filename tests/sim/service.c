@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The service's part, played as server/service plays it: replay, freshness before and after a use,
- * asking the leader before "not found". What a use or a read may show is judged here, at the moment
- * when its answer leaves the server.
+ * A model of server/service. It replays stored results, checks the lease before and after a key
+ * use, and consults the leader before reporting a missing key. The result of each key use or
+ * read is checked at the moment when the reply leaves the server.
  */
 #include "tests/sim/client.h"
 
@@ -41,7 +41,7 @@ static void on_leases_expired(void *arg, enum km_err err, uint64_t index, const 
     send_reply(a, err);
 }
 
-/* What the leader's lease is good for, or in a world of wild clocks a majority. */
+/* Synchronizes with the leader. With drifting clocks, a majority must confirm the read. */
 static void read_leader(struct incarnation *incarnation, km_propose_cb cb, struct attempt *a)
 {
     (sim.is_strict ? km_replica_confirm : km_replica_read)(incarnation->replica, cb, a);
@@ -78,7 +78,7 @@ static void serve_change(struct attempt *a)
     Kml__Result *result = NULL;
     enum km_err err = KM_ERR_NOT_FOUND;
 
-    /* a planted rule of the replica is not mended by the service */
+    /* Skip the replay if a replica mutant is active, because it could hide the bug. */
     if (a->op.kind != OP_REGISTER && !sim.mutant.replica) {
         hash_of(&a->op, hash);
         snprintf(identity, sizeof(identity), "spiffe://sim/client/c%u", a->op.id);
@@ -93,8 +93,8 @@ static void serve_change(struct attempt *a)
 
     if (err == KM_ERR_DENIED) {
         if (a->attempt == a->client->attempt)
-            fail("%s: server %llu does not know its session or has forgotten its result",
-                 name_of(a->client), (unsigned long long)incarnation->node->id);
+            fail("%s: server %llu has lost its session or its stored result", name_of(a->client),
+                 (unsigned long long)incarnation->node->id);
         free(a);
         return;
     }
@@ -113,7 +113,7 @@ static void serve_change(struct attempt *a)
     km_replica_propose(incarnation->replica, command_of(&a->op), on_proposed, a);
 }
 
-/* --- uses --- */
+/* --- key uses --- */
 
 static bool look_up(struct attempt *a)
 {
@@ -130,8 +130,8 @@ static bool look_up(struct attempt *a)
     return true;
 }
 
-/* Fresh, or in the token's grace; in a world of wild clocks a majority is asked at the end instead.
- */
+/* Returns true if the server has a lease or is in the token's grace period. Strict runs ask a
+ * majority at the end instead. */
 static bool may_use(const struct incarnation *incarnation)
 {
     uint8_t id[KM_ID_LEN];
@@ -145,27 +145,26 @@ static bool may_use(const struct incarnation *incarnation)
            token.grace_ms != 0 && km_replica_had_lease(incarnation->replica, token.grace_ms);
 }
 
-/* The answer of a use leaves the server now. */
+/* Checks a key use whose reply is leaving the server now. */
 static void check_use(const struct attempt *a)
 {
     const struct key *key = &keys[a->op.key];
     bool is_checked_at_reply = !sim.is_strict && sim.grace_ms == 0;
 
     sim.uses++;
-    if (key->state == DESTROYED &&
-        (is_checked_at_reply ||
-         a->op.began_us > key->destroyed_us)) /* not even for a request begun before: the lease is
-                                              looked at when the answer leaves */
-        fail("server %llu used thing %u, version %llu, for a request begun at %.3f ms; its "
-             "destruction was answered at "
+
+    /* Without a grace period, even a request that began earlier must fail, because the lease is
+     * checked again before the reply. */
+    if (key->state == DESTROYED && (is_checked_at_reply || a->op.began_us > key->destroyed_us))
+        fail("server %llu used key %u, version %llu, for a request begun at %.3f ms; its "
+             "destruction was acknowledged at "
              "%.3f ms",
              (unsigned long long)a->incarnation->node->id, a->op.key,
              (unsigned long long)a->version, (double)a->op.began_us / 1000,
              (double)key->destroyed_us / 1000);
     if (a->version < a->op.version)
-        fail("server %llu used thing %u in version %llu for a request begun at %.3f ms, after "
-             "version %llu had been "
-             "answered",
+        fail("server %llu used key %u in version %llu for a request begun at %.3f ms, after "
+             "version %llu had been acknowledged",
              (unsigned long long)a->incarnation->node->id, a->op.key,
              (unsigned long long)a->version, (double)a->op.began_us / 1000,
              (unsigned long long)a->op.version);
@@ -176,8 +175,8 @@ static void check_absence(const struct attempt *a)
     const struct key *key = &keys[a->op.key];
 
     if (a->op.key_state == LIVE && key->state == LIVE)
-        fail("server %llu says that thing %u is not there for a request begun at %.3f ms; it was "
-             "made at %.3f ms",
+        fail("server %llu reports key %u as missing for a request begun at %.3f ms; it was created "
+             "at %.3f ms",
              (unsigned long long)a->incarnation->node->id, a->op.key, (double)a->op.began_us / 1000,
              (double)key->created_us / 1000);
 }
@@ -270,14 +269,13 @@ static void on_read(void *arg, enum km_err err, uint64_t index, const Kml__Resul
         if (!a->is_found)
             check_absence(a);
         if (a->is_found && key->state == DESTROYED && a->op.began_us > key->destroyed_us)
-            fail("server %llu still shows thing %u to a read begun at %.3f ms; its destruction was "
-                 "answered at %.3f ms",
+            fail("server %llu still shows key %u to a read begun at %.3f ms; its destruction was "
+                 "acknowledged at %.3f ms",
                  (unsigned long long)a->incarnation->node->id, a->op.key,
                  (double)a->op.began_us / 1000, (double)key->destroyed_us / 1000);
         if (a->is_found && a->version < a->op.version)
-            fail("server %llu shows thing %u in version %llu to a read begun at %.3f ms, after "
-                 "version %llu had been "
-                 "answered",
+            fail("server %llu shows key %u in version %llu to a read begun at %.3f ms, after "
+                 "version %llu had been acknowledged",
                  (unsigned long long)a->incarnation->node->id, a->op.key,
                  (unsigned long long)a->version, (double)a->op.began_us / 1000,
                  (unsigned long long)a->op.version);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulator's program: runs seeds, each in a process of its own, and says which failed. A
- * failed seed is run again with its trace.
+ * The simulator's command line. It runs each seed in a separate process and reports the
+ * failures, with a command that replays them.
  */
 #include "tests/sim/sim.h"
 
@@ -27,7 +27,8 @@ static const struct mutant mutants[] = {
 };
 #define N_MUTANTS (sizeof(mutants) / sizeof(mutants[0]))
 
-static uint64_t run_us = 14000 * MS, heal_us = 8000 * MS;
+static uint64_t run_us = 14000 * MS;
+static uint64_t heal_us = 8000 * MS;
 
 static void on_heal(void *arg)
 {
@@ -42,9 +43,19 @@ static void on_stop_clients(void *arg)
     clients_stop();
 }
 
+static unsigned cluster_size(uint64_t seed)
+{
+    if (seed % 11 == 5)
+        return 1;
+    if (seed % 11 == 7)
+        return 7;
+
+    return seed % 3 == 0 ? 5 : 3;
+}
+
 static void run(uint64_t seed, const struct mutant *mutant, const char *scenario, bool is_traced)
 {
-    unsigned n_nodes = seed % 11 == 5 ? 1 : seed % 11 == 7 ? 7 : seed % 3 == 0 ? 5 : 3;
+    unsigned n_nodes = cluster_size(seed);
 
     if (scenario != NULL && strcmp(scenario, "all") == 0)
         scenario = scenario_of_seed(seed);
@@ -64,14 +75,15 @@ static void run(uint64_t seed, const struct mutant *mutant, const char *scenario
     sim.threshold = 60 + (unsigned)rnd_below(200);
     sim.trailing = 10 + (unsigned)rnd_below(100);
 
-    /* A third of the seeds, but not where that would hide another planted bug. */
+    /* Enable erasure for a third of the seeds, unless it could hide another mutant. */
     if (seed % 3 == 1 && (mutant == NULL || km_mutant_is_active(KM_MUTANT_NO_ERASURE)))
         sim.erase_period_ms = 30 + (unsigned)rnd_below(400);
     sim.end_us = run_us + heal_us;
-    sim.has_real_storage = scenario == NULL && seed % 8 == 2 &&
-                           !sim.mutant.no_sync; /* it costs twice what all the rest does */
+
+    /* Real storage triples the cost of a run, so only some seeds use it. */
+    sim.has_real_storage = scenario == NULL && seed % 8 == 2 && !sim.mutant.no_sync;
     if (scenario != NULL && !scenario_prepare(scenario, &n_nodes))
-        fail("there is no scene named %s", scenario);
+        fail("unknown scenario %s", scenario);
     if (sim.has_real_storage)
         files_start();
 
@@ -91,8 +103,17 @@ static void run(uint64_t seed, const struct mutant *mutant, const char *scenario
 
 struct outcome {
     bool is_ok;
-    uint64_t hash, events, uses, changes, reads, redirects, elections, crashes, installs, flips,
-        refusals;
+    uint64_t hash;
+    uint64_t events;
+    uint64_t uses;
+    uint64_t changes;
+    uint64_t reads;
+    uint64_t redirects;
+    uint64_t elections;
+    uint64_t crashes;
+    uint64_t installs;
+    uint64_t flips;
+    uint64_t refusals;
     unsigned n_gaps;
     uint32_t gaps_us[GAPS_MAX];
 };
@@ -117,8 +138,9 @@ static struct outcome run_in_child(uint64_t seed, const struct mutant *mutant, c
             _exit(2);
 
         alarm(120);
-        (void)mallopt(M_MMAP_THRESHOLD,
-                      1 << 30); /* pages that come and go cost a tenth of the time */
+
+        /* Keep freed memory: mapping and unmapping pages is slow. */
+        (void)mallopt(M_MMAP_THRESHOLD, 1 << 30);
         (void)mallopt(M_TOP_PAD, 16 << 20);
         (void)mallopt(M_TRIM_THRESHOLD, INT_MAX);
         run(seed, mutant, scenario, is_traced);
@@ -144,22 +166,31 @@ static struct outcome run_in_child(uint64_t seed, const struct mutant *mutant, c
     return outcome;
 }
 
-/* --- campaigns: processes side by side, each taking the next piece of work --- */
+/* --- campaigns: parallel processes that share a queue of work --- */
 
 #define GAPS_KEPT 65536
 
 static struct campaign {
     _Atomic uint64_t next, n_done;
     _Atomic unsigned n_failed;
-    _Atomic uint64_t events, uses, changes, reads, redirects, elections, crashes, installs, flips,
-        refusals;
+    _Atomic uint64_t events;
+    _Atomic uint64_t uses;
+    _Atomic uint64_t changes;
+    _Atomic uint64_t reads;
+    _Atomic uint64_t redirects;
+    _Atomic uint64_t elections;
+    _Atomic uint64_t crashes;
+    _Atomic uint64_t installs;
+    _Atomic uint64_t flips;
+    _Atomic uint64_t refusals;
     _Atomic size_t n_gaps;
     uint32_t gaps_us[GAPS_KEPT];
-} *campaign; /* shared by the processes */
+} *campaign; /* in shared memory */
 
 static struct {
-    uint64_t first, seeds;
-    time_t end; /* 0: when all seeds were run */
+    uint64_t first;
+    uint64_t seeds;
+    time_t end; /* the deadline, or 0 to run all seeds */
     unsigned jobs;
     const char *scenario;
     const struct mutant *mutant;
@@ -214,7 +245,7 @@ static void run_seed(uint64_t i)
                (unsigned long long)outcome.hash);
 }
 
-/* A planted fault is noticed when a seed fails that does not fail without it. */
+/* Searches for a seed that fails with the mutant and passes without it. */
 static void search(const struct mutant *mutant)
 {
     for (uint64_t seed = options.first; seed < options.first + options.seeds; seed++) {
@@ -222,14 +253,14 @@ static void search(const struct mutant *mutant)
             !run_in_child(seed, NULL, mutant->scenario, false, true).is_ok)
             continue;
 
-        run_in_child(seed, mutant, mutant->scenario, false, false); /* says what fell */
-        printf("   planted %s: \"%s\" falls with seed %llu\n", mutant->name, mutant->property,
+        run_in_child(seed, mutant, mutant->scenario, false, false); /* print the failure */
+        printf("   mutant %s: \"%s\" is violated with seed %llu\n", mutant->name, mutant->property,
                (unsigned long long)seed);
         return;
     }
 
     campaign->n_failed++;
-    printf("   planted %s: \"%s\" stands after %llu seeds: NOT noticed\n", mutant->name,
+    printf("   mutant %s: \"%s\" still holds after %llu seeds: NOT detected\n", mutant->name,
            mutant->property, (unsigned long long)options.seeds);
 }
 
@@ -238,7 +269,7 @@ static void search_nth(uint64_t i)
     search(&mutants[i]);
 }
 
-/* What all runs have computed: they are processes of their own. */
+/* Returns the CPU time of all runs, which are child processes. */
 static double cpu_seconds(void)
 {
     struct rusage usage;
@@ -247,7 +278,7 @@ static double cpu_seconds(void)
            (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
 }
 
-/* Calls work(0), work(1) ... work(n - 1), shared out among the jobs. */
+/* Calls work(0) to work(n - 1), distributed over the jobs. */
 static void run_jobs(void (*work)(uint64_t i), uint64_t n)
 {
     for (unsigned job = 0; job < options.jobs; job++) {
@@ -269,7 +300,7 @@ static void run_jobs(void (*work)(uint64_t i), uint64_t n)
         continue;
 }
 
-static int by_length(const void *a, const void *b)
+static int compare_gaps(const void *a, const void *b)
 {
     return (*(const uint32_t *)a > *(const uint32_t *)b) -
            (*(const uint32_t *)a < *(const uint32_t *)b);
@@ -284,8 +315,8 @@ static void show_gaps(void)
     if (n == 0)
         return;
 
-    qsort(campaign->gaps_us, n, sizeof(campaign->gaps_us[0]), by_length);
-    printf("%zu gaps in the changes: median %.2f, p90 %.2f, p99 %.2f, longest %.2f election "
+    qsort(campaign->gaps_us, n, sizeof(campaign->gaps_us[0]), compare_gaps);
+    printf("%zu failovers: median %.2f, p90 %.2f, p99 %.2f, longest %.2f election "
            "timeouts\n",
            n, gaps[n / 2] / election_us, gaps[n * 9 / 10] / election_us,
            gaps[n * 99 / 100] / election_us, gaps[n - 1] / election_us);
@@ -293,14 +324,19 @@ static void show_gaps(void)
 
 static int usage(void)
 {
-    fprintf(
-        stderr,
-        "usage: sim [--seed N | --seeds N | --for SECONDS] [--first N] [--seconds N] [--scenario "
-        "NAME|all] "
-        "[--mutant NAME|all] [--jobs N] [--trace]\n"
-        "  --seconds  of simulated faults in each run (14); 8 more in which everything is well\n"
-        "  --scenario    what the weather seldom leads to; all of them take turns\n"
-        "  --for      new seeds until that many seconds have passed\nplants:");
+    fprintf(stderr,
+            "usage: sim [OPTION...]\n"
+            "  --seed N         run one seed\n"
+            "  --seeds N        run N seeds (default 100)\n"
+            "  --first N        start at seed N (default 1)\n"
+            "  --for SECONDS    run new seeds until this much real time has passed\n"
+            "  --seconds N      simulated seconds of faults per run (default 14); 8 without\n"
+            "                   faults follow\n"
+            "  --scenario NAME  inject scripted instead of random faults; \"all\" rotates them\n"
+            "  --mutant NAME    check that a deliberate bug is detected; \"all\" tries each\n"
+            "  --jobs N         run N seeds in parallel\n"
+            "  --trace          print the events of each run\n"
+            "mutants:");
     for (size_t i = 0; i < N_MUTANTS; i++)
         fprintf(stderr, " %s", mutants[i].name);
     fprintf(stderr, "\n");
@@ -315,7 +351,7 @@ int main(int argc, char **argv)
                                           {"for", 1, NULL, 'e'},      {"seconds", 1, NULL, 't'},
                                           {"trace", 0, NULL, 'v'},    {NULL, 0, NULL, 0}};
     const char *mutant_name = NULL;
-    bool is_counted = false;
+    bool has_seed_count = false;
     int c;
 
     if (km_log_open("sim", "none", KM_LOG_ERROR) != KM_OK)
@@ -324,38 +360,52 @@ int main(int argc, char **argv)
     while ((c = getopt_long(argc, argv, "", names, NULL)) != -1) {
         uint64_t number = optarg != NULL ? strtoull(optarg, NULL, 10) : 0;
 
-        is_counted = is_counted || c == 's' || c == 'n';
-        if (c == 's' || c == 'f')
+        switch (c) {
+        case 's':
             options.first = number;
-        if (c == 's' || c == 'n')
-            options.seeds = c == 's' ? 1 : number;
-        if (c == 'e')
+            options.seeds = 1;
+            has_seed_count = true;
+            break;
+        case 'n':
+            options.seeds = number;
+            has_seed_count = true;
+            break;
+        case 'f':
+            options.first = number;
+            break;
+        case 'e':
             options.end = time(NULL) + (time_t)number;
-        if (c == 'e')
             options.seeds = UINT64_MAX - options.first;
-        if (c == 'j')
+            break;
+        case 'j':
             options.jobs = (unsigned)number;
-        if (c == 't')
+            break;
+        case 't':
             run_us = number * 1000 * MS;
-        if (c == 'p')
+            break;
+        case 'p':
             mutant_name = optarg;
-        if (c == 'c')
+            break;
+        case 'c':
             options.scenario = optarg;
-        if (c == 'v')
+            break;
+        case 'v':
             options.is_traced = true;
-        if (c == '?')
+            break;
+        default:
             return usage();
+        }
     }
 
     campaign =
         mmap(NULL, sizeof(*campaign), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (campaign == MAP_FAILED || options.jobs == 0)
         return usage();
-    if (mutant_name != NULL && !is_counted)
+    if (mutant_name != NULL && !has_seed_count)
         options.seeds = 1000;
     if (mutant_name != NULL && strcmp(mutant_name, "all") == 0) {
         run_jobs(search_nth, N_MUTANTS);
-        printf("%zu planted faults, %u not noticed\n", N_MUTANTS, campaign->n_failed);
+        printf("%zu mutants, %u not detected\n", N_MUTANTS, campaign->n_failed);
         return campaign->n_failed != 0;
     }
 
@@ -376,9 +426,9 @@ int main(int argc, char **argv)
     uint64_t run_s = (run_us + heal_us) / (1000 * MS);
     printf("%llu seeds of %llu s, %u failed, %.0f times real time on each core; %llu events, %llu "
            "changes, %llu uses, "
-           "%llu reads, %llu sent elsewhere, "
+           "%llu reads, %llu redirects, "
            "%llu elections, %llu crashes, %llu snapshots installed, %llu bits flipped, %llu of "
-           "them refused by name\n",
+           "them detected\n",
            (unsigned long long)campaign->n_done, (unsigned long long)run_s, campaign->n_failed,
            (double)(campaign->n_done * run_s) / cpu_seconds(), (unsigned long long)campaign->events,
            (unsigned long long)campaign->changes, (unsigned long long)campaign->uses,

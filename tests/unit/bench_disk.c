@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * How fast the disk is, by hand: make tests/unit/bench_disk && tests/unit/bench_disk. Needs space
- * below $TMPDIR (/tmp); a tmpfs there measures nothing.
+ * Benchmarks the SQLite disk. Run it manually: make tests/unit/bench_disk &&
+ * tests/unit/bench_disk. It writes below $TMPDIR (default /tmp), which must not be a tmpfs.
  */
 #include "tests/unit/disk_fixture.h"
 
@@ -23,7 +23,8 @@ static int compare(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-static double sent[1 << 20], latencies[1 << 20];
+static double sent[1 << 20];
+static double latencies[1 << 20];
 static unsigned n_latencies;
 
 static void record_latency(struct fixture *fixture, char what, uint64_t index, uint64_t term)
@@ -33,7 +34,7 @@ static void record_latency(struct fixture *fixture, char what, uint64_t index, u
         latencies[n_latencies++] = now_us() - sent[index % (1 << 20)];
 }
 
-/* Made once: filling 40 MB on the loop thread would be what is measured. */
+/* Allocated once: filling 40 MB on the event loop would dominate the measurement. */
 static struct raft_snapshot snapshot = {.n_bufs = 1};
 static struct raft_buffer content;
 static bool is_putting;
@@ -55,8 +56,8 @@ static void put(struct fixture *fixture, size_t len)
     fixture->disk->ops->snapshot_put(fixture->disk, 8192, &snapshot, put_done, NULL);
 }
 
-/* `outstanding` requests of `n` entries in flight, for `seconds`; a snapshot of `snapshot` bytes
- * each time it is due. */
+/* Keeps `outstanding` requests of `n` entries in flight for `seconds`, and periodically writes a
+ * snapshot of `snapshot_len` bytes. */
 static void measure(const char *dir, unsigned outstanding, unsigned n, size_t len, double seconds,
                     size_t snapshot_len)
 {

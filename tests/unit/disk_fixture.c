@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The disk for tests; see disk_kit.h. Failures of the fixture itself abort.
+ * The fixture for the disk tests; see disk_fixture.h. It aborts if its own setup fails.
  */
 #include "tests/unit/disk_fixture.h"
 
@@ -23,7 +23,7 @@ static void die(const char *what)
     abort();
 }
 
-/* --- folders --- */
+/* --- directories --- */
 
 static char root[64];
 static pid_t root_owner;
@@ -122,7 +122,7 @@ const char *fixture_copy(const char *from)
     return to;
 }
 
-/* --- randomness with a seed that can be given again --- */
+/* --- reproducible random numbers --- */
 
 uint64_t fixture_random(void)
 {
@@ -145,7 +145,7 @@ uint64_t fixture_random(void)
     return z ^ z >> 31;
 }
 
-/* --- contents that follow from index and term --- */
+/* --- contents derived from index and term --- */
 
 static void fill(uint8_t *data, size_t len, uint64_t index, uint64_t term)
 {
@@ -280,7 +280,8 @@ void fixture_wait(struct fixture *fixture, unsigned pending)
 struct request {
     struct fixture *fixture;
     char what;
-    uint64_t index, term;
+    uint64_t index;
+    uint64_t term;
     struct raft_entry *entries;
     unsigned n;
     struct raft_snapshot snapshot;

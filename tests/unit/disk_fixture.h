@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A disk for tests: a data folder, a loop, and requests that can be waited for. Entries and
- * snapshots are made from their index and term alone, so that whoever reads them back knows what
- * they must be.
+ * A fixture for the disk tests: a data directory, an event loop, and requests that a test can
+ * wait for. The contents of entries and snapshots derive from their index and term, so they can
+ * be verified after reading.
  */
 #ifndef KM_TESTS_UNIT_DISK_FIXTURE_H
 #define KM_TESTS_UNIT_DISK_FIXTURE_H
@@ -18,47 +18,65 @@ struct fixture {
     struct km_disk *disk;
     struct km_disk_state state; /* as loaded */
     struct km_error error;
-    uint64_t last, term; /* of the log as submitted */
-    unsigned pending;    /* callbacks to come */
-    uint64_t acked;      /* last entry whose callback came and that was not truncated */
-    uint64_t cut_term;   /* callbacks of entries of earlier terms are for truncated ones */
+    uint64_t last; /* the last index and the term that were submitted */
+    uint64_t term;
+    unsigned pending;  /* outstanding callbacks */
+    uint64_t acked;    /* the last acknowledged entry that was not truncated */
+    uint64_t cut_term; /* callbacks for earlier terms belong to truncated entries */
     void (*on_ack)(struct fixture *fixture, char what, uint64_t index, uint64_t term);
     int ack_fd;
 };
 
-/* A fresh folder name below the test's own temporary folder, which is removed at exit. Static
- * storage; at most 64. */
+/* Returns an unused path below a temporary directory that is removed at exit. Uses static
+ * storage, for at most 64 paths. */
 const char *fixture_new_path(void);
-/* Makes the folder `to` with a copy of all files of `from`. */
+
+/* Creates the directory `to` with a copy of all files in `from`. */
 void fixture_copy_to(const char *from, const char *to);
-/* The same with a name of its own; it goes with the eighth copy after it. */
+
+/* Copies `from` to a new path and returns it. Only the last eight copies are kept. */
 const char *fixture_copy(const char *from);
+
 /* Provisions and bootstraps `dir` with three voters. */
 void fixture_create(const char *dir);
-/* For all that is opened from now on; NULL, as at first: none (km_disk_sqlite_open). */
+
+/* The watermark_dir for subsequent opens. Initially NULL. */
 extern const char *fixture_watermark_dir;
-/* Opens and loads; the reason is in fixture->message. After an error nothing is open. */
+
+/* Opens and loads `dir`. After an error, nothing is open and fixture->error has the reason. */
 enum km_err fixture_open(struct fixture *fixture, const char *dir);
-/* A new folder, provisioned and open. */
+
+/* Creates and opens a new directory, and returns its path. */
 const char *fixture_begin(struct fixture *fixture);
+
+/* Completes the pending requests and closes the disk. */
 void fixture_close(struct fixture *fixture);
-/* Runs the loop until at most `pending` callbacks are missing. */
+
+/* Runs the loop until at most `pending` callbacks are outstanding. */
 void fixture_wait(struct fixture *fixture, unsigned pending);
-/* Submits n entries after fixture->last in fixture->term, each of about `len` bytes. */
+
+/* Submits `n` entries of about `len` bytes each, after fixture->last and in fixture->term. */
 void fixture_append(struct fixture *fixture, unsigned n, size_t len);
+
+/* Submits the deletion of all entries from `index` on. */
 void fixture_truncate(struct fixture *fixture, uint64_t index);
-/* Submits a snapshot of `len` bytes in two buffers; trailing 0 installs it. */
+
+/* Submits a snapshot of `len` bytes in two buffers. A `trailing` of 0 replaces the log. */
 void fixture_put(struct fixture *fixture, uint64_t index, uint64_t term, size_t len,
                  unsigned trailing);
-/* Reads the newest snapshot and waits. The caller frees it with fixture_snapshot_free. */
+
+/* Reads the latest snapshot. The caller frees it with fixture_snapshot_free. */
 struct raft_snapshot *fixture_get(struct fixture *fixture);
 void fixture_snapshot_free(struct raft_snapshot *snapshot);
-/* Is this what fixture_append / fixture_put wrote? */
+
+/* Return true if the contents are what fixture_append or fixture_put wrote. */
 bool fixture_entry_is_expected(uint64_t index, const struct raft_entry *entry);
 bool fixture_snapshot_is_expected(const struct raft_snapshot *snapshot);
-/* SHA-256 over everything that was loaded, in hex. */
+
+/* Computes the SHA-256 of a loaded state, in hex. */
 void fixture_digest(const struct km_disk_state *state, char ret[65]);
+
+/* Returns a random number. The seed is KM_TEST_SEED or the time; the first call prints it. */
 uint64_t fixture_random(void);
-/* The seed of fixture_random: KM_TEST_SEED or the time; printed by the first call. */
 
 #endif

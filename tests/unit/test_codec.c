@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * codec.c and peer.c: what goes in comes out, every cut or trailing byte and every number out of
- * bounds is refused, and a membership entry is always the first of its message.
+ * Tests codec.c and peer.c: messages survive a round trip, malformed input is refused, a
+ * configuration entry always starts a message, and stale messages are dropped.
  */
 #include "server/raft/codec.h"
 #include "server/raft/peer.h"
@@ -30,7 +30,7 @@ static struct raft_buffer configuration_bytes(void)
 
 static struct raft_entry entries[4];
 
-/* One message of each kind; 6: an AppendEntries without entries. */
+/* Builds a message of type `kind` + 1. Kind 6 is an AppendEntries without entries. */
 static void init_message(int kind, struct raft_message *m)
 {
     static uint8_t one[] = "one";
@@ -89,7 +89,7 @@ static uint8_t *encode(const struct raft_message *m, size_t *len)
     return data;
 }
 
-static void every_message_comes_back_as_it_was(void **state)
+static void every_message_survives_a_round_trip(void **state)
 {
     (void)state;
     for (int kind = 0; kind < N_KINDS; kind++) {
@@ -114,7 +114,7 @@ static void every_message_comes_back_as_it_was(void **state)
     }
 }
 
-static void no_message_brings_a_term_near_the_last_one(void **state)
+static void implausibly_high_terms_are_refused(void **state)
 {
     (void)state;
     for (int kind = 0; kind < N_KINDS; kind++) {
@@ -145,7 +145,7 @@ static void every_truncation_and_trailing_byte_is_refused(void **state)
         init_message(kind, &m);
         data = encode(&m, &len);
         for (size_t cut = 0; cut < len; cut++) {
-            copy = malloc(cut + 1); /* exact, so that a sanitizer sees reads past the end */
+            copy = malloc(cut + 1); /* a separate allocation lets a sanitizer detect overreads */
             memcpy(copy, data, cut);
             assert_int_equal(km_codec_decode(copy, cut, &back), KM_ERR_PROTO);
             free(copy);
@@ -187,7 +187,7 @@ static void flipped_bytes_never_crash(void **state)
     }
 }
 
-static void counts_beyond_the_bounds_are_refused_before_memory_is_taken(void **state)
+static void excessive_counts_are_refused_before_allocation(void **state)
 {
     struct raft_message m;
     struct raft_message back;
@@ -234,8 +234,9 @@ static void a_membership_entry_is_the_first_of_its_message(void **state)
     assert_int_equal(km_codec_decode(data, len, &back), KM_OK);
     assert_int_equal(back.append_entries.n_entries, 1);
     assert_int_equal(back.append_entries.prev_log_index, 9);
-    assert_int_equal(back.append_entries.leader_commit,
-                     10); /* capped: it says nothing of entries that are not in it */
+
+    /* Capped at the last entry of this message. */
+    assert_int_equal(back.append_entries.leader_commit, 10);
     km_codec_free(&back);
     free(data);
 
@@ -249,7 +250,7 @@ static void a_membership_entry_is_the_first_of_its_message(void **state)
     km_codec_free(&back);
     free(data);
 
-    data = encode(&m, &len); /* all in one: refused */
+    data = encode(&m, &len); /* a single message is refused */
     assert_int_equal(km_codec_decode(data, len, &back), KM_ERR_PROTO);
     free(data);
     raft_free(entries[1].buf.base);
@@ -286,7 +287,7 @@ static void damaged_configurations_never_reach_libraft(void **state)
     raft_free(buf.base);
 }
 
-static void heads_and_notes_come_back_and_cuts_are_refused(void **state)
+static void headers_and_control_messages_round_trip_unless_truncated(void **state)
 {
     struct km_peer_header header = {.kind = KM_PEER_PROPOSE,
                                     .feature_level = 12,
@@ -302,15 +303,15 @@ static void heads_and_notes_come_back_and_cuts_are_refused(void **state)
                                     .grant_commit = 8,
                                     .grant_echo_us = 9,
                                     .grant_us = 10,
-                                    .grant_epoch = 11},
-                          back;
+                                    .grant_epoch = 11};
+    struct km_peer_header back;
     struct km_peer_control control = {.id = 1,
                                       .err = KM_ERR_BUSY,
                                       .code = 2,
                                       .index = 3,
                                       .bytes = (const uint8_t *)"xyz",
-                                      .len = 3},
-                           got;
+                                      .len = 3};
+    struct km_peer_control got;
     uint8_t bytes[KM_PEER_HEADER_LEN];
     uint8_t *data;
     size_t len;
@@ -357,12 +358,12 @@ static void old_messages_are_dropped(void **state)
     (void)state;
     assert_true(accept_one(&order, 7, 5, 1000));
     assert_false(accept_one(&order, 7, 5, 1000)); /* a duplicate */
-    assert_true(accept_one(&order, 7, 9, 1000));  /* lost ones between are no harm */
+    assert_true(accept_one(&order, 7, 9, 1000));  /* gaps are allowed */
     assert_false(accept_one(&order, 7, 8, 1000));
     assert_false(accept_one(&order, 0, 10, 1000));
 }
 
-static void a_new_life_takes_over_once_the_old_one_is_silent(void **state)
+static void a_new_incarnation_takes_over_once_the_old_one_is_silent(void **state)
 {
     struct km_peer_order order = {0};
 
@@ -371,40 +372,42 @@ static void a_new_life_takes_over_once_the_old_one_is_silent(void **state)
     assert_false(accept_one(&order, 8, 1, 100000));
     assert_true(accept_one(&order, 8, 1, 151000));
     assert_int_equal(km_peer_order_epoch(&order), 8);
-    assert_false(accept_one(&order, 7, 6, 152000)); /* a late message of its earlier life */
+    assert_false(accept_one(&order, 7, 6, 152000)); /* delayed, from the earlier incarnation */
 }
 
-static void a_late_message_of_an_unknown_life_does_not_shut_out_the_present_one(void **state)
+static void a_delayed_message_does_not_lock_out_the_current_incarnation(void **state)
 {
     struct km_peer_order order = {0};
 
     (void)state;
     assert_true(accept_one(&order, 8, 5, 1000));
     assert_false(accept_one(&order, 7, 900, 2000));
-    assert_true(accept_one(&order, 7, 901, 400000)); /* the present one was cut off a while */
+
+    /* the current incarnation has been silent */
+    assert_true(accept_one(&order, 7, 901, 400000));
     assert_false(accept_one(&order, 8, 6, 400001));
     assert_true(accept_one(&order, 8, 7, 600000));
-    assert_false(accept_one(&order, 7, 901, 900000)); /* and no message counts twice */
+    assert_false(accept_one(&order, 7, 901, 900000)); /* a duplicate is still dropped */
 
-    for (uint64_t epoch = 20; epoch < 30; epoch++) /* many lives */
+    for (uint64_t epoch = 20; epoch < 30; epoch++) /* more incarnations than slots */
         assert_true(accept_one(&order, epoch, 1, epoch * 1000000));
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_message_comes_back_as_it_was),
-        cmocka_unit_test(no_message_brings_a_term_near_the_last_one),
+        cmocka_unit_test(every_message_survives_a_round_trip),
+        cmocka_unit_test(implausibly_high_terms_are_refused),
         cmocka_unit_test(every_truncation_and_trailing_byte_is_refused),
         cmocka_unit_test(flipped_bytes_never_crash),
-        cmocka_unit_test(counts_beyond_the_bounds_are_refused_before_memory_is_taken),
+        cmocka_unit_test(excessive_counts_are_refused_before_allocation),
         cmocka_unit_test(a_membership_entry_is_the_first_of_its_message),
         cmocka_unit_test(large_appends_are_split_by_bytes),
         cmocka_unit_test(damaged_configurations_never_reach_libraft),
-        cmocka_unit_test(heads_and_notes_come_back_and_cuts_are_refused),
+        cmocka_unit_test(headers_and_control_messages_round_trip_unless_truncated),
         cmocka_unit_test(old_messages_are_dropped),
-        cmocka_unit_test(a_new_life_takes_over_once_the_old_one_is_silent),
-        cmocka_unit_test(a_late_message_of_an_unknown_life_does_not_shut_out_the_present_one),
+        cmocka_unit_test(a_new_incarnation_takes_over_once_the_old_one_is_silent),
+        cmocka_unit_test(a_delayed_message_does_not_lock_out_the_current_incarnation),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

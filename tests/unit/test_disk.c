@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The SQLite disk when nothing goes wrong: what is written is read back, in order; provisioning,
- * bootstrap, votes, snapshots.
+ * Tests the SQLite disk without faults: provisioning, bootstrap, votes, entries, snapshots and
+ * the order of callbacks.
  */
 #include "config.h"
 
@@ -33,7 +33,7 @@ static void assert_log(const struct fixture *fixture, uint64_t first, uint64_t l
         assert_true(fixture_entry_is_expected(first + i, &fixture->state.entries[i]));
 }
 
-static void a_new_folder_is_pristine_and_bootstraps_once(void **state)
+static void a_new_directory_is_empty_and_bootstraps_once(void **state)
 {
     (void)state;
     struct fixture fixture;
@@ -87,7 +87,9 @@ static void a_server_with_a_term_is_not_bootstrapped(void **state)
     assert_int_equal(km_disk_provision(dir, FIXTURE_CLUSTER, FIXTURE_ID, FIXTURE_NAME, &error),
                      KM_OK);
     assert_int_equal(fixture_open(&fixture, dir), KM_OK);
-    fixture.disk->ops->set_term(fixture.disk, 4); /* it joined and heard a leader */
+
+    /* as if it had joined and heard from a leader */
+    fixture.disk->ops->set_term(fixture.disk, 4);
     raft_configuration_init(&configuration);
     assert_int_equal(raft_configuration_add(&configuration, 1, "one", RAFT_VOTER), 0);
     assert_int_equal(fixture.disk->ops->bootstrap(fixture.disk, &configuration), KM_ERR_EXISTS);
@@ -97,7 +99,7 @@ static void a_server_with_a_term_is_not_bootstrapped(void **state)
     raft_configuration_close(&configuration);
 }
 
-static void bad_provisioning_is_refused_by_name(void **state)
+static void invalid_provisioning_is_refused(void **state)
 {
     (void)state;
     const char *dir = fixture_new_path();
@@ -128,7 +130,7 @@ static void bad_provisioning_is_refused_by_name(void **state)
     snprintf(path, sizeof(path), "%s/no/such", dir);
     assert_int_equal(km_disk_provision(path, "c", 1, "a", &error), KM_ERR_IO);
 
-    /* A data folder is called one, in whatever order its files are listed. */
+    /* An existing data directory is recognized regardless of the order of its files. */
     for (int i = 0; i < 50; i++) {
         snprintf(path, sizeof(path), "%s/beside-%d", dir, i);
         fclose(fopen(path, "w"));
@@ -138,7 +140,7 @@ static void bad_provisioning_is_refused_by_name(void **state)
     assert_non_null(strstr(error.reason, "already contains a server's data"));
 }
 
-static void another_servers_folder_is_refused(void **state)
+static void another_servers_directory_is_refused(void **state)
 {
     (void)state;
     uv_loop_t loop;
@@ -162,14 +164,14 @@ static void another_servers_folder_is_refused(void **state)
         assert_non_null(strstr(error.reason, "belongs to server 3 (a3) of cluster moot"));
     }
 
-    assert_int_equal(km_disk_sqlite_open("/no/such/folder", NULL, FIXTURE_CLUSTER, FIXTURE_ID,
+    assert_int_equal(km_disk_sqlite_open("/no/such/directory", NULL, FIXTURE_CLUSTER, FIXTURE_ID,
                                          FIXTURE_NAME, &loop, &disk, &error),
                      KM_ERR_NOT_FOUND);
     assert_null(disk);
     assert_int_equal(uv_loop_close(&loop), 0);
 }
 
-static void a_folder_in_use_is_refused(void **state)
+static void a_directory_in_use_is_refused(void **state)
 {
     (void)state;
     struct fixture fixture;
@@ -201,7 +203,7 @@ static void entries_are_read_back_as_written(void **state)
     fixture_truncate(&fixture, 60);
     fixture.disk->ops->set_term(fixture.disk, fixture.term = 3);
     fixture_append(&fixture, 10, 8);
-    fixture_truncate(&fixture, 1000); /* beyond the end: nothing */
+    fixture_truncate(&fixture, 1000); /* beyond the end, so no effect */
     fixture_append(&fixture, 1, 0);
     fixture_wait(&fixture, 0);
     reopen(&fixture, dir);
@@ -220,7 +222,7 @@ static void record_order(struct fixture *fixture, char what, uint64_t index, uin
     order[n + 1] = 0;
 }
 
-static void callbacks_come_in_order_also_for_entries_that_were_cut(void **state)
+static void callbacks_run_in_order_even_for_truncated_entries(void **state)
 {
     (void)state;
     struct fixture fixture;
@@ -233,11 +235,11 @@ static void callbacks_come_in_order_also_for_entries_that_were_cut(void **state)
     fixture_truncate(&fixture, 3);
     fixture_append(&fixture, 1, 10); /* 3 */
     fixture_append(&fixture, 5, 10); /* 8 */
-    assert_string_equal(order, "");  /* never inside the request */
+    assert_string_equal(order, "");  /* callbacks never run inside the request */
     fixture_wait(&fixture, 0);
     assert_string_equal(order, "24538");
 
-    /* An installed snapshot completes between what came before and what comes after. */
+    /* A snapshot from the leader completes in order with the appends around it. */
     order[0] = 0;
     fixture_append(&fixture, 1, 10); /* 9 */
     fixture_put(&fixture, 20, 1, 3 * 1024 * 1024, 0);
@@ -246,7 +248,8 @@ static void callbacks_come_in_order_also_for_entries_that_were_cut(void **state)
     fixture_wait(&fixture, 0);
     assert_string_equal(order, "9S12");
 
-    /* An own one lets appends overtake (unless this thread sleeps between the two requests). */
+    /* Appends may overtake a local snapshot. Retry in case this thread sleeps between the
+     * requests. */
     bool has_overtaken = false;
     for (int i = 0; i < 50 && !has_overtaken; i++) {
         order[0] = 0;
@@ -290,7 +293,7 @@ static void the_same_term_again_keeps_the_vote_and_a_new_one_clears_it(void **st
     fixture_close(&fixture);
 }
 
-static void own_snapshots_keep_trailing_entries(void **state)
+static void local_snapshots_keep_trailing_entries(void **state)
 {
     (void)state;
     struct fixture fixture;
@@ -337,12 +340,12 @@ static void installed_snapshots_replace_the_log(void **state)
     assert_log(&fixture, 5001, 5000);
     assert_int_equal(fixture.state.snapshot->index, 5000);
     fixture_append(&fixture, 1500, 50);
-    fixture_put(&fixture, 5600, 3, 700000, 0); /* behind the log's end, which goes */
+    fixture_put(&fixture, 5600, 3, 700000, 0); /* below the last entry; the rest is discarded */
     fixture_append(&fixture, 3, 50);
     fixture_wait(&fixture, 0);
     reopen(&fixture, dir);
     assert_log(&fixture, 5601, 5603);
-    fixture_truncate(&fixture, 5601); /* all that is left */
+    fixture_truncate(&fixture, 5601); /* all remaining entries */
     fixture_wait(&fixture, 0);
     reopen(&fixture, dir);
     assert_log(&fixture, 5601, 5600);
@@ -350,7 +353,7 @@ static void installed_snapshots_replace_the_log(void **state)
     fixture_close(&fixture);
 }
 
-static void reading_a_snapshot_while_the_next_is_written_gives_a_whole_one(void **state)
+static void a_snapshot_is_read_intact_while_the_next_is_written(void **state)
 {
     (void)state;
     struct fixture fixture;
@@ -400,7 +403,7 @@ static struct raft_buffer marked_data(uint64_t index, size_t len)
     return (struct raft_buffer){data, len};
 }
 
-/* The lowest index that marked_data has left anywhere in the database file. */
+/* Returns the lowest index that marked_data has left anywhere in the database file. */
 static unsigned lowest_marked_index(const char *dir)
 {
     static char content[1 << 20];
@@ -470,17 +473,17 @@ static void scrubbing_leaves_no_copy_of_a_deleted_row(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_new_folder_is_pristine_and_bootstraps_once),
+        cmocka_unit_test(a_new_directory_is_empty_and_bootstraps_once),
         cmocka_unit_test(a_server_with_a_term_is_not_bootstrapped),
-        cmocka_unit_test(bad_provisioning_is_refused_by_name),
-        cmocka_unit_test(another_servers_folder_is_refused),
-        cmocka_unit_test(a_folder_in_use_is_refused),
+        cmocka_unit_test(invalid_provisioning_is_refused),
+        cmocka_unit_test(another_servers_directory_is_refused),
+        cmocka_unit_test(a_directory_in_use_is_refused),
         cmocka_unit_test(entries_are_read_back_as_written),
-        cmocka_unit_test(callbacks_come_in_order_also_for_entries_that_were_cut),
+        cmocka_unit_test(callbacks_run_in_order_even_for_truncated_entries),
         cmocka_unit_test(the_same_term_again_keeps_the_vote_and_a_new_one_clears_it),
-        cmocka_unit_test(own_snapshots_keep_trailing_entries),
+        cmocka_unit_test(local_snapshots_keep_trailing_entries),
         cmocka_unit_test(installed_snapshots_replace_the_log),
-        cmocka_unit_test(reading_a_snapshot_while_the_next_is_written_gives_a_whole_one),
+        cmocka_unit_test(a_snapshot_is_read_intact_while_the_next_is_written),
         cmocka_unit_test(scrubbing_leaves_no_copy_of_a_deleted_row),
         cmocka_unit_test(closing_completes_what_was_queued),
     };

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Processes that end while they write: kill -9 at random moments under load, a full file system, a
- * write error. What was acknowledged is there afterwards, and a failed write ends the process by
- * name. (kill -9 is not a power cut: that is not tested here.)
+ * Tests processes that end while they write: SIGKILL at random moments under load, a full file
+ * system, and a write error. Everything that was acknowledged must survive, and a failed write
+ * must terminate the process with a message that names the file. Power failures are tested in
+ * tests/sim.
  */
 #define _GNU_SOURCE /* unshare, F_SETPIPE_SZ */
 #include "tests/unit/unit.h"
@@ -28,9 +29,11 @@
 #define LOG_MAX 200000
 #define TRAILING 100
 
-/* What a child tells its parent, in the order of events. 'A': entries up to index are durable, in
- * this term. 'T': entries from index on will be truncated. 'V': term (index) and vote (term) are
- * durable. 'S': a snapshot of index is durable. */
+/* An event that the child reports to its parent:
+ *   'A'  entries up to `index` are durable, in `term`
+ *   'T'  entries from `index` on are about to be truncated
+ *   'V'  the term `index` and the vote `term` are durable
+ *   'S'  the snapshot at `index` is durable */
 struct event {
     uint64_t what, index, term;
 };
@@ -42,8 +45,8 @@ static void report(struct fixture *fixture, char what, uint64_t index, uint64_t 
         _exit(2);
 }
 
-/* Load until killed: 16 appends outstanding, now and then a vote, a truncation with a new term, a
- * snapshot. */
+/* Writes until it is killed. It keeps 16 appends outstanding, with occasional votes, truncations
+ * and snapshots. */
 static void child(const char *dir, int ack_fd, uint64_t seed)
 {
     struct fixture fixture;
@@ -77,8 +80,8 @@ static void child(const char *dir, int ack_fd, uint64_t seed)
             fixture_wait(&fixture, 0);
             durable = fixture.acked;
 
-            /* Its last entry was appended above, in this term. Truncations stay above it, as
-             * libraft's do. */
+            /* The snapshot's last entry was appended above, in this term. As with libraft, later
+             * truncations stay above it. */
             fixture_put(&fixture, durable, fixture.term, (size_t)rand() % 2000000, TRAILING);
         }
 
@@ -86,7 +89,7 @@ static void child(const char *dir, int ack_fd, uint64_t seed)
     }
 }
 
-/* The child's story: the term that each durable entry must have (0: none known). */
+/* What the child has reported. term_of is the term of each durable entry, or 0 if unknown. */
 struct history {
     uint64_t term_of[LOG_MAX], acked, cut_term, term, vote, snapshot;
     uint64_t n_acked;
@@ -101,7 +104,7 @@ static void read_events(int fd, struct history *history)
         switch (event.what) {
         case 'A':
             if (event.term < history->cut_term)
-                break; /* a callback for entries that were truncated meanwhile */
+                break; /* these entries have since been truncated */
             if (event.index > history->acked)
                 history->acked = event.index;
 
@@ -153,8 +156,7 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
         close(fds[1]);
         struct pollfd first_ack = {.fd = fds[0], .events = POLLIN};
         assert_int_equal(poll(&first_ack, 1, WAIT_TIMEOUT_MS), 1);
-        usleep((useconds_t)(fixture_random() %
-                            100000)); /* the random moment, not a wait for anything */
+        usleep((useconds_t)(fixture_random() % 100000)); /* Kill the child at a random moment. */
         assert_int_equal(kill(pid, SIGKILL), 0);
         assert_int_equal(waitpid(pid, &status, 0), pid);
         assert_true(WIFSIGNALED(status));
@@ -189,7 +191,7 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
             assert_true(fixture_snapshot_is_expected(fixture.state.snapshot));
         total += history.n_acked;
 
-        /* Start small again, so that rounds stay short. */
+        /* Stop before the log outgrows the history. */
         if (fixture.last > LOG_MAX / 2)
             round = rounds;
         fixture_close(&fixture);
@@ -200,8 +202,8 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
     assert_true(total > (uint64_t)rounds * 20);
 }
 
-/* Ends between a transaction and the mark that follows it: entries gone, the mark must have been
- * lowered before. */
+/* Exits after a truncation has committed but before the watermark is updated. The watermark must
+ * already have been lowered. */
 static void truncate_and_exit(const char *dir)
 {
     struct km_disk_writer writer;
@@ -218,7 +220,7 @@ static void truncate_and_exit(const char *dir)
     _exit(km_sql_commit(&writer.sql) == KM_OK ? 0 : 2);
 }
 
-static void a_crash_between_truncation_and_mark_is_no_false_alarm(void **state)
+static void a_crash_after_truncation_is_not_reported_as_damage(void **state)
 {
     (void)state;
     struct fixture fixture;
@@ -244,7 +246,7 @@ static void a_crash_between_truncation_and_mark_is_no_false_alarm(void **state)
 
 /* --- failed writes --- */
 
-static void append_for_ever(const char *dir, int ack_fd, const char *error_file)
+static void append_forever(const char *dir, int ack_fd, const char *error_file)
 {
     struct fixture fixture;
 
@@ -269,8 +271,9 @@ static void limit_file_size(void)
     setrlimit(RLIMIT_FSIZE, &limit);
 }
 
-/* Appends in `dir` until a write fails; returns 0 if the process said so and ended as it should,
- * with the last acknowledged entry. */
+/* Appends in a child process until a write fails, and stores the last acknowledged index.
+ * Returns 0 if the child exited with KM_DISK_EXIT and the `expected` message, or else a line
+ * number. */
 static int append_until_it_fails(const char *dir, void (*prepare)(void), const char *expected,
                                  uint64_t *ret_acked)
 {
@@ -290,7 +293,7 @@ static int append_until_it_fails(const char *dir, void (*prepare)(void), const c
         close(fds[0]);
         if (prepare)
             prepare();
-        append_for_ever(dir, fds[1], error_file);
+        append_forever(dir, fds[1], error_file);
     }
 
     close(fds[1]);
@@ -331,7 +334,7 @@ static int check_acked(const char *dir, uint64_t acked)
     return ret;
 }
 
-static void a_write_error_ends_the_process_by_name(void **state)
+static void a_write_error_terminates_the_process(void **state)
 {
     (void)state;
     uint64_t acked = 0;
@@ -341,7 +344,7 @@ static void a_write_error_ends_the_process_by_name(void **state)
     assert_int_equal(check_acked(dir, acked), 0);
 }
 
-/* In a process with a mount namespace of its own, so that nothing stays mounted. */
+/* Runs in its own process and mount namespace, so that nothing stays mounted. */
 static int on_a_full_file_system(const char *mount_point)
 {
     char dir[200];
@@ -359,7 +362,7 @@ static int on_a_full_file_system(const char *mount_point)
     if (ret)
         return ret;
 
-    /* Still full: it may start, and fails in the same way; nothing is lost by trying. */
+    /* A restart on the full file system fails in the same way and loses nothing. */
     append_until_it_fails(dir, NULL, "full", &again);
     acked = again > acked ? again : acked;
     if (mount("keymoot-test", mount_point, "tmpfs", MS_REMOUNT, "size=64m") != 0)
@@ -405,8 +408,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_acknowledged_entry_survives_kill_9),
-        cmocka_unit_test(a_crash_between_truncation_and_mark_is_no_false_alarm),
-        cmocka_unit_test(a_write_error_ends_the_process_by_name),
+        cmocka_unit_test(a_crash_after_truncation_is_not_reported_as_damage),
+        cmocka_unit_test(a_write_error_terminates_the_process),
         cmocka_unit_test(a_full_file_system_ends_the_process_and_loses_nothing),
     };
 

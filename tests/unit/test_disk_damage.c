@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Damaged, missing, cut, old and foreign files: a start either refuses by name or loads exactly
- * what was there before. Bits are flipped at random places (KM_TEST_SEED repeats a run,
- * KM_TEST_FLIPS multiplies the flips).
+ * Tests damaged, missing, truncated, outdated and foreign files. Loading must either fail with a
+ * specific message or return exactly the original state. Bits are flipped at random:
+ * KM_TEST_SEED repeats a run, and KM_TEST_FLIPS multiplies the number of flips.
  */
 #include "tests/unit/unit.h"
 
@@ -17,9 +17,11 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Folders as servers left them: closed; killed with a live write-ahead log; killed after the log
- * had been reused several times. */
-static char closed[96], live[96], reused[96];
+/* Data directories left by a server that shut down, that was killed with a non-empty write-ahead
+ * log, and that was killed after reusing that log several times. */
+static char closed[96];
+static char live[96];
+static char reused[96];
 static char last_digest[65];
 
 static const char *path_in(const char *dir, const char *file)
@@ -38,7 +40,7 @@ static void must_open(struct fixture *fixture, const char *dir)
         fail_msg("%s", fixture->error.reason);
 }
 
-/* Runs `work` on `dir` in a process that then vanishes without closing anything. */
+/* Runs `work` on `dir` in a process that exits without closing anything. */
 static void in_a_killed_process(const char *dir, void (*work)(struct fixture *fixture))
 {
     int status;
@@ -109,7 +111,7 @@ static int make_bases(void **state)
     return 0;
 }
 
-/* Loads `dir`; the digest of what was loaded is in last_digest. */
+/* Loads `dir` and stores the digest of its state in last_digest. */
 static enum km_err try_load(const char *dir, struct km_error *error)
 {
     struct fixture fixture;
@@ -134,8 +136,9 @@ static void digest_of(const char *base, char ret[65])
 
 /* --- flipped bits --- */
 
-/* A server that started with the damage goes on: writes, snapshots, restarts. 0: with everything
- * that there was; KM_DISK_EXIT: it noticed the damage now and stopped; else something was lost. */
+/* Continues with a damaged directory that loaded: writes, takes a snapshot and restarts. Returns
+ * 0 if all data survived, KM_DISK_EXIT if the damage was detected later, and another value if
+ * data was lost silently. */
 static int continue_running(const char *dir)
 {
     int status;
@@ -235,9 +238,9 @@ static void no_flipped_bit_is_silent(void **state)
     assert_int_equal(silent, 0);
 }
 
-/* --- rows changed behind our back --- */
+/* --- modified rows --- */
 
-static void refuses(const char *dir, const char *expected_reason)
+static void assert_refused(const char *dir, const char *expected_reason)
 {
     struct km_error error = {0};
     enum km_err err = try_load(dir, &error);
@@ -249,7 +252,7 @@ static void refuses(const char *dir, const char *expected_reason)
         fail_msg("expected \"%s\"", expected_reason);
 }
 
-static void changed_rows_are_refused_by_name(void **state)
+static void modified_rows_are_refused(void **state)
 {
     (void)state;
     const struct {
@@ -300,7 +303,7 @@ static void changed_rows_are_refused_by_name(void **state)
             fail_msg("%s: %s", cases[i].sql, error);
 
         assert_int_equal(sqlite3_close(db), SQLITE_OK);
-        refuses(dir, cases[i].expected_reason);
+        assert_refused(dir, cases[i].expected_reason);
     }
 }
 
@@ -319,7 +322,7 @@ static void replace(const char *dir, const char *file, const char *other)
     assert_int_equal(rename(path_in(copy, file), path_in(dir, file)), 0);
 }
 
-static void missing_and_cut_files_are_refused_by_name(void **state)
+static void missing_and_truncated_files_are_refused(void **state)
 {
     (void)state;
     const struct {
@@ -357,18 +360,18 @@ static void missing_and_cut_files_are_refused_by_name(void **state)
             assert_int_equal(unlink(path_in(dir, cases[i].remove2)), 0);
         if (cases[i].cut)
             cut(dir, cases[i].cut, cases[i].percent);
-        refuses(dir, cases[i].expected_reason);
+        assert_refused(dir, cases[i].expected_reason);
     }
 
-    /* All that a server ever wrote, gone; the folder remembers that it was initialised. */
+    /* All data is gone, but the identity file shows that the directory was initialized. */
     const char *dir = fixture_copy(live);
     assert_int_equal(unlink(path_in(dir, "raft.db")) | unlink(path_in(dir, "raft.db-wal")) |
                          unlink(path_in(dir, "mark")),
                      0);
-    refuses(dir, "but the directory was initialized");
+    assert_refused(dir, "but the directory was initialized");
 }
 
-static void old_and_foreign_files_are_refused_by_name(void **state)
+static void old_and_foreign_files_are_refused(void **state)
 {
     (void)state;
     char other[96];
@@ -381,34 +384,34 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
     const char *dir = fixture_copy(live);
     replace(dir, "raft.db", closed);
     assert_int_equal(unlink(path_in(dir, "raft.db-wal")), 0);
-    refuses(dir, "the term is 4, but the watermark says 5");
+    assert_refused(dir, "the term is 4, but the watermark says 5");
 
     dir = fixture_copy(reused);
     replace(dir, "raft.db", live);
     replace(dir, "raft.db-wal", live);
-    refuses(dir, "the term is 5, but the watermark says 6");
+    assert_refused(dir, "the term is 5, but the watermark says 6");
 
     dir = fixture_copy(reused);
     replace(dir, "raft.db-wal", live);
-    refuses(dir, "raft.db: ");
+    assert_refused(dir, "raft.db: ");
 
     const char *const files[] = {"raft.db", "mark", "identity"};
     for (int i = 0; i < 3; i++) {
         dir = fixture_copy(closed);
         replace(dir, files[i], other);
-        refuses(dir, i == 1 ? "mark: belongs to another data directory"
-                            : "raft.db: belongs to another data directory");
+        assert_refused(dir, i == 1 ? "mark: belongs to another data directory"
+                                   : "raft.db: belongs to another data directory");
     }
 
-    /* A header that only a later SQLite may write (https://sqlite.org/fileformat.html 1.3.3). */
+    /* A header that only a newer SQLite may write (https://sqlite.org/fileformat.html 1.3.3). */
     dir = fixture_copy(closed);
 
     int fd = open(path_in(dir, "raft.db"), O_RDWR);
     assert_int_equal(pwrite(fd, "\3", 1, 18), 1);
     assert_int_equal(close(fd), 0);
-    refuses(dir, "raft.db: cannot be written: ");
+    assert_refused(dir, "raft.db: cannot be written: ");
 
-    /* An older mark only claims less. */
+    /* An older watermark only requires less, so it is accepted. */
     digest_of(live, expected);
     dir = fixture_copy(live);
     replace(dir, "mark", closed);
@@ -416,8 +419,7 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
     assert_string_equal(last_digest, expected);
 }
 
-/* A refused start leaves everything as it found it. */
-static void an_older_copy_of_the_whole_folder_is_refused(void **state)
+static void an_older_copy_of_the_whole_directory_is_refused(void **state)
 {
     (void)state;
     struct fixture fixture;
@@ -432,19 +434,19 @@ static void an_older_copy_of_the_whole_folder_is_refused(void **state)
     must_open(&fixture, dir);
     fixture_append(&fixture, 1, 50);
     fixture_close(&fixture);
-    refuses(copy,
-            "the external watermark says 22: recent writes were lost or the file is an old copy");
+    assert_refused(
+        copy, "the external watermark says 22: recent writes were lost or the file is an old copy");
 
     copy = fixture_copy(dir);
     must_open(&fixture, dir);
     fixture.disk->ops->set_vote(fixture.disk, 3);
     fixture_close(&fixture);
-    refuses(copy, "the vote of term 1 is 0, but the external watermark says 3");
+    assert_refused(copy, "the vote of term 1 is 0, but the external watermark says 3");
 
     must_open(&fixture, dir);
     fixture_truncate(&fixture, 10);
     fixture_close(&fixture);
-    must_open(&fixture, dir); /* what was taken back is no loss */
+    must_open(&fixture, dir); /* a deliberate truncation is not data loss */
     fixture_close(&fixture);
     fixture_watermark_dir = NULL;
     must_open(&fixture, copy);
@@ -460,14 +462,14 @@ static void a_refused_start_changes_nothing(void **state)
 
     cut(dir, "raft.db-wal", 60);
     assert_int_equal(stat(path_in(dir, "raft.db-wal"), &before), 0);
-    refuses(dir, "raft.db: ");
-    refuses(dir, "raft.db: ");
+    assert_refused(dir, "raft.db: ");
+    assert_refused(dir, "raft.db: ");
     assert_int_equal(stat(path_in(dir, "raft.db-wal"), &after), 0);
     assert_int_equal(before.st_size, after.st_size);
     assert_int_equal(before.st_mtim.tv_nsec, after.st_mtim.tv_nsec);
 }
 
-/* --- truncated entries come back --- */
+/* --- reappearance of truncated entries --- */
 
 static void replace_the_tail(struct fixture *fixture)
 {
@@ -477,9 +479,9 @@ static void replace_the_tail(struct fixture *fixture)
     fixture_wait(fixture, 0);
 }
 
-/* The log's end lost, the truncated entries that it had replaced are longer than what was
- * acknowledged. */
-static void truncated_entries_do_not_pass_for_their_successors(void **state)
+/* Losing the write-ahead log brings back truncated entries. They reach beyond the watermark, so
+ * only their term reveals the loss. */
+static void truncated_entries_are_not_mistaken_for_their_replacements(void **state)
 {
     (void)state;
     struct fixture fixture;
@@ -492,19 +494,19 @@ static void truncated_entries_do_not_pass_for_their_successors(void **state)
     fixture_close(&fixture);
     in_a_killed_process(dir, replace_the_tail);
     assert_int_equal(unlink(path_in(dir, "raft.db-wal")), 0);
-    refuses(dir, "entry 105 has term 1, but the watermark says 9");
+    assert_refused(dir, "entry 105 has term 1, but the watermark says 9");
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(no_flipped_bit_is_silent),
-        cmocka_unit_test(changed_rows_are_refused_by_name),
-        cmocka_unit_test(missing_and_cut_files_are_refused_by_name),
-        cmocka_unit_test(old_and_foreign_files_are_refused_by_name),
-        cmocka_unit_test(an_older_copy_of_the_whole_folder_is_refused),
+        cmocka_unit_test(modified_rows_are_refused),
+        cmocka_unit_test(missing_and_truncated_files_are_refused),
+        cmocka_unit_test(old_and_foreign_files_are_refused),
+        cmocka_unit_test(an_older_copy_of_the_whole_directory_is_refused),
         cmocka_unit_test(a_refused_start_changes_nothing),
-        cmocka_unit_test(truncated_entries_do_not_pass_for_their_successors),
+        cmocka_unit_test(truncated_entries_are_not_mistaken_for_their_replacements),
     };
 
     return cmocka_run_group_tests(tests, make_bases, NULL);

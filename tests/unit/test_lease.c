@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * lease.c: three servers, 300 ms election timeout (span 225 ms), server 1 leads term 5 unless said
- * otherwise.
+ * Tests lease.c. Unless a test says otherwise, there are three servers, the election timeout is
+ * 300 ms (a lease lasts 225 ms), and server 1 leads term 5.
  */
 #include "server/raft/lease.h"
 
@@ -36,19 +36,20 @@ static void follow(void)
     km_lease_set_term(&lease, 5, false, T0);
 }
 
-static void a_lease_runs_from_the_stamp_that_a_majority_echoed(void **state)
+static void a_lease_runs_from_the_timestamp_that_a_majority_echoed(void **state)
 {
     (void)state;
     lead(true);
     assert_false(km_lease_is_valid(&lease, T0));
     km_lease_on_ack(&lease, 2, 5, T0 + 1 * MS, 77, T0 + 20 * MS);
     assert_true(km_lease_is_valid(&lease, T0 + 20 * MS));
-    assert_true(km_lease_is_valid(
-        &lease, T0 + 1 * MS + SPAN - 1)); /* from the sending, not from the echo's arrival */
+
+    /* The lease runs from when the timestamp was sent, not from the echo's arrival. */
+    assert_true(km_lease_is_valid(&lease, T0 + 1 * MS + SPAN - 1));
     assert_false(km_lease_is_valid(&lease, T0 + 1 * MS + SPAN));
 }
 
-static void of_five_two_echoes_are_needed(void **state)
+static void five_voters_need_two_echoes(void **state)
 {
     const uint64_t five[] = {1, 2, 3, 4, 5};
     const bool all[] = {true, true, true, true, true};
@@ -86,7 +87,7 @@ static void echoes_of_another_term_and_from_the_future_are_ignored(void **state)
     assert_false(km_lease_is_valid(&lease, T0 + 1));
 }
 
-static void without_its_barrier_a_leader_is_not_fresh_and_grants_nothing(void **state)
+static void a_leader_has_no_lease_before_its_barrier(void **state)
 {
     uint64_t echo;
     uint64_t duration;
@@ -101,7 +102,7 @@ static void without_its_barrier_a_leader_is_not_fresh_and_grants_nothing(void **
     assert_true(km_lease_grant(&lease, 2, T0 + 2, &echo, &duration));
 }
 
-static void a_sole_voter_is_always_fresh_while_it_ticks(void **state)
+static void a_sole_voter_renews_its_lease_on_each_tick(void **state)
 {
     const uint64_t one[] = {1};
 
@@ -110,8 +111,9 @@ static void a_sole_voter_is_always_fresh_while_it_ticks(void **state)
     km_lease_set_members(&lease, one, voters, 1, T0);
     km_lease_tick(&lease, T0 + 5000 * MS);
     assert_true(km_lease_is_valid(&lease, T0 + 5001 * MS));
-    assert_false(
-        km_lease_is_valid(&lease, T0 + 5000 * MS + SPAN)); /* stopped, and not looked since */
+
+    /* Without further ticks, as in a paused process, it expires. */
+    assert_false(km_lease_is_valid(&lease, T0 + 5000 * MS + SPAN));
 }
 
 static void leaving_leadership_or_dropping_ends_the_lease_at_once(void **state)
@@ -145,11 +147,13 @@ static void a_grant_is_no_longer_than_what_remains_of_the_lease(void **state)
     assert_true(km_lease_grant(&lease, 2, T0 + 60 * MS, &echo, &duration));
     assert_int_equal(echo, 77);
     assert_int_equal(duration, SPAN - 60 * MS);
-    assert_false(km_lease_grant(&lease, 3, T0 + 60 * MS, &echo, &duration)); /* never heard of */
+
+    /* Server 3 has not acknowledged anything. */
+    assert_false(km_lease_grant(&lease, 3, T0 + 60 * MS, &echo, &duration));
     assert_false(km_lease_grant(&lease, 2, T0 + SPAN, &echo, &duration));
 }
 
-static void a_grant_runs_from_the_members_own_stamp(void **state)
+static void a_grant_runs_from_the_members_own_timestamp(void **state)
 {
     (void)state;
     follow();
@@ -157,12 +161,13 @@ static void a_grant_runs_from_the_members_own_stamp(void **state)
     assert_true(km_lease_is_valid(&lease, T0 + 100 * MS));
     assert_false(km_lease_is_valid(&lease, T0 + SPAN));
     follow();
-    km_lease_on_grant(&lease, 5, 10, T0, SPAN, 10,
-                      T0 + SPAN + 1); /* it lay in a stopped process's socket */
+
+    /* This grant waited in the socket of a paused process. */
+    km_lease_on_grant(&lease, 5, 10, T0, SPAN, 10, T0 + SPAN + 1);
     assert_false(km_lease_is_valid(&lease, T0 + SPAN + 1));
 }
 
-static void a_grant_counts_once_its_index_is_applied(void **state)
+static void a_grant_takes_effect_once_its_index_is_applied(void **state)
 {
     (void)state;
     follow();
@@ -173,14 +178,14 @@ static void a_grant_counts_once_its_index_is_applied(void **state)
     km_lease_on_applied(&lease, 11);
     assert_true(km_lease_is_valid(&lease, T0 + 1));
 
-    for (unsigned i = 0; i < 3 * KM_LEASE_PENDING_MAX;
-         i++) /* under load the first to count is not lost for the newest */
+    /* When the queue overflows, the oldest grants are kept. */
+    for (unsigned i = 0; i < 3 * KM_LEASE_PENDING_MAX; i++)
         km_lease_on_grant(&lease, 5, 20 + i, T0 + i, SPAN, 11, T0 + 100);
     km_lease_on_applied(&lease, 20);
     assert_int_equal(lease.n_pending, KM_LEASE_PENDING_MAX - 1);
 }
 
-static void grants_of_another_term_the_future_or_too_long_are_ignored(void **state)
+static void invalid_grants_are_ignored(void **state)
 {
     (void)state;
     follow();
@@ -216,8 +221,9 @@ static void a_revocation_waits_for_older_grants(void **state)
     km_lease_on_ack(&lease, 2, 5, now, 77, now);
     assert_true(km_lease_grant(&lease, 2, now, &echo, &duration));
     km_lease_wait_init(&lease, 50, now, 0, &wait);
-    assert_false(
-        km_lease_wait_is_over(&lease, &wait, now + SPAN)); /* clocks drift: a margin more */
+
+    /* The wait includes a margin for clock drift. */
+    assert_false(km_lease_wait_is_over(&lease, &wait, now + SPAN));
     assert_true(km_lease_wait_is_over(&lease, &wait, now + SPAN + SPAN / 64 + 1 * MS));
 
     km_lease_wait_init(&lease, 50, now, 0, &wait);
@@ -245,7 +251,7 @@ static void a_revocation_waits_for_removed_members_too(void **state)
     assert_true(km_lease_wait_is_over(&lease, &wait, now + 2 * SPAN));
 }
 
-static void a_new_leader_lets_its_predecessors_grants_run_out(void **state)
+static void a_new_leader_waits_for_its_predecessors_grants(void **state)
 {
     struct km_lease_wait wait;
 
@@ -257,7 +263,7 @@ static void a_new_leader_lets_its_predecessors_grants_run_out(void **state)
     assert_true(km_lease_wait_is_over(&lease, &wait, T0 + SPAN + SPAN / 64 + 1 * MS));
 }
 
-static void a_members_new_life_gets_no_grant_on_an_old_stamp(void **state)
+static void a_restarted_member_gets_no_grant_for_an_old_timestamp(void **state)
 {
     uint64_t echo;
     uint64_t duration;
@@ -271,7 +277,7 @@ static void a_members_new_life_gets_no_grant_on_an_old_stamp(void **state)
     assert_true(lease.members[1].grant_end_us > T0 + 3);
 }
 
-static void a_revocation_waits_for_the_grace_of_those_who_have_not_heard(void **state)
+static void a_revocation_waits_for_the_grace_period_of_lagging_members(void **state)
 {
     const uint64_t grace = 10000 * MS;
     const uint64_t now = T0 + 1000 * MS;
@@ -282,25 +288,27 @@ static void a_revocation_waits_for_the_grace_of_those_who_have_not_heard(void **
     lead(true);
     km_lease_on_member_applied(&lease, 2, 50);
     km_lease_wait_init(&lease, 50, now, grace, &wait);
-    assert_false(km_lease_wait_is_over(&lease, &wait,
-                                       now)); /* 3 may have been fresh until after the election */
+
+    /* Server 3 may hold a grant from before the election. */
+    assert_false(km_lease_wait_is_over(&lease, &wait, now));
     assert_false(km_lease_wait_is_over(&lease, &wait, T0 + SPAN + grace));
     assert_true(km_lease_wait_is_over(&lease, &wait, T0 + SPAN + margin + grace));
     km_lease_wait_init(&lease, 50, now, grace, &wait);
     km_lease_on_member_applied(&lease, 3, 50);
     assert_true(km_lease_wait_is_over(&lease, &wait, now));
 
-    /* Who has left says nothing any more, whatever it said before. */
+    /* A removed server reports nothing, so its earlier reports do not shorten the wait. */
     km_lease_set_members(&lease, three, voters, 2, now);
     km_lease_wait_init(&lease, 50, now + 1, grace, &wait);
     assert_false(km_lease_wait_is_over(&lease, &wait, now + grace));
     assert_true(km_lease_wait_is_over(&lease, &wait, now + SPAN + margin + grace));
     km_lease_wait_init(&lease, 50, now + 1, 0, &wait);
-    assert_true(km_lease_wait_is_over(&lease, &wait,
-                                      now + 1)); /* a token without a grace does not wait for it */
+
+    /* A token without a grace period does not wait for it. */
+    assert_true(km_lease_wait_is_over(&lease, &wait, now + 1));
 }
 
-static void grace_begins_when_freshness_ends_and_not_before_the_first_lease(void **state)
+static void the_grace_period_starts_when_a_lease_expires(void **state)
 {
     (void)state;
     follow();
@@ -314,24 +322,24 @@ static void grace_begins_when_freshness_ends_and_not_before_the_first_lease(void
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_lease_runs_from_the_stamp_that_a_majority_echoed),
-        cmocka_unit_test(of_five_two_echoes_are_needed),
+        cmocka_unit_test(a_lease_runs_from_the_timestamp_that_a_majority_echoed),
+        cmocka_unit_test(five_voters_need_two_echoes),
         cmocka_unit_test(a_standby_does_not_count),
         cmocka_unit_test(echoes_of_another_term_and_from_the_future_are_ignored),
-        cmocka_unit_test(without_its_barrier_a_leader_is_not_fresh_and_grants_nothing),
-        cmocka_unit_test(a_sole_voter_is_always_fresh_while_it_ticks),
+        cmocka_unit_test(a_leader_has_no_lease_before_its_barrier),
+        cmocka_unit_test(a_sole_voter_renews_its_lease_on_each_tick),
         cmocka_unit_test(leaving_leadership_or_dropping_ends_the_lease_at_once),
         cmocka_unit_test(a_grant_is_no_longer_than_what_remains_of_the_lease),
-        cmocka_unit_test(a_grant_runs_from_the_members_own_stamp),
-        cmocka_unit_test(a_grant_counts_once_its_index_is_applied),
-        cmocka_unit_test(grants_of_another_term_the_future_or_too_long_are_ignored),
+        cmocka_unit_test(a_grant_runs_from_the_members_own_timestamp),
+        cmocka_unit_test(a_grant_takes_effect_once_its_index_is_applied),
+        cmocka_unit_test(invalid_grants_are_ignored),
         cmocka_unit_test(a_member_echoes_the_newest_stamp_of_the_term_only),
         cmocka_unit_test(a_revocation_waits_for_older_grants),
         cmocka_unit_test(a_revocation_waits_for_removed_members_too),
-        cmocka_unit_test(a_new_leader_lets_its_predecessors_grants_run_out),
-        cmocka_unit_test(a_members_new_life_gets_no_grant_on_an_old_stamp),
-        cmocka_unit_test(a_revocation_waits_for_the_grace_of_those_who_have_not_heard),
-        cmocka_unit_test(grace_begins_when_freshness_ends_and_not_before_the_first_lease),
+        cmocka_unit_test(a_new_leader_waits_for_its_predecessors_grants),
+        cmocka_unit_test(a_restarted_member_gets_no_grant_for_an_old_timestamp),
+        cmocka_unit_test(a_revocation_waits_for_the_grace_period_of_lagging_members),
+        cmocka_unit_test(the_grace_period_starts_when_a_lease_expires),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The real world: clocks run, the timer repeats until stopped, a wake-up from another thread
- * arrives on the loop.
+ * Tests the libuv platform: the clocks advance, the timer repeats until it is stopped, and a
+ * wake-up from another thread runs on the event loop.
  */
 #include "tests/unit/unit.h"
 
@@ -12,7 +12,8 @@
 #include <time.h>
 
 static struct km_platform *platform;
-static int ticks, wakes;
+static int ticks;
+static int wakes;
 static pthread_t woken_on;
 
 static void on_tick(void *arg)

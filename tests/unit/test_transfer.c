@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A snapshot of several pieces over a link that loses some. The network is a list of notes; time is
- * a number.
+ * Tests chunked snapshot transfer over a simulated link that can lose a chunk.
  */
 #include "server/raft/codec.h"
 #include "server/raft/transfer.h"
@@ -17,8 +16,10 @@ static struct {
     struct km_peer_control control;
     uint8_t *bytes;
 } in_flight[IN_FLIGHT_MAX];
-static size_t n_in_flight, n_sent, max_in_flight;
-static size_t lost; /* the number of the piece that the network loses; 0: none */
+static size_t n_in_flight;
+static size_t n_sent;
+static size_t max_in_flight;
+static size_t lost; /* the number of the chunk to drop, or 0 */
 
 static void send_control(void *arg, uint64_t id, int kind, const struct km_peer_control *control)
 {
@@ -40,7 +41,8 @@ static void send_control(void *arg, uint64_t id, int kind, const struct km_peer_
 
 static const struct km_io_events events = {.send_control = send_control};
 
-/* Lets everything arrive and be answered until nothing moves; true when the message is whole. */
+/* Delivers and acknowledges chunks until none is in flight. Returns true if the message is
+ * complete. */
 static bool run(struct km_snapshot_sender *sender, struct km_snapshot_receiver *receiver,
                 uint64_t now_us)
 {
@@ -98,7 +100,7 @@ static void transfer(size_t lost_chunk, unsigned seconds)
     }
 
     assert_true(is_complete);
-    assert_true(max_in_flight <= 6); /* a heartbeat waits for no more than that */
+    assert_true(max_in_flight <= 6); /* bounds the delay of a heartbeat */
     assert_int_equal(sender.stage, KM_SENDING_INSTALLING);
     assert_int_equal(km_codec_decode(receiver.data, receiver.len, &got), KM_OK);
     assert_int_equal(got.install_snapshot.last_index, 100);
@@ -111,13 +113,13 @@ static void transfer(size_t lost_chunk, unsigned seconds)
     free(data);
 }
 
-static void a_snapshot_arrives_in_pieces(void **state)
+static void a_snapshot_arrives_in_chunks(void **state)
 {
     (void)state;
     transfer(0, 0);
 }
 
-static void what_is_lost_is_sent_again(void **state)
+static void lost_chunks_are_resent(void **state)
 {
     (void)state;
     transfer(1, 1);
@@ -125,7 +127,7 @@ static void what_is_lost_is_sent_again(void **state)
     transfer(14, 1); /* the last */
 }
 
-static void a_server_that_is_silent_is_given_up(void **state)
+static void a_transfer_to_a_silent_server_is_aborted(void **state)
 {
     struct km_snapshot_sender sender = {.events = &events};
     uint8_t *data = calloc(1, SNAPSHOT_LEN);
@@ -145,11 +147,12 @@ static void a_server_that_is_silent_is_given_up(void **state)
     free(data);
 }
 
-static void a_piece_that_belongs_nowhere_is_dropped(void **state)
+static void invalid_chunks_are_dropped(void **state)
 {
     struct km_snapshot_receiver receiver = {0};
-    struct km_peer_control reply,
-        chunk = {.id = 5, .code = 100, .index = 50, .bytes = (const uint8_t *)"x", .len = 1};
+    struct km_peer_control reply;
+    struct km_peer_control chunk = {
+        .id = 5, .code = 100, .index = 50, .bytes = (const uint8_t *)"x", .len = 1};
 
     (void)state;
 
@@ -169,10 +172,10 @@ static void a_piece_that_belongs_nowhere_is_dropped(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_snapshot_arrives_in_pieces),
-        cmocka_unit_test(what_is_lost_is_sent_again),
-        cmocka_unit_test(a_server_that_is_silent_is_given_up),
-        cmocka_unit_test(a_piece_that_belongs_nowhere_is_dropped),
+        cmocka_unit_test(a_snapshot_arrives_in_chunks),
+        cmocka_unit_test(lost_chunks_are_resent),
+        cmocka_unit_test(a_transfer_to_a_silent_server_is_aborted),
+        cmocka_unit_test(invalid_chunks_are_dropped),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

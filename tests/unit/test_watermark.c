@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The mark file and the checksum under it.
+ * Tests the watermark file and CRC-32C.
  */
 #include "tests/unit/unit.h"
 
@@ -38,7 +38,7 @@ static void flip(int dir_fd, off_t at)
     close(fd);
 }
 
-static void what_was_written_last_is_read(void **state)
+static void the_last_write_is_read_back(void **state)
 {
     (void)state;
     struct km_error error = {0};
@@ -65,7 +65,7 @@ static void what_was_written_last_is_read(void **state)
     close(dir_fd);
 }
 
-static void one_damaged_slot_falls_back_and_is_mended(void **state)
+static void one_damaged_slot_is_tolerated_and_repaired(void **state)
 {
     (void)state;
     struct km_error error = {0};
@@ -88,7 +88,7 @@ static void one_damaged_slot_falls_back_and_is_mended(void **state)
     }
 }
 
-static void a_mark_without_a_readable_slot_is_refused(void **state)
+static void a_watermark_without_a_valid_slot_is_refused(void **state)
 {
     (void)state;
     struct km_error error = {0};
@@ -109,7 +109,7 @@ static void a_mark_without_a_readable_slot_is_refused(void **state)
     close(dir_fd);
 }
 
-static void a_lowered_mark_remembers_no_more_in_either_slot(void **state)
+static void lowering_updates_both_slots(void **state)
 {
     (void)state;
     struct km_error error = {0};
@@ -131,7 +131,7 @@ static void a_lowered_mark_remembers_no_more_in_either_slot(void **state)
     }
 }
 
-static void votes_and_terms_that_went_back_are_refused(void **state)
+static void lost_votes_and_terms_are_refused(void **state)
 {
     (void)state;
     struct km_error error = {0};
@@ -155,12 +155,13 @@ static void votes_and_terms_that_went_back_are_refused(void **state)
                          cases[i].expected);
 }
 
-static void the_checksum_is_crc32c_by_either_way(void **state)
+static void both_crc32c_implementations_agree(void **state)
 {
     (void)state;
     uint8_t data[300];
-    assert_int_equal(km_crc32c(0, "123456789", 9),
-                     0xe3069283); /* RFC 3720 B.4's polynomial, the usual check value */
+
+    /* The standard check value of CRC-32C. */
+    assert_int_equal(km_crc32c(0, "123456789", 9), 0xe3069283);
     memset(data, 0, 32);
     assert_int_equal(km_crc32c(0, data, 32), 0x8a9136aa); /* RFC 3720 B.4 */
 
@@ -183,12 +184,12 @@ static void the_checksum_is_crc32c_by_either_way(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_was_written_last_is_read),
-        cmocka_unit_test(one_damaged_slot_falls_back_and_is_mended),
-        cmocka_unit_test(a_mark_without_a_readable_slot_is_refused),
-        cmocka_unit_test(a_lowered_mark_remembers_no_more_in_either_slot),
-        cmocka_unit_test(votes_and_terms_that_went_back_are_refused),
-        cmocka_unit_test(the_checksum_is_crc32c_by_either_way),
+        cmocka_unit_test(the_last_write_is_read_back),
+        cmocka_unit_test(one_damaged_slot_is_tolerated_and_repaired),
+        cmocka_unit_test(a_watermark_without_a_valid_slot_is_refused),
+        cmocka_unit_test(lowering_updates_both_slots),
+        cmocka_unit_test(lost_votes_and_terms_are_refused),
+        cmocka_unit_test(both_crc32c_implementations_agree),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
