@@ -34,6 +34,7 @@ struct km_peer_watermark {
      * they may still be truncated. */
     raft_index last;
 };
+
 #define KM_PEER_WATERMARKS_MAX 64
 
 /* The state that was loaded from disk, allocated with raft_malloc as raft_io's `load` must
@@ -88,6 +89,7 @@ struct km_disk_ops {
      * `cb`. */
     void (*close)(struct km_disk *disk, km_disk_cb cb, void *arg);
 };
+
 struct km_disk {
     const struct km_disk_ops *ops;
 };

@@ -56,7 +56,8 @@ ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at)
 void km_disk_full_enable_waiting(void)
 {
     static const char *const calls[] = {
-        "pwrite", "pwrite64"}; /* SQLite uses one of these, depending on how it was built. */
+        /* SQLite uses one of these, depending on how it was built. */
+        "pwrite", "pwrite64"};
     sqlite3_vfs *vfs = sqlite3_vfs_find(NULL);
 
     atomic_store(&is_waiting_disabled, false);

@@ -164,6 +164,7 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
         entry.buf.base = raft_malloc(len);
         if (!entry.buf.base)
             return km_fail(error, KM_ERR_NOMEM, "raft.db: entry %llu: out of memory", (ull)index);
+
         memcpy(entry.buf.base, data, len);
     }
 

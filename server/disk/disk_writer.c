@@ -459,6 +459,7 @@ unsigned short km_disk_writer_capacity(const struct km_disk_writer *writer)
 
     uint64_t kib = (uint64_t)fs.f_bavail * fs.f_frsize / 1024;
     uint64_t reserved = writer->snapshot_len / 1024;
+
     kib = kib > reserved ? kib - reserved : 0;
     return kib < UINT16_MAX ? (unsigned short)kib : UINT16_MAX;
 }

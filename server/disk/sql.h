@@ -44,7 +44,9 @@ struct km_sql_meta {
     uint8_t instance[KM_DISK_INSTANCE_LEN];
     uint64_t term;
     uint64_t vote;
-    uint64_t first; /* The index of the first entry. Lower rows of `log` await deletion. */
+
+    /* The index of the first entry. Lower rows of `log` await deletion. */
+    uint64_t first;
 
     /* The id of the latest complete snapshot, or 0. Rows with other ids await deletion. */
     uint64_t snapshot;

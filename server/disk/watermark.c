@@ -233,6 +233,7 @@ enum km_err km_watermark_sync(struct km_watermark *watermark)
 {
     if (fdatasync(watermark->fd) != 0)
         return KM_ERR_IO;
+
     watermark->is_dirty = false;
     return KM_OK;
 }

@@ -16,7 +16,8 @@ void km_io_send_part(struct km_io *io, const struct raft_message *message, unsig
     size_t len = 0;
     enum km_err err = km_codec_encode(message, first, n, KM_PEER_HEADER_LEN, &data, &len);
 
-    if (err != KM_OK) { /* Treat it as message loss: libraft will retry. */
+    /* Treat it as message loss: libraft will retry. */
+    if (err != KM_OK) {
         km_log(KM_LOG_WARN, "raft: cannot send message of type %d to server %llu: %s",
                message->type, message->server_id, km_err_text(err));
         return;

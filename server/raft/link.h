@@ -38,10 +38,12 @@ struct km_link_history {
     uint8_t origin[KM_HISTORY_LEN];
     uint8_t id[KM_HISTORY_LEN];
 };
+
 struct km_link_keys {
     uint8_t member_key[KM_MEMBER_KEY_LEN];
     uint8_t tls_key[KM_TLS_KEY_LEN];
 };
+
 struct km_link_events {
     /* A message arrived from the authenticated server `id`. `data` is valid during the call. */
     void (*on_message)(void *arg, uint64_t id, const uint8_t *data, size_t len);
@@ -59,6 +61,7 @@ struct km_link_events {
      * May be NULL. */
     void (*on_superseded)(void *arg, uint64_t id);
 };
+
 struct km_link_ops {
     /* Sets the callbacks. Called before any other operation, and again at shutdown. */
     void (*listen)(struct km_link *link, const struct km_link_events *events, void *arg);
@@ -76,6 +79,7 @@ struct km_link_ops {
      * member is not connected. */
     bool (*get_keys)(struct km_link *link, uint64_t id, struct km_link_keys *ret);
 };
+
 struct km_link {
     const struct km_link_ops *ops;
 };

@@ -106,6 +106,7 @@ bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head
         at = oldest;
         if (now_us < order->incarnations[order->current].heard_us + silence_us)
             return false;
+
         order->incarnations[at].sequence = 0;
     }
 

@@ -82,7 +82,9 @@ struct km_peer_header {
     /* In an acknowledgement, the newest timestamp accepted from the receiver as leader of
      * `term`. Otherwise 0. */
     uint64_t echo_us;
-    uint64_t grant_commit; /* The grant takes effect once this index is applied. */
+
+    /* The grant takes effect once this index is applied. */
+    uint64_t grant_commit;
 
     /* The receiver's timestamp at which the grant starts, or 0 if there is no grant. */
     uint64_t grant_echo_us;

@@ -70,6 +70,7 @@ struct km_member {
     char down_reason[KM_LINK_REASON_MAX]; /* empty if it is up or the reason is unknown */
     uint8_t tls_key[KM_TLS_KEY_LEN];      /* the fingerprint of its TLS key; zero if unknown */
 };
+
 #define KM_MEMBER_PACKED_MAX 700
 
 /* Writes the address string of `member` to `ret`, which holds KM_MEMBER_PACKED_MAX bytes.

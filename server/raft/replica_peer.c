@@ -125,23 +125,12 @@ static void add_peers(struct km_replica *replica, const struct raft_configuratio
     }
 }
 
-void km_replica_link_members(struct km_replica *replica)
+static void update_lease_members(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
-    struct km_member members[KM_REPLICA_PEERS_MAX];
-    struct km_link_member linked[KM_REPLICA_PEERS_MAX];
     uint64_t ids[KM_LEASE_MEMBERS_MAX];
-    uint64_t now_us = km_replica_now_us(replica);
     bool is_voter[KM_LEASE_MEMBERS_MAX];
-    bool is_member = configuration_has(configuration, replica->conf.id);
     size_t n = 0;
-    size_t kept = 0;
-
-    if (is_learned_obsolete(replica)) {
-        raft_configuration_close(&replica->learned);
-        raft_configuration_init(&replica->learned);
-        replica->learned_index = 0;
-    }
 
     for (unsigned i = 0; i < configuration->n && i < KM_REPLICA_MEMBERS_MAX; i++) {
         ids[n] = configuration->servers[i].id;
@@ -149,10 +138,16 @@ void km_replica_link_members(struct km_replica *replica)
     }
 
     km_lease_set_members(&replica->lease, ids, is_voter, n, now_us);
+}
+
+static void update_peers(struct km_replica *replica, uint64_t now_us)
+{
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
+    bool is_member = configuration_has(configuration, replica->conf.id);
+    size_t kept = 0;
 
     /* Include the last committed configuration: a change that never commits must not disconnect
      * its members. */
-    n = 0;
     if (!KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS))
         add_peers(replica, km_raft_committed_configuration(replica->raft));
 
@@ -171,7 +166,17 @@ void km_replica_link_members(struct km_replica *replica)
             replica->peers[kept++] = replica->peers[i];
 
     replica->n_peers = kept;
+}
 
+static void update_link(struct km_replica *replica)
+{
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
+    bool is_member = configuration_has(configuration, replica->conf.id);
+    struct km_member members[KM_REPLICA_PEERS_MAX];
+    struct km_link_member linked[KM_REPLICA_PEERS_MAX];
+    size_t n = 0;
+
+    /* A joining server also connects to the peers from its configuration file. */
     for (size_t i = 0; i < replica->conf.n_peers && !is_member && n < KM_REPLICA_PEERS_MAX; i++)
         if (replica->conf.peers[i].id != replica->conf.id &&
             !configuration_has(configuration, replica->conf.peers[i].id)) {
@@ -193,6 +198,21 @@ void km_replica_link_members(struct km_replica *replica)
 
     if (n > 0 || configuration->n > 0)
         replica->link->ops->set_members(replica->link, linked, n);
+}
+
+void km_replica_link_members(struct km_replica *replica)
+{
+    uint64_t now_us = km_replica_now_us(replica);
+
+    if (is_learned_obsolete(replica)) {
+        raft_configuration_close(&replica->learned);
+        raft_configuration_init(&replica->learned);
+        replica->learned_index = 0;
+    }
+
+    update_lease_members(replica, now_us);
+    update_peers(replica, now_us);
+    update_link(replica);
 }
 
 void km_replica_check_removed(struct km_replica *replica)
@@ -314,8 +334,9 @@ static void on_removal_notice(struct km_replica *replica, const struct km_peer_c
  * The message only affects which servers the receiver connects to. */
 static void send_members(struct km_replica *replica, struct km_replica_peer *peer, uint64_t now_us)
 {
-    struct km_peer_control control = {.index =
-                                          km_raft_committed_configuration_index(replica->raft)};
+    struct km_peer_control control = {
+        .index = km_raft_committed_configuration_index(replica->raft),
+    };
     struct raft_buffer buf;
 
     if ((peer->members_sent_us != 0 &&
@@ -413,9 +434,10 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     uint64_t epoch;
     enum km_err err;
 
+    /* While the disk is full, drop all messages: they might require a write. */
     if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id ||
         km_disk_is_full())
-        return; /* While the disk is full, drop all messages: they might require a write. */
+        return;
     if (peer->removal_notice_until_us != 0 || km_keys_is_removed(replica, id))
         return;
 
@@ -444,7 +466,6 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
                               500 * (uint64_t)replica->conf.election_ms))
         return;
     if (header.epoch != epoch) {
-
         km_lease_on_member_restart(&replica->lease, id);
         km_io_on_peer_restart(replica->io, id);
     }
@@ -456,7 +477,6 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 
     /* Before libraft has started, accept only watermarks and configurations. */
     if (!replica->is_started) {
-
         if (header.kind == KM_PEER_WATERMARK || header.kind == KM_PEER_WATERMARK_REPLY ||
             header.kind == KM_PEER_MEMBERS)
             on_control(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
@@ -480,15 +500,20 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 
     if (header.configuration < km_raft_committed_configuration_index(replica->raft))
         send_members(replica, peer, now_us);
+
     km_replica_sync_lease(replica);
     km_lease_on_member_applied(&replica->lease, id, header.applied);
     km_lease_on_ack(&replica->lease, id, header.term, header.echo_us, header.stamp_us, now_us);
     km_replica_advance(replica);
+
+    /* Accept a grant only from the current leader, and only for this incarnation. */
     if (header.grant_echo_us != 0 && header.grant_epoch == replica->epoch &&
         km_replica_leader(replica) == id)
         km_lease_on_grant(&replica->lease, header.term, header.grant_commit, header.grant_echo_us,
                           header.grant_us, raft_last_applied(replica->raft),
                           km_replica_now_us(replica));
+
+    /* Look the peer up again: km_replica_advance may have changed the list. */
     if (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_CHUNK) {
         peer = km_replica_peer(replica, id, true);
         if (peer)
@@ -552,7 +577,8 @@ static void on_mismatch(void *arg, uint64_t id, const char *reason, bool is_excl
     struct km_replica_peer *peer = km_replica_peer(replica, id, false);
     char message[KM_LINK_REASON_MAX + 100];
 
-    if (!peer || peer->is_up) /* An impostor must not affect the status of a connected member. */
+    /* An impostor must not affect the status of a connected member. */
+    if (!peer || peer->is_up)
         return;
 
     snprintf(peer->mismatch, sizeof(peer->mismatch), "%s", reason);

@@ -52,6 +52,7 @@ enum km_proposal_state {
     KM_PROPOSAL_LEASE_WAIT, /* applied; waiting for older grants to end */
     KM_PROPOSAL_APPLYING,   /* the leader replied; not yet applied on this server */
 };
+
 struct km_proposal {
     TAILQ_ENTRY(km_proposal) link;
     enum km_proposal_state state;
@@ -95,12 +96,14 @@ enum km_member_operation {
     KM_MEMBER_PROMOTE,
     KM_MEMBER_DEMOTE
 };
+
 enum km_member_stage {
     KM_STAGE_WAITING,
     KM_STAGE_FORWARDED,
     KM_STAGE_CHANGING,
     KM_STAGE_LEASE_WAIT
 };
+
 struct km_member_change {
     TAILQ_ENTRY(km_member_change) link;
     enum km_member_operation operation;
@@ -393,7 +396,7 @@ void km_replica_update_clock(struct km_replica *replica);
 /* Advances the schedule of erasure. Call it on each tick, before libraft's. */
 void km_erasure_tick(struct km_replica *replica);
 
-/* True if libraft must take a snapshot regardless of the log's length. */
+/* Returns true if libraft must take a snapshot regardless of the log's length. */
 bool km_erasure_needs_snapshot(const struct km_replica *replica);
 
 /* Returns how many entries to keep behind the snapshot that is being taken: 1 to `trailing`. */

@@ -259,7 +259,8 @@ static void propose(struct km_proposal *proposal)
     if (rv == 0)
         return;
     if (rv == RAFT_NOTLEADER || rv == RAFT_NOSPACE)
-        raft_free(buf.base); /* After any other error, libraft may have freed it. */
+        /* After any other error, libraft may have freed it. */
+        raft_free(buf.base);
     if (rv == RAFT_NOTLEADER)
         proposal->state = KM_PROPOSAL_WAITING;
     else

@@ -98,7 +98,9 @@ void check_node(struct node *node)
 
     if (incarnation == NULL || incarnation->replica == NULL || incarnation->store == NULL)
         return;
-    if (incarnation->is_fatal) { /* A removed server is not restarted. */
+
+    /* A removed server is not restarted. */
+    if (incarnation->is_fatal) {
         node->is_removed = true;
         server_crash(node, false);
         return;

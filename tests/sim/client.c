@@ -429,7 +429,9 @@ static enum op_kind choose_operation(struct client *client)
 
     key = pick_key(false);
     client->key = key >= 0 ? (unsigned)key : 0;
-    return roll < (sim.is_reading ? 45 : 90) ? OP_USE : OP_READ;
+
+    uint64_t use_limit = sim.is_reading ? 45 : 90;
+    return roll < use_limit ? OP_USE : OP_READ;
 }
 
 static void next_op(void *arg)
@@ -438,7 +440,9 @@ static void next_op(void *arg)
 
     if (are_stopped)
         return;
-    if (!is_token_created && client->id != 0) { /* Client 0 creates the token. */
+
+    /* Client 0 creates the token. */
+    if (!is_token_created && client->id != 0) {
         at(sim.now + 20 * MS, NULL, next_op, client);
         return;
     }

@@ -135,6 +135,7 @@ static struct event pop(void)
             child++;
         if (!is_before(&heap[child], &last))
             break;
+
         heap[i] = heap[child];
     }
 

@@ -42,6 +42,7 @@ void crash(struct node *node, uint64_t down_us)
 {
     if (node == NULL || node->incarnation == NULL)
         return;
+
     server_crash(node, chance(0.3));
     at(sim.now + down_us, NULL, boot_later, node);
 }
@@ -205,6 +206,7 @@ void corrupt_disk(struct node *node)
     for (unsigned i = 0; i < km_raft_configuration(raft)->n; i++) {
         if (node_by_id(km_raft_configuration(raft)->servers[i].id)->is_removed)
             return;
+
         n_voters += km_raft_configuration(raft)->servers[i].role == RAFT_VOTER;
     }
 

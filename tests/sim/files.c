@@ -31,13 +31,14 @@
 #define FIRST_FD (1 << 20)
 #define SECTOR 512
 
-struct change { /* An unsynced write, or a truncation to `at`. */
+/* An unsynced write, or a truncation to `at`. */
+struct change {
     struct change *next;
     bool is_truncation;
     size_t at;
     size_t len;
-    size_t old_len; /* the previous file size, and the bytes overwritten from `at` on */
-    size_t n_old;
+    size_t old_len; /* the previous file size */
+    size_t n_old;   /* the number of bytes overwritten from `at` on */
     uint8_t data[]; /* the new bytes, then the old ones */
 };
 struct file {
@@ -183,7 +184,8 @@ static void file_cut_power(struct file *file)
     struct change *change;
     struct change *oldest = NULL;
 
-    while ((change = file->changes) != NULL) { /* Roll back to the synced state. */
+    /* Roll back to the synced state. */
+    while ((change = file->changes) != NULL) {
         undo(file, change);
         file->changes = change->next;
         change->next = oldest;

@@ -170,6 +170,7 @@ static void remove_stale(void *arg)
 
     if (leader == NULL || sim.is_changing || sim.is_healed)
         return;
+
     remove_member(leader, node);
 }
 
@@ -231,7 +232,9 @@ static void leader_stopped(struct node *leader)
 static void leader_paused(struct node *leader)
 {
     start_failover_timer(leader);
-    sim.is_reading = true; /* When it resumes, it first handles the reads in its socket. */
+
+    /* When it resumes, it first handles the reads in its socket. */
+    sim.is_reading = true;
     server_pause(leader, 1500 * MS);
 }
 

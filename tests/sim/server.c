@@ -254,7 +254,9 @@ void server_crash(struct node *node, bool is_reboot)
     disk_crash(node, incarnation, is_reboot);
     if (!is_reboot)
         clients_cut(node);
-    if (is_reboot) /* A reboot resets the clock. */
+
+    /* A reboot resets the clock. */
+    if (is_reboot)
         node->clock_base = rnd_between(1000 * MS, 4000 * MS) - sim.now -
                            (uint64_t)((int64_t)sim.now * node->clock_ppm / 1000000);
 

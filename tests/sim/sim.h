@@ -164,7 +164,9 @@ struct sim {
     bool is_healed;
     bool is_changing;       /* a membership change is in progress */
     bool are_writes_paused; /* clients only use keys and read */
-    bool is_strict;    /* Clocks drift heavily, and a majority confirms every key use and read. */
+
+    /* Clocks drift heavily, and a majority confirms every key use and read. */
+    bool is_strict;
     uint64_t grace_ms; /* the token's grace period */
     bool is_reading;   /* clients read more often than they use keys */
     unsigned election_ms;

@@ -18,8 +18,8 @@ struct fixture {
     struct km_disk *disk;
     struct km_disk_state state; /* as loaded */
     struct km_error error;
-    uint64_t last; /* the last index and the term that were submitted */
-    uint64_t term;
+    uint64_t last;     /* the last index that was submitted */
+    uint64_t term;     /* the term for new entries */
     unsigned pending;  /* outstanding callbacks */
     uint64_t acked;    /* the last acknowledged entry that was not truncated */
     uint64_t cut_term; /* callbacks for earlier terms belong to truncated entries */

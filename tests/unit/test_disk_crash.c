@@ -156,7 +156,9 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
         close(fds[1]);
         struct pollfd first_ack = {.fd = fds[0], .events = POLLIN};
         assert_int_equal(poll(&first_ack, 1, WAIT_TIMEOUT_MS), 1);
-        usleep((useconds_t)(fixture_random() % 100000)); /* Kill the child at a random moment. */
+
+        /* Kill the child at a random moment. */
+        usleep((useconds_t)(fixture_random() % 100000));
         assert_int_equal(kill(pid, SIGKILL), 0);
         assert_int_equal(waitpid(pid, &status, 0), pid);
         assert_true(WIFSIGNALED(status));
