@@ -1,4 +1,8 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The /metrics and /health pages. Metric names follow the Prometheus naming conventions. Runs on
+ * the HTTP server's thread, and reads only state that any thread may read.
+ */
 #include "server/metrics.h"
 
 #include "config.h"
@@ -20,19 +24,23 @@ static void put(FILE *out, const char *name, const char *type, const char *help,
     fprintf(out, "keymoot_%s %" PRIu64 "\n", name, value);
 }
 
+static void put_request_count(FILE *out, const char *operation, const char *outcome, uint64_t n)
+{
+    fprintf(out, "keymoot_requests_total{operation=\"%s\",outcome=\"%s\"} %" PRIu64 "\n", operation,
+            outcome, n);
+}
+
 static void put_requests(const struct km_metrics *metrics, FILE *out)
 {
-    static const char *const outcomes[] = {"done", "refused", "asked_again"};
-    struct km_request_counts tally;
+    struct km_request_counts counts;
 
     begin(out, "requests_total", "counter",
-          "Requests by operation: done; refused with an error for the program; or left to another "
-          "server or a later try");
-    for (unsigned i = 0; km_service_request_counts(metrics->service, i, &tally); i++) {
-        const uint64_t n[] = {tally.succeeded, tally.failed, tally.retried};
-        for (int k = 0; k < 3; k++)
-            fprintf(out, "keymoot_requests_total{operation=\"%s\",outcome=\"%s\"} %" PRIu64 "\n",
-                    tally.operation, outcomes[k], n[k]);
+          "Requests by operation and outcome; retry means that the client was told to try again");
+
+    for (unsigned i = 0; km_service_request_counts(metrics->service, i, &counts); i++) {
+        put_request_count(out, counts.operation, "success", counts.succeeded);
+        put_request_count(out, counts.operation, "error", counts.failed);
+        put_request_count(out, counts.operation, "retry", counts.retried);
     }
 }
 
@@ -41,22 +49,23 @@ static void put_connections(const struct km_metrics *metrics, FILE *out)
     struct km_client_listener_counts counts;
 
     km_client_listener_counts(metrics->listener, &counts);
-    put(out, "connections", "gauge", "Programs' connections", counts.open_now);
-    put(out, "connections_total", "counter", "Programs' connections that were accepted",
+    put(out, "client_connections", "gauge", "Open client connections", counts.open_now);
+    put(out, "client_connections_accepted_total", "counter", "Accepted client connections",
         counts.accepted);
-    begin(out, "connections_refused_total", "counter",
-          "Programs' connections that were closed before their first request");
+    begin(out, "client_connections_rejected_total", "counter",
+          "Client connections that were closed before their first request");
+
     const struct {
-        const char *why;
+        const char *reason;
         uint64_t n;
     } rows[] = {{"certificate", counts.refused_tls},
                 {"limit", counts.refused_limit},
-                {"time", counts.timed_out},
+                {"timeout", counts.timed_out},
                 {"malformed", counts.malformed}};
 
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
-        fprintf(out, "keymoot_connections_refused_total{why=\"%s\"} %" PRIu64 "\n", rows[i].why,
-                rows[i].n);
+        fprintf(out, "keymoot_client_connections_rejected_total{reason=\"%s\"} %" PRIu64 "\n",
+                rows[i].reason, rows[i].n);
 }
 
 static void put_cluster(const struct km_metrics *metrics, FILE *out)
@@ -65,13 +74,15 @@ static void put_cluster(const struct km_metrics *metrics, FILE *out)
     struct km_member *members = calloc(KM_SERVERS_MAX, sizeof(*members));
 
     km_replica_status(metrics->replica, &status, members, members ? KM_SERVERS_MAX : 0);
-    put(out, "leader", "gauge", "1 on the server that leads", status.leader == metrics->conf->id);
-    put(out, "term", "gauge", "Raft's term: it grows with each election", status.term);
-    put(out, "commit_index", "gauge", "Newest change that is known to be committed",
+    put(out, "raft_is_leader", "gauge", "1 if this server is the Raft leader",
+        status.leader == metrics->conf->id);
+    put(out, "raft_term", "gauge", "Current Raft term", status.term);
+    put(out, "raft_commit_index", "gauge", "Index of the last log entry known to be committed",
         status.commit_index);
-    put(out, "applied_index", "gauge", "Newest change that this server has applied",
-        status.applied);
-    begin(out, "member_up", "gauge", "Whether this server hears that member of the cluster");
+    put(out, "raft_applied_index", "gauge",
+        "Index of the last log entry that this server has applied", status.applied);
+
+    begin(out, "member_up", "gauge", "1 if this server is in contact with the cluster member");
 
     for (size_t i = 0; i < status.n_members; i++)
         fprintf(out, "keymoot_member_up{member=\"%s\",zone=\"%s\"} %d\n", members[i].name,
@@ -88,24 +99,24 @@ static void put_hsm(const struct km_metrics *metrics, FILE *out)
         return;
 
     km_hsm_status(hsm, &status);
-    put(out, "hsm_up", "gauge", "Whether this server's HSM is in use", status.state == KM_HSM_UP);
-    put(out, "hsm_keys_loaded", "gauge", "Keys that are loaded in the HSM now", status.loaded);
-    put(out, "hsm_restarts_total", "counter",
-        "How often the process of the HSM's library was started again", status.restarts);
+    put(out, "hsm_up", "gauge", "1 if this server's HSM is available", status.state == KM_HSM_UP);
+    put(out, "hsm_keys_loaded", "gauge", "Keys currently loaded in the HSM", status.loaded);
+    put(out, "hsm_restarts_total", "counter", "Restarts of the process that runs the HSM's library",
+        status.restarts);
 }
 
 static bool write_metrics(void *arg, FILE *out)
 {
     const struct km_metrics *metrics = arg;
 
-    begin(out, "info", "gauge", "Who this is");
-    fprintf(out, "keymoot_info{cluster=\"%s\",server=\"%s\",zone=\"%s\",version=\"%s\"} 1\n",
+    begin(out, "server_info", "gauge", "Identity and version of this server");
+    fprintf(out, "keymoot_server_info{cluster=\"%s\",server=\"%s\",zone=\"%s\",version=\"%s\"} 1\n",
             metrics->conf->cluster, metrics->conf->name, metrics->conf->zone, PACKAGE_VERSION);
-    put(out, "in_service", "gauge", "Whether programs can use keys here now; /health says why not",
+    put(out, "healthy", "gauge", "1 if applications can use keys on this server; see /health",
         km_service_is_healthy(metrics->service, NULL));
-    put(out, "certificate_end_seconds", "gauge",
-        "When this server's certificate ends, in seconds since 1970",
-        (uint64_t)metrics->certificate_end);
+    put(out, "certificate_expiry_timestamp_seconds", "gauge",
+        "Expiry of this server's certificate, as a Unix time", (uint64_t)metrics->certificate_end);
+
     put_cluster(metrics, out);
     put_hsm(metrics, out);
     put_connections(metrics, out);
