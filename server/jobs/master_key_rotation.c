@@ -92,24 +92,24 @@ static bool founders_disagree(const Kml__MasterKeyState *state)
 }
 
 static void log_fault(const struct km_job_env *env, struct km_master_key_rotation *rotation,
-                      const char *fault)
+                      const struct km_error *fault)
 {
     uint8_t check[KM_MASTER_CHECK_LEN];
     char text[CHECK_TEXT_SIZE];
 
-    if (fault == rotation->logged_fault)
+    if (strcmp(fault->reason, rotation->logged_fault.reason) == 0)
         return;
 
-    rotation->logged_fault = fault;
+    rotation->logged_fault = *fault;
 
-    if (!fault) {
+    if (fault->reason[0] == '\0') {
         km_log(KM_LOG_WARN, "this server now has the cluster's master key and serves requests");
         return;
     }
 
     own_check(env, check);
     km_log(KM_LOG_ERROR, "not serving: %s (check value here: %s; see `keymoot master-key status`)",
-           fault, km_hex_encode(check, sizeof(check), text, sizeof(text)));
+           fault->reason, km_hex_encode(check, sizeof(check), text, sizeof(text)));
 }
 
 static void log_missing_file(const struct km_job_env *env, struct km_master_key_rotation *rotation)
@@ -254,11 +254,13 @@ static unsigned run_with_lease(const struct km_job_env *env,
                                struct km_master_key_rotation *rotation, Kml__ClusterState *cluster)
 {
     const Kml__MasterKeyState *state = km_cluster_master_key(cluster);
-    const char *fault = km_master_keys_update(km_service_master_keys(env->service));
+    struct km_error fault = {0};
+
+    km_master_keys_update(km_service_master_keys(env->service), &fault);
 
     log_missing_file(env, rotation);
     if (state->check.len > 0 || founders_disagree(state))
-        log_fault(env, rotation, fault);
+        log_fault(env, rotation, &fault);
     if (state->check.len == 0) {
         report_founding_key(env, state);
         return FOUNDING_MS;
@@ -280,7 +282,7 @@ unsigned km_job_rotate_master_key(void *arg)
 {
     struct km_master_key_rotation *rotation = arg;
     const struct km_job_env *env = rotation->env;
-    bool lacks_key = km_master_keys_update(km_service_master_keys(env->service)) != NULL;
+    bool lacks_key = !km_master_keys_update(km_service_master_keys(env->service), NULL);
     bool is_read_due =
         rotation->next_read_ms == 0 || (lacks_key && km_now_ms() >= rotation->next_read_ms);
 

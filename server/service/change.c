@@ -232,15 +232,14 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
                                "the client stopped waiting, so the change was discarded");
 
     KM_STEP(km_call_audit_proposal(call, command));
-    if (km_pipeline_recheck(call) == KM_FLOW_CONTINUE)
-        return KM_FLOW_CONTINUE;
+    enum km_flow flow = km_pipeline_recheck(call);
 
     /* An earlier attempt at this very change may be what ended the login. The retry finds out. */
-    if (call->out.rv == CKR_USER_NOT_LOGGED_IN)
+    if (flow == KM_FLOW_REPLY && call->out.rv == CKR_USER_NOT_LOGGED_IN)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the login ended during the request");
 
-    return KM_FLOW_REPLY;
+    return flow;
 }
 
 enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)

@@ -142,13 +142,13 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
                           enum km_template_phase phase, CK_OBJECT_CLASS class)
 {
     Kml__Metadata *metadata = NULL;
-    const char *reason = NULL;
+    struct km_error error = {0};
 
     assert(call->n_secrets == 0);
     CK_RV rv = km_template_new(or_empty(template), phase, call->mech, class, km_call_is_so(call),
-                               &metadata, &call->secrets, &call->n_secrets, &reason);
+                               &metadata, &call->secrets, &call->n_secrets, &error);
     if (rv != CKR_OK)
-        return km_call_rv(call, rv, reason);
+        return km_call_fail(call, &error);
 
     KM_STEP(append(call, metadata, template));
 
@@ -258,19 +258,19 @@ enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *templ
 }
 
 typedef CK_RV change_fn(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
-                        Kml__Metadata **ret_metadata, const char **ret_reason);
+                        Kml__Metadata **ret_metadata, struct km_error *error);
 
 static enum km_flow draft_changed(struct km_call *call, change_fn *change,
                                   const Kmw__Template *template)
 {
     Kml__Metadata *metadata = NULL;
-    const char *reason = NULL;
+    struct km_error error = {0};
 
     CK_RV rv = change(call->keys[KM_KEY_MAIN]->facts.metadata, or_empty(template),
-                      km_call_is_so(call), &metadata, &reason);
+                      km_call_is_so(call), &metadata, &error);
 
     if (rv != CKR_OK)
-        return km_call_rv(call, rv, reason);
+        return km_call_fail(call, &error);
 
     KM_STEP(append(call, metadata, template));
 

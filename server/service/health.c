@@ -23,10 +23,10 @@ bool km_service_lacks_majority(struct km_service *service, struct km_error *erro
 
 bool km_service_is_operational(struct km_service *service, struct km_error *error)
 {
-    const char *fault = km_master_keys_update(service->master_keys);
+    if (!km_master_keys_update(service->master_keys, error))
+        return false;
 
-    if (!fault)
-        fault = km_replica_clock_fault(service->replica);
+    const char *fault = km_replica_clock_fault(service->replica);
     if (!fault && !km_audit_is_ok(service->audit))
         fault = "this server cannot write its audit log";
     if (!fault && !service->is_backend_up)

@@ -51,7 +51,7 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
 
             km_error_set(&error,
                          "the new key works on %u of the %u HSMs that it has to (min_hsms): %.90s",
-                         count.able + 1, service->conf.min_hsms, count.why);
+                         count.able + 1, service->conf.min_hsms, count.error.reason);
             return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
         }
     }

@@ -155,7 +155,7 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys)
 {
     uint8_t check[KM_MASTER_CHECK_LEN];
 
-    if (km_master_keys_update(keys))
+    if (!km_master_keys_update(keys, NULL))
         return false;
 
     pthread_mutex_lock(&keys->lock);
@@ -207,7 +207,7 @@ static void load_state(struct km_master_keys *keys)
     kml__cluster_state__free_unpacked(cluster, NULL);
 }
 
-const char *km_master_keys_update(struct km_master_keys *keys)
+bool km_master_keys_update(struct km_master_keys *keys, struct km_error *error)
 {
     if (keys->version != km_store_cluster_version(keys->store)) {
         pthread_mutex_lock(&keys->lock);
@@ -215,7 +215,10 @@ const char *km_master_keys_update(struct km_master_keys *keys)
         pthread_mutex_unlock(&keys->lock);
     }
 
-    return keys->fault;
+    const char *fault = keys->fault;
+    if (fault)
+        km_error_set(error, "%s", fault);
+    return !fault;
 }
 
 /* --- preparing a new state --- */

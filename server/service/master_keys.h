@@ -37,9 +37,9 @@ struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyr
 /* Wipes and frees the keys. NULL is fine. */
 void km_master_keys_free(struct km_master_keys *keys);
 
-/* Brings the keyring up to date with the store. Returns NULL, or why this server must not use the
- * keyring (static text). Lock-free unless the state has changed. */
-const char *km_master_keys_update(struct km_master_keys *keys);
+/* Brings the keyring up to date with the store. Returns false, with the reason in `error`, if this
+ * server must not use the keyring. Lock-free unless the state has changed. */
+bool km_master_keys_update(struct km_master_keys *keys, struct km_error *error);
 
 /* Reads the key files again. The keyring keeps its keys even if their files are gone. */
 void km_master_keys_read_files(struct km_master_keys *keys);

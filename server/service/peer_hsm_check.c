@@ -157,10 +157,10 @@ static void ask(struct witness *one, const struct km_member *member,
     } else if (!one->has_none) {
         ret->unable++;
         ret->keyless += !err && reply->rv == CKR_KEY_HANDLE_INVALID;
-        snprintf(ret->why, sizeof(ret->why), "%.32s: %.120s", member->name,
-                 err       ? km_err_text(err)
-                 : is_told ? reply->hsm_check->reason
-                           : reply->reason);
+        km_error_set(&ret->error, "%.32s: %.120s", member->name,
+                     err       ? km_err_text(err)
+                     : is_told ? reply->hsm_check->reason
+                               : reply->reason);
     }
 
     if (reply)

@@ -49,7 +49,7 @@ struct km_key_check {
     unsigned unable;  /* HSMs that do not, and servers that did not answer; not those that are known
                          to have none */
     unsigned keyless; /* of those, working HSMs that lack the key */
-    char why[160];    /* what the last one that was not able said */
+    struct km_error error; /* why the last of them failed */
 };
 /* `object`: packed kml.Object. Asks one after another until `enough` are able; those that are not
  * are asked again for `wait_ms`, since HSMs may yet clone the key to them, or come back. */

@@ -160,14 +160,13 @@ static bool needs_master_key(const struct km_call *call)
     return call->action != KM_ACTION_MASTER_KEY_PREPARE;
 }
 
-/* With another master key, right PINs would count as wrong and new keys would be lost. */
+/* With the wrong master key, correct PINs would count as failures and new keys would be lost. */
 static enum km_flow check_master_key(struct km_call *call)
 {
-    const char *fault =
-        needs_master_key(call) ? km_master_keys_update(call->service->master_keys) : NULL;
+    if (!needs_master_key(call) || km_master_keys_update(call->service->master_keys, &call->error))
+        return KM_FLOW_CONTINUE;
 
-    return fault ? km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, fault)
-                 : KM_FLOW_CONTINUE;
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
 }
 
 /* An audited request needs every part of the server. Others only need a correct clock. */

@@ -291,15 +291,15 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     size_t n_secrets = 0;
-    const char *reason = NULL;
+    struct km_error error = {0};
 
     if (km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CKO_DATA) != CKO_PUBLIC_KEY ||
         km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false))
         return km_call_rv(call, invalid, "only a public session key can be sent as a template");
 
     if (km_template_new(template, KM_PHASE_CREATE, NULL, 0, false /* is_so */, &metadata, &secrets,
-                        &n_secrets, &reason) != CKR_OK)
-        return km_call_rv(call, invalid, reason);
+                        &n_secrets, &error) != CKR_OK)
+        return km_call_rv(call, invalid, error.reason);
 
     km_template_secrets_free(secrets, n_secrets);
     if (!km_call_own_metadata(call, metadata))

@@ -119,6 +119,23 @@ static enum km_flow consider(struct km_call *call, const struct query *query,
     return is_decoded ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "searching");
 }
 
+/* Considers the `n` candidates until the page is full. Takes all references. */
+static enum km_flow consider_all(struct km_call *call, const struct query *query,
+                                 const struct km_object **candidates, size_t n,
+                                 struct km_page *page)
+{
+    enum km_flow flow = KM_FLOW_CONTINUE;
+
+    for (size_t i = 0; i < n; i++) {
+        if (flow == KM_FLOW_CONTINUE && !page->has_more)
+            flow = consider(call, query, candidates[i], page);
+        else
+            km_object_unref(candidates[i]);
+    }
+
+    return flow;
+}
+
 static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after,
                          struct km_page *page)
 {
@@ -126,10 +143,9 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
     bool skips_private = call->identity->role == KM_ROLE_CLIENT && !km_call_is_user(call);
     const struct km_object *candidates[KM_FIND_PAGE_MAX];
     uint8_t cursor[KM_ID_LEN];
-    enum km_flow flow = KM_FLOW_CONTINUE;
+    bool has_candidates = true;
 
-    for (bool has_candidates = true; has_candidates && !page->has_more && flow == KM_FLOW_CONTINUE;
-         after = cursor) {
+    while (has_candidates && !page->has_more) {
         if (km_now_ms() >= call->deadline_ms)
             return km_call_verdict(
                 call, KMW__REPLY__VERDICT__BUSY,
@@ -137,16 +153,13 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
 
         size_t n = km_store_find(call->service->store, call->token.id, query->attrs, query->n_attrs,
                                  !skips_private, after, candidates, query->max, &has_candidates);
-        for (size_t i = 0; i < n; i++) {
-            memcpy(cursor, candidates[i]->id, KM_ID_LEN);
-            if (flow == KM_FLOW_CONTINUE && !page->has_more)
-                flow = consider(call, query, candidates[i], page);
-            else
-                km_object_unref(candidates[i]);
-        }
+        if (n > 0)
+            after = memcpy(cursor, candidates[n - 1]->id, KM_ID_LEN);
+
+        KM_STEP(consider_all(call, query, candidates, n, page));
     }
 
-    return flow;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_search(struct km_call *call, const Kmw__Template *template,

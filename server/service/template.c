@@ -28,29 +28,24 @@ struct building {
     size_t n_secrets;
     enum km_template_phase phase;
     bool is_so;
-    const char **ret_reason;
+    struct km_error *error;
 };
 
 /* --- reasons --- */
 
-CK_RV km_template_refuse(const char **ret_reason, CK_RV rv, CK_ATTRIBUTE_TYPE type, const char *why)
+CK_RV km_template_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type,
+                         const char *problem)
 {
-    static _Thread_local char line[160];
     const char *name = km_attr_name(type);
 
     if (name)
-        snprintf(line, sizeof(line), "%s %s", name, why);
-    else
-        snprintf(line, sizeof(line), "attribute 0x%lx %s", type, why);
-
-    *ret_reason = line;
-    return rv;
+        return km_fail_rv(error, rv, "%s %s", name, problem);
+    return km_fail_rv(error, rv, "attribute 0x%lx %s", type, problem);
 }
 
-static CK_RV no_memory(const char **ret_reason)
+static CK_RV no_memory(struct km_error *error)
 {
-    *ret_reason = "out of memory";
-    return CKR_HOST_MEMORY;
+    return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
 }
 
 /* --- one attribute --- */
@@ -108,47 +103,60 @@ static const Kml__Attr *secret_of(const struct building *b, CK_ATTRIBUTE_TYPE ty
     return NULL;
 }
 
-/* Takes one attribute of a new object's template. */
+/* Checks that the template of a new object may contain `attr`. `row` may be NULL. */
+static CK_RV check_attr(const struct building *b, const struct km_attr_row *row,
+                        const Kmw__Attr *attr)
+{
+    /* Data that CKM_HKDF_DATA derives follows the rules for created objects. */
+    bool is_created = b->phase == KM_PHASE_CREATE || b->phase == KM_PHASE_ADOPT ||
+                      b->metadata->class_ == CKO_DATA;
+    unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
+
+    if (!row)
+        return km_template_refuse(b->error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
+                                  "is no attribute of such an object");
+    if ((row->flags & flag) == 0)
+        return km_template_refuse(b->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                                  "cannot be given here");
+    if (!km_template_is_valid(row, &attr->value))
+        return km_template_refuse(b->error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
+                                  "has a malformed value");
+    if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !b->is_so)
+        return km_template_refuse(b->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                                  "can be made true by the SO only");
+
+    return CKR_OK;
+}
+
+/* Adds one attribute of a new object's template to the metadata or to the secrets. */
 static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
 {
     const struct km_attr_row *row =
         km_attr_row(attr->type, b->metadata->class_, b->metadata->key_type);
-    /* CKM_HKDF_DATA derives data */
-    bool is_created = b->phase == KM_PHASE_CREATE || b->phase == KM_PHASE_ADOPT ||
-                      b->metadata->class_ == CKO_DATA;
-    unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
-    const Kml__Attr *there;
 
-    if (!row)
-        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
-                                  "is no attribute of such an object");
-    if ((row->flags & flag) == 0)
-        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "cannot be given here");
-    if (!km_template_is_valid(row, &attr->value))
-        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
-                                  "has a malformed value");
-    if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !b->is_so)
-        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "can be made true by the SO only");
+    CK_RV rv = check_attr(b, row, attr);
+    if (rv != CKR_OK)
+        return rv;
 
-    there = (row->flags & KM_AF_SECRET) != 0 ? secret_of(b, attr->type)
-                                             : km_metadata_find(b->metadata, attr->type);
-    if (there && attr->type != CKA_CLASS &&
-        attr->type != CKA_KEY_TYPE) /* those two were read already */
-        return km_attr_is(there, &attr->value)
-                   ? CKR_OK
-                   : km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, attr->type,
-                                        "is there twice, with different values");
-    if ((row->flags & KM_AF_SECRET) != 0)
-        return append_secret(&b->secrets, &b->n_secrets, attr->type, &attr->value)
-                   ? CKR_OK
-                   : no_memory(b->ret_reason);
-    if (!km_attr_is(there, &attr->value) && there)
-        return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, attr->type,
+    bool is_secret = (row->flags & KM_AF_SECRET) != 0;
+    const Kml__Attr *existing =
+        is_secret ? secret_of(b, attr->type) : km_metadata_find(b->metadata, attr->type);
+
+    if (existing && km_attr_is(existing, &attr->value))
+        return CKR_OK;
+
+    /* identify() has set these two, possibly from the mechanism. */
+    if (existing && (attr->type == CKA_CLASS || attr->type == CKA_KEY_TYPE))
+        return km_template_refuse(b->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
                                   "does not fit the operation");
-    if (km_metadata_put(b->metadata, attr->type, attr->value.data, attr->value.len) != KM_OK)
-        return no_memory(b->ret_reason);
+    if (existing)
+        return km_template_refuse(b->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
+                                  "is there twice, with different values");
+
+    if (is_secret && !append_secret(&b->secrets, &b->n_secrets, attr->type, &attr->value))
+        return no_memory(b->error);
+    if (!is_secret && km_metadata_put(b->metadata, attr->type, attr->value.data, attr->value.len))
+        return no_memory(b->error);
 
     return CKR_OK;
 }
@@ -175,8 +183,7 @@ static CK_RV fill(struct building *b)
         if (km_metadata_find(b->metadata, row->type) || secret_of(b, row->type))
             continue;
         if (b->phase == KM_PHASE_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
-            return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, row->type,
-                                      "is missing");
+            return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, row->type, "is missing");
         if (row->init < 0)
             continue;
         if (b->phase == KM_PHASE_UNWRAP && row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
@@ -190,7 +197,7 @@ static CK_RV fill(struct building *b)
             err =
                 km_metadata_put(b->metadata, row->type, zeros, row->kind == KM_ATTR_ULONG ? 8 : 0);
         if (err != KM_OK)
-            return no_memory(b->ret_reason);
+            return no_memory(b->error);
     }
 
     return CKR_OK;
@@ -199,17 +206,17 @@ static CK_RV fill(struct building *b)
 /* --- rules over several attributes --- */
 
 /* Holds for every metadata, new or changed. */
-CK_RV km_template_check(const Kml__Metadata *metadata, const char **ret_reason)
+CK_RV km_template_check(const Kml__Metadata *metadata, struct km_error *error)
 {
-    const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE),
-                    *end = km_metadata_find(metadata, CKA_END_DATE);
+    const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE);
+    const Kml__Attr *end = km_metadata_find(metadata, CKA_END_DATE);
 
     if (start && end && start->value.len == 8 && end->value.len == 8 &&
         memcmp(start->value.data, end->value.data, 8) > 0)
-        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE,
+        return km_template_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE,
                                   "is before CKA_START_DATE");
     if (km_metadata_bool(metadata, CKA_ALWAYS_AUTHENTICATE, false) && !metadata->is_private)
-        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE,
+        return km_template_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE,
                                   "needs CKA_PRIVATE");
 
     return CKR_OK;
@@ -251,12 +258,13 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
     if (err == KM_OK && has_secret)
         err =
             km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable);
+
+    /* A key that is made from a password counts as imported, because its owner can compute it. */
+    bool is_from_password = is_generated && mech->scheme == KM_MS_PBKDF2;
     if (err == KM_OK)
-        err = km_lineage_init(
-            metadata, is_generated && mech->scheme == KM_MS_PBKDF2
-                          ? KML__LINEAGE__ORIGIN__IMPORTED /* the password's owner knows it */
-                          : origins[b->phase]);
-    return err == KM_OK ? CKR_OK : no_memory(b->ret_reason);
+        err = km_lineage_init(metadata, origins[is_from_password ? KM_PHASE_CREATE : b->phase]);
+
+    return err == KM_OK ? CKR_OK : no_memory(b->error);
 }
 
 /* The curve or parameter set of a key pair, by name. */
@@ -269,12 +277,11 @@ static CK_RV check_param_set(struct building *b)
     if (b->metadata->key_type == CKK_RSA)
         return CKR_OK;
     if (!attr)
-        return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, type, "is missing");
+        return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, type, "is missing");
 
     rv = km_param_set_check(b->metadata->key_type, attr->value.data, attr->value.len);
-    return rv == CKR_OK
-               ? CKR_OK
-               : km_template_refuse(b->ret_reason, rv, type, "names none that can be used");
+    return rv == CKR_OK ? CKR_OK
+                        : km_template_refuse(b->error, rv, type, "names none that can be used");
 }
 
 static CK_RV check_rsa_request(struct building *b, const struct km_mech *mech)
@@ -284,25 +291,25 @@ static CK_RV check_rsa_request(struct building *b, const struct km_mech *mech)
     uint64_t e = 0;
 
     if (bits == 0)
-        return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
+        return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
                                   "is missing");
     if (bits < mech->min || bits > mech->max || bits % GENERATED_BITS_STEP != 0)
-        return km_template_refuse(b->ret_reason, CKR_KEY_SIZE_RANGE, CKA_MODULUS_BITS,
+        return km_template_refuse(b->error, CKR_KEY_SIZE_RANGE, CKA_MODULUS_BITS,
                                   "is not a size that keys are made in");
     if (!exponent || exponent->value.len == 0)
         return km_metadata_put(b->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK
                    ? CKR_OK
-                   : no_memory(b->ret_reason);
+                   : no_memory(b->error);
 
     for (size_t i = 0; i < exponent->value.len; i++) {
         if (e >> 24 != 0)
-            return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID,
-                                      CKA_PUBLIC_EXPONENT, "is over 32 bits");
+            return km_template_refuse(b->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
+                                      "is over 32 bits");
         e = e << 8 | exponent->value.data[i];
     }
 
     if (e < 65537 || e % 2 == 0) /* FIPS 186-5 A.1.1 */
-        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
+        return km_template_refuse(b->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
                                   "is not odd and at least 65537");
     return CKR_OK;
 }
@@ -315,17 +322,17 @@ static CK_RV check_secret_request(struct building *b)
     if (!km_metadata_find(b->metadata, CKA_VALUE_LEN)) {
         len = km_secret_len_fixed(b->metadata->key_type);
         if (len == 0)
-            return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
+            return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
                                       "is missing");
         if (km_metadata_put_ulong(b->metadata, CKA_VALUE_LEN, len) != KM_OK)
-            return no_memory(b->ret_reason);
+            return no_memory(b->error);
     }
 
     if (!km_secret_len_is_valid(b->metadata->key_type, len))
-        return km_template_refuse(b->ret_reason, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
+        return km_template_refuse(b->error, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
                                   "is no length of such a key");
     if (kcv && kcv->value.len > 0)
-        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
+        return km_template_refuse(b->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
                                   "of a key that is yet to be made");
 
     return CKR_OK;
@@ -363,7 +370,7 @@ static CK_RV complete_certificate(struct building *b)
     enum km_err err = KM_OK;
 
     if (rv != CKR_OK)
-        return km_template_refuse(b->ret_reason, rv, type, why);
+        return km_template_refuse(b->error, rv, type, why);
     if (facts.check_value_len > 0)
         err = km_metadata_put(metadata, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
     if (err == KM_OK && facts.public_key_info)
@@ -371,7 +378,7 @@ static CK_RV complete_certificate(struct building *b)
                               facts.public_key_info_len);
 
     free(facts.public_key_info);
-    return err == KM_OK ? CKR_OK : no_memory(b->ret_reason);
+    return err == KM_OK ? CKR_OK : no_memory(b->error);
 }
 
 static CK_RV complete_created(struct building *b)
@@ -386,11 +393,14 @@ static CK_RV complete_created(struct building *b)
         if (rv != CKR_OK)
             return rv;
 
-        *b->ret_reason = "the public key is not a valid one";
-        return km_pubkey_complete(b->metadata);
+        rv = km_pubkey_complete(b->metadata);
+        if (rv != CKR_OK)
+            return km_fail_rv(b->error, rv, "the public key is not a valid one");
+
+        return CKR_OK;
     case CKO_PRIVATE_KEY:
         if (b->n_secrets == 0) /* some types may have one of two */
-            return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
+            return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
                                       "is missing, and the seed too");
 
         return check_param_set(b);
@@ -406,33 +416,33 @@ static bool is_key(CK_OBJECT_CLASS class)
     return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
 }
 
-static CK_RV read_class(const Kmw__Template *t, Kml__Metadata *metadata, const char **ret_reason)
+static CK_RV read_class(const Kmw__Template *t, Kml__Metadata *metadata, struct km_error *error)
 {
     const Kmw__Attr *class = km_attr_find(t->attrs, t->n_attrs, CKA_CLASS);
 
     if (!class)
-        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, "is missing");
+        return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, "is missing");
 
     metadata->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     if (metadata->class_ != CKO_DATA && metadata->class_ != CKO_CERTIFICATE &&
         !is_key(metadata->class_))
-        return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
+        return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
                                   "is not a class of object that can be kept");
 
     return CKR_OK;
 }
 
-static CK_RV read_key_type(const Kmw__Template *t, Kml__Metadata *metadata, const char **ret_reason)
+static CK_RV read_key_type(const Kmw__Template *t, Kml__Metadata *metadata, struct km_error *error)
 {
     bool is_secret = metadata->class_ == CKO_SECRET_KEY;
     CK_KEY_TYPE type;
 
     if (!km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
-        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, "is missing");
+        return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, "is missing");
 
     type = km_attr_ulong(t->attrs, t->n_attrs, CKA_KEY_TYPE, CK_UNAVAILABLE_INFORMATION);
     if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_asymmetric(type))
-        return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
+        return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
                                   "is not supported for this class");
 
     metadata->key_type = type;
@@ -441,16 +451,16 @@ static CK_RV read_key_type(const Kmw__Template *t, Kml__Metadata *metadata, cons
 
 /* Certificates have their type where keys have theirs: it chooses the rows. */
 static CK_RV read_certificate_type(const Kmw__Template *t, Kml__Metadata *metadata,
-                                   const char **ret_reason)
+                                   struct km_error *error)
 {
     if (!km_attr_find(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE))
-        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE,
+        return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE,
                                   "is missing");
 
     metadata->key_type =
         km_attr_ulong(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE, CK_UNAVAILABLE_INFORMATION);
     if (metadata->key_type > CKC_WTLS)
-        return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
+        return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
                                   "is none that can be kept");
 
     return CKR_OK;
@@ -465,32 +475,32 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
     if (b->phase == KM_PHASE_GENERATE) {
         CK_FLAGS flag = class == CKO_SECRET_KEY ? CKF_GENERATE : CKF_GENERATE_KEY_PAIR;
         assert(is_key(class) && mech);
-        *b->ret_reason = "this mechanism does not generate such keys";
         if ((mech->flags & flag) == 0)
-            return CKR_MECHANISM_INVALID;
+            return km_fail_rv(b->error, CKR_MECHANISM_INVALID,
+                              "this mechanism does not generate such keys");
 
         metadata->class_ = class;
         metadata->key_type = mech->key_type;
         if (mech->scheme == KM_MS_PBKDF2 && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
-            rv = read_key_type(t, metadata, b->ret_reason);
+            rv = read_key_type(t, metadata, b->error);
     } else if (b->phase == KM_PHASE_DERIVE) {
         metadata->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, class);
-        *b->ret_reason = "this mechanism does not derive such objects";
         if (metadata->class_ != class)
-            return CKR_TEMPLATE_INCONSISTENT;
+            return km_fail_rv(b->error, CKR_TEMPLATE_INCONSISTENT,
+                              "this mechanism does not derive such objects");
 
         metadata->key_type = CKK_GENERIC_SECRET;
         if (is_key(class) && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
-            rv = read_key_type(t, metadata, b->ret_reason);
+            rv = read_key_type(t, metadata, b->error);
     } else {
-        rv = read_class(t, metadata, b->ret_reason);
+        rv = read_class(t, metadata, b->error);
         if (rv == CKR_OK && is_key(metadata->class_))
-            rv = read_key_type(t, metadata, b->ret_reason);
+            rv = read_key_type(t, metadata, b->error);
         if (rv == CKR_OK && metadata->class_ == CKO_CERTIFICATE)
-            rv = read_certificate_type(t, metadata, b->ret_reason);
+            rv = read_certificate_type(t, metadata, b->error);
         if (rv == CKR_OK && b->phase == KM_PHASE_UNWRAP && metadata->class_ != CKO_PRIVATE_KEY &&
             metadata->class_ != CKO_SECRET_KEY)
-            rv = km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
+            rv = km_template_refuse(b->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
                                     "is not that of a key that can be wrapped");
     }
 
@@ -499,7 +509,7 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
     if (km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_) != KM_OK ||
         (is_key(metadata->class_) &&
          km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type) != KM_OK))
-        return no_memory(b->ret_reason);
+        return no_memory(b->error);
 
     return CKR_OK;
 }
@@ -546,18 +556,16 @@ CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t
 CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase,
                       const struct km_mech *mech, CK_OBJECT_CLASS class, bool is_so,
                       Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n_secrets,
-                      const char **ret_reason)
+                      struct km_error *error)
 {
-    struct building b = {.phase = phase, .is_so = is_so, .ret_reason = ret_reason};
+    struct building b = {.phase = phase, .is_so = is_so, .error = error};
     CK_RV rv;
 
-    if (t->n_attrs > KM_ATTRS_MAX) {
-        *ret_reason = "more attributes than a template may have";
-        return CKR_ARGUMENTS_BAD;
-    }
+    if (t->n_attrs > KM_ATTRS_MAX)
+        return km_fail_rv(error, CKR_ARGUMENTS_BAD, "more attributes than a template may have");
 
     if (km_metadata_new(&b.metadata) != KM_OK)
-        return no_memory(ret_reason);
+        return no_memory(error);
 
     rv = identify(t, &b, mech, class);
     for (size_t i = 0; i < t->n_attrs && rv == CKR_OK; i++)
@@ -569,13 +577,15 @@ CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase,
     if (rv == CKR_OK && is_key(b.metadata->class_))
         rv = put_origin(&b, mech);
     if (rv == CKR_OK)
-        rv = km_template_check(b.metadata, ret_reason);
-    if (rv == CKR_OK)
-        rv = phase == KM_PHASE_GENERATE ? check_request(&b, mech)
-             : phase == KM_PHASE_CREATE ? complete_created(&b)
-                                        : CKR_OK;
-    if (rv == CKR_OK && b.n_secrets == 0)
-        rv = km_template_take_secrets(b.metadata, &b.secrets, &b.n_secrets);
+        rv = km_template_check(b.metadata, error);
+    if (rv == CKR_OK && phase == KM_PHASE_GENERATE)
+        rv = check_request(&b, mech);
+    if (rv == CKR_OK && phase == KM_PHASE_CREATE)
+        rv = complete_created(&b);
+    if (rv == CKR_OK && b.n_secrets == 0 &&
+        km_template_take_secrets(b.metadata, &b.secrets, &b.n_secrets) != CKR_OK)
+        rv = no_memory(error);
+
     if (rv == CKR_OK) {
         *ret_metadata = b.metadata;
         *ret_secrets = b.secrets;

@@ -6,7 +6,7 @@
  *
  * Heads made here are malloc'ed throughout; the caller frees them with
  * kml__metadata__free_unpacked(metadata, NULL).
- * `*ret_reason` is set to a static line for the client's log when the answer is not CKR_OK. No
+ * `error` is set to a static line for the client's log when the answer is not CKR_OK. No
  * state; any thread.
  */
 #ifndef KM_SERVICE_TEMPLATE_H
@@ -14,6 +14,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
+#include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/store/log.pb-c.h"
 
@@ -42,7 +43,7 @@ enum km_template_phase {
 CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase,
                       const struct km_mech *mech, CK_OBJECT_CLASS class, bool is_so,
                       Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n_secrets,
-                      const char **ret_reason);
+                      struct km_error *error);
 /* Wipes and frees; NULL is fine. */
 void km_template_secrets_free(Kml__Attr **secrets, size_t n);
 
@@ -54,10 +55,10 @@ CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t
 /* The metadata of a copy: fresh id, version 1, changed as `t` says (PKCS#11 v3.2 5.7.2); an empty
  * template is fine. The seal is made by backend reseal. Ancestors: the caller. */
 CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *t, bool is_so,
-                       Kml__Metadata **ret_metadata, const char **ret_reason);
+                       Kml__Metadata **ret_metadata, struct km_error *error);
 /* The metadata after C_SetAttributeValue: same id, version + 1. An object with a seal must be
  * resealed. */
 CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *t, bool is_so,
-                      Kml__Metadata **ret_metadata, const char **ret_reason);
+                      Kml__Metadata **ret_metadata, struct km_error *error);
 
 #endif

@@ -49,15 +49,15 @@ static Kml__Metadata *make_metadata(CK_OBJECT_CLASS class)
                             {CKA_EC_PARAMS, p256, sizeof(p256)}};
     Kml__Attr **secrets = NULL;
     Kml__Metadata *metadata = NULL;
-    const char *reason = "";
+    struct km_error refusal = {0};
     size_t n = 0;
     Kmw__Template *t = NULL;
     CK_RV rv = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &t);
 
     need(t != NULL, "no template");
     rv = km_template_new(t, KM_PHASE_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false,
-                         &metadata, &secrets, &n, &reason);
-    need(rv == CKR_OK, reason);
+                         &metadata, &secrets, &n, &refusal);
+    need(rv == CKR_OK, refusal.reason);
     kmw__template__free_unpacked(t, NULL);
     need(km_metadata_bytes(&metadata->token, token.id, KM_ID_LEN) == KM_OK &&
              km_metadata_string(&metadata->owner, token.owner) == KM_OK,

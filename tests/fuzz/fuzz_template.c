@@ -181,9 +181,9 @@ static void change(const Kml__Metadata *metadata, bool is_copy)
 {
     Kmw__Template *t = template_new(false);
     Kml__Metadata *changed = NULL;
-    const char *reason = NULL;
-    CK_RV rv = is_copy ? km_template_copy(metadata, t, false, &changed, &reason)
-                       : km_template_set(metadata, t, false, &changed, &reason);
+    struct km_error error = {0};
+    CK_RV rv = is_copy ? km_template_copy(metadata, t, false, &changed, &error)
+                       : km_template_set(metadata, t, false, &changed, &error);
 
     if (rv == CKR_OK) {
         check_promises(changed);
@@ -194,7 +194,7 @@ static void change(const Kml__Metadata *metadata, bool is_copy)
                    km_metadata_bool(metadata, CKA_EXTRACTABLE, false));
         kml__metadata__free_unpacked(changed, NULL);
     } else {
-        assert(changed == NULL && reason != NULL);
+        assert(changed == NULL && error.reason[0] != 0);
     }
 
     kmw__template__free_unpacked(t, NULL);
@@ -209,14 +209,14 @@ static bool one_round(void)
     Kmw__Template *t = template_new(is_creation);
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
-    const char *reason = NULL;
+    struct km_error error = {0};
     size_t n = 0;
     CK_RV rv = km_template_new(t, is_creation ? KM_PHASE_CREATE : KM_PHASE_GENERATE, mech,
-                               CKO_PUBLIC_KEY + next(3), false, &metadata, &secrets, &n, &reason);
+                               CKO_PUBLIC_KEY + next(3), false, &metadata, &secrets, &n, &error);
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
-        assert(metadata == NULL && secrets == NULL && reason != NULL);
+        assert(metadata == NULL && secrets == NULL && error.reason[0] != 0);
         return false;
     }
 

@@ -65,13 +65,13 @@ static void new_metadata_requires_a_new_seal(void **state)
     Kmw__Template *t = TMPL(A_STR(CKA_LABEL, "renamed"));
     Kml__Metadata *metadata;
     Kml__Metadata *next = NULL;
-    const char *reason;
+    struct km_error refusal = {0};
 
     (void)state;
 
     make_ec(P256_OID, 10, &public, &old);
     metadata = metadata_of(&old);
-    assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
+    assert_int_equal(km_template_set(metadata, t, false, &next, &refusal), CKR_OK);
     assert_int_equal(next->version, 2);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
     assert_int_equal(use_key(&new, &c), CKR_OK);

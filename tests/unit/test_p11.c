@@ -201,7 +201,7 @@ static void changed_metadata_needs_a_new_tag(void **state)
     Kml__Object mixed;
     Kml__Metadata *metadata;
     Kml__Metadata *next = NULL;
-    const char *reason;
+    struct km_error refusal = {0};
     struct km_error error = {0};
     Kmw__Template *t = TMPL(A_STR(CKA_LABEL, "renamed"));
 
@@ -209,7 +209,7 @@ static void changed_metadata_needs_a_new_tag(void **state)
 
     make_ec(P256_OID, 10, &public, &old);
     metadata = metadata_of(&old);
-    assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
+    assert_int_equal(km_template_set(metadata, t, false, &next, &refusal), CKR_OK);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     mixed = old;
@@ -705,7 +705,7 @@ static void a_key_made_unextractable_cannot_be_wrapped(void **state)
     Kml__Metadata *metadata;
     Kml__Metadata *next = NULL;
     Kmw__Template *t = TMPL(A_BOOL(CKA_EXTRACTABLE, 0));
-    const char *reason;
+    struct km_error refusal = {0};
     uint8_t *out = NULL;
     size_t len = 0;
     struct km_error error = {0};
@@ -716,7 +716,7 @@ static void a_key_made_unextractable_cannot_be_wrapped(void **state)
                   TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)),
                   &public, &old);
     metadata = metadata_of(&old);
-    assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
+    assert_int_equal(km_template_set(metadata, t, false, &next, &refusal), CKR_OK);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     new_kek(backend, CKA_WRAP, &wraps);

@@ -55,12 +55,12 @@ static bool is_readable(const Kml__Metadata *metadata)
 static CK_RV set(const Kml__Metadata *metadata, Kmw__Template *t, bool is_so, Kml__Metadata **ret)
 {
     Kml__Metadata *changed = NULL;
-    const char *reason = NULL;
-    CK_RV rv = km_template_set(metadata, t, is_so, &changed, &reason);
+    struct km_error error = {0};
+    CK_RV rv = km_template_set(metadata, t, is_so, &changed, &error);
 
     kmw__template__free_unpacked(t, NULL);
     assert_true((rv == CKR_OK) == (changed != NULL));
-    assert_true(rv == CKR_OK || reason != NULL);
+    assert_true(rv == CKR_OK || error.reason[0] != 0);
     if (rv == CKR_OK)
         rv = decide(KM_ACTION_OBJECT_SET, metadata, changed, NULL, 0);
     if (ret != NULL)
@@ -73,12 +73,12 @@ static CK_RV set(const Kml__Metadata *metadata, Kmw__Template *t, bool is_so, Km
 static CK_RV copy(const Kml__Metadata *metadata, Kmw__Template *t, Kml__Metadata **ret)
 {
     Kml__Metadata *copied = NULL;
-    const char *reason = NULL;
-    CK_RV rv = km_template_copy(metadata, t, false, &copied, &reason);
+    struct km_error error = {0};
+    CK_RV rv = km_template_copy(metadata, t, false, &copied, &error);
 
     kmw__template__free_unpacked(t, NULL);
     assert_true((rv == CKR_OK) == (copied != NULL));
-    assert_true(rv == CKR_OK || reason != NULL);
+    assert_true(rv == CKR_OK || error.reason[0] != 0);
     if (rv == CKR_OK)
         rv = decide(KM_ACTION_OBJECT_COPY, metadata, copied, NULL, 0);
     if (ret != NULL)
@@ -468,7 +468,7 @@ static void copies_are_new_objects(void **state)
     Kml__Metadata *token = NULL;
     Kml__Metadata *again = NULL;
     Kmw__Template empty = KMW__TEMPLATE__INIT;
-    const char *reason;
+    struct km_error error = {0};
 
     (void)state;
 
@@ -479,7 +479,7 @@ static void copies_are_new_objects(void **state)
     assert_memory_not_equal(token->id.data, session->id.data, 16);
     assert_memory_not_equal(km_metadata_find(token, CKA_UNIQUE_ID)->value.data,
                             km_metadata_find(session, CKA_UNIQUE_ID)->value.data, 32);
-    assert_int_equal(km_template_copy(token, &empty, false, &again, &reason), CKR_OK);
+    assert_int_equal(km_template_copy(token, &empty, false, &again, &error), CKR_OK);
     assert_true(!again->is_session);
     kml__metadata__free_unpacked(again, NULL);
     assert_int_equal(copy(token, TMPL(A_BOOL(CKA_TOKEN, 0)), NULL),
@@ -559,15 +559,15 @@ static void reasons_name_the_attribute(void **state)
     Kmw__Template *t = TMPL(AES_KEY, A_BOOL(CKA_LOCAL, 1));
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
-    const char *reason = NULL;
+    struct km_error error = {0};
     size_t n = 0;
 
     (void)state;
 
     assert_int_equal(
-        km_template_new(t, KM_PHASE_CREATE, NULL, 0, false, &metadata, &secrets, &n, &reason),
+        km_template_new(t, KM_PHASE_CREATE, NULL, 0, false, &metadata, &secrets, &n, &error),
         CKR_ATTRIBUTE_READ_ONLY);
-    assert_string_equal(reason, "CKA_LOCAL cannot be given here");
+    assert_string_equal(error.reason, "CKA_LOCAL cannot be given here");
     kmw__template__free_unpacked(t, NULL);
 }
 

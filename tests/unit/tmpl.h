@@ -52,14 +52,14 @@ static inline CK_RV new_metadata(Kmw__Template *t, enum km_template_phase phase,
 {
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
-    const char *reason = NULL;
+    struct km_error error = {0};
     size_t n = 0;
     CK_RV rv =
-        km_template_new(t, phase, km_mech(mech), class, false, &metadata, &secrets, &n, &reason);
+        km_template_new(t, phase, km_mech(mech), class, false, &metadata, &secrets, &n, &error);
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
-        assert_non_null(reason);
+        assert_true(error.reason[0] != 0);
         assert_null(metadata);
         return rv;
     }

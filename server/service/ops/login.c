@@ -118,8 +118,10 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
 
 static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
                             const ProtobufCBinaryData *pin, const ProtobufCBinaryData *attempt,
-                            struct km_pin_failure *failure)
+                            uint64_t generation, struct km_pin_failure *failure)
 {
+    KM_STEP(prepare_attempt(call, user_type, generation, failure));
+
     struct km_service *service = call->service;
     struct km_pin_binding of = pin_of(&call->token, user_type);
     const uint8_t *expected =
@@ -173,9 +175,7 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
     if (err)
         return km_call_err(call, err, "waiting for another PIN attempt of this identity");
 
-    enum km_flow flow = prepare_attempt(call, user_type, generation, &failure);
-    if (flow == KM_FLOW_CONTINUE)
-        flow = try_pin(call, user_type, pin, attempt, &failure);
+    enum km_flow flow = try_pin(call, user_type, pin, attempt, generation, &failure);
 
     km_pin_unlock(locks, call->identity->uri, call->token.id, &failure);
     return flow;
