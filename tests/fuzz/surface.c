@@ -498,7 +498,7 @@ static void at_exit(void)
     if (getenv("SURFACE_STATS") != NULL)
         print_counts();
     (void)C_Finalize(NULL);
-    (void)kit_teardown(NULL);
+    (void)fixture_teardown(NULL);
 }
 
 static void make_keys(CK_SESSION_HANDLE s)
@@ -547,7 +547,7 @@ void surface_start(void)
     if (is_initialized)
         return;
 
-    assert(kit_setup(NULL) == 0);
+    assert(fixture_setup(NULL) == 0);
     assert(atexit(at_exit) == 0);
     assert(C_Initialize(NULL) == CKR_OK);
     is_initialized = true;

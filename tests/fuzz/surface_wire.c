@@ -68,7 +68,7 @@ enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_r
     packed = malloc(len + 1);
     assert(packed != NULL);
     kmw__request__pack(request, packed);
-    kit_call(&who, packed, len, &reply, &reply_len);
+    fixture_call(&who, packed, len, &reply, &reply_len);
     free(packed);
     assert(reply != NULL);
     if (surface_tampers != NULL)

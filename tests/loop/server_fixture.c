@@ -19,11 +19,11 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-struct km_service *kit_service;
-struct km_store *kit_store;
-char kit_dir[64];
-atomic_int kit_forgotten;
-atomic_bool kit_is_short;
+struct km_service *fixture_service;
+struct km_store *fixture_store;
+char fixture_dir[64];
+atomic_int fixture_n_evicted;
+atomic_bool fixture_is_out_of_memory;
 
 static struct {
     pthread_t thread;
@@ -37,7 +37,7 @@ static struct {
     struct km_audit *audit;
     struct km_jobs *jobs;
     struct km_access *access;
-} kit;
+} fixture;
 
 static const struct km_backend_ops *builtin;
 static struct km_backend_ops counting;
@@ -45,15 +45,16 @@ static struct km_backend_ops counting;
 static void count_evict(struct km_backend *backend, const Kml__Object *object)
 {
     builtin->evict(backend, object);
-    atomic_fetch_add(&kit_forgotten, 1);
+    atomic_fetch_add(&fixture_n_evicted, 1);
 }
 
 static enum km_backend_result import(struct km_backend *backend, Kml__Metadata *metadata,
                                      Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
                                      struct km_error *error)
 {
-    return atomic_load(&kit_is_short) ? KM_BE_NO_MEMORY
-                                      : builtin->import(backend, metadata, secrets, n, ret, error);
+    return atomic_load(&fixture_is_out_of_memory)
+               ? KM_BE_NO_MEMORY
+               : builtin->import(backend, metadata, secrets, n, ret, error);
 }
 
 /* --- a link to nobody --- */
@@ -87,13 +88,13 @@ static void on_fatal(void *arg, const char *why)
 static void on_stopped(void *arg)
 {
     (void)arg;
-    km_platform_uv_free(kit.platform);
+    km_platform_uv_free(fixture.platform);
 }
 
 static void on_stop(uv_async_t *async)
 {
     uv_close((uv_handle_t *)async, NULL);
-    km_replica_stop(kit.replica, on_stopped, NULL);
+    km_replica_stop(fixture.replica, on_stopped, NULL);
 }
 
 static void start_replica(void)
@@ -105,40 +106,41 @@ static void start_replica(void)
     const struct km_member self = {
         .id = 1, .name = "a", .zone = "a", .address = "127.0.0.1:1", .peer_address = "127.0.0.1:2"};
 
-    snprintf(dir, sizeof(dir), "%s/raft", kit_dir);
+    snprintf(dir, sizeof(dir), "%s/raft", fixture_dir);
     assert_int_equal(km_member_pack(&self, packed), KM_OK);
     assert_int_equal(km_disk_provision(dir, "loop", 1, "a", &error), KM_OK);
-    assert_int_equal(km_disk_sqlite_open(dir, NULL, "loop", 1, "a", &kit.loop, &kit.disk, &error),
-                     KM_OK);
+    assert_int_equal(
+        km_disk_sqlite_open(dir, NULL, "loop", 1, "a", &fixture.loop, &fixture.disk, &error),
+        KM_OK);
     raft_configuration_init(&configuration);
     assert_int_equal(raft_configuration_add(&configuration, 1, packed, RAFT_VOTER), 0);
-    assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration), KM_OK);
+    assert_int_equal(fixture.disk->ops->bootstrap(fixture.disk, &configuration), KM_OK);
     raft_configuration_close(&configuration);
-    assert_int_equal(km_platform_uv_new(&kit.loop, &kit.platform), KM_OK);
+    assert_int_equal(km_platform_uv_new(&fixture.loop, &fixture.platform), KM_OK);
 
     const struct km_replica_conf conf = {.id = 1,
                                          .self_address = packed,
                                          .election_ms = 300,
                                          .heartbeat_ms = 30,
                                          .skip_boot_wait = true};
-    assert_int_equal(km_replica_start(&conf, kit.platform, kit.disk, &no_link, kit_store, on_fatal,
-                                      NULL, &kit.replica, &error),
+    assert_int_equal(km_replica_start(&conf, fixture.platform, fixture.disk, &no_link,
+                                      fixture_store, on_fatal, NULL, &fixture.replica, &error),
                      KM_OK);
 }
 
 static void *run(void *arg)
 {
     (void)arg;
-    uv_loop_init(&kit.loop);
-    uv_async_init(&kit.loop, &kit.stop, on_stop);
+    uv_loop_init(&fixture.loop);
+    uv_async_init(&fixture.loop, &fixture.stop, on_stop);
     start_replica();
-    pthread_barrier_wait(&kit.barrier);
-    uv_run(&kit.loop, UV_RUN_DEFAULT);
-    assert_int_equal(uv_loop_close(&kit.loop), 0);
+    pthread_barrier_wait(&fixture.barrier);
+    uv_run(&fixture.loop, UV_RUN_DEFAULT);
+    assert_int_equal(uv_loop_close(&fixture.loop), 0);
     return NULL;
 }
 
-int kit_setup(void **state)
+int fixture_setup(void **state)
 {
     struct km_secret master = KM_SECRET_EMPTY;
     char dir[128];
@@ -154,48 +156,49 @@ int kit_setup(void **state)
                                          .login_max_age_ms = 3600000};
 
     (void)state;
-    strcpy(kit_dir, "/tmp/keymoot-loop.XXXXXX");
-    assert_non_null(mkdtemp(kit_dir));
-    kit_store = km_store_new();
-    pthread_barrier_init(&kit.barrier, NULL, 2);
-    pthread_create(&kit.thread, NULL, run, NULL);
-    pthread_barrier_wait(&kit.barrier);
+    strcpy(fixture_dir, "/tmp/keymoot-loop.XXXXXX");
+    assert_non_null(mkdtemp(fixture_dir));
+    fixture_store = km_store_new();
+    pthread_barrier_init(&fixture.barrier, NULL, 2);
+    pthread_create(&fixture.thread, NULL, run, NULL);
+    pthread_barrier_wait(&fixture.barrier);
     assert_int_equal(km_secret_new(&master, 32), KM_OK);
     memset(master.data, 7, 32);
-    assert_int_equal(km_builtin_open(&master, &kit.backend), KM_OK);
-    builtin = kit.backend->ops;
+    assert_int_equal(km_builtin_open(&master, &fixture.backend), KM_OK);
+    builtin = fixture.backend->ops;
     counting = *builtin;
     counting.evict = count_evict;
     counting.import = import;
-    kit.backend->ops = &counting;
-    snprintf(dir, sizeof(dir), "%s/audit", kit_dir);
-    assert_int_equal(km_audit_open(dir, 1, KM_AUDIT_BATCHED, &kit.audit, &error), KM_OK);
-    kit.access = km_access_new();
-    assert_null(km_access_add(kit.access, "app", "create"));
-    assert_null(km_access_add(kit.access, "friend", "token:shared, token:attempts, token:tickets"));
-    assert_null(km_access_add(kit.access, "holder", "create:reserved"));
-    assert_int_equal(km_service_new(&conf, kit_store, kit.replica, kit.backend, kit.audit,
-                                    kit.access, &kit_service),
+    fixture.backend->ops = &counting;
+    snprintf(dir, sizeof(dir), "%s/audit", fixture_dir);
+    assert_int_equal(km_audit_open(dir, 1, KM_AUDIT_BATCHED, &fixture.audit, &error), KM_OK);
+    fixture.access = km_access_new();
+    assert_null(km_access_add(fixture.access, "app", "create"));
+    assert_null(
+        km_access_add(fixture.access, "friend", "token:shared, token:attempts, token:tickets"));
+    assert_null(km_access_add(fixture.access, "holder", "create:reserved"));
+    assert_int_equal(km_service_new(&conf, fixture_store, fixture.replica, fixture.backend,
+                                    fixture.audit, fixture.access, &fixture_service),
                      KM_OK);
 
     const struct km_job_env env = {
-        .service = kit_service,
-        .store = kit_store,
-        .replica = kit.replica,
-        .backend = kit.backend,
-        .audit = kit.audit,
+        .service = fixture_service,
+        .store = fixture_store,
+        .replica = fixture.replica,
+        .backend = fixture.backend,
+        .audit = fixture.audit,
         .server_id = conf.server_id,
     };
-    assert_int_equal(km_jobs_start(&env, &kit.jobs), KM_OK);
+    assert_int_equal(km_jobs_start(&env, &fixture.jobs), KM_OK);
 
-    assert_int_equal(km_replica_sync(kit.replica, 5000), KM_OK);
-    WAIT_UNTIL(km_service_is_healthy(kit_service, NULL));
+    assert_int_equal(km_replica_sync(fixture.replica, 5000), KM_OK);
+    WAIT_UNTIL(km_service_is_healthy(fixture_service, NULL));
     return 0;
 }
 
-struct km_replica *kit_replica(void)
+struct km_replica *fixture_replica(void)
 {
-    return kit.replica;
+    return fixture.replica;
 }
 
 static int remove_one(const char *path, const struct stat *st, int type, struct FTW *ftw)
@@ -204,18 +207,18 @@ static int remove_one(const char *path, const struct stat *st, int type, struct 
     return remove(path);
 }
 
-int kit_teardown(void **state)
+int fixture_teardown(void **state)
 {
     (void)state;
-    km_jobs_stop(kit.jobs);
-    km_service_free(kit_service);
-    uv_async_send(&kit.stop);
-    pthread_join(kit.thread, NULL);
-    km_audit_close(kit.audit);
-    kit.backend->ops->close(kit.backend);
-    km_access_free(kit.access);
-    km_store_free(kit_store);
-    return nftw(kit_dir, remove_one, 16, FTW_DEPTH | FTW_PHYS);
+    km_jobs_stop(fixture.jobs);
+    km_service_free(fixture_service);
+    uv_async_send(&fixture.stop);
+    pthread_join(fixture.thread, NULL);
+    km_audit_close(fixture.audit);
+    fixture.backend->ops->close(fixture.backend);
+    km_access_free(fixture.access);
+    km_store_free(fixture_store);
+    return nftw(fixture_dir, remove_one, 16, FTW_DEPTH | FTW_PHYS);
 }
 
 /* --- asking --- */
@@ -223,11 +226,11 @@ int kit_teardown(void **state)
 static uint8_t last_request[65536];
 static size_t last_len;
 
-void kit_call(const struct km_identity *identity, const uint8_t *data, size_t len, uint8_t **ret,
-              size_t *ret_len)
+void fixture_call(const struct km_identity *identity, const uint8_t *data, size_t len,
+                  uint8_t **ret, size_t *ret_len)
 {
     for (;;) {
-        km_service_call(kit_service, identity, data, len, ret, ret_len);
+        km_service_call(fixture_service, identity, data, len, ret, ret_len);
 
         Kmw__Reply *reply = kmw__reply__unpack(NULL, *ret_len, *ret);
         assert_non_null(reply);
@@ -237,16 +240,16 @@ void kit_call(const struct km_identity *identity, const uint8_t *data, size_t le
             return;
 
         free(*ret);
-        WAIT_UNTIL(km_replica_has_lease(kit.replica));
+        WAIT_UNTIL(km_replica_has_lease(fixture.replica));
     }
 }
 
-Kmw__Reply *ask_bytes(struct asker *a, const uint8_t *data, size_t len)
+Kmw__Reply *send_bytes(struct caller *a, const uint8_t *data, size_t len)
 {
     uint8_t *packed;
     size_t packed_len;
 
-    kit_call(&a->who, data, len, &packed, &packed_len);
+    fixture_call(&a->identity, data, len, &packed, &packed_len);
     assert_non_null(packed);
 
     Kmw__Reply *reply = kmw__reply__unpack(NULL, packed_len, packed);
@@ -255,13 +258,13 @@ Kmw__Reply *ask_bytes(struct asker *a, const uint8_t *data, size_t len)
     return reply;
 }
 
-Kmw__Reply *ask_again(struct asker *a)
+Kmw__Reply *resend_request(struct caller *a)
 {
-    return ask_bytes(a, last_request, last_len);
+    return send_bytes(a, last_request, last_len);
 }
 
-size_t ask_pack(struct asker *a, Kmw__Request *request, bool is_change, uint8_t *ret,
-                size_t ret_max)
+size_t pack_request(struct caller *a, Kmw__Request *request, bool is_change, uint8_t *ret,
+                    size_t ret_max)
 {
     Kmw__Change change = KMW__CHANGE__INIT;
 
@@ -282,10 +285,10 @@ size_t ask_pack(struct asker *a, Kmw__Request *request, bool is_change, uint8_t 
     return len;
 }
 
-Kmw__Reply *ask(struct asker *a, Kmw__Request *request, bool is_change)
+Kmw__Reply *send_request(struct caller *a, Kmw__Request *request, bool is_change)
 {
-    last_len = ask_pack(a, request, is_change, last_request, sizeof(last_request));
-    return ask_again(a);
+    last_len = pack_request(a, request, is_change, last_request, sizeof(last_request));
+    return resend_request(a);
 }
 
 CK_RV rv_of(Kmw__Reply *reply)
@@ -299,7 +302,7 @@ CK_RV rv_of(Kmw__Reply *reply)
     return rv;
 }
 
-void asker_init(struct asker *a, const char *role_and_name)
+void caller_init(struct caller *a, const char *role_and_name)
 {
     char uri[128];
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -307,15 +310,15 @@ void asker_init(struct asker *a, const char *role_and_name)
 
     memset(a, 0, sizeof(*a));
     snprintf(uri, sizeof(uri), "spiffe://loop/%s", role_and_name);
-    assert_int_equal(km_identity_parse(uri, &a->who), KM_OK);
-    if (a->who.role != KM_ROLE_CLIENT && a->who.role != KM_ROLE_OPERATOR &&
-        a->who.role != KM_ROLE_OFFICER)
+    assert_int_equal(km_identity_parse(uri, &a->identity), KM_OK);
+    if (a->identity.role != KM_ROLE_CLIENT && a->identity.role != KM_ROLE_OPERATOR &&
+        a->identity.role != KM_ROLE_OFFICER)
         return;
 
     request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
     request.client_register = &body;
 
-    Kmw__Reply *reply = ask(a, &request, false);
+    Kmw__Reply *reply = send_request(a, &request, false);
     assert_int_equal(reply->rv, CKR_OK);
     a->session = reply->client_register->session;
     kmw__reply__free_unpacked(reply, NULL);
@@ -326,7 +329,7 @@ static ProtobufCBinaryData text_data(const char *text)
     return (ProtobufCBinaryData){text ? strlen(text) : 0, (uint8_t *)(uintptr_t)text};
 }
 
-CK_RV login_attempt(struct asker *a, uint64_t user_type, const char *pin, uint8_t attempt)
+CK_RV login_attempt(struct caller *a, uint64_t user_type, const char *pin, uint8_t attempt)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Login body = KMW__LOGIN__INIT;
@@ -339,7 +342,7 @@ CK_RV login_attempt(struct asker *a, uint64_t user_type, const char *pin, uint8_
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &body;
 
-    Kmw__Reply *reply = ask(a, &request, false);
+    Kmw__Reply *reply = send_request(a, &request, false);
     if (reply->rv == CKR_OK) {
         assert_true(reply->login->expires_ms > 0 && reply->login->ticket.len <= sizeof(a->ticket));
         memcpy(a->ticket, reply->login->ticket.data, a->ticket_len = reply->login->ticket.len);
@@ -348,26 +351,27 @@ CK_RV login_attempt(struct asker *a, uint64_t user_type, const char *pin, uint8_
     return rv_of(reply);
 }
 
-CK_RV login(struct asker *a, uint64_t user_type, const char *pin)
+CK_RV login(struct caller *a, uint64_t user_type, const char *pin)
 {
     static uint8_t attempt;
     return login_attempt(a, user_type, pin, ++attempt);
 }
 
-void logout(struct asker *a)
+void logout(struct caller *a)
 {
     a->ticket_len = 0;
 }
 
-void make_token(struct asker *a, const char *label)
+void make_token(struct caller *a, const char *label)
 {
-    Kmw__Reply *reply = ask(a, req_token_init(km_store_free_slot(kit_store), SO_PIN, label), true);
+    Kmw__Reply *reply =
+        send_request(a, req_token_init(km_store_free_slot(fixture_store), SO_PIN, label), true);
 
     assert_int_equal(reply->rv, CKR_OK);
     memcpy(a->token, reply->token_init->token->id.data, sizeof(a->token));
     kmw__reply__free_unpacked(reply, NULL);
     assert_int_equal(login(a, CKU_SO, SO_PIN), CKR_OK);
-    ASK_RV(a, req_pin_init(USER_PIN), true, CKR_OK);
+    EXPECT_RV(a, req_pin_init(USER_PIN), true, CKR_OK);
     logout(a);
 }
 
@@ -581,7 +585,7 @@ Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *n
     return &request;
 }
 
-Kmw__Reply *make_pair(struct asker *a, const char *label)
+Kmw__Reply *make_pair(struct caller *a, const char *label)
 {
     static const uint8_t p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     Kmw__Template *public_template = t_new();
@@ -594,15 +598,15 @@ Kmw__Reply *make_pair(struct asker *a, const char *label)
     t_bool(private_template, CKA_SIGN, true);
     t_bytes(private_template, CKA_LABEL, label, strlen(label));
 
-    Kmw__Reply *reply = ask(a, req_pair(public_template, private_template), true);
+    Kmw__Reply *reply = send_request(a, req_pair(public_template, private_template), true);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->objects->n_objects, 2);
     return reply;
 }
 
-size_t count_objects(struct asker *a)
+size_t count_objects(struct caller *a)
 {
-    Kmw__Reply *reply = ask(a, req_find(t_new()), false);
+    Kmw__Reply *reply = send_request(a, req_find(t_new()), false);
 
     assert_int_equal(reply->rv, CKR_OK);
     size_t n = reply->objects->n_objects;

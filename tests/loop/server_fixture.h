@@ -23,23 +23,23 @@
 #define USER_PIN "user-pin-1"
 
 /* One for the program. Group setup and teardown of cmocka. */
-extern struct km_service *kit_service;
-extern struct km_store *kit_store;
-extern char kit_dir[64];
-extern atomic_int kit_forgotten; /* keys that the back end was told to forget */
-extern atomic_bool kit_is_short; /* the back end has no memory for new objects */
-int kit_setup(void **state);
-int kit_teardown(void **state);
-/* The server's replica, borrowed until kit_teardown. */
-struct km_replica *kit_replica(void);
+extern struct km_service *fixture_service;
+extern struct km_store *fixture_store;
+extern char fixture_dir[64];
+extern atomic_int fixture_n_evicted;         /* keys that the back end was told to forget */
+extern atomic_bool fixture_is_out_of_memory; /* the back end has no memory for new objects */
+int fixture_setup(void **state);
+int fixture_teardown(void **state);
+/* The server's replica, borrowed until fixture_teardown. */
+struct km_replica *fixture_replica(void);
 /* As km_service_call. The server loses its lease whenever the process stalls; this then waits for
  * the lease and repeats the request, as a client does. */
-void kit_call(const struct km_identity *identity, const uint8_t *data, size_t len, uint8_t **ret,
-              size_t *ret_len);
+void fixture_call(const struct km_identity *identity, const uint8_t *data, size_t len,
+                  uint8_t **ret, size_t *ret_len);
 
 /* Who asks, and what a module would remember. */
-struct asker {
-    struct km_identity who;
+struct caller {
+    struct km_identity identity;
     uint64_t session, number;
     uint8_t token[16];
     uint8_t ticket[512];
@@ -47,29 +47,30 @@ struct asker {
     uint64_t user_pin; /* generation of the user's PIN that it knows; 0: it does not say */
 };
 
-/* `uri`: "client/app" ... of the kit's cluster. Registers those who change things. */
-void asker_init(struct asker *a, const char *role_and_name);
+/* `uri`: "client/app" ... of the fixture's cluster. Registers those who change things. */
+void caller_init(struct caller *a, const char *role_and_name);
 
-/* Packs a request with the asker's token and ticket; `is_change`: under the next number. */
-size_t ask_pack(struct asker *a, Kmw__Request *request, bool is_change, uint8_t *ret,
-                size_t ret_max);
-/* Asks with the asker's token and ticket; `is_change`: under the next number. The reply is the
- * caller's; the packed request stays for ask_again. */
-Kmw__Reply *ask(struct asker *a, Kmw__Request *request, bool is_change);
+/* Packs a request with the caller's token and ticket; `is_change`: under the next number. */
+size_t pack_request(struct caller *a, Kmw__Request *request, bool is_change, uint8_t *ret,
+                    size_t ret_max);
+/* Asks with the caller's token and ticket; `is_change`: under the next number. The reply is the
+ * caller's; the packed request stays for resend_request. */
+Kmw__Reply *send_request(struct caller *a, Kmw__Request *request, bool is_change);
 /* The same bytes once more, as after a lost reply. */
-Kmw__Reply *ask_again(struct asker *a);
+Kmw__Reply *resend_request(struct caller *a);
 /* Any bytes. */
-Kmw__Reply *ask_bytes(struct asker *a, const uint8_t *data, size_t len);
+Kmw__Reply *send_bytes(struct caller *a, const uint8_t *data, size_t len);
 /* Frees the reply and returns its CK_RV; it must be an answer. */
 CK_RV rv_of(Kmw__Reply *reply);
-#define ASK_RV(a, request, is_change, rv) assert_int_equal(rv_of(ask(a, request, is_change)), rv)
+#define EXPECT_RV(a, request, is_change, rv) \
+    assert_int_equal(rv_of(send_request(a, request, is_change)), rv)
 
-/* A new token in the free slot, with SO and user PIN; the asker is not logged in. */
-void make_token(struct asker *a, const char *label);
+/* A new token in the free slot, with SO and user PIN; the caller is not logged in. */
+void make_token(struct caller *a, const char *label);
 /* CKR of a login; keeps the ticket. */
-CK_RV login(struct asker *a, uint64_t user_type, const char *pin);
-CK_RV login_attempt(struct asker *a, uint64_t user_type, const char *pin, uint8_t attempt);
-void logout(struct asker *a);
+CK_RV login(struct caller *a, uint64_t user_type, const char *pin);
+CK_RV login_attempt(struct caller *a, uint64_t user_type, const char *pin, uint8_t attempt);
+void logout(struct caller *a);
 
 /* Templates, up to 16 attributes; memory of the thread, four at a time. */
 Kmw__Template *t_new(void);
@@ -99,8 +100,8 @@ Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *n
                           uint8_t attempt);
 
 /* A P-256 pair on the token; the reply has the public key first. */
-Kmw__Reply *make_pair(struct asker *a, const char *label);
-/* How many objects this asker finds. */
-size_t count_objects(struct asker *a);
+Kmw__Reply *make_pair(struct caller *a, const char *label);
+/* How many objects this caller finds. */
+size_t count_objects(struct caller *a);
 
 #endif

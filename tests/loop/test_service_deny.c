@@ -23,9 +23,9 @@ static enum {
     SUSPEND_AFTER_DECIDING,
 } mode;
 
-static struct asker app;
-static struct asker admin;
-static struct asker server;
+static struct caller app;
+static struct caller admin;
+static struct caller server;
 static Kmw__Reply *created; /* an AES key with every use */
 
 static void set_key_state(Kmw__KeyState state)
@@ -38,7 +38,7 @@ static void set_key_state(Kmw__KeyState state)
     body.state = state;
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
-    ASK_RV(&admin, &request, true /* is_change */, CKR_OK);
+    EXPECT_RV(&admin, &request, true /* is_change */, CKR_OK);
 }
 
 struct km_decision __real_km_policy_decide(const struct km_policy *policy,
@@ -96,17 +96,17 @@ static Kmw__Template *aes_template(void)
 
 static int setup(void **state)
 {
-    kit_setup(state);
-    asker_init(&app, "client/app");
-    asker_init(&admin, "operator/ops");
-    asker_init(&server, "server/a");
+    fixture_setup(state);
+    caller_init(&app, "client/app");
+    caller_init(&admin, "operator/ops");
+    caller_init(&server, "server/a");
 
     make_token(&app, "shared");
     memcpy(admin.token, app.token, KM_ID_LEN);
     memcpy(server.token, app.token, KM_ID_LEN);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
 
-    created = ask(&app, req_generate(CKM_AES_KEY_GEN, aes_template()), true);
+    created = send_request(&app, req_generate(CKM_AES_KEY_GEN, aes_template()), true);
     assert_int_equal(created->rv, CKR_OK);
     return 0;
 }
@@ -114,7 +114,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     kmw__reply__free_unpacked(created, NULL);
-    return kit_teardown(state);
+    return fixture_teardown(state);
 }
 
 /* Returns a valid request for the operation in `request`, whose body is empty. NULL: not in this
@@ -132,7 +132,7 @@ static Kmw__Request *make_valid(Kmw__Request *request)
 
     switch (request->op_case) {
     case KMW__REQUEST__OP_TOKEN_INIT:
-        return req_token_init(km_store_free_slot(kit_store) - 1, SO_PIN, "shared");
+        return req_token_init(km_store_free_slot(fixture_store) - 1, SO_PIN, "shared");
     case KMW__REQUEST__OP_PIN_INIT:
         return req_pin_init("another pin");
     case KMW__REQUEST__OP_PIN_SET:
@@ -224,7 +224,7 @@ static Kmw__Request *make_valid(Kmw__Request *request)
 static size_t expect_denial(const ProtobufCFieldDescriptor *field)
 {
     const ProtobufCMessageDescriptor *descriptor = field->descriptor;
-    struct asker *askers[] = {&app, &admin, &server};
+    struct caller *callers[] = {&app, &admin, &server};
     Kmw__Request empty = KMW__REQUEST__INIT;
     void *body = malloc(descriptor->sizeof_message);
     CK_RV rv = CKR_FUNCTION_REJECTED;
@@ -235,7 +235,7 @@ static size_t expect_denial(const ProtobufCFieldDescriptor *field)
 
     Kmw__Request *request = make_valid(&empty);
     for (size_t i = 0; request && i < 3 && rv == CKR_FUNCTION_REJECTED; i++)
-        rv = rv_of(ask(askers[i], request, true /* is_change */));
+        rv = rv_of(send_request(callers[i], request, true /* is_change */));
     free(body);
 
     if (request && rv != DENIED)
@@ -249,7 +249,7 @@ static size_t count_records(const char *text)
     char line[4096];
     size_t n = 0;
 
-    snprintf(path, sizeof(path), "%s/audit/%020d.jsonl", kit_dir, 1);
+    snprintf(path, sizeof(path), "%s/audit/%020d.jsonl", fixture_dir, 1);
     FILE *file = fopen(path, "r");
     assert_non_null(file);
 
@@ -263,33 +263,34 @@ static uint64_t token_version(void)
 {
     struct km_token token;
 
-    assert_true(km_store_token(kit_store, app.token, &token));
+    assert_true(km_store_token(fixture_store, app.token, &token));
     return token.version;
 }
 
 static void expect_all_denied(void)
 {
     static struct km_backend_ops keyless; /* any key operation would call a null pointer */
-    const struct km_backend_ops *real = kit_service->backend->ops;
+    const struct km_backend_ops *real = fixture_service->backend->ops;
     size_t denials = count_records("deny-all");
     size_t proposals = count_records("proposed");
     uint64_t version = token_version();
 
     keyless = (struct km_backend_ops){.mac = real->mac, .probe = real->probe, .evict = real->evict};
-    kit_service->backend->ops = &keyless;
+    fixture_service->backend->ops = &keyless;
 
     for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++)
         if (kmw__request__descriptor.fields[i].flags & PROTOBUF_C_FIELD_FLAG_ONEOF)
             denials += expect_denial(&kmw__request__descriptor.fields[i]);
-    kit_service->backend->ops = real;
+    fixture_service->backend->ops = real;
 
     WAIT_UNTIL(count_records("deny-all") == denials);
     assert_int_equal(count_records("proposed"), proposals);
     assert_int_equal(token_version(), version);
 
     mode = DENY_NOTHING;
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &created->objects->objects[0]->id, NULL),
-           false, CKR_OK);
+    EXPECT_RV(&app,
+              req_crypt(KMW__USE__OPERATION__ENCRYPT, &created->objects->objects[0]->id, NULL),
+              false, CKR_OK);
 }
 
 static void under_deny_all_no_operation_uses_a_key_or_changes_an_object(void **state)
@@ -324,7 +325,7 @@ static void expect_withheld(Kmw__Request *request)
     size_t records = count_records("revoked during the request");
 
     mode = SUSPEND_AFTER_DECIDING;
-    Kmw__Reply *reply = ask(&app, request, true /* is_change, needed or not */);
+    Kmw__Reply *reply = send_request(&app, request, true /* is_change, needed or not */);
     assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__BUSY);
     assert_int_equal(reply->result_case, KMW__REPLY__RESULT__NOT_SET);
     kmw__reply__free_unpacked(reply, NULL);

@@ -16,7 +16,7 @@ static enum km_err propose(const void *packed, size_t len)
     uint64_t index;
 
     assert_non_null(command);
-    enum km_err err = km_replica_change(kit_replica(), command, TIMEOUT_MS, &index, &result);
+    enum km_err err = km_replica_change(fixture_replica(), command, TIMEOUT_MS, &index, &result);
     if (!err)
         kml__result__free_unpacked(result, NULL);
     return err;
@@ -68,7 +68,7 @@ static void members_need_valid_names_and_addresses(void **state)
     (void)state;
 
     for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++)
-        assert_int_equal(km_replica_add(kit_replica(), &members[i], TIMEOUT_MS), KM_ERR_ARG);
+        assert_int_equal(km_replica_add(fixture_replica(), &members[i], TIMEOUT_MS), KM_ERR_ARG);
 }
 
 static void the_only_voter_stays_leader_when_asked_to_leave(void **state)
@@ -76,10 +76,10 @@ static void the_only_voter_stays_leader_when_asked_to_leave(void **state)
     (void)state;
 
     for (int i = 0; i < 20; i++) {
-        assert_int_equal(km_replica_remove(kit_replica(), 1, TIMEOUT_MS), KM_ERR_DENIED);
-        assert_int_equal(km_replica_assign(kit_replica(), 1, RAFT_STANDBY, TIMEOUT_MS),
+        assert_int_equal(km_replica_remove(fixture_replica(), 1, TIMEOUT_MS), KM_ERR_DENIED);
+        assert_int_equal(km_replica_assign(fixture_replica(), 1, RAFT_STANDBY, TIMEOUT_MS),
                          KM_ERR_DENIED);
-        assert_true(km_replica_is_leader(kit_replica()));
+        assert_true(km_replica_is_leader(fixture_replica()));
     }
 }
 
@@ -92,5 +92,5 @@ int main(void)
         cmocka_unit_test(the_only_voter_stays_leader_when_asked_to_leave),
     };
 
-    return cmocka_run_group_tests(tests, kit_setup, kit_teardown);
+    return cmocka_run_group_tests(tests, fixture_setup, fixture_teardown);
 }

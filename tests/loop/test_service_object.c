@@ -8,14 +8,14 @@
 
 #include <unistd.h>
 
-static struct asker app, friend;
+static struct caller app, friend;
 
 static int setup(void **state)
 {
-    int rc = kit_setup(state);
+    int rc = fixture_setup(state);
 
-    asker_init(&app, "client/app");
-    asker_init(&friend, "client/friend");
+    caller_init(&app, "client/app");
+    caller_init(&friend, "client/friend");
     make_token(&app, "shared");
     memcpy(friend.token, app.token, 16);
     return rc;
@@ -80,8 +80,9 @@ static Kmw__Template *t_aes(bool is_token, bool is_open)
 
 static void make_aes(struct kept *ret, bool is_token, bool is_open)
 {
-    keep_and_free(ret, ask(&app, req_generate(CKM_AES_KEY_GEN, t_aes(is_token, is_open)), is_token),
-                  0);
+    keep_and_free(
+        ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t_aes(is_token, is_open)), is_token),
+        0);
     assert_int_equal(ret->sealed.len > 0, !is_token);
 }
 
@@ -95,27 +96,27 @@ static void a_key_signs_where_it_may(void **state)
     keep(&public, pair, 0);
     keep_and_free(&private, pair, 1);
 
-    Kmw__Reply *reply = ask(&app, req_sign(&private.id, CKM_ECDSA, NULL), false);
+    Kmw__Reply *reply = send_request(&app, req_sign(&private.id, CKM_ECDSA, NULL), false);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->use->data.len, 64);
     kmw__reply__free_unpacked(reply, NULL);
-    ASK_RV(&friend, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
-    ASK_RV(&app, req_sign(&private.id, 0x7fff, NULL), false, CKR_MECHANISM_INVALID);
-    ASK_RV(&app, req_sign(&private.id, CKM_RSA_PKCS, NULL), false, CKR_KEY_TYPE_INCONSISTENT);
-    ASK_RV(&app, req_sign(&public.id, CKM_ECDSA, NULL), false, CKR_KEY_TYPE_INCONSISTENT);
+    EXPECT_RV(&friend, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_sign(&private.id, 0x7fff, NULL), false, CKR_MECHANISM_INVALID);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_RSA_PKCS, NULL), false, CKR_KEY_TYPE_INCONSISTENT);
+    EXPECT_RV(&app, req_sign(&public.id, CKM_ECDSA, NULL), false, CKR_KEY_TYPE_INCONSISTENT);
     private.id_bytes[0] ^= 1;
-    ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_HANDLE_INVALID);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_HANDLE_INVALID);
     private.id_bytes[0] ^= 1;
     logout(&app);
-    ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_HANDLE_INVALID);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_HANDLE_INVALID);
     assert_int_equal(login(&app, CKU_SO, SO_PIN), CKR_OK);
-    ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_HANDLE_INVALID);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_HANDLE_INVALID);
     assert_int_equal(log_in(NULL), 0);
-    ASK_RV(&app, req_destroy(&private.id), true, CKR_OK);
-    ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_HANDLE_INVALID);
+    EXPECT_RV(&app, req_destroy(&private.id), true, CKR_OK);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_HANDLE_INVALID);
 }
 
-static Kmw__Reply *ask_batch(const ProtobufCBinaryData *messages, size_t n)
+static Kmw__Reply *send_batch(const ProtobufCBinaryData *messages, size_t n)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Batch batch = KMW__BATCH__INIT;
@@ -124,7 +125,7 @@ static Kmw__Reply *ask_batch(const ProtobufCBinaryData *messages, size_t n)
     batch.messages = (ProtobufCBinaryData *)(uintptr_t)messages;
     request.op_case = KMW__REQUEST__OP_BATCH;
     request.batch = &batch;
-    return ask(&app, &request, false);
+    return send_request(&app, &request, false);
 }
 
 static void several_uses_come_in_one_message_and_nothing_else(void **state)
@@ -150,19 +151,19 @@ static void several_uses_come_in_one_message_and_nothing_else(void **state)
     inner.op_case = KMW__REQUEST__OP_BATCH;
     inner.batch = &nested;
     messages[SIGNS].len =
-        ask_pack(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, bytes[SIGNS], 4096);
+        pack_request(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, bytes[SIGNS], 4096);
     messages[MAY_NOT].len =
-        ask_pack(&app, req_sign(&public.id, CKM_ECDSA, NULL), false, bytes[MAY_NOT], 4096);
+        pack_request(&app, req_sign(&public.id, CKM_ECDSA, NULL), false, bytes[MAY_NOT], 4096);
     messages[IS_CHANGE].len =
-        ask_pack(&app, req_create(t_data(true)), true, bytes[IS_CHANGE], 4096);
-    messages[IS_BATCH].len = ask_pack(&app, &inner, false, bytes[IS_BATCH], 4096);
+        pack_request(&app, req_create(t_data(true)), true, bytes[IS_CHANGE], 4096);
+    messages[IS_BATCH].len = pack_request(&app, &inner, false, bytes[IS_BATCH], 4096);
     messages[IS_NOISE].len = 100;
     memset(bytes[IS_NOISE], 0xff, 100);
 
     for (int i = 0; i < N; i++)
         messages[i].data = bytes[i];
 
-    Kmw__Reply *reply = ask_batch(messages, N);
+    Kmw__Reply *reply = send_batch(messages, N);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->batch->n_messages, N);
 
@@ -186,13 +187,13 @@ static void several_uses_come_in_one_message_and_nothing_else(void **state)
     kmw__reply__free_unpacked(reply, NULL);
     assert_int_equal(count_objects(&app), all);
 
-    assert_int_equal(rv_of(ask_batch(messages, 0)), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(send_batch(messages, 0)), CKR_DEVICE_ERROR);
     for (size_t i = 0; i <= KM_BATCH_MAX; i++)
         messages[i] = messages[SIGNS];
-    assert_int_equal(rv_of(ask_batch(messages, KM_BATCH_MAX)), CKR_OK);
-    assert_int_equal(rv_of(ask_batch(messages, KM_BATCH_MAX + 1)), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(send_batch(messages, KM_BATCH_MAX)), CKR_OK);
+    assert_int_equal(rv_of(send_batch(messages, KM_BATCH_MAX + 1)), CKR_DEVICE_ERROR);
     messages[1] = (ProtobufCBinaryData){sizeof(large), large};
-    assert_int_equal(rv_of(ask_batch(messages, 2)), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(send_batch(messages, 2)), CKR_DEVICE_ERROR);
 }
 
 static void private_objects_are_the_users(void **state)
@@ -203,13 +204,13 @@ static void private_objects_are_the_users(void **state)
     struct kept kept;
     size_t all = count_objects(&app);
 
-    keep_and_free(&kept, ask(&app, req_create(t_data(true)), true), 0);
+    keep_and_free(&kept, send_request(&app, req_create(t_data(true)), true), 0);
     t_bool(secret, CKA_PRIVATE, true);
-    ASK_RV(&app, req_create(secret), true, CKR_OK);
+    EXPECT_RV(&app, req_create(secret), true, CKR_OK);
     assert_int_equal(count_objects(&app), all + 2);
 
-    struct asker nobody = app;
-    struct asker so = app;
+    struct caller nobody = app;
+    struct caller so = app;
     logout(&nobody);
     assert_int_equal(login(&so, CKU_SO, SO_PIN), CKR_OK);
     nobody.number = so.number = app.number;
@@ -218,14 +219,14 @@ static void private_objects_are_the_users(void **state)
     assert_true(open < all + 2);
     assert_int_equal(count_objects(&so), open);
     t_bytes(set, CKA_LABEL, "renamed", 7);
-    ASK_RV(&nobody, req_set(&kept.id, set), true, CKR_OK); /* a public object */
+    EXPECT_RV(&nobody, req_set(&kept.id, set), true, CKR_OK); /* a public object */
     app.number = nobody.number;
     secret = t_data(true);
     t_bool(secret, CKA_PRIVATE, true);
-    ASK_RV(&nobody, req_create(secret), true, CKR_USER_NOT_LOGGED_IN);
+    EXPECT_RV(&nobody, req_create(secret), true, CKR_USER_NOT_LOGGED_IN);
     app.number = nobody.number;
 
-    Kmw__Reply *reply = ask(&app, req_get(&kept.id, NULL, false), false);
+    Kmw__Reply *reply = send_request(&app, req_get(&kept.id, NULL, false), false);
     assert_int_equal(reply->objects->objects[0]->version, 2);
 
     const Kmw__Attr *label = km_attr_find(reply->objects->objects[0]->attrs,
@@ -242,15 +243,15 @@ static void found_by_what_they_carry(void **state)
     Kmw__Template *too_long = t_new();
 
     t_bytes(t, CKA_APPLICATION, "finder", 6);
-    ASK_RV(&app, req_create(t), true, CKR_OK);
+    EXPECT_RV(&app, req_create(t), true, CKR_OK);
     t_bytes(by_label, CKA_APPLICATION, "finder", 6);
 
-    Kmw__Reply *reply = ask(&app, req_find(by_label), false);
+    Kmw__Reply *reply = send_request(&app, req_find(by_label), false);
     assert_int_equal(reply->objects->n_objects, 1);
     assert_false(reply->objects->more);
     kmw__reply__free_unpacked(reply, NULL);
     t_bytes(too_long, CKA_APPLICATION, "nobody", 6);
-    reply = ask(&app, req_find(too_long), false);
+    reply = send_request(&app, req_find(too_long), false);
     assert_int_equal(reply->objects->n_objects, 0);
     kmw__reply__free_unpacked(reply, NULL);
 }
@@ -260,31 +261,32 @@ static void session_keys_work_for_one_login_of_one_identity(void **state)
     (void)state;
     struct kept key;
     make_aes(&key, false, true);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false, CKR_OK);
 
-    struct asker thief = friend;
-    ASK_RV(&thief, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
-           CKR_KEY_HANDLE_INVALID);
+    struct caller thief = friend;
+    EXPECT_RV(&thief, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+              CKR_KEY_HANDLE_INVALID);
 
-    struct asker again = app;
+    struct caller again = app;
     assert_int_equal(login(&again, CKU_USER, USER_PIN), CKR_OK);
-    ASK_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
-           CKR_KEY_HANDLE_INVALID);
+    EXPECT_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+              CKR_KEY_HANDLE_INVALID);
     logout(&again);
-    ASK_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
-           CKR_KEY_HANDLE_INVALID);
+    EXPECT_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+              CKR_KEY_HANDLE_INVALID);
 
     unsigned accepted = 0;
     for (size_t i = 0; i < key.sealed.len; i++) {
         key.sealed.data[i] ^= 4;
-        accepted += rv_of(ask(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed),
-                              false)) == CKR_OK;
+        accepted +=
+            rv_of(send_request(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed),
+                               false)) == CKR_OK;
         key.sealed.data[i] ^= 4;
     }
 
     assert_int_equal(accepted, 0);
-    ASK_RV(&app, req_create(t_data(false)), false,
-           CKR_TEMPLATE_INCONSISTENT); /* nothing secret: the module's own */
+    EXPECT_RV(&app, req_create(t_data(false)), false,
+              CKR_TEMPLATE_INCONSISTENT); /* nothing secret: the module's own */
 }
 
 static void a_session_copy_ends_with_its_original(void **state)
@@ -300,20 +302,20 @@ static void a_session_copy_ends_with_its_original(void **state)
     t_bool(to_session, CKA_TOKEN, false);
     t_bool(to_token, CKA_TOKEN, true);
     make_aes(&sensitive, true, false);
-    ASK_RV(&app, req_copy(&sensitive.id, NULL, to_session), false, CKR_ACTION_PROHIBITED);
+    EXPECT_RV(&app, req_copy(&sensitive.id, NULL, to_session), false, CKR_ACTION_PROHIBITED);
     make_aes(&key, true, true);
-    keep_and_free(&copy, ask(&app, req_copy(&key.id, NULL, to_session), false), 0);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
-    keep_and_free(&on_token, ask(&app, req_copy(NULL, &copy.sealed, to_token), true), 0);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
-           CKR_KEY_HANDLE_INVALID);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &on_token.id, NULL), false, CKR_OK);
+    keep_and_free(&copy, send_request(&app, req_copy(&key.id, NULL, to_session), false), 0);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
+    keep_and_free(&on_token, send_request(&app, req_copy(NULL, &copy.sealed, to_token), true), 0);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+              CKR_KEY_HANDLE_INVALID);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &on_token.id, NULL), false, CKR_OK);
 }
 
 static bool shows_value(const ProtobufCBinaryData *id)
 {
-    Kmw__Reply *reply = ask(&app, req_get(id, NULL, true), false);
+    Kmw__Reply *reply = send_request(&app, req_get(id, NULL, true), false);
 
     assert_int_equal(reply->rv, CKR_OK);
     const Kmw__Attr *value = km_attr_find(reply->objects->objects[0]->attrs,
@@ -335,11 +337,11 @@ static void sensitive_values_stay_inside(void **state)
     assert_true(shows_value(&open.id));
     assert_false(shows_value(&sensitive.id));
     t_bool(close, CKA_SENSITIVE, true);
-    ASK_RV(&app, req_set(&open.id, close), true, CKR_OK);
+    EXPECT_RV(&app, req_set(&open.id, close), true, CKR_OK);
     assert_false(shows_value(&open.id));
     close = t_new();
     t_bool(close, CKA_SENSITIVE, false);
-    ASK_RV(&app, req_set(&open.id, close), true, CKR_ATTRIBUTE_READ_ONLY);
+    EXPECT_RV(&app, req_set(&open.id, close), true, CKR_ATTRIBUTE_READ_ONLY);
 }
 
 static void a_key_that_always_asks_gets_the_pin_with_each_use(void **state)
@@ -355,30 +357,31 @@ static void a_key_that_always_asks_gets_the_pin_with_each_use(void **state)
     t_bool(private, CKA_TOKEN, true);
     t_bool(private, CKA_SIGN, true);
     t_bool(private, CKA_ALWAYS_AUTHENTICATE, true);
-    keep_and_free(&key, ask(&app, req_pair(public, private), true), 1);
-    ASK_RV(&app, req_sign(&key.id, CKM_ECDSA, NULL), false, CKR_USER_NOT_LOGGED_IN);
+    keep_and_free(&key, send_request(&app, req_pair(public, private), true), 1);
+    EXPECT_RV(&app, req_sign(&key.id, CKM_ECDSA, NULL), false, CKR_USER_NOT_LOGGED_IN);
 
     uint8_t attempt[16] = "sign";
     uint8_t last[16];
     Kmw__Request *request = req_sign(&key.id, CKM_ECDSA, "wrong");
 
     request->use->attempt = (ProtobufCBinaryData){sizeof(attempt), attempt};
-    ASK_RV(&app, request, false, CKR_PIN_INCORRECT);
-    assert_int_equal(rv_of(ask_again(&app)), CKR_PIN_INCORRECT); /* hedged, or retried */
-    assert_int_equal(km_store_pin_failed(kit_store, app.token, CKU_USER, app.who.uri, last), 1);
-    ASK_RV(&app, req_sign(&key.id, CKM_ECDSA, USER_PIN), false, CKR_OK);
+    EXPECT_RV(&app, request, false, CKR_PIN_INCORRECT);
+    assert_int_equal(rv_of(resend_request(&app)), CKR_PIN_INCORRECT); /* hedged, or retried */
+    assert_int_equal(
+        km_store_pin_failed(fixture_store, app.token, CKU_USER, app.identity.uri, last), 1);
+    EXPECT_RV(&app, req_sign(&key.id, CKM_ECDSA, USER_PIN), false, CKR_OK);
 }
 
 /* --- exactly once --- */
 
 /* Asks, throws the reply away, asks again: same answer, and the log has grown by nothing. */
-static Kmw__Reply *ask_twice(struct asker *a, Kmw__Request *request)
+static Kmw__Reply *send_twice(struct caller *a, Kmw__Request *request)
 {
-    Kmw__Reply *first = ask(a, request, true);
+    Kmw__Reply *first = send_request(a, request, true);
     uint64_t version = first->token_version;
 
     assert_int_equal(first->rv, CKR_OK);
-    Kmw__Reply *second = ask_again(a);
+    Kmw__Reply *second = resend_request(a);
     assert_int_equal(second->verdict, KMW__REPLY__VERDICT__ANSWER);
     assert_int_equal(second->rv, CKR_OK);
     assert_int_equal(second->token_version, version);
@@ -410,8 +413,8 @@ static void halves_of_a_pair_may_live_apart(void **state)
         t_bytes(public, CKA_EC_PARAMS, "\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07", 10);
         t_bool(public, CKA_TOKEN, !is_private_stored);
         t_bool(private, CKA_TOKEN, is_private_stored);
-        Kmw__Reply *first = ask(&app, req_pair(public, private), true);
-        Kmw__Reply *second = ask_again(&app);
+        Kmw__Reply *first = send_request(&app, req_pair(public, private), true);
+        Kmw__Reply *second = resend_request(&app);
         assert_int_equal(first->rv, CKR_OK);
         assert_int_equal(second->rv, CKR_OK);
         assert_int_equal(first->objects->n_objects, 2);
@@ -437,7 +440,7 @@ static void halves_of_a_pair_may_live_apart(void **state)
 
 static void wait_until_forgotten(int n)
 {
-    WAIT_UNTIL(atomic_load(&kit_forgotten) >= n);
+    WAIT_UNTIL(atomic_load(&fixture_n_evicted) >= n);
 }
 
 static void a_key_that_left_is_not_kept_in_memory(void **state)
@@ -445,17 +448,17 @@ static void a_key_that_left_is_not_kept_in_memory(void **state)
     (void)state;
     struct kept key;
     make_aes(&key, true, false);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
-    wait_until_forgotten(atomic_load(&kit_forgotten));
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
+    wait_until_forgotten(atomic_load(&fixture_n_evicted));
 
-    int before = atomic_load(&kit_forgotten);
+    int before = atomic_load(&fixture_n_evicted);
     Kmw__Template *label = t_new();
     t_bytes(label, CKA_LABEL, "other", 5);
-    ASK_RV(&app, req_set(&key.id, label), true, CKR_OK);
+    EXPECT_RV(&app, req_set(&key.id, label), true, CKR_OK);
     wait_until_forgotten(
         before + 2); /* by the steward, and by the change itself, which held the old version */
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
     wait_until_forgotten(before + 4);
 }
 
@@ -464,34 +467,34 @@ static void every_change_happens_once(void **state)
     (void)state;
     struct kept object;
     struct kept copy;
-    struct asker own;
+    struct caller own;
     Kmw__Template *label = t_new();
 
-    asker_init(&own, "client/app");
+    caller_init(&own, "client/app");
     Kmw__Reply *reply =
-        ask_twice(&own, req_token_init(km_store_free_slot(kit_store), SO_PIN, "once"));
+        send_twice(&own, req_token_init(km_store_free_slot(fixture_store), SO_PIN, "once"));
     memcpy(own.token, reply->token_init->token->id.data, 16);
 
     uint64_t slot = reply->token_init->token->slot;
     kmw__reply__free_unpacked(reply, NULL);
     assert_int_equal(login(&own, CKU_SO, SO_PIN), CKR_OK);
-    kmw__reply__free_unpacked(ask_twice(&own, req_pin_init(USER_PIN)), NULL);
+    kmw__reply__free_unpacked(send_twice(&own, req_pin_init(USER_PIN)), NULL);
     assert_int_equal(login(&own, CKU_USER, USER_PIN), CKR_OK);
-    keep_and_free(&object, ask_twice(&own, req_create(t_data(true))), 0);
-    keep_and_free(&copy, ask_twice(&own, req_copy(&object.id, NULL, t_new())), 0);
+    keep_and_free(&object, send_twice(&own, req_create(t_data(true))), 0);
+    keep_and_free(&copy, send_twice(&own, req_copy(&object.id, NULL, t_new())), 0);
     t_bytes(label, CKA_LABEL, "other", 5);
-    kmw__reply__free_unpacked(ask_twice(&own, req_set(&copy.id, label)), NULL);
-    kmw__reply__free_unpacked(ask_twice(&own, req_destroy(&copy.id)), NULL);
-    kmw__reply__free_unpacked(ask_twice(&own, req_generate(CKM_AES_KEY_GEN, t_aes(true, false))),
+    kmw__reply__free_unpacked(send_twice(&own, req_set(&copy.id, label)), NULL);
+    kmw__reply__free_unpacked(send_twice(&own, req_destroy(&copy.id)), NULL);
+    kmw__reply__free_unpacked(send_twice(&own, req_generate(CKM_AES_KEY_GEN, t_aes(true, false))),
                               NULL);
     assert_int_equal(count_objects(&own), 2);
     kmw__reply__free_unpacked(make_pair(&own, "pair"), NULL);
-    assert_int_equal(rv_of(ask_again(&own)), CKR_OK);
+    assert_int_equal(rv_of(resend_request(&own)), CKR_OK);
     assert_int_equal(count_objects(&own), 4);
-    reply = ask_twice(&own, req_pin_set(CKU_USER, USER_PIN, "next pin", 1));
+    reply = send_twice(&own, req_pin_set(CKU_USER, USER_PIN, "next pin", 1));
     assert_int_equal(reply->result_case, KMW__REPLY__RESULT_LOGIN);
     kmw__reply__free_unpacked(reply, NULL);
-    reply = ask_twice(&own, req_token_init(slot, SO_PIN, "again"));
+    reply = send_twice(&own, req_token_init(slot, SO_PIN, "again"));
     assert_int_equal(reply->token_init->token->instance, 2);
     kmw__reply__free_unpacked(reply, NULL);
 }
@@ -499,24 +502,24 @@ static void every_change_happens_once(void **state)
 static void a_number_names_one_change_of_one_session(void **state)
 {
     (void)state;
-    struct asker own = app;
+    struct caller own = app;
     Kmw__Request *create = req_create(t_data(true));
     size_t before = count_objects(&own);
 
-    ASK_RV(&own, create, true, CKR_OK);
+    EXPECT_RV(&own, create, true, CKR_OK);
     app.number = own.number;
 
     Kmw__Template *other = t_data(true);
     t_bytes(other, CKA_APPLICATION, "x", 1);
     own.number--;
-    ASK_RV(&own, req_create(other), true, CKR_FUNCTION_REJECTED);
+    EXPECT_RV(&own, req_create(other), true, CKR_FUNCTION_REJECTED);
     own.session = 999999;
-    ASK_RV(&own, req_create(t_data(true)), true, CKR_FUNCTION_REJECTED);
+    EXPECT_RV(&own, req_create(t_data(true)), true, CKR_FUNCTION_REJECTED);
     own = friend;
     own.session = app.session; /* another identity's */
     own.number = app.number;
-    ASK_RV(&own, req_create(t_data(true)), true, CKR_FUNCTION_REJECTED);
-    ASK_RV(&app, req_create(t_data(true)), false, CKR_ARGUMENTS_BAD); /* without a number */
+    EXPECT_RV(&own, req_create(t_data(true)), true, CKR_FUNCTION_REJECTED);
+    EXPECT_RV(&app, req_create(t_data(true)), false, CKR_ARGUMENTS_BAD); /* without a number */
     assert_int_equal(count_objects(&app), before + 1);
 }
 
@@ -525,15 +528,15 @@ static void a_server_without_memory_sends_its_clients_elsewhere(void **state)
     (void)state;
     Kmw__Template *secret = t_data(true);
     t_bool(secret, CKA_PRIVATE, true);
-    atomic_store(&kit_is_short, true);
+    atomic_store(&fixture_is_out_of_memory, true);
 
-    Kmw__Reply *reply = ask(&app, req_create(secret), true);
-    atomic_store(&kit_is_short, false);
+    Kmw__Reply *reply = send_request(&app, req_create(secret), true);
+    atomic_store(&fixture_is_out_of_memory, false);
     assert_int_equal(
         reply->verdict,
         KMW__REPLY__VERDICT__RETRY_OTHER); /* CKR_DEVICE_MEMORY is for a full disk or HSM */
     kmw__reply__free_unpacked(reply, NULL);
-    ASK_RV(&app, req_create(secret), true, CKR_OK);
+    EXPECT_RV(&app, req_create(secret), true, CKR_OK);
 }
 
 int main(void)
@@ -554,5 +557,5 @@ int main(void)
         cmocka_unit_test_setup(a_server_without_memory_sends_its_clients_elsewhere, log_in),
     };
 
-    return cmocka_run_group_tests(tests, setup, kit_teardown);
+    return cmocka_run_group_tests(tests, setup, fixture_teardown);
 }

@@ -10,17 +10,17 @@
 #include <pthread.h>
 #include <unistd.h>
 
-static struct asker app, officer;
+static struct caller app, officer;
 
 static int setup(void **state)
 {
-    int rc = kit_setup(state);
+    int rc = fixture_setup(state);
 
-    asker_init(&app, "client/app");
-    asker_init(&officer, "officer/eve");
+    caller_init(&app, "client/app");
+    caller_init(&officer, "officer/eve");
     make_token(&app, "shared");
     memcpy(officer.token, app.token, 16);
-    WAIT_UNTIL(km_store_feature_level(kit_store) ==
+    WAIT_UNTIL(km_store_feature_level(fixture_store) ==
                KM_FEATURE_LEVEL); /* raised by the new leader */
     return rc != 0 ? rc : login(&app, CKU_USER, USER_PIN) == CKR_OK ? 0 : -1;
 }
@@ -54,7 +54,7 @@ static void make_aes(struct kept *ret, bool is_open)
     t_bool(t, CKA_DECRYPT, true);
     t_bool(t, CKA_SENSITIVE, !is_open);
     t_bool(t, CKA_EXTRACTABLE, is_open);
-    keep(ret, ask(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
+    keep(ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
 }
 
 static Kmw__Request *req_state(const struct kept *key, Kmw__KeyState to, bool may_process)
@@ -78,7 +78,7 @@ static Kmw__Request *req_state(const struct kept *key, Kmw__KeyState to, bool ma
 /* How many objects have the state now. */
 static size_t set_state(const struct kept *key, Kmw__KeyState to, bool may_process)
 {
-    Kmw__Reply *reply = ask(&officer, req_state(key, to, may_process), true);
+    Kmw__Reply *reply = send_request(&officer, req_state(key, to, may_process), true);
 
     assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__ANSWER);
     assert_int_equal(reply->rv, CKR_OK);
@@ -99,28 +99,28 @@ static void a_suspended_pair_signs_nothing_until_it_is_resumed(void **state)
 
     Kmw__Template *t = t_new();
     t_ulong(t, CKA_CLASS, CKO_PRIVATE_KEY);
-    keep(&private, ask(&app, req_find(t), false), 0);
-    ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
+    keep(&private, send_request(&app, req_find(t), false), 0);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
     assert_int_equal(set_state(&private, KMW__KEY_STATE__KEY_SUSPENDED, false),
                      2); /* both halves */
-    ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&app, req_copy(&private.id, NULL, t_new()), true, CKR_ACTION_PROHIBITED);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    EXPECT_RV(&app, req_copy(&private.id, NULL, t_new()), true, CKR_ACTION_PROHIBITED);
 
-    Kmw__Reply *seen = ask(&app, req_get(&public.id, NULL, false), false);
+    Kmw__Reply *seen = send_request(&app, req_get(&public.id, NULL, false), false);
 
     /* for the module, which verifies */
     assert_int_equal(seen->objects->objects[0]->state, KMW__KEY_STATE__KEY_SUSPENDED);
     kmw__reply__free_unpacked(seen, NULL);
     t = t_new();
     t_bytes(t, CKA_LABEL, "renamed", 7);
-    ASK_RV(&app, req_set(&private.id, t), true, CKR_OK);
+    EXPECT_RV(&app, req_set(&private.id, t), true, CKR_OK);
 
     /* a new name is no way out */
-    ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(set_state(&public, KMW__KEY_STATE__KEY_ACTIVE, false), 2);
-    ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
-    ASK_RV(&app, req_destroy(&private.id), true, CKR_OK);
-    ASK_RV(&app, req_destroy(&public.id), true, CKR_OK);
+    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&private.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&public.id), true, CKR_OK);
 }
 
 static void a_revoked_key_processes_only_if_told_and_never_comes_back(void **state)
@@ -129,27 +129,28 @@ static void a_revoked_key_processes_only_if_told_and_never_comes_back(void **sta
     struct kept key;
     make_aes(&key, false);
 
-    Kmw__Reply *made = ask(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false);
+    Kmw__Reply *made =
+        send_request(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false);
     assert_int_equal(made->rv, CKR_OK);
 
     Kmw__Request *decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
-    ASK_RV(&app, decrypt, false, CKR_OK);
+    EXPECT_RV(&app, decrypt, false, CKR_OK);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_DEACTIVATED, true), 1);
     decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
-    ASK_RV(&app, decrypt, false, CKR_OK);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false,
-           CKR_KEY_FUNCTION_NOT_PERMITTED);
+    EXPECT_RV(&app, decrypt, false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false,
+              CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_COMPROMISED, false), 1);
     decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
-    ASK_RV(&app, decrypt, false, CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true,
-           CKR_ACTION_PROHIBITED);
-    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
-           CKR_ACTION_PROHIBITED);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, decrypt, false, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    EXPECT_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true,
+              CKR_ACTION_PROHIBITED);
+    EXPECT_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
+              CKR_ACTION_PROHIBITED);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
     kmw__reply__free_unpacked(made, NULL);
 }
 
@@ -162,17 +163,17 @@ static void a_session_copy_stops_with_its_key_and_comes_back_with_it(void **stat
 
     make_aes(&key, true);
     t_bool(t, CKA_TOKEN, false);
-    keep(&copy, ask(&app, req_copy(&key.id, NULL, t), false), 0);
+    keep(&copy, send_request(&app, req_copy(&key.id, NULL, t), false), 0);
     assert_true(copy.sealed.len > 0);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
     set_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, true);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
-           CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&app, req_get(&key.id, NULL, true), false,
-           CKR_KEY_FUNCTION_NOT_PERMITTED); /* its value would be as good */
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+              CKR_KEY_FUNCTION_NOT_PERMITTED);
+    EXPECT_RV(&app, req_get(&key.id, NULL, true), false,
+              CKR_KEY_FUNCTION_NOT_PERMITTED); /* its value would be as good */
     set_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
 static void programs_change_no_states_and_officers_use_no_keys(void **state)
@@ -180,16 +181,16 @@ static void programs_change_no_states_and_officers_use_no_keys(void **state)
     (void)state;
     struct kept key;
     make_aes(&key, false);
-    ASK_RV(&app, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
-           CKR_FUNCTION_REJECTED);
-    ASK_RV(&officer, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false,
-           CKR_FUNCTION_REJECTED);
-    ASK_RV(&officer, req_state(&key, (Kmw__KeyState)9, false), true, CKR_DEVICE_ERROR);
+    EXPECT_RV(&app, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
+              CKR_FUNCTION_REJECTED);
+    EXPECT_RV(&officer, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false,
+              CKR_FUNCTION_REJECTED);
+    EXPECT_RV(&officer, req_state(&key, (Kmw__KeyState)9, false), true, CKR_DEVICE_ERROR);
     key.id_bytes[3] ^= 1;
-    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
-           CKR_OBJECT_HANDLE_INVALID);
+    EXPECT_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
+              CKR_OBJECT_HANDLE_INVALID);
     key.id_bytes[3] ^= 1;
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
 /* The retry of a suspension that was lifted meanwhile must not suspend again. */
@@ -209,7 +210,7 @@ static void a_lost_reply_is_repeated_and_not_the_deed(void **state)
     request->change = &change;
 
     size_t len = kmw__request__pack(request, first);
-    assert_int_equal(rv_of(ask_bytes(&officer, first, len)), CKR_OK);
+    assert_int_equal(rv_of(send_bytes(&officer, first, len)), CKR_OK);
     change.number = ++officer.number; /* nothing is acknowledged: the first reply was lost */
     request = req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false);
     request->version = KM_WIRE_VERSION;
@@ -217,11 +218,11 @@ static void a_lost_reply_is_repeated_and_not_the_deed(void **state)
     request->change = &change;
 
     uint8_t second[4096];
-    assert_int_equal(rv_of(ask_bytes(&officer, second, kmw__request__pack(request, second))),
+    assert_int_equal(rv_of(send_bytes(&officer, second, kmw__request__pack(request, second))),
                      CKR_OK);
-    assert_int_equal(rv_of(ask_bytes(&officer, first, len)), CKR_OK);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    assert_int_equal(rv_of(send_bytes(&officer, first, len)), CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
 static struct {
@@ -234,7 +235,7 @@ static void *copy(void *arg)
     (void)arg;
     for (size_t i = 0; i < sizeof(copies) / sizeof(copies[0]); i++)
         /* refused from some moment on */
-        kmw__reply__free_unpacked(ask_bytes(&app, copies[i].bytes, copies[i].len), NULL);
+        kmw__reply__free_unpacked(send_bytes(&app, copies[i].bytes, copies[i].len), NULL);
     return NULL;
 }
 
@@ -246,8 +247,8 @@ static void a_copy_that_is_being_made_does_not_escape_the_suspension(void **stat
         struct kept private;
         keep(&private, make_pair(&app, "original"), 1);
         for (size_t i = 0; i < sizeof(copies) / sizeof(copies[0]); i++)
-            copies[i].len = ask_pack(&app, req_copy(&private.id, NULL, t_new()), true,
-                                     copies[i].bytes, sizeof(copies[i].bytes));
+            copies[i].len = pack_request(&app, req_copy(&private.id, NULL, t_new()), true,
+                                         copies[i].bytes, sizeof(copies[i].bytes));
 
         assert_int_equal(pthread_create(&thread, NULL, copy, NULL), 0);
         usleep((useconds_t)round * 100);
@@ -255,10 +256,10 @@ static void a_copy_that_is_being_made_does_not_escape_the_suspension(void **stat
         pthread_join(thread, NULL);
         Kmw__Template *t = t_new();
         t_ulong(t, CKA_CLASS, CKO_PRIVATE_KEY);
-        Kmw__Reply *found = ask(&app, req_find(t), false);
+        Kmw__Reply *found = send_request(&app, req_find(t), false);
         for (size_t i = 0; i < found->objects->n_objects; i++) {
             assert_int_equal(found->objects->objects[i]->state, KMW__KEY_STATE__KEY_SUSPENDED);
-            ASK_RV(&app, req_destroy(&found->objects->objects[i]->id), true, CKR_OK);
+            EXPECT_RV(&app, req_destroy(&found->objects->objects[i]->id), true, CKR_OK);
         }
 
         kmw__reply__free_unpacked(found, NULL);
@@ -294,7 +295,7 @@ static size_t wrap(const struct kept *with, const struct kept *key, uint8_t ret[
     request.op_case = KMW__REQUEST__OP_KEY_WRAP;
     request.key_wrap = &body;
 
-    Kmw__Reply *reply = ask(&app, &request, false);
+    Kmw__Reply *reply = send_request(&app, &request, false);
     assert_int_equal(reply->rv, CKR_OK);
 
     size_t len = reply->use->data.len;
@@ -328,20 +329,20 @@ static void unwrap(const struct kept *with, const uint8_t *wrapped, size_t len, 
     body.template_ = t_aes(on_token);
     request.op_case = KMW__REQUEST__OP_KEY_UNWRAP;
     request.key_unwrap = &body;
-    keep(ret, ask(&app, &request, on_token), 0);
+    keep(ret, send_request(&app, &request, on_token), 0);
 }
 
 /* The same key, given by its value. */
 static void import_again(const struct kept *key, struct kept *ret)
 {
-    Kmw__Reply *shown = ask(&app, req_get(&key->id, NULL, true), false);
+    Kmw__Reply *shown = send_request(&app, req_get(&key->id, NULL, true), false);
     const Kmw__Object *object = shown->objects->objects[0];
     const Kmw__Attr *value = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
 
     assert_non_null(value);
     Kmw__Template *t = t_aes(true);
     t_bytes(t, CKA_VALUE, value->value.data, value->value.len);
-    keep(ret, ask(&app, req_create(t), true), 0);
+    keep(ret, send_request(&app, req_create(t), true), 0);
     kmw__reply__free_unpacked(shown, NULL);
 }
 
@@ -353,14 +354,14 @@ static void make_wrapping_key(struct kept *ret)
     t_ulong(t, CKA_VALUE_LEN, 32);
     t_bool(t, CKA_WRAP, true);
     t_bool(t, CKA_UNWRAP, true);
-    keep(ret, ask(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
+    keep(ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
 }
 
-#define MAY_ENCRYPT(key, rv)                                                              \
-    ASK_RV(&app,                                                                          \
-           req_crypt(KMW__USE__OPERATION__ENCRYPT, (key)->sealed.len ? NULL : &(key)->id, \
-                     (key)->sealed.len ? &(key)->sealed : NULL),                          \
-           false, rv)
+#define MAY_ENCRYPT(key, rv)                                                                 \
+    EXPECT_RV(&app,                                                                          \
+              req_crypt(KMW__USE__OPERATION__ENCRYPT, (key)->sealed.len ? NULL : &(key)->id, \
+                        (key)->sealed.len ? &(key)->sealed : NULL),                          \
+              false, rv)
 
 static void every_copy_of_a_secret_key_goes_out_of_use_with_it(void **state)
 {
@@ -373,7 +374,7 @@ static void every_copy_of_a_secret_key_goes_out_of_use_with_it(void **state)
     make_wrapping_key(&with);
 
     size_t len = wrap(&with, &key, wrapped);
-    keep(&twins[0], ask(&app, req_copy(&key.id, NULL, t_new()), true), 0);
+    keep(&twins[0], send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
     unwrap(&with, wrapped, len, true, &twins[1]);
     import_again(&key, &twins[2]);
     unwrap(&with, wrapped, len, false, &twins[3]);
@@ -391,10 +392,10 @@ static void every_copy_of_a_secret_key_goes_out_of_use_with_it(void **state)
         MAY_ENCRYPT(&twins[i], CKR_OK);
 
     for (int i = 0; i < 3; i++)
-        ASK_RV(&app, req_destroy(&twins[i].id), true, CKR_OK);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    ASK_RV(&app, req_destroy(&other.id), true, CKR_OK);
-    ASK_RV(&app, req_destroy(&with.id), true, CKR_OK);
+        EXPECT_RV(&app, req_destroy(&twins[i].id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&other.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&with.id), true, CKR_OK);
 }
 
 static void a_revoked_key_does_not_come_back_out_of_a_file(void **state)
@@ -415,11 +416,11 @@ static void a_revoked_key_does_not_come_back_out_of_a_file(void **state)
     unwrap(&with, wrapped, len, false, &for_session);
     MAY_ENCRYPT(&again, CKR_KEY_FUNCTION_NOT_PERMITTED);
     MAY_ENCRYPT(&for_session, CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&officer, req_state(&again, KMW__KEY_STATE__KEY_ACTIVE, false), true,
-           CKR_ACTION_PROHIBITED);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    ASK_RV(&app, req_destroy(&again.id), true, CKR_OK);
-    ASK_RV(&app, req_destroy(&with.id), true, CKR_OK);
+    EXPECT_RV(&officer, req_state(&again, KMW__KEY_STATE__KEY_ACTIVE, false), true,
+              CKR_ACTION_PROHIBITED);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&again.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&with.id), true, CKR_OK);
 }
 
 static void many_copies_do_not_save_a_key(void **state)
@@ -431,15 +432,15 @@ static void many_copies_do_not_save_a_key(void **state)
 
     make_aes(&key, false);
     for (size_t i = 0; i < n; i++)
-        keep(&twins[i], ask(&app, req_copy(&key.id, NULL, t_new()), true), 0);
+        keep(&twins[i], send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_DEACTIVATED, false), n + 1);
 
     for (size_t i = 0; i < n; i++) {
         MAY_ENCRYPT(&twins[i], CKR_KEY_FUNCTION_NOT_PERMITTED);
-        ASK_RV(&app, req_destroy(&twins[i].id), true, CKR_OK);
+        EXPECT_RV(&app, req_destroy(&twins[i].id), true, CKR_OK);
     }
 
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
 static void destroying_a_key_does_not_clear_its_state(void **state)
@@ -457,7 +458,7 @@ static void destroying_a_key_does_not_clear_its_state(void **state)
     size_t len = wrap(&wrapping, &key, wrapped);
 
     set_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
     unwrap(&wrapping, wrapped, len, false /* on_token */, &session);
     MAY_ENCRYPT(&session, CKR_KEY_FUNCTION_NOT_PERMITTED);
     unwrap(&wrapping, wrapped, len, true /* on_token */, &key);
@@ -468,12 +469,12 @@ static void destroying_a_key_does_not_clear_its_state(void **state)
     MAY_ENCRYPT(&session, CKR_OK);
 
     set_state(&key, KMW__KEY_STATE__KEY_COMPROMISED, false);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
     MAY_ENCRYPT(&session, CKR_KEY_FUNCTION_NOT_PERMITTED);
     unwrap(&wrapping, wrapped, len, true /* on_token */, &key);
     MAY_ENCRYPT(&key, CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true,
-           CKR_ACTION_PROHIBITED);
+    EXPECT_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true,
+              CKR_ACTION_PROHIBITED);
 }
 
 static void import_fixed_value(CK_KEY_TYPE type, struct kept *ret)
@@ -485,7 +486,7 @@ static void import_fixed_value(CK_KEY_TYPE type, struct kept *ret)
     t_bool(t, CKA_TOKEN, true);
     t_bool(t, CKA_SIGN, true);
     t_bytes(t, CKA_VALUE, "the same value under either type", 32);
-    keep(ret, ask(&app, req_create(t), true), 0);
+    keep(ret, send_request(&app, req_create(t), true), 0);
 }
 
 static void a_revoked_key_does_not_return_under_another_type(void **state)
@@ -495,15 +496,16 @@ static void a_revoked_key_does_not_return_under_another_type(void **state)
     (void)state;
 
     import_fixed_value(CKK_GENERIC_SECRET, &key);
-    ASK_RV(&app, req_sign(&key.id, CKM_SHA256_HMAC, NULL), false, CKR_OK);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_sign(&key.id, CKM_SHA256_HMAC, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 
     import_fixed_value(CKK_AES, &key);
     set_state(&key, KMW__KEY_STATE__KEY_COMPROMISED, false);
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 
     import_fixed_value(CKK_GENERIC_SECRET, &key);
-    ASK_RV(&app, req_sign(&key.id, CKM_SHA256_HMAC, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    EXPECT_RV(&app, req_sign(&key.id, CKM_SHA256_HMAC, NULL), false,
+              CKR_KEY_FUNCTION_NOT_PERMITTED);
 }
 
 static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(void **state)
@@ -518,8 +520,8 @@ static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(voi
     (void)state;
 
     make_aes(&key, false /* is_open */);
-    keep(&copy, ask(&app, req_copy(&key.id, NULL, t_new()), true), 0);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false, CKR_OK);
+    keep(&copy, send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false, CKR_OK);
 
     /* Only the first of the revocation's log entries. */
     status.state = KML__KEY_STATUS__STATE__COMPROMISED;
@@ -529,12 +531,12 @@ static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(voi
     body.n_ids = 1;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
-    assert_int_equal(km_service_propose(kit_service, &command, 60000, &result), KM_OK);
+    assert_int_equal(km_service_propose(fixture_service, &command, 60000, &result), KM_OK);
     kml__result__free_unpacked(result, NULL);
 
-    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false,
-           CKR_KEY_FUNCTION_NOT_PERMITTED);
+    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false,
+              CKR_KEY_FUNCTION_NOT_PERMITTED);
 }
 
 int main(void)
@@ -554,5 +556,5 @@ int main(void)
         cmocka_unit_test(an_interrupted_revocation_stops_the_copies_that_it_did_not_reach),
     };
 
-    return cmocka_run_group_tests(tests, setup, kit_teardown);
+    return cmocka_run_group_tests(tests, setup, fixture_teardown);
 }

@@ -6,22 +6,22 @@
 
 #include <time.h>
 
-static struct asker app, friend, stranger, ops;
+static struct caller app, friend, stranger, ops;
 
 static int setup(void **state)
 {
-    int rc = kit_setup(state);
+    int rc = fixture_setup(state);
 
-    asker_init(&app, "client/app");
-    asker_init(&friend, "client/friend");
-    asker_init(&stranger, "client/stranger");
-    asker_init(&ops, "operator/ops");
+    caller_init(&app, "client/app");
+    caller_init(&friend, "client/friend");
+    caller_init(&stranger, "client/stranger");
+    caller_init(&ops, "operator/ops");
     return rc;
 }
 
-static size_t tokens_of(struct asker *a, uint64_t *ret_free)
+static size_t tokens_of(struct caller *a, uint64_t *ret_free)
 {
-    Kmw__Reply *reply = ask(a, req_token_list(), false);
+    Kmw__Reply *reply = send_request(a, req_token_list(), false);
 
     assert_int_equal(reply->rv, CKR_OK);
     size_t n = reply->token_list->n_tokens;
@@ -30,10 +30,10 @@ static size_t tokens_of(struct asker *a, uint64_t *ret_free)
     return n;
 }
 
-static uint64_t flags_of(struct asker *a, const uint8_t token[16])
+static uint64_t flags_of(struct caller *a, const uint8_t token[16])
 {
     uint64_t flags = 0;
-    Kmw__Reply *reply = ask(a, req_token_list(), false);
+    Kmw__Reply *reply = send_request(a, req_token_list(), false);
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++)
         if (!memcmp(reply->token_list->tokens[i]->id.data, token, 16))
@@ -47,15 +47,15 @@ static void malformed_and_unknown_requests_are_told_so(void **state)
     (void)state;
     Kmw__Request request = KMW__REQUEST__INIT;
     uint8_t packed[256];
-    assert_int_equal(rv_of(ask_bytes(&app, (const uint8_t *)"\xff\xff\xff", 3)), CKR_DEVICE_ERROR);
-    assert_int_equal(rv_of(ask_bytes(&app, NULL, 0)), CKR_DEVICE_ERROR); /* version 0 */
+    assert_int_equal(rv_of(send_bytes(&app, (const uint8_t *)"\xff\xff\xff", 3)), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(send_bytes(&app, NULL, 0)), CKR_DEVICE_ERROR); /* version 0 */
     request.version = KM_WIRE_VERSION;
-    assert_int_equal(rv_of(ask_bytes(&app, packed, kmw__request__pack(&request, packed))),
+    assert_int_equal(rv_of(send_bytes(&app, packed, kmw__request__pack(&request, packed))),
                      CKR_FUNCTION_NOT_SUPPORTED);
 
     Kmw__Request *list = req_token_list();
     list->version = 99;
-    assert_int_equal(rv_of(ask_bytes(&app, packed, kmw__request__pack(list, packed))),
+    assert_int_equal(rv_of(send_bytes(&app, packed, kmw__request__pack(list, packed))),
                      CKR_DEVICE_ERROR);
 }
 
@@ -64,7 +64,7 @@ static void the_back_end_tells_what_it_can_do(void **state)
     (void)state;
     bool has_gcm = false;
     bool has_digest = false;
-    Kmw__Reply *reply = ask(&app, req_token_list(), false);
+    Kmw__Reply *reply = send_request(&app, req_token_list(), false);
 
     assert_int_equal(reply->rv, CKR_OK);
     assert_true(reply->token_list->n_mechanisms > 20);
@@ -92,27 +92,27 @@ static void expired_certificates_and_wrong_roles_are_refused(void **state)
     (void)state;
     Kmw__Request status = KMW__REQUEST__INIT;
     Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
-    struct asker late = app;
+    struct caller late = app;
 
-    late.who.not_after = (long long)time(NULL) - 1;
-    ASK_RV(&late, req_token_list(), false, CKR_DEVICE_ERROR);
-    strcpy(late.who.cluster, "other");
-    late.who.not_after = 0;
-    ASK_RV(&late, req_token_list(), false, CKR_DEVICE_ERROR);
+    late.identity.not_after = (long long)time(NULL) - 1;
+    EXPECT_RV(&late, req_token_list(), false, CKR_DEVICE_ERROR);
+    strcpy(late.identity.cluster, "other");
+    late.identity.not_after = 0;
+    EXPECT_RV(&late, req_token_list(), false, CKR_DEVICE_ERROR);
     status.op_case = KMW__REQUEST__OP_CLUSTER_STATUS;
     status.cluster_status = &body;
-    ASK_RV(&app, &status, false, CKR_FUNCTION_REJECTED);
-    ASK_RV(&ops, &status, false, CKR_OK);
-    ASK_RV(&ops, req_pin_init(USER_PIN), true, CKR_FUNCTION_REJECTED);
+    EXPECT_RV(&app, &status, false, CKR_FUNCTION_REJECTED);
+    EXPECT_RV(&ops, &status, false, CKR_OK);
+    EXPECT_RV(&ops, req_pin_init(USER_PIN), true, CKR_FUNCTION_REJECTED);
 }
 
 static void an_index_beyond_the_leaders_log_is_reset(void **state)
 {
     (void)state;
     Kmw__Request *request = req_token_list();
-    request->min_index = km_store_index(kit_store) + 1000000;
+    request->min_index = km_store_index(fixture_store) + 1000000;
 
-    Kmw__Reply *reply = ask(&app, request, false);
+    Kmw__Reply *reply = send_request(&app, request, false);
     assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__ANSWER);
     assert_true(reply->resets_index);
     kmw__reply__free_unpacked(reply, NULL);
@@ -131,20 +131,20 @@ static void tokens_exist_only_for_those_who_may_see_them(void **state)
     assert_int_equal(tokens_of(&friend, &free_slot), 1);
     assert_int_equal(free_slot, 0);
     assert_int_equal(tokens_of(&stranger, &free_slot), 0);
-    assert_true(tokens_of(&app, &free_slot) > 0 && free_slot == km_store_free_slot(kit_store));
+    assert_true(tokens_of(&app, &free_slot) > 0 && free_slot == km_store_free_slot(fixture_store));
     assert_int_equal(login(&friend, CKU_USER, USER_PIN), CKR_OK);
     assert_int_equal(login(&stranger, CKU_USER, USER_PIN), CKR_TOKEN_NOT_PRESENT);
-    ASK_RV(&stranger, req_token_init(free_slot, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
-    ASK_RV(&app, req_token_init(free_slot + 1, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
-    ASK_RV(&app, req_token_init(free_slot, "abc", "mine"), true, CKR_PIN_LEN_RANGE);
-    ASK_RV(&app, req_token_init(free_slot, SO_PIN, "a label of more than thirty-two bytes"), true,
-           CKR_ARGUMENTS_BAD);
+    EXPECT_RV(&stranger, req_token_init(free_slot, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
+    EXPECT_RV(&app, req_token_init(free_slot + 1, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
+    EXPECT_RV(&app, req_token_init(free_slot, "abc", "mine"), true, CKR_PIN_LEN_RANGE);
+    EXPECT_RV(&app, req_token_init(free_slot, SO_PIN, "a label of more than thirty-two bytes"),
+              true, CKR_ARGUMENTS_BAD);
 }
 
 static uint64_t slot_of(const uint8_t token[16])
 {
     struct km_token t;
-    assert_true(km_store_token(kit_store, token, &t));
+    assert_true(km_store_token(fixture_store, token, &t));
     return t.slot;
 }
 
@@ -156,22 +156,22 @@ static void a_token_is_wiped_by_its_SO_pin_only(void **state)
     kmw__reply__free_unpacked(make_pair(&app, "k"), NULL);
 
     uint64_t slot = slot_of(app.token);
-    ASK_RV(&app, req_token_init(slot, "wrong pin", "wiped"), true, CKR_PIN_INCORRECT);
+    EXPECT_RV(&app, req_token_init(slot, "wrong pin", "wiped"), true, CKR_PIN_INCORRECT);
     assert_int_equal(count_objects(&app), 2);
-    ASK_RV(&stranger, req_token_init(slot, SO_PIN, "wiped"), true, CKR_SLOT_ID_INVALID);
+    EXPECT_RV(&stranger, req_token_init(slot, SO_PIN, "wiped"), true, CKR_SLOT_ID_INVALID);
 
-    Kmw__Reply *reply = ask(&app, req_token_init(slot, SO_PIN, "wiped2"), true);
+    Kmw__Reply *reply = send_request(&app, req_token_init(slot, SO_PIN, "wiped2"), true);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->token_init->token->instance, 2);
     assert_memory_equal(reply->token_init->token->id.data, app.token, 16);
     kmw__reply__free_unpacked(reply, NULL);
-    ASK_RV(&app, req_find(t_new()), false,
-           CKR_USER_NOT_LOGGED_IN); /* the ticket ended with the instance */
+    EXPECT_RV(&app, req_find(t_new()), false,
+              CKR_USER_NOT_LOGGED_IN); /* the ticket ended with the instance */
     logout(&app);
     assert_int_equal(count_objects(&app), 0);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_USER_PIN_NOT_INITIALIZED);
     assert_int_equal(login(&app, CKU_SO, SO_PIN), CKR_OK);
-    ASK_RV(&app, req_pin_init("new user pin"), true, CKR_OK);
+    EXPECT_RV(&app, req_pin_init("new user pin"), true, CKR_OK);
     assert_int_equal(login(&app, CKU_USER, "new user pin"), CKR_OK);
 }
 
@@ -180,21 +180,21 @@ static void only_the_SO_sets_the_users_first_pin(void **state)
     (void)state;
     make_token(&app, "pins");
     logout(&app);
-    ASK_RV(&app, req_pin_init("abcdef"), true, CKR_USER_NOT_LOGGED_IN);
+    EXPECT_RV(&app, req_pin_init("abcdef"), true, CKR_USER_NOT_LOGGED_IN);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
-    ASK_RV(&app, req_pin_init("abcdef"), true, CKR_USER_NOT_LOGGED_IN);
+    EXPECT_RV(&app, req_pin_init("abcdef"), true, CKR_USER_NOT_LOGGED_IN);
     assert_int_equal(login(&app, CKU_SO, SO_PIN), CKR_OK);
-    ASK_RV(&app, req_pin_init("abc"), true, CKR_PIN_LEN_RANGE);
-    ASK_RV(&app, req_pin_init("abcdef"), true, CKR_OK);
+    EXPECT_RV(&app, req_pin_init("abc"), true, CKR_PIN_LEN_RANGE);
+    EXPECT_RV(&app, req_pin_init("abcdef"), true, CKR_OK);
     assert_int_equal(login(&app, CKU_CONTEXT_SPECIFIC, "abcdef"), CKR_USER_TYPE_INVALID);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_PIN_INCORRECT);
     assert_int_equal(login(&app, CKU_USER, "abcdef"), CKR_OK);
 }
 
-static uint32_t failed(struct asker *a)
+static uint32_t failed(struct caller *a)
 {
     uint8_t last[16];
-    return km_store_pin_failed(kit_store, a->token, CKU_USER, a->who.uri, last);
+    return km_store_pin_failed(fixture_store, a->token, CKU_USER, a->identity.uri, last);
 }
 
 static void an_attempt_counts_once_and_another_pin_counts_again(void **state)
@@ -203,7 +203,7 @@ static void an_attempt_counts_once_and_another_pin_counts_again(void **state)
     make_token(&app, "attempts");
     memcpy(friend.token, app.token, 16);
     assert_int_equal(login_attempt(&app, CKU_USER, "wrong 1", 1), CKR_PIN_INCORRECT);
-    assert_int_equal(rv_of(ask_again(&app)), CKR_PIN_INCORRECT);
+    assert_int_equal(rv_of(resend_request(&app)), CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 1);
     assert_int_equal(login_attempt(&app, CKU_USER, "wrong 2", 1),
                      CKR_PIN_INCORRECT); /* the same id for another guess */
@@ -221,10 +221,10 @@ static void an_attempt_counts_once_and_another_pin_counts_again(void **state)
     assert_int_equal(login(&friend, CKU_USER, USER_PIN),
                      CKR_OK); /* the token itself is not locked */
     assert_int_equal(login(&app, CKU_SO, SO_PIN), CKR_OK);
-    ASK_RV(&app, req_pin_init("unlocked"), true, CKR_OK);
+    EXPECT_RV(&app, req_pin_init("unlocked"), true, CKR_OK);
     assert_int_equal(login(&app, CKU_USER, "unlocked"), CKR_OK);
-    ASK_RV(&friend, req_find(t_new()), false,
-           CKR_USER_NOT_LOGGED_IN); /* with the PIN that was changed */
+    EXPECT_RV(&friend, req_find(t_new()), false,
+              CKR_USER_NOT_LOGGED_IN); /* with the PIN that was changed */
 }
 
 static void tickets_hold_for_one_identity_and_one_token(void **state)
@@ -236,36 +236,36 @@ static void tickets_hold_for_one_identity_and_one_token(void **state)
     make_token(&app, "tickets");
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
 
-    struct asker thief = friend;
-    struct asker forger = app;
-    struct asker wrong_token = app;
+    struct caller thief = friend;
+    struct caller forger = app;
+    struct caller wrong_token = app;
 
     memcpy(thief.token, app.token, 16);
     memcpy(thief.ticket, app.ticket, thief.ticket_len = app.ticket_len);
-    ASK_RV(&thief, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
+    EXPECT_RV(&thief, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
 
     for (size_t i = 0; i < app.ticket_len; i += 7) {
         forger.ticket[i] ^= 1;
-        ASK_RV(&forger, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
+        EXPECT_RV(&forger, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
         forger.ticket[i] ^= 1;
     }
 
     memcpy(wrong_token.token, other, 16);
-    ASK_RV(&wrong_token, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
-    ASK_RV(&app, req_find(t_new()), false, CKR_OK);
+    EXPECT_RV(&wrong_token, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
+    EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
 
     Kmw__Request renew = KMW__REQUEST__INIT;
     Kmw__TicketRenew body = KMW__TICKET_RENEW__INIT;
     renew.op_case = KMW__REQUEST__OP_TICKET_RENEW;
     renew.ticket_renew = &body;
 
-    Kmw__Reply *reply = ask(&app, &renew, false);
+    Kmw__Reply *reply = send_request(&app, &renew, false);
     assert_int_equal(reply->rv, CKR_OK);
     memcpy(app.ticket, reply->login->ticket.data, app.ticket_len = reply->login->ticket.len);
     kmw__reply__free_unpacked(reply, NULL);
-    ASK_RV(&app, req_find(t_new()), false, CKR_OK);
+    EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
     logout(&app);
-    ASK_RV(&app, &renew, false, CKR_USER_NOT_LOGGED_IN);
+    EXPECT_RV(&app, &renew, false, CKR_USER_NOT_LOGGED_IN);
 }
 
 static void who_changes_its_pin_stays_logged_in(void **state)
@@ -273,22 +273,22 @@ static void who_changes_its_pin_stays_logged_in(void **state)
     (void)state;
     make_token(&app, "new pin");
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
-    ASK_RV(&app, req_pin_set(CKU_USER, "wrong", "next pin", 1), true, CKR_PIN_INCORRECT);
+    EXPECT_RV(&app, req_pin_set(CKU_USER, "wrong", "next pin", 1), true, CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 1);
-    ASK_RV(&app, req_pin_set(CKU_USER, USER_PIN, "abc", 2), true, CKR_PIN_LEN_RANGE);
-    ASK_RV(&app, req_pin_set(CKU_CONTEXT_SPECIFIC, USER_PIN, "next pin", 2), true,
-           CKR_USER_TYPE_INVALID);
+    EXPECT_RV(&app, req_pin_set(CKU_USER, USER_PIN, "abc", 2), true, CKR_PIN_LEN_RANGE);
+    EXPECT_RV(&app, req_pin_set(CKU_CONTEXT_SPECIFIC, USER_PIN, "next pin", 2), true,
+              CKR_USER_TYPE_INVALID);
 
-    Kmw__Reply *reply = ask(&app, req_pin_set(CKU_USER, USER_PIN, "next pin", 3), true);
+    Kmw__Reply *reply = send_request(&app, req_pin_set(CKU_USER, USER_PIN, "next pin", 3), true);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->result_case, KMW__REPLY__RESULT_LOGIN);
 
-    struct asker old = app;
+    struct caller old = app;
     memcpy(app.ticket, reply->login->ticket.data, app.ticket_len = reply->login->ticket.len);
     kmw__reply__free_unpacked(reply, NULL);
-    ASK_RV(&app, req_find(t_new()), false, CKR_OK);
-    ASK_RV(&old, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
-    ASK_RV(&app, req_pin_set(CKU_SO, SO_PIN, "next so pin", 4), true, CKR_OK);
+    EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
+    EXPECT_RV(&old, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
+    EXPECT_RV(&app, req_pin_set(CKU_SO, SO_PIN, "next so pin", 4), true, CKR_OK);
     assert_int_equal(login(&app, CKU_SO, SO_PIN), CKR_PIN_INCORRECT);
     assert_int_equal(login(&app, CKU_SO, "next so pin"), CKR_OK);
 }
@@ -299,12 +299,12 @@ static void a_late_duplicate_is_not_tried_at_the_next_pin(void **state)
     (void)state;
     struct km_token token;
     make_token(&app, "late");
-    assert_true(km_store_token(kit_store, app.token, &token));
+    assert_true(km_store_token(fixture_store, app.token, &token));
     app.user_pin = token.user_generation;
     assert_int_equal(login_attempt(&app, CKU_USER, USER_PIN, 1), CKR_OK);
 
-    struct asker late = app;
-    ASK_RV(&app, req_pin_set(CKU_USER, USER_PIN, "next pin", 2), true, CKR_OK);
+    struct caller late = app;
+    EXPECT_RV(&app, req_pin_set(CKU_USER, USER_PIN, "next pin", 2), true, CKR_OK);
     assert_int_equal(login_attempt(&late, CKU_USER, USER_PIN, 1), CKR_PIN_EXPIRED);
 
     /* nor does it tell anything of that */
@@ -319,21 +319,21 @@ static void a_late_duplicate_is_not_tried_at_the_next_pin(void **state)
 
 static void a_label_cannot_be_taken_over(void **state)
 {
-    struct asker holder;
+    struct caller holder;
 
     (void)state;
 
-    asker_init(&holder, "client/holder");
+    caller_init(&holder, "client/holder");
     make_token(&app, "taken");
 
     uint64_t own_slot = slot_of(app.token);
-    uint64_t free_slot = km_store_free_slot(kit_store);
+    uint64_t free_slot = km_store_free_slot(fixture_store);
 
-    ASK_RV(&app, req_token_init(free_slot, SO_PIN, "taken "), true, CKR_ARGUMENTS_BAD);
-    ASK_RV(&app, req_token_init(free_slot, SO_PIN, "reserved "), true, CKR_ARGUMENTS_BAD);
-    ASK_RV(&app, req_token_init(own_slot, SO_PIN, "reserved"), true, CKR_ARGUMENTS_BAD);
-    ASK_RV(&holder, req_token_init(free_slot, SO_PIN, "unreserved"), true, CKR_ARGUMENTS_BAD);
-    ASK_RV(&holder, req_token_init(free_slot, SO_PIN, "reserved"), true, CKR_OK);
+    EXPECT_RV(&app, req_token_init(free_slot, SO_PIN, "taken "), true, CKR_ARGUMENTS_BAD);
+    EXPECT_RV(&app, req_token_init(free_slot, SO_PIN, "reserved "), true, CKR_ARGUMENTS_BAD);
+    EXPECT_RV(&app, req_token_init(own_slot, SO_PIN, "reserved"), true, CKR_ARGUMENTS_BAD);
+    EXPECT_RV(&holder, req_token_init(free_slot, SO_PIN, "unreserved"), true, CKR_ARGUMENTS_BAD);
+    EXPECT_RV(&holder, req_token_init(free_slot, SO_PIN, "reserved"), true, CKR_OK);
 }
 
 int main(void)
@@ -353,5 +353,5 @@ int main(void)
         cmocka_unit_test(a_label_cannot_be_taken_over),
     };
 
-    return cmocka_run_group_tests(tests, setup, kit_teardown);
+    return cmocka_run_group_tests(tests, setup, fixture_teardown);
 }

@@ -26,8 +26,8 @@ static _Thread_local struct work {
 static _Thread_local void (*before_commit)(void);
 
 static const uint8_t value[VALUE_LEN];
-static struct asker app;
-static struct asker other;
+static struct caller app;
+static struct caller other;
 
 WRAP(pthread_rwlock_rdlock);
 int __wrap_pthread_rwlock_rdlock(pthread_rwlock_t *lock)
@@ -82,11 +82,12 @@ enum km_err __wrap_km_replica_change(struct km_replica *replica, Kml__Command *c
     return __real_km_replica_change(replica, command, timeout_ms, ret_index, ret);
 }
 
-static Kmw__Reply *ask_large(struct asker *asker, Kmw__Request *request, bool is_change)
+static Kmw__Reply *send_large(struct caller *caller, Kmw__Request *request, bool is_change)
 {
     static uint8_t packed[17 * VALUE_LEN];
 
-    return ask_bytes(asker, packed, ask_pack(asker, request, is_change, packed, sizeof(packed)));
+    return send_bytes(caller, packed,
+                      pack_request(caller, request, is_change, packed, sizeof(packed)));
 }
 
 static void add_large(Kmw__Template *attributes, CK_ATTRIBUTE_TYPE type, size_t len)
@@ -114,7 +115,7 @@ static Kmw__Request *create_certificate(size_t len)
 
 static size_t count_matches(Kmw__Template *attributes)
 {
-    Kmw__Reply *reply = ask_large(&app, req_find(attributes), false);
+    Kmw__Reply *reply = send_large(&app, req_find(attributes), false);
 
     assert_int_equal(reply->rv, CKR_OK);
     size_t n = reply->objects->n_objects;
@@ -127,11 +128,11 @@ static void a_search_compares_each_value_once_and_without_the_lock(void **state)
     enum { OBJECTS = 2, REPEATS = 15 };
 
     (void)state;
-    asker_init(&app, "client/app");
+    caller_init(&app, "client/app");
     make_token(&app, "search");
 
     for (int i = 0; i < OBJECTS; i++)
-        assert_int_equal(rv_of(ask_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
+        assert_int_equal(rv_of(send_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
 
     Kmw__Template *attributes = t_new();
     for (int i = 0; i < REPEATS; i++)
@@ -152,7 +153,7 @@ static void revoke_copies(const char *token, size_t n, size_t label_len)
     Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
-    asker_init(&app, "client/app");
+    caller_init(&app, "client/app");
     make_token(&app, token);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
 
@@ -162,18 +163,18 @@ static void revoke_copies(const char *token, size_t n, size_t label_len)
 
     add_large(attributes, CKA_LABEL, label_len);
     for (size_t i = 0; i < n; i++)
-        assert_int_equal(rv_of(ask_large(&app, req_copy(id, NULL, attributes), true)), CKR_OK);
+        assert_int_equal(rv_of(send_large(&app, req_copy(id, NULL, attributes), true)), CKR_OK);
 
     body.ids = id;
     body.n_ids = 1;
     body.state = KMW__KEY_STATE__KEY_COMPROMISED;
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
-    asker_init(&other, "operator/ops");
+    caller_init(&other, "operator/ops");
     memcpy(other.token, app.token, sizeof(other.token));
 
     work = (struct work){0};
-    ASK_RV(&other, &request, true, CKR_OK);
+    EXPECT_RV(&other, &request, true, CKR_OK);
     rv_of(pair);
 }
 
@@ -197,33 +198,33 @@ static void one_command_revokes_few_large_copies(void **state)
 static void write_while_a_large_change_is_uncommitted(void)
 {
     Kmw__Request request = *create_certificate(VALUE_LEN);
-    struct asker second_session;
+    struct caller second_session;
 
-    asker_init(&second_session, "client/app");
+    caller_init(&second_session, "client/app");
     memcpy(second_session.token, app.token, sizeof(app.token));
 
     request.timeout_ms = 3000;
-    Kmw__Reply *reply = ask_large(&second_session, &request, true);
+    Kmw__Reply *reply = send_large(&second_session, &request, true);
     assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__BUSY);
     assert_non_null(strstr(reply->reason, "uncommitted changes"));
     kmw__reply__free_unpacked(reply, NULL);
 
-    assert_int_equal(rv_of(ask_large(&second_session, create_certificate(1), true)), CKR_OK);
-    assert_int_equal(rv_of(ask_large(&other, create_certificate(VALUE_LEN), true)), CKR_OK);
+    assert_int_equal(rv_of(send_large(&second_session, create_certificate(1), true)), CKR_OK);
+    assert_int_equal(rv_of(send_large(&other, create_certificate(VALUE_LEN), true)), CKR_OK);
 }
 
 static void an_identity_has_one_large_uncommitted_change(void **state)
 {
     (void)state;
-    asker_init(&app, "client/app");
+    caller_init(&app, "client/app");
     make_token(&app, "first");
-    asker_init(&other, "client/holder");
+    caller_init(&other, "client/holder");
     make_token(&other, "reserved");
 
     before_commit = write_while_a_large_change_is_uncommitted;
-    assert_int_equal(rv_of(ask_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
+    assert_int_equal(rv_of(send_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
     assert_int_equal(count_objects(&app), 2);
-    assert_int_equal(rv_of(ask_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
+    assert_int_equal(rv_of(send_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
 }
 
 int main(void)
@@ -235,5 +236,5 @@ int main(void)
         cmocka_unit_test(an_identity_has_one_large_uncommitted_change),
     };
 
-    return cmocka_run_group_tests(tests, kit_setup, kit_teardown);
+    return cmocka_run_group_tests(tests, fixture_setup, fixture_teardown);
 }
