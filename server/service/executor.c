@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A work is charged to its identity from submission until it has run. Slow key generation has a
- * small pool of its own: on the many threads that exist for waiting, it would take the processor
- * from Raft and the I/O threads, and every session of an HSM. Slow imports and unwraps share it.
+ * A request is charged to its identity from submission until it has run. The pools are separate
+ * so that one kind of work cannot starve another. A stalled HSM occupies only the HSM pool. Slow
+ * key generation, imports and unwraps have a small pool: on the many blocking threads they would
+ * take the processor from Raft and the network threads, and would occupy every HSM session.
  */
 #include "server/service/executor.h"
 
@@ -61,7 +62,7 @@ void km_executor_free(struct km_executor *executor)
     if (!executor)
         return;
 
-    /* In ascending order, because a running work may still move to a later pool. */
+    /* In ascending order, because running work may still move to a later pool. */
     for (int pool = 0; pool < KM_N_POOLS; pool++)
         km_thread_pool_free(executor->pools[pool]);
 
@@ -105,7 +106,7 @@ static void run_work(struct km_task *task)
 {
     struct km_work *work = (struct km_work *)task;
 
-    /* Copies, because the work and its identity may be gone after it has run. */
+    /* Copies, because the work and its identity may be freed while it runs. */
     struct km_executor *executor = work->executor;
     struct km_identity identity = *work->identity;
     size_t bytes = work->bytes;
@@ -114,16 +115,20 @@ static void run_work(struct km_task *task)
     release(executor, &identity, bytes);
 }
 
-const char *km_executor_submit(struct km_executor *executor, struct km_work *work)
+enum km_err km_executor_submit(struct km_executor *executor, struct km_work *work,
+                               struct km_error *error)
 {
     if (!km_fair_share_acquire(executor->entries, work->identity, 1))
-        return "this identity's share of the request queue (queue_max) is full; send fewer "
-               "requests at once";
+        return km_fail(error, KM_ERR_BUSY,
+                       "this identity's share of the request queue (queue_max) is full; send fewer "
+                       "requests at once");
 
     if (!km_fair_share_acquire(executor->memory, work->identity, work->bytes)) {
         km_fair_share_release(executor->entries, work->identity, 1);
-        return "this identity's share of the memory for queued requests is full; send fewer large "
-               "requests at once";
+        return km_fail(
+            error, KM_ERR_BUSY,
+            "this identity's share of the memory for queued requests is full; send fewer large "
+            "requests at once");
     }
 
     work->executor = executor;
@@ -132,8 +137,9 @@ const char *km_executor_submit(struct km_executor *executor, struct km_work *wor
     enum km_err err =
         km_thread_pool_submit(executor->pools[work->pool], work->identity, &work->task);
     if (!err)
-        return NULL;
+        return KM_OK;
 
     release(executor, work->identity, work->bytes);
-    return err == KM_ERR_CLOSED ? "this server is stopping" : "this server is out of memory";
+    return km_fail(error, err, "this server is %s",
+                   err == KM_ERR_CLOSED ? "stopping" : "out of memory");
 }

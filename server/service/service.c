@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The service: takes requests from the network, works on each as far as the thread may go, hands it
- * on to a pool if that is not far enough, and sends the reply. Invariant: each call is answered
- * exactly once and then freed, with everything in it wiped.
+ * Receives requests from the network, runs each as far as the current thread may, moves it to a
+ * thread pool if necessary, and sends the reply. Each call gets exactly one reply and is then
+ * wiped and freed.
  */
 #include "server/service/service.h"
 
@@ -25,7 +25,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* The reply as bytes; the memory is the call's, in its arena or, if large, malloc'ed by it. */
+/* Encodes the reply into the call's arena. Returns false when out of memory. */
 static bool pack_reply(struct km_call *call)
 {
     call->packed_len = kmw__reply__get_packed_size(&call->out);
@@ -39,7 +39,8 @@ static bool pack_reply(struct km_call *call)
 
 void km_call_pack(struct km_call *call)
 {
-    if (!pack_reply(call)) { /* only a large reply finds no memory; the client gets a small one */
+    /* Only a large reply can run out of memory, so try a small one instead. */
+    if (!pack_reply(call)) {
         km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, "no memory for the reply");
         if (!pack_reply(call))
             call->packed_len = 0;
@@ -49,9 +50,13 @@ void km_call_pack(struct km_call *call)
 void km_call_finish(struct km_call *call)
 {
     km_pipeline_finish(call);
-    km_progress_untrack(call); /* the identity is valid only until the reply */
+
+    /* The identity is valid only until the reply is sent. */
+    km_progress_untrack(call);
     km_call_pack(call);
-    if (call->batch) { /* which frees it */
+
+    /* The batch owns the call. */
+    if (call->batch) {
         km_batch_gather(call->batch);
         return;
     }
@@ -101,10 +106,9 @@ void km_call_submit(struct km_call *call, enum km_exec_context context)
         .run = run_call,
     };
 
-    const char *refusal = km_executor_submit(call->service->executor, &call->work);
-    if (refusal) {
-        call->context = KM_CONTEXT_NETWORK; /* this may still be an I/O thread */
-        km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, refusal);
+    if (km_executor_submit(call->service->executor, &call->work, &call->error)) {
+        call->context = KM_CONTEXT_NETWORK; /* this may still be a network thread */
+        km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, call->error.reason);
         km_call_finish(call);
     }
 }
@@ -116,9 +120,8 @@ void km_service_on_request(void *arg, struct km_client_request *request,
     struct km_call *call = km_call_new(service, identity);
 
     if (!call) {
-        km_client_listener_reply(
-            request, NULL,
-            0); /* an empty reply is no Reply of any version: the client goes elsewhere */
+        /* An empty message is not a valid Reply, so the client tries another server. */
+        km_client_listener_reply(request, NULL, 0);
         return;
     }
 
@@ -131,8 +134,8 @@ void km_service_on_request(void *arg, struct km_client_request *request,
 
     km_progress_track(call);
 
-    /* An I/O thread serves connections in turn, which favours the identity that has the most. Once
-     * it falls behind, it therefore leaves even quick requests to the executor. */
+    /* A network thread serves connections in turn, which favours the identity that has the most.
+     * Once it falls behind, it therefore leaves even quick requests to the executor. */
     if (km_client_listener_is_backlogged(request))
         km_call_submit(call, KM_CONTEXT_NETWORK);
     else
@@ -155,7 +158,9 @@ void km_service_call(struct km_service *service, const struct km_identity *ident
     }
 
     km_pipeline_finish(call);
-    if (pack_reply(call) && (*ret = malloc(call->packed_len ? call->packed_len : 1))) {
+    if (pack_reply(call))
+        *ret = malloc(call->packed_len ? call->packed_len : 1);
+    if (*ret) {
         memcpy(*ret, call->packed, call->packed_len);
         *ret_len = call->packed_len;
     }
@@ -215,8 +220,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service = NULL;
 
 out:
-    if (service)
-        km_service_free(service);
+    km_service_free(service);
     return err;
 }
 
@@ -270,6 +274,7 @@ struct km_keyset_status *km_service_keyset_status(const struct km_service *servi
 
 void km_service_evict_key(struct km_service *service, const struct km_object *object)
 {
-    Kml__Object gone = km_object_record(object);
-    service->backend->ops->evict(service->backend, &gone);
+    Kml__Object record = km_object_record(object);
+
+    service->backend->ops->evict(service->backend, &record);
 }

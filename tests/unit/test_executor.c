@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The executor with its real thread pools and quotas. Jobs block until the test lets them finish.
+ * The executor with its real thread pools and shares. Work blocks until the test lets it finish.
  */
 #include "tests/unit/unit.h"
 
@@ -66,10 +66,10 @@ static const char *submit(struct caller *caller, enum km_pool_kind pool, size_t 
         (struct km_work){.pool = pool, .identity = &caller->identity, .bytes = bytes, .run = block};
     work->caller = caller;
 
-    const char *refusal = km_executor_submit(executor, &work->work);
-    if (refusal) {
+    static struct km_error error;
+    if (km_executor_submit(executor, &work->work, &error)) {
         free(work);
-        return refusal;
+        return error.reason;
     }
 
     caller->n_accepted++;
@@ -85,8 +85,7 @@ static void await_starts(struct caller *caller, unsigned n)
     caller->n_awaited += n;
 }
 
-/* A new identity submits jobs until it is refused. Returns when `n_running` of them have started.
- */
+/* A new identity submits work until it is refused. Returns once `n_running` have started. */
 static struct caller *flood(const char *role, enum km_pool_kind pool, unsigned n_running)
 {
     struct caller *caller = new_caller(role);
@@ -125,7 +124,7 @@ static int start(void **state)
     return km_executor_new(threads, QUEUE_MAX, &executor);
 }
 
-/* Also checks that every accepted work runs. */
+/* Also checks that all accepted work runs. */
 static int stop(void **state)
 {
     (void)state;
