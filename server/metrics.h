@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a server tells monitoring of itself. Nothing here names a program, a token or a key.
+ * The HTTP pages for monitoring. They never name an application, a token or a key.
  */
 #ifndef KM_SERVER_METRICS_H
 #define KM_SERVER_METRICS_H
@@ -12,18 +12,18 @@
 
 #include <stdatomic.h>
 
-/* What it is read from; all borrowed. */
+/* The sources of the metrics; all borrowed. */
 struct km_metrics {
     const struct km_server_conf *conf;
     struct km_service *service;
     struct km_replica *replica;
     const struct km_client_listener *listener;
     struct km_backend *backend;
-    atomic_llong certificate_end; /* seconds since 1970 */
+    atomic_llong certificate_end; /* Unix time */
 };
 
-/* With a struct km_metrics as `arg`. /metrics: Prometheus' text format, version 0.0.4. /health:
- * whether programs are served, or why not. */
+/* The pages, which take a struct km_metrics as `arg`. /metrics uses the Prometheus text format,
+ * version 0.0.4. /health reports whether applications are served, and if not, why. */
 extern const struct km_http_page km_metrics_pages[];
 
 #endif

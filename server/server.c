@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The parts of a server in the order in which they stand on each other. Stopping goes the other way
- * round: the front door and the service first, on a thread of their own since requests in work
- * still need the loop; then the replica, which hands leadership over; then what it stood on.
+ * Starts the parts of a server in dependency order, and stops them in reverse. The listeners,
+ * background jobs and service stop first, on a libuv worker thread, because requests in progress
+ * still need the event loop. The replica stops next and transfers leadership. Everything else
+ * runs on the event loop thread.
  */
 #include "server/server.h"
 
@@ -35,7 +36,8 @@
 struct km_server {
     const struct km_server_conf *conf;
     uv_loop_t *loop;
-    struct km_tls *server_tls, *client_tls;
+    struct km_tls *server_tls;
+    struct km_tls *client_tls;
     struct km_backend *backend;
     struct km_audit *audit;
     struct km_store *store;
@@ -56,7 +58,7 @@ struct km_server {
     void *arg;
 };
 
-static void part_of(const struct km_server_conf *conf, const char *part, char ret[DIR_MAX + 16])
+static void data_path(const struct km_server_conf *conf, const char *part, char ret[DIR_MAX + 16])
 {
     snprintf(ret, DIR_MAX + 16, "%.*s/%s", DIR_MAX, conf->data_dir, part);
 }
@@ -75,7 +77,7 @@ static void on_all_closed(uv_handle_t *handle)
         on_stopped(arg, is_failed);
 }
 
-static void close_rest(void *arg)
+static void close_remaining(void *arg)
 {
     struct km_server *server = arg;
 
@@ -100,9 +102,9 @@ static void close_link(void *arg)
     server->replica = NULL;
     server->disk = NULL; /* the replica closed it */
     if (server->link)
-        km_peers_close(server->link, close_rest, server);
+        km_peers_close(server->link, close_remaining, server);
     else
-        close_rest(server);
+        close_remaining(server);
 }
 
 static void close_disk(struct km_server *server)
@@ -149,7 +151,7 @@ void km_server_stop(struct km_server *server)
     km_disk_full_stop_waiting();
     server->closing.data = server;
     if (uv_queue_work(server->loop, &server->closing, close_service, on_service_closed)) {
-        km_log(KM_LOG_ERROR, "stopping: no thread");
+        km_log(KM_LOG_ERROR, "cannot stop: failed to queue the shutdown work");
         abort();
     }
 }
@@ -175,8 +177,8 @@ static void on_fatal(void *arg, const char *why)
 
 /* --- starting --- */
 
-static enum km_err start_tls(const struct km_server_conf *conf, struct km_tls **ret_server,
-                             struct km_tls **ret_client, struct km_error *error)
+static enum km_err load_tls(const struct km_server_conf *conf, struct km_tls **ret_server,
+                            struct km_tls **ret_client, struct km_error *error)
 {
     struct km_identity self;
     struct km_tls *server = NULL;
@@ -245,14 +247,15 @@ static enum km_err start_backend(struct km_server *server, struct km_error *erro
     return err;
 }
 
-/* Opens the Raft log and the audit log while no command can replace the former. */
+/* Opens the Raft log and the audit log. The data directory is locked meanwhile, so that no
+ * recovery command can replace the Raft log. */
 static enum km_err open_logs(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
     char audit[DIR_MAX + 16];
     struct km_data_dir dir;
 
-    part_of(conf, "audit", audit);
+    data_path(conf, "audit", audit);
     km_disk_full_enable_waiting();
 
     enum km_err err = km_data_dir_open(conf, &dir);
@@ -292,7 +295,7 @@ static enum km_err start_link(struct km_server *server, struct km_error *error)
     char dir[DIR_MAX + 16];
     EVP_PKEY *member_key = NULL;
 
-    part_of(conf, "raft", dir);
+    data_path(conf, "raft", dir);
     enum km_err err = km_member_key_open(dir, &member_key, error);
     if (!err)
         err = km_peers_open(server->loop, conf->id, member_key, conf->peer_address,
@@ -323,7 +326,7 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start,
 
     enum km_err err = km_member_pack(&self, packed);
     if (err) {
-        km_error_set(error, "name, zone or addresses are too long");
+        km_error_set(error, "the server's name, zone or addresses are too long");
         return err;
     }
 
@@ -444,7 +447,7 @@ static enum km_err start_http(struct km_server *server, struct km_error *error)
                         &server->http, error);
 }
 
-static void on_given_up(void *arg, bool is_failed)
+static void on_start_aborted(void *arg, bool is_failed)
 {
     (void)is_failed;
     *(bool *)arg = true;
@@ -455,7 +458,7 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
                             struct km_server **ret, struct km_error *error)
 {
     struct km_server *server = calloc(1, sizeof(*server));
-    bool is_gone = false;
+    bool is_stopped = false;
 
     if (!server || uv_async_init(loop, &server->fatal, on_fatal_async)) {
         free(server);
@@ -467,7 +470,7 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
     server->loop = loop;
     server->fatal.data = server;
 
-    enum km_err err = start_tls(conf, &server->server_tls, &server->client_tls, error);
+    enum km_err err = load_tls(conf, &server->server_tls, &server->client_tls, error);
     if (!err)
         err = start_backend(server, error);
     if (!err)
@@ -487,11 +490,11 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
         return KM_OK;
     }
 
-    server->on_stopped = on_given_up;
-    server->arg = &is_gone;
+    server->on_stopped = on_start_aborted;
+    server->arg = &is_stopped;
     km_server_stop(server);
 
-    while (!is_gone)
+    while (!is_stopped)
         uv_run(loop, UV_RUN_ONCE);
     return err;
 }
@@ -500,7 +503,7 @@ enum km_err km_server_reload(struct km_server *server, struct km_error *error)
 {
     struct km_tls *server_tls = NULL;
     struct km_tls *client_tls = NULL;
-    enum km_err err = start_tls(server->conf, &server_tls, &client_tls, error);
+    enum km_err err = load_tls(server->conf, &server_tls, &client_tls, error);
 
     if (err)
         return err;

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The first key set enters the log as soon as one server has it. A later one enters only when every
- * member's HSM has identical keys, and is the current set from then on. Rewrapping needs the twins
- * that `keymoot hsm rotate` left in the HSM where it ran, so usually one server does it.
+ * The first key set enters the log as soon as one server has it. A later one enters only when
+ * every member's HSM has identical keys, and is the current set from then on. Rewrapping needs
+ * the unwrapping keys that `keymoot hsm rotate` left in the HSM where it ran, so usually one
+ * server does all of it. Runs on its own job thread.
  */
 #include "server/jobs/keyset_rotation.h"
 
@@ -24,24 +25,25 @@
 #define PERIOD_MS 2000
 #define STARTING_MS 50 /* between rounds until the server has a lease and the log has a key set */
 #define PROPOSE_MS 2000
-#define PROVE_MS 1500
+#define PEER_CHECK_MS 1500
 
 static void publish(struct km_keyset_rotation *rotation)
 {
     km_keyset_status_publish(km_service_keyset_status(rotation->env->service), &rotation->report);
 }
 
-/* Whether another HSM can use it, too, as for a new key. */
-static bool is_proven(struct km_keyset_rotation *rotation, const Kml__Object *object)
+/* True if enough other HSMs can use the rewrapped record, by the same rule as for a new key. */
+static bool works_on_peers(struct km_keyset_rotation *rotation, const Kml__Object *object)
 {
     const struct km_job_env *env = rotation->env;
-    struct km_key_check count;
+    struct km_key_check check;
     ProtobufCBinaryData packed = {kml__object__get_packed_size(object), NULL};
 
     if (env->min_hsms < 2)
         return true;
-    if (km_hsm_is_adopted(object) ||
-        km_hsm_is_native(object)) /* only the tag changes, and an HSM may lack the key */
+
+    /* Only the record's tag changes, and some HSMs may legitimately lack the key. */
+    if (km_hsm_is_adopted(object) || km_hsm_is_native(object))
         return true;
 
     packed.data = malloc(packed.len);
@@ -49,16 +51,16 @@ static bool is_proven(struct km_keyset_rotation *rotation, const Kml__Object *ob
         return false;
 
     kml__object__pack(object, packed.data);
-    km_peer_check_key(km_service_peer_checker(env->service), &packed, env->min_hsms - 1, PROVE_MS,
-                      &count);
+    km_peer_check_key(km_service_peer_checker(env->service), &packed, env->min_hsms - 1,
+                      PEER_CHECK_MS, &check);
     free(packed.data);
-    return count.able + 1 >= env->min_hsms || count.unable == 0;
+    return check.able + 1 >= env->min_hsms || check.unable == 0;
 }
 
 struct round {
     struct km_keyset_rotation *rotation;
     unsigned set; /* records under older key sets are pending */
-    const struct km_keyset_list *held;
+    const struct km_keyset_list *in_hsm;
 };
 
 static bool is_pending(void *arg, const Kml__Object *record)
@@ -67,7 +69,7 @@ static bool is_pending(void *arg, const Kml__Object *record)
     unsigned set = km_hsm_set_of(record);
 
     return set < round->set &&
-           km_keyset_is_complete(km_keyset_list_find(round->held, set), round->held->mode);
+           km_keyset_is_complete(km_keyset_list_find(round->in_hsm, set), round->in_hsm->mode);
 }
 
 static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metadata *metadata,
@@ -82,17 +84,18 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
 
     enum km_backend_result result =
         km_hsm_rewrap(km_router_hsm(rotation->env->backend), old, metadata, ret, &error);
-    if (result ==
-        KM_BE_RETRY_OTHER) /* the set was made in another HSM, whose server moves the keys */
+
+    /* The set was created in another HSM, whose server rewraps the records. */
+    if (result == KM_BE_RETRY_OTHER)
         return KM_REWRAP_STOP;
     if (result == KM_BE_BAD_RECORD) {
-        KM_LOG_LIMITED(KM_LOG_ERROR, "a key stays under key set %u: %s", km_hsm_set_of(old),
-                       error.reason);
+        KM_LOG_LIMITED(KM_LOG_ERROR, "cannot rewrap a key, which stays under key set %u: %s",
+                       km_hsm_set_of(old), error.reason);
         return KM_REWRAP_SKIP;
     }
 
-    if (result != KM_BE_OK || !is_proven(rotation, ret)) {
-        km_log(KM_LOG_WARN, "no key can be wrapped under key set %u now: %s", round->set,
+    if (result != KM_BE_OK || !works_on_peers(rotation, ret)) {
+        km_log(KM_LOG_WARN, "cannot rewrap keys under key set %u now: %s", round->set,
                error.reason);
         return KM_REWRAP_STOP;
     }
@@ -104,10 +107,10 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
     return KM_REWRAP_REPLACE;
 }
 
-static void move_records(struct km_keyset_rotation *rotation, const struct km_keyset_list *held,
-                         unsigned current)
+static void rewrap_records(struct km_keyset_rotation *rotation, const struct km_keyset_list *in_hsm,
+                           unsigned current)
 {
-    struct round round = {.rotation = rotation, .set = current, .held = held};
+    struct round round = {.rotation = rotation, .set = current, .in_hsm = in_hsm};
     const struct km_rewrap_job job = {
         .env = rotation->env,
         .arg = &round,
@@ -116,10 +119,10 @@ static void move_records(struct km_keyset_rotation *rotation, const struct km_ke
         .target = {.name = "key_set", .number = current},
     };
 
-    uint64_t moved = km_rewrap_run(&job);
+    uint64_t n_rewrapped = km_rewrap_run(&job);
 
-    if (moved > 0)
-        km_log(KM_LOG_INFO, "%" PRIu64 " keys were wrapped under key set %u", moved, current);
+    if (n_rewrapped > 0)
+        km_log(KM_LOG_INFO, "%" PRIu64 " keys were wrapped under key set %u", n_rewrapped, current);
 }
 
 /* --- key sets in the log --- */
@@ -162,15 +165,15 @@ static bool propose_set(struct km_keyset_rotation *rotation, struct km_keyset_in
 /* Adds the oldest complete set above `current` that all `peers` have. True if it did. A cluster
  * without sets starts with the newest one. The older ones then never enter its log, so it cannot
  * retire sets that only the backups of another history need. */
-static bool add_next_set(struct km_keyset_rotation *rotation, const struct km_keyset_list *held,
+static bool add_next_set(struct km_keyset_rotation *rotation, const struct km_keyset_list *in_hsm,
                          unsigned current, const struct km_peer_hsms *peers)
 {
-    for (size_t i = 0; i < held->n; i++) {
-        const struct km_keyset_info *set = &held->sets[current == 0 ? held->n - 1 - i : i];
+    for (size_t i = 0; i < in_hsm->n; i++) {
+        const struct km_keyset_info *set = &in_hsm->sets[current == 0 ? in_hsm->n - 1 - i : i];
 
-        if (set->number > current && km_keyset_is_complete(set, held->mode) &&
+        if (set->number > current && km_keyset_is_complete(set, in_hsm->mode) &&
             !km_peer_lacking(peers, set))
-            return propose_set(rotation, *set, held->mode, current);
+            return propose_set(rotation, *set, in_hsm->mode, current);
     }
 
     return false;
@@ -180,34 +183,31 @@ static bool add_next_set(struct km_keyset_rotation *rotation, const struct km_ke
 
 /* Describes a mismatch that does not stop the HSM from serving. Leaves `warning` unchanged if there
  * is none. */
-static void find_warning(const struct km_keyset_list *held, const struct km_keyset_list *listed,
+static void find_warning(const struct km_keyset_list *in_hsm, const struct km_keyset_list *in_log,
                          const struct km_peer_hsms *peers, struct km_error *warning)
 {
-    unsigned current = km_keyset_list_newest(listed);
+    unsigned current = km_keyset_list_newest(in_log);
 
-    for (size_t i = 0; i < held->n; i++) {
-        const struct km_keyset_info *set = &held->sets[i];
+    for (size_t i = 0; i < in_hsm->n; i++) {
+        const struct km_keyset_info *set = &in_hsm->sets[i];
 
         for (size_t j = 0; j < peers->n && set->number > current; j++)
             if (km_keyset_conflicts(set, km_keyset_list_find(&peers->list[j].sets, set->number)))
                 km_error_set(
                     warning,
                     "key set %u is not used, because it differs from that of server %s; on "
-                    "one of the two, run "
-                    "keymoot hsm discard, then keymoot hsm join",
+                    "one of the two, run `keymoot hsm discard`, then `keymoot hsm join`",
                     set->number, peers->list[j].server);
     }
 
-    for (size_t i = 0; i < listed->n; i++) {
-        const struct km_keyset_info *set = &listed->sets[i];
+    for (size_t i = 0; i < in_log->n; i++) {
+        const struct km_keyset_info *set = &in_log->sets[i];
 
-        if ((set->number == current || set->records > 0) && !km_keyset_list_has(held, set))
-            km_error_set(
-                warning,
-                "this HSM lacks key set %u and cannot use the keys under it; run keymoot hsm "
-                "join with a "
-                "sponsor that has it",
-                set->number);
+        if ((set->number == current || set->records > 0) && !km_keyset_list_has(in_hsm, set))
+            km_error_set(warning,
+                         "this HSM lacks key set %u and cannot use the keys under it; run `keymoot "
+                         "hsm join` with a sponsor that has it",
+                         set->number);
     }
 }
 
@@ -230,21 +230,21 @@ static void set_problem(struct km_keyset_rotation *rotation, const char *problem
     publish(rotation);
 }
 
-/* Sets rotation->report.n_records_left, and counts the records in `listed` if any can be under a
- * set older than `newest`. */
-static void count_left(struct km_keyset_rotation *rotation, struct km_keyset_list *listed,
-                       unsigned newest)
+/* Counts the records under sets older than `newest`, in `in_log` and in the report. Skips the
+ * walk over the store if there is no such set. */
+static void count_records_left(struct km_keyset_rotation *rotation, struct km_keyset_list *in_log,
+                               unsigned newest)
 {
     bool has_older = false;
     uint64_t left = 0;
 
-    for (size_t i = 0; i < listed->n; i++)
-        has_older |= !listed->sets[i].is_retired && listed->sets[i].number < newest;
-    if (has_older && km_count_keyset_records(rotation->env->store, listed) != KM_OK)
+    for (size_t i = 0; i < in_log->n; i++)
+        has_older |= !in_log->sets[i].is_retired && in_log->sets[i].number < newest;
+    if (has_older && km_count_keyset_records(rotation->env->store, in_log) != KM_OK)
         return;
 
-    for (size_t i = 0; i < listed->n && listed->sets[i].number < newest; i++)
-        left += listed->sets[i].records;
+    for (size_t i = 0; i < in_log->n && in_log->sets[i].number < newest; i++)
+        left += in_log->sets[i].records;
     rotation->report.n_records_left = left;
     publish(rotation);
 }
@@ -264,26 +264,26 @@ static void count_peers(struct km_keyset_rotation *rotation, const struct km_pee
 
 /* Returns the milliseconds until the next round. */
 static unsigned advance_rotation(struct km_keyset_rotation *rotation,
-                                 const struct km_keyset_list *held,
+                                 const struct km_keyset_list *in_hsm,
                                  const struct km_peer_hsms *peers)
 {
     struct km_error warning = {0};
-    struct km_keyset_list listed;
+    struct km_keyset_list in_log;
 
-    km_store_keysets(rotation->env->store, &listed);
-    count_left(rotation, &listed, km_keyset_list_newest(held));
+    km_store_keysets(rotation->env->store, &in_log);
+    count_records_left(rotation, &in_log, km_keyset_list_newest(in_hsm));
 
-    unsigned current = km_keyset_list_newest(&listed);
-    if (add_next_set(rotation, held, current, peers))
+    unsigned current = km_keyset_list_newest(&in_log);
+    if (add_next_set(rotation, in_hsm, current, peers))
         return 0;
 
-    find_warning(held, &listed, peers, &warning);
+    find_warning(in_hsm, &in_log, peers, &warning);
     set_problem(rotation, warning.reason, false /* is_refused */);
 
-    const struct km_keyset_info *set = km_keyset_list_find(&listed, current);
-    if (rotation->report.n_records_left > 0 && km_keyset_list_has(held, set) &&
+    const struct km_keyset_info *set = km_keyset_list_find(&in_log, current);
+    if (rotation->report.n_records_left > 0 && km_keyset_list_has(in_hsm, set) &&
         !km_peer_lacking(peers, set))
-        move_records(rotation, held, current);
+        rewrap_records(rotation, in_hsm, current);
     return PERIOD_MS;
 }
 
@@ -299,10 +299,10 @@ unsigned km_job_rotate_keysets(void *arg)
 
     km_hsm_status(km_router_hsm(rotation->env->backend), &status);
     if (status.state == KM_HSM_STARTING) {
-        struct km_keyset_list listed;
+        struct km_keyset_list in_log;
 
-        km_store_keysets(rotation->env->store, &listed);
-        if (listed.n == 0)
+        km_store_keysets(rotation->env->store, &in_log);
+        if (in_log.n == 0)
             add_next_set(rotation, &status.sets, 0, &no_peers);
         return STARTING_MS;
     }

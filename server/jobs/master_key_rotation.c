@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The master key's periodic work, on the housekeeping thread. Each step follows from the store
- * alone and is checked by the state machine, so any server can continue after any interruption.
+ * Each step follows from the store alone and is checked by the state machine, so any server can
+ * continue after any interruption. Runs on its own job thread.
  */
 #include "server/jobs/master_key_rotation.h"
 
@@ -19,9 +19,9 @@
 #include <string.h>
 
 #define IDLE_MS 1000
-#define FOUNDING_MS 20   /* a new cluster does not serve until it has chosen its key */
+#define BOOTSTRAP_MS 20  /* a new cluster does not serve until it has chosen its key */
 #define REREAD_MS 5000   /* between attempts to find the right key in the files */
-#define SLICE_MS 500     /* of resealing, before the thread's other work gets a turn */
+#define SLICE_MS 500     /* of resealing, before the state is read again */
 #define TAKEOVER_MS 3000 /* without progress, before a follower reseals */
 #define PROPOSAL_MS 2000
 #define MEMBERS_MAX 32
@@ -64,7 +64,7 @@ static unsigned majority(struct km_replica *replica)
     return n_voters > 0 ? n_voters / 2 + 1 : 0;
 }
 
-static void report_founding_key(const struct km_job_env *env, const Kml__MasterKeyState *state)
+static void report_initial_key(const struct km_job_env *env, const Kml__MasterKeyState *state)
 {
     Kml__MasterKeyReport body = KML__MASTER_KEY_REPORT__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -83,7 +83,7 @@ static void report_founding_key(const struct km_job_env *env, const Kml__MasterK
         propose(env, &command);
 }
 
-static bool founders_disagree(const Kml__MasterKeyState *state)
+static bool initial_keys_differ(const Kml__MasterKeyState *state)
 {
     for (size_t i = 1; i < state->n_reports; i++)
         if (!km_bytes_are_equal(&state->reports[i]->check, &state->reports[0]->check))
@@ -127,7 +127,7 @@ struct slice {
     struct km_backend *backend;
     ProtobufCBinaryData current;
     int64_t end_ms;
-    uint64_t n_made;
+    uint64_t n_resealed;
 };
 
 static bool is_outdated(void *arg, const Kml__Object *record)
@@ -159,7 +159,7 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
     struct km_backend *backend = slice->backend;
     char id[KM_HEX_SIZE(KM_ID_LEN)];
 
-    if (slice->n_made == 0) /* passing over the finished records does not count */
+    if (slice->n_resealed == 0) /* skipping finished records does not count */
         slice->end_ms = km_now_ms() + SLICE_MS;
     else if (km_now_ms() >= slice->end_ms)
         return KM_REWRAP_STOP;
@@ -173,7 +173,7 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
         return KM_REWRAP_SKIP;
     }
 
-    slice->n_made++;
+    slice->n_resealed++;
     return KM_REWRAP_REPLACE;
 }
 
@@ -193,7 +193,7 @@ static bool reseal_slice(const struct km_job_env *env, const Kml__MasterKeyState
 
     km_hex_encode(state->check.data, state->check.len, check, sizeof(check));
     uint64_t n_replaced = km_rewrap_run(&job);
-    return n_replaced > slice.n_made / 2;
+    return n_replaced > slice.n_resealed / 2;
 }
 
 /* The leader reseals. It may lack the key, so a follower takes over if it sees no progress. */
@@ -259,11 +259,11 @@ static unsigned run_with_lease(const struct km_job_env *env,
     km_master_keys_update(km_service_master_keys(env->service), &fault);
 
     log_missing_file(env, rotation);
-    if (state->check.len > 0 || founders_disagree(state))
+    if (state->check.len > 0 || initial_keys_differ(state))
         log_fault(env, rotation, &fault);
     if (state->check.len == 0) {
-        report_founding_key(env, state);
-        return FOUNDING_MS;
+        report_initial_key(env, state);
+        return BOOTSTRAP_MS;
     }
 
     if (!km_service_is_operational(env->service, NULL))
@@ -293,7 +293,7 @@ unsigned km_job_rotate_master_key(void *arg)
 
     /* Without a lease, the store may be from before a rotation. */
     if (!km_replica_has_lease(env->replica))
-        return lacks_key ? FOUNDING_MS : IDLE_MS;
+        return lacks_key ? BOOTSTRAP_MS : IDLE_MS;
 
     Kml__ClusterState *cluster = km_store_cluster(env->store);
     unsigned delay_ms = run_with_lease(env, rotation, cluster);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The loop that rewraps records. The store accepts a new version only in place of the one it was
- * made from, so a concurrent change by an application is never overwritten.
+ * The loop that rewraps records. The store accepts a new version only in place of the one that
+ * it was made from, so a concurrent change by an application is never overwritten. Runs on the
+ * calling job's thread.
  */
 #include "server/jobs/rewrap.h"
 
@@ -37,7 +38,7 @@ static void wait_for_answers(struct run *run)
         sem_post(&run->free_slots);
 }
 
-/* Runs on the loop thread. */
+/* Runs on the event loop thread. */
 static void on_answer(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
 {
     struct run *run = arg;

@@ -22,8 +22,8 @@ struct km_rewrap_job {
     bool (*is_pending)(void *arg, const Kml__Object *record);
 
     /* Makes the successor of `old` with `metadata`, whose version is already incremented, and
-     * proves that it works. Whatever the result, the caller frees the metadata and seal left in
-     * `ret`. */
+     * verifies that it works. Whatever the result, the caller frees the metadata and seal left
+     * in `ret`. */
     enum km_rewrap_step (*rewrap)(void *arg, const Kml__Object *old, Kml__Metadata *metadata,
                                   Kml__Object *ret);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the operations share: answers, memory that ends with the call, access to the policy. Each
- * answer is made in one place, so that the same trouble always looks the same to a client.
+ * The life cycle of a call, its deadline, and its access to the policy. Runs on the call's
+ * thread.
  */
 #include "server/service/call.h"
 

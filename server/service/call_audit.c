@@ -14,7 +14,7 @@
 #include <assert.h>
 #include <string.h>
 
-/* A state change names up to one command's worth of keys, and proposes as many of their copies. */
+/* A key state change names up to KM_OBJECTS_PER_COMMAND keys, and as many copies of them. */
 #define OBJECTS_MAX (2 * KM_OBJECTS_PER_COMMAND)
 
 struct record {
@@ -67,7 +67,8 @@ static void add_named_keys(struct record *record, const struct km_call *call)
         add_object(record, "key", &call->listed_ids[i], NULL);
 }
 
-/* The reply has the final word on ids: a retry gets the objects of the first attempt. */
+/* The ids come from the reply if there is one, because a retry gets the objects that the first
+ * attempt created. */
 static void add_new_objects(struct record *record, const struct km_call *call)
 {
     bool creates = call->n_drafts > 0 || call->is_replay;
@@ -194,6 +195,6 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
 
     if (call->error.reason[0] == '\0' && km_call_is_in_grace(call) &&
         !km_replica_has_lease(call->service->replica))
-        event->reason = "without a majority, in the token's grace";
+        event->reason = "without a majority, within the token's grace period";
     return km_audit_write(call->service->audit, event);
 }

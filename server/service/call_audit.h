@@ -26,7 +26,7 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
  * rate limit on refusals. Errors: as km_audit_write. */
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory) KM_CHECKED;
 
-/* Records a change that the server is about to propose by itself, and blocks until the record is on
+/* Records a change that a background job is about to propose, and blocks until the record is on
  * disk. `event` needs only the operation and its details. Errors: as km_audit_write. */
 enum km_err km_service_audit_proposal(struct km_service *service,
                                       struct km_audit_event event) KM_CHECKED;

@@ -12,9 +12,11 @@
 
 #include <stdlib.h>
 
+enum cleanup_kind { FREE_BYTES, FREE_MESSAGE, UNREF_METADATA, UNREF_OBJECT, FREE_CALL };
+
 struct km_cleanup {
     struct km_cleanup *next;
-    enum { FREE_BYTES, FREE_MESSAGE, UNREF_METADATA, UNREF_OBJECT, FREE_CALL } kind;
+    enum cleanup_kind kind;
     void *data;
     size_t len;
 };
@@ -24,7 +26,7 @@ void *km_call_alloc(struct km_call *call, size_t n, size_t size)
     return km_arena_array(&call->arena, n, size);
 }
 
-static void clean(const struct km_call *call, int kind, void *data, size_t len)
+static void clean(const struct km_call *call, enum cleanup_kind kind, void *data, size_t len)
 {
     if (kind == FREE_MESSAGE) {
         protobuf_c_message_free_unpacked(data, NULL);
@@ -32,9 +34,9 @@ static void clean(const struct km_call *call, int kind, void *data, size_t len)
         km_shared_metadata_unref(data);
     } else if (kind == UNREF_OBJECT) {
         const struct km_object *object = data;
-        if (object->seal_len > 0 &&
-            km_object_is_removed(
-                object)) /* perhaps the steward was here before its key was loaded */
+
+        /* This call may have loaded the key after the wipe job evicted it. */
+        if (object->seal_len > 0 && km_object_is_removed(object))
             km_service_evict_key(call->service, object);
         km_object_unref(object);
     } else if (kind == FREE_CALL) {
@@ -45,16 +47,16 @@ static void clean(const struct km_call *call, int kind, void *data, size_t len)
     }
 }
 
-static bool add_cleanup(struct km_call *call, int kind, void *data, size_t len)
+static bool add_cleanup(struct km_call *call, enum cleanup_kind kind, void *data, size_t len)
 {
-    struct km_cleanup *c = km_call_alloc(call, 1, sizeof(*c));
-    if (!c) {
+    struct km_cleanup *cleanup = km_call_alloc(call, 1, sizeof(*cleanup));
+    if (!cleanup) {
         clean(call, kind, data, len);
         return false;
     }
 
-    *c = (struct km_cleanup){call->cleanups, kind, data, len};
-    call->cleanups = c;
+    *cleanup = (struct km_cleanup){call->cleanups, kind, data, len};
+    call->cleanups = cleanup;
     return true;
 }
 
@@ -90,8 +92,8 @@ bool km_call_own_object(struct km_call *call, const struct km_object *object)
 
 void km_call_clean(struct km_call *call)
 {
-    for (struct km_cleanup *c = call->cleanups; c; c = c->next)
-        clean(call, c->kind, c->data, c->len);
+    for (struct km_cleanup *cleanup = call->cleanups; cleanup; cleanup = cleanup->next)
+        clean(call, cleanup->kind, cleanup->data, cleanup->len);
     call->cleanups = NULL;
 
     km_template_secrets_free(call->secrets, call->n_secrets);

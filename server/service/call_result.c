@@ -45,6 +45,7 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
 enum km_flow km_call_done(struct km_call *call)
 {
     static Kmw__Empty empty = KMW__EMPTY__INIT;
+
     call->out.result_case = KMW__REPLY__RESULT_DONE;
     call->out.done = &empty;
     return km_call_rv(call, CKR_OK, NULL);
@@ -61,19 +62,21 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
     }
 
     km_error_set(&error, "%s: %s", what, km_err_text(err));
+
     switch (err) {
     case KM_ERR_UNDECIDED:
         return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, error.reason);
     case KM_ERR_BUSY:
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
-    case KM_ERR_VERSION: /* no format is read here: the command is of a higher feature level */
+    case KM_ERR_VERSION: /* the command needs a higher feature level */
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
-                          "the cluster does not do that before `keymoot cluster upgrade`");
+                          "the cluster's feature level is too low for this request; run `keymoot "
+                          "cluster upgrade`");
     case KM_ERR_NOT_LEADER:
     case KM_ERR_NOT_FRESH:
     case KM_ERR_CLOSED:
     case KM_ERR_TIMEOUT:
-    case KM_ERR_NOMEM: /* this server's trouble, not the program's */
+    case KM_ERR_NOMEM: /* another server may have enough */
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
     default:
         return km_call_rv(call, km_err_rv(err), error.reason);
@@ -135,10 +138,15 @@ static const char *refusal_reason(CK_RV rv)
     }
 }
 
+static const char *reason_or(const struct km_error *error, const char *fallback)
+{
+    return error && error->reason[0] != '\0' ? error->reason : fallback;
+}
+
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
                              const struct km_error *error)
 {
-    const char *why = error ? error->reason : "";
+
     CK_RV rv = error ? error->rv : CKR_OK;
 
     switch (result) {
@@ -148,10 +156,11 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
         if (rv == CKR_SIGNATURE_INVALID)
             return km_call_rv(call, rv, NULL);
 
-        return km_call_rv(call, rv, why[0] ? why : refusal_reason(rv));
+        return km_call_rv(call, rv, reason_or(error, refusal_reason(rv)));
     case KM_BE_UNSUPPORTED:
-        return km_call_rv(call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
-                          why[0] ? why : "the back end cannot do that");
+        return km_call_rv(
+            call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
+            reason_or(error, "the back end does not support this operation with this key"));
     case KM_BE_BAD_RECORD:
         if (has_session_key(call))
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
@@ -159,18 +168,18 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 
         KM_LOG_LIMITED(
             KM_LOG_ERROR, "%s: %s", call->row->name,
-            why[0]
-                ? why
-                : "a stored key's seal does not fit its record, or the master key is another one");
+            reason_or(error,
+                      "a stored key's seal does not fit its record, or the master key is wrong"));
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                "this server cannot open the key");
     case KM_BE_RETRY_OTHER:
         call->out.lacks_key = rv == CKR_KEY_HANDLE_INVALID;
         call->out.lacks_hsm = !call->out.lacks_key;
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
-                               why[0] ? why : "this server has no HSM that works now");
+                               reason_or(error, "this server has no working HSM"));
     case KM_BE_DENIED:
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, why[0] ? why : "the HSM refuses it");
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          reason_or(error, "the HSM's policy forbids the operation"));
     case KM_BE_NO_MEMORY:
         return km_call_err(call, KM_ERR_NOMEM, "the back end");
     case KM_BE_NO_SPACE:
@@ -181,6 +190,6 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
         return km_call_rv(call, CKR_DEVICE_MEMORY, "the HSM is full");
     default:
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
-                               "this server's back end is away");
+                               "this server's back end is unavailable");
     }
 }

@@ -18,6 +18,15 @@ enum km_flow km_call_no_lease(struct km_call *call)
     return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
 }
 
+static enum km_flow sync_result(struct km_call *call, enum km_err err, const char *what)
+{
+    if (!err)
+        return KM_FLOW_CONTINUE;
+
+    /* Nothing was changed, so the client may safely retry on another server. */
+    return km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err, what);
+}
+
 enum km_flow km_call_sync(struct km_call *call)
 {
     if (call->is_degraded)
@@ -26,9 +35,7 @@ enum km_flow km_call_sync(struct km_call *call)
         return KM_FLOW_NEEDS_BLOCKING;
 
     enum km_err err = km_replica_sync(call->service->replica, km_call_left_ms(call));
-    return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err,
-                             "asking the leader")
-               : KM_FLOW_CONTINUE;
+    return sync_result(call, err, "synchronizing with the leader");
 }
 
 enum km_flow km_call_confirm(struct km_call *call)
@@ -39,9 +46,7 @@ enum km_flow km_call_confirm(struct km_call *call)
         return KM_FLOW_NEEDS_BLOCKING;
 
     enum km_err err = km_replica_sync_strict(call->service->replica, km_call_left_ms(call));
-    return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err,
-                             "having a majority confirm the use")
-               : KM_FLOW_CONTINUE;
+    return sync_result(call, err, "confirming the key use with a majority");
 }
 
 bool km_call_is_in_grace(const struct km_call *call)

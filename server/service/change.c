@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Changes: each is named by (session, number), and its content by a keyed hash. What was applied
- * once is answered from its first result, whichever server is asked. Runs on threads that may wait.
+ * Exactly-once changes (Raft dissertation 6.3). A client session and a number identify each
+ * change, and a keyed hash identifies its content. Every server answers a retry with the result
+ * of the first attempt. Runs on threads that may block.
  */
 #include "server/service/change.h"
 
@@ -55,7 +56,7 @@ static enum km_flow hash_request(struct km_call *call)
 /* Two of the store's refusals are translated. CKR_FUNCTION_REJECTED is a conflict with another
  * change, so the client should retry. CKR_DEVICE_ERROR is an invalid client session, so it must
  * register again. */
-static enum km_flow answer(struct km_call *call, const Kml__Result *result)
+static enum km_flow reply_with_result(struct km_call *call, const Kml__Result *result)
 {
     call->is_conflict = result->rv == CKR_FUNCTION_REJECTED;
     if (call->is_conflict)
@@ -70,18 +71,20 @@ static enum km_flow answer(struct km_call *call, const Kml__Result *result)
                                        : km_call_done(call);
 }
 
-/* The server that proposed the change may have crashed before the other servers' old leases
- * expired. */
-static enum km_flow settle(struct km_call *call)
+/* Waits until no server can use the state from before the change. The server that proposed it
+ * may have crashed before the other servers' leases expired. */
+static enum km_flow await_revocation(struct km_call *call)
 {
     if (!(call->row->flags & KM_ROW_REVOKES))
         return KM_FLOW_CONTINUE;
 
     enum km_err err = km_replica_await_revocations(
         call->service->replica, call->has_token ? call->token.id : NULL, km_call_left_ms(call));
-    return err ? km_call_err(call, err == KM_ERR_TIMEOUT ? KM_ERR_UNDECIDED : err,
-                             "waiting for the change to hold everywhere")
-               : KM_FLOW_CONTINUE;
+    if (err)
+        return km_call_err(call, err == KM_ERR_TIMEOUT ? KM_ERR_UNDECIDED : err,
+                           "waiting for the change to take effect on all servers");
+
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_err find_result(struct km_call *call, Kml__Result **ret)
@@ -116,17 +119,17 @@ enum km_flow km_change_replay(struct km_call *call)
     if (err == KM_ERR_NOT_FOUND)
         return KM_FLOW_CONTINUE;
     if (err == KM_ERR_DENIED)
-        return km_call_rv(
-            call, CKR_FUNCTION_REJECTED,
-            "this change's session is unknown or expired, or its number was used otherwise");
+        return km_call_rv(call, CKR_FUNCTION_REJECTED,
+                          "this change's session is unknown or expired, or its number was used for "
+                          "a different change");
     if (err || !km_call_own_result(call, result))
         return km_call_err(call, err ? err : KM_ERR_NOMEM, "looking up the change");
 
     call->is_replay = true;
     km_call_audit_number(call, "replay", 1);
     if (result->rv == CKR_OK)
-        KM_STEP(settle(call));
-    return answer(call, result);
+        KM_STEP(await_revocation(call));
+    return reply_with_result(call, result);
 }
 
 Kml__Command *km_command_dup(const Kml__Command *command)
@@ -147,13 +150,16 @@ enum km_err km_service_propose(struct km_service *service, Kml__Command *command
                                unsigned timeout_ms, Kml__Result **ret)
 {
     uint64_t index;
+
     command->version = KM_LOG_VERSION;
-    Kml__Command *own = km_command_dup(command);
-    return own ? km_replica_change(service->replica, own, timeout_ms, &index, ret) : KM_ERR_NOMEM;
+    Kml__Command *copy = km_command_dup(command);
+    if (!copy)
+        return KM_ERR_NOMEM;
+
+    return km_replica_change(service->replica, copy, timeout_ms, &index, ret);
 }
 
-/* The store applies a numbered command only once, so it can be proposed again to the next leader.
- */
+/* The store applies a numbered command only once, so the next leader can be given it again. */
 static enum km_err replicate(struct km_call *call, Kml__Command *command, Kml__Result **ret)
 {
     bool is_undecided = false;
@@ -234,7 +240,7 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
     KM_STEP(km_call_audit_proposal(call, command));
     enum km_flow flow = km_pipeline_recheck(call);
 
-    /* An earlier attempt at this very change may be what ended the login. The retry finds out. */
+    /* An earlier attempt at this same change may have ended the login. A retry gets its result. */
     if (flow == KM_FLOW_REPLY && call->out.rv == CKR_USER_NOT_LOGGED_IN)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the login ended during the request");
@@ -272,5 +278,5 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
     if (creates_objects)
         km_hsm_discard_uncommitted(call->service, command->object_create, result->ids,
                                    result->n_ids);
-    return answer(call, result);
+    return reply_with_result(call, result);
 }

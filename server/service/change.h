@@ -12,9 +12,9 @@
  * lease renewals queue behind them. */
 #define KM_UNCOMMITTED_BYTES (256u * 1024)
 
-/* Answers a change that was already applied with its first result; otherwise KM_FLOW_CONTINUE.
- * Errors: CKR_FUNCTION_REJECTED for an unknown client session or a reused number. Raft
- * dissertation 6.3. */
+/* If the change was already applied, replies with its first result. Otherwise returns
+ * KM_FLOW_CONTINUE. Errors: CKR_FUNCTION_REJECTED for an unknown client session or a reused
+ * number. */
 enum km_flow km_change_replay(struct km_call *call);
 
 /* Rechecks the call, proposes `command` exactly once under the request's change number, and answers
@@ -29,8 +29,9 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command);
 enum km_flow km_change_propose(struct km_call *call, Kml__Command *command,
                                const Kml__Result **ret);
 
-/* Proposes the server's own bookkeeping, without an audit record, and waits up to `timeout_ms`. The
- * caller frees `*ret` with kml__result__free_unpacked. Errors: as km_replica_change. */
+/* Proposes a command on the server's own behalf, without an audit record, and waits up to
+ * `timeout_ms`. The caller frees `*ret` with kml__result__free_unpacked. Errors: as
+ * km_replica_change. */
 enum km_err km_service_propose(struct km_service *service, Kml__Command *command,
                                unsigned timeout_ms, Kml__Result **ret) KM_CHECKED;
 

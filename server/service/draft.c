@@ -33,7 +33,7 @@ static const Kmw__Template *or_empty(const Kmw__Template *template)
 
 static enum km_flow check_memory(struct km_call *call, enum km_err err)
 {
-    return err ? km_call_err(call, err, "making the object") : KM_FLOW_CONTINUE;
+    return err ? km_call_err(call, err, "creating the object") : KM_FLOW_CONTINUE;
 }
 
 /* --- ancestors --- */
@@ -50,20 +50,20 @@ static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryDa
     if (n >= ANCESTORS_MAX)
         return KM_ERR_ARG;
 
-    ProtobufCBinaryData *more = realloc(metadata->ancestors, (n + 1) * sizeof(*more));
-    if (!more)
+    ProtobufCBinaryData *ids = realloc(metadata->ancestors, (n + 1) * sizeof(*ids));
+    if (!ids)
         return KM_ERR_NOMEM;
 
-    metadata->ancestors = more;
-    uint64_t *numbers = realloc(metadata->ancestors_revised, (n + 1) * sizeof(*numbers));
-    if (!numbers)
+    metadata->ancestors = ids;
+    uint64_t *revisions = realloc(metadata->ancestors_revised, (n + 1) * sizeof(*revisions));
+    if (!revisions)
         return KM_ERR_NOMEM;
 
-    metadata->ancestors_revised = numbers;
-    more[n] = (ProtobufCBinaryData){0, NULL};
-    numbers[n] = revised;
+    metadata->ancestors_revised = revisions;
+    ids[n] = (ProtobufCBinaryData){0, NULL};
+    revisions[n] = revised;
 
-    enum km_err err = km_metadata_bytes(&more[n], id->data, id->len);
+    enum km_err err = km_metadata_bytes(&ids[n], id->data, id->len);
     if (!err)
         metadata->n_ancestors = metadata->n_ancestors_revised = n + 1;
     return err;
@@ -157,7 +157,7 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                           "CKA_VALUE is the result of this operation and cannot be given");
 
-    /* An HSM adds nothing to a key that applications may read. */
+    /* A key that applications may read gains nothing from being in an HSM. */
     const char *backend = km_lineage_is_protected(metadata)
                               ? km_service_backend_for(call->service, call->token.label)
                               : "builtin";
@@ -303,7 +303,7 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
         is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
     }
 
-    return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "making the object");
+    return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "creating the object");
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
@@ -312,7 +312,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    /* The session half of a key pair travels in the result, so that a retry gets the same pair. */
+    /* The session half of a key pair is stored in the command's result, so that a retry gets the
+     * same pair. */
     body.objects = stored;
 
     for (size_t i = 0; i < call->n_drafts; i++) {

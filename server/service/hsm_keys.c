@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a change does in HSMs beside the log: a new key must work in others before it is written,
- * and one that was not written, or has gone, leaves this one.
+ * Keeps the HSMs consistent with the log. A new key must work on enough HSMs before its record
+ * is written. In native mode, a key whose record was refused or destroyed is removed from this
+ * server's HSM. Runs on threads that may block.
  */
 #include "server/service/hsm_keys.h"
 
@@ -17,8 +18,8 @@
 
 #include <string.h>
 
-/* A key that exists already is worth waiting for an HSM that is only busy. */
-static bool should_prove_again(struct km_call *call)
+/* The key is already generated, so it is worth waiting for an HSM that is only busy. */
+static bool should_check_again(struct km_call *call)
 {
     if (km_call_should_retry(call))
         return true;
@@ -26,15 +27,15 @@ static bool should_prove_again(struct km_call *call)
            km_peer_check_load(call->service->peer_checker, 0).n_busy > 0;
 }
 
-/* A key that no other HSM can use would die with this one. Where no other server has an HSM there
- * is nobody to ask, which the status says. */
+/* A key that no other HSM can use would be lost with this one. If no other server has an HSM,
+ * the check passes, and the HSM status shows that. */
 enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *body)
 {
     struct km_service *service = call->service;
 
     for (size_t i = 0; i < body->n_objects && service->peer_checker && service->conf.min_hsms > 1;
          i++) {
-        struct km_key_check count;
+        struct km_key_check check;
         ProtobufCBinaryData packed;
         if (!km_seal_is_hsm(&body->objects[i]->seal))
             continue;
@@ -42,16 +43,16 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
         KM_STEP(km_call_encode(call, &body->objects[i]->base, &packed));
         do
             km_peer_check_key(service->peer_checker, &packed, service->conf.min_hsms - 1,
-                              km_call_left_ms(call) / 4 * 3, &count);
-        while (count.able + 1 < service->conf.min_hsms && count.unable > 0 &&
-               should_prove_again(call));
+                              km_call_left_ms(call) / 4 * 3, &check);
+        while (check.able + 1 < service->conf.min_hsms && check.unable > 0 &&
+               should_check_again(call));
 
-        if (count.able + 1 < service->conf.min_hsms && count.unable > 0) {
+        if (check.able + 1 < service->conf.min_hsms && check.unable > 0) {
             struct km_error error = {0};
 
             km_error_set(&error,
-                         "the new key works on %u of the %u HSMs that it has to (min_hsms): %.90s",
-                         count.able + 1, service->conf.min_hsms, count.error.reason);
+                         "the new key works on %u of the %u HSMs required (min_hsms): %.90s",
+                         check.able + 1, service->conf.min_hsms, check.error.reason);
             return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
         }
     }
@@ -59,46 +60,46 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
     return KM_FLOW_CONTINUE;
 }
 
-/* --- what an HSM in native mode holds for nothing --- */
+/* --- native keys without a record --- */
 
-static void clear(struct km_service *service, const Kml__Object *object)
+static void destroy_key(struct km_service *service, const Kml__Object *object)
 {
     struct km_error error = {0};
     struct km_backend *hsm = km_router_hsm(service->backend);
     if (hsm && km_hsm_destroy(hsm, object, &error) != KM_BE_OK)
         KM_LOG_LIMITED(KM_LOG_WARN,
-                       "a key that is gone stays in this server's HSM until `keymoot hsm orphans "
+                       "an unused key stays in this server's HSM until `keymoot hsm orphans "
                        "--remove`: %s",
                        error.reason);
 }
 
 void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object)
 {
-    Kml__Object gone = km_object_record(object);
+    Kml__Object record = km_object_record(object);
     const struct km_object *newer = km_store_object(service->store, object->id);
 
     if (!newer)
-        clear(service, &gone);
+        destroy_key(service, &record);
     km_object_unref(newer);
 }
 
-static bool is_taken(const Kml__Object *object, const ProtobufCBinaryData *ids, size_t n_ids)
+static bool is_committed(const Kml__Object *object, const ProtobufCBinaryData *ids, size_t n_ids)
 {
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
-    bool is_taken = !metadata; /* who it is cannot be said, so it is left alone */
+    bool is_committed = !metadata; /* keep a key that cannot be identified */
 
-    for (size_t i = 0; i < n_ids && !is_taken; i++)
-        is_taken = km_bytes_are_equal(&ids[i], &metadata->id);
+    for (size_t i = 0; i < n_ids && !is_committed; i++)
+        is_committed = km_bytes_are_equal(&ids[i], &metadata->id);
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
-    return is_taken;
+    return is_committed;
 }
 
 void km_hsm_discard_uncommitted(struct km_service *service, const Kml__ObjectCreate *body,
                                 const ProtobufCBinaryData *ids, size_t n_ids)
 {
     for (size_t i = 0; i < body->n_objects; i++)
-        if (km_seal_is_hsm(&body->objects[i]->seal) && !is_taken(body->objects[i], ids, n_ids))
-            clear(service, body->objects[i]);
+        if (km_seal_is_hsm(&body->objects[i]->seal) && !is_committed(body->objects[i], ids, n_ids))
+            destroy_key(service, body->objects[i]);
 }

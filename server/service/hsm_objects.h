@@ -11,7 +11,7 @@
 /* In native mode, gives the draft of a new key its kml.CreationMark. Errors: KM_ERR_NOMEM. */
 enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Metadata *metadata) KM_CHECKED;
 
-/* Classifies a listed object. A native key younger than `min_age_s` seconds is no orphan. */
+/* Classifies a listed object. A native key younger than `min_age_s` seconds is not an orphan. */
 Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object,
                                         uint32_t min_age_s);
 
@@ -19,10 +19,11 @@ Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__H
  * CKR_ARGUMENTS_BAD. */
 enum km_flow km_call_name_hsm_object(struct km_call *call, const Kmw__HsmObject *object);
 
-/* Errors: CKR_FUNCTION_FAILED if this server has no HSM. */
+/* Checks that this server has an HSM. Errors: CKR_FUNCTION_FAILED. */
 enum km_flow km_call_require_hsm(struct km_call *call);
 
-/* As km_call_backend, for a request that no other server can answer: a failure keeps its reason. */
+/* As km_call_backend, for a request that only this server can answer: the verdict is BUSY
+ * instead of RETRY_OTHER. */
 enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result,
                                       struct km_error *error);
 

@@ -2,8 +2,8 @@
  *
  * A kind of key counts as slow unless its last generation was quick. The call at the head of the
  * queue first announces its generation in this server's status and then reads the other servers'
- * status, so of two servers that start together at least one sees the other. No key's safety
- * depends on this.
+ * status, so if two servers start together, at least one sees the other. This affects only
+ * availability, never the safety of a key. Runs on threads that may block.
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/service/keygen_queue.h"
@@ -42,8 +42,8 @@ struct km_keygen_queue {
     pthread_mutex_t lock;
     pthread_cond_t changed;
     TAILQ_HEAD(, waiter) waiters;
-    const struct km_call *owner; /* has the turn; NULL: none */
-    int64_t owned_ms;            /* since when */
+    const struct km_call *owner; /* the call that may generate now; NULL: none */
+    int64_t owned_ms;            /* when it became the owner */
     char last_identity[KM_IDENTITY_MAX];
     atomic_bool is_announced;
     struct kind kinds[KINDS_MAX];
@@ -78,8 +78,8 @@ static bool uses_hsm(const struct km_call *call)
            strcmp(call->drafts[call->n_drafts - 1]->backend, "hsm") == 0;
 }
 
-/* With the lock. NULL: the table is full, or the duration is random because it is a search for
- * primes. */
+/* The caller holds the lock. Returns NULL if the table is full, or for RSA, whose generation
+ * time is random. */
 static struct kind *kind_of(struct km_keygen_queue *queue, const struct km_call *call)
 {
     const struct km_param_set *param_set = km_metadata_param_set(call->drafts[0]);
@@ -97,7 +97,8 @@ static struct kind *kind_of(struct km_keygen_queue *queue, const struct km_call 
     return NULL;
 }
 
-/* With the lock. An identity does not get two turns in a row while another is waiting. */
+/* The caller holds the lock. An identity does not get two turns in a row while another is
+ * waiting. */
 static const struct waiter *next_waiter(const struct km_keygen_queue *queue)
 {
     for (const struct waiter *waiter = TAILQ_FIRST(&queue->waiters); waiter;
@@ -143,7 +144,7 @@ static enum turn await_turn(struct km_keygen_queue *queue, struct km_call *call)
     return turn;
 }
 
-/* Enough HSMs must stay free to serve other applications and to prove the new keys. */
+/* Enough HSMs must stay free to serve other applications and to check the new keys. */
 static bool await_other_servers(struct km_keygen_queue *queue, struct km_call *call)
 {
     unsigned n_needed = MAX(call->service->conf.min_hsms, 2) - 1;

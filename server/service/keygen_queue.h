@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Admission of key generations to this server's HSM. A slow generation may block the HSM, so slow
- * ones run one at a time, and only while other HSMs remain free. Any thread that may block.
+ * Admits key generations to this server's HSM. A slow generation may block the HSM, so slow ones
+ * run one at a time, and only while other HSMs remain free. Any thread that may block.
  */
 #ifndef KM_SERVICE_KEYGEN_QUEUE_H
 #define KM_SERVICE_KEYGEN_QUEUE_H
 
 #include "server/service/call.h"
 
-/* Returns an empty queue, or NULL if memory is short. */
+/* Returns an empty queue, or NULL when out of memory. */
 struct km_keygen_queue *km_keygen_queue_new(void);
 
 /* Frees the queue, which must be empty. NULL is allowed. */

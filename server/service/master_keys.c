@@ -28,8 +28,9 @@ struct km_master_keys {
     struct km_key_file files[KM_KEY_FILES];
     struct km_secret secrets[KM_KEY_FILES];
     bool has_read_files;
-    _Atomic uint64_t
-        version; /* the km_store_cluster_version that `fault` and the keyring reflect */
+
+    /* The km_store_cluster_version that `fault` and the keyring reflect. */
+    _Atomic uint64_t version;
     const char *_Atomic fault;
 };
 

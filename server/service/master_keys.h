@@ -14,8 +14,8 @@
 
 #define KM_MASTER_KEY_ONLY_IN_MEMORY                                                             \
     "the master key is only in memory, because its file was changed or removed; do not restart " \
-    "the "                                                                                       \
-    "server; put the key back, or run `keymoot master-key rotate` with a new key on all servers"
+    "the server; put the key back, or run `keymoot master-key rotate` with a new key on all "    \
+    "servers"
 
 /* What a key file held when it was last read. */
 struct km_key_file {
@@ -34,7 +34,7 @@ struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyr
                                           const char *cluster,
                                           const char *const sources[KM_KEY_FILES]);
 
-/* Wipes and frees the keys. NULL is fine. */
+/* Wipes and frees the keys. NULL is allowed. */
 void km_master_keys_free(struct km_master_keys *keys);
 
 /* Brings the keyring up to date with the store. Returns false, with the reason in `error`, if this

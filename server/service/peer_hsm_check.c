@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A courier (common/client/client.h) for each other server, with this server's own certificate.
- * They are made when they are first needed and live as long as the service: members that leave cost
- * a little memory until then.
+ * Keeps one client (common/client/client.h) for each other server, authenticated with this
+ * server's certificate. A client is created on first use and lives as long as the service, even
+ * if its server leaves the cluster. Any thread that may block.
  */
 #include "server/service/peer_hsm_check.h"
 
@@ -19,60 +19,54 @@
 #include <time.h>
 
 #define MEMBERS_MAX 32
-#define ASK_MS 1500 /* each of the others */
-#define PAUSE_MS 50 /* between two rounds */
+#define REQUEST_MS KM_PEER_REQUEST_MS /* timeout of one request */
+#define PAUSE_MS 50                   /* between two rounds */
 #define CONNECT_MS 500
-#define FAILED_MS 5000 /* so long a server that gave no answer is asked after the others */
+#define BACKOFF_MS 5000 /* for this long, a server that did not answer is asked last */
 
-struct witness {
-    struct witness *next;
+struct peer {
+    struct peer *next;
     uint64_t id;
     char address[256];
     struct km_client *client;
-    atomic_bool has_none;      /* it said that it has no HSM */
-    atomic_llong failed_at_ms; /* when it last gave no answer; 0: it answers */
+    atomic_bool has_no_hsm;    /* the server reported that it has no HSM */
+    atomic_llong failed_at_ms; /* when it last failed to answer; 0: it answers */
 };
 
 struct km_peer_checker {
     struct km_server_credentials conf;
     struct km_replica *replica;
     pthread_mutex_t lock;
-    struct witness *first;
+    struct peer *first;
 };
 
 enum km_err km_peer_checker_new(const struct km_server_credentials *conf,
                                 struct km_replica *replica, struct km_peer_checker **ret)
 {
-    struct km_peer_checker *w = calloc(1, sizeof(*w));
-    if (!w)
+    struct km_peer_checker *checker = calloc(1, sizeof(*checker));
+    if (!checker)
         return KM_ERR_NOMEM;
 
-    w->conf = *conf;
-    w->replica = replica;
-    pthread_mutex_init(&w->lock, NULL);
-    *ret = w;
+    checker->conf = *conf;
+    checker->replica = replica;
+    pthread_mutex_init(&checker->lock, NULL);
+    *ret = checker;
     return KM_OK;
 }
 
-void km_peer_checker_free(struct km_peer_checker *w)
+void km_peer_checker_free(struct km_peer_checker *checker)
 {
-    if (!w)
+    if (!checker)
         return;
 
-    for (struct witness *one = w->first, *next; one; one = next) {
-        next = one->next;
-        km_client_free(one->client);
-        free(one);
+    for (struct peer *peer = checker->first, *next; peer; peer = next) {
+        next = peer->next;
+        km_client_free(peer->client);
+        free(peer);
     }
 
-    pthread_mutex_destroy(&w->lock);
-    free(w);
-}
-
-struct km_client *km_witness_courier(const struct km_server_credentials *conf, const char *name,
-                                     const char *address)
-{
-    return km_server_client_new(conf, name, address, ASK_MS);
+    pthread_mutex_destroy(&checker->lock);
+    free(checker);
 }
 
 struct km_client *km_server_client_new(const struct km_server_credentials *conf, const char *name,
@@ -99,86 +93,96 @@ struct km_client *km_server_client_new(const struct km_server_credentials *conf,
     return ret;
 }
 
-static struct witness *witness_of(struct km_peer_checker *w, const struct km_member *member)
+/* The caller holds the lock. Returns NULL if the client cannot be created. */
+static struct peer *add_peer(struct km_peer_checker *checker, const struct km_member *member)
 {
-    pthread_mutex_lock(&w->lock);
-    struct witness *one = w->first;
-    while (one && (one->id != member->id || strcmp(one->address, member->address)))
-        one = one->next;
-    if (!one && (one = calloc(1, sizeof(*one)))) {
-        one->id = member->id;
-        snprintf(one->address, sizeof(one->address), "%s", member->address);
-        one->client = km_witness_courier(&w->conf, member->name, member->address);
-        if (one->client) {
-            one->next = w->first;
-            w->first = one;
-        } else {
-            free(one);
-            one = NULL;
-        }
+    struct peer *peer = calloc(1, sizeof(*peer));
+    if (!peer)
+        return NULL;
+
+    peer->client = km_server_client_new(&checker->conf, member->name, member->address, REQUEST_MS);
+    if (!peer->client) {
+        free(peer);
+        return NULL;
     }
 
-    pthread_mutex_unlock(&w->lock);
-    return one;
+    peer->id = member->id;
+    snprintf(peer->address, sizeof(peer->address), "%s", member->address);
+    peer->next = checker->first;
+    checker->first = peer;
+    return peer;
 }
 
-static enum km_err send_prove(struct witness *one, const ProtobufCBinaryData *object,
+static struct peer *peer_of(struct km_peer_checker *checker, const struct km_member *member)
+{
+    pthread_mutex_lock(&checker->lock);
+    struct peer *peer = checker->first;
+    while (peer && (peer->id != member->id || strcmp(peer->address, member->address)))
+        peer = peer->next;
+    if (!peer)
+        peer = add_peer(checker, member);
+
+    pthread_mutex_unlock(&checker->lock);
+    return peer;
+}
+
+static enum km_err send_check(struct peer *peer, const ProtobufCBinaryData *object,
                               Kmw__Reply **ret)
 {
-    Kmw__HsmCheck prove = KMW__HSM_CHECK__INIT;
+    Kmw__HsmCheck body = KMW__HSM_CHECK__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    prove.object = *object;
+    body.object = *object;
     request.op_case = KMW__REQUEST__OP_HSM_CHECK;
-    request.hsm_check = &prove;
+    request.hsm_check = &body;
 
-    enum km_err err = km_client_call(one->client, &request, true /* retryable */, &reply);
-    one->failed_at_ms = err ? km_now_ms() : 0;
+    enum km_err err = km_client_call(peer->client, &request, true /* retryable */, &reply);
+    peer->failed_at_ms = err ? km_now_ms() : 0;
     if (err || reply->rv == CKR_FUNCTION_REJECTED)
-        km_client_disconnect(one->client); /* which also takes a renewed certificate */
+        km_client_disconnect(peer->client); /* reconnecting loads a renewed certificate */
     else
-        one->has_none = reply->rv == CKR_FUNCTION_NOT_SUPPORTED;
+        peer->has_no_hsm = reply->rv == CKR_FUNCTION_NOT_SUPPORTED;
 
     *ret = reply;
     return err;
 }
 
-static void ask(struct witness *one, const struct km_member *member,
-                const ProtobufCBinaryData *object, struct km_key_check *ret)
+static void check_peer(struct peer *peer, const struct km_member *member,
+                       const ProtobufCBinaryData *object, struct km_key_check *ret)
 {
     Kmw__Reply *reply = NULL;
-    enum km_err err = send_prove(one, object, &reply);
-    bool is_told =
+    enum km_err err = send_check(peer, object, &reply);
+    bool has_status =
         !err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK;
 
-    if (is_told && !strcmp(reply->hsm_check->state, "up")) {
+    if (has_status && !strcmp(reply->hsm_check->state, "up")) {
         ret->able++;
-    } else if (!one->has_none) {
+    } else if (!peer->has_no_hsm) {
         ret->unable++;
         ret->keyless += !err && reply->rv == CKR_KEY_HANDLE_INVALID;
-        km_error_set(&ret->error, "%.32s: %.120s", member->name,
-                     err       ? km_err_text(err)
-                     : is_told ? reply->hsm_check->reason
-                               : reply->reason);
+        const char *reason = km_err_text(err);
+        if (!err)
+            reason = has_status ? reply->hsm_check->reason : reply->reason;
+        km_error_set(&ret->error, "%.32s: %.120s", member->name, reason);
     }
 
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);
 }
 
-static bool has_failed(const struct witness *one)
+static bool has_failed_recently(const struct peer *peer)
 {
-    long long at = one->failed_at_ms;
-    return at != 0 && km_now_ms() - at < FAILED_MS;
+    long long at = peer->failed_at_ms;
+    return at != 0 && km_now_ms() - at < BACKOFF_MS;
 }
 
-static void add_load(struct witness *one, int64_t waited_ms, struct km_peer_hsm_load *load)
+static void add_load(struct peer *peer, int64_t waited_ms, struct km_peer_hsm_load *load)
 {
     static const ProtobufCBinaryData no_object = {0, NULL};
     Kmw__Reply *reply = NULL;
 
-    if (send_prove(one, &no_object, &reply) != KM_OK)
+    if (send_check(peer, &no_object, &reply) != KM_OK)
         return;
 
     if (reply->result_case == KMW__REPLY__RESULT_HSM_CHECK) {
@@ -186,7 +190,7 @@ static void add_load(struct witness *one, int64_t waited_ms, struct km_peer_hsm_
         bool is_busy = strcmp(status->state, "busy") == 0;
 
         load->n_busy += is_busy;
-        if (is_busy || status->is_generating || status->generation_wait_ms > waited_ms + ASK_MS)
+        if (is_busy || status->is_generating || status->generation_wait_ms > waited_ms + REQUEST_MS)
             load->n_generating++;
         else if (strcmp(status->state, "up") == 0)
             load->n_free++;
@@ -195,54 +199,55 @@ static void add_load(struct witness *one, int64_t waited_ms, struct km_peer_hsm_
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *w, int64_t waited_ms)
+struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *checker, int64_t waited_ms)
 {
     struct km_member members[MEMBERS_MAX];
     struct km_peer_hsm_load load = {0};
     struct km_replica_status status;
 
-    km_replica_status(w->replica, &status, members, MEMBERS_MAX);
+    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
     for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++) {
-        struct witness *one = members[i].id == w->conf.self ? NULL : witness_of(w, &members[i]);
+        struct peer *peer =
+            members[i].id == checker->conf.self ? NULL : peer_of(checker, &members[i]);
 
-        if (one && (members[i].is_up || !has_failed(one)))
-            add_load(one, waited_ms, &load);
+        if (peer && (members[i].is_up || !has_failed_recently(peer)))
+            add_load(peer, waited_ms, &load);
     }
 
     return load;
 }
 
-/* A server that is down costs ASK_MS, so it is asked last; and, while `is_early`, not as long as
- * others may still get there. */
-static void go_round(struct km_peer_checker *w, const struct km_member *members, size_t n,
-                     const ProtobufCBinaryData *object, unsigned enough, bool is_early,
-                     struct km_key_check *ret)
+/* Asks each other member at most once. A server that is down costs REQUEST_MS, so it is asked
+ * last. While `is_early`, it is skipped if a reachable server may still succeed. */
+static void check_round(struct km_peer_checker *checker, const struct km_member *members, size_t n,
+                        const ProtobufCBinaryData *object, unsigned enough, bool is_early,
+                        struct km_key_check *ret)
 {
-    struct witness *ones[MEMBERS_MAX] = {NULL};
+    struct peer *deferred[MEMBERS_MAX] = {NULL};
 
     memset(ret, 0, sizeof(*ret));
     for (size_t i = 0; i < n; i++) {
-        if (members[i].id == w->conf.self)
+        if (members[i].id == checker->conf.self)
             continue;
 
-        ones[i] = witness_of(w, &members[i]);
-        if (!ones[i]) {
+        deferred[i] = peer_of(checker, &members[i]);
+        if (!deferred[i]) {
             ret->unable++;
             continue;
         }
 
-        if (members[i].is_up && !has_failed(ones[i]) && ret->able < enough) {
-            ask(ones[i], &members[i], object, ret);
-            ones[i] = NULL;
+        if (members[i].is_up && !has_failed_recently(deferred[i]) && ret->able < enough) {
+            check_peer(deferred[i], &members[i], object, ret);
+            deferred[i] = NULL;
         }
     }
 
     for (size_t i = 0; i < n && ret->able < enough; i++)
-        if (ones[i] && (members[i].is_up || !is_early || ret->unable == 0))
-            ask(ones[i], &members[i], object, ret);
+        if (deferred[i] && (members[i].is_up || !is_early || ret->unable == 0))
+            check_peer(deferred[i], &members[i], object, ret);
 }
 
-void km_peer_check_key(struct km_peer_checker *w, const ProtobufCBinaryData *object,
+void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryData *object,
                        unsigned enough, unsigned wait_ms, struct km_key_check *ret)
 {
     static const struct timespec pause = {0, PAUSE_MS * 1000000};
@@ -254,10 +259,10 @@ void km_peer_check_key(struct km_peer_checker *w, const ProtobufCBinaryData *obj
     if (!members)
         return;
 
-    km_replica_status(w->replica, &status, members, MEMBERS_MAX);
+    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
     size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
     for (;;) {
-        go_round(w, members, n, object, enough, km_now_ms() < end - wait_ms / 2, ret);
+        check_round(checker, members, n, object, enough, km_now_ms() < end - wait_ms / 2, ret);
         if (ret->able >= enough || ret->unable == 0 || km_now_ms() >= end)
             break;
         nanosleep(&pause, NULL);
@@ -266,16 +271,17 @@ void km_peer_check_key(struct km_peer_checker *w, const ProtobufCBinaryData *obj
     free(members);
 }
 
-enum km_holding km_peer_check_holding(struct km_peer_checker *w, const struct km_member *member,
+enum km_holding km_peer_check_holding(struct km_peer_checker *checker,
+                                      const struct km_member *member,
                                       const ProtobufCBinaryData *object)
 {
-    struct witness *one = witness_of(w, member);
+    struct peer *peer = peer_of(checker, member);
     struct km_key_check count = {0};
 
-    if (!one || (!member->is_up && has_failed(one)))
+    if (!peer || (!member->is_up && has_failed_recently(peer)))
         return KM_HOLDING_UNKNOWN;
 
-    ask(one, member, object, &count);
+    check_peer(peer, member, object, &count);
     if (count.able > 0)
         return KM_HOLDING_YES;
 
@@ -283,19 +289,20 @@ enum km_holding km_peer_check_holding(struct km_peer_checker *w, const struct km
 }
 
 /* Returns false if the member is known to have no HSM. */
-static bool survey_member(struct km_peer_checker *w, const struct km_member *member,
+static bool survey_member(struct km_peer_checker *checker, const struct km_member *member,
                           struct km_peer_hsm *ret)
 {
     static const ProtobufCBinaryData no_object;
-    struct witness *one = witness_of(w, member);
+    struct peer *peer = peer_of(checker, member);
     Kmw__Reply *reply = NULL;
 
     *ret = (struct km_peer_hsm){.state = "unreachable"};
     snprintf(ret->server, sizeof(ret->server), "%s", member->name);
-    if (!one)
+    if (!peer)
         return true;
-    if ((has_failed(one) && !member->is_up) || send_prove(one, &no_object, &reply) != KM_OK)
-        return !one->has_none;
+    if ((has_failed_recently(peer) && !member->is_up) ||
+        send_check(peer, &no_object, &reply) != KM_OK)
+        return !peer->has_no_hsm;
 
     if (reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK) {
         snprintf(ret->state, sizeof(ret->state), "%s", reply->hsm_check->state);
@@ -303,20 +310,21 @@ static bool survey_member(struct km_peer_checker *w, const struct km_member *mem
     }
 
     kmw__reply__free_unpacked(reply, NULL);
-    return !one->has_none;
+    return !peer->has_no_hsm;
 }
 
-struct km_peer_hsms *km_peer_check_keysets(struct km_peer_checker *w)
+struct km_peer_hsms *km_peer_check_keysets(struct km_peer_checker *checker)
 {
     struct km_member members[MEMBERS_MAX];
     struct km_replica_status status;
 
-    km_replica_status(w->replica, &status, members, MEMBERS_MAX);
+    km_replica_status(checker->replica, &status, members, MEMBERS_MAX);
     size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
 
     struct km_peer_hsms *peers = calloc(1, sizeof(*peers) + n * sizeof(peers->list[0]));
     for (size_t i = 0; peers && i < n; i++)
-        if (members[i].id != w->conf.self && survey_member(w, &members[i], &peers->list[peers->n]))
+        if (members[i].id != checker->conf.self &&
+            survey_member(checker, &members[i], &peers->list[peers->n]))
             peers->n++;
     return peers;
 }

@@ -60,7 +60,7 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
         return km_call_rv(call, CKR_DEVICE_ERROR, "malformed request");
     if (call->in->version != KM_WIRE_VERSION)
         return km_call_rv(call, CKR_DEVICE_ERROR,
-                          "this server does not know the request's protocol version");
+                          "this server does not support the request's protocol version");
 
     for (size_t i = 0; i < KM_N_OPS; i++)
         if (rows[i].op == call->in->op_case)
@@ -88,7 +88,8 @@ static enum km_flow authenticate(struct km_call *call)
     long long now_s = (long long)(km_replica_time_ms(call->service->replica) / 1000);
 
     if (strcmp(identity->cluster, call->service->conf.cluster) != 0)
-        return km_call_rv(call, CKR_DEVICE_ERROR, "the certificate is another cluster's");
+        return km_call_rv(call, CKR_DEVICE_ERROR,
+                          "the client's certificate belongs to another cluster");
     if (identity->not_after != 0 && now_s > identity->not_after)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the client's certificate has expired");
     if (identity->role == KM_ROLE_SERVER &&
@@ -206,8 +207,8 @@ static enum km_flow synchronize(struct km_call *call)
     if (kind == KM_KIND_READ || call->in->min_index > km_store_index(service->store))
         KM_STEP(km_call_sync(call));
 
-    /* An index beyond the leader's is from another history, or a hostile server gave it to the
-     * client. */
+    /* An index beyond the leader's comes from before a restore, or a hostile server gave it to
+     * the client. */
     call->out.resets_index = call->in->min_index > km_store_index(service->store);
 
     return check_master_key(call);
@@ -276,7 +277,7 @@ static const struct km_policy_object *facts_of(const struct km_resolved_object *
 }
 
 /* CKA_ALWAYS_AUTHENTICATE (PKCS#11 v3.2 5.6.8). Only a Use request can carry the PIN. */
-static enum km_flow prove_context_pin(struct km_call *call)
+static enum km_flow verify_context_pin(struct km_call *call)
 {
     if (call->row->op != KMW__REQUEST__OP_USE || call->in->use->context_pin.len == 0)
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
@@ -303,7 +304,7 @@ static enum km_flow authorize_key(struct km_call *call, const struct km_resolved
 
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
-    return decision.needs_pin ? prove_context_pin(call) : KM_FLOW_CONTINUE;
+    return decision.needs_pin ? verify_context_pin(call) : KM_FLOW_CONTINUE;
 }
 
 static enum km_flow authorize(struct km_call *call)
@@ -367,7 +368,7 @@ static bool uses_secrets(const struct km_call *call)
                                        call->action == KM_ACTION_OBJECT_COPY);
 }
 
-/* The lease comes first: it vouches for what is read from the store afterwards. */
+/* The lease is read first, because it guarantees only that later reads of the store are current. */
 static enum km_flow recheck_locally(struct km_call *call)
 {
     bool has_lease = km_replica_has_lease(call->service->replica);
@@ -387,7 +388,8 @@ enum km_flow km_pipeline_recheck(struct km_call *call)
     return recheck_locally(call);
 }
 
-/* An error such as CKR_SIGNATURE_INVALID is a result of the key, too. A committed change stands. */
+/* An error such as CKR_SIGNATURE_INVALID also reveals something about the key. A committed
+ * change cannot be withheld. */
 static bool needs_recheck(const struct km_call *call)
 {
     if (!call->is_executed || call->is_committed || call->row->kind == KM_KIND_LOCAL)
@@ -400,7 +402,7 @@ static bool needs_recheck(const struct km_call *call)
 
 static void audit(struct km_call *call, bool is_withheld)
 {
-    /* A use that ends in an error is still a use; only refusals are rate-limited. */
+    /* A key use is recorded even if it fails. Only refusals are rate-limited. */
     bool is_mandatory =
         is_withheld || call->is_proposed || (call->is_executed && uses_secrets(call));
 
@@ -408,8 +410,8 @@ static void audit(struct km_call *call, bool is_withheld)
     if (!err || !call->is_audited)
         return;
 
-    /* No result leaves without its record. The retry of a change is audited where it is answered.
-     */
+    /* No result is sent without an audit record. The server that answers the retry of a change
+     * audits it. */
     if (call->is_committed)
         km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED,
                         "done, but this server cannot write its audit log");

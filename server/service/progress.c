@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Tracks slow calls and answers Progress requests. A call is abandoned no later than its client
- * leaves this server, and is never revived: polls that were queued while the server was frozen
- * prove nothing.
+ * gives up on this server. It is never revived, because polls that were queued while the server
+ * was stalled do not show that the client is still waiting. Any thread.
  */
 #include "server/service/progress.h"
 
@@ -16,14 +16,14 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-#define SILENCE_MAX_MS 60000  /* between two polls, whatever the request says */
-#define LEASE_GAP_MAX_MS 3000 /* without a lease, while progress is still reported */
+#define SILENCE_MAX_MS 60000  /* upper bound on the time between two polls */
+#define LEASE_GAP_MAX_MS 3000 /* how long progress is reported without a lease */
 #define SLOW_PREPARATION_MS 1000
 #define RETRY_MS 30000
 #define RETRY_PAUSE_US 50000
 
 struct km_progress {
-    pthread_mutex_t lock; /* of everything here, and of each call's `polled_ms` */
+    pthread_mutex_t lock; /* protects all fields, and each call's `polled_ms` */
     LIST_HEAD(, km_call) calls;
     bool is_cancelled;
 };
@@ -89,7 +89,7 @@ static int64_t client_timeout_ms(const struct km_call *call)
     return MAX(call->in->timeout_ms, KM_CALL_WAIT_MIN_MS);
 }
 
-/* With the lock. */
+/* The caller holds the lock. */
 static bool has_expired(const struct km_call *call, int64_t now)
 {
     return call->service->progress->is_cancelled || now - call->received_ms > KM_PROGRESS_MAX_MS ||
@@ -100,8 +100,8 @@ bool km_call_is_abandoned(const struct km_call *call)
 {
     struct km_progress *progress = call->service->progress;
 
-    /* A client retries for at least as long again as one attempt may take, and would get the result
-     * then. */
+    /* After one attempt times out, a client retries for at least as long again, and a retry
+     * would get the result. */
     if (!call->is_tracked)
         return call->in->timeout_ms > 0 &&
                km_now_ms() - call->received_ms > 2 * client_timeout_ms(call);
@@ -147,8 +147,8 @@ void km_call_await_lease(struct km_call *call)
 
 /* --- the Progress request --- */
 
-/* A server that is cut off cannot deliver the result. The more work is at stake, the longer it may
- * hope that this is only an election. */
+/* A partitioned server cannot deliver the result. The longer the call has run, the longer a
+ * missing lease is tolerated, in case it is only an election. */
 static bool can_deliver(const struct km_call *call, int64_t now)
 {
     struct km_replica *replica = call->service->replica;

@@ -20,7 +20,7 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
     Kmw__Object **objects = km_call_alloc(call, n, sizeof(*objects));
 
     if (!reply || !objects)
-        return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
 
     kmw__objects_reply__init(reply);
     reply->objects = objects;
@@ -52,7 +52,7 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
     Kmw__Attr *storage = km_call_alloc(call, n_attrs, sizeof(*storage));
 
     if (!out || !list || !storage)
-        return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
 
     kmw__object__init(out);
     out->id = metadata->id;
@@ -137,8 +137,9 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
 enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
 {
     Kmw__UseReply *out = km_call_alloc(call, 1, sizeof(*out));
+
     if (!km_call_own(call, data, len) || !out)
-        return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
 
     kmw__use_reply__init(out);
     out->data = (ProtobufCBinaryData){len, data};

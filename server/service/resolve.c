@@ -2,10 +2,11 @@
  *
  * Resolves tokens, logins and keys. An object has one of three sources:
  *
- *   - a token object comes from the replicated store;
- *   - a session object is a blob that ends in an HMAC, which is verified before any of it is
- * decoded;
- *   - a public session key is a template, which is treated like a C_CreateObject without SO rights.
+ * - A token object comes from the replicated store.
+ * - A session object is a blob that ends in an HMAC, which is verified before any of the blob is
+ *   decoded.
+ * - A public session key is a template, which is treated like a C_CreateObject without SO
+ *   rights.
  *
  * No other code turns a client's bytes into an object. Runs on the call's thread.
  */
@@ -120,7 +121,7 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     ret->stored = object;
     ret->record = km_object_record(object);
 
-    /* Revoking many copies takes several log entries. The first one stops them all. */
+    /* Revoking many copies takes several log entries, but the first entry disables them all. */
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
         !km_store_fingerprint_is_active(call->service->store, object->token, object->fingerprint))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
@@ -211,7 +212,8 @@ static const char *session_fault(const struct km_call *call, const Kml__Metadata
     return NULL;
 }
 
-/* Refuses a session key that no HSM can open any more. Otherwise every server would send it on. */
+/* Refuses a session key that no HSM can open any more. Otherwise every server would tell the
+ * client to try another. */
 static enum km_flow check_key_set(struct km_call *call, const Kml__Object *record, CK_RV invalid)
 {
     struct km_store *store = call->service->store;

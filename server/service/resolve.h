@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Turns what a request names into a verified token, login and objects. Results live as long as the
- * call. A lookup that finds nothing asks the leader before it says so, and may return
- * KM_FLOW_NEEDS_BLOCKING.
+ * Turns what a request names into a verified token, login and objects. Results live as long as
+ * the call. A lookup synchronizes with the leader before it reports that something is missing,
+ * so it may return KM_FLOW_NEEDS_BLOCKING.
  */
 #ifndef KM_SERVICE_RESOLVE_H
 #define KM_SERVICE_RESOLVE_H

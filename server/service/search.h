@@ -8,7 +8,7 @@
 #include "common/client/client.h"
 #include "server/service/call.h"
 
-/* A page ends with the object that takes its metadata beyond this many bytes. */
+/* A page ends with the object that brings its total metadata to this many bytes. */
 #define KM_PAGE_BYTES (512u * 1024)
 
 /* One page of results. The objects live as long as the call. */

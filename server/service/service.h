@@ -77,7 +77,7 @@ struct km_request_counts {
     uint64_t retried; /* the client was told to retry, on this server or another */
 };
 
-/* Reads the counts of the `i`-th operation. Returns false if there is no such one. Any thread. */
+/* Reads the counts of the `i`-th operation. Returns false if `i` is out of range. Any thread. */
 bool km_service_request_counts(const struct km_service *service, unsigned i,
                                struct km_request_counts *ret);
 

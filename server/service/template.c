@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates to heads. One pass over the template takes each attribute by its row of attr.def, one
- * pass over the table finds what is missing and fills defaults, then come the few rules that look
- * at more than one attribute. Values are bytes from outside: every one is checked before it is
- * used. No state but the line with the reason, which is the thread's own.
+ * Builds the metadata of a new object from its template. The first pass checks each attribute
+ * against its row of attr.def. The second pass goes over that table to find missing attributes
+ * and to add defaults. The rules that involve several attributes come last. Values are
+ * untrusted, so each is checked before it is used. No state; any thread.
  */
 #include "server/service/template.h"
 
@@ -20,9 +20,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define GENERATED_BITS_STEP 8 /* a modulus is whole bytes */
+#define GENERATED_BITS_STEP 8 /* a modulus is a whole number of bytes */
 
-struct building {
+struct builder {
     Kml__Metadata *metadata;
     Kml__Attr **secrets;
     size_t n_secrets;
@@ -50,21 +50,22 @@ static CK_RV no_memory(struct km_error *error)
 
 /* --- one attribute --- */
 
-/* The attributes of a template inside a template are checked by kind only: which object they will
- * meet is not known yet. */
+/* The attributes of a nested template are checked only by their kind, because the object that
+ * they will apply to is not known yet. */
 static bool is_nested_valid(const ProtobufCBinaryData *value)
 {
-    Kmw__Template *t = km_message_decode(&kmw__template__descriptor, NULL, value->data, value->len);
-    bool is_valid = t && t->n_attrs <= KM_ATTRS_MAX;
+    Kmw__Template *template =
+        km_message_decode(&kmw__template__descriptor, NULL, value->data, value->len);
+    bool is_valid = template && template->n_attrs <= KM_ATTRS_MAX;
 
-    for (size_t i = 0; is_valid && i < t->n_attrs; i++) {
-        const Kmw__Attr *attr = t->attrs[i];
+    for (size_t i = 0; is_valid && i < template->n_attrs; i++) {
+        const Kmw__Attr *attr = template->attrs[i];
         is_valid = km_attr_kind(attr->type) != KM_ATTR_TEMPLATE &&
                    km_attr_is_valid(attr->type, attr->value.data, attr->value.len);
     }
 
-    if (t)
-        kmw__template__free_unpacked(t, NULL);
+    if (template)
+        kmw__template__free_unpacked(template, NULL);
     return is_valid;
 }
 
@@ -95,109 +96,113 @@ static bool append_secret(Kml__Attr ***secrets, size_t *n, CK_ATTRIBUTE_TYPE typ
     return true;
 }
 
-static const Kml__Attr *secret_of(const struct building *b, CK_ATTRIBUTE_TYPE type)
+static const Kml__Attr *secret_of(const struct builder *builder, CK_ATTRIBUTE_TYPE type)
 {
-    for (size_t i = 0; i < b->n_secrets; i++)
-        if (b->secrets[i]->type == type)
-            return b->secrets[i];
+    for (size_t i = 0; i < builder->n_secrets; i++)
+        if (builder->secrets[i]->type == type)
+            return builder->secrets[i];
     return NULL;
 }
 
 /* Checks that the template of a new object may contain `attr`. `row` may be NULL. */
-static CK_RV check_attr(const struct building *b, const struct km_attr_row *row,
+static CK_RV check_attr(const struct builder *builder, const struct km_attr_row *row,
                         const Kmw__Attr *attr)
 {
     /* Data that CKM_HKDF_DATA derives follows the rules for created objects. */
-    bool is_created = b->phase == KM_PHASE_CREATE || b->phase == KM_PHASE_ADOPT ||
-                      b->metadata->class_ == CKO_DATA;
+    bool is_created = builder->phase == KM_PHASE_CREATE || builder->phase == KM_PHASE_ADOPT ||
+                      builder->metadata->class_ == CKO_DATA;
     unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
 
     if (!row)
-        return km_template_refuse(b->error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
-                                  "is no attribute of such an object");
+        return km_template_refuse(builder->error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
+                                  "is not valid for this type of object");
     if ((row->flags & flag) == 0)
-        return km_template_refuse(b->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "cannot be given here");
+        return km_template_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                                  "cannot be specified for this operation");
     if (!km_template_is_valid(row, &attr->value))
-        return km_template_refuse(b->error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
+        return km_template_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
                                   "has a malformed value");
-    if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !b->is_so)
-        return km_template_refuse(b->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "can be made true by the SO only");
+    if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !builder->is_so)
+        return km_template_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                                  "can be set to true only by the SO");
 
     return CKR_OK;
 }
 
 /* Adds one attribute of a new object's template to the metadata or to the secrets. */
-static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
+static CK_RV take_attr(struct builder *builder, const Kmw__Attr *attr)
 {
     const struct km_attr_row *row =
-        km_attr_row(attr->type, b->metadata->class_, b->metadata->key_type);
+        km_attr_row(attr->type, builder->metadata->class_, builder->metadata->key_type);
 
-    CK_RV rv = check_attr(b, row, attr);
+    CK_RV rv = check_attr(builder, row, attr);
     if (rv != CKR_OK)
         return rv;
 
     bool is_secret = (row->flags & KM_AF_SECRET) != 0;
-    const Kml__Attr *existing =
-        is_secret ? secret_of(b, attr->type) : km_metadata_find(b->metadata, attr->type);
+    const Kml__Attr *existing = is_secret ? secret_of(builder, attr->type)
+                                          : km_metadata_find(builder->metadata, attr->type);
 
     if (existing && km_attr_is(existing, &attr->value))
         return CKR_OK;
 
-    /* identify() has set these two, possibly from the mechanism. */
+    /* set_class_and_type has set these two, possibly from the mechanism. */
     if (existing && (attr->type == CKA_CLASS || attr->type == CKA_KEY_TYPE))
-        return km_template_refuse(b->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
+        return km_template_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
                                   "does not fit the operation");
     if (existing)
-        return km_template_refuse(b->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
-                                  "is there twice, with different values");
+        return km_template_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
+                                  "appears twice with different values");
 
-    if (is_secret && !append_secret(&b->secrets, &b->n_secrets, attr->type, &attr->value))
-        return no_memory(b->error);
-    if (!is_secret && km_metadata_put(b->metadata, attr->type, attr->value.data, attr->value.len))
-        return no_memory(b->error);
+    if (is_secret &&
+        !append_secret(&builder->secrets, &builder->n_secrets, attr->type, &attr->value))
+        return no_memory(builder->error);
+    if (!is_secret &&
+        km_metadata_put(builder->metadata, attr->type, attr->value.data, attr->value.len))
+        return no_memory(builder->error);
 
     return CKR_OK;
 }
 
-/* Required attributes and defaults, from the table. Who asks for a wrapping key gets nothing but
- * that, unless he asks for it: one that can decrypt too wraps nothing sensitive
+/* Checks for required attributes and adds the defaults from attr.def. A wrapping key gets no
+ * other usage by default, because a key that can also decrypt may not wrap sensitive keys
  * (policy/separation.c). */
-static CK_RV fill(struct building *b)
+static CK_RV add_defaults(struct builder *builder)
 {
     static const uint8_t zeros[8];
-    bool is_wrapping = km_metadata_bool(b->metadata, CKA_WRAP, false) ||
-                       km_metadata_bool(b->metadata, CKA_UNWRAP, false);
+    bool is_wrapping = km_metadata_bool(builder->metadata, CKA_WRAP, false) ||
+                       km_metadata_bool(builder->metadata, CKA_UNWRAP, false);
     const struct km_attr_row *rows;
     size_t n;
 
     rows = km_attr_rows(&n);
     for (size_t i = 0; i < n; i++) {
         const struct km_attr_row *row = &rows[i];
-        uint8_t truth = row->init == 1;
+        uint8_t is_true = row->init == 1;
         enum km_err err = KM_OK;
 
-        if (km_attr_row(row->type, b->metadata->class_, b->metadata->key_type) != row)
+        if (km_attr_row(row->type, builder->metadata->class_, builder->metadata->key_type) != row)
             continue;
-        if (km_metadata_find(b->metadata, row->type) || secret_of(b, row->type))
+        if (km_metadata_find(builder->metadata, row->type) || secret_of(builder, row->type))
             continue;
-        if (b->phase == KM_PHASE_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
-            return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, row->type, "is missing");
+        if (builder->phase == KM_PHASE_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
+            return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, row->type,
+                                      "is missing");
         if (row->init < 0)
             continue;
-        if (b->phase == KM_PHASE_UNWRAP && row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
-            truth = 1;
+        if (builder->phase == KM_PHASE_UNWRAP &&
+            row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
+            is_true = 1;
         if (is_wrapping &&
             (km_lineage_usage_of_attr(row->type) & ~(KM_USAGE_WRAP | KM_USAGE_UNWRAP)) != 0)
-            truth = 0;
+            is_true = 0;
         if (row->kind == KM_ATTR_BOOL)
-            err = km_metadata_put(b->metadata, row->type, &truth, 1);
+            err = km_metadata_put(builder->metadata, row->type, &is_true, 1);
         else
-            err =
-                km_metadata_put(b->metadata, row->type, zeros, row->kind == KM_ATTR_ULONG ? 8 : 0);
+            err = km_metadata_put(builder->metadata, row->type, zeros,
+                                  row->kind == KM_ATTR_ULONG ? 8 : 0);
         if (err != KM_OK)
-            return no_memory(b->error);
+            return no_memory(builder->error);
     }
 
     return CKR_OK;
@@ -205,7 +210,6 @@ static CK_RV fill(struct building *b)
 
 /* --- rules over several attributes --- */
 
-/* Holds for every metadata, new or changed. */
 CK_RV km_template_check(const Kml__Metadata *metadata, struct km_error *error)
 {
     const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE);
@@ -228,10 +232,11 @@ void km_template_read_flags(Kml__Metadata *metadata)
     metadata->is_private = km_metadata_bool(metadata, CKA_PRIVATE, true);
 }
 
-/* Why session secret keys are born readable: attr.def. */
-static CK_RV put_origin(struct building *b, const struct km_mech *mech)
+/* Adds the attributes that record how a key came to exist. attr.def explains why session secret
+ * keys are readable by default. */
+static CK_RV add_origin(struct builder *builder, const struct km_mech *mech)
 {
-    Kml__Metadata *metadata = b->metadata;
+    Kml__Metadata *metadata = builder->metadata;
     static const Kml__Lineage__Origin origins[] = {
         [KM_PHASE_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,
         [KM_PHASE_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
@@ -239,10 +244,10 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
         [KM_PHASE_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
         [KM_PHASE_ADOPT] = KML__LINEAGE__ORIGIN__ADOPTED,
     };
-    bool is_generated = b->phase == KM_PHASE_GENERATE;
+    bool is_generated = builder->phase == KM_PHASE_GENERATE;
     bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, !metadata->is_session);
-    bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE,
-                                           metadata->is_session || b->phase == KM_PHASE_UNWRAP);
+    bool is_extractable = km_metadata_bool(
+        metadata, CKA_EXTRACTABLE, metadata->is_session || builder->phase == KM_PHASE_UNWRAP);
     bool has_secret = km_metadata_has_secret(metadata);
     enum km_err err = km_metadata_put_bool(metadata, CKA_LOCAL, is_generated);
 
@@ -262,97 +267,100 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
     /* A key that is made from a password counts as imported, because its owner can compute it. */
     bool is_from_password = is_generated && mech->scheme == KM_MS_PBKDF2;
     if (err == KM_OK)
-        err = km_lineage_init(metadata, origins[is_from_password ? KM_PHASE_CREATE : b->phase]);
+        err =
+            km_lineage_init(metadata, origins[is_from_password ? KM_PHASE_CREATE : builder->phase]);
 
-    return err == KM_OK ? CKR_OK : no_memory(b->error);
+    return err == KM_OK ? CKR_OK : no_memory(builder->error);
 }
 
-/* The curve or parameter set of a key pair, by name. */
-static CK_RV check_param_set(struct building *b)
+/* Checks the curve or parameter set of a key pair. */
+static CK_RV check_param_set(struct builder *builder)
 {
-    CK_ATTRIBUTE_TYPE type = km_param_set_attr(b->metadata->key_type);
-    const Kml__Attr *attr = km_metadata_find(b->metadata, type);
+    CK_ATTRIBUTE_TYPE type = km_param_set_attr(builder->metadata->key_type);
+    const Kml__Attr *attr = km_metadata_find(builder->metadata, type);
     CK_RV rv;
 
-    if (b->metadata->key_type == CKK_RSA)
+    if (builder->metadata->key_type == CKK_RSA)
         return CKR_OK;
     if (!attr)
-        return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, type, "is missing");
+        return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, type, "is missing");
 
-    rv = km_param_set_check(b->metadata->key_type, attr->value.data, attr->value.len);
+    rv = km_param_set_check(builder->metadata->key_type, attr->value.data, attr->value.len);
     return rv == CKR_OK ? CKR_OK
-                        : km_template_refuse(b->error, rv, type, "names none that can be used");
+                        : km_template_refuse(builder->error, rv, type,
+                                             "names an unsupported curve or parameter set");
 }
 
-static CK_RV check_rsa_request(struct building *b, const struct km_mech *mech)
+static CK_RV check_rsa_request(struct builder *builder, const struct km_mech *mech)
 {
-    CK_ULONG bits = km_metadata_ulong(b->metadata, CKA_MODULUS_BITS, 0);
-    const Kml__Attr *exponent = km_metadata_find(b->metadata, CKA_PUBLIC_EXPONENT);
+    CK_ULONG bits = km_metadata_ulong(builder->metadata, CKA_MODULUS_BITS, 0);
+    const Kml__Attr *exponent = km_metadata_find(builder->metadata, CKA_PUBLIC_EXPONENT);
     uint64_t e = 0;
 
     if (bits == 0)
-        return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
+        return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
                                   "is missing");
     if (bits < mech->min || bits > mech->max || bits % GENERATED_BITS_STEP != 0)
-        return km_template_refuse(b->error, CKR_KEY_SIZE_RANGE, CKA_MODULUS_BITS,
-                                  "is not a size that keys are made in");
+        return km_template_refuse(builder->error, CKR_KEY_SIZE_RANGE, CKA_MODULUS_BITS,
+                                  "is not a supported key size");
     if (!exponent || exponent->value.len == 0)
-        return km_metadata_put(b->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK
+        return km_metadata_put(builder->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK
                    ? CKR_OK
-                   : no_memory(b->error);
+                   : no_memory(builder->error);
 
     for (size_t i = 0; i < exponent->value.len; i++) {
         if (e >> 24 != 0)
-            return km_template_refuse(b->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
-                                      "is over 32 bits");
+            return km_template_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID,
+                                      CKA_PUBLIC_EXPONENT, "is longer than 32 bits");
         e = e << 8 | exponent->value.data[i];
     }
 
     if (e < 65537 || e % 2 == 0) /* FIPS 186-5 A.1.1 */
-        return km_template_refuse(b->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
-                                  "is not odd and at least 65537");
+        return km_template_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
+                                  "must be odd and at least 65537");
     return CKR_OK;
 }
 
-static CK_RV check_secret_request(struct building *b)
+static CK_RV check_secret_request(struct builder *builder)
 {
-    CK_ULONG len = km_metadata_ulong(b->metadata, CKA_VALUE_LEN, 0);
-    const Kml__Attr *kcv = km_metadata_find(b->metadata, CKA_CHECK_VALUE);
+    CK_ULONG len = km_metadata_ulong(builder->metadata, CKA_VALUE_LEN, 0);
+    const Kml__Attr *kcv = km_metadata_find(builder->metadata, CKA_CHECK_VALUE);
 
-    if (!km_metadata_find(b->metadata, CKA_VALUE_LEN)) {
-        len = km_secret_len_fixed(b->metadata->key_type);
+    if (!km_metadata_find(builder->metadata, CKA_VALUE_LEN)) {
+        len = km_secret_len_fixed(builder->metadata->key_type);
         if (len == 0)
-            return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
+            return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
                                       "is missing");
-        if (km_metadata_put_ulong(b->metadata, CKA_VALUE_LEN, len) != KM_OK)
-            return no_memory(b->error);
+        if (km_metadata_put_ulong(builder->metadata, CKA_VALUE_LEN, len) != KM_OK)
+            return no_memory(builder->error);
     }
 
-    if (!km_secret_len_is_valid(b->metadata->key_type, len))
-        return km_template_refuse(b->error, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
-                                  "is no length of such a key");
+    if (!km_secret_len_is_valid(builder->metadata->key_type, len))
+        return km_template_refuse(builder->error, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
+                                  "is not a valid length for this key type");
     if (kcv && kcv->value.len > 0)
-        return km_template_refuse(b->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
-                                  "of a key that is yet to be made");
+        return km_template_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
+                                  "cannot be specified for a key that is being generated");
 
     return CKR_OK;
 }
 
-static CK_RV check_request(struct building *b, const struct km_mech *mech)
+static CK_RV check_request(struct builder *builder, const struct km_mech *mech)
 {
-    switch (b->metadata->class_) {
+    switch (builder->metadata->class_) {
     case CKO_PUBLIC_KEY:
-        return b->metadata->key_type == CKK_RSA ? check_rsa_request(b, mech) : check_param_set(b);
+        return builder->metadata->key_type == CKK_RSA ? check_rsa_request(builder, mech)
+                                                      : check_param_set(builder);
     case CKO_SECRET_KEY:
-        return check_secret_request(b);
+        return check_secret_request(builder);
     default:
-        return CKR_OK; /* a private key is what its public key's template says */
+        return CKR_OK; /* the public key's template determines a private key */
     }
 }
 
-static CK_RV complete_certificate(struct building *b)
+static CK_RV complete_certificate(struct builder *builder)
 {
-    Kml__Metadata *metadata = b->metadata;
+    Kml__Metadata *metadata = builder->metadata;
     struct km_cert cert = {
         .type = metadata->key_type,
         .category = km_metadata_ulong(metadata, CKA_CERTIFICATE_CATEGORY, 0),
@@ -370,7 +378,7 @@ static CK_RV complete_certificate(struct building *b)
     enum km_err err = KM_OK;
 
     if (rv != CKR_OK)
-        return km_template_refuse(b->error, rv, type, why);
+        return km_template_refuse(builder->error, rv, type, why);
     if (facts.check_value_len > 0)
         err = km_metadata_put(metadata, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
     if (err == KM_OK && facts.public_key_info)
@@ -378,32 +386,33 @@ static CK_RV complete_certificate(struct building *b)
                               facts.public_key_info_len);
 
     free(facts.public_key_info);
-    return err == KM_OK ? CKR_OK : no_memory(b->error);
+    return err == KM_OK ? CKR_OK : no_memory(builder->error);
 }
 
-static CK_RV complete_created(struct building *b)
+static CK_RV complete_created(struct builder *builder)
 {
     CK_RV rv;
 
-    switch (b->metadata->class_) {
+    switch (builder->metadata->class_) {
     case CKO_CERTIFICATE:
-        return complete_certificate(b);
+        return complete_certificate(builder);
     case CKO_PUBLIC_KEY:
-        rv = check_param_set(b);
+        rv = check_param_set(builder);
         if (rv != CKR_OK)
             return rv;
 
-        rv = km_pubkey_complete(b->metadata);
+        rv = km_pubkey_complete(builder->metadata);
         if (rv != CKR_OK)
-            return km_fail_rv(b->error, rv, "the public key is not a valid one");
+            return km_fail_rv(builder->error, rv, "the public key is invalid");
 
         return CKR_OK;
     case CKO_PRIVATE_KEY:
-        if (b->n_secrets == 0) /* some types may have one of two */
-            return km_template_refuse(b->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
-                                      "is missing, and the seed too");
+        /* Some key types accept either a value or a seed. */
+        if (builder->n_secrets == 0)
+            return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
+                                      "is missing, and so is CKA_SEED");
 
-        return check_param_set(b);
+        return check_param_set(builder);
     default:
         return CKR_OK;
     }
@@ -416,31 +425,35 @@ static bool is_key(CK_OBJECT_CLASS class)
     return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
 }
 
-static CK_RV read_class(const Kmw__Template *t, Kml__Metadata *metadata, struct km_error *error)
+static CK_RV read_class(const Kmw__Template *template, Kml__Metadata *metadata,
+                        struct km_error *error)
 {
-    const Kmw__Attr *class = km_attr_find(t->attrs, t->n_attrs, CKA_CLASS);
+    const Kmw__Attr *class = km_attr_find(template->attrs, template->n_attrs, CKA_CLASS);
 
     if (!class)
         return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, "is missing");
 
-    metadata->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    metadata->class_ =
+        km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     if (metadata->class_ != CKO_DATA && metadata->class_ != CKO_CERTIFICATE &&
         !is_key(metadata->class_))
         return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
-                                  "is not a class of object that can be kept");
+                                  "is not a supported object class");
 
     return CKR_OK;
 }
 
-static CK_RV read_key_type(const Kmw__Template *t, Kml__Metadata *metadata, struct km_error *error)
+static CK_RV read_key_type(const Kmw__Template *template, Kml__Metadata *metadata,
+                           struct km_error *error)
 {
     bool is_secret = metadata->class_ == CKO_SECRET_KEY;
     CK_KEY_TYPE type;
 
-    if (!km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
+    if (!km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
         return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, "is missing");
 
-    type = km_attr_ulong(t->attrs, t->n_attrs, CKA_KEY_TYPE, CK_UNAVAILABLE_INFORMATION);
+    type =
+        km_attr_ulong(template->attrs, template->n_attrs, CKA_KEY_TYPE, CK_UNAVAILABLE_INFORMATION);
     if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_asymmetric(type))
         return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
                                   "is not supported for this class");
@@ -449,59 +462,61 @@ static CK_RV read_key_type(const Kmw__Template *t, Kml__Metadata *metadata, stru
     return CKR_OK;
 }
 
-/* Certificates have their type where keys have theirs: it chooses the rows. */
-static CK_RV read_certificate_type(const Kmw__Template *t, Kml__Metadata *metadata,
+/* A certificate's type is stored in `key_type`, because it selects the rows of attr.def in the
+ * same way. */
+static CK_RV read_certificate_type(const Kmw__Template *template, Kml__Metadata *metadata,
                                    struct km_error *error)
 {
-    if (!km_attr_find(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE))
+    if (!km_attr_find(template->attrs, template->n_attrs, CKA_CERTIFICATE_TYPE))
         return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE,
                                   "is missing");
 
-    metadata->key_type =
-        km_attr_ulong(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE, CK_UNAVAILABLE_INFORMATION);
+    metadata->key_type = km_attr_ulong(template->attrs, template->n_attrs, CKA_CERTIFICATE_TYPE,
+                                       CK_UNAVAILABLE_INFORMATION);
     if (metadata->key_type > CKC_WTLS)
         return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
-                                  "is none that can be kept");
+                                  "is not a supported certificate type");
 
     return CKR_OK;
 }
 
-static CK_RV identify(const Kmw__Template *t, struct building *b, const struct km_mech *mech,
-                      CK_OBJECT_CLASS class)
+static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *builder,
+                                const struct km_mech *mech, CK_OBJECT_CLASS class)
 {
-    Kml__Metadata *metadata = b->metadata;
+    Kml__Metadata *metadata = builder->metadata;
     CK_RV rv = CKR_OK;
 
-    if (b->phase == KM_PHASE_GENERATE) {
+    if (builder->phase == KM_PHASE_GENERATE) {
         CK_FLAGS flag = class == CKO_SECRET_KEY ? CKF_GENERATE : CKF_GENERATE_KEY_PAIR;
         assert(is_key(class) && mech);
         if ((mech->flags & flag) == 0)
-            return km_fail_rv(b->error, CKR_MECHANISM_INVALID,
-                              "this mechanism does not generate such keys");
+            return km_fail_rv(builder->error, CKR_MECHANISM_INVALID,
+                              "the mechanism does not generate keys of this class");
 
         metadata->class_ = class;
         metadata->key_type = mech->key_type;
-        if (mech->scheme == KM_MS_PBKDF2 && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
-            rv = read_key_type(t, metadata, b->error);
-    } else if (b->phase == KM_PHASE_DERIVE) {
-        metadata->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, class);
+        if (mech->scheme == KM_MS_PBKDF2 &&
+            km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
+            rv = read_key_type(template, metadata, builder->error);
+    } else if (builder->phase == KM_PHASE_DERIVE) {
+        metadata->class_ = km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, class);
         if (metadata->class_ != class)
-            return km_fail_rv(b->error, CKR_TEMPLATE_INCONSISTENT,
-                              "this mechanism does not derive such objects");
+            return km_fail_rv(builder->error, CKR_TEMPLATE_INCONSISTENT,
+                              "the mechanism does not derive objects of this class");
 
         metadata->key_type = CKK_GENERIC_SECRET;
-        if (is_key(class) && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
-            rv = read_key_type(t, metadata, b->error);
+        if (is_key(class) && km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
+            rv = read_key_type(template, metadata, builder->error);
     } else {
-        rv = read_class(t, metadata, b->error);
+        rv = read_class(template, metadata, builder->error);
         if (rv == CKR_OK && is_key(metadata->class_))
-            rv = read_key_type(t, metadata, b->error);
+            rv = read_key_type(template, metadata, builder->error);
         if (rv == CKR_OK && metadata->class_ == CKO_CERTIFICATE)
-            rv = read_certificate_type(t, metadata, b->error);
-        if (rv == CKR_OK && b->phase == KM_PHASE_UNWRAP && metadata->class_ != CKO_PRIVATE_KEY &&
-            metadata->class_ != CKO_SECRET_KEY)
-            rv = km_template_refuse(b->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
-                                    "is not that of a key that can be wrapped");
+            rv = read_certificate_type(template, metadata, builder->error);
+        if (rv == CKR_OK && builder->phase == KM_PHASE_UNWRAP &&
+            metadata->class_ != CKO_PRIVATE_KEY && metadata->class_ != CKO_SECRET_KEY)
+            rv = km_template_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
+                                    "must be a private or secret key for unwrapping");
     }
 
     if (rv != CKR_OK)
@@ -509,12 +524,12 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
     if (km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_) != KM_OK ||
         (is_key(metadata->class_) &&
          km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type) != KM_OK))
-        return no_memory(b->error);
+        return no_memory(builder->error);
 
     return CKR_OK;
 }
 
-/* --- the interface --- */
+/* --- public functions --- */
 
 void km_template_secrets_free(Kml__Attr **secrets, size_t n)
 {
@@ -553,47 +568,47 @@ CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t
     return CKR_OK;
 }
 
-CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase,
+CK_RV km_template_new(const Kmw__Template *template, enum km_template_phase phase,
                       const struct km_mech *mech, CK_OBJECT_CLASS class, bool is_so,
                       Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n_secrets,
                       struct km_error *error)
 {
-    struct building b = {.phase = phase, .is_so = is_so, .error = error};
+    struct builder builder = {.phase = phase, .is_so = is_so, .error = error};
     CK_RV rv;
 
-    if (t->n_attrs > KM_ATTRS_MAX)
-        return km_fail_rv(error, CKR_ARGUMENTS_BAD, "more attributes than a template may have");
+    if (template->n_attrs > KM_ATTRS_MAX)
+        return km_fail_rv(error, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
 
-    if (km_metadata_new(&b.metadata) != KM_OK)
+    if (km_metadata_new(&builder.metadata) != KM_OK)
         return no_memory(error);
 
-    rv = identify(t, &b, mech, class);
-    for (size_t i = 0; i < t->n_attrs && rv == CKR_OK; i++)
-        rv = take_attr(&b, t->attrs[i]);
+    rv = set_class_and_type(template, &builder, mech, class);
+    for (size_t i = 0; i < template->n_attrs && rv == CKR_OK; i++)
+        rv = take_attr(&builder, template->attrs[i]);
     if (rv == CKR_OK)
-        rv = fill(&b);
+        rv = add_defaults(&builder);
 
-    km_template_read_flags(b.metadata);
-    if (rv == CKR_OK && is_key(b.metadata->class_))
-        rv = put_origin(&b, mech);
+    km_template_read_flags(builder.metadata);
+    if (rv == CKR_OK && is_key(builder.metadata->class_))
+        rv = add_origin(&builder, mech);
     if (rv == CKR_OK)
-        rv = km_template_check(b.metadata, error);
+        rv = km_template_check(builder.metadata, error);
     if (rv == CKR_OK && phase == KM_PHASE_GENERATE)
-        rv = check_request(&b, mech);
+        rv = check_request(&builder, mech);
     if (rv == CKR_OK && phase == KM_PHASE_CREATE)
-        rv = complete_created(&b);
-    if (rv == CKR_OK && b.n_secrets == 0 &&
-        km_template_take_secrets(b.metadata, &b.secrets, &b.n_secrets) != CKR_OK)
+        rv = complete_created(&builder);
+    if (rv == CKR_OK && builder.n_secrets == 0 &&
+        km_template_take_secrets(builder.metadata, &builder.secrets, &builder.n_secrets) != CKR_OK)
         rv = no_memory(error);
 
     if (rv == CKR_OK) {
-        *ret_metadata = b.metadata;
-        *ret_secrets = b.secrets;
-        *ret_n_secrets = b.n_secrets;
+        *ret_metadata = builder.metadata;
+        *ret_secrets = builder.secrets;
+        *ret_n_secrets = builder.n_secrets;
         return CKR_OK;
     }
 
-    km_template_secrets_free(b.secrets, b.n_secrets);
-    kml__metadata__free_unpacked(b.metadata, NULL);
+    km_template_secrets_free(builder.secrets, builder.n_secrets);
+    kml__metadata__free_unpacked(builder.metadata, NULL);
     return rv;
 }

@@ -1,13 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates: what a program asks an object to be, checked against attr.def and turned into the
- * object's metadata (PKCS#11 v3.2, section 4). All rules about who may set which attribute when are
- * here and in the table.
+ * Checks an application's template against attr.def and turns it into an object's metadata
+ * (PKCS#11 v3.2, section 4). These functions and that table hold all rules on which attributes
+ * may be set, and when.
  *
- * Heads made here are malloc'ed throughout; the caller frees them with
- * kml__metadata__free_unpacked(metadata, NULL).
- * `error` is set to a static line for the client's log when the answer is not CKR_OK. No
- * state; any thread.
+ * The caller frees the resulting metadata with kml__metadata__free_unpacked(metadata, NULL). A
+ * function that fails fills `error`, including error->rv. No state; any thread.
  */
 #ifndef KM_SERVICE_TEMPLATE_H
 #define KM_SERVICE_TEMPLATE_H
@@ -22,6 +20,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+/* How a new object comes into being. */
 enum km_template_phase {
     KM_PHASE_CREATE,
     KM_PHASE_GENERATE,
@@ -30,35 +29,41 @@ enum km_template_phase {
     KM_PHASE_ADOPT
 };
 
-/* Makes the metadata of a new object: attributes of the template, defaults, CKA_UNIQUE_ID and a
- * random id, version 1. Secret attributes go to
- * `*ret_secrets` (for backend import; free with km_template_secrets_free; NULL and 0 when there are
- * none: such an object needs no seal). `mech` and `class` are for KM_PHASE_GENERATE and
- * KM_PHASE_DERIVE (what is derived if `t` does not say otherwise); others take the class from `t`.
- * Attributes that follow from the key are added by the back end; those of a public key that is
- * created are added here. The caller fills token, token_instance, owner, created_ms, backend, and
- * for sessions login_epoch, expires_ms, ancestors. Errors: CKR_TEMPLATE_INCOMPLETE,
- * CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_TYPE_INVALID, CKR_ATTRIBUTE_VALUE_INVALID,
- * CKR_ATTRIBUTE_READ_ONLY, CKR_CURVE_NOT_SUPPORTED, CKR_KEY_SIZE_RANGE, CKR_HOST_MEMORY. */
-CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase,
+/* Builds the metadata of a new object: the template's attributes, defaults, a random id and
+ * CKA_UNIQUE_ID, and version 1.
+ *
+ * Secret attributes go to `*ret_secrets`, for the back end to import; free them with
+ * km_template_secrets_free. An object without any (NULL and 0) needs no seal. `mech` and `class`
+ * apply to KM_PHASE_GENERATE and KM_PHASE_DERIVE; the other phases take the class from the
+ * template. The back end adds the attributes that follow from the key, except for an imported
+ * public key, whose attributes are added here. The caller sets token, token_instance, owner,
+ * created_ms and backend, and for a session object also login_epoch, expires_ms and ancestors.
+ *
+ * Errors: CKR_TEMPLATE_INCOMPLETE, CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_TYPE_INVALID,
+ * CKR_ATTRIBUTE_VALUE_INVALID, CKR_ATTRIBUTE_READ_ONLY, CKR_CURVE_NOT_SUPPORTED,
+ * CKR_KEY_SIZE_RANGE, CKR_MECHANISM_INVALID, CKR_ARGUMENTS_BAD, CKR_HOST_MEMORY. */
+CK_RV km_template_new(const Kmw__Template *template, enum km_template_phase phase,
                       const struct km_mech *mech, CK_OBJECT_CLASS class, bool is_so,
                       Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n_secrets,
                       struct km_error *error);
-/* Wipes and frees; NULL is fine. */
+
+/* Wipes and frees `n` secret attributes and their array. NULL is allowed. */
 void km_template_secrets_free(Kml__Attr **secrets, size_t n);
 
-/* Moves the value of private data that a change or a copy put into the metadata out of it, for
- * backend import under that metadata; NULL and 0 when there is none: the old seal stays good,
- * unless the value was set empty (then it stands in the metadata). CKR_HOST_MEMORY. */
+/* Moves the value of a private data object out of `metadata`, for the back end to seal. Returns
+ * NULL and 0 if there is none. The old seal then stays valid, unless the value was set to empty,
+ * which stays in the metadata. Errors: CKR_HOST_MEMORY. */
 CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t *ret_n);
 
-/* The metadata of a copy: fresh id, version 1, changed as `t` says (PKCS#11 v3.2 5.7.2); an empty
- * template is fine. The seal is made by backend reseal. Ancestors: the caller. */
-CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *t, bool is_so,
+/* Builds the metadata of a copy: a new id, version 1, and the changes in `template`, which may
+ * be empty (PKCS#11 v3.2 5.7.2). The caller has the back end reseal the key, and adds the
+ * ancestors. Errors: as km_template_new. */
+CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
                        Kml__Metadata **ret_metadata, struct km_error *error);
-/* The metadata after C_SetAttributeValue: same id, version + 1. An object with a seal must be
- * resealed. */
-CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *t, bool is_so,
+
+/* Builds the metadata after C_SetAttributeValue: the same id and the next version. The caller
+ * has the back end reseal the key. Errors: as km_template_new. */
+CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
                       Kml__Metadata **ret_metadata, struct km_error *error);
 
 #endif

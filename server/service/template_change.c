@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Applies the template of C_CopyObject or C_SetAttributeValue to an object's metadata, as attr.def
- * prescribes. One-way attributes stay one-way in copies. The only state is the thread's last
- * reason.
+ * Applies the template of C_CopyObject or C_SetAttributeValue to an object's metadata, as
+ * attr.def prescribes. An attribute that can change in only one direction is restricted in
+ * copies too. No state; any thread.
  */
 #include "server/object/metadata.h"
 #include "server/service/template.h"
@@ -15,69 +15,67 @@ static CK_RV change_attr(Kml__Metadata *metadata, const Kmw__Attr *attr, unsigne
                          bool is_so, struct km_error *error)
 {
     const struct km_attr_row *row = km_attr_row(attr->type, metadata->class_, metadata->key_type);
-    const Kml__Attr *there = km_metadata_find(metadata, attr->type);
+    const Kml__Attr *existing = km_metadata_find(metadata, attr->type);
 
     if (!row)
         return km_template_refuse(error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
-                                  "is no attribute of such an object");
+                                  "is not valid for this type of object");
     if ((row->flags & KM_AF_SECRET) != 0)
         return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be changed");
     if (!km_template_is_valid(row, &attr->value))
         return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
                                   "has a malformed value");
-    if (km_attr_is(there, &attr->value) &&
+    if (km_attr_is(existing, &attr->value) &&
         ((allowed & KM_AF_COPY) != 0 || (row->flags & allowed) != 0))
-        return CKR_OK; /* programs repeat what they know in a copy's template */
+        return CKR_OK; /* applications repeat unchanged values when they copy */
     if ((row->flags & allowed) == 0)
         return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be changed");
 
     if ((row->flags & KM_AF_STICKY_TRUE) != 0 && attr->value.data[0] == 0)
         return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "cannot go back to false");
+                                  "cannot be changed from true to false");
     if ((row->flags & KM_AF_STICKY_FALSE) != 0 && attr->value.data[0] != 0)
         return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "cannot go back to true");
+                                  "cannot be changed from false to true");
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !is_so)
         return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "can be made true by the SO only");
+                                  "can be set to true only by the SO");
     if (km_metadata_put(metadata, attr->type, attr->value.data, attr->value.len) != KM_OK)
         return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
 
     return CKR_OK;
 }
 
-/* Two values for one attribute in one template would make its order matter. */
-static CK_RV check_twice(const Kmw__Template *t, struct km_error *error)
+/* Two different values for one attribute would make the result depend on their order. */
+static CK_RV check_duplicates(const Kmw__Template *template, struct km_error *error)
 {
-    if (t->n_attrs > KM_ATTRS_MAX)
-        return km_fail_rv(error, CKR_ARGUMENTS_BAD, "more attributes than a template may have");
+    if (template->n_attrs > KM_ATTRS_MAX)
+        return km_fail_rv(error, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
 
-    for (size_t i = 0; i < t->n_attrs; i++)
+    for (size_t i = 0; i < template->n_attrs; i++)
         for (size_t j = 0; j < i; j++)
-            if (t->attrs[i]->type == t->attrs[j]->type &&
-                (t->attrs[i]->value.len != t->attrs[j]->value.len ||
-                 (t->attrs[i]->value.len > 0 &&
-                  memcmp(t->attrs[i]->value.data, t->attrs[j]->value.data,
-                         t->attrs[i]->value.len) != 0)))
-                return km_template_refuse(error, CKR_TEMPLATE_INCONSISTENT, t->attrs[i]->type,
-                                          "is there twice, with different values");
+            if (template->attrs[i]->type == template->attrs[j]->type &&
+                !km_bytes_are_equal(&template->attrs[i]->value, &template->attrs[j]->value))
+                return km_template_refuse(error, CKR_TEMPLATE_INCONSISTENT,
+                                          template->attrs[i]->type,
+                                          "appears twice with different values");
 
     return CKR_OK;
 }
 
-static CK_RV change(const Kml__Metadata *old, const Kmw__Template *t, unsigned allowed, bool is_so,
-                    Kml__Metadata **ret_metadata, struct km_error *error)
+static CK_RV change(const Kml__Metadata *old, const Kmw__Template *template, unsigned allowed,
+                    bool is_so, Kml__Metadata **ret_metadata, struct km_error *error)
 {
     Kml__Metadata *metadata = NULL;
-    CK_RV rv = check_twice(t, error);
+    CK_RV rv = check_duplicates(template, error);
 
     if (rv != CKR_OK)
         return rv;
     if (km_metadata_dup(old, &metadata) != KM_OK)
         return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
 
-    for (size_t i = 0; i < t->n_attrs && rv == CKR_OK; i++)
-        rv = change_attr(metadata, t->attrs[i], allowed, is_so, error);
+    for (size_t i = 0; i < template->n_attrs && rv == CKR_OK; i++)
+        rv = change_attr(metadata, template->attrs[i], allowed, is_so, error);
     km_template_read_flags(metadata);
     if (rv == CKR_OK)
         rv = km_template_check(metadata, error);
@@ -90,23 +88,25 @@ static CK_RV change(const Kml__Metadata *old, const Kmw__Template *t, unsigned a
     return CKR_OK;
 }
 
-CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *t, bool is_so,
+CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
                        Kml__Metadata **ret_metadata, struct km_error *error)
 {
     Kml__Metadata *metadata = NULL;
-    CK_RV rv;
 
-    rv = change(old, t, KM_AF_SET | KM_AF_COPY, is_so, &metadata, error);
+    CK_RV rv = change(old, template, KM_AF_SET | KM_AF_COPY, is_so, &metadata, error);
     if (rv != CKR_OK)
         return rv;
     if (km_metadata_set_random_id(metadata) != KM_OK) {
         kml__metadata__free_unpacked(metadata, NULL);
-        return km_fail_rv(error, CKR_HOST_MEMORY, "no memory or no random bytes");
+        return km_fail_rv(error, CKR_HOST_MEMORY,
+                          "cannot generate an object id: out of memory or random bytes");
     }
 
     metadata->version = 1;
     metadata->revised = 0;
-    if (!metadata->is_session) { /* from now on it has a life of its own */
+
+    /* A token object does not depend on a login or on the keys that it came from. */
+    if (!metadata->is_session) {
         metadata->login_epoch = metadata->expires_ms = 0;
         free(metadata->session_history.data);
         metadata->session_history = (ProtobufCBinaryData){0, NULL};
@@ -124,25 +124,25 @@ CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *t, bool is
     return CKR_OK;
 }
 
-/* Attributes that say what an object is called, not what it may do. */
+/* True for attributes that only name an object and do not affect its use. */
 static bool is_name(CK_ATTRIBUTE_TYPE type)
 {
     return type == CKA_LABEL || type == CKA_ID || type == CKA_SUBJECT;
 }
 
-CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *t, bool is_so,
+CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
                       Kml__Metadata **ret_metadata, struct km_error *error)
 {
-    CK_RV rv;
 
-    rv = change(old, t, KM_AF_SET, is_so, ret_metadata, error);
+    CK_RV rv = change(old, template, KM_AF_SET, is_so, ret_metadata, error);
     if (rv != CKR_OK)
         return rv;
 
     (*ret_metadata)->version = old->version + 1;
-    for (size_t i = 0; i < t->n_attrs; i++)
-        if (!is_name(t->attrs[i]->type) &&
-            !km_attr_is(km_metadata_find(old, t->attrs[i]->type), &t->attrs[i]->value))
+    for (size_t i = 0; i < template->n_attrs; i++)
+        if (!is_name(template->attrs[i]->type) &&
+            !km_attr_is(km_metadata_find(old, template->attrs[i]->type),
+                        &template->attrs[i]->value))
             (*ret_metadata)->revised = (*ret_metadata)->version;
     return CKR_OK;
 }

@@ -51,7 +51,7 @@ static struct queue *next_queue(const struct km_thread_pool *pool)
     return best;
 }
 
-/* Runs the first task of `queue`. Called with the lock, which it releases meanwhile. */
+/* Runs the first task of `queue`. The caller holds the lock, which is released during the task. */
 static void run_task(struct km_thread_pool *pool, struct queue *queue)
 {
     struct km_task *task = STAILQ_FIRST(&queue->waiting);

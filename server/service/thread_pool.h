@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A thread pool that divides its threads between identities by the rule of quota.h. Tasks beyond
- * an identity's share wait. Each identity's tasks start in the order in which they were submitted.
+ * A thread pool that divides its threads between identities by the rule in util/fair_share.h.
+ * Tasks beyond an identity's share wait. Each identity's tasks start in the order of their
+ * submission.
  */
 #ifndef KM_SERVICE_THREAD_POOL_H
 #define KM_SERVICE_THREAD_POOL_H
@@ -15,7 +16,7 @@ struct km_thread_pool;
 /* A unit of work, embedded in the caller's structure. */
 struct km_task {
     void (*run)(struct km_task *task); /* called once; may free the task or submit it again */
-    STAILQ_ENTRY(km_task) link;        /* the pool's */
+    STAILQ_ENTRY(km_task) link;        /* private to the pool */
 };
 
 /* Starts `threads` threads for applications and another `reserve` for each other class of

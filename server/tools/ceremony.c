@@ -98,7 +98,8 @@ static struct km_client *server(struct work *w)
 {
     const struct km_server_credentials self = {w->conf.cluster, w->conf.certificate, w->conf.key,
                                                w->conf.ca, w->conf.id};
-    struct km_client *client = km_witness_courier(&self, w->conf.name, w->conf.address);
+    struct km_client *client =
+        km_server_client_new(&self, w->conf.name, w->conf.address, KM_PEER_REQUEST_MS);
 
     if (!client)
         failed("cannot read the server certificate %s", w->conf.certificate);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The arena: a piece of memory inside the call for what is small, a list of blocks for the rest.
- * Bytes are zeroed when they are handed out: a request that needs a block uses little of it.
+ * Allocations come from a buffer inside the arena first, and then from a list of heap blocks.
+ * Memory is zeroed only when it is allocated, because most requests use little of a block. One
+ * thread at a time.
  */
 #include "server/util/arena.h"
 
@@ -32,16 +33,16 @@ static void *allocate(void *arena, size_t size)
     return km_arena_alloc(arena, size);
 }
 
-static void keep(void *arena, void *piece)
+static void free_nothing(void *arena, void *memory)
 {
     (void)arena;
-    (void)piece;
+    (void)memory;
 }
 
 void km_arena_init(struct km_arena *arena)
 {
     arena->allocator =
-        (ProtobufCAllocator){.alloc = allocate, .free = keep, .allocator_data = arena};
+        (ProtobufCAllocator){.alloc = allocate, .free = free_nothing, .allocator_data = arena};
     arena->blocks = NULL;
     arena->used = 0;
     arena->size = 0;
@@ -52,11 +53,16 @@ void km_arena_fini(struct km_arena *arena)
 {
     size_t used = arena->used;
 
-    for (struct km_arena_block *block = arena->blocks, *next; block;
-         block = next, used = SIZE_MAX) {
-        next = block->next;
+    struct km_arena_block *block = arena->blocks;
+
+    /* Only the newest block's use is known, so older ones are wiped completely. */
+    while (block) {
+        struct km_arena_block *next = block->next;
+
         km_wipe(block->data, used < block->size ? used : block->size);
         free(block);
+        block = next;
+        used = SIZE_MAX;
     }
 
     km_wipe(arena->first, arena->blocks ? sizeof(arena->first) : used);
@@ -71,29 +77,29 @@ void *km_arena_alloc(struct km_arena *arena, size_t size)
         size = (size + ALIGN - 1) & ~(size_t)(ALIGN - 1);
 
     unsigned char *data = arena->blocks ? arena->blocks->data : arena->first;
-    size_t room = (arena->blocks ? arena->blocks->size : sizeof(arena->first)) - arena->used;
-    if (size > room || !SHARES_BLOCKS) {
-        size_t want = size > BLOCK / 2 || !SHARES_BLOCKS ? size : BLOCK;
-        if (want > KM_ARENA_MAX - arena->size) {
+    size_t available = (arena->blocks ? arena->blocks->size : sizeof(arena->first)) - arena->used;
+    if (size > available || !SHARES_BLOCKS) {
+        size_t block_size = size > BLOCK / 2 || !SHARES_BLOCKS ? size : BLOCK;
+        if (block_size > KM_ARENA_MAX - arena->size) {
             arena->is_over_limit = true;
             return NULL;
         }
 
-        struct km_arena_block *block = malloc(sizeof(*block) + want);
+        struct km_arena_block *block = malloc(sizeof(*block) + block_size);
         if (!block)
             return NULL;
 
-        arena->size += want;
-        block->size = want;
+        arena->size += block_size;
+        block->size = block_size;
         block->next = arena->blocks;
         arena->blocks = block;
         arena->used = 0;
         data = block->data;
     }
 
-    void *piece = memset(data + arena->used, 0, size);
+    void *memory = memset(data + arena->used, 0, size);
     arena->used += size;
-    return piece;
+    return memory;
 }
 
 void *km_arena_array(struct km_arena *arena, size_t n, size_t size)

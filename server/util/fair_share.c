@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A hash table of accounts under one lock. An account exists only while its identity holds
- * something, so the capacity also bounds the table.
+ * something, so the capacity also bounds the table. Any thread.
  */
 #include "server/util/fair_share.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Threads of the server that no signal is delivered to: those are the main thread's.
+ * Starts server threads with all signals blocked, so that only the main thread receives signals.
  */
 #ifndef KM_UTIL_THREAD_H
 #define KM_UTIL_THREAD_H
@@ -9,12 +9,15 @@
 #include <signal.h>
 #include <stdbool.h>
 
-/* Threads that a library starts between these two get no signals either. */
+/* Blocks all signals in this thread and saves the previous mask. Threads that a library starts
+ * afterwards inherit the blocked signals. */
 void km_thread_block_signals(sigset_t *ret_old);
+
+/* Restores the mask that km_thread_block_signals saved. */
 void km_thread_restore_signals(const sigset_t *old);
 
-/* Starts `run` with `arg` on a thread called `name` (at most 15 characters). `attr` may be NULL.
- * False, with errno: it was not started. */
+/* Starts a thread named `name` (at most 15 characters) that calls `run` with `arg`. `attr` may
+ * be NULL. Returns false and sets errno on failure. */
 bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name,
                      void *(*run)(void *), void *arg);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The server of the service's loop tests: what server.c puts together, without front door and
- * peers. The loop runs on a thread of its own.
+ * The server for the loop tests: what server.c assembles, without listeners and peers. The event
+ * loop runs on its own thread.
  */
 #define _GNU_SOURCE /* nftw, barriers */
 #include "tests/loop/server_fixture.h"
@@ -57,7 +57,7 @@ static enum km_backend_result import(struct km_backend *backend, Kml__Metadata *
                : builtin->import(backend, metadata, secrets, n, ret, error);
 }
 
-/* --- a link to nobody --- */
+/* --- a peer link that discards all messages --- */
 
 static void no_listen(struct km_link *link, const struct km_link_events *events, void *arg)
 {
@@ -221,7 +221,7 @@ int fixture_teardown(void **state)
     return nftw(fixture_dir, remove_one, 16, FTW_DEPTH | FTW_PHYS);
 }
 
-/* --- asking --- */
+/* --- sending requests --- */
 
 static uint8_t last_request[65536];
 static size_t last_len;
@@ -244,12 +244,12 @@ void fixture_call(const struct km_identity *identity, const uint8_t *data, size_
     }
 }
 
-Kmw__Reply *send_bytes(struct caller *a, const uint8_t *data, size_t len)
+Kmw__Reply *send_bytes(struct caller *caller, const uint8_t *data, size_t len)
 {
     uint8_t *packed;
     size_t packed_len;
 
-    fixture_call(&a->identity, data, len, &packed, &packed_len);
+    fixture_call(&caller->identity, data, len, &packed, &packed_len);
     assert_non_null(packed);
 
     Kmw__Reply *reply = kmw__reply__unpack(NULL, packed_len, packed);
@@ -258,23 +258,23 @@ Kmw__Reply *send_bytes(struct caller *a, const uint8_t *data, size_t len)
     return reply;
 }
 
-Kmw__Reply *resend_request(struct caller *a)
+Kmw__Reply *resend_request(struct caller *caller)
 {
-    return send_bytes(a, last_request, last_len);
+    return send_bytes(caller, last_request, last_len);
 }
 
-size_t pack_request(struct caller *a, Kmw__Request *request, bool is_change, uint8_t *ret,
+size_t pack_request(struct caller *caller, Kmw__Request *request, bool is_change, uint8_t *ret,
                     size_t ret_max)
 {
     Kmw__Change change = KMW__CHANGE__INIT;
 
     request->version = KM_WIRE_VERSION;
     request->program = (char *)(uintptr_t)"loop";
-    request->token = (ProtobufCBinaryData){sizeof(a->token), a->token};
-    request->ticket = (ProtobufCBinaryData){a->ticket_len, a->ticket};
+    request->token = (ProtobufCBinaryData){sizeof(caller->token), caller->token};
+    request->ticket = (ProtobufCBinaryData){caller->ticket_len, caller->ticket};
     if (is_change) {
-        change.session = a->session;
-        change.number = ++a->number;
+        change.session = caller->session;
+        change.number = ++caller->number;
         change.acked = change.number - 1;
         request->change = &change;
     }
@@ -285,10 +285,10 @@ size_t pack_request(struct caller *a, Kmw__Request *request, bool is_change, uin
     return len;
 }
 
-Kmw__Reply *send_request(struct caller *a, Kmw__Request *request, bool is_change)
+Kmw__Reply *send_request(struct caller *caller, Kmw__Request *request, bool is_change)
 {
-    last_len = pack_request(a, request, is_change, last_request, sizeof(last_request));
-    return resend_request(a);
+    last_len = pack_request(caller, request, is_change, last_request, sizeof(last_request));
+    return resend_request(caller);
 }
 
 CK_RV rv_of(Kmw__Reply *reply)
@@ -302,25 +302,25 @@ CK_RV rv_of(Kmw__Reply *reply)
     return rv;
 }
 
-void caller_init(struct caller *a, const char *role_and_name)
+void caller_init(struct caller *caller, const char *role_and_name)
 {
     char uri[128];
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
 
-    memset(a, 0, sizeof(*a));
+    memset(caller, 0, sizeof(*caller));
     snprintf(uri, sizeof(uri), "spiffe://loop/%s", role_and_name);
-    assert_int_equal(km_identity_parse(uri, &a->identity), KM_OK);
-    if (a->identity.role != KM_ROLE_CLIENT && a->identity.role != KM_ROLE_OPERATOR &&
-        a->identity.role != KM_ROLE_OFFICER)
+    assert_int_equal(km_identity_parse(uri, &caller->identity), KM_OK);
+    if (caller->identity.role != KM_ROLE_CLIENT && caller->identity.role != KM_ROLE_OPERATOR &&
+        caller->identity.role != KM_ROLE_OFFICER)
         return;
 
     request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
     request.client_register = &body;
 
-    Kmw__Reply *reply = send_request(a, &request, false);
+    Kmw__Reply *reply = send_request(caller, &request, false);
     assert_int_equal(reply->rv, CKR_OK);
-    a->session = reply->client_register->session;
+    caller->session = reply->client_register->session;
     kmw__reply__free_unpacked(reply, NULL);
 }
 
@@ -329,7 +329,7 @@ static ProtobufCBinaryData text_data(const char *text)
     return (ProtobufCBinaryData){text ? strlen(text) : 0, (uint8_t *)(uintptr_t)text};
 }
 
-CK_RV login_attempt(struct caller *a, uint64_t user_type, const char *pin, uint8_t attempt)
+CK_RV login_attempt(struct caller *caller, uint64_t user_type, const char *pin, uint8_t attempt)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Login body = KMW__LOGIN__INIT;
@@ -338,41 +338,43 @@ CK_RV login_attempt(struct caller *a, uint64_t user_type, const char *pin, uint8
     body.user_type = user_type;
     body.pin = text_data(pin);
     body.attempt = (ProtobufCBinaryData){sizeof(id), id};
-    body.generation = user_type == CKU_USER ? a->user_pin : 0;
+    body.generation = user_type == CKU_USER ? caller->user_pin : 0;
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &body;
 
-    Kmw__Reply *reply = send_request(a, &request, false);
+    Kmw__Reply *reply = send_request(caller, &request, false);
     if (reply->rv == CKR_OK) {
-        assert_true(reply->login->expires_ms > 0 && reply->login->ticket.len <= sizeof(a->ticket));
-        memcpy(a->ticket, reply->login->ticket.data, a->ticket_len = reply->login->ticket.len);
+        assert_true(reply->login->expires_ms > 0 &&
+                    reply->login->ticket.len <= sizeof(caller->ticket));
+        caller->ticket_len = reply->login->ticket.len;
+        memcpy(caller->ticket, reply->login->ticket.data, caller->ticket_len);
     }
 
     return rv_of(reply);
 }
 
-CK_RV login(struct caller *a, uint64_t user_type, const char *pin)
+CK_RV login(struct caller *caller, uint64_t user_type, const char *pin)
 {
     static uint8_t attempt;
-    return login_attempt(a, user_type, pin, ++attempt);
+    return login_attempt(caller, user_type, pin, ++attempt);
 }
 
-void logout(struct caller *a)
+void logout(struct caller *caller)
 {
-    a->ticket_len = 0;
+    caller->ticket_len = 0;
 }
 
-void make_token(struct caller *a, const char *label)
+void make_token(struct caller *caller, const char *label)
 {
-    Kmw__Reply *reply =
-        send_request(a, req_token_init(km_store_free_slot(fixture_store), SO_PIN, label), true);
+    Kmw__Reply *reply = send_request(
+        caller, req_token_init(km_store_free_slot(fixture_store), SO_PIN, label), true);
 
     assert_int_equal(reply->rv, CKR_OK);
-    memcpy(a->token, reply->token_init->token->id.data, sizeof(a->token));
+    memcpy(caller->token, reply->token_init->token->id.data, sizeof(caller->token));
     kmw__reply__free_unpacked(reply, NULL);
-    assert_int_equal(login(a, CKU_SO, SO_PIN), CKR_OK);
-    EXPECT_RV(a, req_pin_init(USER_PIN), true, CKR_OK);
-    logout(a);
+    assert_int_equal(login(caller, CKU_SO, SO_PIN), CKR_OK);
+    EXPECT_RV(caller, req_pin_init(USER_PIN), true, CKR_OK);
+    logout(caller);
 }
 
 /* --- templates and requests --- */
@@ -381,7 +383,8 @@ void make_token(struct caller *a, const char *label)
 #define ATTRS 16
 static struct {
     Kmw__Template t;
-    Kmw__Attr attrs[ATTRS], *list[ATTRS];
+    Kmw__Attr attrs[ATTRS];
+    Kmw__Attr *list[ATTRS];
     uint8_t values[ATTRS][256];
 } templates[TEMPLATES];
 
@@ -585,7 +588,7 @@ Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *n
     return &request;
 }
 
-Kmw__Reply *make_pair(struct caller *a, const char *label)
+Kmw__Reply *make_pair(struct caller *caller, const char *label)
 {
     static const uint8_t p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     Kmw__Template *public_template = t_new();
@@ -598,15 +601,15 @@ Kmw__Reply *make_pair(struct caller *a, const char *label)
     t_bool(private_template, CKA_SIGN, true);
     t_bytes(private_template, CKA_LABEL, label, strlen(label));
 
-    Kmw__Reply *reply = send_request(a, req_pair(public_template, private_template), true);
+    Kmw__Reply *reply = send_request(caller, req_pair(public_template, private_template), true);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->objects->n_objects, 2);
     return reply;
 }
 
-size_t count_objects(struct caller *a)
+size_t count_objects(struct caller *caller)
 {
-    Kmw__Reply *reply = send_request(a, req_find(t_new()), false);
+    Kmw__Reply *reply = send_request(caller, req_find(t_new()), false);
 
     assert_int_equal(reply->rv, CKR_OK);
     size_t n = reply->objects->n_objects;

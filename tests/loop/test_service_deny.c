@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * No operation gets around the policy. The linker routes km_policy_decide through this file, which
- * denies a valid request for every operation of the wire protocol, or suspends the key right after
- * a decision.
+ * No operation bypasses the policy. The linker routes km_policy_decide through this file, which
+ * denies a valid request for every operation of the wire protocol, or suspends the key right
+ * after a decision.
  */
 #include "tests/loop/server_fixture.h"
 
@@ -17,8 +17,7 @@
 static enum {
     DENY_NOTHING,
     DENY_EVERYTHING,
-    DENY_AFTER_RESOLVING, /* the role check and the lookups pass, so only the last decision protects
-                           */
+    DENY_AFTER_RESOLVING, /* the role check and the lookups pass; the last decision denies */
     DENY_VISIBILITY,
     SUSPEND_AFTER_DECIDING,
 } mode;
@@ -26,7 +25,7 @@ static enum {
 static struct caller app;
 static struct caller admin;
 static struct caller server;
-static Kmw__Reply *created; /* an AES key with every use */
+static Kmw__Reply *created; /* an AES key that permits every operation */
 
 static void set_key_state(Kmw__KeyState state)
 {
@@ -67,8 +66,7 @@ struct km_decision __wrap_km_policy_decide(const struct km_policy *policy,
     return __real_km_policy_decide(policy, request, now_ms);
 }
 
-/* The tests count denial records, and provoke more kinds than the audit log's rate limit tells
- * apart. */
+/* The tests count denial records, so the audit log's rate limit is disabled. */
 bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals,
                                    const struct km_audit_event *event);
 bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals,
@@ -344,8 +342,9 @@ static void a_result_is_withheld_if_its_key_is_suspended_after_the_decision(void
     (void)state;
 
     expect_withheld(req_crypt(KMW__USE__OPERATION__ENCRYPT, id, NULL));
-    expect_withheld(
-        req_crypt(KMW__USE__OPERATION__DECRYPT, id, NULL)); /* bad padding is a result, too */
+
+    /* A padding error is a result too. */
+    expect_withheld(req_crypt(KMW__USE__OPERATION__DECRYPT, id, NULL));
     expect_withheld(req_get(id, NULL, true /* with_secrets */));
     expect_withheld(req_copy(id, NULL, t_new()));
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The replica keeps harmful commands and membership changes out of the log, whatever its caller
- * does.
+ * The replica keeps harmful commands and membership changes out of the log, regardless of its
+ * caller.
  */
 #include "tests/loop/server_fixture.h"
 
@@ -29,7 +29,7 @@ static void commands_that_cannot_be_applied_are_not_proposed(void **state)
 {
     (void)state;
 
-    /* An unknown field in a tick, in the head of a new object, and in that of a replacement. */
+    /* An unknown field in a tick, in a new object's metadata, and in a replacement's metadata. */
     assert_int_equal(PROPOSE("\xca\x01\x02\x78\x01"), KM_ERR_ARG);
     assert_int_equal(PROPOSE("\xa2\x01\x07\x0a\x05\x0a\x03\xf8\x07\x01"), KM_ERR_ARG);
     assert_int_equal(PROPOSE("\xaa\x01\x07\x0a\x05\x0a\x03\xf8\x07\x01"), KM_ERR_ARG);

@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects and keys through the service, over a real replica; and every change asked twice, as after
- * a lost reply.
+ * Objects and keys through the service, over a real replica. Every kind of change is also sent
+ * twice, as after a lost reply.
  */
 #include "tests/loop/server_fixture.h"
 #include "tests/unit/wait.h"
 
 #include <unistd.h>
 
-static struct caller app, friend;
+static struct caller app;
+static struct caller friend;
 
 static int setup(void **state)
 {
@@ -29,28 +30,30 @@ static int log_in(void **state)
                : -1;
 }
 
-/* An id or a sealed object, kept beyond its reply. */
-struct kept {
-    ProtobufCBinaryData id, sealed;
-    uint8_t id_bytes[16], sealed_bytes[4096];
+/* An object's id and session blob, copied out of a reply. */
+struct saved {
+    ProtobufCBinaryData id;
+    ProtobufCBinaryData sealed;
+    uint8_t id_bytes[16];
+    uint8_t sealed_bytes[4096];
 };
 
-static void keep(struct kept *kept, const Kmw__Reply *reply, size_t i)
+static void save(struct saved *saved, const Kmw__Reply *reply, size_t i)
 {
     assert_int_equal(reply->rv, CKR_OK);
     const Kmw__Object *object = reply->objects->objects[i];
-    assert_true(object->id.len == 16 && object->sealed.len <= sizeof(kept->sealed_bytes));
-    memcpy(kept->id_bytes, object->id.data, 16);
+    assert_true(object->id.len == 16 && object->sealed.len <= sizeof(saved->sealed_bytes));
+    memcpy(saved->id_bytes, object->id.data, 16);
     if (object->sealed.len > 0)
-        memcpy(kept->sealed_bytes, object->sealed.data, object->sealed.len);
+        memcpy(saved->sealed_bytes, object->sealed.data, object->sealed.len);
 
-    kept->id = (ProtobufCBinaryData){16, kept->id_bytes};
-    kept->sealed = (ProtobufCBinaryData){object->sealed.len, kept->sealed_bytes};
+    saved->id = (ProtobufCBinaryData){16, saved->id_bytes};
+    saved->sealed = (ProtobufCBinaryData){object->sealed.len, saved->sealed_bytes};
 }
 
-static void keep_and_free(struct kept *kept, Kmw__Reply *reply, size_t i)
+static void save_and_free(struct saved *saved, Kmw__Reply *reply, size_t i)
 {
-    keep(kept, reply, i);
+    save(saved, reply, i);
     kmw__reply__free_unpacked(reply, NULL);
 }
 
@@ -65,7 +68,7 @@ static Kmw__Template *t_data(bool is_token)
     return t;
 }
 
-static Kmw__Template *t_aes(bool is_token, bool is_open)
+static Kmw__Template *t_aes(bool is_token, bool is_readable)
 {
     Kmw__Template *t = t_new();
 
@@ -73,28 +76,29 @@ static Kmw__Template *t_aes(bool is_token, bool is_open)
     t_ulong(t, CKA_VALUE_LEN, 32);
     t_bool(t, CKA_ENCRYPT, true);
     t_bool(t, CKA_DECRYPT, true);
-    t_bool(t, CKA_SENSITIVE, !is_open);
-    t_bool(t, CKA_EXTRACTABLE, is_open);
+    t_bool(t, CKA_SENSITIVE, !is_readable);
+    t_bool(t, CKA_EXTRACTABLE, is_readable);
     return t;
 }
 
-static void make_aes(struct kept *ret, bool is_token, bool is_open)
+static void make_aes(struct saved *ret, bool is_token, bool is_readable)
 {
-    keep_and_free(
-        ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t_aes(is_token, is_open)), is_token),
+    save_and_free(
+        ret,
+        send_request(&app, req_generate(CKM_AES_KEY_GEN, t_aes(is_token, is_readable)), is_token),
         0);
     assert_int_equal(ret->sealed.len > 0, !is_token);
 }
 
-static void a_key_signs_where_it_may(void **state)
+static void signing_needs_the_right_key_mechanism_and_login(void **state)
 {
     (void)state;
-    struct kept public;
-    struct kept private;
+    struct saved public;
+    struct saved private;
     Kmw__Reply *pair = make_pair(&app, "signer");
 
-    keep(&public, pair, 0);
-    keep_and_free(&private, pair, 1);
+    save(&public, pair, 0);
+    save_and_free(&private, pair, 1);
 
     Kmw__Reply *reply = send_request(&app, req_sign(&private.id, CKM_ECDSA, NULL), false);
     assert_int_equal(reply->rv, CKR_OK);
@@ -128,20 +132,20 @@ static Kmw__Reply *send_batch(const ProtobufCBinaryData *messages, size_t n)
     return send_request(&app, &request, false);
 }
 
-static void several_uses_come_in_one_message_and_nothing_else(void **state)
+static void a_batch_runs_only_key_uses(void **state)
 {
-    enum { SIGNS, MAY_NOT, IS_CHANGE, IS_BATCH, IS_NOISE, N };
+    enum { SIGNS, WRONG_KEY, IS_CHANGE, IS_BATCH, IS_GARBAGE, N };
     static uint8_t bytes[N][4096];
     static uint8_t large[KM_BATCH_ENTRY_LEN_MAX + 1];
     (void)state;
 
     ProtobufCBinaryData messages[KM_BATCH_MAX + 1] = {{0}};
-    struct kept public;
-    struct kept private;
+    struct saved public;
+    struct saved private;
     Kmw__Reply *pair = make_pair(&app, "several");
 
-    keep(&public, pair, 0);
-    keep_and_free(&private, pair, 1);
+    save(&public, pair, 0);
+    save_and_free(&private, pair, 1);
 
     size_t all = count_objects(&app);
 
@@ -152,13 +156,13 @@ static void several_uses_come_in_one_message_and_nothing_else(void **state)
     inner.batch = &nested;
     messages[SIGNS].len =
         pack_request(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, bytes[SIGNS], 4096);
-    messages[MAY_NOT].len =
-        pack_request(&app, req_sign(&public.id, CKM_ECDSA, NULL), false, bytes[MAY_NOT], 4096);
+    messages[WRONG_KEY].len =
+        pack_request(&app, req_sign(&public.id, CKM_ECDSA, NULL), false, bytes[WRONG_KEY], 4096);
     messages[IS_CHANGE].len =
         pack_request(&app, req_create(t_data(true)), true, bytes[IS_CHANGE], 4096);
     messages[IS_BATCH].len = pack_request(&app, &inner, false, bytes[IS_BATCH], 4096);
-    messages[IS_NOISE].len = 100;
-    memset(bytes[IS_NOISE], 0xff, 100);
+    messages[IS_GARBAGE].len = 100;
+    memset(bytes[IS_GARBAGE], 0xff, 100);
 
     for (int i = 0; i < N; i++)
         messages[i].data = bytes[i];
@@ -173,13 +177,13 @@ static void several_uses_come_in_one_message_and_nothing_else(void **state)
         assert_non_null(one);
         assert_int_equal(one->version, KM_WIRE_VERSION);
         assert_int_equal(one->verdict,
-                         i <= MAY_NOT ? KMW__REPLY__VERDICT__ANSWER : KMW__REPLY__VERDICT__BUSY);
+                         i <= WRONG_KEY ? KMW__REPLY__VERDICT__ANSWER : KMW__REPLY__VERDICT__BUSY);
         if (i == SIGNS) {
             assert_int_equal(one->use->data.len, 64);
             assert_true(one->concurrency > 0);
         }
 
-        if (i == MAY_NOT)
+        if (i == WRONG_KEY)
             assert_int_equal(one->rv, CKR_KEY_TYPE_INCONSISTENT);
         kmw__reply__free_unpacked(one, NULL);
     }
@@ -196,37 +200,37 @@ static void several_uses_come_in_one_message_and_nothing_else(void **state)
     assert_int_equal(rv_of(send_batch(messages, 2)), CKR_DEVICE_ERROR);
 }
 
-static void private_objects_are_the_users(void **state)
+static void private_objects_need_a_user_login(void **state)
 {
     (void)state;
     Kmw__Template *secret = t_data(true);
     Kmw__Template *set = t_new();
-    struct kept kept;
+    struct saved saved;
     size_t all = count_objects(&app);
 
-    keep_and_free(&kept, send_request(&app, req_create(t_data(true)), true), 0);
+    save_and_free(&saved, send_request(&app, req_create(t_data(true)), true), 0);
     t_bool(secret, CKA_PRIVATE, true);
     EXPECT_RV(&app, req_create(secret), true, CKR_OK);
     assert_int_equal(count_objects(&app), all + 2);
 
-    struct caller nobody = app;
+    struct caller anonymous = app;
     struct caller so = app;
-    logout(&nobody);
+    logout(&anonymous);
     assert_int_equal(login(&so, CKU_SO, SO_PIN), CKR_OK);
-    nobody.number = so.number = app.number;
+    anonymous.number = so.number = app.number;
 
-    size_t open = count_objects(&nobody);
+    size_t open = count_objects(&anonymous);
     assert_true(open < all + 2);
     assert_int_equal(count_objects(&so), open);
     t_bytes(set, CKA_LABEL, "renamed", 7);
-    EXPECT_RV(&nobody, req_set(&kept.id, set), true, CKR_OK); /* a public object */
-    app.number = nobody.number;
+    EXPECT_RV(&anonymous, req_set(&saved.id, set), true, CKR_OK); /* a public object */
+    app.number = anonymous.number;
     secret = t_data(true);
     t_bool(secret, CKA_PRIVATE, true);
-    EXPECT_RV(&nobody, req_create(secret), true, CKR_USER_NOT_LOGGED_IN);
-    app.number = nobody.number;
+    EXPECT_RV(&anonymous, req_create(secret), true, CKR_USER_NOT_LOGGED_IN);
+    app.number = anonymous.number;
 
-    Kmw__Reply *reply = send_request(&app, req_get(&kept.id, NULL, false), false);
+    Kmw__Reply *reply = send_request(&app, req_get(&saved.id, NULL, false), false);
     assert_int_equal(reply->objects->objects[0]->version, 2);
 
     const Kmw__Attr *label = km_attr_find(reply->objects->objects[0]->attrs,
@@ -235,23 +239,23 @@ static void private_objects_are_the_users(void **state)
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static void found_by_what_they_carry(void **state)
+static void objects_are_found_by_attribute(void **state)
 {
     (void)state;
     Kmw__Template *t = t_data(true);
-    Kmw__Template *by_label = t_new();
-    Kmw__Template *too_long = t_new();
+    Kmw__Template *by_application = t_new();
+    Kmw__Template *no_match = t_new();
 
     t_bytes(t, CKA_APPLICATION, "finder", 6);
     EXPECT_RV(&app, req_create(t), true, CKR_OK);
-    t_bytes(by_label, CKA_APPLICATION, "finder", 6);
+    t_bytes(by_application, CKA_APPLICATION, "finder", 6);
 
-    Kmw__Reply *reply = send_request(&app, req_find(by_label), false);
+    Kmw__Reply *reply = send_request(&app, req_find(by_application), false);
     assert_int_equal(reply->objects->n_objects, 1);
     assert_false(reply->objects->more);
     kmw__reply__free_unpacked(reply, NULL);
-    t_bytes(too_long, CKA_APPLICATION, "nobody", 6);
-    reply = send_request(&app, req_find(too_long), false);
+    t_bytes(no_match, CKA_APPLICATION, "nobody", 6);
+    reply = send_request(&app, req_find(no_match), false);
     assert_int_equal(reply->objects->n_objects, 0);
     kmw__reply__free_unpacked(reply, NULL);
 }
@@ -259,7 +263,7 @@ static void found_by_what_they_carry(void **state)
 static void session_keys_work_for_one_login_of_one_identity(void **state)
 {
     (void)state;
-    struct kept key;
+    struct saved key;
     make_aes(&key, false, true);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false, CKR_OK);
 
@@ -285,17 +289,18 @@ static void session_keys_work_for_one_login_of_one_identity(void **state)
     }
 
     assert_int_equal(accepted, 0);
-    EXPECT_RV(&app, req_create(t_data(false)), false,
-              CKR_TEMPLATE_INCONSISTENT); /* nothing secret: the module's own */
+
+    /* The module keeps session objects without a secret itself. */
+    EXPECT_RV(&app, req_create(t_data(false)), false, CKR_TEMPLATE_INCONSISTENT);
 }
 
-static void a_session_copy_ends_with_its_original(void **state)
+static void destroying_a_key_invalidates_its_session_copies(void **state)
 {
     (void)state;
-    struct kept key;
-    struct kept copy;
-    struct kept sensitive;
-    struct kept on_token;
+    struct saved key;
+    struct saved copy;
+    struct saved sensitive;
+    struct saved on_token;
     Kmw__Template *to_session = t_new();
     Kmw__Template *to_token = t_new();
 
@@ -304,9 +309,9 @@ static void a_session_copy_ends_with_its_original(void **state)
     make_aes(&sensitive, true, false);
     EXPECT_RV(&app, req_copy(&sensitive.id, NULL, to_session), false, CKR_ACTION_PROHIBITED);
     make_aes(&key, true, true);
-    keep_and_free(&copy, send_request(&app, req_copy(&key.id, NULL, to_session), false), 0);
+    save_and_free(&copy, send_request(&app, req_copy(&key.id, NULL, to_session), false), 0);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
-    keep_and_free(&on_token, send_request(&app, req_copy(NULL, &copy.sealed, to_token), true), 0);
+    save_and_free(&on_token, send_request(&app, req_copy(NULL, &copy.sealed, to_token), true), 0);
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
               CKR_KEY_HANDLE_INVALID);
@@ -325,11 +330,11 @@ static bool shows_value(const ProtobufCBinaryData *id)
     return shows;
 }
 
-static void sensitive_values_stay_inside(void **state)
+static void sensitive_values_are_not_revealed(void **state)
 {
     (void)state;
-    struct kept open;
-    struct kept sensitive;
+    struct saved open;
+    struct saved sensitive;
     Kmw__Template *close = t_new();
 
     make_aes(&open, true, true);
@@ -344,20 +349,20 @@ static void sensitive_values_stay_inside(void **state)
     EXPECT_RV(&app, req_set(&open.id, close), true, CKR_ATTRIBUTE_READ_ONLY);
 }
 
-static void a_key_that_always_asks_gets_the_pin_with_each_use(void **state)
+static void always_authenticate_needs_the_pin_for_each_use(void **state)
 {
     (void)state;
     static const uint8_t p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     Kmw__Template *public = t_new();
     Kmw__Template *private = t_new();
-    struct kept key;
+    struct saved key;
 
     t_bytes(public, CKA_EC_PARAMS, p256, sizeof(p256));
     t_bool(public, CKA_TOKEN, true);
     t_bool(private, CKA_TOKEN, true);
     t_bool(private, CKA_SIGN, true);
     t_bool(private, CKA_ALWAYS_AUTHENTICATE, true);
-    keep_and_free(&key, send_request(&app, req_pair(public, private), true), 1);
+    save_and_free(&key, send_request(&app, req_pair(public, private), true), 1);
     EXPECT_RV(&app, req_sign(&key.id, CKM_ECDSA, NULL), false, CKR_USER_NOT_LOGGED_IN);
 
     uint8_t attempt[16] = "sign";
@@ -374,7 +379,7 @@ static void a_key_that_always_asks_gets_the_pin_with_each_use(void **state)
 
 /* --- exactly once --- */
 
-/* Asks, throws the reply away, asks again: same answer, and the log has grown by nothing. */
+/* Sends a change twice. The replies must be equal, and the token must change only once. */
 static Kmw__Reply *send_twice(struct caller *a, Kmw__Request *request)
 {
     Kmw__Reply *first = send_request(a, request, true);
@@ -402,9 +407,8 @@ static Kmw__Reply *send_twice(struct caller *a, Kmw__Request *request)
     return second;
 }
 
-/* Either half of a pair may be a session object, which the log does not keep: the retry gets it all
- * the same. */
-static void halves_of_a_pair_may_live_apart(void **state)
+/* Either half of a pair may be a session object. A retry still gets the same two objects. */
+static void a_key_pair_may_mix_token_and_session_objects(void **state)
 {
     (void)state;
     for (int is_private_stored = 0; is_private_stored < 2; is_private_stored++) {
@@ -438,35 +442,36 @@ static void halves_of_a_pair_may_live_apart(void **state)
     }
 }
 
-static void wait_until_forgotten(int n)
+static void wait_for_evictions(int n)
 {
     WAIT_UNTIL(atomic_load(&fixture_n_evicted) >= n);
 }
 
-static void a_key_that_left_is_not_kept_in_memory(void **state)
+static void a_replaced_or_destroyed_key_is_evicted(void **state)
 {
     (void)state;
-    struct kept key;
+    struct saved key;
     make_aes(&key, true, false);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
-    wait_until_forgotten(atomic_load(&fixture_n_evicted));
+    wait_for_evictions(atomic_load(&fixture_n_evicted));
 
     int before = atomic_load(&fixture_n_evicted);
     Kmw__Template *label = t_new();
     t_bytes(label, CKA_LABEL, "other", 5);
     EXPECT_RV(&app, req_set(&key.id, label), true, CKR_OK);
-    wait_until_forgotten(
-        before + 2); /* by the steward, and by the change itself, which held the old version */
+
+    /* The wipe job evicts the old version, and so does the request that referenced it. */
+    wait_for_evictions(before + 2);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    wait_until_forgotten(before + 4);
+    wait_for_evictions(before + 4);
 }
 
 static void every_change_happens_once(void **state)
 {
     (void)state;
-    struct kept object;
-    struct kept copy;
+    struct saved object;
+    struct saved copy;
     struct caller own;
     Kmw__Template *label = t_new();
 
@@ -480,8 +485,8 @@ static void every_change_happens_once(void **state)
     assert_int_equal(login(&own, CKU_SO, SO_PIN), CKR_OK);
     kmw__reply__free_unpacked(send_twice(&own, req_pin_init(USER_PIN)), NULL);
     assert_int_equal(login(&own, CKU_USER, USER_PIN), CKR_OK);
-    keep_and_free(&object, send_twice(&own, req_create(t_data(true))), 0);
-    keep_and_free(&copy, send_twice(&own, req_copy(&object.id, NULL, t_new())), 0);
+    save_and_free(&object, send_twice(&own, req_create(t_data(true))), 0);
+    save_and_free(&copy, send_twice(&own, req_copy(&object.id, NULL, t_new())), 0);
     t_bytes(label, CKA_LABEL, "other", 5);
     kmw__reply__free_unpacked(send_twice(&own, req_set(&copy.id, label)), NULL);
     kmw__reply__free_unpacked(send_twice(&own, req_destroy(&copy.id)), NULL);
@@ -499,7 +504,7 @@ static void every_change_happens_once(void **state)
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static void a_number_names_one_change_of_one_session(void **state)
+static void a_change_number_identifies_one_change_of_one_session(void **state)
 {
     (void)state;
     struct caller own = app;
@@ -523,7 +528,7 @@ static void a_number_names_one_change_of_one_session(void **state)
     assert_int_equal(count_objects(&app), before + 1);
 }
 
-static void a_server_without_memory_sends_its_clients_elsewhere(void **state)
+static void out_of_memory_redirects_the_client(void **state)
 {
     (void)state;
     Kmw__Template *secret = t_data(true);
@@ -532,9 +537,9 @@ static void a_server_without_memory_sends_its_clients_elsewhere(void **state)
 
     Kmw__Reply *reply = send_request(&app, req_create(secret), true);
     atomic_store(&fixture_is_out_of_memory, false);
-    assert_int_equal(
-        reply->verdict,
-        KMW__REPLY__VERDICT__RETRY_OTHER); /* CKR_DEVICE_MEMORY is for a full disk or HSM */
+
+    /* CKR_DEVICE_MEMORY is reserved for a full disk or HSM. */
+    assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__RETRY_OTHER);
     kmw__reply__free_unpacked(reply, NULL);
     EXPECT_RV(&app, req_create(secret), true, CKR_OK);
 }
@@ -542,19 +547,19 @@ static void a_server_without_memory_sends_its_clients_elsewhere(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup(a_key_signs_where_it_may, log_in),
-        cmocka_unit_test_setup(several_uses_come_in_one_message_and_nothing_else, log_in),
-        cmocka_unit_test_setup(private_objects_are_the_users, log_in),
-        cmocka_unit_test_setup(found_by_what_they_carry, log_in),
+        cmocka_unit_test_setup(signing_needs_the_right_key_mechanism_and_login, log_in),
+        cmocka_unit_test_setup(a_batch_runs_only_key_uses, log_in),
+        cmocka_unit_test_setup(private_objects_need_a_user_login, log_in),
+        cmocka_unit_test_setup(objects_are_found_by_attribute, log_in),
         cmocka_unit_test_setup(session_keys_work_for_one_login_of_one_identity, log_in),
-        cmocka_unit_test_setup(a_session_copy_ends_with_its_original, log_in),
-        cmocka_unit_test_setup(sensitive_values_stay_inside, log_in),
-        cmocka_unit_test_setup(a_key_that_always_asks_gets_the_pin_with_each_use, log_in),
-        cmocka_unit_test_setup(halves_of_a_pair_may_live_apart, log_in),
-        cmocka_unit_test_setup(a_key_that_left_is_not_kept_in_memory, log_in),
+        cmocka_unit_test_setup(destroying_a_key_invalidates_its_session_copies, log_in),
+        cmocka_unit_test_setup(sensitive_values_are_not_revealed, log_in),
+        cmocka_unit_test_setup(always_authenticate_needs_the_pin_for_each_use, log_in),
+        cmocka_unit_test_setup(a_key_pair_may_mix_token_and_session_objects, log_in),
+        cmocka_unit_test_setup(a_replaced_or_destroyed_key_is_evicted, log_in),
         cmocka_unit_test_setup(every_change_happens_once, log_in),
-        cmocka_unit_test_setup(a_number_names_one_change_of_one_session, log_in),
-        cmocka_unit_test_setup(a_server_without_memory_sends_its_clients_elsewhere, log_in),
+        cmocka_unit_test_setup(a_change_number_identifies_one_change_of_one_session, log_in),
+        cmocka_unit_test_setup(out_of_memory_redirects_the_client, log_in),
     };
 
     return cmocka_run_group_tests(tests, setup, fixture_teardown);

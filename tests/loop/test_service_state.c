@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The states of keys through the service: who may change them, and that each use stops that the
- * state forbids.
+ * Key states through the service: which roles may change them, and which operations each state
+ * forbids.
  */
 #include "tests/loop/server_fixture.h"
 #include "server/service/change.h"
@@ -10,7 +10,8 @@
 #include <pthread.h>
 #include <unistd.h>
 
-static struct caller app, officer;
+static struct caller app;
+static struct caller officer;
 
 static int setup(void **state)
 {
@@ -22,29 +23,32 @@ static int setup(void **state)
     memcpy(officer.token, app.token, 16);
     WAIT_UNTIL(km_store_feature_level(fixture_store) ==
                KM_FEATURE_LEVEL); /* raised by the new leader */
-    return rc != 0 ? rc : login(&app, CKU_USER, USER_PIN) == CKR_OK ? 0 : -1;
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
+    return rc;
 }
 
-struct kept {
-    ProtobufCBinaryData id, sealed;
-    uint8_t id_bytes[16], sealed_bytes[4096];
+struct saved {
+    ProtobufCBinaryData id;
+    ProtobufCBinaryData sealed;
+    uint8_t id_bytes[16];
+    uint8_t sealed_bytes[4096];
 };
 
-static void keep(struct kept *kept, Kmw__Reply *reply, size_t i)
+static void save(struct saved *saved, Kmw__Reply *reply, size_t i)
 {
     assert_int_equal(reply->rv, CKR_OK);
     const Kmw__Object *object = reply->objects->objects[i];
-    assert_true(object->sealed.len <= sizeof(kept->sealed_bytes));
-    memcpy(kept->id_bytes, object->id.data, 16);
+    assert_true(object->sealed.len <= sizeof(saved->sealed_bytes));
+    memcpy(saved->id_bytes, object->id.data, 16);
     if (object->sealed.len > 0)
-        memcpy(kept->sealed_bytes, object->sealed.data, object->sealed.len);
+        memcpy(saved->sealed_bytes, object->sealed.data, object->sealed.len);
 
-    kept->id = (ProtobufCBinaryData){16, kept->id_bytes};
-    kept->sealed = (ProtobufCBinaryData){object->sealed.len, kept->sealed_bytes};
+    saved->id = (ProtobufCBinaryData){16, saved->id_bytes};
+    saved->sealed = (ProtobufCBinaryData){object->sealed.len, saved->sealed_bytes};
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static void make_aes(struct kept *ret, bool is_open)
+static void make_aes(struct saved *ret, bool is_readable)
 {
     Kmw__Template *t = t_new();
 
@@ -52,12 +56,12 @@ static void make_aes(struct kept *ret, bool is_open)
     t_ulong(t, CKA_VALUE_LEN, 32);
     t_bool(t, CKA_ENCRYPT, true);
     t_bool(t, CKA_DECRYPT, true);
-    t_bool(t, CKA_SENSITIVE, !is_open);
-    t_bool(t, CKA_EXTRACTABLE, is_open);
-    keep(ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
+    t_bool(t, CKA_SENSITIVE, !is_readable);
+    t_bool(t, CKA_EXTRACTABLE, is_readable);
+    save(ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
 }
 
-static Kmw__Request *req_state(const struct kept *key, Kmw__KeyState to, bool may_process)
+static Kmw__Request *req_state(const struct saved *key, Kmw__KeyState to, bool may_process)
 {
     static Kmw__Request request;
     static Kmw__KeySetState body;
@@ -75,8 +79,8 @@ static Kmw__Request *req_state(const struct kept *key, Kmw__KeyState to, bool ma
     return &request;
 }
 
-/* How many objects have the state now. */
-static size_t set_state(const struct kept *key, Kmw__KeyState to, bool may_process)
+/* Changes the key's state, and returns the number of objects affected. */
+static size_t set_state(const struct saved *key, Kmw__KeyState to, bool may_process)
 {
     Kmw__Reply *reply = send_request(&officer, req_state(key, to, may_process), true);
 
@@ -93,13 +97,13 @@ static size_t set_state(const struct kept *key, Kmw__KeyState to, bool may_proce
 static void a_suspended_pair_signs_nothing_until_it_is_resumed(void **state)
 {
     (void)state;
-    struct kept public;
-    struct kept private;
-    keep(&public, make_pair(&app, "signer"), 0);
+    struct saved public;
+    struct saved private;
+    save(&public, make_pair(&app, "signer"), 0);
 
     Kmw__Template *t = t_new();
     t_ulong(t, CKA_CLASS, CKO_PRIVATE_KEY);
-    keep(&private, send_request(&app, req_find(t), false), 0);
+    save(&private, send_request(&app, req_find(t), false), 0);
     EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
     assert_int_equal(set_state(&private, KMW__KEY_STATE__KEY_SUSPENDED, false),
                      2); /* both halves */
@@ -108,14 +112,14 @@ static void a_suspended_pair_signs_nothing_until_it_is_resumed(void **state)
 
     Kmw__Reply *seen = send_request(&app, req_get(&public.id, NULL, false), false);
 
-    /* for the module, which verifies */
+    /* The module needs the state, because it verifies signatures itself. */
     assert_int_equal(seen->objects->objects[0]->state, KMW__KEY_STATE__KEY_SUSPENDED);
     kmw__reply__free_unpacked(seen, NULL);
     t = t_new();
     t_bytes(t, CKA_LABEL, "renamed", 7);
     EXPECT_RV(&app, req_set(&private.id, t), true, CKR_OK);
 
-    /* a new name is no way out */
+    /* Renaming the key does not resume it. */
     EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(set_state(&public, KMW__KEY_STATE__KEY_ACTIVE, false), 2);
     EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
@@ -123,10 +127,10 @@ static void a_suspended_pair_signs_nothing_until_it_is_resumed(void **state)
     EXPECT_RV(&app, req_destroy(&public.id), true, CKR_OK);
 }
 
-static void a_revoked_key_processes_only_if_told_and_never_comes_back(void **state)
+static void a_revoked_key_decrypts_only_with_may_process_and_cannot_be_resumed(void **state)
 {
     (void)state;
-    struct kept key;
+    struct saved key;
     make_aes(&key, false);
 
     Kmw__Reply *made =
@@ -154,32 +158,33 @@ static void a_revoked_key_processes_only_if_told_and_never_comes_back(void **sta
     kmw__reply__free_unpacked(made, NULL);
 }
 
-static void a_session_copy_stops_with_its_key_and_comes_back_with_it(void **state)
+static void a_session_copy_is_suspended_and_resumed_with_its_key(void **state)
 {
     (void)state;
-    struct kept key;
-    struct kept copy;
+    struct saved key;
+    struct saved copy;
     Kmw__Template *t = t_new();
 
     make_aes(&key, true);
     t_bool(t, CKA_TOKEN, false);
-    keep(&copy, send_request(&app, req_copy(&key.id, NULL, t), false), 0);
+    save(&copy, send_request(&app, req_copy(&key.id, NULL, t), false), 0);
     assert_true(copy.sealed.len > 0);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
     set_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, true);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
               CKR_KEY_FUNCTION_NOT_PERMITTED);
-    EXPECT_RV(&app, req_get(&key.id, NULL, true), false,
-              CKR_KEY_FUNCTION_NOT_PERMITTED); /* its value would be as good */
+
+    /* Reading the value would be equivalent to using the key. */
+    EXPECT_RV(&app, req_get(&key.id, NULL, true), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
     set_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
-static void programs_change_no_states_and_officers_use_no_keys(void **state)
+static void applications_cannot_change_states_and_officers_cannot_use_keys(void **state)
 {
     (void)state;
-    struct kept key;
+    struct saved key;
     make_aes(&key, false);
     EXPECT_RV(&app, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
               CKR_FUNCTION_REJECTED);
@@ -194,10 +199,10 @@ static void programs_change_no_states_and_officers_use_no_keys(void **state)
 }
 
 /* The retry of a suspension that was lifted meanwhile must not suspend again. */
-static void a_lost_reply_is_repeated_and_not_the_deed(void **state)
+static void a_retried_state_change_is_not_applied_again(void **state)
 {
     (void)state;
-    struct kept key;
+    struct saved key;
     uint8_t first[4096];
     make_aes(&key, false);
 
@@ -234,18 +239,18 @@ static void *copy(void *arg)
 {
     (void)arg;
     for (size_t i = 0; i < sizeof(copies) / sizeof(copies[0]); i++)
-        /* refused from some moment on */
+        /* The copy is refused once the suspension is applied. */
         kmw__reply__free_unpacked(send_bytes(&app, copies[i].bytes, copies[i].len), NULL);
     return NULL;
 }
 
-static void a_copy_that_is_being_made_does_not_escape_the_suspension(void **state)
+static void a_concurrent_copy_does_not_escape_a_suspension(void **state)
 {
     (void)state;
     for (int round = 0; round < 20; round++) {
         pthread_t thread;
-        struct kept private;
-        keep(&private, make_pair(&app, "original"), 1);
+        struct saved private;
+        save(&private, make_pair(&app, "original"), 1);
         for (size_t i = 0; i < sizeof(copies) / sizeof(copies[0]); i++)
             copies[i].len = pack_request(&app, req_copy(&private.id, NULL, t_new()), true,
                                          copies[i].bytes, sizeof(copies[i].bytes));
@@ -274,15 +279,15 @@ static Kmw__Mechanism *kwp(void)
     return &mechanism;
 }
 
-static Kmw__Key *key_named(Kmw__Key *key, const struct kept *kept)
+static Kmw__Key *key_named(Kmw__Key *key, const struct saved *saved)
 {
     kmw__key__init(key);
-    key->id = kept->id;
+    key->id = saved->id;
     return key;
 }
 
-/* `key` as a file would have it, under `with`. */
-static size_t wrap(const struct kept *with, const struct kept *key, uint8_t ret[64])
+/* Wraps `key` under `with`, and returns the length. */
+static size_t wrap(const struct saved *with, const struct saved *key, uint8_t ret[64])
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__KeyWrap body = KMW__KEY_WRAP__INIT;
@@ -316,8 +321,8 @@ static Kmw__Template *t_aes(bool on_token)
     return t;
 }
 
-static void unwrap(const struct kept *with, const uint8_t *wrapped, size_t len, bool on_token,
-                   struct kept *ret)
+static void unwrap(const struct saved *with, const uint8_t *wrapped, size_t len, bool on_token,
+                   struct saved *ret)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__KeyUnwrap body = KMW__KEY_UNWRAP__INIT;
@@ -329,11 +334,11 @@ static void unwrap(const struct kept *with, const uint8_t *wrapped, size_t len, 
     body.template_ = t_aes(on_token);
     request.op_case = KMW__REQUEST__OP_KEY_UNWRAP;
     request.key_unwrap = &body;
-    keep(ret, send_request(&app, &request, on_token), 0);
+    save(ret, send_request(&app, &request, on_token), 0);
 }
 
-/* The same key, given by its value. */
-static void import_again(const struct kept *key, struct kept *ret)
+/* Reads the key's value and imports it as a new key. */
+static void import_again(const struct saved *key, struct saved *ret)
 {
     Kmw__Reply *shown = send_request(&app, req_get(&key->id, NULL, true), false);
     const Kmw__Object *object = shown->objects->objects[0];
@@ -342,11 +347,11 @@ static void import_again(const struct kept *key, struct kept *ret)
     assert_non_null(value);
     Kmw__Template *t = t_aes(true);
     t_bytes(t, CKA_VALUE, value->value.data, value->value.len);
-    keep(ret, send_request(&app, req_create(t), true), 0);
+    save(ret, send_request(&app, req_create(t), true), 0);
     kmw__reply__free_unpacked(shown, NULL);
 }
 
-static void make_wrapping_key(struct kept *ret)
+static void make_wrapping_key(struct saved *ret)
 {
     Kmw__Template *t = t_new();
 
@@ -354,7 +359,7 @@ static void make_wrapping_key(struct kept *ret)
     t_ulong(t, CKA_VALUE_LEN, 32);
     t_bool(t, CKA_WRAP, true);
     t_bool(t, CKA_UNWRAP, true);
-    keep(ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
+    save(ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
 }
 
 #define MAY_ENCRYPT(key, rv)                                                                 \
@@ -363,48 +368,50 @@ static void make_wrapping_key(struct kept *ret)
                         (key)->sealed.len ? &(key)->sealed : NULL),                          \
               false, rv)
 
-static void every_copy_of_a_secret_key_goes_out_of_use_with_it(void **state)
+static void suspending_a_secret_key_suspends_every_copy(void **state)
 {
     (void)state;
-    struct kept key, other, with,
-        twins[4]; /* copied, unwrapped, imported; unwrapped for the session */
+    struct saved key;
+    struct saved other;
+    struct saved with;
+    struct saved duplicates[4]; /* copied, unwrapped, imported, and unwrapped as a session key */
     uint8_t wrapped[64];
     make_aes(&key, true);
     make_aes(&other, true);
     make_wrapping_key(&with);
 
     size_t len = wrap(&with, &key, wrapped);
-    keep(&twins[0], send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
-    unwrap(&with, wrapped, len, true, &twins[1]);
-    import_again(&key, &twins[2]);
-    unwrap(&with, wrapped, len, false, &twins[3]);
+    save(&duplicates[0], send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
+    unwrap(&with, wrapped, len, true, &duplicates[1]);
+    import_again(&key, &duplicates[2]);
+    unwrap(&with, wrapped, len, false, &duplicates[3]);
 
-    /* it does not matter which one is named */
-    assert_int_equal(set_state(&twins[1], KMW__KEY_STATE__KEY_SUSPENDED, false), 4);
+    /* Any of the copies can be named. */
+    assert_int_equal(set_state(&duplicates[1], KMW__KEY_STATE__KEY_SUSPENDED, false), 4);
     MAY_ENCRYPT(&key, CKR_KEY_FUNCTION_NOT_PERMITTED);
 
     for (int i = 0; i < 4; i++)
-        MAY_ENCRYPT(&twins[i], CKR_KEY_FUNCTION_NOT_PERMITTED);
+        MAY_ENCRYPT(&duplicates[i], CKR_KEY_FUNCTION_NOT_PERMITTED);
     MAY_ENCRYPT(&other, CKR_OK);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), 4);
 
     for (int i = 0; i < 4; i++)
-        MAY_ENCRYPT(&twins[i], CKR_OK);
+        MAY_ENCRYPT(&duplicates[i], CKR_OK);
 
     for (int i = 0; i < 3; i++)
-        EXPECT_RV(&app, req_destroy(&twins[i].id), true, CKR_OK);
+        EXPECT_RV(&app, req_destroy(&duplicates[i].id), true, CKR_OK);
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
     EXPECT_RV(&app, req_destroy(&other.id), true, CKR_OK);
     EXPECT_RV(&app, req_destroy(&with.id), true, CKR_OK);
 }
 
-static void a_revoked_key_does_not_come_back_out_of_a_file(void **state)
+static void a_revoked_key_stays_revoked_when_unwrapped_again(void **state)
 {
     (void)state;
-    struct kept key;
-    struct kept with;
-    struct kept again;
-    struct kept for_session;
+    struct saved key;
+    struct saved with;
+    struct saved again;
+    struct saved for_session;
     uint8_t wrapped[64];
 
     make_aes(&key, true);
@@ -423,21 +430,21 @@ static void a_revoked_key_does_not_come_back_out_of_a_file(void **state)
     EXPECT_RV(&app, req_destroy(&with.id), true, CKR_OK);
 }
 
-static void many_copies_do_not_save_a_key(void **state)
+static void a_revocation_reaches_more_copies_than_one_command_holds(void **state)
 {
     (void)state;
-    struct kept key;
-    struct kept twins[KM_OBJECTS_PER_COMMAND + 5];
-    const size_t n = sizeof(twins) / sizeof(twins[0]);
+    struct saved key;
+    struct saved duplicates[KM_OBJECTS_PER_COMMAND + 5];
+    const size_t n = sizeof(duplicates) / sizeof(duplicates[0]);
 
     make_aes(&key, false);
     for (size_t i = 0; i < n; i++)
-        keep(&twins[i], send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
+        save(&duplicates[i], send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_DEACTIVATED, false), n + 1);
 
     for (size_t i = 0; i < n; i++) {
-        MAY_ENCRYPT(&twins[i], CKR_KEY_FUNCTION_NOT_PERMITTED);
-        EXPECT_RV(&app, req_destroy(&twins[i].id), true, CKR_OK);
+        MAY_ENCRYPT(&duplicates[i], CKR_KEY_FUNCTION_NOT_PERMITTED);
+        EXPECT_RV(&app, req_destroy(&duplicates[i].id), true, CKR_OK);
     }
 
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
@@ -445,9 +452,9 @@ static void many_copies_do_not_save_a_key(void **state)
 
 static void destroying_a_key_does_not_clear_its_state(void **state)
 {
-    struct kept wrapping;
-    struct kept key;
-    struct kept session;
+    struct saved wrapping;
+    struct saved key;
+    struct saved session;
     uint8_t wrapped[64];
 
     (void)state;
@@ -477,7 +484,7 @@ static void destroying_a_key_does_not_clear_its_state(void **state)
               CKR_ACTION_PROHIBITED);
 }
 
-static void import_fixed_value(CK_KEY_TYPE type, struct kept *ret)
+static void import_fixed_value(CK_KEY_TYPE type, struct saved *ret)
 {
     Kmw__Template *t = t_new();
 
@@ -486,12 +493,12 @@ static void import_fixed_value(CK_KEY_TYPE type, struct kept *ret)
     t_bool(t, CKA_TOKEN, true);
     t_bool(t, CKA_SIGN, true);
     t_bytes(t, CKA_VALUE, "the same value under either type", 32);
-    keep(ret, send_request(&app, req_create(t), true), 0);
+    save(ret, send_request(&app, req_create(t), true), 0);
 }
 
 static void a_revoked_key_does_not_return_under_another_type(void **state)
 {
-    struct kept key;
+    struct saved key;
 
     (void)state;
 
@@ -514,13 +521,13 @@ static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(voi
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Result *result = NULL;
-    struct kept key;
-    struct kept copy;
+    struct saved key;
+    struct saved copy;
 
     (void)state;
 
     make_aes(&key, false /* is_open */);
-    keep(&copy, send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
+    save(&copy, send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
     EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false, CKR_OK);
 
     /* Only the first of the revocation's log entries. */
@@ -543,14 +550,14 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_suspended_pair_signs_nothing_until_it_is_resumed),
-        cmocka_unit_test(a_revoked_key_processes_only_if_told_and_never_comes_back),
-        cmocka_unit_test(a_session_copy_stops_with_its_key_and_comes_back_with_it),
-        cmocka_unit_test(programs_change_no_states_and_officers_use_no_keys),
-        cmocka_unit_test(a_lost_reply_is_repeated_and_not_the_deed),
-        cmocka_unit_test(a_copy_that_is_being_made_does_not_escape_the_suspension),
-        cmocka_unit_test(every_copy_of_a_secret_key_goes_out_of_use_with_it),
-        cmocka_unit_test(a_revoked_key_does_not_come_back_out_of_a_file),
-        cmocka_unit_test(many_copies_do_not_save_a_key),
+        cmocka_unit_test(a_revoked_key_decrypts_only_with_may_process_and_cannot_be_resumed),
+        cmocka_unit_test(a_session_copy_is_suspended_and_resumed_with_its_key),
+        cmocka_unit_test(applications_cannot_change_states_and_officers_cannot_use_keys),
+        cmocka_unit_test(a_retried_state_change_is_not_applied_again),
+        cmocka_unit_test(a_concurrent_copy_does_not_escape_a_suspension),
+        cmocka_unit_test(suspending_a_secret_key_suspends_every_copy),
+        cmocka_unit_test(a_revoked_key_stays_revoked_when_unwrapped_again),
+        cmocka_unit_test(a_revocation_reaches_more_copies_than_one_command_holds),
         cmocka_unit_test(destroying_a_key_does_not_clear_its_state),
         cmocka_unit_test(a_revoked_key_does_not_return_under_another_type),
         cmocka_unit_test(an_interrupted_revocation_stops_the_copies_that_it_did_not_reach),

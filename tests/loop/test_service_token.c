@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests as such, tokens and PINs: every success and every refusal, over a real replica.
+ * Request validation, tokens and PINs: each success and each refusal, over a real replica.
  */
 #include "tests/loop/server_fixture.h"
 
 #include <time.h>
 
-static struct caller app, friend, stranger, ops;
+static struct caller app;
+static struct caller friend;
+static struct caller outsider;
+static struct caller ops;
 
 static int setup(void **state)
 {
@@ -14,14 +17,14 @@ static int setup(void **state)
 
     caller_init(&app, "client/app");
     caller_init(&friend, "client/friend");
-    caller_init(&stranger, "client/stranger");
+    caller_init(&outsider, "client/outsider");
     caller_init(&ops, "operator/ops");
     return rc;
 }
 
-static size_t tokens_of(struct caller *a, uint64_t *ret_free)
+static size_t tokens_of(struct caller *caller, uint64_t *ret_free)
 {
-    Kmw__Reply *reply = send_request(a, req_token_list(), false);
+    Kmw__Reply *reply = send_request(caller, req_token_list(), false);
 
     assert_int_equal(reply->rv, CKR_OK);
     size_t n = reply->token_list->n_tokens;
@@ -30,10 +33,10 @@ static size_t tokens_of(struct caller *a, uint64_t *ret_free)
     return n;
 }
 
-static uint64_t flags_of(struct caller *a, const uint8_t token[16])
+static uint64_t flags_of(struct caller *caller, const uint8_t token[16])
 {
     uint64_t flags = 0;
-    Kmw__Reply *reply = send_request(a, req_token_list(), false);
+    Kmw__Reply *reply = send_request(caller, req_token_list(), false);
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++)
         if (!memcmp(reply->token_list->tokens[i]->id.data, token, 16))
@@ -42,7 +45,7 @@ static uint64_t flags_of(struct caller *a, const uint8_t token[16])
     return flags;
 }
 
-static void malformed_and_unknown_requests_are_told_so(void **state)
+static void malformed_and_unknown_requests_are_refused(void **state)
 {
     (void)state;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -59,7 +62,7 @@ static void malformed_and_unknown_requests_are_told_so(void **state)
                      CKR_DEVICE_ERROR);
 }
 
-static void the_back_end_tells_what_it_can_do(void **state)
+static void the_token_list_has_the_supported_mechanisms(void **state)
 {
     (void)state;
     bool has_gcm = false;
@@ -118,7 +121,7 @@ static void an_index_beyond_the_leaders_log_is_reset(void **state)
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static void tokens_exist_only_for_those_who_may_see_them(void **state)
+static void a_token_is_visible_only_to_permitted_identities(void **state)
 {
     (void)state;
     uint64_t free_slot;
@@ -126,15 +129,15 @@ static void tokens_exist_only_for_those_who_may_see_them(void **state)
     assert_int_equal(free_slot, 0);
     make_token(&app, "shared");
     memcpy(friend.token, app.token, 16);
-    memcpy(stranger.token, app.token, 16);
+    memcpy(outsider.token, app.token, 16);
     assert_int_equal(tokens_of(&ops, &free_slot), before + 1);
     assert_int_equal(tokens_of(&friend, &free_slot), 1);
     assert_int_equal(free_slot, 0);
-    assert_int_equal(tokens_of(&stranger, &free_slot), 0);
+    assert_int_equal(tokens_of(&outsider, &free_slot), 0);
     assert_true(tokens_of(&app, &free_slot) > 0 && free_slot == km_store_free_slot(fixture_store));
     assert_int_equal(login(&friend, CKU_USER, USER_PIN), CKR_OK);
-    assert_int_equal(login(&stranger, CKU_USER, USER_PIN), CKR_TOKEN_NOT_PRESENT);
-    EXPECT_RV(&stranger, req_token_init(free_slot, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
+    assert_int_equal(login(&outsider, CKU_USER, USER_PIN), CKR_TOKEN_NOT_PRESENT);
+    EXPECT_RV(&outsider, req_token_init(free_slot, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
     EXPECT_RV(&app, req_token_init(free_slot + 1, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
     EXPECT_RV(&app, req_token_init(free_slot, "abc", "mine"), true, CKR_PIN_LEN_RANGE);
     EXPECT_RV(&app, req_token_init(free_slot, SO_PIN, "a label of more than thirty-two bytes"),
@@ -148,7 +151,7 @@ static uint64_t slot_of(const uint8_t token[16])
     return t.slot;
 }
 
-static void a_token_is_wiped_by_its_SO_pin_only(void **state)
+static void reinitializing_a_token_needs_its_so_pin(void **state)
 {
     (void)state;
     make_token(&app, "wiped");
@@ -158,15 +161,16 @@ static void a_token_is_wiped_by_its_SO_pin_only(void **state)
     uint64_t slot = slot_of(app.token);
     EXPECT_RV(&app, req_token_init(slot, "wrong pin", "wiped"), true, CKR_PIN_INCORRECT);
     assert_int_equal(count_objects(&app), 2);
-    EXPECT_RV(&stranger, req_token_init(slot, SO_PIN, "wiped"), true, CKR_SLOT_ID_INVALID);
+    EXPECT_RV(&outsider, req_token_init(slot, SO_PIN, "wiped"), true, CKR_SLOT_ID_INVALID);
 
     Kmw__Reply *reply = send_request(&app, req_token_init(slot, SO_PIN, "wiped2"), true);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->token_init->token->instance, 2);
     assert_memory_equal(reply->token_init->token->id.data, app.token, 16);
     kmw__reply__free_unpacked(reply, NULL);
-    EXPECT_RV(&app, req_find(t_new()), false,
-              CKR_USER_NOT_LOGGED_IN); /* the ticket ended with the instance */
+
+    /* Reinitializing the token invalidated the ticket. */
+    EXPECT_RV(&app, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
     logout(&app);
     assert_int_equal(count_objects(&app), 0);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_USER_PIN_NOT_INITIALIZED);
@@ -191,13 +195,13 @@ static void only_the_SO_sets_the_users_first_pin(void **state)
     assert_int_equal(login(&app, CKU_USER, "abcdef"), CKR_OK);
 }
 
-static uint32_t failed(struct caller *a)
+static uint32_t failed(struct caller *caller)
 {
     uint8_t last[16];
-    return km_store_pin_failed(fixture_store, a->token, CKU_USER, a->identity.uri, last);
+    return km_store_pin_failed(fixture_store, caller->token, CKU_USER, caller->identity.uri, last);
 }
 
-static void an_attempt_counts_once_and_another_pin_counts_again(void **state)
+static void each_distinct_wrong_pin_counts_once(void **state)
 {
     (void)state;
     make_token(&app, "attempts");
@@ -205,8 +209,9 @@ static void an_attempt_counts_once_and_another_pin_counts_again(void **state)
     assert_int_equal(login_attempt(&app, CKU_USER, "wrong 1", 1), CKR_PIN_INCORRECT);
     assert_int_equal(rv_of(resend_request(&app)), CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 1);
-    assert_int_equal(login_attempt(&app, CKU_USER, "wrong 2", 1),
-                     CKR_PIN_INCORRECT); /* the same id for another guess */
+
+    /* A different guess counts even under the same attempt id. */
+    assert_int_equal(login_attempt(&app, CKU_USER, "wrong 2", 1), CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 2);
     assert_true(flags_of(&app, app.token) & CKF_USER_PIN_COUNT_LOW);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
@@ -218,16 +223,18 @@ static void an_attempt_counts_once_and_another_pin_counts_again(void **state)
     assert_int_equal(login(&app, CKU_USER, "wrong"), CKR_PIN_LOCKED);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_PIN_LOCKED);
     assert_true(flags_of(&app, app.token) & CKF_USER_PIN_LOCKED);
-    assert_int_equal(login(&friend, CKU_USER, USER_PIN),
-                     CKR_OK); /* the token itself is not locked */
+
+    /* Only that identity is locked out, not the token. */
+    assert_int_equal(login(&friend, CKU_USER, USER_PIN), CKR_OK);
     assert_int_equal(login(&app, CKU_SO, SO_PIN), CKR_OK);
     EXPECT_RV(&app, req_pin_init("unlocked"), true, CKR_OK);
     assert_int_equal(login(&app, CKU_USER, "unlocked"), CKR_OK);
-    EXPECT_RV(&friend, req_find(t_new()), false,
-              CKR_USER_NOT_LOGGED_IN); /* with the PIN that was changed */
+
+    /* This ticket is from before the PIN change. */
+    EXPECT_RV(&friend, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
 }
 
-static void tickets_hold_for_one_identity_and_one_token(void **state)
+static void a_ticket_is_valid_for_one_identity_and_one_token(void **state)
 {
     (void)state;
     uint8_t other[16];
@@ -241,7 +248,8 @@ static void tickets_hold_for_one_identity_and_one_token(void **state)
     struct caller wrong_token = app;
 
     memcpy(thief.token, app.token, 16);
-    memcpy(thief.ticket, app.ticket, thief.ticket_len = app.ticket_len);
+    thief.ticket_len = app.ticket_len;
+    memcpy(thief.ticket, app.ticket, thief.ticket_len);
     EXPECT_RV(&thief, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
 
     for (size_t i = 0; i < app.ticket_len; i += 7) {
@@ -261,14 +269,15 @@ static void tickets_hold_for_one_identity_and_one_token(void **state)
 
     Kmw__Reply *reply = send_request(&app, &renew, false);
     assert_int_equal(reply->rv, CKR_OK);
-    memcpy(app.ticket, reply->login->ticket.data, app.ticket_len = reply->login->ticket.len);
+    app.ticket_len = reply->login->ticket.len;
+    memcpy(app.ticket, reply->login->ticket.data, app.ticket_len);
     kmw__reply__free_unpacked(reply, NULL);
     EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
     logout(&app);
     EXPECT_RV(&app, &renew, false, CKR_USER_NOT_LOGGED_IN);
 }
 
-static void who_changes_its_pin_stays_logged_in(void **state)
+static void changing_the_pin_keeps_the_callers_login(void **state)
 {
     (void)state;
     make_token(&app, "new pin");
@@ -284,7 +293,8 @@ static void who_changes_its_pin_stays_logged_in(void **state)
     assert_int_equal(reply->result_case, KMW__REPLY__RESULT_LOGIN);
 
     struct caller old = app;
-    memcpy(app.ticket, reply->login->ticket.data, app.ticket_len = reply->login->ticket.len);
+    app.ticket_len = reply->login->ticket.len;
+    memcpy(app.ticket, reply->login->ticket.data, app.ticket_len);
     kmw__reply__free_unpacked(reply, NULL);
     EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
     EXPECT_RV(&old, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
@@ -293,8 +303,8 @@ static void who_changes_its_pin_stays_logged_in(void **state)
     assert_int_equal(login(&app, CKU_SO, "next so pin"), CKR_OK);
 }
 
-/* A hedged or retried login that comes in when the PIN is another one by now. */
-static void a_late_duplicate_is_not_tried_at_the_next_pin(void **state)
+/* A hedged or retried login that arrives after the PIN has changed. */
+static void a_late_login_is_not_compared_with_the_new_pin(void **state)
 {
     (void)state;
     struct km_token token;
@@ -307,7 +317,7 @@ static void a_late_duplicate_is_not_tried_at_the_next_pin(void **state)
     EXPECT_RV(&app, req_pin_set(CKU_USER, USER_PIN, "next pin", 2), true, CKR_OK);
     assert_int_equal(login_attempt(&late, CKU_USER, USER_PIN, 1), CKR_PIN_EXPIRED);
 
-    /* nor does it tell anything of that */
+    /* The reply does not reveal whether the new PIN was guessed. */
     assert_int_equal(login_attempt(&late, CKU_USER, "next pin", 1), CKR_PIN_EXPIRED);
     assert_int_equal(failed(&app), 0);
     app.user_pin++;
@@ -339,17 +349,17 @@ static void a_label_cannot_be_taken_over(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(malformed_and_unknown_requests_are_told_so),
-        cmocka_unit_test(the_back_end_tells_what_it_can_do),
+        cmocka_unit_test(malformed_and_unknown_requests_are_refused),
+        cmocka_unit_test(the_token_list_has_the_supported_mechanisms),
         cmocka_unit_test(expired_certificates_and_wrong_roles_are_refused),
         cmocka_unit_test(an_index_beyond_the_leaders_log_is_reset),
-        cmocka_unit_test(tokens_exist_only_for_those_who_may_see_them),
-        cmocka_unit_test(a_token_is_wiped_by_its_SO_pin_only),
+        cmocka_unit_test(a_token_is_visible_only_to_permitted_identities),
+        cmocka_unit_test(reinitializing_a_token_needs_its_so_pin),
         cmocka_unit_test(only_the_SO_sets_the_users_first_pin),
-        cmocka_unit_test(an_attempt_counts_once_and_another_pin_counts_again),
-        cmocka_unit_test(tickets_hold_for_one_identity_and_one_token),
-        cmocka_unit_test(who_changes_its_pin_stays_logged_in),
-        cmocka_unit_test(a_late_duplicate_is_not_tried_at_the_next_pin),
+        cmocka_unit_test(each_distinct_wrong_pin_counts_once),
+        cmocka_unit_test(a_ticket_is_valid_for_one_identity_and_one_token),
+        cmocka_unit_test(changing_the_pin_keeps_the_callers_login),
+        cmocka_unit_test(a_late_login_is_not_compared_with_the_new_pin),
         cmocka_unit_test(a_label_cannot_be_taken_over),
     };
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The rules of templates: defaults, what may be given when, what may change, what a key may be used
- * for.
+ * Template rules: defaults, which attributes may be specified and changed, and which operations
+ * a key permits.
  */
 #include "tests/unit/tmpl.h"
 
@@ -22,13 +22,13 @@
 #define DAY_MS UINT64_C(86400000)
 #define NOV_22_2026 (UINT64_C(1795305600) * 1000)
 
-static bool yes(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
+static bool is_true(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
     assert_non_null(km_metadata_find(metadata, type));
     return km_metadata_bool(metadata, type, false);
 }
 
-/* What the policy says to a logged-in user about `metadata`. `draft` and `mech` may be NULL. */
+/* The policy's decision on `metadata` for a logged-in user. `draft` and `mech` may be NULL. */
 static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__Metadata *draft,
                     const struct km_mech *mech, uint64_t now_ms)
 {
@@ -88,7 +88,7 @@ static CK_RV copy(const Kml__Metadata *metadata, Kmw__Template *t, Kml__Metadata
     return rv;
 }
 
-static Kml__Metadata *made(Kmw__Template *t, CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class)
+static Kml__Metadata *generated(Kmw__Template *t, CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class)
 {
     Kml__Metadata *metadata = NULL;
 
@@ -107,17 +107,17 @@ static Kml__Metadata *created(Kmw__Template *t)
 static void a_generated_private_key_is_sensitive_by_default(void **state)
 {
     Kml__Metadata *metadata =
-        made(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY);
+        generated(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY);
 
     (void)state;
 
     assert_true(metadata->is_private && !metadata->is_session && metadata->version == 1 &&
                 metadata->id.len == 16);
-    assert_true(yes(metadata, CKA_SENSITIVE) && yes(metadata, CKA_ALWAYS_SENSITIVE) &&
-                yes(metadata, CKA_NEVER_EXTRACTABLE));
-    assert_true(!yes(metadata, CKA_EXTRACTABLE) && yes(metadata, CKA_LOCAL) &&
-                yes(metadata, CKA_SIGN) && !yes(metadata, CKA_DECRYPT));
-    assert_true(!yes(metadata, CKA_UNWRAP) && !yes(metadata, CKA_DERIVE));
+    assert_true(is_true(metadata, CKA_SENSITIVE) && is_true(metadata, CKA_ALWAYS_SENSITIVE) &&
+                is_true(metadata, CKA_NEVER_EXTRACTABLE));
+    assert_true(!is_true(metadata, CKA_EXTRACTABLE) && is_true(metadata, CKA_LOCAL) &&
+                is_true(metadata, CKA_SIGN) && !is_true(metadata, CKA_DECRYPT));
+    assert_true(!is_true(metadata, CKA_UNWRAP) && !is_true(metadata, CKA_DERIVE));
     assert_int_equal(km_metadata_ulong(metadata, CKA_KEY_GEN_MECHANISM, 0), CKM_EC_KEY_PAIR_GEN);
     assert_int_equal(km_metadata_ulong(metadata, CKA_CLASS, 0), CKO_PRIVATE_KEY);
     assert_int_equal(km_metadata_ulong(metadata, CKA_KEY_TYPE, 0), CKK_EC);
@@ -132,20 +132,20 @@ static void a_generated_private_key_is_sensitive_by_default(void **state)
 static void secret_keys_are_readable_by_default_in_sessions_only(void **state)
 {
     Kml__Metadata *session =
-        made(TMPL(A_ULONG(CKA_VALUE_LEN, 32)), CKM_AES_KEY_GEN, CKO_SECRET_KEY);
-    Kml__Metadata *token = made(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1)),
-                                CKM_AES_KEY_GEN, CKO_SECRET_KEY);
+        generated(TMPL(A_ULONG(CKA_VALUE_LEN, 32)), CKM_AES_KEY_GEN, CKO_SECRET_KEY);
+    Kml__Metadata *token = generated(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1)),
+                                     CKM_AES_KEY_GEN, CKO_SECRET_KEY);
 
     (void)state;
 
-    assert_true(!yes(session, CKA_SENSITIVE) && yes(session, CKA_EXTRACTABLE) &&
-                !yes(session, CKA_ALWAYS_SENSITIVE));
+    assert_true(!is_true(session, CKA_SENSITIVE) && is_true(session, CKA_EXTRACTABLE) &&
+                !is_true(session, CKA_ALWAYS_SENSITIVE));
     assert_true(is_readable(session) && session->is_session);
-    assert_true(yes(token, CKA_SENSITIVE) && !yes(token, CKA_EXTRACTABLE) &&
-                yes(token, CKA_ALWAYS_SENSITIVE));
+    assert_true(is_true(token, CKA_SENSITIVE) && !is_true(token, CKA_EXTRACTABLE) &&
+                is_true(token, CKA_ALWAYS_SENSITIVE));
     assert_false(is_readable(token));
-    assert_true(yes(token, CKA_ENCRYPT) && yes(token, CKA_DECRYPT) && !yes(token, CKA_SIGN) &&
-                !yes(token, CKA_WRAP));
+    assert_true(is_true(token, CKA_ENCRYPT) && is_true(token, CKA_DECRYPT) &&
+                !is_true(token, CKA_SIGN) && !is_true(token, CKA_WRAP));
     kml__metadata__free_unpacked(session, NULL);
     kml__metadata__free_unpacked(token, NULL);
 }
@@ -165,8 +165,8 @@ static void an_imported_key_was_never_always_sensitive(void **state)
     assert_int_equal(secrets[0]->type, CKA_VALUE);
     assert_int_equal(secrets[0]->value.len, 32);
     assert_null(km_metadata_find(metadata, CKA_VALUE));
-    assert_true(yes(metadata, CKA_SENSITIVE) && !yes(metadata, CKA_ALWAYS_SENSITIVE) &&
-                !yes(metadata, CKA_NEVER_EXTRACTABLE) && !yes(metadata, CKA_LOCAL));
+    assert_true(is_true(metadata, CKA_SENSITIVE) && !is_true(metadata, CKA_ALWAYS_SENSITIVE) &&
+                !is_true(metadata, CKA_NEVER_EXTRACTABLE) && !is_true(metadata, CKA_LOCAL));
     assert_true(km_metadata_ulong(metadata, CKA_KEY_GEN_MECHANISM, 0) ==
                 CK_UNAVAILABLE_INFORMATION);
     km_template_secrets_free(secrets, n);
@@ -175,22 +175,22 @@ static void an_imported_key_was_never_always_sensitive(void **state)
 
 static void public_objects_have_their_defaults(void **state)
 {
-    Kml__Metadata *data = created(TMPL(DATA, A_STR(CKA_VALUE, "v"))),
-                  *cert = created(TMPL(CERT, A_BOOL(CKA_TOKEN, 1)));
+    Kml__Metadata *data = created(TMPL(DATA, A_STR(CKA_VALUE, "v")));
+    Kml__Metadata *cert = created(TMPL(CERT, A_BOOL(CKA_TOKEN, 1)));
     static const uint8_t kcv[] = {0xa9, 0x99, 0x3e}; /* SHA-1 of abc */
 
     (void)state;
 
-    assert_true(!data->is_private && data->is_session && yes(data, CKA_MODIFIABLE) &&
-                yes(data, CKA_COPYABLE) && yes(data, CKA_DESTROYABLE));
+    assert_true(!data->is_private && data->is_session && is_true(data, CKA_MODIFIABLE) &&
+                is_true(data, CKA_COPYABLE) && is_true(data, CKA_DESTROYABLE));
     assert_int_equal(km_metadata_find(data, CKA_LABEL)->value.len, 0);
-    assert_true(!cert->is_private && !cert->is_session && !yes(cert, CKA_TRUSTED));
+    assert_true(!cert->is_private && !cert->is_session && !is_true(cert, CKA_TRUSTED));
     assert_memory_equal(km_metadata_find(cert, CKA_CHECK_VALUE)->value.data, kcv, 3);
     kml__metadata__free_unpacked(data, NULL);
     kml__metadata__free_unpacked(cert, NULL);
 }
 
-static void certificates_are_of_three_kinds(void **state)
+static void three_certificate_types_are_supported(void **state)
 {
     Kml__Metadata *metadata = created(TMPL(
         A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509_ATTR_CERT),
@@ -220,7 +220,7 @@ static void certificates_are_of_three_kinds(void **state)
         create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_STR(CKA_SUBJECT, "s")), NULL),
         CKR_TEMPLATE_INCOMPLETE);
 
-    /* In place of the value, a URL and two hashes */
+    /* A URL and two hashes may replace the value. */
     assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE),
                                  A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509), A_STR(CKA_SUBJECT, "s")),
                             NULL),
@@ -238,7 +238,7 @@ static void certificates_are_of_three_kinds(void **state)
                      CKR_OK);
 }
 
-static void values_of_private_data_are_for_the_seal(void **state)
+static void private_data_values_are_sealed(void **state)
 {
     Kml__Metadata *metadata = NULL;
     Kml__Metadata *changed = NULL;
@@ -317,7 +317,7 @@ static void a_public_key_is_completed_and_checked(void **state)
         CKR_CURVE_NOT_SUPPORTED);
 }
 
-static void bad_creations_are_refused_by_name(void **state)
+static void invalid_creation_templates_get_specific_errors(void **state)
 {
     (void)state;
     assert_int_equal(create(TMPL(A_STR(CKA_LABEL, "x")), NULL), CKR_TEMPLATE_INCOMPLETE);
@@ -357,7 +357,7 @@ static void bad_creations_are_refused_by_name(void **state)
                      CKR_ATTRIBUTE_VALUE_INVALID);
 }
 
-static void bad_requests_to_generate_are_refused_by_name(void **state)
+static void invalid_generation_templates_get_specific_errors(void **state)
 {
     (void)state;
     assert_int_equal(
@@ -405,42 +405,47 @@ static void bad_requests_to_generate_are_refused_by_name(void **state)
                      CKR_MECHANISM_INVALID);
 }
 
-static void attributes_narrow_and_never_widen(void **state)
+static void attributes_can_only_become_more_restrictive(void **state)
 {
     Kml__Metadata *metadata =
-                      created(TMPL(AES_KEY, A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1))),
-                  *hard = NULL;
+        created(TMPL(AES_KEY, A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1)));
+    Kml__Metadata *restricted = NULL;
 
     (void)state;
 
     assert_int_equal(set(metadata,
                          TMPL(A_BOOL(CKA_SENSITIVE, 1), A_BOOL(CKA_EXTRACTABLE, 0),
                               A_BOOL(CKA_DECRYPT, 0), A_STR(CKA_LABEL, "n")),
-                         false, &hard),
+                         false, &restricted),
                      CKR_OK);
-    assert_int_equal(hard->version, 2);
-    assert_memory_equal(hard->id.data, metadata->id.data, 16);
-    assert_true(!yes(hard, CKA_ALWAYS_SENSITIVE));
-    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_SENSITIVE, 0)), false, NULL),
+    assert_int_equal(restricted->version, 2);
+    assert_memory_equal(restricted->id.data, metadata->id.data, 16);
+    assert_true(!is_true(restricted, CKA_ALWAYS_SENSITIVE));
+    assert_int_equal(set(restricted, TMPL(A_BOOL(CKA_SENSITIVE, 0)), false, NULL),
                      CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_EXTRACTABLE, 1)), false, NULL),
+    assert_int_equal(set(restricted, TMPL(A_BOOL(CKA_EXTRACTABLE, 1)), false, NULL),
                      CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_DECRYPT, 1)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_WRAP, 1)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(copy(hard, TMPL(A_BOOL(CKA_SENSITIVE, 0)), NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(copy(hard, TMPL(A_BOOL(CKA_EXTRACTABLE, 1)), NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(copy(hard, TMPL(A_BOOL(CKA_PRIVATE, 0)), NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_TRUSTED, 1)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_TRUSTED, 1)), true, NULL), CKR_OK);
+    assert_int_equal(set(restricted, TMPL(A_BOOL(CKA_DECRYPT, 1)), false, NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(set(restricted, TMPL(A_BOOL(CKA_WRAP, 1)), false, NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(copy(restricted, TMPL(A_BOOL(CKA_SENSITIVE, 0)), NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(copy(restricted, TMPL(A_BOOL(CKA_EXTRACTABLE, 1)), NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(copy(restricted, TMPL(A_BOOL(CKA_PRIVATE, 0)), NULL), CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(set(restricted, TMPL(A_BOOL(CKA_TRUSTED, 1)), false, NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(set(restricted, TMPL(A_BOOL(CKA_TRUSTED, 1)), true, NULL), CKR_OK);
     kml__metadata__free_unpacked(metadata, NULL);
-    kml__metadata__free_unpacked(hard, NULL);
+    kml__metadata__free_unpacked(restricted, NULL);
 }
 
-static void what_is_not_for_changing_is_refused(void **state)
+static void read_only_attributes_cannot_be_changed(void **state)
 {
-    Kml__Metadata *metadata = created(TMPL(AES_KEY)),
-                  *fixed = created(TMPL(DATA, A_BOOL(CKA_MODIFIABLE, 0), A_BOOL(CKA_COPYABLE, 0),
-                                        A_BOOL(CKA_DESTROYABLE, 0)));
+    Kml__Metadata *metadata = created(TMPL(AES_KEY));
+    Kml__Metadata *fixed = created(
+        TMPL(DATA, A_BOOL(CKA_MODIFIABLE, 0), A_BOOL(CKA_COPYABLE, 0), A_BOOL(CKA_DESTROYABLE, 0)));
 
     (void)state;
 
@@ -474,7 +479,7 @@ static void copies_are_new_objects(void **state)
 
     session->login_epoch = 5;
     assert_int_equal(copy(session, TMPL(A_BOOL(CKA_TOKEN, 1), A_STR(CKA_ID, "1")), &token),
-                     CKR_OK); /* Java's keytool */
+                     CKR_OK); /* as Java's keytool does */
     assert_true(!token->is_session && token->login_epoch == 0 && token->version == 1);
     assert_memory_not_equal(token->id.data, session->id.data, 16);
     assert_memory_not_equal(km_metadata_find(token, CKA_UNIQUE_ID)->value.data,
@@ -482,8 +487,9 @@ static void copies_are_new_objects(void **state)
     assert_int_equal(km_template_copy(token, &empty, false, &again, &error), CKR_OK);
     assert_true(!again->is_session);
     kml__metadata__free_unpacked(again, NULL);
-    assert_int_equal(copy(token, TMPL(A_BOOL(CKA_TOKEN, 0)), NULL),
-                     CKR_ACTION_PROHIBITED); /* the provider's key cache */
+
+    /* OpenSSL's PKCS#11 provider tries this to cache keys. */
+    assert_int_equal(copy(token, TMPL(A_BOOL(CKA_TOKEN, 0)), NULL), CKR_ACTION_PROHIBITED);
     assert_int_equal(copy(session, TMPL(A_BOOL(CKA_TOKEN, 0)), NULL), CKR_OK);
     assert_int_equal(copy(session, TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY)), NULL), CKR_OK);
     kml__metadata__free_unpacked(session, NULL);
@@ -501,15 +507,15 @@ static void copies_are_new_objects(void **state)
     kml__metadata__free_unpacked(token, NULL);
 }
 
-static CK_RV may(const Kml__Metadata *metadata, CK_MECHANISM_TYPE type, enum km_action action,
-                 uint64_t now)
+static CK_RV decide_use(const Kml__Metadata *metadata, CK_MECHANISM_TYPE type,
+                        enum km_action action, uint64_t now)
 {
     if (!(km_mech(type)->flags & km_action_function(action)))
         return CKR_MECHANISM_INVALID;
     return decide(action, metadata, NULL, km_mech(type), now);
 }
 
-static void a_key_is_used_only_for_what_it_is_for(void **state)
+static void a_key_permits_only_its_mechanisms_and_operations(void **state)
 {
     CK_ULONG allowed[] = {CKM_ECDSA, CKM_ECDSA_SHA256};
     Kml__Metadata *ec =
@@ -520,37 +526,40 @@ static void a_key_is_used_only_for_what_it_is_for(void **state)
 
     (void)state;
 
-    rsa = made(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048)), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY);
-    assert_int_equal(may(ec, CKM_ECDSA, KM_ACTION_SIGN, now), CKR_OK);
-    assert_int_equal(may(ec, CKM_ECDSA_SHA384, KM_ACTION_SIGN, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(may(ec, CKM_ECDSA, KM_ACTION_VERIFY, now), CKR_KEY_TYPE_INCONSISTENT);
-    assert_int_equal(may(ec, CKM_ECDSA, KM_ACTION_ENCRYPT, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(may(ec, CKM_RSA_PKCS, KM_ACTION_SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
-    assert_int_equal(may(ec, CKM_ECDSA_SHA1, KM_ACTION_SIGN, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, now), CKR_OK);
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, now), CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(may(rsa, CKM_RSA_PKCS, KM_ACTION_ENCRYPT, now), CKR_OK);
-    assert_int_equal(may(rsa, CKM_RSA_PKCS, KM_ACTION_SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
+    rsa =
+        generated(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048)), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY);
+    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_ACTION_SIGN, now), CKR_OK);
+    assert_int_equal(decide_use(ec, CKM_ECDSA_SHA384, KM_ACTION_SIGN, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_ACTION_VERIFY, now), CKR_KEY_TYPE_INCONSISTENT);
+    assert_int_equal(decide_use(ec, CKM_ECDSA, KM_ACTION_ENCRYPT, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(decide_use(ec, CKM_RSA_PKCS, KM_ACTION_SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
+    assert_int_equal(decide_use(ec, CKM_ECDSA_SHA1, KM_ACTION_SIGN, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, now), CKR_OK);
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, now),
+                     CKR_KEY_FUNCTION_NOT_PERMITTED);
+    assert_int_equal(decide_use(rsa, CKM_RSA_PKCS, KM_ACTION_ENCRYPT, now), CKR_OK);
+    assert_int_equal(decide_use(rsa, CKM_RSA_PKCS, KM_ACTION_SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
     kml__metadata__free_unpacked(ec, NULL);
     kml__metadata__free_unpacked(aes, NULL);
     kml__metadata__free_unpacked(rsa, NULL);
 }
 
-static void dates_bound_what_is_made(void **state)
+static void validity_dates_limit_encryption_but_not_decryption(void **state)
 {
     Kml__Metadata *aes =
         created(TMPL(AES_KEY, A_STR(CKA_START_DATE, "20261122"), A_STR(CKA_END_DATE, "20261123")));
 
     (void)state;
 
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 - 1),
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 - 1),
                      CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026), CKR_OK);
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS - 1),
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026), CKR_OK);
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS - 1),
                      CKR_OK);
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS),
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS),
                      CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, NOV_22_2026 + 2 * DAY_MS), CKR_OK);
+    assert_int_equal(decide_use(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, NOV_22_2026 + 2 * DAY_MS),
+                     CKR_OK);
     kml__metadata__free_unpacked(aes, NULL);
 }
 
@@ -567,7 +576,7 @@ static void reasons_name_the_attribute(void **state)
     assert_int_equal(
         km_template_new(t, KM_PHASE_CREATE, NULL, 0, false, &metadata, &secrets, &n, &error),
         CKR_ATTRIBUTE_READ_ONLY);
-    assert_string_equal(error.reason, "CKA_LOCAL cannot be given here");
+    assert_string_equal(error.reason, "CKA_LOCAL cannot be specified for this operation");
     kmw__template__free_unpacked(t, NULL);
 }
 
@@ -578,16 +587,16 @@ int main(void)
         cmocka_unit_test(secret_keys_are_readable_by_default_in_sessions_only),
         cmocka_unit_test(an_imported_key_was_never_always_sensitive),
         cmocka_unit_test(public_objects_have_their_defaults),
-        cmocka_unit_test(certificates_are_of_three_kinds),
-        cmocka_unit_test(values_of_private_data_are_for_the_seal),
+        cmocka_unit_test(three_certificate_types_are_supported),
+        cmocka_unit_test(private_data_values_are_sealed),
         cmocka_unit_test(a_public_key_is_completed_and_checked),
-        cmocka_unit_test(bad_creations_are_refused_by_name),
-        cmocka_unit_test(bad_requests_to_generate_are_refused_by_name),
-        cmocka_unit_test(attributes_narrow_and_never_widen),
-        cmocka_unit_test(what_is_not_for_changing_is_refused),
+        cmocka_unit_test(invalid_creation_templates_get_specific_errors),
+        cmocka_unit_test(invalid_generation_templates_get_specific_errors),
+        cmocka_unit_test(attributes_can_only_become_more_restrictive),
+        cmocka_unit_test(read_only_attributes_cannot_be_changed),
         cmocka_unit_test(copies_are_new_objects),
-        cmocka_unit_test(a_key_is_used_only_for_what_it_is_for),
-        cmocka_unit_test(dates_bound_what_is_made),
+        cmocka_unit_test(a_key_permits_only_its_mechanisms_and_operations),
+        cmocka_unit_test(validity_dates_limit_encryption_but_not_decryption),
         cmocka_unit_test(reasons_name_the_attribute),
     };
 

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Administration of the cluster, for operators: who is a member. The replica does the work.
+ * Cluster administration: status, membership, backup records and the feature level. These
+ * handlers validate and audit a request; the replica or the state machine carries it out.
+ * Changes run on a thread that may block.
  */
 #include "server/service/ops/admin.h"
 
@@ -15,7 +17,14 @@
 
 static const char *role_text(int role)
 {
-    return role == RAFT_VOTER ? "voter" : role == RAFT_STANDBY ? "standby" : "spare";
+    switch (role) {
+    case RAFT_VOTER:
+        return "voter";
+    case RAFT_STANDBY:
+        return "standby";
+    default:
+        return "spare";
+    }
 }
 
 static void put_member(Kmw__Server *server, struct km_member *member)
@@ -140,15 +149,14 @@ static enum km_flow execute_status(struct km_call *call)
 
 const struct km_op km_op_cluster_status = {.execute = execute_status};
 
-/* The answer is to reach the operator before he gives up: he shows how far it is, and asks again.
- */
+/* The timeout for a membership change. It is shorter than the request's, so that the command
+ * line tool gets a reply, can show the progress, and asks again. */
 static unsigned step_ms(const struct km_call *call)
 {
     return km_call_left_ms(call) * 3 / 4;
 }
 
-/* The operator's words for what went wrong; the verdicts of km_call_err for what may be tried
- * again. */
+/* Translates the result of a membership change into a reply for the operator. */
 static enum km_flow member_result(struct km_call *call, enum km_err err, const char *what)
 {
     switch (err) {
@@ -156,18 +164,21 @@ static enum km_flow member_result(struct km_call *call, enum km_err err, const c
         call->is_committed = true;
         return km_call_done(call);
     case KM_ERR_EXISTS:
-        return km_call_rv(
-            call, CKR_ARGUMENTS_BAD,
-            "a server of this id or name is a member already, or the id is a removed server's");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a server with this id or name is a member already, or the id belongs to "
+                          "a removed server");
     case KM_ERR_NOT_FOUND:
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "no server of this id is a member");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "no member has this id");
     case KM_ERR_TIMEOUT:
         return km_call_rv(call, CKR_DEVICE_ERROR,
-                          "not finished in time; ask for the status and try again");
+                          "the membership change did not finish in time; check `keymoot cluster "
+                          "status` and try again");
     case KM_ERR_BUSY:
-        return km_call_rv(call, CKR_DEVICE_ERROR, "another change of the members is under way");
+        return km_call_rv(call, CKR_DEVICE_ERROR,
+                          "another membership change is in progress; try again later");
     case KM_ERR_DENIED:
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "it is the only voter");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the server is the only voter; promote another one first");
     default:
         return km_call_err(call, err, what);
     }
@@ -215,8 +226,9 @@ static enum km_flow execute_add(struct km_call *call)
     member.id = server->id;
     member.role = strcmp(server->role, role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
     if (km_member_pack(&member, packed))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "invalid server: names are of a-z 0-9 . - _, addresses host:port");
+        return km_call_rv(
+            call, CKR_ARGUMENTS_BAD,
+            "invalid server: names may contain a-z 0-9 . - _, and addresses must be host:port");
 
     KM_STEP(km_call_audit_proposal(call, NULL));
     return member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)),
@@ -284,7 +296,7 @@ static enum km_flow execute_assign(struct km_call *call)
     int role = strcmp(in->role, role_text(RAFT_VOTER)) == 0 ? RAFT_VOTER : RAFT_STANDBY;
 
     if (strcmp(in->role, role_text(role)) != 0)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role is voter or standby");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role must be voter or standby");
 
     KM_STEP(km_call_audit_proposal(call, NULL));
     return member_result(call,
@@ -374,7 +386,8 @@ static enum km_flow execute_server_list(struct km_call *call)
     kmw__server_list_reply__init(out);
     out->servers = list;
 
-    /* Without a lease the members may be out of date, but a signed revocation never is. */
+    /* Without a lease the members may be out of date, but a signed revocation always stays
+     * valid. */
     for (; status.has_lease && out->n_servers < status.n_members; out->n_servers++) {
         Kmw__Server *server = list[out->n_servers] = &servers[out->n_servers];
         kmw__server__init(server);

@@ -58,7 +58,8 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
         strcpy(copy->identity, call->identity->uri);
     } else if (strcmp(copy->identity, call->identity->uri) != 0 || in->index != copy->index) {
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "another backup has begun, or another server was asked: begin again");
+                          "the snapshot was replaced by another backup, or is on another server; "
+                          "start the backup again");
     }
 
     copy->used_ms = km_now_ms();

@@ -28,7 +28,7 @@ static const Kmw__Reply not_batchable = {
     .reason = (char *)(uintptr_t)"this request cannot run in a batch; send it alone",
 };
 
-static enum km_flow answer(struct km_batch *batch)
+static enum km_flow reply_to_batch(struct km_batch *batch)
 {
     struct km_call *call = batch->call;
     size_t n = call->in->batch->n_messages;
@@ -38,7 +38,7 @@ static enum km_flow answer(struct km_batch *batch)
     uint8_t *refusal = km_call_alloc(call, refusal_len, 1);
 
     if (!out || !replies || !refusal)
-        return km_call_err(call, KM_ERR_NOMEM, "answering a batch");
+        return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
 
     kmw__reply__pack(&not_batchable, refusal);
     for (size_t i = 0; i < n; i++) {
@@ -63,7 +63,7 @@ void km_batch_gather(struct km_batch *batch)
     if (atomic_fetch_sub(&batch->n_pending, 1) != 1)
         return;
 
-    (void)answer(batch);
+    (void)reply_to_batch(batch);
     km_call_finish(batch->call);
 }
 
@@ -99,13 +99,13 @@ static enum km_flow execute_batch(struct km_call *call)
             return km_call_rv(call, CKR_DEVICE_ERROR,
                               "a request in a batch has at most 4096 bytes");
     if (!batch)
-        return km_call_err(call, KM_ERR_NOMEM, "answering a batch");
+        return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
 
     batch->call = call;
     for (size_t i = 0; i < in->n_messages; i++) {
         struct km_call *member = km_call_new(call->service, call->identity);
         if (!member || !km_call_own_call(call, member))
-            return km_call_err(call, KM_ERR_NOMEM, "answering a batch");
+            return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
 
         batch->members[i] = member;
         if (start_member(member, &in->messages[i]) && call->request)
@@ -113,7 +113,7 @@ static enum km_flow execute_batch(struct km_call *call)
     }
 
     if (n_pending == 0)
-        return answer(batch);
+        return reply_to_batch(batch);
 
     atomic_init(&batch->n_pending, n_pending + 1);
     for (unsigned i = 0; i < n_pending; i++) {

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9).
+ * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9). Encapsulation runs on the
+ * compute or HSM pool, decapsulation on a thread that may block.
  */
 #include "server/service/operations.h"
 

@@ -54,8 +54,8 @@ static enum km_flow generate_and_publish(struct km_call *call)
     return km_drafts_publish(call, records);
 }
 
-/* The call keeps its turn until the key is published: proving or discarding it needs HSMs that
- * respond. */
+/* The call keeps its place in the queue until the key is published, because checking or
+ * discarding the key needs HSMs that respond. */
 static enum km_flow execute_generate(struct km_call *call)
 {
     enum km_flow flow = generate_and_publish(call);
@@ -98,7 +98,7 @@ static enum km_flow prepare_pair(struct km_call *call)
 
     if (km_store_feature_level(call->service->store) >= 4 &&
         km_lineage_share_template(call->drafts[0], call->drafts[1]) != KM_OK)
-        return km_call_err(call, KM_ERR_NOMEM, "making the key pair");
+        return km_call_err(call, KM_ERR_NOMEM, "generating the key pair");
     return KM_FLOW_CONTINUE;
 }
 

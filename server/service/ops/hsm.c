@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What servers and operators ask about HSMs: whether this one works and can use a key, and where
- * each key lives.
+ * Reports the status of this server's HSM, and checks for another server whether it can use a
+ * key. The status alone is answered on the network thread; checking a key runs on the compute
+ * pool.
  */
 #include "server/service/ops/hsm.h"
 
@@ -15,7 +16,7 @@
 
 #include <string.h>
 
-static char *copy(struct km_call *call, const char *text)
+static char *copy_text(struct km_call *call, const char *text)
 {
     size_t len = strlen(text);
     char *ret = km_call_alloc(call, len + 1, 1);
@@ -42,9 +43,9 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     snprintf(model, sizeof(model), "%s %s %s", status.manufacturer, status.model, status.firmware);
     kmw__hsm_status__init(out);
     out->state = (char *)(uintptr_t)km_hsm_state_name(status.state);
-    out->token = copy(call, status.label);
-    out->serial = copy(call, status.serial);
-    out->model = copy(call, model);
+    out->token = copy_text(call, status.label);
+    out->serial = copy_text(call, status.serial);
+    out->model = copy_text(call, model);
     out->newest_set = km_keyset_list_newest(&status.sets);
     out->n_sets = (uint32_t)status.sets.n;
     if (status.state == KM_HSM_UP || status.state == KM_HSM_REFUSED)
@@ -59,12 +60,12 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     out->peers_up = report.n_peers_up;
     out->peers_unavailable = report.n_peers_down;
     out->records_to_rewrap = report.n_records_left;
-    out->reason = copy(call, status.state == KM_HSM_UP ? report.warning : status.reason);
+    out->reason = copy_text(call, status.state == KM_HSM_UP ? report.warning : status.reason);
 
     km_keygen_report(service->keygen_queue, out);
     if (status.state == KM_HSM_UP && status.is_busy) {
-        out->state = copy(call, "busy");
-        out->reason = copy(call, "it is generating a key");
+        out->state = copy_text(call, "busy");
+        out->reason = copy_text(call, "it is generating a key");
     }
 
     return out;
@@ -80,7 +81,7 @@ static enum km_flow reply_status(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-static enum km_flow execute_prove(struct km_call *call)
+static enum km_flow execute_check(struct km_call *call)
 {
     struct km_error error = {0};
     const ProtobufCBinaryData *packed = &call->in->hsm_check->object;
@@ -90,7 +91,7 @@ static enum km_flow execute_prove(struct km_call *call)
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server has no HSM");
     if (packed->len > 0) {
         if (!km_router_has_hsm(call->service->backend))
-            return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is away");
+            return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is unavailable");
         if (call->context < KM_CONTEXT_COMPUTE)
             return KM_FLOW_NEEDS_WORKER;
 
@@ -98,12 +99,14 @@ static enum km_flow execute_prove(struct km_call *call)
                                                 packed->data, packed->len);
         if (!object || km_message_check(&kml__metadata__descriptor, object->metadata.data,
                                         object->metadata.len, NULL) != KM_OK)
-            return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
+            return km_call_rv(call, CKR_ARGUMENTS_BAD, "the key record is malformed");
 
         enum km_backend_result result = km_hsm_check_key(hsm, object, &error);
         if (result == KM_BE_UNAVAILABLE)
             return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
-        if (result == KM_BE_RETRY_OTHER) /* who asked decides whether to ask again */
+
+        /* The requesting server decides whether to try again. */
+        if (result == KM_BE_RETRY_OTHER)
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID, error.reason);
         KM_STEP(km_call_backend(call, result, &error));
     }
@@ -111,4 +114,4 @@ static enum km_flow execute_prove(struct km_call *call)
     return reply_status(call);
 }
 
-const struct km_op km_op_hsm_prove = {.execute = execute_prove};
+const struct km_op km_op_hsm_check = {.execute = execute_check};

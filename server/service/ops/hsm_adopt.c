@@ -15,8 +15,7 @@
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
-/* These override the HSM's attributes: no adopted key leaves its HSM, or is used without a login.
- */
+/* These override the HSM's attributes: an adopted key never leaves its HSM and needs a login. */
 static const struct {
     CK_ATTRIBUTE_TYPE type;
     uint8_t value;
@@ -160,7 +159,8 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     if (in->object->class_ == CKO_PRIVATE_KEY)
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
 
-    /* A rescued native key gets its former object id back, by which `hsm orphans` recognizes it. */
+    /* A recovered native key gets its former object id back, by which `hsm orphans` recognizes
+     * it. */
     if (kind != KMW__HSM_OBJECT__KIND__FOREIGN &&
         km_metadata_set_id(call->drafts[0], in->object->id.data) != KM_OK)
         return no_memory(call);
@@ -169,7 +169,7 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
                                 : KM_FLOW_CONTINUE;
 }
 
-/* --- what the token has already --- */
+/* --- duplicates --- */
 
 /* True if the token has an object that agrees with `metadata` in class and in both attributes. */
 static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE first,
@@ -248,7 +248,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
     return KM_FLOW_CONTINUE;
 }
 
-/* Has each server try the record as it would for a client. */
+/* Finds the servers whose HSMs can use the record. */
 static enum km_flow find_holders(struct km_call *call, const Kml__Object *record,
                                  Kmw__HsmAdoptReply *out)
 {

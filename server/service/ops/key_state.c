@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The states of keys, by NIST SP 800-57 part 1 rev. 5, section 7: operators and officers suspend,
- * resume and revoke. A key that is not active applies no protection (signs, encrypts, wraps,
- * derives nothing). The standard leaves it to who relies on the key whether it may still process
- * what was protected before (verify, decrypt, unwrap); a server cannot see when that was, so it
- * refuses unless the state says otherwise.
+ * Lists keys and changes their states (NIST SP 800-57 part 1 rev. 5, section 7). Operators and
+ * officers suspend, resume and revoke keys. A key that is not active applies no protection: it
+ * does not sign, encrypt, wrap or derive. The standard leaves open whether it may still process
+ * data that was protected earlier (verify, decrypt, unwrap). A server cannot tell when data was
+ * protected, so it refuses unless the state has may_process.
  *
- * The state is no part of the sealed metadata: a key can be taken out of use while its HSM is away.
+ * The state is not part of the sealed metadata, so a key can be disabled while its HSM is
+ * unavailable. Runs on a thread that may block.
  */
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
@@ -59,8 +60,9 @@ static enum km_flow put_key(struct km_call *call, const struct km_resolved_objec
     info->cka_id = value_of(metadata, CKA_ID);
     info->state = (Kmw__KeyState)object->state;
     info->may_process = object->may_process;
-    info->backend = object->seal_len ? metadata->backend
-                                     : (char *)(uintptr_t)""; /* public keys are in no back end */
+
+    /* A public key is not held by any back end. */
+    info->backend = object->seal_len ? metadata->backend : (char *)(uintptr_t)"";
     if (km_hsm_is_adopted(&key->record))
         info->backend = (char *)(uintptr_t)"adopted";
 
@@ -182,9 +184,9 @@ static void select_copies(struct km_call *call, struct km_fingerprint fingerprin
     }
 }
 
-/* Gives the state in `command` to every object with this material: copies, and both halves of a
- * pair (SP 800-57 part 1, 7.3). Clients choose how many there are, so each log entry takes a
- * bounded number. */
+/* Applies the state in `command` to every object with this fingerprint: copies, and both halves
+ * of a pair (SP 800-57 part 1, 7.3). Clients control how many there are, so each log entry
+ * covers a bounded number. */
 static enum km_flow change_copies(struct km_call *call, Kml__Command command,
                                   struct km_fingerprint fingerprint)
 {
@@ -200,8 +202,9 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command,
         const Kml__Result *result = NULL;
 
         select_copies(call, fingerprint, &cursor, id_bytes, &body);
-        if (body.n_ids ==
-            0) { /* a refused command or a new copy may have left some behind the cursor */
+
+        /* A refused command or a new copy may have left some behind the cursor. */
+        if (body.n_ids == 0) {
             cursor = (struct km_copy_cursor){0};
             select_copies(call, fingerprint, &cursor, id_bytes, &body);
         }
@@ -219,8 +222,8 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command,
     }
 }
 
-/* Names the request's material in `body`, so that destroying objects cannot make the command fail.
- */
+/* Puts the fingerprints of the request's keys into `body`, so that destroying an object cannot
+ * make the command fail. */
 static enum km_flow name_fingerprints(struct km_call *call, Kml__KeyState *body)
 {
     body->fingerprints = km_call_alloc(call, call->n_listed + 1, sizeof(*body->fingerprints));
@@ -236,7 +239,7 @@ static enum km_flow name_fingerprints(struct km_call *call, Kml__KeyState *body)
     return KM_FLOW_CONTINUE;
 }
 
-/* Below feature level 4 the log can name only objects, so one of them stands for the material. */
+/* Below feature level 4 a command cannot name a fingerprint, so it names one object that has it. */
 static enum km_flow name_one_copy(struct km_call *call, struct km_fingerprint fingerprint,
                                   Kml__KeyState *body)
 {
@@ -320,7 +323,7 @@ static enum km_flow add_copies_to_page(struct km_call *call, struct km_fingerpri
     return KM_FLOW_CONTINUE;
 }
 
-/* Lists the changed keys and their copies, as far as one page goes. */
+/* Lists the changed keys and their copies, up to one page. */
 static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 {
     struct km_page page = {0};

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Requests about the cluster's HSM key sets. Retirement is committed to the log before any HSM
- * destroys a key, and the state machine decides whether it is allowed (store_keyset.c).
+ * destroys a key, and the state machine decides whether it is allowed. Runs on a thread that may
+ * block.
  */
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
@@ -166,7 +167,7 @@ static enum km_flow parse_retire(struct km_call *call)
     const Kmw__HsmRetire *in = call->in->hsm_retire;
 
     if ((unsigned)in->step > KMW__HSM_RETIRE__STEP__DESTROY)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown step of a retirement");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown retirement step");
 
     km_call_audit_text(call, "step", steps[in->step]);
     km_call_audit_number(call, "kept_key_set", in->current);

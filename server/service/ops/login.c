@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Logins and PINs. A correct PIN needs no log entry. A wrong one is counted in the log, and until
- * that has succeeded this server compares no further PIN of the same identity for the token.
- * Neither short deadlines nor an unwritable log therefore give more than one uncounted guess per
- * server.
+ * Logins and PINs. A correct PIN needs no log entry. A wrong one is counted in the log, and
+ * until that has succeeded this server compares no further PIN from the same identity for the
+ * token. Short deadlines or an unwritable log therefore give an attacker at most one uncounted
+ * guess per server. PIN checks run on a thread that may block.
  */
 #include "server/service/ops/login.h"
 
@@ -41,7 +41,7 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
     return km_change_propose(call, &command, ret);
 }
 
-/* The failure stays pending unless the store has counted it, or has another PIN by now. */
+/* The failure stays pending unless the store has counted it or the PIN has changed. */
 static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *failure,
                                   const Kml__Result **ret)
 {
@@ -69,7 +69,7 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
     call->deadline_ms = deadline_ms;
 }
 
-/* How a failed attempt that was counted as number `failed` is answered. */
+/* Replies to a failed attempt, which was the `failed`-th in a row. */
 static enum km_flow answer_failed(struct km_call *call, uint32_t failed)
 {
     return failed < KM_PIN_TRIES
@@ -110,8 +110,9 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "this server does not know the newest PIN yet");
     if (generation != 0 && generation != current)
-        return km_call_rv(call, CKR_PIN_EXPIRED,
-                          "the PIN was changed since this was asked; it was not tried");
+        return km_call_rv(
+            call, CKR_PIN_EXPIRED,
+            "the PIN was changed after the request was made; the attempt was not counted");
 
     return KM_FLOW_CONTINUE;
 }
@@ -123,14 +124,14 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
     KM_STEP(prepare_attempt(call, user_type, generation, failure));
 
     struct km_service *service = call->service;
-    struct km_pin_binding of = pin_of(&call->token, user_type);
+    struct km_pin_binding pin_id = pin_of(&call->token, user_type);
     const uint8_t *expected =
         user_type == CKU_SO ? call->token.so_verifier : call->token.user_verifier;
     uint8_t verifier[32] = {0};
 
     *failure = (struct km_pin_failure){
-        .user_type = user_type, .instance = of.instance, .generation = of.generation};
-    enum km_err err = km_pin_verifier(service->backend, &of, pin->data, pin->len, verifier);
+        .user_type = user_type, .instance = pin_id.instance, .generation = pin_id.generation};
+    enum km_err err = km_pin_verifier(service->backend, &pin_id, pin->data, pin->len, verifier);
     bool is_right = !err && CRYPTO_memcmp(verifier, expected, sizeof(verifier)) == 0;
     if (!err || err == KM_ERR_TOO_LARGE)
         err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, verifier,
@@ -183,13 +184,12 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
 
 /* --- tickets --- */
 
-/* Answers with a ticket for `user_type` of the call's token. `epoch` names the login; 0: a new one.
- */
+/* Replies with a ticket for `user_type`. `epoch` identifies the login; 0 starts a new one. */
 static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint64_t epoch)
 {
     while (epoch == 0) /* 0 stands for no login */
         if (RAND_bytes((unsigned char *)&epoch, sizeof(epoch)) != 1)
-            return km_call_err(call, KM_ERR_CRYPTO, "making the ticket");
+            return km_call_err(call, KM_ERR_CRYPTO, "issuing the ticket");
 
     struct km_ticket ticket = {0};
     size_t len = 0;
@@ -197,12 +197,12 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
     uint8_t *data = km_call_alloc(call, KM_TICKET_MAX, 1);
 
     if (!out || !data)
-        return km_call_err(call, KM_ERR_NOMEM, "making the ticket");
+        return km_call_err(call, KM_ERR_NOMEM, "issuing the ticket");
 
-    struct km_pin_binding of = pin_of(&call->token, user_type);
-    memcpy(ticket.token, of.token, KM_ID_LEN);
-    ticket.instance = of.instance;
-    ticket.generation = of.generation;
+    struct km_pin_binding pin_id = pin_of(&call->token, user_type);
+    memcpy(ticket.token, pin_id.token, KM_ID_LEN);
+    ticket.instance = pin_id.instance;
+    ticket.generation = pin_id.generation;
     ticket.user_type = user_type;
     ticket.issued_ms = km_replica_time_ms(call->service->replica);
     ticket.expires_ms = ticket.issued_ms + call->service->conf.login_max_age_ms;
@@ -212,7 +212,7 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
 
     enum km_err err = km_ticket_issue(call->service->backend, &ticket, data, &len);
     if (err)
-        return km_call_err(call, err, "making the ticket");
+        return km_call_err(call, err, "issuing the ticket");
 
     kmw__login_reply__init(out);
     out->ticket = (ProtobufCBinaryData){len, data};
@@ -261,12 +261,13 @@ static enum km_flow change_pin(struct km_call *call, uint64_t user_type,
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t verifier[32];
-    struct km_pin_binding of = pin_of(&call->token, user_type);
+    struct km_pin_binding pin_id = pin_of(&call->token, user_type);
 
-    body.expect_instance = of.instance;
-    body.expect_generation = of.generation++;
+    body.expect_instance = pin_id.instance;
+    body.expect_generation = pin_id.generation++;
 
-    enum km_err err = km_pin_verifier(call->service->backend, &of, pin->data, pin->len, verifier);
+    enum km_err err =
+        km_pin_verifier(call->service->backend, &pin_id, pin->data, pin->len, verifier);
     if (err)
         return km_call_err(call, err, "changing the PIN");
 
@@ -314,9 +315,9 @@ static enum km_flow execute_pin_set(struct km_call *call)
     return change_pin(call, in->user_type, &in->new_pin);
 }
 
-/* A login that changes its own PIN gets a ticket for the new one. The change's hash covers the old
- * ticket, so the generation after it is the one that this change set. Private session keys end with
- * the old PIN. */
+/* A login that changes its own PIN gets a ticket for the new one. The change's hash covers the
+ * old ticket, so the next generation is the one that this change set. Private session keys
+ * become invalid with the old PIN. */
 static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *result)
 {
     struct km_ticket next = call->ticket;

@@ -83,8 +83,8 @@ static enum km_flow execute_status(struct km_call *call)
     if (call->in->master_key_status->reads_files)
         km_master_keys_read_files(service->master_keys);
 
-    bool is_fresh = km_replica_has_lease(service->replica);
-    if (!is_fresh && !call->in->master_key_status->reads_files)
+    bool has_lease = km_replica_has_lease(service->replica);
+    if (!has_lease && !call->in->master_key_status->reads_files)
         return km_call_no_lease(call);
 
     const Kml__MasterKeyState *state = copy_state(call);
@@ -93,7 +93,7 @@ static enum km_flow execute_status(struct km_call *call)
         return km_call_err(call, KM_ERR_NOMEM, "reading the master key's state");
 
     kmw__master_key_status_reply__init(&status->reply);
-    status->reply.lease_valid = is_fresh;
+    status->reply.lease_valid = has_lease;
     status->reply.check = state->check;
     status->reply.is_resealing = state->is_resealing;
     add_files(status, service->master_keys);

@@ -142,8 +142,7 @@ static enum km_flow parse_get(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* A request for the secrets of a sensitive key still gets the other attributes (PKCS#11
- * v3.2 5.7.5). */
+/* A request for a sensitive key's secrets still gets the other attributes (PKCS#11 v3.2 5.7.5). */
 static enum km_flow prepare_get(struct km_call *call)
 {
     if (call->in->object_get->with_secrets &&

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tokens: which there are, making one in the free slot, making one anew, and the registration that
- * changes are numbered under.
+ * Lists, creates, reinitializes and configures tokens, and registers the client sessions under
+ * which changes are numbered. Runs on a thread that may block.
  */
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
@@ -19,7 +19,9 @@ static uint64_t pin_flags(uint32_t failed, uint64_t low, uint64_t final, uint64_
 {
     if (failed >= KM_PIN_TRIES)
         return locked;
-    return failed == 0 ? 0 : failed + 1 >= KM_PIN_TRIES ? low | final : low;
+    if (failed + 1 == KM_PIN_TRIES)
+        return low | final;
+    return failed > 0 ? low : 0;
 }
 
 static uint64_t flags_of(struct km_call *call, const struct km_token *token)
@@ -64,7 +66,7 @@ static bool is_visible(const struct km_call *call, const struct km_token *token)
     return km_call_decide(call, &request).rv == CKR_OK;
 }
 
-/* All tokens; the memory is the call's. */
+/* Reads all tokens into memory that the call owns. */
 static enum km_flow read_tokens(struct km_call *call, struct km_token **ret, size_t *ret_n)
 {
     enum km_err err = km_store_tokens(call->service->store, ret, ret_n);
@@ -79,7 +81,7 @@ static enum km_flow read_tokens(struct km_call *call, struct km_token **ret, siz
 typedef bool offers_fn(struct km_backend *backend, const struct km_mech *mech,
                        CK_MECHANISM_INFO *ret);
 
-/* The mechanisms of `offers`; false: out of memory. */
+/* Lists the mechanisms that the callback reports as supported. False: out of memory. */
 static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenListReply *out)
 {
     struct km_backend *backend = call->service->backend;
@@ -145,7 +147,9 @@ static enum km_flow execute_list(struct km_call *call)
             call, hsm_mechanisms ? km_router_hsm_mechanism_info : backend->ops->mechanism_info,
             out))
         return km_call_err(call, KM_ERR_NOMEM, "listing the mechanisms");
-    if (out->n_mechanisms == 0) /* the HSM was not there since this server started */
+
+    /* The HSM has not been available since this server started. */
+    if (out->n_mechanisms == 0)
         return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
 
     call->out.result_case = KMW__REPLY__RESULT_TOKEN_LIST;
@@ -163,7 +167,7 @@ static enum km_flow execute_register(struct km_call *call)
     Kmw__ClientRegisterReply *out = km_call_alloc(call, 1, sizeof(*out));
 
     if (!out)
-        return km_call_err(call, KM_ERR_NOMEM, "registering");
+        return km_call_err(call, KM_ERR_NOMEM, "registering the client session");
 
     body.identity = (char *)(uintptr_t)call->identity->uri;
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
@@ -193,12 +197,12 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body, uint
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
-    struct km_pin_binding of = {body->id.data, instance, CKU_SO, generation};
+    struct km_pin_binding pin_id = {body->id.data, instance, CKU_SO, generation};
     enum km_err err =
-        km_pin_verifier(call->service->backend, &of, in->so_pin.data, in->so_pin.len, verifier);
+        km_pin_verifier(call->service->backend, &pin_id, in->so_pin.data, in->so_pin.len, verifier);
 
     if (err)
-        return km_call_err(call, err, "making the token");
+        return km_call_err(call, err, "initializing the token");
 
     so.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
     so.generation = generation;
@@ -217,7 +221,7 @@ static enum km_flow init_new(struct km_call *call)
     char serial[17];
 
     if (RAND_bytes(id, sizeof(id)) != 1)
-        return km_call_err(call, KM_ERR_CRYPTO, "making the token");
+        return km_call_err(call, KM_ERR_CRYPTO, "initializing the token");
 
     km_hex_encode(id, 8, serial, sizeof(serial));
     body.id = (ProtobufCBinaryData){sizeof(id), id};
@@ -226,8 +230,8 @@ static enum km_flow init_new(struct km_call *call)
     return commit_init(call, &body, 1, 1);
 }
 
-/* Whoever knows the SO PIN may wipe the token; the attempt is counted under the number of this
- * change. */
+/* Reinitializing a token requires its SO PIN. The change's number serves as the id of the PIN
+ * attempt. */
 static enum km_flow init_again(struct km_call *call)
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
@@ -299,7 +303,7 @@ static enum km_flow reply_token(struct km_call *call, const Kml__Result *result)
     Kmw__TokenInfo *info = km_call_alloc(call, 1, sizeof(*info));
 
     if (!out || !info)
-        return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
 
     call->has_token = result->n_ids == 1 && result->ids[0].len == KM_ID_LEN &&
                       km_store_token(call->service->store, result->ids[0].data, &call->token);
@@ -325,10 +329,11 @@ const struct km_op km_op_token_init = {
     .reply = reply_token,
 };
 
-/* --- freshness --- */
+/* --- consistency settings --- */
 
-/* Every server has the new settings now, or has stopped using the token: revocations need not wait
- * for a longer old grace any more. */
+/* By now every server has the new settings or has stopped using the token, so revocations no
+ * longer have to wait for the previous grace period. If this fails, they wait longer than
+ * necessary until the token is configured again. */
 static void settle_grace(struct km_call *call)
 {
     Kml__TokenSet body = KML__TOKEN_SET__INIT;
@@ -347,8 +352,7 @@ static void settle_grace(struct km_call *call)
     command.body_case = KML__COMMAND__BODY_TOKEN_SET;
     command.token_set = &body;
     if (km_service_propose(call->service, &command, km_call_left_ms(call), &result) == KM_OK)
-        kml__result__free_unpacked(
-            result, NULL); /* else they wait longer than they need to, until it is set again */
+        kml__result__free_unpacked(result, NULL);
 }
 
 static enum km_flow reply_token_set(struct km_call *call, const Kml__Result *result)
