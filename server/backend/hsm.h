@@ -28,8 +28,7 @@ enum km_hsm_state {
 
 struct km_hsm_status {
     enum km_hsm_state state;
-    bool is_busy; /* up, but blocked by a key generation; other requests fail with KM_BE_UNAVAILABLE
-                   */
+    bool is_busy;                     /* up, but a key generation blocks all other requests */
     char reason[KM_ERROR_REASON_MAX]; /* why it is not up, or empty */
 
     /* From CK_TOKEN_INFO, without padding. */

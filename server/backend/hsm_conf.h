@@ -34,8 +34,7 @@ struct km_hsm_quirks {
     bool wants_value_len;
     /* "unwrap_template": the HSM enforces CKA_UNWRAP_TEMPLATE. */
     bool has_unwrap_template;
-    /* "trusted": the HSM can restrict the wrapping of KEKs to keys that the SO marked CKA_TRUSTED.
-     */
+    /* "trusted": the HSM can wrap KEKs only under keys that the SO marked CKA_TRUSTED. */
     bool has_trusted;
     /* "encrypts_private": the HSM decrypts a CKA_PRIVATE key for each use. Unwrapped session keys,
      * which no other process can see, are then created without that attribute. */

@@ -126,12 +126,12 @@ static Kmw__Reply *send_request(struct work *w, struct km_client *client, Kmw__R
 /* Returns a reply with the status of the running server's HSM, or NULL. */
 static Kmw__Reply *request_status(struct work *w)
 {
-    Kmw__HsmCheck prove = KMW__HSM_CHECK__INIT;
+    Kmw__HsmCheck check = KMW__HSM_CHECK__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     struct km_client *client = server(w);
 
     request.op_case = KMW__REQUEST__OP_HSM_CHECK;
-    request.hsm_check = &prove;
+    request.hsm_check = &check;
 
     Kmw__Reply *reply =
         client ? send_request(w, client, &request, KMW__REPLY__RESULT_HSM_CHECK) : NULL;

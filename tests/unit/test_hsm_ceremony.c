@@ -110,14 +110,14 @@ static void a_swapped_exponent_is_refused(void **state)
     ProtobufCBinaryData grant = {0, NULL};
     char shown[KM_HSM_FINGERPRINT_LEN];
     struct km_tls *attacker = NULL;
-    struct km_identity who;
+    struct km_identity signer;
     Kmh__TransportKey *key;
 
     (void)state;
 
     GOOD(km_hsm_request(&b.conf, &credentials_b, &request, shown, &error));
     GOOD(km_signed_load_credentials(&b.conf, &credentials_b, &attacker, &error));
-    GOOD(km_signed_read(attacker, purpose, &request, &who, &body, &error));
+    GOOD(km_signed_read(attacker, purpose, &request, &signer, &body, &error));
     key = kmh__transport_key__unpack(NULL, body.len, body.data);
     key->exponent.data[0] = 0; /* of 01 00 01 */
     GOOD(km_signed_make(attacker, purpose, &key->base, &forged, &error));

@@ -52,7 +52,7 @@ static void move_token(bool is_removed)
     char removed[96];
 
     snprintf(there, sizeof(there), "%s/tokens", hsm.dir);
-    snprintf(removed, sizeof(removed), "%s/away", hsm.dir);
+    snprintf(removed, sizeof(removed), "%s/removed", hsm.dir);
     assert_int_equal(is_removed ? rename(there, removed) : rename(removed, there), 0);
 }
 
@@ -203,7 +203,7 @@ static void survive(const char *how)
     Kml__Object private = KML__OBJECT__INIT;
     struct km_hsm_status status;
     unsigned n_good = 0;
-    unsigned n_gone = 0;
+    unsigned n_unavailable = 0;
     int64_t end;
 
     backend = open_bad(how);
@@ -215,13 +215,13 @@ static void survive(const char *how)
         enum km_backend_result result = sign(backend, &private);
         assert_true(result == KM_BE_OK || result == KM_BE_UNAVAILABLE);
         n_good += result == KM_BE_OK;
-        n_gone += result == KM_BE_UNAVAILABLE;
+        n_unavailable += result == KM_BE_UNAVAILABLE;
         if (result == KM_BE_UNAVAILABLE)
             hsm_wait(backend, KM_HSM_UP);
         km_hsm_status(backend, &status);
     } while (status.restarts < 3 && km_now_ms() < end);
 
-    print_message("%s: %u signatures, %u calls failed\n", how, n_good, n_gone);
+    print_message("%s: %u signatures, %u calls failed\n", how, n_good, n_unavailable);
     assert_true(status.restarts >= 3 && n_good > 0);
     backend->ops->close(backend);
     object_free(&public);
@@ -326,7 +326,7 @@ static void a_failed_key_generation_is_retried(void **state)
 struct signer {
     const Kml__Object *key;
     atomic_bool stops;
-    unsigned n_good;
+    atomic_uint n_good;
     unsigned n_bad;
 };
 
@@ -338,8 +338,9 @@ static void *run_signer(void *arg)
     while (!atomic_load(&m->stops)) {
         enum km_backend_result result = hsm_sign(backend, m->key, CKM_SHA256_RSA_PKCS, &error);
         m->n_good += result == KM_BE_OK;
-        m->n_bad +=
-            result != KM_BE_OK && !strstr(error.reason, "busy"); /* the application retries */
+
+        /* "busy" is not a failure: the application retries. */
+        m->n_bad += result != KM_BE_OK && !strstr(error.reason, "busy");
     }
 
     return NULL;
@@ -366,6 +367,7 @@ static void a_slow_tpm_key_generation_causes_no_restart(void **state)
     backend = hsm_open(&tpm, builtin);
     make_rsa(2048, &rsa_public, &rsa);
     assert_int_equal(pthread_create(&thread, NULL, run_signer, &signer), 0);
+    WAIT_UNTIL(signer.n_good > 0);
     make_ec(P256_OID, 10, &public, &private);
     atomic_store(&signer.stops, true);
     pthread_join(thread, NULL);
@@ -386,7 +388,7 @@ struct load {
     size_t n;
     atomic_bool stops;
     atomic_uint good;
-    atomic_uint gone;
+    atomic_uint unavailable;
     atomic_uint bad;
 };
 
@@ -403,7 +405,7 @@ static void *run_load(void *arg)
         if (result == KM_BE_OK)
             load->good++;
         else if (result == KM_BE_UNAVAILABLE)
-            load->gone++;
+            load->unavailable++;
         else
             load->bad++;
         if (result == KM_BE_UNAVAILABLE)
@@ -508,9 +510,9 @@ static void signing_survives_cache_evictions_and_kills(void **state)
 
     for (int i = 0; i < LOAD_THREADS; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, run_load, &load), 0);
-    WAIT_UNTIL(load.good + load.gone + load.bad >= 10 * KEYS);
+    WAIT_UNTIL(load.good + load.unavailable + load.bad >= 10 * KEYS);
     /* Evictions alone must not cause failures. */
-    assert_int_equal(atomic_load(&load.gone) + atomic_load(&load.bad), 0);
+    assert_int_equal(atomic_load(&load.unavailable) + atomic_load(&load.bad), 0);
 
     for (unsigned i = 0; i < 5; i++) {
         assert_int_equal(kill(child_of_this_process(), SIGKILL), 0);
@@ -523,9 +525,10 @@ static void signing_survives_cache_evictions_and_kills(void **state)
     atomic_store(&load.stops, true);
     for (int i = 0; i < LOAD_THREADS; i++)
         pthread_join(threads[i], NULL);
-    print_message("%u signatures, %u calls found the HSM unavailable\n", load.good, load.gone);
+    print_message("%u signatures, %u calls found the HSM unavailable\n", load.good,
+                  load.unavailable);
     assert_int_equal(load.bad, 0);
-    assert_true(load.gone > 0);
+    assert_true(load.unavailable > 0);
     backend->ops->close(backend);
 
     for (int i = 0; i < KEYS; i++) {

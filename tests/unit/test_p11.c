@@ -224,7 +224,7 @@ static void changed_metadata_needs_a_new_tag(void **state)
     object_free(&new);
 }
 
-static void equal_secrets_have_the_same_fingerprint(void **state)
+static void equal_secrets_have_the_same_secret_id(void **state)
 {
     struct km_error error = {0};
     static const char a[] = "0123456789abcdef0123456789abcdef";
@@ -876,7 +876,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(any_modified_byte_of_a_record_is_detected),
         cmocka_unit_test(imported_keys_sign_in_the_hsm),
         cmocka_unit_test(changed_metadata_needs_a_new_tag),
-        cmocka_unit_test(equal_secrets_have_the_same_fingerprint),
+        cmocka_unit_test(equal_secrets_have_the_same_secret_id),
         cmocka_unit_test(ecdh_matches_the_builtin_back_end),
         cmocka_unit_test(an_hsm_key_derives_keys_by_encrypting_data),
         cmocka_unit_test(a_key_made_unextractable_cannot_be_wrapped),

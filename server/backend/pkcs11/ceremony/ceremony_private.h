@@ -10,15 +10,19 @@
 
 /* Converts an HSM's return value to an error whose reason names `action`. KM_OK for CKR_OK. */
 enum km_err km_ceremony_rv(CK_RV rv, const char *action, struct km_error *error);
+
 /* Loads the library in a sandboxed child process and opens it through the proxy, without logging
  * in. Call km_ceremony_close also on failure. Errors: those of km_proxy_open, km_library_open. */
 enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_library *ret,
                                 struct km_error *error) KM_CHECKED;
+
 /* Finalizes the library and ends the child process. */
 void km_ceremony_close(struct km_library *library);
+
 /* Connects, logs in as the user and finds the key sets. On success, call km_ceremony_close. */
 enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret,
                              struct km_keysets *ret_sets, struct km_error *error) KM_CHECKED;
+
 /* KM_ERR_NOT_FOUND, with the cause and the remedy, unless `sets` has a complete set. */
 enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets,
                                     struct km_error *error) KM_CHECKED;

@@ -13,10 +13,12 @@
 enum km_err km_signed_load_credentials(const struct km_hsm_conf *conf,
                                        const struct km_hsm_credentials *credentials,
                                        struct km_tls **ret, struct km_error *error) KM_CHECKED;
+
 /* Packs `body` and signs it for `purpose`. The caller frees ret->data. Errors: KM_ERR_NOMEM,
  * KM_ERR_CRYPTO. */
 enum km_err km_signed_make(struct km_tls *self, const char *purpose, const ProtobufCMessage *body,
                            ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;
+
 /* Verifies that a server of this cluster signed the file for `purpose`, and returns the signer
  * and the body. The caller frees ret_body->data. Errors: KM_ERR_CORRUPT, KM_ERR_DENIED. */
 enum km_err km_signed_read(struct km_tls *self, const char *purpose,
@@ -26,6 +28,7 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
 /* Writes the fingerprint that the operator compares: 128 bits of the key's SHA-256, in groups of
  * five digits. */
 void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGERPRINT_LEN]);
+
 /* True if two fingerprints are equal, ignoring hyphens and spaces. */
 bool km_signed_fingerprint_equals(const char *a, const char *b);
 

@@ -21,9 +21,11 @@ enum km_transport_use { KM_TRANSPORT_JOIN, KM_TRANSPORT_ROTATION };
  * exponent in `key`, also on failure. */
 enum km_err km_transport_generate(struct km_library *library, enum km_transport_use use,
                                   Kmh__TransportKey *key, struct km_error *error) KM_CHECKED;
+
 /* Finds the private key with this modulus. `*ret` is KM_NO_OBJECT if there is none. */
 CK_RV km_transport_find(struct km_library *library, enum km_transport_use use,
                         const ProtobufCBinaryData *modulus, CK_OBJECT_HANDLE *ret);
+
 /* Destroys all public transport keys and the private keys of rotations, including those that
  * interrupted commands left. Pending join requests stay valid. */
 CK_RV km_transport_clean(struct km_library *library);
@@ -31,6 +33,7 @@ CK_RV km_transport_clean(struct km_library *library);
 /* KM_ERR_CONF if the HSM needs the SO to trust a transport key and `so_pin` is NULL. */
 enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char *so_pin,
                                       struct km_error *error) KM_CHECKED;
+
 /* Like km_ceremony_open, and imports `key` as `*ret_public`, trusted by the SO where the HSM
  * requires it. Call km_transport_clean before closing the library. */
 enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key,
@@ -41,6 +44,7 @@ enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__Transpo
 /* Wraps `key` with RSA-OAEP and `hash`. `wrapped->data` has KM_TRANSPORT_WRAPPED_MAX bytes. */
 CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_MECHANISM_TYPE hash,
                         CK_OBJECT_HANDLE key, ProtobufCBinaryData *wrapped);
+
 /* Unwraps a token object with the number and role of `key`, and sets its handle. `can_leave` makes
  * it extractable. */
 CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,

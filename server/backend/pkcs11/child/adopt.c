@@ -442,10 +442,10 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
 
 /* --- the record --- */
 
-/* An adopted key that keymoot once created in native mode keeps its fingerprint, the hash of its
+/* An adopted key that keymoot once created in native mode keeps its secret id, the hash of its
  * id, so that a revocation still applies. */
-static bool put_fingerprint(struct km_p11 *p11, Kml__Metadata *metadata,
-                            const ProtobufCBinaryData *packed)
+static bool put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
+                          const ProtobufCBinaryData *packed)
 {
     Kmh__Locator *locator = kmh__locator__unpack(NULL, packed->len, packed->data);
     if (!locator)
@@ -466,7 +466,7 @@ enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Request *request,
 
     if (!request->metadata)
         return KM_BE_ARG;
-    if (!put_fingerprint(p11, request->metadata, &request->data))
+    if (!put_secret_id(p11, request->metadata, &request->data))
         return KM_BE_NO_MEMORY;
 
     CK_RV rv = CKR_WRAPPING_KEY_HANDLE_INVALID;

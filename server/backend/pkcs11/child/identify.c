@@ -161,7 +161,7 @@ CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint
             continue;
 
         /* A transient error must not select another method, which would change the key's
-         * fingerprint. */
+         * secret id. */
         CK_RV rv = compute_check_value(key, &methods[i], ret);
         if (!is_refusal(rv)) {
             *ret_method = i;

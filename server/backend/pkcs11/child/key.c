@@ -16,8 +16,9 @@
 
 static CK_KEY_TYPE hsm_key_type(CK_KEY_TYPE type)
 {
-    return km_key_type_is_asymmetric(type) || type == CKK_AES ? type
-                                                              : CKK_GENERIC_SECRET; /* HMAC keys */
+    if (km_key_type_is_asymmetric(type) || type == CKK_AES)
+        return type;
+    return CKK_GENERIC_SECRET; /* HMAC keys */
 }
 
 /* Returns the usage attributes that apply to the key type, terminated by 0. HSMs reject the

@@ -64,9 +64,9 @@ bool km_p11_can_store(const struct km_p11 *p11, const Kml__Metadata *metadata,
 
 /* --- building the record of an HSM key --- */
 
-/* Wrapping is deterministic under one KEK, so all fingerprints use KM_KR_SECRET, even if the
+/* Wrapping is deterministic under one KEK, so all secret ids use KM_KR_SECRET, even if the
  * record uses another KEK. It is the stricter one: keys that it unwraps are unextractable. */
-static bool needs_wrap_for_fingerprint(const Kml__Metadata *metadata)
+static bool needs_wrap_for_secret_id(const Kml__Metadata *metadata)
 {
     return metadata->secret_id.len == KM_SECRET_ID_REQUESTED &&
            km_record_kek(metadata, false) == KM_KR_SECRET_OPEN;
@@ -85,7 +85,7 @@ CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
         return km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__NATIVE, &metadata->id,
                               ret);
 
-    if (needs_wrap_for_fingerprint(metadata)) {
+    if (needs_wrap_for_secret_id(metadata)) {
         rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped,
                                        &len);
         if (rv != CKR_OK)
@@ -502,7 +502,7 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Request *request,
                                error);
     else if (is_native || is_adopted ||
              (km_record_kek(old, false) == km_record_kek(request->metadata, false) &&
-              !needs_wrap_for_fingerprint(request->metadata)))
+              !needs_wrap_for_secret_id(request->metadata)))
         rv = retag(p11, &set, seal, request->metadata, &ret->object);
     else /* the old record is extractable, so its key can be wrapped again */
         rv = rewrap(p11, &set, &set, old, seal, request, &ret->object);

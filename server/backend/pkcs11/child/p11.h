@@ -45,9 +45,11 @@ struct km_p11 {
  * those of km_library_open. */
 enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
                         struct km_p11 **ret, struct km_error *error) KM_CHECKED;
+
 /* Logs in and finds the key sets. Errors: KM_ERR_DENIED (the PIN is wrong or unreadable, and
  * must not be retried), KM_ERR_IO, KM_ERR_NOT_FOUND (no key set). */
 enum km_err km_p11_login(struct km_p11 *p11, struct km_error *error) KM_CHECKED;
+
 /* Finalizes the library and frees `p11`, which may be NULL. */
 void km_p11_close(struct km_p11 *p11);
 
@@ -61,8 +63,10 @@ struct km_p11_reply {
     /* Storage for `status`. It comes last because it is large and needs no clearing. */
     struct km_keyset_message key_sets;
 };
+
 /* Executes one request and fills `ret`. The metadata in the request is completed in place. */
 void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_reply *ret);
+
 /* Wipes and frees the contents of `reply`. */
 void km_p11_reply_clear(struct km_p11_reply *reply);
 
@@ -85,28 +89,34 @@ km_p11_op km_p11_destroy;
  * ambiguous error triggers a health check, and maps to `if_healthy` if the HSM passes it. */
 enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
                                         enum km_backend_result if_healthy, struct km_error *error);
+
 /* A TPM's library reports a general error when the TPM has no room for another key. For a call
  * in which only the key can be the cause, this turns such an error into CKR_DEVICE_MEMORY, which
  * leads to a restart of the process. Other values are returned unchanged. */
 CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv);
+
 /* True if the token is present, neither locked nor read-only, and its newest key set works. */
 bool km_p11_is_healthy(struct km_p11 *p11);
+
 /* Copies key set `number` (0: the newest). A missing set triggers a scan, at most once a second.
  * False if the HSM does not have it. */
 bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
 
-/* Sets the fingerprint of `metadata`, if it asks for one, to a hash of `key`: the secret wrapped
- * under KM_KR_SECRET, or its id in native mode. False if hashing or allocation fails. */
+/* Sets the secret id of `metadata`, if it requests one, to a hash of `key`: the secret wrapped
+ * under KM_KR_SECRET, or its object id in native mode. False if hashing or allocation fails. */
 bool km_record_put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
                              const ProtobufCBinaryData *key);
+
 /* Builds a record from `metadata` and `key`, which is the wrapped key or identifies a token
  * object. The HSM computes its tag. The caller frees both fields of `ret`. */
 CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                      Kml__Metadata *metadata, Kmh__Seal__Form form, const ProtobufCBinaryData *key,
                      Kml__Object *ret);
+
 /* Decodes a seal without authenticating it. NULL if it is malformed. Free it with
  * kmh__seal__free_unpacked. */
 Kmh__Seal *km_record_read(const Kml__Object *object);
+
 /* Authenticates a record in the HSM. On KM_BE_OK, `*ret` is its seal, which the caller frees,
  * and `ret_set` is its key set. */
 enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object,
@@ -117,10 +127,10 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
 enum km_key_disposition {
     KM_DISPOSITION_KEEP,          /* it is used there */
     KM_DISPOSITION_WRAP,          /* it is wrapped, then destroyed */
-    KM_DISPOSITION_SIGN_AND_WRAP, /* likewise, but first it signs, so that its public key can be
-                                     determined */
+    KM_DISPOSITION_SIGN_AND_WRAP, /* it signs to reveal its public key, then as WRAP */
     KM_DISPOSITION_READ,          /* its value is read, then it is destroyed */
 };
+
 /* Storage for the values of a template. */
 struct km_key_template_storage {
     CK_ULONG class;
@@ -128,22 +138,27 @@ struct km_key_template_storage {
     CK_ULONG len;
     char label[KM_NATIVE_LABEL_SIZE];
 };
+
 /* Appends the attributes of the key that `metadata` describes to `ret`. The template points into
  * `text` and `metadata`. A token object (native mode) gets the object id as its CKA_ID. */
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
                      enum km_key_disposition disposition, struct km_key_template_storage *text,
                      struct km_attrs *ret);
+
 /* Returns the record's key from the cache, or loads it. Release it with km_loaded_key_release. */
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,
                                    struct km_loaded_key **ret, struct km_error *error);
+
 /* Returns the KEK for a record with this metadata. With `for_rewrap`, returns the one that
  * unwraps the key so that it can be wrapped again. */
 enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool for_rewrap);
+
 /* Unwraps the key of an authenticated record as a session object. With `for_rewrap`, it can be
  * wrapped again. */
 CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                         const Kml__Metadata *metadata, const ProtobufCBinaryData *wrapped,
                         bool for_rewrap, CK_OBJECT_HANDLE *ret);
+
 /* A mechanism for the HSM, with storage for its parameters. */
 struct km_p11_mechanism {
     CK_MECHANISM mechanism;
@@ -154,6 +169,7 @@ struct km_p11_mechanism {
         CK_GCM_PARAMS gcm;
     } param;
 };
+
 /* Translates `mech` and `param` for the HSM. `param` must outlive `ret`. Errors:
  * CKR_MECHANISM_INVALID, CKR_MECHANISM_PARAM_INVALID. */
 CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km_mech *mech,
@@ -163,38 +179,49 @@ CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km
 /* True if the HSM can generate and wrap keys on the curve `oid`. Generates a trial key. */
 bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
                          size_t oid_len);
+
 /* True in native mode. */
 bool km_p11_is_native(const struct km_p11 *p11);
+
 /* Sets `error` to `rv` and the reason, and returns KM_BE_UNSUPPORTED. */
 enum km_backend_result km_p11_refuse(CK_RV rv, const char *reason, struct km_error *error);
+
 /* True if the HSM can store a key with this metadata. Otherwise sets `error`. */
 bool km_p11_can_store(const struct km_p11 *p11, const Kml__Metadata *metadata,
                       struct km_error *error);
+
 /* True if applications may read the key's value, so that the built-in back end stores it. */
 bool km_p11_is_readable(const Kml__Metadata *metadata);
+
 /* Builds the record of `key` under `set` without testing it. The caller frees both fields of
  * `ret`. */
 CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                   Kml__Metadata *metadata, CK_OBJECT_HANDLE key, Kml__Object *ret);
+
 /* km_p11_seal followed by km_record_test. */
 CK_RV km_p11_seal_and_test(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct km_keyset *set, Kml__Metadata *metadata,
                            CK_OBJECT_HANDLE key, Kml__Object *ret);
+
 /* Creates a key in the HSM from its secret attributes. */
 CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                     const Kmw__Template *secrets, bool is_token,
                     enum km_key_disposition disposition, CK_OBJECT_HANDLE *ret);
+
 /* Copies an attribute of an HSM object to `metadata`. A missing or sensitive attribute is
  * skipped. */
 CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
                        CK_ATTRIBUTE_TYPE type, Kml__Metadata *metadata);
+
 /* Adds CKA_CHECK_VALUE to `metadata`, unless the template suppressed it. */
 CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                              Kml__Metadata *metadata);
+
 /* ECDH between `base` and the point in `param`, without a KDF. The caller frees `ret`, also on
  * failure. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error);
+
 /* Wipes and frees an unpacked template of secret attributes. `t` may be NULL. */
 void km_p11_secrets_free(Kmw__Template *t);
 
@@ -208,17 +235,20 @@ CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object 
  * KM_NO_OBJECT if the token object is missing. The caller destroys an unwrapped key. */
 CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata,
                    const Kmh__Seal *seal, CK_OBJECT_HANDLE *ret);
+
 /* True if the public key in `metadata` verifies `signature` over the data of `signed_use`. */
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
                      const Kmw__Use *signed_use, const ProtobufCBinaryData *signature);
 
 /* True if keymoot wraps keys in an HSM with this mechanism, provided that the HSM supports it. */
 bool km_p11_can_wrap_with(const struct km_mech *mech);
+
 /* Recovers the public point of an EC private key that may sign, and adds it to `ret` as
  * CKA_EC_POINT, without DER encoding. */
 CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
                       const struct km_param_set *param_set, Kml__Metadata *ret,
                       struct km_error *error);
+
 /* Pairwise consistency test: `key`, which must be allowed to sign, signs a random message, and
  * `public_key` verifies it. Errors: CKR_WRAPPED_KEY_INVALID, CKR_HOST_MEMORY, the HSM's. */
 CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key,

@@ -157,7 +157,7 @@ enum km_err km_ipc_receive(struct km_ipc_channel *channel, const ProtobufCMessag
         err = *ret ? KM_OK : KM_ERR_PROTO;
     }
 
-    /* The text in an answer comes from the vendor's library. */
+    /* The text in a reply comes from the vendor's library. */
     if (err == KM_OK && type == &kmh__reply__descriptor && km_sanitize_message(*ret) != KM_OK) {
         protobuf_c_message_free_unpacked(*ret, NULL);
         *ret = NULL;

@@ -41,32 +41,32 @@ static void take_idle(struct km_supervisor *supervisor, struct km_ipc_channel *r
     *ret_generation = supervisor->generation;
 }
 
+/* Borrows a channel, waiting up to WAIT_MS if all are in use. Sets `error` on failure. */
 static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel *ret,
                          unsigned *ret_generation, struct km_error *error)
 {
     struct timespec until = km_clock_after(CLOCK_MONOTONIC, WAIT_MS);
-    bool is_there;
+    bool is_taken;
     int rc = 0;
 
     pthread_mutex_lock(&supervisor->lock);
     while (accepts_requests(supervisor) && supervisor->n_idle == 0 && rc == 0)
         rc = pthread_cond_timedwait(&supervisor->free, &supervisor->lock, &until);
-    is_there = has_idle_channel(supervisor);
-    if (is_there)
+    is_taken = has_idle_channel(supervisor);
+    if (is_taken)
         take_idle(supervisor, ret, ret_generation);
     else if (supervisor->status.is_busy)
         km_error_set(error, BUSY_REASON);
+    else if (supervisor->status.state == KM_HSM_UP)
+        km_error_set(error, "the HSM is busy");
     else
-        km_error_set(error, "the HSM is %s%s",
-                     supervisor->status.state == KM_HSM_UP ? "busy" : "unavailable: ",
-                     supervisor->status.reason);
+        km_error_set(error, "the HSM is unavailable: %s", supervisor->status.reason);
 
     pthread_mutex_unlock(&supervisor->lock);
-    return is_there;
+    return is_taken;
 }
 
-/* Asks the supervisor thread to replace the process, for the reason in `error`. Requires the lock.
- */
+/* Asks the supervisor thread to replace the process. Requires the lock. */
 static void report_failure(struct km_supervisor *supervisor, unsigned generation,
                            const struct km_error *error)
 {
@@ -88,14 +88,15 @@ static void remove_busy(struct km_supervisor *supervisor, int fd)
     supervisor->busy[i] = supervisor->busy[--supervisor->n_busy];
 }
 
+/* Returns a borrowed channel. One that cannot be reused causes a restart of its process. */
 static void return_channel(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
-                           unsigned generation, bool is_good, const struct km_error *error)
+                           unsigned generation, bool is_reusable, const struct km_error *error)
 {
     bool is_kept;
 
     pthread_mutex_lock(&supervisor->lock);
     remove_busy(supervisor, channel->fd);
-    is_kept = is_good && generation == supervisor->generation;
+    is_kept = is_reusable && generation == supervisor->generation;
     if (is_kept) {
         supervisor->idle[supervisor->n_idle++] = *channel;
         pthread_cond_signal(&supervisor->free);

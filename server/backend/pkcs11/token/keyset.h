@@ -44,13 +44,17 @@ struct km_keyset {
  * time. Errors: the HSM's. */
 CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous,
                       struct km_keysets *ret);
+
 /* Fills `ret` with a complete set; number 0 selects the newest. False if there is none. */
 bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_keyset *ret);
+
 /* Sets `error` to the reason why `sets` has no complete set, and the remedy. */
 void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf,
                              struct km_error *error);
+
 /* Returns the last word of the role's label. */
 const char *km_keyset_role_name(enum km_keyset_role role);
+
 /* Returns the role that a twin is a copy of; any other role is returned unchanged. */
 enum km_keyset_role km_keyset_original_role(enum km_keyset_role role);
 
@@ -58,9 +62,11 @@ enum km_keyset_role km_keyset_original_role(enum km_keyset_role role);
  * time. Errors: the HSM's. */
 CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role,
                             CK_OBJECT_HANDLE key, uint8_t ret[KM_KEYSET_CHECK_LEN]);
+
 /* Creates the session key that the check values of KEKs need, unless it exists. Errors: the HSM's.
  */
 CK_RV km_keyset_prepare_checks(struct km_library *library);
+
 /* Returns RSA-OAEP with `hash` (SHA-1 or SHA-256). The result points to `param`. */
 CK_MECHANISM km_keyset_oaep(CK_RSA_PKCS_OAEP_PARAMS *param, CK_MECHANISM_TYPE hash);
 
@@ -75,19 +81,23 @@ struct km_keyset_template_storage {
     CK_ULONG len;
     CK_ULONG unwrap_class;
 };
+
 /* Appends the attributes of a key of `role` to `ret`, for C_GenerateKey and C_UnwrapKey. With
  * `can_leave`, the key can be wrapped for another HSM. The template points into `text`. */
 void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
                         bool can_leave, struct km_keyset_template_storage *text,
                         struct km_attrs *ret);
+
 /* Computes the MAC of `text` with the set's MAC key. Errors: the HSM's. */
 CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session,
                     const struct km_keyset *set, const void *text, size_t len,
                     uint8_t ret[KM_TAG_LEN]);
+
 /* Generates the keys that set `number` lacks in `sets`, the MAC key last. Destroys nothing, so it
  * can be repeated after a failure. Errors: the HSM's. */
 CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *sets,
                          unsigned number);
+
 /* Destroys the keys whose check values `listed` has as retired, and their twins. Errors: the HSM's.
  */
 CK_RV km_keysets_destroy_retired(struct km_library *library, const struct km_keysets *sets,

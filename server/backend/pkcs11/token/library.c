@@ -147,19 +147,19 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     } flags[] = {[CKU_SO] = {CKF_SO_PIN_LOCKED, CKF_SO_PIN_FINAL_TRY},
                  [CKU_USER] = {CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY}};
 
-    const char *who = user == CKU_SO ? "SO PIN" : "PIN";
+    const char *pin_name = user == CKU_SO ? "SO PIN" : "PIN";
     struct km_secret pin = KM_SECRET_EMPTY;
     CK_SESSION_HANDLE session;
     enum km_err err;
     CK_RV rv;
 
     if ((library->token.flags & flags[user].locked) != 0)
-        return km_fail(error, KM_ERR_DENIED, "the HSM's %s is locked", who);
+        return km_fail(error, KM_ERR_DENIED, "the HSM's %s is locked", pin_name);
     if ((library->token.flags & flags[user].last) != 0)
         return km_fail(error, KM_ERR_DENIED,
                        "one more wrong attempt would lock the HSM's %s; log in with another tool "
                        "first to reset the counter",
-                       who);
+                       pin_name);
 
     err = km_pin_read(source, &pin, error);
     if (err != KM_OK)
@@ -175,8 +175,8 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN)
         return KM_OK;
     if (km_fault_of(rv) == KM_FAULT_PIN)
-        return km_fail(error, KM_ERR_DENIED, "the HSM rejected the %s from %s: %s", who, source,
-                       km_fault_text(rv));
+        return km_fail(error, KM_ERR_DENIED, "the HSM rejected the %s from %s: %s", pin_name,
+                       source, km_fault_text(rv));
 
     return km_fail(error, KM_ERR_IO, "cannot log in to the HSM: %s", km_fault_text(rv));
 }

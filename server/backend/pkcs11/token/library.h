@@ -35,6 +35,7 @@ enum km_fault {
 
 /* Returns the class of a library's return value. */
 enum km_fault km_fault_of(CK_RV rv);
+
 /* Returns the name of `rv` if fault.def lists it, else its number in a thread-local buffer. */
 const char *km_fault_text(CK_RV rv);
 
@@ -60,10 +61,13 @@ struct km_library {
  * KM_ERR_IO (the HSM failed, or see km_library_check_token). */
 enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
                             struct km_library *ret, struct km_error *error) KM_CHECKED;
+
 /* Finalizes the library. Does nothing to a zeroed struct. */
 void km_library_close(struct km_library *library);
+
 /* Checks that the token's flags (PKCS#11 v3.2 3.2) allow its use. Errors: KM_ERR_IO. */
 enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *error) KM_CHECKED;
+
 /* Logs in with the PIN from `source`, without retrying. Errors: KM_ERR_DENIED (the PIN is wrong
  * or locked, or one more failure would lock it), KM_ERR_CONF (it cannot be read), KM_ERR_IO. */
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
@@ -71,10 +75,13 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
 
 /* Takes a read-write session for the exclusive use of this thread. */
 CK_RV km_library_session_take(struct km_library *library, CK_SESSION_HANDLE *ret);
+
 /* Returns the session to the pool, unless `last`, its last result, shows that it is unusable. */
 void km_library_session_release(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last);
+
 /* Takes a session for one C_Sign, C_Verify, C_Encrypt or C_Decrypt. It must not create objects. */
 CK_RV km_operation_session_take(struct km_library *library, CK_SESSION_HANDLE *ret);
+
 /* Returns the session to the pool, or closes it if the operation failed with `last`. */
 void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE session,
                                   CK_RV last);
@@ -93,10 +100,13 @@ struct km_attrs {
     CK_ATTRIBUTE list[KM_TEMPLATE_MAX];
     CK_ULONG n;
 };
+
 /* Appends a byte string. `value` is borrowed. */
 void km_attrs_bytes(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const void *value, size_t len);
+
 /* Appends a CK_BBOOL. */
 void km_attrs_bool(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, bool value);
+
 /* Appends a CK_ULONG. `value` is borrowed. */
 void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const CK_ULONG *value);
 
