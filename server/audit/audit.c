@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The audit log's one writer. Callers put events as JSON into a buffer; the thread takes the
- * buffer, chains the records, writes and syncs them in one go, and only then moves the head on.
- * Invariant: what is in the file up to `good_bytes` is whole and chained; a failed write is cut
- * back to that and tried again, and until it succeeds the log is out of service.
+ * The audit log writer. Callers on any thread append events as JSON to a queue. The writer
+ * thread takes the whole queue, chains the records, writes and syncs them as one batch, and only
+ * then advances the head.
+ *
+ * Invariant: the first `good_bytes` of the file are complete, chained records. After a failed
+ * write the file is truncated to that length and the write is retried. The log is out of service
+ * until it succeeds.
  */
 #include "server/audit/audit_event.h"
 #include "server/audit/audit_file.h"
@@ -21,14 +24,15 @@
 #include <time.h>
 #include <unistd.h>
 
-#define QUEUE_MAX (4u * 1024 * 1024) /* bytes of events that may wait */
-#define LOSS_MS 10                   /* class batched: what a power loss may take */
+#define QUEUE_MAX (4u * 1024 * 1024) /* bytes of queued events */
+#define LOSS_MS 10                   /* the most that a power loss can lose in batched mode */
 #define RETRY_MS 200
 #define WAIT_MAX_MS 2000
 
 struct buffer {
     uint8_t *data; /* records: 32-bit length, then the JSON */
-    size_t len, cap;
+    size_t len;
+    size_t cap;
     uint64_t n;
 };
 
@@ -38,20 +42,25 @@ struct km_audit {
     enum km_audit_class class;
     pthread_t thread;
     pthread_mutex_t lock;
-    pthread_cond_t has_work, is_durable;
+    pthread_cond_t has_work;
+    pthread_cond_t is_durable;
+
+    /* Protected by `lock`. */
     bool is_closing;
-    struct buffer waiting, work;
-    uint64_t taken,
-        durable;      /* records that were put in, and that are on the disk, since the start */
-    uint64_t awaited; /* the newest record that a thread waits for */
+    struct buffer queue; /* the queue */
+    uint64_t queued;     /* records queued since the log was opened */
+    uint64_t durable;    /* how many of them are on disk */
+    uint64_t awaited;    /* the newest record that a caller waits for */
     struct km_audit_refusals refusals;
-    int64_t refusals_ms;
-    struct km_audit_chain head; /* durable */
+    int64_t refusals_ms;        /* when `refusals` was last flushed */
+    struct km_audit_chain head; /* the last durable record */
+
     atomic_bool is_failed;
-    atomic_llong
-        since_ms; /* when the oldest record that is not durable came in; 0: there is none */
-    /* the thread's own */
-    int64_t took_ms; /* the last group's way to the disk */
+    atomic_llong since_ms; /* when the oldest record that is not durable was queued, or 0 */
+
+    /* Used only by the writer thread. */
+    struct buffer batch; /* the records being written */
+    int64_t took_ms;     /* how long the last batch took to write and sync */
     int fd;
     long good_bytes;
     char *lines;
@@ -64,10 +73,10 @@ static void wait_until(struct km_audit *audit, pthread_cond_t *cond, int64_t unt
     pthread_cond_timedwait(cond, &audit->lock, &t);
 }
 
-/* Under the lock. */
+/* Appends a record to the queue. Returns false if it is full. Called with the lock held. */
 static bool put_record(struct km_audit *audit, const char *json, uint32_t len)
 {
-    struct buffer *b = &audit->waiting;
+    struct buffer *b = &audit->queue;
 
     while (b->len + sizeof(len) + len > b->cap) {
         size_t cap = b->cap ? 2 * b->cap : 64 * 1024;
@@ -83,13 +92,13 @@ static bool put_record(struct km_audit *audit, const char *json, uint32_t len)
     memcpy(b->data + b->len + sizeof(len), json, len);
     b->len += sizeof(len) + len;
     b->n++;
-    audit->taken++;
+    audit->queued++;
     if (audit->since_ms == 0)
         audit->since_ms = km_now_ms();
     return true;
 }
 
-/* Under the lock. */
+/* Called with the lock held. */
 static bool put_event(struct km_audit *audit, const struct km_audit_event *event, uint64_t count)
 {
     char json[KM_AUDIT_BODY_MAX];
@@ -97,7 +106,7 @@ static bool put_event(struct km_audit *audit, const struct km_audit_event *event
                       (uint32_t)km_audit_event_json(audit->server_id, event, count, json));
 }
 
-/* Under the lock. Once a second: what was only counted. */
+/* Once per second, queues a summary of the suppressed refusals. Called with the lock held. */
 static void put_refusals(struct km_audit *audit)
 {
     size_t i = 0;
@@ -109,7 +118,7 @@ static void put_refusals(struct km_audit *audit)
 
     while (km_audit_refusals_next(&audit->refusals, &i, &event, &count)) {
         event.utc_ms = km_utc_ms();
-        event.reason = "counted, not written one by one";
+        event.reason = "rate limit exceeded; `count` similar records were suppressed";
         if (!put_event(audit, &event, count))
             break;
     }
@@ -118,7 +127,7 @@ static void put_refusals(struct km_audit *audit)
     audit->refusals_ms = km_now_ms();
 }
 
-/* A new file, and the folder synced so that it stays. */
+/* Opens or creates the file whose first record is `first`, and syncs the directory. */
 static bool open_file(struct km_audit *audit, uint64_t first)
 {
     char path[4096];
@@ -144,8 +153,8 @@ static bool open_file(struct km_audit *audit, uint64_t first)
     return true;
 }
 
-/* One group to the disk. On failure nothing of it counts. */
-static bool write_group(struct km_audit *audit, size_t len, uint64_t first)
+/* Writes and syncs one batch. On failure, removes any part of it from the file. */
+static bool write_batch(struct km_audit *audit, size_t len, uint64_t first)
 {
     if (audit->good_bytes > (long)KM_AUDIT_FILE_MAX && !open_file(audit, first))
         return false;
@@ -155,19 +164,20 @@ static bool write_group(struct km_audit *audit, size_t len, uint64_t first)
     }
 
     int error = errno;
-    if (ftruncate(audit->fd, audit->good_bytes)) /* O_APPEND: the next try begins there; it fails
-                                                    again if this did */
-        km_log(KM_LOG_ERROR, "audit: cannot cut back a failed write in %s: %s", audit->dir,
-               strerror(errno));
+
+    /* The file is opened with O_APPEND, so the next attempt starts at the truncated end. */
+    if (ftruncate(audit->fd, audit->good_bytes))
+        km_log(KM_LOG_ERROR, "audit: cannot truncate the log in %s after a failed write: %s",
+               audit->dir, strerror(errno));
     errno = error;
     return false;
 }
 
-/* Chains the records of `work` into lines; returns their length, 0 when out of memory. */
-static size_t chain_work(struct km_audit *audit, struct km_audit_chain *chain)
+/* Formats `batch` as chained lines. Returns their length, or 0 if out of memory. */
+static size_t chain_batch(struct km_audit *audit, struct km_audit_chain *chain)
 {
-    const struct buffer *b = &audit->work;
-    size_t need = b->len + b->n * 256; /* a line adds its number, two hashes and names */
+    const struct buffer *b = &audit->batch;
+    size_t need = b->len + b->n * 256; /* each line adds a sequence number and two hashes */
 
     if (need > audit->lines_cap) {
         char *lines = realloc(audit->lines, need + KM_AUDIT_LINE_MAX);
@@ -190,14 +200,14 @@ static size_t chain_work(struct km_audit *audit, struct km_audit_chain *chain)
     return len;
 }
 
-/* Writes `work` until that succeeds; false when the log is closing and it does not. Without the
- * lock. */
-static bool commit_work(struct km_audit *audit, struct km_audit_chain *chain)
+/* Writes `batch`, retrying until that succeeds. Returns false if the log is closed first. Called
+ * without the lock. */
+static bool commit_batch(struct km_audit *audit, struct km_audit_chain *chain)
 {
     for (uint64_t first = chain->sequence + 1;;) {
         *chain = audit->head;
-        size_t len = chain_work(audit, chain);
-        if (len > 0 && write_group(audit, len, first)) {
+        size_t len = chain_batch(audit, chain);
+        if (len > 0 && write_batch(audit, len, first)) {
             if (atomic_exchange(&audit->is_failed, false))
                 km_log(KM_LOG_WARN, "audit: %s can be written again", audit->dir);
             return true;
@@ -216,22 +226,23 @@ static bool commit_work(struct km_audit *audit, struct km_audit_chain *chain)
     }
 }
 
-/* How long a group gathers: each sync costs the machine more than a signature does, and a record
- * may have to wait for the one before its own. */
+/* Returns how long to collect records for a batch. A sync costs more than a signature, so
+ * batches are as large as LOSS_MS allows, given that a record may also have to wait for the
+ * previous batch. */
 static int64_t gather_ms(const struct km_audit *audit)
 {
     int64_t ms = LOSS_MS - 2 * (audit->took_ms + 1);
     return ms > 1 ? ms : 1;
 }
 
-static void *run(void *arg)
+static void *writer_main(void *arg)
 {
     struct km_audit *audit = arg;
 
     pthread_mutex_lock(&audit->lock);
     for (;;) {
         put_refusals(audit);
-        if (audit->waiting.n == 0) {
+        if (audit->queue.n == 0) {
             if (audit->is_closing)
                 break;
 
@@ -243,22 +254,25 @@ static void *run(void *arg)
         while (km_now_ms() < end && audit->awaited <= audit->durable && !audit->is_closing)
             wait_until(audit, &audit->has_work, end);
 
-        struct buffer empty = audit->work;
+        struct buffer empty = audit->batch;
         int64_t begun_ms = km_now_ms();
-        audit->work = audit->waiting;
-        audit->waiting = empty;
+        audit->batch = audit->queue;
+        audit->queue = empty;
         pthread_mutex_unlock(&audit->lock);
+
         struct km_audit_chain chain = audit->head;
-        bool is_ok = commit_work(audit, &chain);
+        bool is_ok = commit_batch(audit, &chain);
+
         pthread_mutex_lock(&audit->lock);
         if (!is_ok)
             break;
 
         audit->took_ms = km_now_ms() - begun_ms;
         audit->head = chain;
-        audit->durable += audit->work.n;
-        audit->work.len = audit->work.n = 0;
-        audit->since_ms = audit->waiting.n > 0 ? begun_ms : 0;
+        audit->durable += audit->batch.n;
+        audit->batch.len = 0;
+        audit->batch.n = 0;
+        audit->since_ms = audit->queue.n > 0 ? begun_ms : 0;
         pthread_cond_broadcast(&audit->is_durable);
     }
 
@@ -266,16 +280,16 @@ static void *run(void *arg)
     return NULL;
 }
 
-/* Moves what follows the good part of `path` to path.torn. */
-static bool cut_torn(const char *path, long good, long *ret_torn)
+/* Moves everything after the first `good` bytes of `path` to `path`.torn. */
+static bool move_torn_tail(const char *path, long good, long *ret_torn)
 {
     char torn[4200];
     char block[65536];
     bool is_ok = false;
 
     snprintf(torn, sizeof(torn), "%s.torn", path);
-    int from = open(path, O_RDWR | O_CLOEXEC),
-        to = open(torn, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
+    int from = open(path, O_RDWR | O_CLOEXEC);
+    int to = open(torn, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
     *ret_torn = 0;
     if (from < 0 || to < 0 || lseek(from, good, SEEK_SET) < 0)
         goto out;
@@ -304,8 +318,8 @@ static enum km_err resume(struct km_audit *audit, long *ret_torn, struct km_erro
     enum km_err err = km_audit_files(audit->dir, &files, &n);
 
     if (err) {
-        km_error_set(error, "%s: %s", audit->dir, strerror(errno));
-        return err;
+        return km_fail(error, err, "cannot list the audit directory %s: %s", audit->dir,
+                       strerror(errno));
     }
 
     for (size_t i = n; i-- > 0 && audit->head.sequence == 0;) {
@@ -316,7 +330,7 @@ static enum km_err resume(struct km_audit *audit, long *ret_torn, struct km_erro
                                                   &good, &cause);
         if (file)
             fclose(file);
-        if (!file || (!is_ok && (i + 1 < n || !cut_torn(path, good, ret_torn)))) {
+        if (!file || (!is_ok && (i + 1 < n || !move_torn_tail(path, good, ret_torn)))) {
             km_error_set(error, "%s: %s", path, file ? cause.reason : strerror(errno));
             err = file ? KM_ERR_CORRUPT : KM_ERR_IO;
             goto out;
@@ -324,7 +338,7 @@ static enum km_err resume(struct km_audit *audit, long *ret_torn, struct km_erro
     }
 
     if (!open_file(audit, n > 0 ? files[n - 1] : 1)) {
-        km_error_set(error, "%s: %s", audit->dir, strerror(errno));
+        km_error_set(error, "cannot open the audit log in %s: %s", audit->dir, strerror(errno));
         err = KM_ERR_IO;
     }
 
@@ -350,14 +364,14 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
     audit->server_id = server_id;
     audit->class = class;
     if (strlen(dir) >= sizeof(audit->dir)) {
-        km_error_set(error, "the audit folder's path is too long");
+        km_error_set(error, "the path of the audit directory is too long");
         err = KM_ERR_IO;
         goto out;
     }
 
     strcpy(audit->dir, dir);
     if (mkdir(dir, 0700) && errno != EEXIST) {
-        km_error_set(error, "%s: %s", dir, strerror(errno));
+        km_error_set(error, "cannot create the audit directory %s: %s", dir, strerror(errno));
         err = KM_ERR_IO;
         goto out;
     }
@@ -375,7 +389,8 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
     if (torn > 0) {
         char reason[120];
         snprintf(reason, sizeof(reason),
-                 "%ld bytes at the end were not whole records and were moved aside", torn);
+                 "moved %ld bytes of incomplete records at the end of the log to a .torn file",
+                 torn);
         struct km_audit_event event = {.utc_ms = km_utc_ms(),
                                        .operation = "audit.open",
                                        .outcome = "answer",
@@ -384,8 +399,8 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
         km_log(KM_LOG_WARN, "audit: %s: %s", dir, reason);
     }
 
-    if (pthread_create(&audit->thread, NULL, run, audit)) {
-        km_error_set(error, "cannot start a thread");
+    if (pthread_create(&audit->thread, NULL, writer_main, audit)) {
+        km_error_set(error, "cannot start the audit log writer thread");
         err = KM_ERR_NOMEM;
         goto out;
     }
@@ -398,7 +413,7 @@ out:
         if (audit->fd >= 0)
             close(audit->fd);
 
-        free(audit->waiting.data);
+        free(audit->queue.data);
         free(audit);
     }
 
@@ -420,8 +435,8 @@ void km_audit_close(struct km_audit *audit)
     pthread_cond_destroy(&audit->has_work);
     pthread_cond_destroy(&audit->is_durable);
     pthread_mutex_destroy(&audit->lock);
-    free(audit->waiting.data);
-    free(audit->work.data);
+    free(audit->queue.data);
+    free(audit->batch.data);
     free(audit->lines);
     free(audit);
 }
@@ -450,20 +465,20 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     if (!km_audit_is_ok(audit))
         return KM_ERR_IO;
 
-    /* before the lock, which all threads want */
+    /* Format the event before taking the lock, which all threads contend for. */
     uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 1, json);
     pthread_mutex_lock(&audit->lock);
     if (!event->is_mandatory && is_refusal(event) &&
         !km_audit_refusals_note(&audit->refusals, event))
         goto out;
 
-    bool was_empty = audit->waiting.n == 0;
+    bool was_empty = audit->queue.n == 0;
     if (!put_record(audit, json, len)) {
         err = KM_ERR_BUSY;
         goto out;
     }
 
-    uint64_t mine = audit->taken;
+    uint64_t position = audit->queued;
     int64_t until = km_now_ms() + WAIT_MAX_MS;
     bool waits = event->wait == KM_AUDIT_WAIT_ALWAYS ||
                  (event->wait == KM_AUDIT_WAIT_BY_CLASS && audit->class == KM_AUDIT_EACH);
@@ -473,10 +488,10 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     if (!waits)
         goto out;
 
-    audit->awaited = mine;
-    while (audit->durable < mine && km_now_ms() < until && !audit->is_failed)
+    audit->awaited = position;
+    while (audit->durable < position && km_now_ms() < until && !audit->is_failed)
         wait_until(audit, &audit->is_durable, until);
-    if (audit->durable < mine)
+    if (audit->durable < position)
         err = KM_ERR_IO;
 
 out:

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Events to JSON. What comes from clients (program, reason) is cut and escaped, so that a line
- * stays one line and valid JSON whatever they send.
+ * Formats audit events as JSON without allocating memory, and rate-limits refusals. Text is
+ * truncated and escaped, so a record is one line of valid JSON whatever a client sends. No
+ * state; any thread.
  */
 #include "server/audit/audit_event.h"
 
@@ -12,19 +13,20 @@
 #include <stdio.h>
 #include <string.h>
 
-#define TEXT_MAX 256  /* bytes of one text that are kept */
-#define VALUE_MAX 128 /* bytes of one attribute value that are kept */
+#define TEXT_MAX 256  /* longer strings are truncated */
+#define VALUE_MAX 128 /* longer attribute values are truncated */
 #define ID_LEN 16
 
 struct out {
-    char *at, *end;
+    char *at;
+    char *end;
 };
 
 static void put(struct out *out, const char *text, size_t len)
 {
+    /* The limits above prevent this. A truncated record would still be chained correctly. */
     if (len > (size_t)(out->end - out->at))
-        len = (size_t)(out->end - out->at); /* cannot happen with the bounds above; a cut line would
-                                               still be chained */
+        len = (size_t)(out->end - out->at);
     memcpy(out->at, text, len);
     out->at += len;
 }
@@ -198,34 +200,42 @@ static const char *or_empty(const char *text)
     return text ? text : "";
 }
 
+static bool is_of_kind(const struct km_audit_event *event, const struct km_audit_refusal_kind *kind)
+{
+    return kind->rv == event->rv && strcmp(kind->identity, or_empty(event->identity)) == 0 &&
+           strcmp(kind->operation, or_empty(event->operation)) == 0 &&
+           strcmp(kind->outcome, or_empty(event->outcome)) == 0;
+}
+
+static struct km_audit_refusal_kind *find_or_add_kind(struct km_audit_refusals *refusals,
+                                                      const struct km_audit_event *event)
+{
+    static const struct km_audit_event overflow = {
+        .identity = "*", .operation = "*", .outcome = "*"};
+
+    for (size_t i = 0; i < refusals->n; i++)
+        if (is_of_kind(event, &refusals->kinds[i]))
+            return &refusals->kinds[i];
+
+    if (refusals->n == KM_AUDIT_KINDS)
+        return &refusals->kinds[KM_AUDIT_KINDS - 1];
+    if (refusals->n == KM_AUDIT_KINDS - 1)
+        event = &overflow;
+
+    struct km_audit_refusal_kind *kind = &refusals->kinds[refusals->n++];
+    *kind = (struct km_audit_refusal_kind){.rv = event->rv};
+    snprintf(kind->identity, sizeof(kind->identity), "%s", or_empty(event->identity));
+    snprintf(kind->operation, sizeof(kind->operation), "%s", or_empty(event->operation));
+    snprintf(kind->outcome, sizeof(kind->outcome), "%s", or_empty(event->outcome));
+    return kind;
+}
+
 bool km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_audit_event *event)
 {
-    size_t i;
+    struct km_audit_refusal_kind *kind = find_or_add_kind(refusals, event);
 
-    for (i = 0; i < refusals->n; i++)
-        if (refusals->kinds[i].rv == event->rv &&
-            !strcmp(refusals->kinds[i].identity, or_empty(event->identity)) &&
-            !strcmp(refusals->kinds[i].operation, or_empty(event->operation)) &&
-            !strcmp(refusals->kinds[i].outcome, or_empty(event->outcome)))
-            break;
-    if (i == refusals->n) {
-        bool is_full = i >= KM_AUDIT_KINDS - 1;
-        if (is_full)
-            i = KM_AUDIT_KINDS - 1;
-        if (i == refusals->n) {
-            memset(&refusals->kinds[i], 0, sizeof(refusals->kinds[i]));
-            refusals->n = i + 1;
-            snprintf(refusals->kinds[i].identity, sizeof(refusals->kinds[i].identity), "%s",
-                     is_full ? "*" : or_empty(event->identity));
-            snprintf(refusals->kinds[i].operation, sizeof(refusals->kinds[i].operation), "%s",
-                     is_full ? "*" : or_empty(event->operation));
-            snprintf(refusals->kinds[i].outcome, sizeof(refusals->kinds[i].outcome), "%s",
-                     is_full ? "*" : or_empty(event->outcome));
-            refusals->kinds[i].rv = is_full ? 0 : event->rv;
-        }
-    }
-
-    return ++refusals->kinds[i].seen <= KM_AUDIT_DENIALS_PER_S;
+    kind->seen++;
+    return kind->seen <= KM_AUDIT_DENIALS_PER_S;
 }
 
 bool km_audit_refusals_next(const struct km_audit_refusals *refusals, size_t *i,

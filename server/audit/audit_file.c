@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lines and files of the audit log. The hash of a record covers its whole line up to the hash
- * itself, and so the hash of the record before: identity changes, drops or inserts one must rewrite
- * all that follow, and the heads that Raft committed do not fit any more.
+ * Writes and verifies the lines and files of the audit log. A record's hash covers its line up
+ * to the hash field, including the hash of the previous record. Changing, removing or inserting
+ * a record therefore changes all later hashes, which then differ from the heads committed
+ * through Raft. No state; any thread.
  */
 #include "server/audit/audit_file.h"
 
@@ -18,74 +19,77 @@
 #include <string.h>
 
 static const char hash_field[] = ",\"hash\":\"";
-#define HASH_FIELD (sizeof(hash_field) - 1)
-#define HEX (2 * KM_AUDIT_HASH_LEN)
-#define TAIL (HASH_FIELD + HEX + 3) /* ,"hash":"...<64>..."}\n */
+#define HASH_FIELD_LEN (sizeof(hash_field) - 1)
+#define HASH_HEX_LEN (2 * KM_AUDIT_HASH_LEN)
+#define TRAILER_LEN (HASH_FIELD_LEN + HASH_HEX_LEN + 3) /* ,"hash":"...<64>..."}\n */
 
 size_t km_audit_line(struct km_audit_chain *chain, const char *body, size_t body_len, char *line)
 {
-    char prev[HEX + 1] = {0};
+    char prev[HASH_HEX_LEN + 1] = {0};
 
-    km_hex_encode(chain->hash, sizeof(chain->hash), prev, HEX + 1);
+    km_hex_encode(chain->hash, sizeof(chain->hash), prev, HASH_HEX_LEN + 1);
     int head = snprintf(line, KM_AUDIT_LINE_MAX, "{\"seq\":%" PRIu64 ",\"prev\":\"%s\",",
                         chain->sequence + 1, prev);
-    assert(head > 0 && (size_t)head + body_len + TAIL <= KM_AUDIT_LINE_MAX);
+    assert(head > 0 && (size_t)head + body_len + TRAILER_LEN <= KM_AUDIT_LINE_MAX);
 
     size_t len = (size_t)head;
     memcpy(line + len, body, body_len);
     len += body_len;
     SHA256((const unsigned char *)line, len, chain->hash);
     chain->sequence++;
-    memcpy(line + len, hash_field, HASH_FIELD);
-    km_hex_encode(chain->hash, sizeof(chain->hash), line + len + HASH_FIELD, HEX + 1);
-    memcpy(line + len + HASH_FIELD + HEX, "\"}\n", 3);
-    return len + TAIL;
+    memcpy(line + len, hash_field, HASH_FIELD_LEN);
+    km_hex_encode(chain->hash, sizeof(chain->hash), line + len + HASH_FIELD_LEN, HASH_HEX_LEN + 1);
+    memcpy(line + len + HASH_FIELD_LEN + HASH_HEX_LEN, "\"}\n", 3);
+    return len + TRAILER_LEN;
 }
 
-/* NULL, or what is wrong with `line` as the record after `chain`. */
-static const char *check_line(const char *line, size_t len, const struct km_audit_chain *chain,
-                              bool is_first_known, struct km_audit_chain *ret)
+/* Verifies that `line` is the record that follows `chain`, and stores the new end in `ret`. */
+static enum km_err check_line(const char *line, size_t len, const struct km_audit_chain *chain,
+                              bool is_first_known, struct km_audit_chain *ret,
+                              struct km_error *error)
 {
-    char hex[HEX + 1] = {0};
+    char hex[HASH_HEX_LEN + 1] = {0};
     uint64_t sequence;
     int at = 0;
 
-    if (len < TAIL || memcmp(line + len - 3, "\"}\n", 3) ||
-        memcmp(line + len - TAIL, hash_field, HASH_FIELD))
-        return "not a whole record";
-    if (sscanf(line, "{\"seq\":%" SCNu64 ",\"prev\":\"%64[0-9a-f]\",%n", &sequence, hex, &at) !=
-            2 ||
-        at == 0)
-        return "not a record";
-    if (is_first_known && sequence != chain->sequence + 1)
-        return "the number does not follow the one before";
+    if (len < TRAILER_LEN || memcmp(line + len - 3, "\"}\n", 3) ||
+        memcmp(line + len - TRAILER_LEN, hash_field, HASH_FIELD_LEN))
+        return km_fail(error, KM_ERR_CORRUPT, "incomplete record");
 
-    char expected[HEX + 1] = {0};
-    km_hex_encode(chain->hash, sizeof(chain->hash), expected, HEX + 1);
+    int n_fields =
+        sscanf(line, "{\"seq\":%" SCNu64 ",\"prev\":\"%64[0-9a-f]\",%n", &sequence, hex, &at);
+    if (n_fields != 2 || at == 0)
+        return km_fail(error, KM_ERR_CORRUPT, "malformed record");
+    if (is_first_known && sequence != chain->sequence + 1)
+        return km_fail(error, KM_ERR_CORRUPT, "unexpected sequence number");
+
+    char expected[HASH_HEX_LEN + 1] = {0};
+    km_hex_encode(chain->hash, sizeof(chain->hash), expected, HASH_HEX_LEN + 1);
     if (is_first_known && strcmp(hex, expected))
-        return "the record before it is not the one that it names";
+        return km_fail(error, KM_ERR_CORRUPT, "`prev` is not the hash of the previous record");
 
     ret->sequence = sequence;
-    SHA256((const unsigned char *)line, len - TAIL, ret->hash);
-    km_hex_encode(ret->hash, sizeof(ret->hash), expected, HEX + 1);
-    if (memcmp(expected, line + len - 3 - HEX, HEX))
-        return "its hash does not fit its content";
+    SHA256((const unsigned char *)line, len - TRAILER_LEN, ret->hash);
+    km_hex_encode(ret->hash, sizeof(ret->hash), expected, HASH_HEX_LEN + 1);
+    if (memcmp(expected, line + len - 3 - HASH_HEX_LEN, HASH_HEX_LEN))
+        return km_fail(error, KM_ERR_CORRUPT, "the hash does not match the content");
 
-    return NULL;
+    return KM_OK;
 }
 
 bool km_audit_verify_file(FILE *file, struct km_audit_chain *chain, bool is_first_known,
                           long *ret_good, struct km_error *error)
 {
     char line[KM_AUDIT_LINE_MAX + 1];
+    struct km_error cause = {0};
 
     *ret_good = 0;
     while (fgets(line, sizeof(line), file)) {
         struct km_audit_chain next;
-        size_t len = strlen(line); /* a zero byte ends the line early, which is then not whole */
-        const char *wrong = check_line(line, len, chain, is_first_known, &next);
-        if (wrong) {
-            km_error_set(error, "record %" PRIu64 ": %s", chain->sequence + 1, wrong);
+        size_t len = strlen(line); /* a NUL byte makes the line appear incomplete */
+
+        if (check_line(line, len, chain, is_first_known, &next, &cause) != KM_OK) {
+            km_error_set(error, "record %" PRIu64 ": %s", chain->sequence + 1, cause.reason);
             return false;
         }
 
@@ -95,7 +99,7 @@ bool km_audit_verify_file(FILE *file, struct km_audit_chain *chain, bool is_firs
     }
 
     if (ferror(file)) {
-        km_error_set(error, "cannot be read: %s", strerror(errno));
+        km_error_set(error, "read error: %s", strerror(errno));
         return false;
     }
 
@@ -166,7 +170,7 @@ enum km_err km_audit_verify(const char *dir, uint64_t *ret_sequence,
     enum km_err err = km_audit_files(dir, &files, &n);
 
     if (err) {
-        km_error_set(error, "%s: %s", dir, strerror(errno));
+        km_error_set(error, "cannot list the audit directory %s: %s", dir, strerror(errno));
         goto out;
     }
 
@@ -180,7 +184,7 @@ enum km_err km_audit_verify(const char *dir, uint64_t *ret_sequence,
         }
 
         bool is_ok = files[i] == chain.sequence + 1;
-        km_error_set(&cause, "the records before it are missing");
+        km_error_set(&cause, "the preceding records are missing");
         if (!is_ok || !km_audit_verify_file(file, &chain, true /* first known */, &good, &cause)) {
             km_error_set(error, "%s: %s", path, cause.reason);
             err = KM_ERR_CORRUPT;

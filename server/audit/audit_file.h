@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The audit log's files: one record is one line, {"seq":N,"prev":"HASH OF N-1",...,"hash":"SHA-256
- * of the line before this comma"}. Stateless functions; any thread.
+ * The file format of the audit log. Each record is one line:
+ *
+ *   {"seq":N,"prev":"<hash of record N-1>",...,"hash":"<SHA-256 of the line up to this field>"}
+ *
+ * No state; any thread.
  */
 #ifndef KM_AUDIT_AUDIT_FILE_H
 #define KM_AUDIT_AUDIT_FILE_H
@@ -10,29 +13,30 @@
 
 #include <stdio.h>
 
-#define KM_AUDIT_LINE_MAX (64 * 1024) /* bytes of one line at most */
+#define KM_AUDIT_LINE_MAX (64 * 1024) /* maximum length of a line, in bytes */
 
-/* The end of a chain so far. Zeroed: before the first record. */
+/* The last record of a hash chain. All zeros for an empty chain. */
 struct km_audit_chain {
     uint64_t sequence;
     uint8_t hash[KM_AUDIT_HASH_LEN];
 };
 
-/* Writes the next line of `chain` with the fields in `body` (JSON without braces) to `line`
- * (KM_AUDIT_LINE_MAX bytes) and moves the chain on. Returns the line's length with its end. */
+/* Writes the next record of `chain`, with the JSON members in `body`, to `line`
+ * (KM_AUDIT_LINE_MAX bytes) and advances `chain`. Returns the length, including the newline. */
 size_t km_audit_line(struct km_audit_chain *chain, const char *body, size_t body_len, char *line);
 
-/* Reads `file` from the start and follows the chain as far as it holds. `is_first_known` says that
- * `chain` is the record before the file's first; otherwise the first record is taken at its word.
- * `ret_good` is the length of the part that holds. Returns true if that is all of it; otherwise
- * `error` says which record does not. */
+/* Reads `file` and advances `chain` over its valid records. With `is_first_known`, the first
+ * record must follow `chain`; otherwise its number and `prev` are not checked. `*ret_good` is
+ * the length of the valid part in bytes. Returns true if the whole file is valid; otherwise
+ * `error` names the first invalid record. */
 bool km_audit_verify_file(FILE *file, struct km_audit_chain *chain, bool is_first_known,
                           long *ret_good, struct km_error *error);
 
-/* The log's files in `dir` in order, as numbers (their first records), malloc'ed. Errors:
- * KM_ERR_IO, KM_ERR_NOMEM. */
+/* Lists the log files in `dir` as the sorted numbers of their first records. The caller frees
+ * the array. Errors: KM_ERR_IO (with errno set), KM_ERR_NOMEM. */
 enum km_err km_audit_files(const char *dir, uint64_t **ret, size_t *ret_n) KM_CHECKED;
-/* The name of the file that begins with record `first`. */
+
+/* Writes the path of the file whose first record is `first` to `ret` (`ret_len` bytes). */
 void km_audit_file_name(const char *dir, uint64_t first, char *ret, size_t ret_len);
 
 #endif

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Verifiers and tickets: fixed layouts under an HMAC of the back end. Everything that is compared
- * with something secret is compared in constant time.
+ * Computes PIN verifiers, and issues and verifies login tickets. Both have a fixed layout and
+ * are authenticated by the back end's HMAC. MACs are compared in constant time. No state; any
+ * thread.
  */
 #include "server/auth/login.h"
 
@@ -10,9 +11,9 @@
 
 #define TICKET_VERSION 1
 #define MAC_LEN 32
-#define TICKET_HEAD                           \
-    (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN + \
-     1) /* version, token, six numbers, history, length of the identity */
+
+/* Version, token, six numbers, history id and the length of the identity. */
+#define TICKET_HEADER_LEN (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN + 1)
 
 static uint8_t *put_u64(uint8_t *at, uint64_t value)
 {
@@ -35,7 +36,7 @@ static enum km_err mac(struct km_backend *backend, const char *purpose, const ui
     return backend->ops->mac(backend, purpose, data, len, ret) == KM_BE_OK ? KM_OK : KM_ERR_CLOSED;
 }
 
-enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *of,
+enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *binding,
                             const uint8_t *pin, size_t pin_len, uint8_t ret[32])
 {
     uint8_t data[1 + KM_ID_LEN + 3 * 8 + KM_PIN_LEN_MAX];
@@ -45,10 +46,10 @@ enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_bind
         return KM_ERR_TOO_LARGE;
 
     *at++ = 'V';
-    memcpy(at, of->token, KM_ID_LEN);
-    at = put_u64(at + KM_ID_LEN, of->instance);
-    at = put_u64(at, of->user_type);
-    at = put_u64(at, of->generation);
+    memcpy(at, binding->token, KM_ID_LEN);
+    at = put_u64(at + KM_ID_LEN, binding->instance);
+    at = put_u64(at, binding->user_type);
+    at = put_u64(at, binding->generation);
     if (pin_len > 0)
         memcpy(at, pin, pin_len);
 
@@ -79,7 +80,7 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
 {
     size_t identity_len = strlen(ticket->identity);
 
-    assert(identity_len <= 0xff && TICKET_HEAD + identity_len + MAC_LEN <= KM_TICKET_MAX);
+    assert(identity_len <= 0xff && TICKET_HEADER_LEN + identity_len + MAC_LEN <= KM_TICKET_MAX);
     uint8_t *at = ret;
     *at++ = TICKET_VERSION;
     memcpy(at, ticket->token, KM_ID_LEN);
@@ -104,11 +105,11 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
 enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len,
                            struct km_ticket *ret)
 {
-    if (len < TICKET_HEAD + MAC_LEN || len > KM_TICKET_MAX || data[0] != TICKET_VERSION)
+    if (len < TICKET_HEADER_LEN + MAC_LEN || len > KM_TICKET_MAX || data[0] != TICKET_VERSION)
         return KM_ERR_DENIED;
 
-    size_t identity_len = data[TICKET_HEAD - 1];
-    if (len != TICKET_HEAD + identity_len + MAC_LEN || identity_len >= sizeof(ret->identity))
+    size_t identity_len = data[TICKET_HEADER_LEN - 1];
+    if (len != TICKET_HEADER_LEN + identity_len + MAC_LEN || identity_len >= sizeof(ret->identity))
         return KM_ERR_DENIED;
 
     enum km_err err =
@@ -149,10 +150,10 @@ bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *t
     if (memcmp(ticket->token, token->id, KM_ID_LEN))
         return reject(error, "the login is for another token");
     if (strcmp(ticket->identity, identity))
-        return reject(error, "the login is another identity's");
+        return reject(error, "the login belongs to another identity");
     if (ticket->instance != token->instance) {
         *ret_is_ahead = ticket->instance > token->instance;
-        return reject(error, "the token was initialised again after the login");
+        return reject(error, "the token was reinitialized after the login");
     }
 
     if (ticket->generation != generation) {

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Login: PIN verifiers and tickets. A verifier is an HMAC of the PIN under a key
- * that only back ends hold, so neither log nor snapshot helps to guess it. A ticket says that
- * somebody knew the PIN; no server stores it, each checks it against the store on every use, so it
- * ends with the PIN's generation or the token's instance.
+ * PIN verifiers and login tickets. A verifier is an HMAC of the PIN under a key that only back
+ * ends hold, so neither the log nor a snapshot allows offline guessing. A ticket proves that a
+ * client presented the PIN. Servers do not store tickets. They check a ticket against the store
+ * on every use, so it becomes invalid when the PIN changes or the token is reinitialized.
  *
- * Threads: all functions on any thread.
+ * All functions may run on any thread.
  */
 #ifndef KM_AUTH_LOGIN_H
 #define KM_AUTH_LOGIN_H
@@ -19,49 +19,54 @@
 
 #define KM_PIN_LEN_MIN 4
 #define KM_PIN_LEN_MAX 255
-#define KM_TICKET_MAX 512 /* bytes of a ticket at most */
+#define KM_TICKET_MAX 512 /* maximum size of an encoded ticket, in bytes */
 #define KM_ATTEMPT_LEN 16
 
-/* How far in the future a ticket or session object may be dated. A smaller correction of the
- * cluster's time ends no login; after a larger one, what was issued under the wrong time is
- * refused. */
+/* How far in the future a ticket or session object may be dated. Setting the cluster time back
+ * by less than this keeps logins valid. After a larger correction, anything issued under the
+ * wrong time is refused. */
 #define KM_POSTDATED_MAX_MS (15 * 60 * 1000)
 
-/* Whose PIN of which token: what its verifier is bound to. */
+/* The values that a PIN verifier is bound to. */
 struct km_pin_binding {
     const uint8_t *token;
-    uint64_t instance, user_type, generation;
+    uint64_t instance;
+    uint64_t user_type;
+    uint64_t generation;
 };
 
-/* The verifier of `pin`. Errors: KM_ERR_TOO_LARGE (longer than KM_PIN_LEN_MAX: no PIN is),
- * KM_ERR_CLOSED (the back end is away). */
-enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *of,
+/* Computes the verifier of `pin`. Errors: KM_ERR_TOO_LARGE (longer than KM_PIN_LEN_MAX),
+ * KM_ERR_CLOSED (the back end is unavailable). */
+enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *binding,
                             const uint8_t *pin, size_t pin_len, uint8_t ret[32]) KM_CHECKED;
 
-/* The id under which a failed attempt is counted: of the client's `attempt` and of the wrong PIN,
- * so that a retry of the same request counts once, but the same id with another PIN counts again.
- * Errors: as km_pin_verifier. */
+/* Computes the id under which a failed attempt is counted, from the client's `attempt` id and
+ * the verifier of the wrong PIN. A retry of the same request counts once, but the same `attempt`
+ * with another PIN counts again. Errors: KM_ERR_CLOSED. */
 enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt,
                               size_t attempt_len, const uint8_t verifier[32],
                               uint8_t ret[KM_ATTEMPT_LEN]) KM_CHECKED;
 
+/* The content of a login ticket. */
 struct km_ticket {
     uint8_t token[KM_ID_LEN];
-    uint64_t instance, generation, user_type;
-    uint64_t issued_ms, expires_ms; /* UTC */
-    uint64_t epoch; /* random, names the login; stays the same when the ticket is renewed, not when
-                       the PIN changes */
+    uint64_t instance;
+    uint64_t generation;
+    uint64_t user_type;
+    uint64_t issued_ms;  /* UTC */
+    uint64_t expires_ms; /* UTC */
+    uint64_t epoch;      /* random id of the login; unchanged by renewal, new after a PIN change */
     uint8_t history[KM_HISTORY_LEN];
     char identity[224];
 };
 
-/* Packs and signs `ticket` into `ret` (KM_TICKET_MAX bytes). Errors: KM_ERR_CLOSED (the back end is
- * away). */
+/* Encodes and authenticates `ticket` into `ret` (KM_TICKET_MAX bytes). Errors: KM_ERR_CLOSED
+ * (the back end is unavailable). */
 enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
                             uint8_t *ret, size_t *ret_len) KM_CHECKED;
 
-/* Reads a ticket and proves that a server of this cluster minted it. Says nothing of whether it
- * still holds. Errors: KM_ERR_DENIED (not one of ours), KM_ERR_CLOSED. */
+/* Decodes a ticket and verifies that this cluster issued it. The caller must still check it with
+ * km_ticket_is_valid. Errors: KM_ERR_DENIED (malformed or not authentic), KM_ERR_CLOSED. */
 enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len,
                            struct km_ticket *ret) KM_CHECKED;
 

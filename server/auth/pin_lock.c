@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A list of the (identity, token) pairs that have an attempt in progress or a pending failure.
+ * PIN attempt locks, stored as a list under one mutex. An (identity, token) pair has an entry
+ * only while it has an attempt in progress or a pending failure. Any thread.
  */
 #include "server/auth/pin_lock.h"
 

@@ -22,7 +22,7 @@ struct km_pin_locks;
 /* Returns an empty set of locks. NULL: out of memory. */
 struct km_pin_locks *km_pin_locks_new(void);
 
-/* Frees the set. No lock may be held. NULL is fine. */
+/* Frees the set. No lock may be held. Accepts NULL. */
 void km_pin_locks_free(struct km_pin_locks *locks);
 
 /* Takes the lock for `identity` and `token`, waiting until `deadline_ms` (km_now_ms). `*ret` is the

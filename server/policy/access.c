@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A list of grants, one for each word of [access], searched from front to back: there are a handful
- * of them, and a request asks once. What no grant names does not exist for the client; a token's
- * creator needs no grant.
+ * The access list: one grant for each item in the [access] section. It is short, so lookups are
+ * linear. A client cannot see a token unless a grant names it or the client initialized it.
+ * Immutable once the configuration is loaded; any thread.
  */
 #include "server/policy/access.h"
 
@@ -12,14 +12,15 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define LABEL_MAX 32 /* bytes of CKA_LABEL of a token, PKCS#11 v3.2 3.2 */
+#define LABEL_MAX 32 /* bytes of a token label, PKCS#11 v3.2 3.2 */
 
 struct grant {
     struct grant *next;
     char name[KM_NAME_MAX + 1]; /* "*": every client */
     bool may_create;
-    char label[LABEL_MAX +
-               1]; /* with may_create, "": any that is not reserved; without, "*": every token */
+
+    /* With may_create, "" means any label that is not reserved. Without, "*" means every token. */
+    char label[LABEL_MAX + 1];
 };
 
 struct km_access {
@@ -36,9 +37,11 @@ void km_access_free(struct km_access *access)
     if (!access)
         return;
 
-    for (struct grant *g = access->grants, *next; g; g = next) {
-        next = g->next;
-        free(g);
+    while (access->grants) {
+        struct grant *grant = access->grants;
+
+        access->grants = grant->next;
+        free(grant);
     }
 
     free(access);
@@ -49,7 +52,7 @@ static bool is_name(const char *name)
     return strcmp(name, "*") == 0 || km_is_name(name);
 }
 
-/* The length of LABEL if the word is `prefix` and a valid LABEL, else 0. */
+/* Returns the length of LABEL if `word` is `prefix` followed by a valid LABEL, else 0. */
 static size_t label_len_after(const char *prefix, const char *word, size_t len)
 {
     size_t prefix_len = strlen(prefix);
@@ -59,7 +62,7 @@ static size_t label_len_after(const char *prefix, const char *word, size_t len)
     return len - prefix_len;
 }
 
-/* One word, without the blanks around it. */
+/* Adds the grant for one list item. Returns NULL, or a description of what was expected. */
 static const char *add_word(struct km_access *access, const char *name, const char *word,
                             size_t len)
 {
@@ -70,15 +73,15 @@ static const char *add_word(struct km_access *access, const char *name, const ch
         return "a comma-separated list of create, create:LABEL, token:LABEL (1 to 32 bytes) and "
                "token:*";
 
-    struct grant *g = calloc(1, sizeof(*g));
-    if (!g)
+    struct grant *grant = calloc(1, sizeof(*grant));
+    if (!grant)
         return "more memory";
 
-    strcpy(g->name, name);
-    g->may_create = is_create;
-    memcpy(g->label, word + len - label_len, label_len);
-    g->next = access->grants;
-    access->grants = g;
+    strcpy(grant->name, name);
+    grant->may_create = is_create;
+    memcpy(grant->label, word + len - label_len, label_len);
+    grant->next = access->grants;
+    access->grants = grant;
     return NULL;
 }
 
@@ -104,9 +107,9 @@ const char *km_access_add(struct km_access *access, const char *name, const char
     }
 }
 
-static bool is_for(const struct grant *g, const struct km_identity *identity)
+static bool is_for(const struct grant *grant, const struct km_identity *identity)
 {
-    return !strcmp(g->name, "*") || !strcmp(g->name, identity->name);
+    return !strcmp(grant->name, "*") || !strcmp(grant->name, identity->name);
 }
 
 bool km_access_may_create(const struct km_access *access, const struct km_identity *identity)
@@ -114,8 +117,8 @@ bool km_access_may_create(const struct km_access *access, const struct km_identi
     if (identity->role != KM_ROLE_CLIENT)
         return false;
 
-    for (const struct grant *g = access->grants; g; g = g->next)
-        if (g->may_create && is_for(g, identity))
+    for (const struct grant *grant = access->grants; grant; grant = grant->next)
+        if (grant->may_create && is_for(grant, identity))
             return true;
 
     return false;
@@ -132,14 +135,14 @@ bool km_access_may_use_label(const struct km_access *access, const struct km_ide
     if (old_label && km_token_label_equal(label, old_label))
         return true;
 
-    for (const struct grant *g = access->grants; g; g = g->next) {
-        if (!g->may_create)
+    for (const struct grant *grant = access->grants; grant; grant = grant->next) {
+        if (!grant->may_create)
             continue;
 
-        if (!g->label[0]) {
-            may_take_any |= is_for(g, identity);
-        } else if (km_token_label_equal(g->label, label)) {
-            if (is_for(g, identity))
+        if (!grant->label[0]) {
+            may_take_any |= is_for(grant, identity);
+        } else if (km_token_label_equal(grant->label, label)) {
+            if (is_for(grant, identity))
                 return true;
             is_reserved = true;
         }
@@ -156,9 +159,9 @@ bool km_access_may_see(const struct km_access *access, const struct km_identity 
     if (!strcmp(identity->uri, owner))
         return true;
 
-    for (const struct grant *g = access->grants; g; g = g->next)
-        if (!g->may_create && is_for(g, identity) &&
-            (!strcmp(g->label, "*") || !strcmp(g->label, label)))
+    for (const struct grant *grant = access->grants; grant; grant = grant->next)
+        if (!grant->may_create && is_for(grant, identity) &&
+            (!strcmp(grant->label, "*") || !strcmp(grant->label, label)))
             return true;
 
     return false;

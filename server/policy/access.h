@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Access: which client may initialise the free slot and which tokens it sees, from server.conf's
- * [access] section. Filled while the configuration is read, immutable afterwards; then any thread.
+ * Token access control from the [access] section of server.conf: which clients may create
+ * tokens, and which tokens they see. Filled while the configuration is read; afterwards
+ * immutable and usable on any thread.
  */
 #ifndef KM_POLICY_ACCESS_H
 #define KM_POLICY_ACCESS_H
@@ -12,26 +13,28 @@
 
 struct km_access;
 
-/* An empty list: nobody creates tokens, and each sees only its own. NULL when out of memory. */
+/* Returns an empty list, under which no client may create tokens and each sees only its own.
+ * Returns NULL if out of memory. */
 struct km_access *km_access_new(void);
+
+/* Frees the list. Accepts NULL. */
 void km_access_free(struct km_access *access);
 
-/* Takes in one line of [access]: `name` is a client's name or "*" (every client), `value` a
+/* Adds one line of [access]. `name` is a client's name or "*" (every client). `value` is a
  * comma-separated list of "create", "create:LABEL" and "token:LABEL" ("token:*": every token).
- * Returns NULL, or what was expected instead (static text). */
+ * Like km_conf_row.each, returns NULL or a static description of what was expected. */
 const char *km_access_add(struct km_access *access, const char *name, const char *value);
 
-/* True if `identity` may initialise the free slot. Only clients can. */
+/* True if `identity` may initialize a token in the free slot. Only clients can. */
 bool km_access_may_create(const struct km_access *access, const struct km_identity *identity);
 
-/* True if `identity` may give `label` to a token that has `old_label` (NULL: a new token): the
- * label stays, or `identity` has "create:LABEL", or it has "create" and no grant reserves the
- * label. */
+/* True if `identity` may assign `label` to a token that has `old_label` (NULL: a new token).
+ * That is the case if the label is unchanged, if the identity has "create:LABEL", or if it has
+ * "create" and no grant reserves the label. */
 bool km_access_may_use_label(const struct km_access *access, const struct km_identity *identity,
                              const char *label, const char *old_label);
 
-/* True if the token `label`, initialised by the identity `owner`, exists for the client `identity`.
- */
+/* True if the client `identity` may see the token `label`, which `owner` initialized. */
 bool km_access_may_see(const struct km_access *access, const struct km_identity *identity,
                        const char *label, const char *owner);
 

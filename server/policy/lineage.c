@@ -15,7 +15,7 @@
 static const struct {
     CK_ATTRIBUTE_TYPE type;
     uint32_t bit;
-    unsigned kind; /* usages of one kind are one role at mode strict */
+    unsigned purpose; /* in strict mode, a key has only one */
 } usages[] = {
     {CKA_ENCRYPT, KM_USAGE_ENCRYPT, 0},
     {CKA_DECRYPT, KM_USAGE_DECRYPT, 0},
@@ -74,7 +74,8 @@ Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_T
 
 /* --- new keys --- */
 
-/* An unwrapped key may have every role but wrapping, unless CKA_UNWRAP_TEMPLATE says otherwise. */
+/* An unwrapped key may have every usage except wrapping and unwrapping, unless
+ * CKA_UNWRAP_TEMPLATE says otherwise. */
 static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t *ret)
 {
     Kmw__Template *imposed = km_lineage_template(metadata, CKA_UNWRAP_TEMPLATE);
@@ -86,8 +87,8 @@ static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t 
     for (size_t i = 0; i < imposed->n_attrs; i++) {
         const Kmw__Attr *attr = imposed->attrs[i];
 
-        /* The recovering variants share a role with CKA_SIGN and CKA_VERIFY, which they must not
-         * cancel. */
+        /* The _RECOVER attributes share a usage bit with CKA_SIGN and CKA_VERIFY, which they
+         * must not clear. */
         if (attr->value.len == 1 && attr->value.data[0] != 0)
             granted |= km_lineage_usage_of_attr(attr->type);
         else if (attr->type != CKA_SIGN_RECOVER && attr->type != CKA_VERIFY_RECOVER)
@@ -116,8 +117,7 @@ enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin
     return read_unwrap_template(metadata, &lineage->unwrap_usages);
 }
 
-/* With a public key anybody can encrypt, and check signatures: that it may do so here says nothing.
- */
+/* Anyone who has a public key can encrypt and verify with it, so those usages are not recorded. */
 void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
     Kml__Lineage *pair = metadata->lineage;
@@ -158,24 +158,30 @@ static unsigned rsa_strength(const Kml__Metadata *metadata)
     return 0;
 }
 
+static size_t param_set_strength(const struct km_param_set *param_set)
+{
+    if (!param_set)
+        return 0;
+    if (param_set->ckp == 0) /* an elliptic curve */
+        return (param_set->bits + 1) / 2;
+
+    /* The lattice parameter sets 1, 2 and 3 are as strong as AES-128, AES-192 and AES-256. */
+    if (param_set->ckp <= 3)
+        return 64 + 64 * param_set->ckp;
+
+    return STRONGEST;
+}
+
 unsigned km_lineage_strength(const Kml__Metadata *metadata)
 {
-    const struct km_param_set *param_set;
     size_t bits;
 
-    if (metadata->class_ != CKO_SECRET_KEY && metadata->key_type == CKK_RSA)
-        return rsa_strength(metadata);
-    if (metadata->class_ == CKO_SECRET_KEY) {
+    if (metadata->class_ == CKO_SECRET_KEY)
         bits = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0) * 8;
-    } else {
-        param_set = km_metadata_param_set(metadata);
-
-        /* Of lattice keys the sets 1, 2, 3 are as strong as AES with 128, 192, 256 bits. */
-        bits = !param_set            ? 0
-               : param_set->ckp == 0 ? (param_set->bits + 1) / 2
-               : param_set->ckp <= 3 ? 64 + 64 * param_set->ckp
-                                     : STRONGEST;
-    }
+    else if (metadata->key_type == CKK_RSA)
+        bits = rsa_strength(metadata);
+    else
+        bits = param_set_strength(km_metadata_param_set(metadata));
 
     return bits < STRONGEST ? (unsigned)bits : STRONGEST;
 }
@@ -209,12 +215,12 @@ bool km_lineage_unwraps_sensitive(enum km_separation_mode mode, const Kml__Metad
 
 bool km_lineage_has_one_purpose(const Kml__Metadata *metadata)
 {
-    unsigned kinds = 0;
+    unsigned purposes = 0;
 
     for (size_t i = 0; i < N_USAGES; i++)
         if (km_metadata_bool(metadata, usages[i].type, false))
-            kinds |= 1u << usages[i].kind;
-    return (kinds & (kinds - 1)) == 0;
+            purposes |= 1u << usages[i].purpose;
+    return (purposes & (purposes - 1)) == 0;
 }
 
 bool km_lineage_has_fixed_dates(const Kml__Metadata *metadata)

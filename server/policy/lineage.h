@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A key's lineage is its origin and the uses that it had when it was created. It stays in the key's
- * metadata for life, and copies inherit it. No state; any thread.
+ * A key's lineage is its origin and the usages that it had when it was created. It is part of
+ * the key's metadata and never changes, and copies inherit it. No state; any thread.
  */
 #ifndef KM_POLICY_LINEAGE_H
 #define KM_POLICY_LINEAGE_H
@@ -26,16 +26,20 @@ enum km_key_usage {
     KM_USAGE_ALL = (1 << 9) - 1,
 };
 
-/* The role that an attribute (CKA_SIGN ...) gives, or 0. */
+/* Returns the km_key_usage bit that an attribute such as CKA_SIGN grants, or 0. */
 uint32_t km_lineage_usage_of_attr(CK_ATTRIBUTE_TYPE type);
-/* Bits of security (SP 800-57 part 1, table 2; SP 800-56B, table 4) of the key that `metadata`
- * describes; 0: unknown. */
+
+/* Returns the key's security strength in bits (SP 800-57 part 1, table 2; SP 800-56B, table 4),
+ * or 0 if it is unknown. */
 unsigned km_lineage_strength(const Kml__Metadata *metadata);
 
 /* Writes the lineage of a new key into its metadata, from its attributes. Errors: KM_ERR_NOMEM. */
 enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin) KM_CHECKED;
-/* Gives both keys of a new pair the lineage of the pair: what either can do. */
+
+/* Gives both keys of a new pair the same lineage: that of the private key `metadata`, plus the
+ * public key's permissions to wrap and encapsulate. */
 void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata);
+
 /* Copies a KEK pair's CKA_UNWRAP_TEMPLATE into the public key's lineage, for decisions about
  * wrapping. Requires feature mode 4. Errors: KM_ERR_NOMEM. */
 enum km_err km_lineage_share_template(Kml__Metadata *public_metadata,
@@ -49,19 +53,26 @@ enum km_err km_lineage_inherit(enum km_separation_mode mode, const Kml__Metadata
 
 /* Returns the km_key_usage values that the key's attributes permit now. */
 uint32_t km_lineage_usages(const Kml__Metadata *metadata);
+
 /* Returns the km_key_usage values that a key of this class could have, but this one does not. */
 uint32_t km_lineage_denied_usages(const Kml__Metadata *metadata);
+
 /* True for a key-encryption key: generated here, always sensitive, and only ever for wrapping. */
 bool km_lineage_is_kek(const Kml__Metadata *metadata);
+
 /* True for a private or secret key that is sensitive or unextractable. */
 bool km_lineage_is_protected(const Kml__Metadata *metadata);
-/* True if at this mode everything that the key unwraps must be sensitive. */
+
+/* True if, in this mode, every key that this key unwraps must be sensitive. */
 bool km_lineage_unwraps_sensitive(enum km_separation_mode mode, const Kml__Metadata *metadata);
+
 /* True if the key is for at most one of encryption, signing, wrapping, derivation and
  * encapsulation. */
 bool km_lineage_has_one_purpose(const Kml__Metadata *metadata);
+
 /* True for a key with a start or end date that C_SetAttributeValue cannot change. */
 bool km_lineage_has_fixed_dates(const Kml__Metadata *metadata);
+
 /* True if the derivation is not one-way: its result contains bytes of the base key. */
 bool km_lineage_keeps_bytes(const struct km_mech *mech);
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The words of [backend].
+ * Parses and looks up the [backend] section of server.conf. No state; any thread.
  */
 #include "server/policy/placement.h"
 
@@ -17,7 +17,10 @@ struct km_token_setting *km_placement_setting_new(void)
 const char *km_placement_backend_of(const struct km_token_setting *placement, const char *label,
                                     bool has_hsm)
 {
-    int home = placement ? km_token_setting_get(placement, label) : KM_PLACEMENT_BUILTIN;
-    return words[home == KM_PLACEMENT_AUTO ? has_hsm ? KM_PLACEMENT_HSM : KM_PLACEMENT_BUILTIN
-                                           : home];
+    int value = placement ? km_token_setting_get(placement, label) : KM_PLACEMENT_BUILTIN;
+
+    if (value == KM_PLACEMENT_AUTO)
+        value = has_hsm ? KM_PLACEMENT_HSM : KM_PLACEMENT_BUILTIN;
+
+    return words[value];
 }

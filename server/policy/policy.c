@@ -31,7 +31,7 @@ static const struct {
 static const struct key_usage {
     enum km_action action;
     CK_ATTRIBUTE_TYPE attribute;
-    CK_OBJECT_CLASS pair_class; /* the half of a key pair that does it; secret keys do both */
+    CK_OBJECT_CLASS pair_class; /* the key of a pair that it needs; secret keys also qualify */
     bool applies_protection;    /* as opposed to processing data that was protected earlier */
     CK_RV wrong_type;
 } usages[] = {
@@ -161,7 +161,7 @@ static struct km_decision check_usage(const struct km_policy_object *key,
 
     if (!is_right_type || !is_right_class)
         return KM_DENY(usage->wrong_type, "key-type",
-                       "the mechanism does not take this type of key");
+                       "the mechanism does not accept this type of key");
     if (!km_metadata_bool(metadata, usage->attribute, false))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-usage",
                        "the key's attributes do not permit this use");

@@ -24,7 +24,7 @@ enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
 /* The configured rules. Both are borrowed. */
 struct km_policy {
     const struct km_access *access;                /* [access] */
-    const struct km_token_setting *key_separation; /* [key_separation]; NULL: the default level */
+    const struct km_token_setting *key_separation; /* [key_separation]; NULL: the default mode */
 };
 
 /* An existing object whose authenticity has been established. */
@@ -34,7 +34,7 @@ struct km_policy_object {
     bool may_process;            /* may verify, decrypt and unwrap although not active */
 };
 
-/* The facts that a decision rests on. All pointers are borrowed; NULL where the action has none. */
+/* The inputs of a decision. All pointers are borrowed, and NULL if the action has no such input. */
 struct km_policy_request {
     const struct km_identity *identity;
     bool is_self; /* the identity is the deciding server's own */
@@ -43,7 +43,7 @@ struct km_policy_request {
 
     const struct km_token *token;
     enum km_login login;
-    const char *label; /* that the token is to get */
+    const char *label; /* the label requested for the token */
 
     const struct km_mech *mech;
     const Kmw__Mechanism *param; /* validated */

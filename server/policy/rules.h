@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the files that implement km_policy_decide share. Private to server/policy.
+ * Helpers shared by the files that implement km_policy_decide. Private to server/policy.
  */
 #ifndef KM_POLICY_RULES_H
 #define KM_POLICY_RULES_H

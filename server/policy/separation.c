@@ -1,27 +1,29 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key separation: the rules that keep a protected (sensitive or unextractable) key secret from an
- * application that may use it. A key-encryption key (KEK) is a key that was generated in the
+ * Key separation: the rules that keep a protected (sensitive or unextractable) key secret from
+ * an application that may use it. A key-encryption key (KEK) is a key that was generated in the
  * cluster, has always been sensitive, and could never do anything but wrap and unwrap.
  *
- *  1. A sensitive key is wrapped only under a KEK of at least its strength, or under a public key
- * that the SO marked CKA_TRUSTED. The application neither knows a KEK nor can decrypt with it.
- *  2. A KEK is never wrapped, so its value never reaches an object with other attributes.
- *  3. A KEK uses only authenticated mechanisms with IVs that the caller does not choose. This
- * excludes padding oracles (Bardou et al., CRYPTO 2012), truncated or spliced blobs, and key stream
- * reuse. The same holds for a key that cannot decrypt and whose CKA_UNWRAP_TEMPLATE protects its
- * results.
- *  4. What a KEK unwraps is sensitive and is never a KEK. A wrapped key carries no attributes, so a
- *     restricted key is wrapped only if the KEK's CKA_UNWRAP_TEMPLATE restores the restrictions.
- *  5. Only one-way derivations take a protected key. The others allow an attacker to isolate a few
- *     bytes of it and search them exhaustively.
- *  6. Where derived keys must be protected, the caller cannot choose their length: keys of 1, 2, 3
- * ... bytes would reveal the output one byte at a time.
- *  7. At mode strict, a derived or unwrapped key makes further keys only if its source fixes that
- * purpose. Otherwise the same value, made again as a cipher or MAC key, would compute those keys in
- * the clear.
+ *   1. A sensitive key is wrapped only under a KEK of at least its strength, or under a public
+ *      key that the SO marked CKA_TRUSTED. The application neither knows a KEK nor can decrypt
+ *      with it.
+ *   2. A KEK is never wrapped, so its value never reaches an object with other attributes.
+ *   3. A KEK uses only authenticated mechanisms with IVs that the caller does not choose. This
+ *      excludes padding oracles (Bardou et al., CRYPTO 2012), truncated or spliced blobs, and key
+ *      stream reuse. The same holds for a key that cannot decrypt and whose CKA_UNWRAP_TEMPLATE
+ *      protects its results.
+ *   4. A key that a KEK unwraps is sensitive and is never a KEK. A wrapped key carries no
+ *      attributes, so a restricted key is wrapped only if the KEK's CKA_UNWRAP_TEMPLATE restores
+ *      the restrictions.
+ *   5. Only one-way derivations accept a protected key. The others allow an attacker to isolate
+ *      a few bytes of it and search them exhaustively.
+ *   6. Where derived keys must be protected, the caller cannot choose their length: keys of 1, 2,
+ *      3 ... bytes would reveal the output one byte at a time.
+ *   7. In strict mode, a derived or unwrapped key may produce further keys only if its source
+ *      fixes that purpose. Otherwise the same value, recreated as a cipher or MAC key, could
+ *      compute those keys in the clear.
  *
- * Level off applies none of these rules. No state; any thread.
+ * The mode "off" applies none of these rules. No state; any thread.
  */
 #include "server/policy/rules.h"
 
@@ -63,16 +65,16 @@ static bool has_origin(const Kml__Metadata *key, Kml__Lineage__Origin origin)
     return key->lineage && key->lineage->origin == origin;
 }
 
-/* True if the application can make the key again with other templates, so that its own bind
- * nothing. */
+/* True if the application can recreate the key with other templates, so that the key's own
+ * templates guarantee nothing. */
 static bool is_repeatable(const Kml__Metadata *key)
 {
     return has_origin(key, KML__LINEAGE__ORIGIN__DERIVED) ||
            has_origin(key, KML__LINEAGE__ORIGIN__UNWRAPPED);
 }
 
-/* Rule 7. Keys have one purpose at this mode, so a template that sets one use excludes the others.
- */
+/* Rule 7. In strict mode a key has one purpose, so a template that sets one usage excludes the
+ * others. */
 static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
                                                  const Kmw__Template *imposed,
                                                  const Kml__Metadata *result)
@@ -91,8 +93,7 @@ static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
         return KM_ALLOW;
     return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
                    "the new key may derive, wrap or unwrap only if its source key was generated or "
-                   "imported with that "
-                   "use in its derive or unwrap template");
+                   "imported with that use in its derive or unwrap template");
 }
 
 /* --- wrapping and unwrapping --- */
@@ -124,8 +125,7 @@ static struct km_decision check_rsa_aes(const struct km_policy_request *request,
         return KM_ALLOW;
     return KM_DENY(rv, "lineage.mechanism",
                    "for sensitive keys, CKM_RSA_AES_KEY_WRAP requires a private key (or imported "
-                   "public key) whose "
-                   "CKA_ALLOWED_MECHANISMS excludes CKM_RSA_PKCS_OAEP");
+                   "public key) whose CKA_ALLOWED_MECHANISMS excludes CKM_RSA_PKCS_OAEP");
 }
 
 /* Rule 3. */
@@ -148,13 +148,13 @@ static struct km_decision check_wrapping_mechanism(enum km_separation_mode mode,
     if (!is_authenticated(request))
         return KM_DENY(rv, "lineage.mechanism",
                        "a key that protects sensitive keys requires an authenticated mechanism "
-                       "without a chosen IV; "
-                       "use CKM_AES_KEY_WRAP_KWP or CKM_RSA_PKCS_OAEP");
+                       "without a chosen IV; use CKM_AES_KEY_WRAP_KWP or CKM_RSA_PKCS_OAEP");
     return check_rsa_aes(request, rv);
 }
 
-/* XTS uses the halves of its key separately, so another key made again as XTS could be attacked one
- * half at a time. A source key therefore handles either XTS keys or all others. */
+/* XTS uses the halves of its key separately, so another key that is recreated as an XTS key
+ * could be attacked one half at a time. A source key therefore handles either XTS keys or all
+ * others. */
 static struct km_decision check_xts(const Kml__Metadata *key, const Kmw__Template *imposed,
                                     CK_RV rv)
 {
@@ -240,8 +240,8 @@ static struct km_decision check_wrap(enum km_separation_mode mode,
 
     KM_REQUIRE(check_rsa_aes(request, CKR_KEY_NOT_WRAPPABLE));
 
-    /* The SO vouches for the private key, unless that is on this token and can do more than unwrap.
-     */
+    /* By marking a public key as trusted, the SO vouches for its private key. That does not
+     * count if the private key is on this token and can do more than unwrap. */
     bool is_trusted = wrapping_key->class_ == CKO_PUBLIC_KEY &&
                       km_metadata_bool(wrapping_key, CKA_TRUSTED, false);
     if (is_trusted && (km_lineage_is_kek(wrapping_key) ||
@@ -251,8 +251,7 @@ static struct km_decision check_wrap(enum km_separation_mode mode,
     if (!km_lineage_is_kek(wrapping_key))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.wrap",
                        "a sensitive key requires a wrapping key that was generated on the token, "
-                       "sensitive, and for "
-                       "wrapping only");
+                       "sensitive, and for wrapping only");
     if (strength == 0 || km_lineage_strength(wrapping_key) < strength)
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.strength",
                        "the wrapping key is weaker than the key");
@@ -369,10 +368,10 @@ static struct km_decision check_derive(enum km_separation_mode mode,
         KM_REQUIRE(check_xts(request->drafts[i], imposed, CKR_TEMPLATE_INCONSISTENT));
 
         if (len != 0 && len != derived_len(mode, base, imposed))
-            return KM_DENY(CKR_KEY_SIZE_RANGE, "lineage.length",
-                           "a sensitive derived key must have 32 bytes, unless its base key was "
-                           "generated or imported with "
-                           "another CKA_VALUE_LEN in CKA_DERIVE_TEMPLATE");
+            return KM_DENY(
+                CKR_KEY_SIZE_RANGE, "lineage.length",
+                "a sensitive derived key must have 32 bytes, unless its base key was generated or "
+                "imported with another CKA_VALUE_LEN in CKA_DERIVE_TEMPLATE");
     }
 
     return KM_ALLOW;
@@ -392,7 +391,7 @@ static struct km_decision check_signature(const struct km_policy_request *reques
 
 static struct km_decision check_single_purpose(const struct km_policy_request *request)
 {
-    /* These can only remove uses, and must work on keys from before the mode was raised. */
+    /* These can only remove usages, and must work on keys created before the mode became strict. */
     if (request->action == KM_ACTION_OBJECT_SET || request->action == KM_ACTION_OBJECT_COPY)
         return KM_ALLOW;
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The words of [key_separation].
+ * Parses and looks up the [key_separation] section of server.conf. No state; any thread.
  */
 #include "server/policy/separation_mode.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * How strictly a token keeps its keys apart (design D12), from server.conf's [key_separation]
- * section (label.h).
+ * A token's key separation mode, from the [key_separation] section of server.conf. The rules of
+ * each mode are in separation.c.
  */
 #ifndef KM_POLICY_SEPARATION_MODE_H
 #define KM_POLICY_SEPARATION_MODE_H
@@ -9,16 +9,16 @@
 #include "server/policy/token_setting.h"
 
 enum km_separation_mode {
-    KM_SEPARATION_OFF,     /* the standard's attributes and no more, as most tokens do */
-    KM_SEPARATION_LINEAGE, /* a sensitive key leaves only under a key that was made for that */
-    KM_SEPARATION_STRICT,  /* and each key has one role */
+    KM_SEPARATION_OFF,     /* only the PKCS#11 attribute rules apply */
+    KM_SEPARATION_LINEAGE, /* sensitive keys are wrapped only under dedicated wrapping keys */
+    KM_SEPARATION_STRICT,  /* in addition, each key has a single purpose */
 };
 
-/* An empty list: every token at KM_SEPARATION_LINEAGE. NULL when out of memory. Freed by
- * km_token_setting_free.
- */
+/* Returns a setting whose default is KM_SEPARATION_LINEAGE, or NULL if out of memory. The caller
+ * frees it with km_token_setting_free. */
 struct km_token_setting *km_separation_setting_new(void);
-/* The level of the token `label`. `key_separation` NULL: KM_SEPARATION_LINEAGE. */
+
+/* Returns the mode of the token `label`. A NULL `key_separation` means KM_SEPARATION_LINEAGE. */
 enum km_separation_mode km_separation_mode_of(const struct km_token_setting *key_separation,
                                               const char *label);
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A list of labels and their settings, searched from front to back: there are a handful.
+ * A per-token setting, stored as a list of labels and values. The list is short, so lookups are
+ * linear. Immutable once the configuration is loaded; any thread.
  */
 #include "server/policy/token_setting.h"
 
@@ -9,72 +10,74 @@
 
 #define LABEL_MAX 32 /* bytes of a token's label, PKCS#11 v3.2 3.2 */
 
-struct line {
-    struct line *next;
+struct entry {
+    struct entry *next;
     char label[LABEL_MAX + 1];
-    int setting;
+    int value;
 };
 
 struct km_token_setting {
-    struct line *lines;
+    struct entry *entries;
     const char *const *words;
     const char *expected;
-    int otherwise;
+    int default_value;
 };
 
 struct km_token_setting *km_token_setting_new(const char *const *words, const char *expected,
-                                              int otherwise)
+                                              int default_value)
 {
-    struct km_token_setting *labels = calloc(1, sizeof(*labels));
-    if (labels)
-        *labels = (struct km_token_setting){NULL, words, expected, otherwise};
-    return labels;
+    struct km_token_setting *setting = calloc(1, sizeof(*setting));
+    if (setting)
+        *setting = (struct km_token_setting){NULL, words, expected, default_value};
+    return setting;
 }
 
-void km_token_setting_free(struct km_token_setting *labels)
+void km_token_setting_free(struct km_token_setting *setting)
 {
-    if (!labels)
+    if (!setting)
         return;
 
-    for (struct line *l = labels->lines, *next; l; l = next) {
-        next = l->next;
-        free(l);
+    while (setting->entries) {
+        struct entry *entry = setting->entries;
+
+        setting->entries = entry->next;
+        free(entry);
     }
 
-    free(labels);
+    free(setting);
 }
 
-const char *km_token_setting_add(struct km_token_setting *labels, const char *label,
-                                 const char *value)
+const char *km_token_setting_add(struct km_token_setting *setting, const char *label,
+                                 const char *word)
 {
-    int setting = 0;
+    int value = 0;
 
-    while (labels->words[setting] && strcmp(labels->words[setting], value))
-        setting++;
-    if (!labels->words[setting])
-        return labels->expected;
+    while (setting->words[value] && strcmp(setting->words[value], word))
+        value++;
+    if (!setting->words[value])
+        return setting->expected;
     if (strlen(label) > LABEL_MAX)
         return "a token's label of at most 32 bytes, or default";
     if (!strcmp(label, "default")) {
-        labels->otherwise = setting;
+        setting->default_value = value;
         return NULL;
     }
 
-    struct line *l = calloc(1, sizeof(*l));
-    if (!l)
+    struct entry *entry = calloc(1, sizeof(*entry));
+    if (!entry)
         return "more memory";
 
-    strcpy(l->label, label);
-    l->setting = setting;
-    l->next = labels->lines;
-    labels->lines = l;
+    strcpy(entry->label, label);
+    entry->value = value;
+    entry->next = setting->entries;
+    setting->entries = entry;
     return NULL;
 }
 
-int km_token_setting_get(const struct km_token_setting *labels, const char *label)
+int km_token_setting_get(const struct km_token_setting *setting, const char *label)
 {
-    for (const struct line *l = labels->lines; l; l = l->next)
-        if (!strcmp(l->label, label))
-            return l->setting;
-    return labels->otherwise;
+    for (const struct entry *entry = setting->entries; entry; entry = entry->next)
+        if (!strcmp(entry->label, label))
+            return entry->value;
+    return setting->default_value;
 }

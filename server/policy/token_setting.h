@@ -1,23 +1,29 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A setting of tokens by their label, from a section of server.conf: a line for each token and one
- * for "default". Filled while the configuration is read, immutable afterwards; then any thread.
+ * A per-token setting from a section of server.conf, which has one line per token label and
+ * optionally one for "default". Filled while the configuration is read; afterwards immutable and
+ * usable on any thread.
  */
 #ifndef KM_POLICY_TOKEN_SETTING_H
 #define KM_POLICY_TOKEN_SETTING_H
 
 struct km_token_setting;
 
-/* An empty list: every token at `otherwise`. A line's value is one of `words` (ended by NULL,
- * static), and its place there is the setting; `expected` (static) names them in messages. NULL
- * when out of memory. */
+/* Returns a setting in which every token has `default_value`, or NULL if out of memory. `words`
+ * is the NULL-terminated list of accepted values, each of which stands for its index. `expected`
+ * describes them in error messages. Both must be static. */
 struct km_token_setting *km_token_setting_new(const char *const *words, const char *expected,
-                                              int otherwise);
-void km_token_setting_free(struct km_token_setting *labels);
-/* Takes in one line. Returns NULL, or what was expected instead (static text). */
-const char *km_token_setting_add(struct km_token_setting *labels, const char *label,
-                                 const char *value);
-/* The setting of the token `label`. */
-int km_token_setting_get(const struct km_token_setting *labels, const char *label);
+                                              int default_value);
+
+/* Frees the setting. Accepts NULL. */
+void km_token_setting_free(struct km_token_setting *setting);
+
+/* Adds the line `label = word`. Like km_conf_row.each, returns NULL or a static description of
+ * what was expected. */
+const char *km_token_setting_add(struct km_token_setting *setting, const char *label,
+                                 const char *word);
+
+/* Returns the value for the token `label`. */
+int km_token_setting_get(const struct km_token_setting *setting, const char *label);
 
 #endif

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Applying commands: time, exactly-once, then the handler of the kind (command.def). Everything
- * here is a function of the state and the command (design D10). A handler decides first and changes
- * afterwards, so a refused command has changed nothing but time and the client that asked.
+ * Decodes and applies log commands. Applying a command advances the cluster time, filters out
+ * retries, and runs the handler from command.def. The outcome depends only on the state and the
+ * command. A handler validates before it modifies, so a refused command changes only the time
+ * and the client's session.
  *
- * Only km_command_decode can find that a command cannot be applied; handlers have no way to report
- * an error. The same function runs before a command is proposed, so such a command never enters the
- * log.
+ * Handlers cannot fail. Only km_command_decode can find that a command cannot be applied, and it
+ * also runs before a command is proposed, so such a command never enters the log.
  *
- * Loop thread, under the store's write lock.
+ * Commands are applied on the event loop thread, under the store's write lock.
  */
 #include "server/store/store_state.h"
 
@@ -186,7 +186,7 @@ static void cache_result(struct km_state *state, const Kml__Origin *origin,
                          const Kml__Result *result)
 {
     struct km_client_session *client = km_client_find(state, origin->session);
-    if (!client) /* its own command made it go */
+    if (!client) /* the command evicted its own session */
         return;
 
     km_client_cache_result(state, client, origin->number, origin->hash.data, result);
@@ -195,7 +195,7 @@ static void cache_result(struct km_state *state, const Kml__Origin *origin,
         km_client_trim(state, origin->identity);
 }
 
-/* True if the command is answered without being executed. */
+/* Returns true, with the result in `*ret`, if the request is a retry or must be refused. */
 static bool answer_without_executing(struct km_state *state, const Kml__Origin *origin,
                                      Kml__Result **ret)
 {
@@ -220,7 +220,7 @@ static bool answer_without_executing(struct km_state *state, const Kml__Origin *
     return true;
 }
 
-/* Clocks differ a little, so a small step back is ignored. A large one corrects a clock that ran
+/* Clocks differ slightly, so a small step back is ignored. A large one corrects a clock that ran
  * ahead; ignoring that would stop all expiry until the real time had caught up. */
 static void set_time(struct km_state *state, uint64_t time_ms)
 {
@@ -272,9 +272,8 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
     if (outcome.session_half.len > 0)
         (*ret)->session_half_ms = state->time_ms;
 
-    /* CKR_FUNCTION_REJECTED: the thing to change was not as the command expected it. Nothing was
-     * done, so nothing is kept, and the same change may be proposed again against what is there
-     * now. */
+    /* CKR_FUNCTION_REJECTED is a conflict with a concurrent change. It has no effect and is not
+     * cached, so that the request can be proposed again against the new state. */
     if (command->origin && outcome.error.rv != CKR_FUNCTION_REJECTED)
         cache_result(state, command->origin, *ret);
 }

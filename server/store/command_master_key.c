@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Handlers for the master key's state. Two rules keep every record readable: new records must be
- * sealed under the current master key, and an old key is dropped only when no record needs it.
- * Loop thread, under the store's write lock.
+ * Command handlers for the master key. Two rules keep every object readable: new objects must be
+ * sealed under the current master key, and an old key is dropped only when no object needs it.
+ * Event loop thread, under the store's write lock.
  */
 #include "server/object/builtin_seal_format.h"
 #include "server/store/store_state.h"
@@ -65,8 +65,8 @@ bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyRepo
     size_t n_equal = 1;
 
     if (body->check.len != KM_MASTER_CHECK_LEN)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a master key's check value has 16 bytes");
-    if (body->quorum > 0 && keys.check.len > 0) /* the majority was faster */
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the master key check value must have 16 bytes");
+    if (body->quorum > 0 && keys.check.len > 0) /* a majority has already chosen the key */
         return true;
 
     for (size_t i = 0; i < keys.n_reports && n_reports < REPORTS_MAX; i++) {
@@ -143,10 +143,10 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
     const Kml__MasterKeyState *before = km_cluster_master_key(state->cluster);
 
     if (!body->state || body->state->check.len != KM_MASTER_CHECK_LEN)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a master key's check value has 16 bytes");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the master key check value must have 16 bytes");
     if (before->check.len == 0 || body->state->version != before->version)
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                         "the master key's state changed in the meantime");
+                         "the master key state was changed concurrently");
 
     Kml__MasterKeyState after = *body->state;
     bool is_switch = !km_master_check_is(before->check, after.check.data);
@@ -158,7 +158,7 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
         has_outdated_records(state, after.check))
         return km_refuse(
             ret, CKR_ACTION_PROHIBITED,
-            "records are still sealed under an old master key; see `keymoot master-key status`");
+            "objects are still sealed under an old master key; see `keymoot master-key status`");
 
     after.version++;
     after.switch_index = is_switch ? state->index : before->switch_index;

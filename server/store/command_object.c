@@ -1,14 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Handlers for objects. Every check comes before the first change, so that a command with several
- * objects happens wholly or not at all. Loop thread, under the store's write lock.
+ * Command handlers for objects and key states. All checks precede the first change, so a command
+ * with several objects is atomic. Event loop thread, under the store's write lock.
  */
 #include "server/store/store_state.h"
 
 #include <string.h>
 
-/* The token that the record belongs to, if it may be stored there; NULL with the refusal otherwise.
- */
+/* Returns the record's token if its instance is `instance`; else refuses and returns NULL. */
 static struct km_token_state *expect_token_of(const struct km_state *state,
                                               const struct km_record *record, uint64_t instance,
                                               struct km_outcome *ret)
@@ -22,7 +21,7 @@ static bool expect_key_set(const struct km_state *state, const Kml__Object *obje
 {
     if (!km_state_has_keyset_of(state, &object->seal))
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                         "the key is under an HSM key set that is retired or not in the log");
+                         "the key is sealed under a retired or unknown HSM key set");
     return true;
 }
 
@@ -50,7 +49,7 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
     if (!expect_key_set(state, object, ret))
         return false;
     if (object->status)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "new object in a state");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a new object must not have a key state");
     if (!km_expect_master_key(state, object, ret))
         return false;
     if (km_record_new(object, &record, &instance, &cause) != KM_OK)
@@ -59,9 +58,9 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
     creation->records[creation->n++] = record;
     km_record_set_created(record, state->index);
     if (record->object.version != 1)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "new object whose version is not 1");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "a new object must have version 1");
     if (!is_new(state, creation, record->object.id))
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "object id is not new");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object id is already in use");
 
     creation->tokens[creation->n - 1] = expect_token_of(state, record, instance, ret);
     return creation->tokens[creation->n - 1] != NULL;
@@ -82,7 +81,7 @@ static bool is_active(const struct km_state *state, const ProtobufCBinaryData *i
     return record && record->object.state == KML__KEY_STATUS__STATE__ACTIVE;
 }
 
-/* `record` (taken) in the given state; it is active so far. */
+/* Returns the active `record` in the given state. Takes over the caller's reference. */
 static struct km_record *with_status(struct km_record *record, Kml__KeyStatus status)
 {
     if (status.state == KML__KEY_STATUS__STATE__ACTIVE)
@@ -101,7 +100,7 @@ static bool check_adoption(const struct km_state *state, const struct creation *
 
         if (km_key_claim_find(state, creation->records[i]->object.fingerprint, &claim))
             return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                             "the key was adopted, imported or revoked meanwhile");
+                             "the key was adopted, imported or revoked concurrently");
     }
 
     return true;
@@ -113,7 +112,7 @@ bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *b
     Kml__ClusterState cluster = *state->cluster;
 
     if (body->index > state->index)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the creation fence is beyond the log");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the creation fence is beyond the end of the log");
 
     if (body->index > cluster.creation_fence) {
         cluster.creation_fence = body->index;
@@ -130,11 +129,13 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     bool is_valid = true;
 
     if (body->n_objects == 0 || body->n_objects > KM_OBJECTS_PER_COMMAND)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object, or too many at once");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no objects, or too many");
     if (body->mark_index > 0 && body->mark_index <= state->cluster->creation_fence)
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
                          "orphans were removed from an HSM while the key was being created");
-    if (body->source.len > 0 && !is_active(state, &body->source)) /* a copy would be */
+
+    /* Otherwise the copy of a revoked key would be active. */
+    if (body->source.len > 0 && !is_active(state, &body->source))
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
                          "the key was suspended, revoked or destroyed while it was being copied");
 
@@ -159,8 +160,8 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
     }
 
-    /* A rescued native key has its former id. Replaying its earlier destruction must not delete it
-     * from the HSM. */
+    /* A native key that is adopted again keeps its former id. Replaying its earlier destruction
+     * must not delete it from the HSM. */
     if (body->is_adoption)
         km_record_cancel_removal(state, creation.records[0]->object.id);
 
@@ -168,17 +169,17 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     return true;
 }
 
-/* Checks the new version against the one that is there. */
+/* Checks that `object` is a valid successor of `old`. */
 static bool replace_check(const struct km_object *old, const struct km_object *object,
                           uint64_t expect_version, struct km_outcome *ret)
 {
     if (old->version != expect_version || object->version != expect_version + 1)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "object was changed meanwhile");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object was changed concurrently");
     if (memcmp(old->token, object->token, KM_ID_LEN) != 0)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "object belongs to another token");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object belongs to another token");
     if (old->class != object->class || old->key_type != object->key_type)
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                         "class and key type of an object never change");
+                         "the class and key type of an object cannot change");
 
     return true;
 }
@@ -220,11 +221,11 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
     uint64_t instance;
 
     if (!body->object)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no object");
     if (!expect_key_set(state, body->object, ret))
         return false;
     if (body->object->status)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "an object's state is changed by itself");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "replacing an object cannot change its key state");
     if (!km_expect_master_key(state, body->object, ret))
         return false;
     if (km_record_new(body->object, &record, &instance, &cause) != KM_OK)
@@ -240,23 +241,24 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         return false;
     }
 
+    /* Changing attributes does not reactivate a key. */
     km_record_set_created(record, old->created_index);
-    record = with_status(
-        record, km_object_status(&old->object)); /* new attributes do not bring a key back */
+    record = with_status(record, km_object_status(&old->object));
     km_record_drop(state, token, old);
     km_record_add(state, token, record);
     object_changed(state, token, record->object.id, ret);
     return true;
 }
 
-/* SP 800-57 part 1 rev. 5, 7: a suspension ends, the other states are left for a worse one only. */
+/* NIST SP 800-57 part 1 rev. 5, section 7: a suspended key can be resumed, but a revoked key can
+ * only move to a more restrictive state. */
 static bool is_transition_allowed(Kml__KeyStatus__State now, Kml__KeyStatus__State next)
 {
     return now <= KML__KEY_STATUS__STATE__SUSPENDED || next >= now;
 }
 
-/* A key's new state supersedes the tombstone of its material. This is how a key that was destroyed
- * while suspended is resumed. */
+/* A key's new state supersedes the tombstone for its fingerprint. This is how a key that was
+ * destroyed while suspended is resumed. */
 static void supersede_tombstone(struct km_state *state, struct km_token_state *token,
                                 const struct km_object *key)
 {
@@ -283,16 +285,17 @@ static bool check_fingerprints(const struct km_token_state *token, const Kml__Ke
         struct km_fingerprint fingerprint = km_fingerprint_from(body->fingerprints[i]);
 
         if (fingerprint.len == 0)
-            return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
+            return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key fingerprint must have 16 bytes");
         if (!is_transition_allowed(km_fingerprint_status(token, fingerprint).state,
                                    body->status->state))
-            return km_refuse(ret, CKR_ACTION_PROHIBITED, "a revoked key does not come back");
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "the key is revoked and cannot return to a less restrictive state");
     }
 
     return true;
 }
 
-/* Records the state in tombstones, so that it holds whichever objects have the material. */
+/* Records the state in tombstones, so that it applies to any object with these fingerprints. */
 static void change_fingerprints(struct km_state *state, struct km_token_state *token,
                                 const Kml__KeyState *body)
 {
@@ -318,9 +321,9 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
     if (!token)
         return km_refuse(ret, CKR_TOKEN_NOT_PRESENT, "no such token");
     if (!body->status || (unsigned)body->status->state > KML__KEY_STATUS__STATE__COMPROMISED)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no such state");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "invalid key state");
     if (body->n_ids + body->n_fingerprints == 0 || body->n_ids > KM_OBJECTS_PER_COMMAND)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no key, or too many at once");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no keys, or too many");
     if (!check_fingerprints(token, body, ret))
         return false;
 
@@ -331,11 +334,12 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         if (!records[i] || memcmp(records[i]->object.token, token->token.id, KM_ID_LEN) != 0)
             return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such key");
         if (!is_transition_allowed(records[i]->object.state, body->status->state))
-            return km_refuse(ret, CKR_ACTION_PROHIBITED, "a revoked key does not come back");
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "the key is revoked and cannot return to a less restrictive state");
 
         for (size_t j = 0; j < i; j++)
             if (records[j] == records[i])
-                return km_refuse(ret, CKR_ARGUMENTS_BAD, "the same key twice");
+                return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command lists a key twice");
     }
 
     for (size_t i = 0; i < body->n_ids; i++) {

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Handlers for tokens, their PINs, registered clients and the cluster's own records. The PIN itself
- * never comes here: a verifier is an HMAC under a key that only back ends hold (design D13). Loop
- * thread, under the write lock.
+ * Command handlers for tokens, PINs, client registration, the feature level and audit log heads.
+ * The log never contains a PIN, only its verifier, which is an HMAC under a key that only back
+ * ends hold. Event loop thread, under the store's write lock.
  */
 #include "server/store/store_state.h"
 
@@ -16,7 +16,7 @@ struct km_token_state *km_expect_token(const struct km_state *state, const Proto
     if (!token)
         km_refuse(ret, CKR_TOKEN_NOT_PRESENT, "no such token");
     else if (token->token.instance != instance)
-        km_refuse(ret, CKR_FUNCTION_REJECTED, "token was initialised meanwhile");
+        km_refuse(ret, CKR_FUNCTION_REJECTED, "the token was reinitialized concurrently");
     else
         return token;
 
@@ -29,7 +29,7 @@ bool km_apply_client_register(struct km_state *state, const Kml__ClientRegister 
     if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
 
-    /* the index of the entry is a number that no other client has or will have */
+    /* The log index is unique, so it serves as the session number. */
     ret->session = km_client_add(state, state->index, body->identity)->session;
     return true;
 }
@@ -42,8 +42,8 @@ static void set_text(char *to, size_t size, const char *from)
     memcpy(to, from, len);
 }
 
-/* Without its padding, so that the settings for a label apply to every token that appears to have
- * it. */
+/* Strips the padding, so that the settings for a label apply to every token that appears to have
+ * that label. */
 static void set_label(const struct km_state *state, struct km_token *token, const char *label)
 {
     set_text(token->label, sizeof(token->label), label);
@@ -51,7 +51,7 @@ static void set_label(const struct km_state *state, struct km_token *token, cons
         token->label[km_token_label_len(label)] = '\0';
 }
 
-/* True if no token other than `self` (may be NULL) has the label; else false with the refusal. */
+/* Returns true if no token other than `self` (may be NULL) has the label; else refuses. */
 static bool is_label_free(const struct km_state *state, const char *label,
                           const struct km_token_state *self, struct km_outcome *ret)
 {
@@ -71,9 +71,10 @@ static bool is_label_free(const struct km_state *state, const char *label,
 static bool token_create(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     if (body->slot != state->next_slot)
-        return km_refuse(ret, CKR_SLOT_ID_INVALID, "slot is no longer the free one");
+        return km_refuse(ret, CKR_SLOT_ID_INVALID,
+                         "another token has taken this slot; list the slots again");
     if (body->id.len != KM_ID_LEN || km_token_find(state, body->id.data, body->id.len))
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "token id is not new");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the token id is invalid or already in use");
     if (!km_text_fits(body->serial, sizeof(((struct km_token *)0)->serial) - 1))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "serial number empty or too long");
     if (state->n_tokens >= KM_TOKENS_MAX)
@@ -97,16 +98,16 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     return true;
 }
 
-/* The token keeps id, slot and serial number; everything in it goes. */
+/* Keeps the token's id, slot and serial number, and removes its contents. */
 static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->id, body->expect_instance, ret);
     if (!token)
         return false;
     if (body->slot != token->token.slot)
-        return km_refuse(ret, CKR_SLOT_ID_INVALID, "token is in another slot");
+        return km_refuse(ret, CKR_SLOT_ID_INVALID, "the token is in another slot");
     if (body->so->generation != 0 && body->so->generation != token->token.so_generation + 1)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "SO PIN was changed meanwhile");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the SO PIN was changed concurrently");
     if (!is_label_free(state, body->label, token, ret))
         return false;
 
@@ -129,7 +130,7 @@ static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, str
 bool km_apply_token_init(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     if (!body->so || body->so->verifier.len != KM_VERIFIER_LEN)
-        return km_refuse(ret, CKR_PIN_INVALID, "SO PIN without a verifier");
+        return km_refuse(ret, CKR_PIN_INVALID, "the SO PIN has no verifier");
     if (strlen(body->label) > sizeof(((struct km_token *)0)->label) - 1)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "label too long");
     if (!km_text_fits(body->owner, KM_STORE_IDENTITY_MAX))
@@ -145,13 +146,15 @@ bool km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struc
     if (!token)
         return false;
     if (body->grace_ms > KM_GRACE_MAX_MS)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a grace of more than a day");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the grace period must not exceed one day");
     if (body->is_strict && body->grace_ms != 0)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                         "a strict token has no grace: its uses need the majority");
+        return km_refuse(
+            ret, CKR_ARGUMENTS_BAD,
+            "a strict token cannot have a grace period; each key use needs a majority");
     if (body->is_settled &&
         (body->grace_ms != token->token.grace_ms || body->is_strict != token->token.is_strict))
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the token was set otherwise meanwhile");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the token's settings were changed concurrently");
 
     km_token_digest_remove(state, token);
     token->token.is_strict = body->is_strict;
@@ -172,7 +175,8 @@ static void clear_attempts(struct km_state *state, struct km_token_state *token,
         km_pin_attempts_drop(state, token, attempts);
 }
 
-/* The PIN of `user_type`, as the token stands; NULL with the refusal otherwise. */
+/* Returns the generation counter of the PIN if it equals `generation`; else refuses and returns
+ * NULL. */
 static uint64_t *expect_generation(struct km_token_state *token, uint64_t user_type,
                                    uint64_t generation, struct km_outcome *ret)
 {
@@ -183,9 +187,9 @@ static uint64_t *expect_generation(struct km_token_state *token, uint64_t user_t
     else if (user_type == CKU_USER)
         found = &token->token.user_generation;
     if (!found)
-        km_refuse(ret, CKR_USER_TYPE_INVALID, "no PIN of this user type");
+        km_refuse(ret, CKR_USER_TYPE_INVALID, "this user type has no PIN");
     else if (*found != generation)
-        km_refuse(ret, CKR_FUNCTION_REJECTED, "PIN was changed meanwhile");
+        km_refuse(ret, CKR_FUNCTION_REJECTED, "the PIN was changed concurrently");
     else
         return found;
 
@@ -202,7 +206,7 @@ bool km_apply_pin_change(struct km_state *state, const Kml__PinChange *body, str
     if (!generation)
         return false;
     if (body->verifier.len != KM_VERIFIER_LEN)
-        return km_refuse(ret, CKR_PIN_INVALID, "PIN without a verifier");
+        return km_refuse(ret, CKR_PIN_INVALID, "the PIN has no verifier");
 
     km_token_digest_remove(state, token);
     bool is_user = body->user_type == CKU_USER;
@@ -224,8 +228,8 @@ static void token_changed(struct km_state *state, struct km_token_state *token)
     km_token_digest_add(state, token);
 }
 
-/* Puts `failed` attempts, the last of them `last`, in the place of what was counted before (`old`,
- * may be NULL). */
+/* Replaces `old` (may be NULL) with an entry of `failed` attempts, the latest of which is
+ * `body`. */
 static void attempts_replace(struct km_state *state, struct km_token_state *token,
                              const Kml__PinAttempt *body, struct km_pin_attempts *old,
                              uint32_t failed)
@@ -262,17 +266,17 @@ bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body,
     if (!token || !expect_generation(token, body->user_type, body->expect_generation, ret))
         return false;
     if (body->attempt.len != KM_ATTEMPT_LEN)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "PIN attempt without an id");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the PIN attempt has no id");
     if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
 
     struct km_pin_attempts *old = km_pin_attempts_find(token, body->identity, body->user_type);
     ret->failed = km_pin_attempts_counted(old, body->attempt.data);
     if (ret->failed > 0 && !body->is_good)
-        return attempt_failed(ret); /* counted before: the first answer again */
+        return attempt_failed(ret); /* a retry gets the original result */
 
     ret->failed = old ? old->failed : 0;
-    if (ret->failed >= KM_PIN_TRIES) /* a good PIN does not open the lock either */
+    if (ret->failed >= KM_PIN_TRIES) /* once locked, even the correct PIN fails */
         return attempt_failed(ret);
     if (!body->is_good) {
         attempts_replace(state, token, body, old, ++ret->failed);
@@ -292,7 +296,7 @@ bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *bod
                             struct km_outcome *ret)
 {
     if (body->level < state->feature_level)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "feature level never falls");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the feature level cannot be lowered");
     state->feature_level = body->level;
     return true;
 }
@@ -306,7 +310,7 @@ static struct km_sum audit_sum(struct km_state *state, const struct km_audit_hea
     return km_hash_end(state);
 }
 
-/* The server's head, or where a new one belongs. */
+/* Returns the position of the server's head, or the position at which to insert it. */
 static size_t audit_position(const struct km_state *state, uint64_t server)
 {
     size_t i = 0;
@@ -365,7 +369,7 @@ bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, str
 {
     size_t i = audit_position(state, body->server);
     if (body->hash.len != KM_DIGEST_LEN)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "audit head without a hash");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the audit log head has no hash");
     if (has_audit_head(state, i, body->server) && body->sequence <= state->audit_heads[i].sequence)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "audit head is not newer than the last one");
     if (!km_audit_head_put(state, body->server, body->sequence, body->hash.data))

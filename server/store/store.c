@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The store's face: the lock between the loop thread, which applies, and everybody else, who reads.
- * A command is decoded before the lock is taken, and what readers get are copies or counted
- * references, so neither side waits long.
+ * The store's public interface and its lock. The event loop thread writes; any thread may read.
+ * Commands are decoded before the lock is taken, and readers get copies or counted references,
+ * so the lock is held only briefly.
  *
- * Invariant: `index` is published after the change it names, so whoever reads an index and then
- * asks finds at least that much.
+ * Invariant: `index` is published after the change that it identifies, so a reader that has seen
+ * an index also sees all changes up to it.
  */
 #include "server/store/store_state.h"
 
@@ -22,7 +22,7 @@ static void publish(struct km_store *store)
     atomic_store_explicit(&store->index, store->state->index, memory_order_release);
 }
 
-/* With the lock, after something was changed. */
+/* Called with the write lock held, after a change. */
 static void notify_removed(struct km_store *store)
 {
     if (store->on_removed && store->state->removed)
@@ -110,7 +110,7 @@ enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t
 enum km_err km_store_snapshot_parts(struct km_store *store, struct km_snapshot_part **ret,
                                     size_t *ret_n)
 {
-    return km_snapshot_encode(store->state, ret, ret_n); /* only this thread changes the state */
+    return km_snapshot_encode(store->state, ret, ret_n); /* the only writer needs no lock */
 }
 
 size_t km_store_object_count(const struct km_store *store)
@@ -131,8 +131,12 @@ static enum km_err join(struct km_snapshot_part *parts, size_t n, uint8_t **ret,
         len += parts[i].len;
 
     uint8_t *data = malloc(len);
-    for (size_t i = 0, at = 0; data && i < n; at += parts[i++].len)
+    size_t at = 0;
+    for (size_t i = 0; data && i < n; i++) {
         memcpy(data + at, parts[i].base, parts[i].len);
+        at += parts[i].len;
+    }
+
     km_snapshot_parts_free(parts, n);
     if (!data)
         return KM_ERR_NOMEM;
@@ -198,7 +202,7 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
     state->removed = old->removed;
     old->removed = NULL;
 
-    /* also those that are in the new state: loaded again at their next use */
+    /* Keys that also exist in the new state are evicted too, and reloaded at their next use. */
     km_tree_drain(&old->objects, release_record, state);
     publish(store);
     notify_removed(store);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The record of the last backup, and the number of keys that are newer. That number is derived from
- * the objects, so it is in neither snapshot nor digest.
+ * The record of the last backup, and the number of keys created since. That number is derived
+ * from the objects, so it is in neither the snapshot nor the digest. The km_store_ functions
+ * take the store's lock; the others run on the event loop thread under it.
  */
 #include "server/store/store_state.h"
 

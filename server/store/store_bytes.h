@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The grains of protobuf that the store reads and writes itself where a whole message would be too
- * large. Private to the store.
+ * Helpers for the protobuf wire format. The store uses them where packing or unpacking a whole
+ * message would cost too much memory or time. Private to the store.
  */
-#ifndef KM_RAFT_STORE_BYTES_H
-#define KM_RAFT_STORE_BYTES_H
+#ifndef KM_STORE_STORE_BYTES_H
+#define KM_STORE_STORE_BYTES_H
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -29,8 +29,8 @@ enum km_snapshot_field {
     KM_SNAPSHOT_CLUSTER,
 };
 
-/* Takes a varint from `*at` on. False if it does not end before `end` or is longer than 64 bits
- * take. */
+/* Reads a varint at `*at` and advances `*at`. Returns false if it extends past `end` or is
+ * longer than 10 bytes. */
 static inline bool km_varint_read(const uint8_t **at, const uint8_t *end, uint64_t *ret)
 {
     uint64_t value = 0;

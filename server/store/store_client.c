@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Registered clients and the results of their changes: what makes a change happen exactly once
- * (Raft dissertation 6.3, design D9). Loop thread, under the store's write lock; km_client_classify
- * under the read lock too.
+ * Client sessions and their cached results, which make each request take effect exactly once
+ * (Raft dissertation 6.3). Modified on the event loop thread under the store's write lock;
+ * km_client_classify needs only the read lock.
  *
- * Invariant: a number at or below `floor` has been acknowledged or fell out of the window and is
- * never executed (again); above it, exactly the numbers in `results` were executed. Order of
- * idleness is (last_ms, session), which follows from the state alone, so that a restored store
- * evicts the same clients.
+ * Invariant: a request number at or below `floor` was acknowledged or evicted from the window,
+ * and is never executed. Above `floor`, exactly the numbers in `results` were executed. Sessions
+ * are evicted in the order (last_ms, session), which depends only on replicated state, so that a
+ * restored store evicts the same ones.
  */
 #include "server/store/store_state.h"
 
@@ -15,7 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define RESULT_OVERHEAD 64 /* bytes charged for the number, hash and framing of a kept result */
+#define RESULT_OVERHEAD 64 /* bytes charged for the number, hash and framing of a result */
 
 static int cmp_u64(uint64_t a, uint64_t b)
 {
@@ -151,12 +151,12 @@ static struct km_client_session *client_insert(struct km_state *state, uint64_t 
     return client;
 }
 
-static struct km_client_session *longest_idle(struct km_tree_node *idle)
+static struct km_client_session *least_recently_used(struct km_tree_node *idle)
 {
     return KM_TREE_OF(km_tree_first(idle), struct km_client_session, by_idle);
 }
 
-static struct km_client_session *longest_idle_of(const struct km_client_group *group)
+static struct km_client_session *least_recently_used_of(const struct km_client_group *group)
 {
     return KM_TREE_OF(km_tree_first(group->idle), struct km_client_session, by_group_idle);
 }
@@ -170,15 +170,15 @@ static void find_largest(void *arg, struct km_tree_node *node)
         *largest = group;
 }
 
-/* The client that makes room in a full table for a new one of `group` (NULL: its first). The
- * identity with the most clients loses one, so identities with few, such as operators, keep theirs.
- */
+/* Chooses the session to evict from a full table for a new session of `group` (NULL: the
+ * identity has none yet). The identity with the most sessions loses one, so identities with few,
+ * such as operators, keep theirs. */
 static struct km_client_session *choose_eviction(const struct km_state *state,
                                                  const struct km_client_group *group)
 {
     if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS)
         km_tree_each(state->groups, find_largest, &group);
-    return group ? longest_idle_of(group) : longest_idle(state->idle);
+    return group ? least_recently_used_of(group) : least_recently_used(state->idle);
 }
 
 struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
@@ -186,7 +186,7 @@ struct km_client_session *km_client_add(struct km_state *state, uint64_t session
 {
     const struct km_client_group *group = group_find(state, identity);
     if (group && group->n >= KM_CLIENTS_PER_IDENTITY)
-        km_client_drop(state, longest_idle_of(group));
+        km_client_drop(state, least_recently_used_of(group));
     else if (state->n_clients >= KM_CLIENTS_MAX)
         km_client_drop(state, choose_eviction(state, group));
     return client_insert(state, session, identity, state->time_ms, 0 /* floor */);
@@ -234,15 +234,17 @@ void km_client_trim(struct km_state *state, const char *identity)
 
     while ((group = group_find(state, identity)) &&
            group->result_bytes > KM_RESULT_BYTES_PER_IDENTITY)
-        km_client_drop(state, longest_idle_of(group));
+        km_client_drop(state, least_recently_used_of(group));
 }
 
 void km_client_expire(struct km_state *state)
 {
-    struct km_client_session *client;
-    while ((client = longest_idle(state->idle)) &&
-           state->time_ms - client->last_ms > KM_CLIENT_TTL_MS)
+    struct km_client_session *client = least_recently_used(state->idle);
+
+    while (client && state->time_ms - client->last_ms > KM_CLIENT_TTL_MS) {
         km_client_drop(state, client);
+        client = least_recently_used(state->idle);
+    }
 }
 
 static void free_client(void *arg, struct km_tree_node *node)
@@ -266,10 +268,10 @@ void km_client_free_all(struct km_state *state)
 
 /* --- results --- */
 
-/* The position of the first result whose number is at least `number`. */
+/* Returns the position of the first result whose number is at least `number`. */
 static size_t result_position(const struct km_client_session *client, uint64_t number)
 {
-    size_t i = client->n; /* the newest numbers are asked for most */
+    size_t i = client->n; /* most lookups are for the newest numbers */
     while (i > 0 && client->results[i - 1]->number >= number)
         i--;
     return i;
@@ -327,20 +329,20 @@ enum km_request_status km_client_classify(const struct km_state *state, uint64_t
                                           struct km_error *error)
 {
     static const char too_old[] =
-        "change acknowledged already or older than the window of kept results";
+        "the request was already acknowledged, or is too old to be retried";
     const struct km_client_session *client = km_client_find(state, session);
 
     if (!client || strcmp(client->group->identity, identity) != 0)
         return refuse(error, "client not registered, or registration expired");
     if (hash_len != KM_DIGEST_LEN)
-        return refuse(error, "change without a hash of its request");
+        return refuse(error, "the request has no hash");
     if (number <= client->floor)
         return refuse(error, too_old);
 
     size_t i = result_position(client, number);
     if (i < client->n && client->results[i]->number == number) {
         if (memcmp(client->results[i]->hash, hash, KM_DIGEST_LEN) != 0)
-            return refuse(error, "number of this change was used for another one");
+            return refuse(error, "the request number was already used for a different request");
 
         *ret_result = client->results[i];
         return KM_CLIENT_DONE;

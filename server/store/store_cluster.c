@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The record of cluster-wide facts (kml.ClusterState). It is small and rarely changes, so commands
- * replace it as a whole and readers get copies.
+ * The cluster-wide record (kml.ClusterState). It is small and rarely changes, so commands
+ * replace it as a whole under the write lock, and readers on any thread get copies.
  */
 #include "server/store/store_state.h"
 
@@ -61,8 +61,9 @@ bool km_apply_auto_promote(struct km_state *state, const Kml__AutoPromote *body,
     Kml__AutoPromote auto_promote = *body;
 
     if (body->voters > KM_AUTO_PROMOTE_VOTERS_MAX || (body->voters == 0) != (body->after_s == 0))
-        return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                         "voters to keep: 1 to 9 and how long to wait, or 0 and 0");
+        return km_refuse(
+            ret, CKR_ARGUMENTS_BAD,
+            "automatic promotion needs 1 to 9 voters and a nonzero delay, or 0 for both");
 
     cluster.auto_promote = body->voters > 0 ? &auto_promote : NULL;
     km_cluster_put(state, &cluster);

@@ -1,10 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Kin: the keys of one token that have the same secret or the same public key, whichever way each
- * of them came in. A key that is compromised is so in all of them, so they go out of use together.
+ * The index of a token's keys by fingerprint. Keys with the same secret or public key share a
+ * fingerprint, however they were created. A compromise affects all of them, so they are
+ * suspended and revoked together.
  *
- * Invariant: a key whose material is known is in its token's by_fingerprint, in the order
- * (material, state from worst to best, id). The first of its kin says whether any is out of use.
+ * Invariant: every key with a fingerprint is in its token's by_fingerprint tree, ordered by
+ * (fingerprint, state from most to least restrictive, id). The first key with a fingerprint
+ * therefore shows whether any of them is inactive. Modified under the store's write lock; read
+ * on any thread under the read lock.
  */
 #include "server/store/store_state.h"
 
@@ -43,18 +46,20 @@ void km_fingerprint_index_remove(struct km_token_state *token, struct km_record 
         km_tree_remove(&token->by_fingerprint, &record->by_fingerprint, cmp_by_fingerprint);
 }
 
-/* The next of the kin in the order above; `last` NULL: the first. */
+/* Returns the key with this fingerprint that follows `last` (NULL: the first), or NULL. */
 static const struct km_record *next_with_fingerprint(const struct km_token_state *token,
                                                      struct km_fingerprint fingerprint,
                                                      const struct km_record *last)
 {
     struct km_record first = {
         .object = {.state = KML__KEY_STATUS__STATE__COMPROMISED, .fingerprint = fingerprint}};
-    struct km_tree_node *node =
-        fingerprint.len ? km_tree_above(token->by_fingerprint,
-                                        last ? &last->by_fingerprint : &first.by_fingerprint,
-                                        !last /* inclusive */, cmp_by_fingerprint)
-                        : NULL;
+
+    if (fingerprint.len == 0)
+        return NULL;
+
+    const struct km_record *probe = last ? last : &first;
+    struct km_tree_node *node = km_tree_above(token->by_fingerprint, &probe->by_fingerprint,
+                                              !last /* inclusive */, cmp_by_fingerprint);
     const struct km_record *record = KM_TREE_OF(node, struct km_record, by_fingerprint);
     bool is_match = record && !compare_fingerprints(record->object.fingerprint, fingerprint);
 

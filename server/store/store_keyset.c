@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The HSM key sets in kml.ClusterState. Invariant: every stored HSM record is under a set that is
- * listed and not retired, so a retired set can be destroyed without losing a key.
+ * The HSM key sets in kml.ClusterState. Invariant: every stored HSM key is sealed under a set
+ * that is listed and not retired, so a retired set can be destroyed without losing a key.
+ * Commands run on the event loop thread; readers on any thread.
  */
 #include "server/store/store_state.h"
 

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The history id and the servers' public keys. Within a history, no command changes the id or a
- * member key once it is set. Nothing undoes a removal, not even a restore.
+ * The history id, which identifies the log since the cluster was created, restored or recovered,
+ * and the servers' public keys. Within a history, no command changes the id or a member key once
+ * it is set. A removal is permanent, even across a restore. Commands run on the event loop
+ * thread; readers on any thread.
  */
 #include "server/store/store_members.h"
 
@@ -19,7 +21,7 @@ bool km_apply_history_begin(struct km_state *state, const Kml__HistoryBegin *bod
     Kml__ClusterState cluster = *state->cluster;
 
     if (body->history.len != KM_HISTORY_LEN)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a history id has 16 bytes");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a history id must have 16 bytes");
     if (cluster.history.len == KM_HISTORY_LEN)
         return true;
 
@@ -139,7 +141,7 @@ bool km_apply_server_bind(struct km_state *state, const Kml__ServerBind *body,
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "a server needs an id and a name");
     if (has_keys &&
         (body->member_key.len != KM_MEMBER_KEY_LEN || body->tls_key.len != KM_TLS_KEY_LEN))
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a server's keys have 32 bytes each");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a server's keys must have 32 bytes each");
     if (old && (old->is_removed || strcmp(old->name, body->name) != 0))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the id belonged to another server");
     if (has_keys && record.member_key.len == KM_MEMBER_KEY_LEN &&
@@ -179,9 +181,9 @@ bool km_apply_server_notice(struct km_state *state, const Kml__ServerNotice *bod
     const Kml__ServerRecord *old = km_server_record(state->cluster, body->id);
 
     if (!old || !old->is_removed)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no server of this id was removed");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no removed server has this id");
     if (body->notice.len > KM_NOTICE_MAX)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a revocation notice has at most 16 KiB");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a revocation notice must not exceed 16 KiB");
     if (old->notice.len > 0)
         return true;
 
@@ -242,8 +244,8 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
             continue;
 
         /* A leader binds servers only after it has applied the history id, and revokes a server
-         * only after its removal is committed. So these entries are true even if they never commit.
-         */
+         * only after its removal is committed. These entries can therefore be trusted even if
+         * they never commit. */
         if (command->body_case == KML__COMMAND__BODY_HISTORY_BEGIN)
             km_apply_history_begin(state, command->history_begin, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_BIND)

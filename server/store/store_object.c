@@ -1,16 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects: immutable counted records, their indexes, and the search by template. A metadata is kept
- * packed; it was checked to be canonical (what protobuf-c packs from what it unpacked) when it came
- * in, so that a search can walk its bytes without decoding them.
+ * Object records, their indexes, and search by template. Records are immutable and
+ * reference-counted. Metadata stays packed. It is checked on entry to be canonical (unpacking
+ * and packing it yields the same bytes), so a search can scan it without unpacking it.
  *
- * Invariant: a record is in km_state.objects, in its class's tree of its token, and in the trees by
- * CKA_ID and CKA_LABEL if it has these attributes. Links change under the write lock; the rest of a
- * record never changes.
+ * Invariant: a record is in km_state.objects, in its token's tree for its class, and in the
+ * token's CKA_ID, CKA_LABEL and fingerprint trees if it has these values. The links change on
+ * the event loop thread under the write lock. Searches run on any thread.
  */
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
 #include "common/pkcs11/attr.h"
+#include "common/util/hex.h"
 
 #include <assert.h>
 #include <endian.h>
@@ -18,11 +19,12 @@
 #include <string.h>
 
 #define SECRET_ID_LEN 16
-#define NUMBERS_CHARGE \
-    64                /* bytes charged for the numeric fields, key state and framing of an object */
-#define FIND_BATCH 64 /* candidates fetched under one hold of the lock */
+#define FIND_BATCH 64 /* candidates fetched per acquisition of the lock */
 
-/* --- bytes of a packed metadata --- */
+/* Bytes charged to a quota for the numeric fields, key state and framing of an object. */
+#define NUMBERS_CHARGE 64
+
+/* --- scanning packed metadata --- */
 
 enum {
     METADATA_ATTRS = 8,
@@ -40,10 +42,12 @@ enum {
 };
 
 struct cursor {
-    const uint8_t *at, *end;
+    const uint8_t *at;
+    const uint8_t *end;
 };
 
-/* One field: its number and, if it is a byte string, its bytes, or its value. */
+/* Reads one field. `*ret_value` is the value of a varint or the length of a byte string, whose
+ * content is `*ret_bytes`. Returns false at the end or on malformed input. */
 static bool read_field(struct cursor *c, uint64_t *ret_number, struct cursor *ret_bytes,
                        uint64_t *ret_value)
 {
@@ -64,7 +68,7 @@ static bool read_field(struct cursor *c, uint64_t *ret_number, struct cursor *re
     return true;
 }
 
-/* The next attribute of a packed metadata. */
+/* Reads the next attribute of packed metadata. Returns false at the end. */
 static bool read_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor *ret_value)
 {
     uint64_t number;
@@ -77,7 +81,7 @@ static bool read_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor
             return false;
     } while (number != METADATA_ATTRS);
 
-    *ret_type = 0; /* proto3 leaves out zeroes: CKA_CLASS */
+    *ret_type = 0; /* proto3 omits zero values, and CKA_CLASS is 0 */
     *ret_value = (struct cursor){NULL, NULL};
 
     while (attr.at < attr.end) {
@@ -154,53 +158,43 @@ struct km_charge km_record_charge(const struct km_record *record)
     return charge;
 }
 
+/* The key of the CKA_ID and CKA_LABEL indexes. A search still compares the values themselves. */
 static uint64_t hash_value(const uint8_t *data, size_t len)
 {
-    uint64_t hash =
-        0xcbf29ce484222325u; /* FNV-1a; equal hashes are told apart by comparing values */
+    uint8_t digest[KM_DIGEST_LEN];
 
-    for (size_t i = 0; i < len; i++)
-        hash = (hash ^ data[i]) * 0x100000001b3u;
-    return hash;
+    km_xsha256(data, len, digest);
+    return km_attr_get_u64(digest);
 }
 
 /* --- records --- */
 
 static bool attr_is_ulong(const Kml__Attr *attr, uint64_t value)
 {
-    uint64_t found = 0;
-
-    if (attr->value.len != 8)
-        return false;
-
-    for (int i = 0; i < 8; i++)
-        found |= (uint64_t)attr->value.data[i] << (8 * i);
-    return found == value;
+    return attr->value.len == 8 && km_attr_get_u64(attr->value.data) == value;
 }
 
 static enum km_err check_attrs(const Kml__Metadata *metadata, struct km_error *error)
 {
     if (metadata->n_attrs > KM_ATTRS_MAX)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata with too many attributes");
+        return km_fail(error, KM_ERR_CORRUPT, "the object has too many attributes");
 
     for (size_t i = 0; i < metadata->n_attrs; i++) {
         const Kml__Attr *attr = metadata->attrs[i];
         if (i && metadata->attrs[i - 1]->type >= attr->type)
-            return km_fail(error, KM_ERR_CORRUPT,
-                           "object metadata whose attributes are not sorted");
+            return km_fail(error, KM_ERR_CORRUPT, "the object's attributes are not sorted");
         if (attr->value.len > KM_ATTR_VALUE_MAX)
-            return km_fail(error, KM_ERR_CORRUPT,
-                           "object metadata with an attribute that is too long");
+            return km_fail(error, KM_ERR_CORRUPT, "an attribute of the object is too long");
         if (attr->type == CKA_CLASS && !attr_is_ulong(attr, metadata->class_))
-            return km_fail(error, KM_ERR_CORRUPT,
-                           "object metadata whose class is not its CKA_CLASS");
+            return km_fail(error, KM_ERR_CORRUPT, "the object's class differs from CKA_CLASS");
         if (attr->type == CKA_KEY_TYPE && !attr_is_ulong(attr, metadata->key_type))
             return km_fail(error, KM_ERR_CORRUPT,
-                           "object metadata whose key type is not its CKA_KEY_TYPE");
+                           "the object's key type differs from CKA_KEY_TYPE");
 
         if (attr->type == CKA_PRIVATE &&
             (attr->value.len != 1 || attr->value.data[0] != (metadata->is_private ? 1 : 0)))
-            return km_fail(error, KM_ERR_CORRUPT, "object metadata whose CKA_PRIVATE differs");
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "the object's is_private differs from CKA_PRIVATE");
     }
 
     return KM_OK;
@@ -210,20 +204,20 @@ static enum km_err check_metadata(const Kml__Metadata *metadata, const ProtobufC
                                   struct km_error *error)
 {
     if (metadata->id.len != KM_ID_LEN || metadata->token.len != KM_ID_LEN)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata without ids");
+        return km_fail(error, KM_ERR_CORRUPT, "the object has an invalid id or token id");
     if (metadata->version == 0)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata without a version");
+        return km_fail(error, KM_ERR_CORRUPT, "the object has no version");
     if (metadata->is_session)
-        return km_fail(error, KM_ERR_CORRUPT, "session objects are not stored");
+        return km_fail(error, KM_ERR_CORRUPT, "session objects cannot be stored");
     if (metadata->secret_id.len != 0 && metadata->secret_id.len != SECRET_ID_LEN)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata with half a material");
+        return km_fail(error, KM_ERR_CORRUPT, "the object's fingerprint has the wrong length");
 
     enum km_err err = check_attrs(metadata, error);
     if (err)
         return err;
 
     if (kml__metadata__get_packed_size(metadata) != packed->len)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata not in canonical form");
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
 
     uint8_t *again = km_xcalloc(packed->len);
     kml__metadata__pack(metadata, again);
@@ -231,7 +225,7 @@ static enum km_err check_metadata(const Kml__Metadata *metadata, const ProtobufC
     bool is_equal = memcmp(again, packed->data, packed->len) == 0;
     free(again);
     if (!is_equal)
-        return km_fail(error, KM_ERR_CORRUPT, "object metadata not in canonical form");
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
 
     return KM_OK;
 }
@@ -247,14 +241,15 @@ static void index_attr(struct km_record *record, const Kml__Attr *attr)
     }
 }
 
-/* Tag and length of a field of `len` bytes; returns how long they are. */
+/* Writes the tag and length of a field of `len` bytes. Returns the number of bytes written. */
 static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
 {
     size_t n = km_varint_write(out, field << 3 | KM_WIRE_BYTES);
     return n + km_varint_write(out + n, len);
 }
 
-/* A record with metadata, seal and status (NULL: active) in the form that a snapshot has. */
+/* Allocates a record and serializes the object into it in snapshot format. A NULL `status` means
+ * active. The caller sets the remaining fields. */
 static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len,
                                     const uint8_t *seal, size_t seal_len,
                                     const Kml__KeyStatus *status, ProtobufCBinaryData charged_to)
@@ -613,8 +608,8 @@ const struct km_object *km_store_object(struct km_store *store, const uint8_t id
 
 /* --- search --- */
 
-/* A search: the index that it walks (the most selective that the template names) and how far it has
- * come. */
+/* The state of a search: the most selective index that the template allows, and the position in
+ * it. */
 struct search {
     const Kml__Attr *wanted[KM_ATTRS_MAX]; /* sorted by type, each type once */
     size_t n_wanted;
@@ -629,15 +624,7 @@ struct search {
 /* CKA_UNIQUE_ID is an object's id in hexadecimal. */
 static bool parse_unique_id(const ProtobufCBinaryData *value, uint8_t ret[KM_ID_LEN])
 {
-    for (size_t i = 0; i < 2 * KM_ID_LEN && value->len == 2 * KM_ID_LEN; i++) {
-        uint8_t c = value->data[i];
-        bool is_digit = c >= '0' && c <= '9';
-        if (!is_digit && (c < 'a' || c > 'f'))
-            return false;
-        ret[i / 2] = (uint8_t)(ret[i / 2] << 4 | (is_digit ? c - '0' : c - 'a' + 10));
-    }
-
-    return value->len == 2 * KM_ID_LEN;
+    return value->len == 2 * KM_ID_LEN && km_hex_decode((const char *)value->data, ret, KM_ID_LEN);
 }
 
 static void search_init(struct search *search, Kml__Attr *const *template, size_t n,
@@ -662,8 +649,7 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
             search->at.label_hash = hash_value(value->data, value->len);
         } else if (template[i]->type == CKA_CLASS && search->index < BY_CLASS && value->len == 8) {
             search->index = BY_CLASS;
-            for (int byte = 0; byte < 8; byte++)
-                search->class |= (uint64_t)value->data[byte] << (8 * byte);
+            search->class = km_attr_get_u64(value->data);
         }
     }
 }
@@ -677,7 +663,7 @@ static struct km_record *next_of_class(const struct search *search,
     return KM_TREE_OF(node, struct km_record, by_class);
 }
 
-/* Every object of the token has a class, and each class is in order: the lowest metadata of all. */
+/* Merges the class indexes, which together contain every object, by returning the lowest id. */
 static struct km_record *next_of_all(const struct search *search,
                                      const struct km_token_state *token)
 {
@@ -692,7 +678,7 @@ static struct km_record *next_of_all(const struct search *search,
     return best;
 }
 
-/* The one object that it can be. */
+/* Returns the only object that can match a CKA_UNIQUE_ID, once. */
 static struct km_record *next_by_id(const struct search *search, const struct km_state *state,
                                     const struct km_token_state *token)
 {
@@ -775,7 +761,7 @@ static bool match_attr(struct cursor *metadata, const Kml__Attr *wanted)
     return false;
 }
 
-/* Reads the object at most once, whatever the template. */
+/* Scans the metadata at most once, regardless of the template. */
 static bool matches(const struct search *search, const struct km_object *object)
 {
     struct cursor metadata = {object->metadata, object->metadata + object->metadata_len};
@@ -790,17 +776,20 @@ static bool matches(const struct search *search, const struct km_object *object)
     return true;
 }
 
-/* Takes references to the next candidates. Raft waits for the lock, so no attribute is read here.
- */
+/* Takes references to the next candidates. The event loop waits for this lock, so attributes are
+ * compared later. */
 static size_t fetch_candidates(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
                                struct search *search, const struct km_object *ret[FIND_BATCH])
 {
-    struct km_record *record;
     size_t n = 0;
 
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-    while (token && n < FIND_BATCH && (record = next_candidate(search, store->state, token))) {
+    while (token && n < FIND_BATCH) {
+        struct km_record *record = next_candidate(search, store->state, token);
+        if (!record)
+            break;
+
         atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
         ret[n++] = &record->object;
     }

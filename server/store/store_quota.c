@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Quotas on tokens, objects and bytes. The limits come with each command (kml.Quota) and are
- * checked when it is applied, so they are exact however many requests and servers are involved.
- * Usage is derived from the objects and is therefore in neither snapshot nor digest.
+ * Quotas on tokens, objects and bytes. Each command carries the limits (kml.Quota), which are
+ * checked when it is applied, so they are exact even with concurrent requests on several
+ * servers. Usage is derived from the objects and is therefore in neither the snapshot nor the
+ * digest.
  *
- * Loop thread, under the store's write lock.
+ * Event loop thread, under the store's write lock.
  */
 #include "server/store/store_state.h"
 

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A snapshot back into a state. Every record is checked as if it came in a command, in the order of
- * its key, into a state of its own, whose digest must be the one in the snapshot; only then does it
- * take the old one's place. Fields that this program does not know make it stop rather than forget
- * them (design D10). Loop thread.
+ * Decodes a snapshot into a new state. Records must be in key order and are validated as if they
+ * came from a command, and the resulting digest must equal the one in the snapshot. Unknown
+ * fields are an error, since dropping them would make this server diverge. The live state is not
+ * touched, so no lock is needed.
  */
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
@@ -14,14 +14,15 @@
 struct reader {
     struct km_state *state;
     uint64_t version;
-    uint8_t object_id[KM_ID_LEN]; /* of the last object: they come in order */
-    uint64_t session, server, slot;
+    uint8_t object_id[KM_ID_LEN]; /* of the previous object, to check the order */
+    uint64_t session;
+    uint64_t server;
+    uint64_t slot;
     uint8_t digest[KM_DIGEST_LEN];
     bool has_digest;
 };
 
-/* Unpacks one record with the function of its type; KM_ERR_VERSION if it has fields that this
- * program does not know. */
+/* Unpacks one message. Returns KM_ERR_VERSION if it has unknown fields. */
 static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
                           size_t len, ProtobufCMessage **ret)
 {
@@ -288,8 +289,8 @@ static enum km_err restore_record(struct reader *r, uint64_t field, const uint8_
     }
 }
 
-/* The fields in order, those that are no lists at most once, the version first and the digest last.
- */
+/* Fields must be in ascending order, starting with the version. Only repeated fields may occur
+ * more than once, and the digest is required. */
 static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_t *end)
 {
     uint64_t last = 0;
@@ -342,7 +343,7 @@ enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state 
     if (!r.state)
         return KM_ERR_NOMEM;
 
-    r.state->next_slot = 0; /* as in a message that leaves it out */
+    r.state->next_slot = 0; /* the protobuf default, if the field is absent */
     r.state->feature_level = 0;
     err = read_fields(&r, data + sizeof(km_snapshot_magic), data + len);
     if (err)

@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The state as bytes: "KMSNAP" and one packed kml.Snapshot. It is written record by record, never
- * as one tree of messages, because it may hold hundreds of thousands of objects; these are only
- * referenced, and whoever writes the snapshot copies them. What comes out is what protobuf-c would
- * have packed: fields in order, each list in the order of its key, so equal states give equal
- * bytes. Loop thread.
+ * Encodes the state as "KMSNAP" followed by one packed kml.Snapshot. The state may hold hundreds
+ * of thousands of objects, so it is written record by record, and objects are referenced instead
+ * of copied. The output equals what protobuf-c would pack, with each list in key order, so equal
+ * states yield equal bytes. Runs on the event loop thread or under the read lock.
  */
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
@@ -12,17 +11,18 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Field numbers of log.proto that are written here one by one. */
+/* Field numbers from log.proto, and the longest encoding of a tag and a length. */
 enum { CLIENT_RESULTS = 5, CLIENT_RESULT_RESULT = 3, TAG_MAX = 10 + 10 };
 
 struct writer {
     uint8_t *data;
-    size_t len, cap;
+    size_t len;
+    size_t cap;
     bool has_failed;
     struct km_state *state;
 };
 
-/* `len` more bytes at the end, or NULL. */
+/* Appends `len` uninitialized bytes and returns them, or NULL if out of memory. */
 static uint8_t *reserve(struct writer *w, size_t len)
 {
     if (!w->has_failed && w->cap - w->len < len) {
@@ -49,7 +49,7 @@ static void put(struct writer *w, const void *data, size_t len)
         memcpy(out, data, len);
 }
 
-/* Tag and length of a field of `len` bytes that the caller puts next. */
+/* Writes the tag and length of a field whose `len` bytes the caller writes next. */
 static void put_tag(struct writer *w, unsigned field, size_t len)
 {
     uint8_t head[TAG_MAX];
@@ -70,7 +70,7 @@ static size_t bytes_size(size_t len)
     return len ? 1 + km_varint_write(scratch, len) + len : 0;
 }
 
-/* A small message as a field. */
+/* Writes a nested message as a field. */
 static void put_message(struct writer *w, unsigned field, const ProtobufCMessage *message)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
@@ -81,7 +81,7 @@ static void put_message(struct writer *w, unsigned field, const ProtobufCMessage
         protobuf_c_message_pack(message, out);
 }
 
-/* Fields that are 0 take no room. */
+/* Writes the nonzero scalar fields of a snapshot. */
 static void put_scalars(struct writer *w, const Kml__Snapshot *scalars)
 {
     uint8_t *out = reserve(w, kml__snapshot__get_packed_size(scalars));
@@ -90,7 +90,8 @@ static void put_scalars(struct writer *w, const Kml__Snapshot *scalars)
 }
 
 struct attempts_list {
-    Kml__Attempts *messages, **pointers;
+    Kml__Attempts *messages;
+    Kml__Attempts **pointers;
     size_t n;
 };
 
@@ -179,7 +180,7 @@ struct part_list {
     size_t n;
 };
 
-/* A record keeps its bytes in the snapshot's form: store_object.c. */
+/* A record already stores its bytes in snapshot format; see store_object.c. */
 static void add_object(void *arg, struct km_tree_node *node)
 {
     struct part_list *list = arg;
@@ -188,7 +189,7 @@ static void add_object(void *arg, struct km_tree_node *node)
     list->parts[list->n++] = (struct km_snapshot_part){record->bytes, record->len};
 }
 
-/* All of a Client but its results, which come last. */
+/* Returns a Client message without the results, which are its last field. */
 static Kml__Client client_message(const struct km_client_session *client)
 {
     Kml__Client message = KML__CLIENT__INIT;
@@ -208,7 +209,7 @@ static Kml__ClientResult result_message(const struct km_client_result *result)
     return message;
 }
 
-/* The size of a nested ClientResult, whose Result is there even if it packs to nothing. */
+/* Returns the packed size of a ClientResult. Its Result field is present even if it is empty. */
 static size_t result_size(const struct km_client_result *result)
 {
     const Kml__ClientResult message = result_message(result);
@@ -224,18 +225,20 @@ static void put_client(void *arg, struct km_tree_node *node)
     const Kml__Client message = client_message(client);
     size_t own = kml__client__get_packed_size(&message);
     size_t len = own;
-    uint8_t *out;
 
     for (size_t i = 0; i < client->n; i++)
         len += bytes_size(result_size(client->results[i]));
     put_tag(w, KM_SNAPSHOT_CLIENTS, len);
-    if ((out = reserve(w, own)))
+
+    uint8_t *out = reserve(w, own);
+    if (out)
         kml__client__pack(&message, out);
 
     for (size_t i = 0; i < client->n; i++) {
         const Kml__ClientResult result = result_message(client->results[i]);
         put_tag(w, CLIENT_RESULTS, result_size(client->results[i]));
-        if ((out = reserve(w, kml__client_result__get_packed_size(&result))))
+        out = reserve(w, kml__client_result__get_packed_size(&result));
+        if (out)
             kml__client_result__pack(&result, out);
         put_bytes(w, CLIENT_RESULT_RESULT, client->results[i]->packed, client->results[i]->len);
     }
@@ -275,7 +278,6 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part *
     struct writer after = {.state = state};
     struct part_list list = {calloc(state->n_objects + 2, sizeof(struct km_snapshot_part)), 1};
     Kml__Snapshot first = KML__SNAPSHOT__INIT;
-    Kml__Snapshot last = KML__SNAPSHOT__INIT;
     uint8_t digest[KM_DIGEST_LEN];
 
     km_state_digest(state, digest);
@@ -294,7 +296,6 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part *
         put_bytes(&after, KM_SNAPSHOT_CLUSTER, state->cluster_packed.data,
                   state->cluster_packed.len);
 
-    put_scalars(&after, &last);
     if (!list.parts || before.has_failed || after.has_failed) {
         free(list.parts);
         free(before.data);

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lifetime, memory and digest of the state. The digest is a sum modulo 2^256 over the SHA-256 of
- * every record, so a change costs one hash for what went and one for what came however many keys
- * there are. It is there to find servers that differ by a bug or a damaged disk; it is no defence
- * against somebody who may choose the records.
+ * Allocation, lifetime and digest of the state. The digest is based on the sum modulo 2^256 of
+ * the SHA-256 of every record, so the cost of an update does not depend on the size of the
+ * state. It detects servers that diverged through a bug or disk corruption. It does not resist
+ * an attacker who can choose the records. See store_state.h for the locking rules.
  */
 #include "server/store/store_state.h"
 
@@ -13,9 +13,8 @@
 
 static void *out_of_memory(void)
 {
-    fprintf(stderr, "keymootd: out of memory while applying the log; stopping, so that this server "
-                    "cannot differ from "
-                    "the others\n");
+    fprintf(stderr, "keymootd: out of memory while applying the log; "
+                    "aborting to avoid diverging from the other servers\n");
     abort();
 }
 
@@ -89,8 +88,10 @@ void km_state_free(struct km_state *state)
         return;
 
     km_tree_drain(&state->objects, free_record, NULL);
-    for (struct km_tree_node *node = state->removed, *next; node; node = next) {
-        next = node->left;
+    while (state->removed) {
+        struct km_tree_node *node = state->removed;
+
+        state->removed = node->left;
         free_record(NULL, node);
     }
 
@@ -193,7 +194,7 @@ void km_state_digest(const struct km_state *state, uint8_t ret[KM_DIGEST_LEN])
     for (int i = 0; i < 8; i++)
         put_u64(bytes + 8 + 8 * i, words[i]);
 
-    /* state->hash belongs to the loop thread, this may be any other */
+    /* This may run on any thread, so it cannot use state->hash. */
     check_crypto(EVP_Digest(bytes, sizeof(bytes), ret, NULL, state->sha256, NULL));
 }
 

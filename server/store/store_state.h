@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The inside of the store, shared by the store_*.c files and command.c and by nobody else.
+ * The store's internal data structures and functions. Private to server/store. Unless noted
+ * otherwise, a function that changes the state needs the write lock, and any other the read
+ * lock.
  *
- * Memory: the state machine allocates with km_xcalloc, which ends the process when there is none:
- * going on without a change that the other servers made would make this one differ from them for
- * good.
+ * The state machine aborts when it runs out of memory (km_xcalloc). A server that skipped a
+ * change would diverge from the others permanently.
  */
-#ifndef KM_RAFT_STORE_STATE_H
-#define KM_RAFT_STORE_STATE_H
+#ifndef KM_STORE_STORE_STATE_H
+#define KM_STORE_STORE_STATE_H
 
 #include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
@@ -20,52 +21,56 @@
 #define KM_DIGEST_LEN 32
 #define KM_VERIFIER_LEN 32
 #define KM_ATTEMPT_LEN 16
-#define KM_STORE_IDENTITY_MAX \
-    (sizeof(((struct km_token *)0)->owner) - 1) /* bytes without the end */
 #define KM_TOKENS_MAX 4096
-#define KM_AUDIT_HEADS_MAX 1024 /* servers that ever reported, in all */
+#define KM_AUDIT_HEADS_MAX 1024 /* servers that have ever reported an audit log head */
 
-/* The sum modulo 2^256 of the SHA-256 of every record: order does not matter, adding and taking
- * away is one hash. */
+/* The longest identity, in bytes without the terminating NUL. */
+#define KM_STORE_IDENTITY_MAX (sizeof(((struct km_token *)0)->owner) - 1)
+
+/* A sum modulo 2^256 of SHA-256 hashes. It is independent of order and can be updated
+ * incrementally. */
 struct km_sum {
     uint64_t word[4];
 };
 
-/* An object in the store: what readers see, its links in the indexes, then head and seal as they
- * stand in a snapshot. */
+/* A stored object: the public view, the index links, and the serialized form. */
 struct km_record {
     struct km_object object;
     atomic_uint refs;
     atomic_bool is_removed;
-    bool has_cka_id, has_label;
-    uint64_t cka_id_hash, label_hash;
+    bool has_cka_id;
+    bool has_label;
+    uint64_t cka_id_hash;
+    uint64_t label_hash;
     uint64_t created_index;
-    struct km_tree_node by_id;    /* km_state.objects; its `left` links those in km_state.removed */
-    struct km_tree_node by_class; /* km_token_state.classes[] */
+    struct km_tree_node by_id;     /* in km_state.objects; `left` also links km_state.removed */
+    struct km_tree_node by_class;  /* km_token_state.classes[] */
     struct km_tree_node by_cka_id; /* km_token_state.by_cka_id */
     struct km_tree_node by_label;
     struct km_tree_node by_fingerprint; /* km_token_state.by_fingerprint */
     ProtobufCBinaryData charged_to;     /* within `bytes`; see kml.Object */
     size_t len;
-    uint8_t bytes[]; /* a field `objects` of kml.Snapshot */
+    uint8_t bytes[]; /* the object as one `objects` field of kml.Snapshot */
 };
 
+/* The objects of one class in a token, ordered by id. */
 struct km_class_index {
     uint64_t class;
     struct km_tree_node *objects;
     size_t n;
 };
 
+/* The failed attempts of one identity at one PIN. */
 struct km_pin_attempts {
     struct km_tree_node node;
     char *identity;
     uint64_t user_type;
-    uint32_t failed, n_ids;
-    uint8_t ids[KM_PIN_TRIES][KM_ATTEMPT_LEN]; /* of the counted ones, newest first; only the newest
-                                                  below feature level 2 */
+    uint32_t failed;
+    uint32_t n_ids;
+    uint8_t ids[KM_PIN_TRIES][KM_ATTEMPT_LEN]; /* ids of the counted attempts, newest first */
 };
 
-/* See kml.Tombstone. The pointers in `message` lead to the members after it. */
+/* See kml.Tombstone. The pointers in `message` point to the members that follow it. */
 struct km_tombstone {
     struct km_tree_node node;
     Kml__Tombstone message;
@@ -73,18 +78,22 @@ struct km_tombstone {
     uint8_t fingerprint[];
 };
 
+/* A token with its indexes. */
 struct km_token_state {
-    struct km_tree_node by_id, by_slot;
+    struct km_tree_node by_id;
+    struct km_tree_node by_slot;
     struct km_token token;
     struct km_tree_node *attempts;
     struct km_tree_node *tombstones;
     struct km_class_index *classes;
     size_t n_classes;
-    struct km_tree_node *by_cka_id, *by_label, *by_fingerprint;
-    struct km_sum
-        sum; /* of its objects and attempts, so that initialising it again need not hash them */
+    struct km_tree_node *by_cka_id;
+    struct km_tree_node *by_label;
+    struct km_tree_node *by_fingerprint;
+    struct km_sum sum; /* of its objects and PIN attempts, to clear them without rehashing */
 };
 
+/* The cached result of one request. */
 struct km_client_result {
     uint64_t number;
     uint8_t hash[KM_DIGEST_LEN];
@@ -94,39 +103,48 @@ struct km_client_result {
     uint8_t packed[]; /* kml.Result */
 };
 
-/* An identity with registered clients. */
+/* The client sessions of one identity. */
 struct km_client_group {
     struct km_tree_node node;
-    struct km_tree_node *idle;
+    struct km_tree_node *idle; /* the sessions, least recently used first */
     size_t n;
-    size_t result_bytes; /* kept for all its clients */
+    size_t result_bytes; /* size of their cached results */
     char *identity;
 };
 
+/* A registered client (Raft dissertation 6.3). Unrelated to PKCS#11 sessions. */
 struct km_client_session {
     struct km_tree_node by_session;
-    struct km_tree_node by_idle;       /* (last_ms, session): the longest idle first */
+    struct km_tree_node by_idle;       /* ordered by (last_ms, session) */
     struct km_tree_node by_group_idle; /* the same within one identity */
     struct km_client_group *group;
-    uint64_t session, last_ms;
-    uint64_t floor; /* numbers up to here are acknowledged or fell out of the window */
+    uint64_t session;
+    uint64_t last_ms;
+    uint64_t floor; /* request numbers up to this one are acknowledged or evicted */
     struct km_client_result **results; /* by number */
-    size_t n, cap;
+    size_t n;
+    size_t cap;
     struct km_sum sum; /* of its record and results */
 };
 
+/* The latest record of a server's audit log that was committed. */
 struct km_audit_head {
-    uint64_t server, sequence;
+    uint64_t server;
+    uint64_t sequence;
     uint8_t hash[KM_DIGEST_LEN];
 };
 
+/* The whole state. km_store_restore replaces it. */
 struct km_state {
-    uint64_t index, time_ms, next_slot;
+    uint64_t index;
+    uint64_t time_ms;
+    uint64_t next_slot;
     uint32_t feature_level;
     Kml__ClusterState *cluster; /* never NULL; changed only by km_cluster_put */
     ProtobufCBinaryData cluster_packed;
     uint64_t cluster_version;
-    struct km_tree_node *tokens, *slots;
+    struct km_tree_node *tokens;
+    struct km_tree_node *slots;
     size_t n_tokens;
     struct km_tree_node *objects;
     size_t n_objects;
@@ -134,11 +152,13 @@ struct km_state {
     uint64_t object_bytes;        /* of all identities */
     uint64_t keys_since_backup;   /* derived from the objects (store_backup.c) */
     const Kml__Command *command;  /* the one being applied, else NULL */
-    struct km_tree_node *removed; /* records that somebody wants to hear of (tracks_removed) */
+    struct km_tree_node *removed; /* queue for km_store_take_removed */
     bool tracks_removed;
-    struct km_tree_node *clients, *idle, *groups;
+    struct km_tree_node *clients;
+    struct km_tree_node *idle;
+    struct km_tree_node *groups;
     size_t n_clients;
-    size_t n_session_halves;           /* kept results that have one */
+    size_t n_session_halves;           /* cached results that contain one */
     uint64_t obsolete_index;           /* see km_store_obsolete_index; not replicated */
     struct km_audit_head *audit_heads; /* by server */
     size_t n_audit_heads;
@@ -147,7 +167,8 @@ struct km_state {
     EVP_MD_CTX *hash;
 };
 
-/* What a handler answered; becomes a kml.Result. `reason` is a literal or `reason_buffer`. */
+/* The output of a command handler, which becomes a kml.Result. The reason in `error` is cached
+ * and hashed into the digest, so it must be identical on all servers. */
 struct km_outcome {
     struct km_error error;
     uint8_t ids[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
@@ -159,34 +180,49 @@ struct km_outcome {
 
 /* --- store_state.c: memory, lifetime, digest --- */
 
-/* `size` zeroed bytes, freed with free; ends the process when there are none. */
+/* Allocates `size` zeroed bytes, which the caller frees with free. Aborts on failure. */
 void *km_xcalloc(size_t size);
-/* `old` grown to `size` bytes; likewise. */
+
+/* Like realloc, but aborts on failure. */
 void *km_xrealloc(void *old, size_t size);
+
+/* Like strdup, but aborts on failure. */
 char *km_xstrdup(const char *text);
-/* The same for protobuf-c, so that "malformed" and "out of memory" cannot be mixed up. Results can
- * be freed with NULL. */
+
+/* A protobuf-c allocator that aborts on failure, so that a failed unpack always means malformed
+ * input. It is compatible with the default allocator. */
 extern ProtobufCAllocator km_xallocator;
-/* Hashes `len` bytes, on any thread; ends the process if that fails. */
+
+/* Computes SHA-256. Aborts on failure. Any thread. */
 void km_xsha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN]);
 
+/* Returns an empty state, or NULL if out of memory. */
 struct km_state *km_state_new(void);
+
+/* Frees a state and releases its references to objects. Accepts NULL. */
 void km_state_free(struct km_state *state);
-/* Digest of the whole state; any thread that holds the read lock. */
+
+/* Computes the digest of the whole state. */
 void km_state_digest(const struct km_state *state, uint8_t ret[KM_DIGEST_LEN]);
 
+/* Compute the hash of one record in state->hash. `kind` is a letter that identifies the type of
+ * record. Byte strings and text are prefixed with their length. Event loop thread. */
 void km_hash_begin(struct km_state *state, char kind);
 void km_hash_u64(struct km_state *state, uint64_t value);
 void km_hash_bytes(struct km_state *state, const void *data, size_t len);
 void km_hash_text(struct km_state *state, const char *text);
 struct km_sum km_hash_end(struct km_state *state);
+
+/* Add `term` to `sum`, or subtract it, modulo 2^256. */
 void km_sum_add(struct km_sum *sum, const struct km_sum *term);
 void km_sum_sub(struct km_sum *sum, const struct km_sum *term);
 
 /* True if `message` or a message inside it has fields that this program does not know. */
 bool km_has_unknown_fields(const ProtobufCMessage *message);
+
 /* Orders byte strings by length, then by content; the result is like that of memcmp. */
 int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
+
 /* True if `text` has 1 to `len_max` bytes. */
 bool km_text_fits(const char *text, size_t len_max);
 
@@ -210,104 +246,141 @@ bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryD
 
 /* --- store_token.c --- */
 
+/* Returns the token with this id (borrowed), or NULL. */
 struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id,
                                      size_t id_len);
-/* The token after `token` in slot order (NULL: the first), or NULL. */
+
+/* Returns the token after `token` in slot order, or NULL. If `token` is NULL, returns the first. */
 const struct km_token_state *km_token_next(const struct km_state *state,
                                            const struct km_token_state *token);
-/* Adds a token (taken) whose id and slot are new. */
+
+/* Adds a token whose id and slot are unused. Takes ownership. */
 void km_token_add(struct km_state *state, struct km_token_state *token);
-/* The token's own record leaves the digest before it is changed and enters it again afterwards. */
+
+/* Every change to token->token must be enclosed by these two calls, which update the digest. */
 void km_token_digest_remove(struct km_state *state, const struct km_token_state *token);
 void km_token_digest_add(struct km_state *state, const struct km_token_state *token);
-/* The first attempts at the PIN of `user_type`, by identity, or NULL. */
+
+/* Returns the first entry, in order of identity, for the PIN of `user_type`, or NULL. */
 struct km_pin_attempts *km_pin_attempts_first(const struct km_token_state *token,
                                               uint64_t user_type);
+
+/* Returns the entry of `identity` for the PIN of `user_type`, or NULL. */
 struct km_pin_attempts *km_pin_attempts_find(const struct km_token_state *token,
                                              const char *identity, uint64_t user_type);
-/* The how manieth failed attempt the one with this id was, or 0: it was not counted. `attempts` may
- * be NULL. */
+
+/* Returns the position of the failed attempt `id`, starting at 1, or 0 if it has not been
+ * counted. `attempts` may be NULL. */
 uint32_t km_pin_attempts_counted(const struct km_pin_attempts *attempts,
                                  const uint8_t id[KM_ATTEMPT_LEN]);
-/* Adds attempts (taken) that are new, or takes them out and frees them. */
+
+/* Adds an entry that does not exist yet. Takes ownership. */
 void km_pin_attempts_add(struct km_state *state, struct km_token_state *token,
                          struct km_pin_attempts *attempts);
+
+/* Removes and frees an entry. */
 void km_pin_attempts_drop(struct km_state *state, struct km_token_state *token,
                           struct km_pin_attempts *attempts);
-/* Frees a token that is in no tree, without touching objects that are in the state's. */
+
+/* Frees a token that is no longer in the state, but not its objects. Accepts NULL. */
 void km_token_free(struct km_token_state *token);
-/* Removes every object and attempt. Tombstones stay, since the keys may still exist in an HSM. */
+
+/* Removes all objects and PIN attempts. Tombstones remain, since the keys may still exist in an
+ * HSM. */
 void km_token_clear(struct km_state *state, struct km_token_state *token);
 
 /* --- store_object.c --- */
 
-/* Checks a head and makes a record of head, seal and status. `*ret` NULL with `*ret_reason` when it
- * is refused. Errors: KM_ERR_VERSION when the head has unknown fields. The caller frees with
- * km_object_unref(&(*ret)->object). */
+/* Validates `object` and creates a record from it. `*ret_instance` is the token instance that
+ * its metadata names. The caller releases the record with km_object_unref(&(*ret)->object).
+ * Errors: KM_ERR_VERSION (unknown fields in the metadata), KM_ERR_CORRUPT. */
 enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uint64_t *ret_instance,
                           struct km_error *error) KM_CHECKED;
+
 /* Sets the log index at which the object was created. The record must not be in the store yet. */
 void km_record_set_created(struct km_record *record, uint64_t index);
-/* True for NULL (active) and for the states in which a key is out of use. */
+
+/* True for NULL, which means active, and for every defined state other than active. */
 bool km_status_is_valid(const Kml__KeyStatus *status);
-/* The same object in another state; what is not active has a `since_ms`. */
+
+/* Returns a copy of the record with another key state. The caller releases it. */
 struct km_record *km_record_with_status(const struct km_record *record,
                                         const Kml__KeyStatus *status);
+
 /* A copy of the record that counts against the quota of `identity`. The caller frees it. */
 struct km_record *km_record_charged_to(const struct km_record *record,
                                        ProtobufCBinaryData identity);
+
 /* The key state of an object as a message. */
 Kml__KeyStatus km_object_status(const struct km_object *object);
 
-/* What an object costs, and whom. `identity` is borrowed from the record and has no terminator. */
+/* The size of an object for quotas, and the identity that it is charged to. `identity` is
+ * borrowed from the record and is not NUL-terminated. */
 struct km_charge {
     ProtobufCBinaryData identity;
     uint64_t bytes;
 };
+
 /* The record's charge. Its version and key state do not affect it, so a full quota never prevents
  * restricting or revoking a key. */
 struct km_charge km_record_charge(const struct km_record *record);
+
+/* Returns the record with this id (borrowed), or NULL. */
 struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len);
-/* Adds a record (taken) with a new id, or removes one and gives up the store's reference. */
+
+/* Adds a record whose id is unused. Takes over the caller's reference. */
 void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record);
+
+/* Removes a record from all indexes and calls km_record_release. */
 void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record);
-/* Gives up the store's reference to a record that is in no tree any more. */
+
+/* Marks a record that is no longer indexed as removed. Passes the store's reference to the queue
+ * of km_store_take_removed, or releases it. */
 void km_record_release(struct km_state *state, struct km_record *record);
+
 /* Drops the records with this id that km_store_take_removed has not returned yet. */
 void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* The order of km_state.objects. */
 int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b);
 
 /* --- store_backup.c --- */
 
 /* True for a private or secret key that was created after the last backup. */
 bool km_record_needs_backup(const struct km_state *state, const struct km_record *record);
+
 /* Recomputes state->keys_since_backup. Visits every object. */
 void km_backup_recount(struct km_state *state);
 
-/* --- store_kin.c --- */
+/* --- store_fingerprint.c --- */
 
-/* A record enters and leaves its token's kin, if it has any. */
+/* Add a record to its token's fingerprint index, or remove it. No effect without a fingerprint. */
 void km_fingerprint_index_add(struct km_token_state *token, struct km_record *record);
 void km_fingerprint_index_remove(struct km_token_state *token, struct km_record *record);
-/* The most restrictive state among the token's keys and tombstones of this material; active if
- * there are none. */
+
+/* Returns the most restrictive state among the token's keys and tombstones with this
+ * fingerprint, or active if there are none. */
 Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
                                      struct km_fingerprint fingerprint);
+
 /* km_store_key_claim for a caller that holds the lock. */
 bool km_key_claim_find(const struct km_state *state, struct km_fingerprint fingerprint,
                        struct km_key_claim *ret);
 
 /* --- store_tombstone.c --- */
 
-/* The token's tombstone for this material (borrowed), or NULL. */
+/* Returns the token's tombstone for this fingerprint (borrowed), or NULL. */
 struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
                                        struct km_fingerprint fingerprint);
-/* Adds or replaces the tombstone for `material`, which is not empty. Copies its arguments. */
+
+/* Adds or replaces the tombstone for `fingerprint`, which is not empty. Copies its arguments. */
 void km_tombstone_put(struct km_state *state, struct km_token_state *token,
                       struct km_fingerprint fingerprint, const Kml__KeyStatus *status);
+
 /* Removes and frees a tombstone. */
 void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
                        struct km_tombstone *tombstone);
+
 /* Frees all tombstones of the token. The caller updates the digest. */
 void km_tombstone_free_all(struct km_token_state *token);
 
@@ -315,14 +388,18 @@ void km_tombstone_free_all(struct km_token_state *token);
 
 /* Counts a record that enters the state. */
 void km_usage_add(struct km_state *state, const struct km_record *record);
+
 /* Reverses km_usage_add. */
 void km_usage_remove(struct km_state *state, const struct km_record *record);
+
 /* Frees all counters. */
 void km_usage_free_all(struct km_state *state);
-/* True if the current command's quota allows `owner` another token; else false with the refusal. */
+
+/* Returns true if the current command's quota allows `owner` another token; else refuses. */
 bool km_quota_allows_token(const struct km_state *state, const char *owner, struct km_outcome *ret);
-/* True if the current command's quota allows storing `n` records in place of `old` (may be NULL);
- * else false with the refusal. The state is the same afterwards. */
+
+/* Returns true if the current command's quota allows storing `n` records in place of `old` (may
+ * be NULL); else refuses. Leaves the state unchanged. */
 bool km_quota_allows_objects(struct km_state *state, struct km_record *const *records, size_t n,
                              const struct km_record *old, struct km_outcome *ret);
 
@@ -330,86 +407,112 @@ bool km_quota_allows_objects(struct km_state *state, struct km_record *const *re
 
 enum km_request_status { KM_CLIENT_NEW, KM_CLIENT_DONE, KM_CLIENT_REFUSED };
 
+/* Returns the session (borrowed), or NULL. */
 struct km_client_session *km_client_find(const struct km_state *state, uint64_t session);
-/* What is to be done with change `number` of `session`: execute it, answer with `*ret_result`
- * again, or refuse it for
- * `*ret_reason`. */
+
+/* Decides whether request `number` of `session` is new, is a retry whose cached result is
+ * `*ret_result` (borrowed), or is refused for the reason in `error`. */
 enum km_request_status km_client_classify(const struct km_state *state, uint64_t session,
                                           uint64_t number, const char *identity,
                                           const uint8_t *hash, size_t hash_len,
                                           struct km_client_result **ret_result,
                                           struct km_error *error);
-/* A new client of `identity`; others make room. */
+
+/* Registers a session for `identity`, evicting another one if a limit is reached. */
 struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
                                         const char *identity);
+
+/* Removes and frees a session with its cached results. */
 void km_client_drop(struct km_state *state, struct km_client_session *client);
-/* The client was heard from now and has all answers up to `acked`. */
+
+/* Marks the session as used now, and discards its results up to number `acked`. */
 void km_client_touch(struct km_state *state, struct km_client_session *client, uint64_t acked);
-/* Keeps a copy of a result; the oldest one makes room. */
+
+/* Caches a copy of `result`. If the window is full, evicts the result with the lowest number. */
 void km_client_cache_result(struct km_state *state, struct km_client_session *client,
                             uint64_t number, const uint8_t *hash, const Kml__Result *result);
-/* Replaces with a refusal each kept result whose session_half is at least `age_ms` old. */
+
+/* Replaces each cached result whose session half is at least `age_ms` old with a refusal. */
 void km_client_expire_session_halves(struct km_state *state, uint64_t age_ms);
-/* After the cluster's time went back: no client was heard from later than now. */
+
+/* After the cluster time was set back, limits the sessions' last-use times to the new time. */
 void km_client_rewind(struct km_state *state);
-/* Drops the identity's longest idle clients until its results fit KM_RESULT_BYTES_PER_IDENTITY. */
+
+/* Evicts the identity's least recently used sessions until its cached results fit
+ * KM_RESULT_BYTES_PER_IDENTITY. */
 void km_client_trim(struct km_state *state, const char *identity);
-/* Drops the clients that have been idle for longer than KM_CLIENT_TTL_MS. */
+
+/* Removes the sessions that have been idle for longer than KM_CLIENT_TTL_MS. */
 void km_client_expire(struct km_state *state);
-/* A client as it stood in a snapshot. False if the state cannot have held it. */
+
+/* Adds a session from a snapshot. Returns false if it is invalid. */
 bool km_client_restore(struct km_state *state, const Kml__Client *client);
+
+/* Frees all sessions without updating the digest. */
 void km_client_free_all(struct km_state *state);
 
-/* --- command.c, command_*.c: one handler per row of command.def
- * ----------------------------------------------------------------- */
+/* --- command.c, command_*.c --- */
 
-/* A handler returns false if it refused the command; `ret` then says why. It cannot fail. */
+/* One handler per row of command.def. It returns false if it refused the command, with the
+ * reason in `ret`. It cannot fail in any other way. */
 #define KM_COMMAND(NAME, member, type, level) \
     bool km_apply_##member(struct km_state *state, const Kml__##type *body, struct km_outcome *ret);
 #include "server/store/command.def"
 #undef KM_COMMAND
 
-/* A server's audit head enters the state, in the place of its last one. False if there are too many
- * servers. */
-void km_audit_heads_clear(struct km_state *state); /* all heads */
+/* Removes the audit log heads of all servers. */
+void km_audit_heads_clear(struct km_state *state);
+
+/* Sets a server's audit log head. Returns false if there are too many servers. */
 bool km_audit_head_put(struct km_state *state, uint64_t server, uint64_t sequence,
                        const uint8_t hash[KM_DIGEST_LEN]);
 
-/* Decodes a packed command and checks that it can be applied at `feature_level` or any later one.
- * The caller frees `*ret`. Errors and `ret_cause`: as km_store_check. */
+/* Decodes a packed command and checks that it can be applied at `feature_level` or any later
+ * one. The caller frees `*ret`. Needs no lock. Errors: as km_store_check. */
 enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level,
                               Kml__Command **ret, struct km_error *error) KM_CHECKED;
+
 /* Applies a command that km_command_decode returned. The caller frees `*ret`. */
 void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
                       Kml__Result **ret);
 
-/* Sets the refusal and returns false. A refused command is applied like any other. */
+/* Refuses the command with `rv` and a formatted reason, and returns false. */
 bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-/* Checks that the token is there and at `instance`; NULL with the refusal otherwise. */
+
+/* Returns the token `id` if its instance is `instance`; else refuses and returns NULL. */
 struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
                                        uint64_t instance, struct km_outcome *ret);
-/* False, with the refusal, if `object` is sealed under any master key but the current one. */
+
+/* Refuses and returns false if `object` is sealed under a master key other than the current one. */
 bool km_expect_master_key(const struct km_state *state, const Kml__Object *object,
                           struct km_outcome *ret);
+
+/* Appends an id to the result. There is room for KM_OBJECTS_PER_COMMAND. */
 void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);
 
 /* --- store_snapshot.c, store_restore.c --- */
 
+/* Implements km_store_snapshot_parts. Errors: KM_ERR_NOMEM. */
 enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret,
                                size_t *ret_n) KM_CHECKED;
+
+/* Builds a new state, which the caller frees, from a snapshot. Errors: as km_store_restore. */
 enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state **ret) KM_CHECKED;
 
 /* --- store.c --- */
 
 struct km_store {
-    pthread_rwlock_t
-        lock; /* writers first: the loop thread must not wait for a stream of readers */
+    pthread_rwlock_t lock; /* prefers writers, so that readers cannot starve the event loop */
     struct km_state *state;
-    _Atomic uint64_t index, time_ms, next_slot;
+
+    /* Copies of fields of `state`, for lock-free readers. */
+    _Atomic uint64_t index;
+    _Atomic uint64_t time_ms;
+    _Atomic uint64_t next_slot;
     _Atomic uint32_t feature_level;
     _Atomic uint64_t cluster_version;
-    void (*on_removed)(void *arg); /* with its argument under the lock */
+    void (*on_removed)(void *arg); /* protected by `lock`, like its argument */
     void *on_removed_arg;
 };
 

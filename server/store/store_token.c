@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tokens and the failed attempts at their PINs: the trees they live in and their part of the
- * digest. What a command may do to them is decided in command_token.c. Loop thread, under the
- * store's write lock.
+ * The indexes and digest contributions of tokens and failed PIN attempts. command_token.c
+ * decides which changes are allowed. Modified on the event loop thread under the store's write
+ * lock; looked up under the read lock.
  */
 #include "server/store/store_state.h"
 

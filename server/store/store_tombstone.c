@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tombstones keep the state of suspended or revoked material apart from its objects, so that
- * importing or unwrapping the same material does not make it usable again. A token has at most one
- * for each material that an operator or officer took out of use; clients cannot multiply them.
+ * A tombstone records that a key fingerprint is suspended or revoked, independently of any
+ * object, so that importing or unwrapping the same key does not make it usable again. A token
+ * has at most one for each fingerprint that an operator or officer has suspended or revoked, so
+ * clients cannot create an unbounded number.
  *
- * Changed on the loop thread under the store's write lock; looked up under the read lock.
+ * Modified on the event loop thread under the store's write lock; looked up under the read lock.
  */
 #include "server/store/store_state.h"
 

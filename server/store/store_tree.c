@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Treaps: search trees by key, heaps by a priority mixed from each node's address, so that nothing
- * need be stored for balance and no order of insertion makes them deep. Their shape differs from
- * server to server, their order does not; nothing but the order can be seen from outside, so the
- * state machine stays deterministic.
+ * Treaps: binary search trees by key that are also heaps by priority. The priority is a hash of
+ * the node's address, so nodes store no balance information and the depth does not depend on the
+ * insertion order. The shape of a tree differs between servers, but only the order is
+ * observable, so the state machine stays deterministic. The caller provides locking.
  */
 #include "server/store/store_tree.h"
 
@@ -18,7 +18,7 @@ static uint64_t priority(const struct km_tree_node *node)
     return x ^ (x >> 31);
 }
 
-/* Parts `tree` into what is below `node` and what is above. */
+/* Splits `tree` into the nodes that are less than `node` and those that are greater. */
 static void split(struct km_tree_node *tree, const struct km_tree_node *node, km_tree_cmp cmp,
                   struct km_tree_node **below, struct km_tree_node **above)
 {
@@ -130,7 +130,7 @@ void km_tree_drain(struct km_tree_node **root, void (*each)(void *arg, struct km
 
     *root = NULL;
     while (node) {
-        if (node->left) { /* rotate until the smallest is on top: constant memory */
+        if (node->left) { /* rotate the smallest node to the root; needs no stack */
             struct km_tree_node *left = node->left;
             node->left = left->right;
             left->right = node;

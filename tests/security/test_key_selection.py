@@ -59,7 +59,7 @@ class KeySelection(ClusterTest):
         self.key_command("revoke", "--yes", *selection)
         self.assert_ok(self.user.destroy(key))
         result = self.key_command("resume", *selection, succeeds=False)
-        self.assertIn("does not come back", result.stderr)
+        self.assertIn("cannot return to a less restrictive state", result.stderr)
 
     def test_many_copies_do_not_block_a_revocation(self):
         for _ in range(70):
