@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Commands for tests of the store, packed as the service packs them.
+ * Builds and applies commands for the store tests, encoded as the service encodes them.
  */
 #include "tests/unit/store_fixture.h"
 
@@ -303,8 +303,8 @@ Kml__Result *object_create(struct fixture *f, const struct test_object *test_obj
 {
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    Kml__Object *objects = calloc(n + 1, sizeof(*objects)),
-                **pointers = calloc(n + 1, sizeof(*pointers));
+    Kml__Object *objects = calloc(n + 1, sizeof(*objects));
+    Kml__Object **pointers = calloc(n + 1, sizeof(*pointers));
 
     for (size_t i = 0; i < n; i++) {
         fill_object(&objects[i], &test_objects[i]);

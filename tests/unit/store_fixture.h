@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A store and the commands that tests give it. Every helper packs a real command and applies it at
- * the next index.
+ * The fixture for the store tests. Each helper packs a real command and applies it at the next
+ * index. Tokens, objects and attempts are identified by small numbers; see id_of.
  */
 #ifndef KM_TESTS_STORE_FIXTURE_H
 #define KM_TESTS_STORE_FIXTURE_H
@@ -15,43 +15,56 @@
 
 struct fixture {
     struct km_store *store;
-    uint64_t index, time_ms;
+    uint64_t index;
+    uint64_t time_ms;
     Kml__Quota *quota; /* put into every command; may be NULL */
-    const char *label; /* for token_init; NULL: one made from the id */
+    const char *label; /* for token_init; NULL: derived from the id */
 };
 
-/* Who asks: all zero for no_client. `hash` is what the SHA-256 is filled with. */
+/* The kml.Origin of a command; all zeros for none. `hash` is the byte that fills the request
+ * hash. */
 struct requester {
-    uint64_t session, number, acked;
+    uint64_t session;
+    uint64_t number;
+    uint64_t acked;
     uint8_t hash;
     const char *identity;
 };
 
+/* Create an empty store in `f`, and free it. */
 void fixture_init(struct fixture *f);
 void fixture_fini(struct fixture *f);
-/* One for each test, in *state. cmocka's setup and teardown. */
+
+/* cmocka setup and teardown functions that put a new fixture in *state. */
 int fixture_setup(void **state);
 int fixture_teardown(void **state);
 
-/* A 16-byte id or 32-byte hash made of `n`; static storage of the thread, eight at a time. */
+/* Return a 16-byte id derived from `n`, or a 32-byte hash filled with `fill`. The result is in a
+ * static buffer that is reused after eight calls. */
 uint8_t *id_of(uint64_t n);
 ProtobufCBinaryData id_data(uint64_t n);
 ProtobufCBinaryData hash_data(uint8_t fill);
 
-/* Applies `command` (version and time are filled in) and returns the result, which must be there.
- */
+/* Fills in the version and time, applies `command`, and returns the result, which the caller
+ * frees. */
 Kml__Result *apply(struct fixture *f, Kml__Command *command, struct requester requester);
-/* The same, expecting an error. */
+
+/* Like apply, but expects km_store_apply to fail, and returns its error. */
 enum km_err apply_error(struct fixture *f, Kml__Command *command);
+
 /* Frees the result and returns its CK_RV. */
 uint64_t rv_of(Kml__Result *result);
 
 /* Applies a FeatureLevel command, which must succeed. */
 void raise_feature_level(struct fixture *f, uint32_t level);
+
 /* Restores the store from its own snapshot, which must succeed. */
 void reload_from_snapshot(struct fixture *f);
 
+/* Registers a client and returns its session number. */
 uint64_t client_register(struct fixture *f, const char *identity);
+
+/* Each of these applies the command of the same name and returns its result. */
 Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t expect_instance,
                         struct requester requester);
 Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, uint64_t instance,
@@ -60,28 +73,37 @@ Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity
                          bool is_good, uint64_t generation);
 Kml__Result *tick(struct fixture *f);
 
-/* An object to be created. Attributes in wire form. */
+/* The description of an object to create or replace. */
 struct test_object {
-    uint64_t id, token, instance, version;
-    uint64_t class, key_type;
+    uint64_t id;
+    uint64_t token;
+    uint64_t instance;
+    uint64_t version;
+    uint64_t class;
+    uint64_t key_type;
     bool is_private;
-    const char *cka_id, *label; /* NULL: without */
-    const char *seal;           /* NULL: none */
-    const char *secret_id;      /* 16 bytes; NULL: none */
-    const char *owner;          /* NULL: ALICE */
+    const char *cka_id;    /* NULL: absent */
+    const char *label;     /* NULL: absent */
+    const char *seal;      /* NULL: none */
+    const char *secret_id; /* 16 bytes; NULL: none */
+    const char *owner;     /* NULL: ALICE */
 };
-/* Packs the head; freed with free. */
+
+/* Returns the packed metadata. The caller frees its data. */
 ProtobufCBinaryData metadata_of(const struct test_object *test_object);
+
+/* Each of these applies the command of the same name and returns its result. */
 Kml__Result *object_create(struct fixture *f, const struct test_object *test_objects, size_t n,
                            struct requester requester);
 Kml__Result *object_replace(struct fixture *f, const struct test_object *test_object,
                             uint64_t expect_version);
-/* Replaces the version before that of `test_object` on behalf of a client. */
+
+/* Replaces the previous version of `test_object` on behalf of a client. */
 Kml__Result *object_replace_as(struct fixture *f, const struct test_object *test_object,
                                struct requester requester);
 Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id);
 
-/* The digest of the store; static storage. */
+/* Returns the store's digest in a static buffer that is reused after four calls. */
 const uint8_t *digest_of(const struct fixture *f);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * [access]: who may create tokens and who sees which.
+ * Tests the [access] and [key_separation] sections: parsing and lookups.
  */
 #include "tests/unit/unit.h"
 
@@ -9,19 +9,20 @@
 
 #include <string.h>
 
-static struct km_identity who(const char *uri)
+static struct km_identity identity_of(const char *uri)
 {
     struct km_identity identity;
     assert_int_equal(km_identity_parse(uri, &identity), KM_OK);
     return identity;
 }
 
-static void grants_hold_for_whom_they_name(void **state)
+static void grants_apply_only_to_the_named_client(void **state)
 {
     (void)state;
     struct km_access *access = km_access_new();
-    struct km_identity app = who("spiffe://c/client/app"), web = who("spiffe://c/client/web"),
-                       ops = who("spiffe://c/operator/app");
+    struct km_identity app = identity_of("spiffe://c/client/app");
+    struct km_identity web = identity_of("spiffe://c/client/web");
+    struct km_identity ops = identity_of("spiffe://c/operator/app");
     assert_null(km_access_add(access, "app", "create , token:one"));
     assert_null(km_access_add(access, "*", "token:two words"));
     assert_true(km_access_may_create(access, &app));
@@ -30,14 +31,14 @@ static void grants_hold_for_whom_they_name(void **state)
     assert_true(km_access_may_see(access, &app, "one", "x"));
     assert_false(km_access_may_see(access, &web, "one", "x"));
     assert_true(km_access_may_see(access, &web, "two words", "x"));
-    assert_true(km_access_may_see(access, &web, "three", web.uri)); /* its own */
+    assert_true(km_access_may_see(access, &web, "three", web.uri)); /* the owner needs no grant */
     assert_false(km_access_may_see(access, &ops, "one", "x"));
     assert_null(km_access_add(access, "web", "token:*"));
     assert_true(km_access_may_see(access, &web, "one", "x"));
     km_access_free(access);
 }
 
-static void what_is_no_grant_is_refused(void **state)
+static void invalid_grants_are_refused(void **state)
 {
     (void)state;
     struct km_access *access = km_access_new();
@@ -50,7 +51,7 @@ static void what_is_no_grant_is_refused(void **state)
     km_access_free(access);
 }
 
-static void a_token_has_its_level_or_the_default(void **state)
+static void a_token_has_its_own_separation_mode_or_the_default(void **state)
 {
     (void)state;
     struct km_token_setting *key_separation = km_separation_setting_new();
@@ -70,9 +71,9 @@ static void a_token_has_its_level_or_the_default(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(grants_hold_for_whom_they_name),
-        cmocka_unit_test(what_is_no_grant_is_refused),
-        cmocka_unit_test(a_token_has_its_level_or_the_default),
+        cmocka_unit_test(grants_apply_only_to_the_named_client),
+        cmocka_unit_test(invalid_grants_are_refused),
+        cmocka_unit_test(a_token_has_its_own_separation_mode_or_the_default),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The audit log: chained, bounded against denials, continued after a torn end, and out of service
- * when it cannot be written.
+ * Tests the audit log: the hash chain, rate limiting of refusals, recovery from an incomplete
+ * tail, and write failures.
  */
 #define _GNU_SOURCE /* nftw */
 #include "tests/unit/unit.h"
@@ -20,7 +20,8 @@
 #include <time.h>
 #include <unistd.h>
 
-static char dir[64], file[128];
+static char dir[64];
+static char file[128];
 static struct km_error error = {0};
 
 static int setup(void **state)
@@ -76,7 +77,7 @@ static uint64_t verified(void)
     return sequence;
 }
 
-static void what_was_written_verifies_and_goes_on(void **state)
+static void the_chain_verifies_and_continues_after_reopening(void **state)
 {
     (void)state;
     struct km_audit *audit = open_log(KM_AUDIT_BATCHED);
@@ -91,7 +92,7 @@ static void what_was_written_verifies_and_goes_on(void **state)
     uint8_t head[KM_AUDIT_HASH_LEN];
     uint8_t hash[KM_AUDIT_HASH_LEN];
 
-    km_audit_head(audit, &sequence, head); /* each: durable when the call returns */
+    km_audit_head(audit, &sequence, head); /* with KM_AUDIT_EACH, records are already durable */
     assert_int_equal(sequence, 103);
     assert_int_equal(km_audit_verify(dir, &again, hash, &error), KM_OK);
     assert_int_equal(again, 103);
@@ -99,7 +100,7 @@ static void what_was_written_verifies_and_goes_on(void **state)
     km_audit_close(audit);
 }
 
-static void a_changed_dropped_or_cut_record_is_found(void **state)
+static void a_modified_or_truncated_record_is_detected(void **state)
 {
     (void)state;
     struct stat st;
@@ -128,7 +129,7 @@ static void a_changed_dropped_or_cut_record_is_found(void **state)
     assert_int_equal(km_audit_verify(dir, &sequence, hash, &error), KM_ERR_CORRUPT);
 }
 
-static void a_torn_end_is_moved_aside_and_noted(void **state)
+static void an_incomplete_tail_is_moved_and_reported(void **state)
 {
     (void)state;
     struct stat st;
@@ -143,12 +144,12 @@ static void a_torn_end_is_moved_aside_and_noted(void **state)
     audit = open_log(KM_AUDIT_BATCHED);
     put(audit, 1, 0);
     km_audit_close(audit);
-    assert_int_equal(verified(), 6); /* four, the note, one more */
+    assert_int_equal(verified(), 6); /* four intact records, the report, and the new one */
     snprintf(torn, sizeof(torn), "%s.torn", file);
     assert_int_equal(stat(torn, &st), 0);
 }
 
-static void refusals_are_counted_not_written_one_by_one(void **state)
+static void refusals_are_rate_limited(void **state)
 {
     (void)state;
     struct km_audit *audit = open_log(KM_AUDIT_BATCHED);
@@ -159,7 +160,7 @@ static void refusals_are_counted_not_written_one_by_one(void **state)
     assert_true(n >= KM_AUDIT_DENIALS_PER_S + 1 && n < 200);
 }
 
-static void a_log_that_cannot_be_written_goes_out_of_service_and_comes_back(void **state)
+static void an_unwritable_log_is_out_of_service_until_it_recovers(void **state)
 {
     (void)state;
     struct rlimit old;
@@ -183,7 +184,7 @@ static void a_log_that_cannot_be_written_goes_out_of_service_and_comes_back(void
     assert_int_equal(verified(), 11);
 }
 
-static void lines_are_JSON_whatever_a_client_says(void **state)
+static void client_text_is_escaped(void **state)
 {
     (void)state;
     char line[KM_AUDIT_LINE_MAX];
@@ -200,14 +201,15 @@ static void lines_are_JSON_whatever_a_client_says(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(what_was_written_verifies_and_goes_on, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_changed_dropped_or_cut_record_is_found, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_torn_end_is_moved_aside_and_noted, setup, teardown),
-        cmocka_unit_test_setup_teardown(refusals_are_counted_not_written_one_by_one, setup,
+        cmocka_unit_test_setup_teardown(the_chain_verifies_and_continues_after_reopening, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(
-            a_log_that_cannot_be_written_goes_out_of_service_and_comes_back, setup, teardown),
-        cmocka_unit_test_setup_teardown(lines_are_JSON_whatever_a_client_says, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_modified_or_truncated_record_is_detected, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(an_incomplete_tail_is_moved_and_reported, setup, teardown),
+        cmocka_unit_test_setup_teardown(refusals_are_rate_limited, setup, teardown),
+        cmocka_unit_test_setup_teardown(an_unwritable_log_is_out_of_service_until_it_recovers,
+                                        setup, teardown),
+        cmocka_unit_test_setup_teardown(client_text_is_escaped, setup, teardown),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

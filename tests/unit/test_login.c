@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Verifiers, tickets and the gate before attempts, over the built-in back end.
+ * Tests PIN verifiers, login tickets and PIN attempt locks with the built-in back end.
  */
 #include "tests/unit/unit.h"
 
@@ -13,7 +13,8 @@
 #include <time.h>
 
 static struct km_backend *backend;
-static const uint8_t token[KM_ID_LEN] = {9}, other_token[KM_ID_LEN] = {8};
+static const uint8_t token[KM_ID_LEN] = {9};
+static const uint8_t other_token[KM_ID_LEN] = {8};
 
 static int setup(void **state)
 {
@@ -36,33 +37,36 @@ static int teardown(void **state)
 
 static void verifiers_differ_in_everything_they_are_bound_to(void **state)
 {
-    const struct km_pin_binding of[] = {{token, 1, CKU_USER, 1},
-                                        {token, 1, CKU_USER, 2},
-                                        {token, 2, CKU_USER, 1},
-                                        {token, 1, CKU_SO, 1},
-                                        {other_token, 1, CKU_USER, 1}};
+    const struct km_pin_binding bindings[] = {{token, 1, CKU_USER, 1},
+                                              {token, 1, CKU_USER, 2},
+                                              {token, 2, CKU_USER, 1},
+                                              {token, 1, CKU_SO, 1},
+                                              {other_token, 1, CKU_USER, 1}};
     uint8_t verifiers[5][32];
     uint8_t same[32];
     uint8_t pin[KM_PIN_LEN_MAX + 1] = {0};
 
     (void)state;
     for (size_t i = 0; i < 5; i++) {
-        assert_int_equal(km_pin_verifier(backend, &of[i], (const uint8_t *)"1234", 4, verifiers[i]),
-                         KM_OK);
+        assert_int_equal(
+            km_pin_verifier(backend, &bindings[i], (const uint8_t *)"1234", 4, verifiers[i]),
+            KM_OK);
         for (size_t j = 0; j < i; j++)
             assert_memory_not_equal(verifiers[i], verifiers[j], 32);
     }
 
-    assert_int_equal(km_pin_verifier(backend, &of[0], (const uint8_t *)"1234", 4, same), KM_OK);
+    assert_int_equal(km_pin_verifier(backend, &bindings[0], (const uint8_t *)"1234", 4, same),
+                     KM_OK);
     assert_memory_equal(same, verifiers[0], 32);
-    assert_int_equal(km_pin_verifier(backend, &of[0], (const uint8_t *)"1234\0", 5, same), KM_OK);
+    assert_int_equal(km_pin_verifier(backend, &bindings[0], (const uint8_t *)"1234\0", 5, same),
+                     KM_OK);
     assert_memory_not_equal(same, verifiers[0], 32);
-    assert_int_equal(km_pin_verifier(backend, &of[0], pin, KM_PIN_LEN_MAX, same), KM_OK);
-    assert_int_equal(km_pin_verifier(backend, &of[0], pin, KM_PIN_LEN_MAX + 1, same),
+    assert_int_equal(km_pin_verifier(backend, &bindings[0], pin, KM_PIN_LEN_MAX, same), KM_OK);
+    assert_int_equal(km_pin_verifier(backend, &bindings[0], pin, KM_PIN_LEN_MAX + 1, same),
                      KM_ERR_TOO_LARGE);
 }
 
-static void a_ticket_comes_back_as_it_went(void **state)
+static void a_ticket_round_trips_and_is_validated(void **state)
 {
     struct km_ticket ticket = {.instance = 2,
                                .generation = 3,
@@ -70,8 +74,8 @@ static void a_ticket_comes_back_as_it_went(void **state)
                                .issued_ms = 5,
                                .expires_ms = 1000,
                                .epoch = 77,
-                               .identity = "spiffe://c/client/app"},
-                     back;
+                               .identity = "spiffe://c/client/app"};
+    struct km_ticket back;
     struct km_token now = {.instance = 2, .user_generation = 3, .has_user_pin = true};
     uint8_t data[KM_TICKET_MAX];
     size_t len;
@@ -96,7 +100,7 @@ static void a_ticket_comes_back_as_it_went(void **state)
     assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 1000, &is_ahead, NULL));
     assert_false(
         km_ticket_is_valid(&ticket, &now, "spiffe://c/client/other", 999, &is_ahead, NULL));
-    now.history[0] = 1; /* restored since */
+    now.history[0] = 1; /* the cluster was restored */
     assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
     now.history[0] = 0;
     assert_true(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
@@ -145,7 +149,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(verifiers_differ_in_everything_they_are_bound_to),
-        cmocka_unit_test(a_ticket_comes_back_as_it_went),
+        cmocka_unit_test(a_ticket_round_trips_and_is_validated),
         cmocka_unit_test(one_attempt_at_a_time),
     };
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The store: each command's success and each of its refusals; that a refusal changes nothing; what
- * readers see.
+ * Tests the store's commands: their effects as readers see them, each cause of refusal, and that
+ * a refused command changes nothing.
  */
 #include "tests/unit/store_fixture.h"
 
@@ -61,14 +61,15 @@ static void a_new_token_takes_the_free_slot(void **state)
     assert_memory_equal(token.so_verifier, hash_data(0x50).data, 32);
 }
 
-static void two_who_race_for_the_free_slot_get_one_token(void **state)
+static void only_one_of_two_tokens_gets_the_free_slot(void **state)
 {
     struct fixture *f = *state;
 
     assert_int_equal(rv_of(token_init(f, 1, 1, 0, no_client)), CKR_OK);
     assert_int_equal(rv_of(token_init(f, 2, 1, 0, no_client)), CKR_SLOT_ID_INVALID);
-    assert_int_equal(rv_of(token_init(f, 1, 2, 0, no_client)),
-                     CKR_ARGUMENTS_BAD); /* an id that is taken */
+
+    /* The id is already in use. */
+    assert_int_equal(rv_of(token_init(f, 1, 2, 0, no_client)), CKR_ARGUMENTS_BAD);
     assert_int_equal(km_store_free_slot(f->store), 2);
 
     struct km_token *tokens;
@@ -98,7 +99,7 @@ static void tokens_are_listed_by_slot(void **state)
     free(tokens);
 }
 
-static void a_token_initialised_again_is_empty(void **state)
+static void a_reinitialized_token_is_empty(void **state)
 {
     struct fixture *f = *state;
     const struct test_object test_objects[] = {private_key, public_key};
@@ -132,7 +133,7 @@ static void a_token_initialised_again_is_empty(void **state)
     assert_null(km_store_object(f->store, id_of(100)));
     assert_int_equal(km_store_find(f->store, id_of(1), NULL, 0, true, NULL, found, 4, &more), 0);
 
-    /* what was meant for the token before finds it removed */
+    /* Commands for the previous instance of the token are refused. */
     assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)), CKR_FUNCTION_REJECTED);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 2)), CKR_FUNCTION_REJECTED);
 }
@@ -150,8 +151,9 @@ static void a_token_needs_well_formed_fields(void **state)
     body.slot = 1;
     body.serial = (char[]){"serial"};
     body.owner = (char[]){ALICE};
-    assert_int_equal(rv_of(apply(f, &command, no_client)),
-                     CKR_PIN_INVALID); /* no verifier at all */
+
+    /* No verifier at all. */
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_PIN_INVALID);
     body.so = &so;
     assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_PIN_INVALID); /* an empty one */
     so.verifier = hash_data(1);
@@ -174,7 +176,7 @@ static void a_token_needs_well_formed_fields(void **state)
 
 /* --- PINs --- */
 
-static void a_pin_change_must_know_the_generation(void **state)
+static void a_pin_change_requires_the_current_generation(void **state)
 {
     struct fixture *f = *state;
 
@@ -223,22 +225,23 @@ static void failed_attempts_count_once_each_and_lock(void **state)
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 98, false, 1)), CKR_PIN_LOCKED);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), KM_PIN_TRIES);
 
-    /* a misconfigured program locks out itself, not the token */
+    /* The lockout applies only to the identity that failed. */
     assert_int_equal(rv_of(pin_attempt(f, 1, ALICE, 1, false, 1)), CKR_PIN_INCORRECT);
     assert_int_equal(rv_of(pin_attempt(f, 1, ALICE, 2, true, 1)), CKR_OK);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, ALICE, last), 0);
 
-    /* a new PIN unlocks for all */
+    /* A new PIN resets the attempts of all identities. */
     rv_of(pin_attempt(f, 1, ALICE, 3, false, 1));
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 1)), CKR_OK);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), 0);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, ALICE, last), 0);
-    assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 100, false, 1)),
-                     CKR_FUNCTION_REJECTED); /* at the PIN before */
+
+    /* An attempt at the previous PIN. */
+    assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 100, false, 1)), CKR_FUNCTION_REJECTED);
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 100, false, 2)), CKR_PIN_INCORRECT);
 }
 
-static void a_failed_attempt_counts_once_when_others_came_before_its_retry(void **state)
+static void a_delayed_retry_of_a_failed_attempt_counts_once(void **state)
 {
     struct fixture *f = *state;
 
@@ -269,7 +272,7 @@ static void an_so_pin_change_leaves_attempts_at_the_user_pin(void **state)
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), 1);
 }
 
-/* --- states of keys --- */
+/* --- key states --- */
 
 static void suspend(struct fixture *f, uint64_t token, uint64_t key)
 {
@@ -376,7 +379,7 @@ static void token_labels_are_unique(void **state)
     assert_string_equal(token.label, "label 1");
 }
 
-static void a_snapshot_after_cluster_keep_can_be_restored(void **state)
+static void the_auto_promote_setting_survives_a_snapshot(void **state)
 {
     struct fixture *f = *state;
     Kml__AutoPromote body = KML__AUTO_PROMOTE__INIT;
@@ -433,7 +436,7 @@ static void an_object_is_created_replaced_and_destroyed(void **state)
     uint64_t version = token_of(f, 1).version;
     assert_int_equal(rv_of(object_replace(f, &changed, 1)), CKR_OK);
     assert_true(token_of(f, 1).version > version);
-    assert_memory_equal(old->seal, "sealed", 6); /* what a reader holds does not change under it */
+    assert_memory_equal(old->seal, "sealed", 6); /* a reader's reference is immutable */
 
     const struct km_object *new = km_store_object(f->store, id_of(100));
     assert_int_equal(new->version, 2);
@@ -454,7 +457,7 @@ static void count_wakes(void *arg)
     ++*(int *)arg;
 }
 
-static void sealed_objects_that_leave_are_handed_out_once(void **state)
+static void removed_sealed_objects_are_queued_once(void **state)
 {
     struct fixture *f = *state;
     struct test_object test_objects[] = {private_key, private_key, public_key};
@@ -467,7 +470,7 @@ static void sealed_objects_that_leave_are_handed_out_once(void **state)
 
     struct test_object changed = private_key;
     changed.version = 2;
-    assert_int_equal(rv_of(object_replace(f, &changed, 1)), CKR_OK); /* no_client wants to know */
+    assert_int_equal(rv_of(object_replace(f, &changed, 1)), CKR_OK); /* not watched yet */
     assert_int_equal(km_store_take_removed(f->store, removed, 4), 0);
     km_store_watch_removed(f->store, count_wakes, &n_wakes);
     changed.version = 3;
@@ -485,10 +488,10 @@ static void sealed_objects_that_leave_are_handed_out_once(void **state)
     assert_int_equal(km_store_take_removed(f->store, removed, 1), 1);
     km_object_unref(removed[0]);
     km_object_unref(now);
-    km_store_watch_removed(f->store, NULL, NULL); /* the other one stays with the store */
+    km_store_watch_removed(f->store, NULL, NULL); /* km_store_free releases the remaining one */
 }
 
-static void creation_is_all_or_nothing(void **state)
+static void object_creation_is_atomic(void **state)
 {
     struct fixture *f = *state;
     struct test_object test_objects[] = {private_key, public_key};
@@ -511,12 +514,13 @@ static void creation_is_all_or_nothing(void **state)
     assert_int_equal(token_of(f, 1).version, 1);
     test_objects[1] = public_key;
     assert_int_equal(rv_of(object_create(f, test_objects, 1, no_client)), CKR_OK);
-    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)),
-                     CKR_FUNCTION_REJECTED); /* the first id is taken */
+
+    /* The first id is already in use. */
+    assert_int_equal(rv_of(object_create(f, test_objects, 2, no_client)), CKR_FUNCTION_REJECTED);
     assert_null(km_store_object(f->store, id_of(101)));
 }
 
-static void a_replacement_must_follow_the_version_it_knew(void **state)
+static void a_replacement_requires_the_current_version(void **state)
 {
     struct fixture *f = *state;
     struct test_object test_object = private_key;
@@ -541,11 +545,12 @@ static void a_replacement_must_follow_the_version_it_knew(void **state)
     test_object.id = 100;
     assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_OK);
     assert_int_equal(rv_of(object_replace(f, &test_object, 1)), CKR_FUNCTION_REJECTED);
-    assert_int_equal(rv_of(object_destroy(f, 2, 100)),
-                     CKR_OBJECT_HANDLE_INVALID); /* through another token */
+
+    /* The wrong token. */
+    assert_int_equal(rv_of(object_destroy(f, 2, 100)), CKR_OBJECT_HANDLE_INVALID);
 }
 
-/* A metadata as bytes, given to create as it is. */
+/* Creates an object from raw metadata bytes and returns the CK_RV. */
 static uint64_t create_raw(struct fixture *f, const uint8_t *data, size_t len)
 {
     Kml__Object object = KML__OBJECT__INIT;
@@ -561,7 +566,7 @@ static uint64_t create_raw(struct fixture *f, const uint8_t *data, size_t len)
     return rv_of(apply(f, &command, no_client));
 }
 
-static void heads_are_checked(void **state)
+static void invalid_metadata_is_refused(void **state)
 {
     struct fixture *f = *state;
 
@@ -574,12 +579,13 @@ static void heads_are_checked(void **state)
     assert_int_equal(create_raw(f, good.data, good.len - 1), CKR_FUNCTION_REJECTED);
 
     memcpy(bytes, good.data, good.len);
-    memcpy(bytes + good.len, "\x28\x03",
-           2); /* class said twice: another reader might take the first */
+
+    /* A duplicate class field: parsers could disagree on its value. */
+    memcpy(bytes + good.len, "\x28\x03", 2);
     assert_int_equal(create_raw(f, bytes, good.len + 2), CKR_FUNCTION_REJECTED);
 
     memcpy(bytes, good.data + 18, good.len - 18);
-    memcpy(bytes + good.len - 18, good.data, 18); /* the id last: the same size, another order */
+    memcpy(bytes + good.len - 18, good.data, 18); /* the id last: fields out of order */
     assert_int_equal(create_raw(f, bytes, good.len), CKR_FUNCTION_REJECTED);
 
     Kml__Attr *swap = metadata->attrs[0];
@@ -612,7 +618,7 @@ static void heads_are_checked(void **state)
     free(bytes);
 }
 
-/* --- the cluster's own records, versions --- */
+/* --- cluster-wide records and format versions --- */
 
 static Kml__Result *audit_head(struct fixture *f, uint64_t server, uint64_t sequence)
 {
@@ -627,7 +633,7 @@ static Kml__Result *audit_head(struct fixture *f, uint64_t server, uint64_t sequ
     return apply(f, &command, no_client);
 }
 
-static void audit_heads_only_go_forward(void **state)
+static void audit_heads_only_advance(void **state)
 {
     struct fixture *f = *state;
 
@@ -667,7 +673,7 @@ static enum km_err apply_raw(struct fixture *f, const char *bytes, size_t len)
     return err;
 }
 
-static void what_this_program_does_not_know_stops_it(void **state)
+static void unknown_commands_and_fields_are_errors(void **state)
 {
     struct fixture *f = *state;
     uint8_t digest[32];
@@ -675,18 +681,20 @@ static void what_this_program_does_not_know_stops_it(void **state)
     memcpy(digest, digest_of(f), 32);
     assert_int_equal(apply_raw(f, "\x08\x02\xca\x01\x00", 5), KM_ERR_VERSION); /* version 2 */
     assert_int_equal(apply_raw(f, "\x08\x01\x82\x04\x00", 5), KM_ERR_VERSION); /* body 64 */
-    assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x02\x78\x01", 7),
-                     KM_ERR_VERSION); /* field 15 in a tick */
-    assert_int_equal(apply_raw(f, "\x08\x01\x1a\x02\x78\x01\xca\x01\x00", 9),
-                     KM_ERR_VERSION);                              /* in the origin */
-    assert_int_equal(apply_raw(f, "\x08\x01", 2), KM_ERR_CORRUPT); /* nothing to do */
+
+    /* Field 15 in a tick. */
+    assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x02\x78\x01", 7), KM_ERR_VERSION);
+
+    /* In the origin. */
+    assert_int_equal(apply_raw(f, "\x08\x01\x1a\x02\x78\x01\xca\x01\x00", 9), KM_ERR_VERSION);
+    assert_int_equal(apply_raw(f, "\x08\x01", 2), KM_ERR_CORRUPT); /* no body */
     assert_int_equal(apply_raw(f, "", 0), KM_ERR_VERSION);
     assert_int_equal(apply_raw(f, "\xff\xff\xff", 3), KM_ERR_CORRUPT);
     assert_memory_equal(digest, digest_of(f), 32);
     assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x00", 5), KM_OK);
 }
 
-static void a_head_with_unknown_fields_stops_it(void **state)
+static void unknown_metadata_fields_are_errors(void **state)
 {
     struct fixture *f = *state;
     Kml__Object object = KML__OBJECT__INIT;
@@ -716,7 +724,7 @@ static void an_index_is_applied_once(void **state)
     rv_of(tick(f));
     f->index--;
     assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x00", 5), KM_ERR_CORRUPT);
-    f->index += 10; /* entries that are not ours (barriers, configurations) lie between */
+    f->index += 10; /* barriers and configuration entries leave gaps */
     assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x00", 5), KM_OK);
 }
 
@@ -742,27 +750,27 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_new_token_takes_the_free_slot),
-        TEST(two_who_race_for_the_free_slot_get_one_token),
+        TEST(only_one_of_two_tokens_gets_the_free_slot),
         TEST(tokens_are_listed_by_slot),
-        TEST(a_token_initialised_again_is_empty),
+        TEST(a_reinitialized_token_is_empty),
         TEST(a_token_needs_well_formed_fields),
-        TEST(a_pin_change_must_know_the_generation),
+        TEST(a_pin_change_requires_the_current_generation),
         TEST(failed_attempts_count_once_each_and_lock),
-        TEST(a_failed_attempt_counts_once_when_others_came_before_its_retry),
+        TEST(a_delayed_retry_of_a_failed_attempt_counts_once),
         TEST(an_so_pin_change_leaves_attempts_at_the_user_pin),
         TEST(an_object_is_created_replaced_and_destroyed),
-        TEST(sealed_objects_that_leave_are_handed_out_once),
-        TEST(creation_is_all_or_nothing),
-        TEST(a_replacement_must_follow_the_version_it_knew),
+        TEST(removed_sealed_objects_are_queued_once),
+        TEST(object_creation_is_atomic),
+        TEST(a_replacement_requires_the_current_version),
         TEST(a_destroyed_key_keeps_its_state_across_snapshots),
         TEST(token_labels_are_unique),
-        TEST(a_snapshot_after_cluster_keep_can_be_restored),
-        TEST(heads_are_checked),
-        TEST(audit_heads_only_go_forward),
+        TEST(the_auto_promote_setting_survives_a_snapshot),
+        TEST(invalid_metadata_is_refused),
+        TEST(audit_heads_only_advance),
         TEST(the_feature_level_is_bounded),
         TEST(a_new_key_inherits_the_state_of_its_fingerprint),
-        TEST(what_this_program_does_not_know_stops_it),
-        TEST(a_head_with_unknown_fields_stops_it),
+        TEST(unknown_commands_and_fields_are_errors),
+        TEST(unknown_metadata_fields_are_errors),
         TEST(an_index_is_applied_once),
         TEST(time_goes_back_only_for_a_corrected_clock),
     };

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Exactly once (design D9): retries get the first result, whatever cannot be told apart from a
- * retry is refused, and a client that was forgotten cannot do anything any more.
+ * Tests exactly-once execution: a retry gets the original result, a request that might be a
+ * retry is refused, and an expired or evicted session can no longer make changes.
  */
 #include "tests/unit/store_fixture.h"
 #include "server/store/store_state.h"
@@ -10,7 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* A change that shows whether it was executed: each one makes a token in the next slot. */
+/* Applies a change whose execution is observable: it creates a token in the next slot. */
 static Kml__Result *change(struct fixture *f, struct requester requester)
 {
     return token_init(f, 1000 + f->index, km_store_free_slot(f->store), 0, requester);
@@ -55,7 +55,7 @@ static void a_retry_gets_the_first_result(void **state)
     assert_int_equal(result_of(f, requester.session + 1, 1, ALICE, 0xaa), KM_ERR_DENIED);
 }
 
-static void a_refusal_is_a_first_result_too(void **state)
+static void a_refusal_is_cached_like_any_result(void **state)
 {
     struct fixture *f = *state;
     struct requester requester = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
@@ -78,7 +78,7 @@ static void a_number_is_used_once(void **state)
     assert_int_equal(tokens(f), 1);
 }
 
-static void strangers_are_refused(void **state)
+static void unknown_sessions_and_other_identities_are_refused(void **state)
 {
     struct fixture *f = *state;
     uint64_t session = client_register(f, ALICE);
@@ -92,7 +92,7 @@ static void strangers_are_refused(void **state)
         CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 0);
 
-    /* another's request does not acknowledge this client's results either */
+    /* A request from another identity does not acknowledge this client's results. */
     assert_int_equal(rv_of(change(f, (struct requester){session, 1, 0, 1, ALICE})), CKR_OK);
     assert_int_equal(rv_of(change(f, (struct requester){session, 2, 1, 1, BOB})), CKR_DEVICE_ERROR);
     assert_int_equal(result_of(f, session, 1, ALICE, 1), KM_OK);
@@ -114,7 +114,7 @@ static void a_change_without_a_hash_is_refused(void **state)
     assert_int_equal(rv_of(apply(f, &command, (struct requester){0})), CKR_DEVICE_ERROR);
 }
 
-static void acknowledged_results_go_and_their_numbers_stay_used(void **state)
+static void acknowledged_requests_are_never_executed_again(void **state)
 {
     struct fixture *f = *state;
     struct requester requester = {client_register(f, ALICE), 0, 0, 0xaa, ALICE};
@@ -135,13 +135,13 @@ static void acknowledged_results_go_and_their_numbers_stay_used(void **state)
     for (uint64_t i = 4; i <= 6; i++)
         assert_int_equal(result_of(f, requester.session, i, ALICE, 0xaa), KM_OK);
 
-    /* a number that was skipped and acknowledged is not executed later */
+    /* A number that was skipped and acknowledged is not executed later. */
     assert_int_equal(rv_of(change(f, (struct requester){requester.session, 9, 8, 0xaa, ALICE})),
                      CKR_OK);
     assert_int_equal(rv_of(change(f, (struct requester){requester.session, 7, 0, 0xaa, ALICE})),
                      CKR_DEVICE_ERROR);
 
-    /* acknowledging a change in the request that makes it makes no sense */
+    /* A request cannot acknowledge itself. */
     assert_int_equal(rv_of(change(f, (struct requester){requester.session, 10, 10, 0xaa, ALICE})),
                      CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 7);
@@ -156,7 +156,7 @@ static void the_window_is_bounded(void **state)
         assert_int_equal(rv_of(change(f, requester)), CKR_OK);
     assert_int_equal(tokens(f), KM_CLIENT_WINDOW);
 
-    /* the window is full: number 1 would lose its own result at once */
+    /* The window is full, so the result of number 1 would be evicted at once. */
     assert_int_equal(rv_of(change(f, (struct requester){requester.session, 1, 0, 0xaa, ALICE})),
                      CKR_DEVICE_ERROR);
     assert_int_equal(rv_of(change(f, (struct requester){requester.session, 1000, 0, 0xaa, ALICE})),
@@ -169,7 +169,7 @@ static void the_window_is_bounded(void **state)
     assert_int_equal(result_of(f, requester.session, 1000, ALICE, 0xaa), KM_OK);
     assert_int_equal(tokens(f), KM_CLIENT_WINDOW + 1);
 
-    /* threads of one process finish in any order */
+    /* The threads of one process can finish in any order. */
     assert_int_equal(rv_of(change(f, (struct requester){requester.session, 500, 0, 0xaa, ALICE})),
                      CKR_OK);
     assert_int_equal(rv_of(change(f, (struct requester){requester.session, 400, 0, 0xaa, ALICE})),
@@ -198,17 +198,18 @@ static void an_idle_client_expires(void **state)
     assert_int_equal(rv_of(change(f, (struct requester){idle, 1, 0, 1, ALICE})), CKR_DEVICE_ERROR);
     assert_int_equal(rv_of(change(f, (struct requester){idle, 2, 0, 1, ALICE})), CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 2);
-    f->time_ms += 2 * KM_CLIENT_TTL_MS; /* the command that brings the time finds itself expired */
+    f->time_ms += 2 * KM_CLIENT_TTL_MS; /* the command itself advances the time past the expiry */
     assert_int_equal(rv_of(change(f, (struct requester){busy, 2, 0, 1, ALICE})), CKR_DEVICE_ERROR);
     assert_int_equal(f->store->state->n_clients, 0);
     assert_null(f->store->state->groups);
 }
 
-static void the_longest_idle_client_of_an_identity_makes_room(void **state)
+static void the_least_recently_used_client_of_an_identity_is_evicted(void **state)
 {
     struct fixture *f = *state;
-    uint64_t bob = client_register(f, BOB), first = client_register(f, ALICE),
-             second = client_register(f, ALICE);
+    uint64_t bob = client_register(f, BOB);
+    uint64_t first = client_register(f, ALICE);
+    uint64_t second = client_register(f, ALICE);
 
     for (unsigned i = 2; i < KM_CLIENTS_PER_IDENTITY; i++) {
         f->time_ms += i % 16 == 0;
@@ -216,14 +217,16 @@ static void the_longest_idle_client_of_an_identity_makes_room(void **state)
     }
 
     f->time_ms++;
-    assert_int_equal(rv_of(change(f, (struct requester){first, 1, 0, 1, ALICE})),
-                     CKR_OK); /* no longer the longest idle */
+
+    /* No longer the least recently used. */
+    assert_int_equal(rv_of(change(f, (struct requester){first, 1, 0, 1, ALICE})), CKR_OK);
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_PER_IDENTITY + 1);
     client_register(f, ALICE);
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_PER_IDENTITY + 1);
     assert_int_equal(result_of(f, second, 1, ALICE, 1), KM_ERR_DENIED);
     assert_int_equal(result_of(f, first, 1, ALICE, 1), KM_OK);
-    assert_int_equal(result_of(f, bob, 1, BOB, 1), KM_ERR_NOT_FOUND); /* others are not touched */
+    assert_int_equal(result_of(f, bob, 1, BOB, 1),
+                     KM_ERR_NOT_FOUND); /* other identities are unaffected */
 }
 
 static void the_table_of_clients_is_bounded(void **state)
@@ -240,20 +243,21 @@ static void the_table_of_clients_is_bounded(void **state)
     }
 
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_MAX);
-    uint64_t again = client_register(f, "spiffe://test/client/c15"); /* gives up its own */
+    uint64_t again =
+        client_register(f, "spiffe://test/client/c15"); /* evicts a session of the same identity */
     assert_int_equal(result_of(f, again, 1, "spiffe://test/client/c15", 1), KM_ERR_NOT_FOUND);
     assert_int_equal(result_of(f, first, 1, "spiffe://test/client/c0", 1), KM_ERR_NOT_FOUND);
 
-    uint64_t other = client_register(f, BOB); /* has none to give up */
+    uint64_t other = client_register(f, BOB); /* has no session to evict */
     assert_int_equal(result_of(f, other, 1, BOB, 1), KM_ERR_NOT_FOUND);
     assert_int_equal(result_of(f, first, 1, "spiffe://test/client/c0", 1), KM_ERR_DENIED);
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_MAX);
 }
 
-/* A program that starts a process for each connection, and each makes a key: 200 a second. Two
- * minutes of that, or KEYMOOT_SECONDS of them (86400: a day). What is kept for them does not grow,
- * and a change can be tried again for longer than any program does that (timeout_ms). */
-static void short_lived_clients_leave_nothing_that_grows(void **state)
+/* Simulates an application that starts 200 processes per second, each of which creates a key,
+ * for two minutes or KEYMOOT_SECONDS. Memory use and snapshot size must not grow, and a request
+ * must remain retryable for longer than clients retry (timeout_ms). */
+static void short_lived_clients_do_not_grow_the_state(void **state)
 {
     enum { RATE = 200, RETRY_S = 30 };
     static uint64_t sessions[RETRY_S * RATE];
@@ -270,7 +274,7 @@ static void short_lived_clients_leave_nothing_that_grows(void **state)
         uint64_t *session = &sessions[i % (RETRY_S * RATE)];
         f->time_ms += 1000 / RATE;
         key.id = i + 2;
-        if (*session) { /* the one of half a minute ago asks again */
+        if (*session) { /* retry the request from RETRY_S ago */
             assert_int_equal(result_of(f, *session, 1, ALICE, 1), KM_OK);
         }
 
@@ -282,7 +286,8 @@ static void short_lived_clients_leave_nothing_that_grows(void **state)
             continue;
 
         uint8_t *image;
-        size_t len, used = mallinfo2().uordblks; /* 0 under sanitizers */
+        size_t len;
+        size_t used = mallinfo2().uordblks; /* 0 under sanitizers */
         assert_int_equal(km_store_snapshot(f->store, &image, &len), KM_OK);
         free(image);
         if (!bytes && !snapshot) {
@@ -325,16 +330,16 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_retry_gets_the_first_result),
-        TEST(a_refusal_is_a_first_result_too),
+        TEST(a_refusal_is_cached_like_any_result),
         TEST(a_number_is_used_once),
-        TEST(strangers_are_refused),
+        TEST(unknown_sessions_and_other_identities_are_refused),
         TEST(a_change_without_a_hash_is_refused),
-        TEST(acknowledged_results_go_and_their_numbers_stay_used),
+        TEST(acknowledged_requests_are_never_executed_again),
         TEST(the_window_is_bounded),
         TEST(an_idle_client_expires),
-        TEST(the_longest_idle_client_of_an_identity_makes_room),
+        TEST(the_least_recently_used_client_of_an_identity_is_evicted),
         TEST(the_table_of_clients_is_bounded),
-        TEST(short_lived_clients_leave_nothing_that_grows),
+        TEST(short_lived_clients_do_not_grow_the_state),
         TEST(registration_needs_an_identity),
     };
 

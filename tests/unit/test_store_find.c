@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Finding objects: by every index and without one, in pages, with and without private objects,
- * while others change the token; and what a hundred thousand key pairs cost in time and memory.
+ * Tests object search: with each index and without one, with pagination, with and without
+ * private objects, and during concurrent changes. Also measures time and memory for 100,000 key
+ * pairs.
  */
 #include "tests/unit/store_fixture.h"
 #include "server/store/store_state.h"
@@ -42,7 +43,8 @@ static int teardown(void **state)
 /* A template in wire form, built up attribute by attribute. */
 struct template
 {
-    Kml__Attr attrs[8], *pointers[8];
+    Kml__Attr attrs[8];
+    Kml__Attr *pointers[8];
     uint8_t ulongs[8][8];
     size_t n;
 };
@@ -68,8 +70,8 @@ static void want_ulong(struct template *t, uint64_t type, uint64_t value)
     want_bytes(t, type, t->ulongs[t->n], 8);
 }
 
-/* Finds all, `page` at a time, checks the order and returns how many there were; the first 64 ids
- * go to `ret`. */
+/* Searches in pages of `page` objects, checks the order, and returns the number of matches. The
+ * first 64 ids are stored in `ret`. */
 static size_t find(struct fixture *f, uint64_t token, const struct template *t, bool with_private,
                    size_t page, uint64_t ret[64])
 {
@@ -136,24 +138,24 @@ static void objects_are_found_by_every_index(void **state)
     want_ulong(&t, CKA_KEY_TYPE, CKK_EC);
     assert_int_equal(find(f, 1, &t, true, 256, ids), 0);
 
-    t.n = 0; /* CKA_CLASS 0 is CKO_DATA: its type and value are zeroes that protobuf leaves out */
+    t.n = 0; /* CKA_CLASS and CKO_DATA are both 0, which protobuf omits */
     want_ulong(&t, CKA_CLASS, CKO_DATA);
     assert_int_equal(find(f, 1, &t, true, 256, ids), 1);
     assert_int_equal(ids[0], 16);
 
     t.n = 0;
-    want_text(&t, CKA_ID, ""); /* an empty value is not the same as none */
+    want_text(&t, CKA_ID, ""); /* an empty value differs from a missing one */
     assert_int_equal(find(f, 1, &t, true, 256, ids), 1);
     assert_int_equal(ids[0], 15);
 
-    t.n = 0; /* no index: every object is looked at */
+    t.n = 0; /* no index applies: a full scan */
     want_bytes(&t, CKA_PRIVATE, "\1", 1);
     assert_int_equal(find(f, 1, &t, true, 1, ids), 4);
     t.n = 0;
     want_bytes(&t, CKA_CLASS, "\3", 1); /* a value of the wrong size matches nothing */
     assert_int_equal(find(f, 1, &t, true, 256, ids), 0);
     t.n = 0;
-    want_text(&t, CKA_VALUE, "s"); /* what is in the seal cannot be searched for */
+    want_text(&t, CKA_VALUE, "s"); /* sealed attributes are not searchable */
     assert_int_equal(find(f, 1, &t, true, 256, ids), 0);
 }
 
@@ -185,7 +187,7 @@ static void indexes_follow_changes(void **state)
     assert_int_equal(find(f, 1, &t, true, 256, ids), 1);
 }
 
-static void pages_go_on_where_the_last_object_was_even_if_it_is_gone(void **state)
+static void pagination_continues_after_a_destroyed_object(void **state)
 {
     struct fixture *f = *state;
     const struct km_object *objects[8];
@@ -212,22 +214,23 @@ static void pages_go_on_where_the_last_object_was_even_if_it_is_gone(void **stat
     assert_true(more);
 }
 
-/* --- readers while the log goes on --- */
+/* --- concurrent readers --- */
 
-struct reading {
+struct reader {
     struct fixture *f;
-    atomic_bool is_over;
-    uint64_t faults, rounds; /* cmocka's asserts work on its own thread only */
+    atomic_bool should_stop;
+    uint64_t errors; /* cmocka's assertions work only on the main thread */
+    uint64_t rounds; /* cmocka's assertions work only on the main thread */
 };
 
-static void *read_on(void *arg)
+static void *reader_main(void *arg)
 {
-    struct reading *reading = arg;
-    struct km_store *store = reading->f->store;
+    struct reader *reader = arg;
+    struct km_store *store = reader->f->store;
     struct template t = {.n = 0};
 
     want_text(&t, CKA_LABEL, "web");
-    while (!atomic_load(&reading->is_over)) {
+    while (!atomic_load(&reader->should_stop)) {
         const struct km_object *found[4];
         uint8_t digest[32];
         uint8_t last[16];
@@ -237,31 +240,31 @@ static void *read_on(void *arg)
         bool more;
         size_t n = km_store_find(store, id_of(1), t.pointers, t.n, true, NULL, found, 4, &more);
         for (size_t i = 0; i < n; i++) {
-            reading->faults +=
+            reader->errors +=
                 memcmp(found[i]->token, id_of(1), KM_ID_LEN) != 0 || found[i]->version != 1;
-            reading->faults += found[i]->seal_len && found[i]->seal[0] != 's';
+            reader->errors += found[i]->seal_len && found[i]->seal[0] != 's';
             km_object_unref(found[i]);
         }
 
         km_store_digest(store, digest, &index);
-        reading->faults += index < seen;
-        reading->faults += !km_store_token(store, id_of(1), &token);
-        reading->faults += km_store_pin_failed(store, id_of(1), CKU_USER, ALICE, last) != 0;
+        reader->errors += index < seen;
+        reader->errors += !km_store_token(store, id_of(1), &token);
+        reader->errors += km_store_pin_failed(store, id_of(1), CKU_USER, ALICE, last) != 0;
         km_object_unref(km_store_object(store, id_of(11)));
-        reading->rounds++;
+        reader->rounds++;
     }
 
     return NULL;
 }
 
-static void readers_and_the_log_do_not_disturb_each_other(void **state)
+static void readers_see_consistent_state_during_changes(void **state)
 {
     struct fixture *f = *state;
-    struct reading readings[2] = {{.f = f}, {.f = f}};
+    struct reader readers[2] = {{.f = f}, {.f = f}};
     pthread_t threads[2];
 
     for (int i = 0; i < 2; i++)
-        assert_int_equal(pthread_create(&threads[i], NULL, read_on, &readings[i]), 0);
+        assert_int_equal(pthread_create(&threads[i], NULL, reader_main, &readers[i]), 0);
 
     for (int round = 0; round < 300; round++) {
         assert_int_equal(rv_of(object_create(f, test_objects, 7, no_client)), CKR_OK);
@@ -270,18 +273,18 @@ static void readers_and_the_log_do_not_disturb_each_other(void **state)
     }
 
     for (int i = 0; i < 2; i++) {
-        atomic_store(&readings[i].is_over, true);
+        atomic_store(&readers[i].should_stop, true);
         pthread_join(threads[i], NULL);
-        assert_int_equal(readings[i].faults, 0);
-        assert_true(readings[i].rounds > 0);
+        assert_int_equal(readers[i].errors, 0);
+        assert_true(readers[i].rounds > 0);
     }
 
     assert_int_equal(f->store->state->n_objects, 0);
 }
 
-/* --- size --- */
+/* --- scale --- */
 
-/* Of this thread's own time: others may be using the machine. */
+/* Returns this thread's CPU time, which other load on the machine does not affect. */
 static double now_us(void)
 {
     struct timespec ts;
@@ -289,7 +292,7 @@ static double now_us(void)
     return (double)ts.tv_sec * 1e6 + (double)ts.tv_nsec / 1e3;
 }
 
-/* Heads as the service makes them: about 25 attributes each. `bits` 0 is P-256, otherwise RSA. */
+/* Packs realistic metadata with about 25 attributes. `bits` is the RSA key size, or 0 for P-256. */
 static size_t pack_key(uint8_t *out, uint64_t id, bool is_private, unsigned bits)
 {
     static const uint64_t booleans[] = {CKA_TOKEN,
@@ -371,7 +374,7 @@ static size_t pack_key(uint8_t *out, uint64_t id, bool is_private, unsigned bits
 static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t *metadata_bytes,
                         size_t *seal_bytes)
 {
-    uint8_t heads[2][2048];
+    uint8_t metadata[2][2048];
     uint8_t seal[1400];
     Kml__Object objects[2];
     Kml__Object *pointers[2] = {&objects[0], &objects[1]};
@@ -382,7 +385,7 @@ static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t 
     for (int i = 0; i < 2; i++) {
         kml__object__init(&objects[i]);
         objects[i].metadata =
-            (ProtobufCBinaryData){pack_key(heads[i], 2 * pair + i, i == 1, bits), heads[i]};
+            (ProtobufCBinaryData){pack_key(metadata[i], 2 * pair + i, i == 1, bits), metadata[i]};
         *metadata_bytes += objects[i].metadata.len;
     }
 
@@ -395,7 +398,7 @@ static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t 
     assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
 }
 
-/* Microseconds for one search for one key by label, class and id. */
+/* Returns the mean time in microseconds to find one key by class and label or id. */
 static double find_us(struct fixture *f, uint64_t pairs)
 {
     const struct km_object *found[4];
@@ -436,20 +439,19 @@ static void measure(struct fixture *f, const char *name, unsigned bits, uint64_t
     double many = find_us(f, pairs);
 
     print_message(
-        "%s, %llu pairs: %.0f bytes per pair beside the seal (heads %.0f), create %.1f us, "
+        "%s, %llu pairs: %.0f bytes per pair beside the seal (metadata %.0f), create %.1f us, "
         "find among 100: %.2f us, among all: %.2f us\n",
         name, (unsigned long long)pairs, used, (double)metadata_bytes / (double)pairs, create, few,
         many);
-#if !SANITIZED /* whose allocator does not count, and whose time is its own */
+#if !SANITIZED /* sanitizers distort both memory statistics and timing */
     assert_true(used <= 2048);
 
-    /* CPU time, which other load does not add to. A linear search would cost pairs / 100 times
-     * more. */
+    /* A linear search would take pairs / 100 times as long. */
     assert_true(many < few * 50 + 50);
 #endif
     start = now_us();
     assert_int_equal(rv_of(token_init(f, 1, 1, 1, no_client)), CKR_OK);
-    print_message("  the token initialised again: %.1f ms\n", (now_us() - start) / 1e3);
+    print_message("  token reinitialized: %.1f ms\n", (now_us() - start) / 1e3);
 }
 
 static void a_hundred_thousand_pairs_fit_and_are_found(void **state)
@@ -468,8 +470,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(objects_are_found_by_every_index),
         TEST(indexes_follow_changes),
-        TEST(pages_go_on_where_the_last_object_was_even_if_it_is_gone),
-        TEST(readers_and_the_log_do_not_disturb_each_other),
+        TEST(pagination_continues_after_a_destroyed_object),
+        TEST(readers_see_consistent_state_during_changes),
         TEST(a_hundred_thousand_pairs_fit_and_are_found),
         TEST(rsa_pairs_fit_too),
     };

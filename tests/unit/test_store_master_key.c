@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Whatever a server proposes, no record is left under a master key that the state does not hold.
+ * Tests that no sequence of commands leaves an object sealed under a master key that the state
+ * does not hold.
  */
 #include "tests/unit/store_fixture.h"
 
@@ -71,7 +72,7 @@ static Kml__Result *put_key(struct fixture *f, uint64_t id, uint64_t version, co
                         : object_replace(f, &key, version - 1);
 }
 
-static void found_with_one_key(struct fixture *f)
+static void set_up_cluster_with_one_key(struct fixture *f)
 {
     EXPECT(report(f, 2, OLD, 2), CKR_OK);
     EXPECT(report(f, 3, OLD, 2), CKR_OK);
@@ -85,7 +86,7 @@ static void a_repeated_or_late_report_chooses_nothing(void **state)
 
     EXPECT(report(f, 1, NEW, 2), CKR_OK);
     EXPECT(report(f, 1, NEW, 2), CKR_OK);
-    found_with_one_key(f);
+    set_up_cluster_with_one_key(f);
     EXPECT(report(f, 1, NEW, 1), CKR_OK);
 
     EXPECT(put_key(f, 11, 1, SEAL(NEW)), CKR_FUNCTION_REJECTED);
@@ -96,7 +97,7 @@ static void nothing_new_is_stored_under_an_old_key(void **state)
 {
     struct fixture *f = *state;
 
-    found_with_one_key(f);
+    set_up_cluster_with_one_key(f);
     EXPECT(update(f, 0, KEEPS_OLD | RESEALING), CKR_OK);
     reload_from_snapshot(f);
 
@@ -106,11 +107,11 @@ static void nothing_new_is_stored_under_an_old_key(void **state)
     EXPECT(put_key(f, 10, 2, SEAL(NEW)), CKR_OK);
 }
 
-static void a_key_stays_while_a_record_needs_it(void **state)
+static void an_old_key_is_kept_while_an_object_needs_it(void **state)
 {
     struct fixture *f = *state;
 
-    found_with_one_key(f);
+    set_up_cluster_with_one_key(f);
     EXPECT(update(f, 0, RESEALING), CKR_ACTION_PROHIBITED);
     EXPECT(update(f, 0, KEEPS_OLD), CKR_ACTION_PROHIBITED);
     EXPECT(update(f, 0, KEEPS_OLD | RESEALING), CKR_OK);
@@ -130,7 +131,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_repeated_or_late_report_chooses_nothing),
         TEST(nothing_new_is_stored_under_an_old_key),
-        TEST(a_key_stays_while_a_record_needs_it),
+        TEST(an_old_key_is_kept_while_an_object_needs_it),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

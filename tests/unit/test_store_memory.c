@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * No memory: applying stops the process with a clear message, since going on would make this server
- * differ from the others for good; a snapshot is given up and can be tried again. Linked with
- * --wrap for calloc and realloc.
+ * Tests allocation failures. Applying a command must abort with a clear message, since
+ * continuing would make the server diverge. A failed snapshot can be retried. Linked with --wrap
+ * for calloc and realloc.
  */
 #include "tests/unit/store_fixture.h"
 
@@ -13,7 +13,9 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static long calloc_left = -1, realloc_left = -1; /* allocations until one fails; -1: none does */
+/* The number of allocations that succeed before one fails. -1: none fails. */
+static long calloc_left = -1;
+static long realloc_left = -1;
 
 void *__real_calloc(size_t n, size_t size);
 void *__real_realloc(void *old, size_t size);
@@ -32,30 +34,30 @@ void *__wrap_realloc(void *old, size_t size)
 
 static const uint8_t registration[] = {0x08, 0x01, 0x82, 0x01, 0x03, 0x0a, 0x01, 'x'};
 
-/* In a child: applies a registration whose allocation number `left` fails. Returns how it ended,
- * and its last words. */
-static int apply_in_child(struct km_store *store, long left, char *ret_words, size_t size)
+/* Applies a ClientRegister in a child process, in which allocation number `left` fails. Returns
+ * the wait status and the child's standard error. */
+static int apply_in_child(struct km_store *store, long left, char *ret_stderr, size_t size)
 {
-    int words[2];
+    int output[2];
     int status;
 
-    assert_int_equal(pipe(words), 0);
+    assert_int_equal(pipe(output), 0);
     pid_t pid = fork();
     assert_true(pid >= 0);
     if (pid == 0) {
         const struct rlimit no_core = {0, 0};
         Kml__Result *result = NULL;
         setrlimit(RLIMIT_CORE, &no_core);
-        signal(SIGABRT, SIG_DFL); /* cmocka's would report and exit */
-        dup2(words[1], STDERR_FILENO);
+        signal(SIGABRT, SIG_DFL); /* bypass cmocka's handler */
+        dup2(output[1], STDERR_FILENO);
         calloc_left = left;
         _exit(km_store_apply(store, 1, registration, sizeof(registration), &result) ? 1 : 0);
     }
 
-    close(words[1]);
-    ssize_t n = read(words[0], ret_words, size - 1);
-    ret_words[n > 0 ? n : 0] = 0;
-    close(words[0]);
+    close(output[1]);
+    ssize_t n = read(output[0], ret_stderr, size - 1);
+    ret_stderr[n > 0 ? n : 0] = 0;
+    close(output[0]);
     assert_int_equal(waitpid(pid, &status, 0), pid);
     return status;
 }
@@ -64,24 +66,24 @@ static void a_command_that_cannot_be_applied_stops_the_process(void **state)
 {
     (void)state;
     struct fixture f;
-    char words[256];
+    char output[256];
     long left = 0;
 
     fixture_init(&f);
     for (;; left++) {
-        int status = apply_in_child(f.store, left, words, sizeof(words));
+        int status = apply_in_child(f.store, left, output, sizeof(output));
         if (WIFEXITED(status) && WEXITSTATUS(status) == 0)
-            break; /* it needs no more than that */
+            break; /* all allocations succeeded */
 
         assert_true(WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
-        assert_non_null(strstr(words, "out of memory while applying the log"));
+        assert_non_null(strstr(output, "out of memory while applying the log"));
     }
 
-    assert_true(left >= 3); /* client, its identity, result */
+    assert_true(left >= 3); /* the session, its identity and the result */
     fixture_fini(&f);
 }
 
-static void a_snapshot_without_memory_can_be_tried_again(void **state)
+static void a_snapshot_can_be_retried_after_running_out_of_memory(void **state)
 {
     (void)state;
     struct fixture f;
@@ -122,7 +124,7 @@ static void a_snapshot_without_memory_can_be_tried_again(void **state)
     fixture_fini(&f);
 }
 
-static void no_store_without_memory(void **state)
+static void creating_a_store_fails_without_memory(void **state)
 {
     (void)state;
     for (long left = 0; left < 2; left++) {
@@ -136,8 +138,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_command_that_cannot_be_applied_stops_the_process),
-        cmocka_unit_test(a_snapshot_without_memory_can_be_tried_again),
-        cmocka_unit_test(no_store_without_memory),
+        cmocka_unit_test(a_snapshot_can_be_retried_after_running_out_of_memory),
+        cmocka_unit_test(creating_a_store_fails_without_memory),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One identity cannot use up the stored state of others.
+ * Tests quotas and eviction: one identity cannot exhaust the storage of others.
  */
 #include "tests/unit/store_fixture.h"
 
@@ -14,7 +14,7 @@
 static Kml__Quota quota;
 static char large[600 * 1024]; /* one fits into a MiB, two do not */
 
-/* The first change of a new client. */
+/* Registers a client and returns the requester for its first change. */
 static struct requester as(struct fixture *f, const char *identity)
 {
     return (struct requester){

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Same log, same store, byte for byte (design D10): snapshots and digests of stores that took
- * different ways to the same index are equal, and a snapshot with any bit flipped is refused.
+ * Tests determinism and snapshots: stores that reach the same index, with or without restoring
+ * snapshots, have equal digests and snapshots, and a corrupted snapshot is refused.
  */
 #include "tests/unit/store_fixture.h"
 #include "server/store/store_state.h"
@@ -13,7 +13,7 @@
 
 static const char *const identities[] = {ALICE, BOB, "spiffe://test/operator/carol"};
 
-/* One store's way through the log: a second store gets the same commands. */
+/* A store and a generator of random commands. The same seed yields the same commands. */
 struct random_log {
     struct fixture f;
     uint64_t seed;
@@ -38,7 +38,7 @@ static struct requester random_requester(struct random_log *log)
         return (struct requester){0};
 
     unsigned i = (unsigned)random_below(log, log->n_sessions);
-    uint64_t number = log->numbers[i] += random_below(log, 4) ? 1 : 0; /* now and then a retry */
+    uint64_t number = log->numbers[i] += random_below(log, 4) ? 1 : 0; /* sometimes a retry */
     uint64_t acked = random_below(log, 3) || number < 9 ? 0 : number - random_below(log, 9);
 
     return (struct requester){log->sessions[i], number, acked, random_below(log, 9) ? 1 : 2,
@@ -60,8 +60,7 @@ static struct test_object random_object(struct random_log *log, uint64_t version
                                 .cka_id = words[random_below(log, 5)],
                                 .label = words[random_below(log, 5)],
                                 .seal = words[random_below(log, 5)],
-                                .secret_id =
-                                    random_below(log, 2) ? "of several test_objects" : NULL};
+                                .secret_id = random_below(log, 2) ? "a shared fingerprint" : NULL};
 }
 
 static void random_registration(struct random_log *log)
@@ -120,8 +119,8 @@ static void audit(struct random_log *log)
     rv_of(apply(&log->f, &command, random_requester(log)));
 }
 
-/* The next command of the log. What it is depends on the seed alone, except for session numbers,
- * which are indexes. */
+/* Applies the next random command. It depends only on the seed and on session numbers, which are
+ * log indexes. */
 static void step(struct random_log *log)
 {
     struct fixture *f = &log->f;
@@ -177,8 +176,8 @@ static void log_free(struct random_log *log)
     free(log);
 }
 
-/* Takes the store through a snapshot: into a fresh one, or into itself. */
-static void through_snapshot(struct random_log *log, bool into_fresh)
+/* Takes a snapshot and restores it, into a new store or into the same one. */
+static void snapshot_and_restore(struct random_log *log, bool into_fresh)
 {
     uint8_t *data;
     size_t len;
@@ -227,14 +226,14 @@ static void the_same_log_gives_the_same_bytes(void **state)
             memcpy(before, digest_of(&a->f), 32);
         }
 
-        assert_int_equal(same, 0); /* the index is part of it */
+        assert_int_equal(same, 0); /* the digest covers the index */
         assert_equal_stores(&a->f, &b->f);
         log_free(a);
         log_free(b);
     }
 }
 
-static void snapshots_on_the_way_change_nothing(void **state)
+static void restoring_snapshots_does_not_change_the_outcome(void **state)
 {
     (void)state;
     for (uint64_t seed = 1; seed <= 20; seed++) {
@@ -244,7 +243,7 @@ static void snapshots_on_the_way_change_nothing(void **state)
             step(a);
             step(b);
             if (i % 97 == 96)
-                through_snapshot(b, i % 2);
+                snapshot_and_restore(b, i % 2);
             assert_memory_equal(digest_of(&a->f), digest_of(&b->f), 32);
         }
 
@@ -256,7 +255,7 @@ static void snapshots_on_the_way_change_nothing(void **state)
     }
 }
 
-static void an_incremental_digest_is_the_digest_of_what_is_there(void **state)
+static void the_incremental_digest_equals_the_recomputed_one(void **state)
 {
     (void)state;
     struct random_log *log = log_new(77);
@@ -265,7 +264,7 @@ static void an_incremental_digest_is_the_digest_of_what_is_there(void **state)
         uint8_t before[32];
         memcpy(before, digest_of(&log->f), 32);
         if (i % 50 == 0)
-            through_snapshot(log, true); /* which sums up every record anew and compares */
+            snapshot_and_restore(log, true); /* recomputes and verifies the digest */
         assert_memory_equal(before, digest_of(&log->f), 32);
     }
 
@@ -277,7 +276,7 @@ static void an_empty_store_survives_a_snapshot(void **state)
     (void)state;
     struct random_log *a = log_new(1);
     struct random_log *b = log_new(1);
-    through_snapshot(b, true);
+    snapshot_and_restore(b, true);
     assert_equal_stores(&a->f, &b->f);
     assert_int_equal(km_store_free_slot(b->f.store), 1);
     assert_int_equal(km_store_feature_level(b->f.store), KM_FEATURE_LEVEL);
@@ -314,7 +313,7 @@ static void a_snapshot_is_the_message_that_protobuf_would_pack(void **state)
     log_free(log);
 }
 
-/* --- damage --- */
+/* --- corruption --- */
 
 static void any_flipped_bit_is_noticed(void **state)
 {
@@ -328,7 +327,7 @@ static void any_flipped_bit_is_noticed(void **state)
     for (int i = 0; i < 120 || !inside->n_objects || !inside->n_clients || !inside->n_tokens ||
                     !inside->n_audit_heads;
          i++)
-        step(log); /* until there is something of everything */
+        step(log); /* until the state has every kind of record */
 
     for (int i = 0; i < 10; i++)
         step(target);
@@ -346,7 +345,7 @@ static void any_flipped_bit_is_noticed(void **state)
     print_message("%zu bytes, %zu bits flipped, all refused\n", len, len * 8);
     for (size_t cut = 0; cut < len; cut++)
         assert_int_not_equal(km_store_restore(target->f.store, data, cut), KM_OK);
-    assert_memory_equal(before, digest_of(&target->f), 32); /* left as it was */
+    assert_memory_equal(before, digest_of(&target->f), 32); /* unchanged by the failed restores */
     assert_int_equal(km_store_restore(target->f.store, data, len), KM_OK);
     assert_equal_stores(&log->f, &target->f);
     free(data);
@@ -354,8 +353,7 @@ static void any_flipped_bit_is_noticed(void **state)
     log_free(target);
 }
 
-/* Packs a snapshot that was tampered with, under a digest that fits its scalars if nothing else is
- * in it. */
+/* Packs a modified snapshot message and restores it into a new store. */
 static enum km_err restore_message(Kml__Snapshot *snapshot)
 {
     struct random_log *log = log_new(1);
@@ -371,7 +369,7 @@ static enum km_err restore_message(Kml__Snapshot *snapshot)
     return err;
 }
 
-static void snapshots_from_the_future_and_nonsense_are_refused(void **state)
+static void unsupported_and_inconsistent_snapshots_are_refused(void **state)
 {
     (void)state;
     struct random_log *log = log_new(3);
@@ -389,7 +387,7 @@ static void snapshots_from_the_future_and_nonsense_are_refused(void **state)
     assert_true(data[8] == 0x10 && data[9] >= 0x80 &&
                 data[10] < 0x80); /* the index in three bytes */
     memcpy(twice, data, 11);
-    memcpy(twice + 11, data + 8, len - 8); /* said twice */
+    memcpy(twice + 11, data + 8, len - 8); /* duplicate the field */
     assert_int_equal(km_store_restore(log->f.store, twice, len + 3), KM_ERR_CORRUPT);
     free(twice);
     snapshot->version = KM_SNAPSHOT_VERSION + 1;
@@ -410,12 +408,12 @@ static void snapshots_from_the_future_and_nonsense_are_refused(void **state)
     assert_int_equal(restore_message(snapshot), KM_ERR_CORRUPT);
     snapshot->objects[1] = snapshot->objects[0];
     snapshot->objects[0] = swap;
-    snapshot->n_clients--; /* one client forgotten */
+    snapshot->n_clients--; /* omit one client */
     assert_int_equal(restore_message(snapshot), KM_ERR_CORRUPT);
     snapshot->n_clients++;
 
     size_t n_tokens = snapshot->n_tokens;
-    snapshot->n_tokens = 0; /* objects without a home */
+    snapshot->n_tokens = 0; /* objects without a token */
     assert_int_equal(restore_message(snapshot), KM_ERR_CORRUPT);
     snapshot->n_tokens = n_tokens;
     snapshot->digest.len = 31;
@@ -437,11 +435,12 @@ static void clients_keep_their_window_through_a_snapshot(void **state)
     assert_int_equal(rv_of(token_init(f, 1, 1, 0, requester)), CKR_OK);
     requester.number = 2;
     assert_int_equal(rv_of(token_init(f, 2, 9, 0, requester)), CKR_SLOT_ID_INVALID);
-    through_snapshot(log, true);
+    snapshot_and_restore(log, true);
     assert_int_equal(rv_of(token_init(f, 2, 2, 0, requester)), CKR_SLOT_ID_INVALID);
     requester.number = 1;
-    assert_int_equal(rv_of(token_init(f, 2, 2, 0, requester)),
-                     CKR_OK); /* the first result, not a second token */
+
+    /* The first result, not a second token. */
+    assert_int_equal(rv_of(token_init(f, 2, 2, 0, requester)), CKR_OK);
     assert_int_equal(km_store_free_slot(f->store), 2);
     requester.hash = 2;
     assert_int_equal(rv_of(token_init(f, 2, 2, 0, requester)), CKR_DEVICE_ERROR);
@@ -455,7 +454,7 @@ static double now_ms(void)
     return (double)ts.tv_sec * 1e3 + (double)ts.tv_nsec / 1e6;
 }
 
-static void a_large_snapshot_takes_this_long(void **state)
+static void a_large_snapshot_is_written_and_restored(void **state)
 {
     (void)state;
     struct random_log *log = log_new(1);
@@ -496,7 +495,7 @@ static void a_large_snapshot_takes_this_long(void **state)
 
     double packed = now_ms();
     assert_int_equal(km_store_restore(log->f.store, data, len), KM_OK);
-    print_message("%llu objects, %zu bytes: image %.0f ms and %.0f ms to let go, snapshot %.0f ms, "
+    print_message("%llu objects, %zu bytes: parts %.0f ms, freed in %.0f ms, snapshot %.0f ms, "
                   "restore %.0f ms\n",
                   (unsigned long long)n, len, image - start, image_freed - image,
                   packed - image_freed, now_ms() - packed);
@@ -504,9 +503,9 @@ static void a_large_snapshot_takes_this_long(void **state)
     log_free(log);
 }
 
-/* The disk writes an image on its own thread while the store goes on: objects are replaced and
- * destroyed meanwhile. */
-static void an_image_stays_what_it_was(void **state)
+/* Another thread writes the parts of a snapshot to disk while objects are replaced and
+ * destroyed. */
+static void snapshot_parts_are_unaffected_by_later_commands(void **state)
 {
     struct random_log *log = log_new(7);
     struct km_snapshot_part *parts;
@@ -548,15 +547,15 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_same_log_gives_the_same_bytes),
-        cmocka_unit_test(snapshots_on_the_way_change_nothing),
-        cmocka_unit_test(an_incremental_digest_is_the_digest_of_what_is_there),
+        cmocka_unit_test(restoring_snapshots_does_not_change_the_outcome),
+        cmocka_unit_test(the_incremental_digest_equals_the_recomputed_one),
         cmocka_unit_test(an_empty_store_survives_a_snapshot),
         cmocka_unit_test(a_snapshot_is_the_message_that_protobuf_would_pack),
         cmocka_unit_test(any_flipped_bit_is_noticed),
-        cmocka_unit_test(snapshots_from_the_future_and_nonsense_are_refused),
+        cmocka_unit_test(unsupported_and_inconsistent_snapshots_are_refused),
         cmocka_unit_test(clients_keep_their_window_through_a_snapshot),
-        cmocka_unit_test(an_image_stays_what_it_was),
-        cmocka_unit_test(a_large_snapshot_takes_this_long),
+        cmocka_unit_test(snapshot_parts_are_unaffected_by_later_commands),
+        cmocka_unit_test(a_large_snapshot_is_written_and_restored),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
