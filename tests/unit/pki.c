@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define CA_DAYS 30
@@ -76,6 +77,10 @@ void pki_issue(struct pki *pki, const char *file, const char *uri, int days)
 
     pki_path(pki, file, "crt", path);
     check(km_pem_write_cert(path, cert, KM_FILE_REPLACE, &error), &error);
+
+    /* A test passes a certificate in place of a key, which must get past the check of its mode. */
+    assert(chmod(path, 0600) == 0);
+
     pki_path(pki, file, "key", path);
     check(km_pem_write_key(path, key, KM_FILE_REPLACE, &error), &error);
     X509_free(cert);
