@@ -461,7 +461,8 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
     };
     const struct cli_usage usage = {
         options,
-        "The file contains all tokens, keys, PINs and replicated settings. It is encrypted under a "
+        "The file contains all tokens, keys, PIN verifiers and replicated settings. It is "
+        "encrypted under a "
         "random key that is split into shares (Shamir's secret sharing), and signed with the "
         "operator certificate.\n"
         "Test the file with `keymoot backup verify`. A custodian obtains a share with "

@@ -272,8 +272,8 @@ static void plot(FILE *out, const struct drill_load *load, const struct drill_re
     free(bins);
 }
 
-static void mark(FILE *out, const struct drill_result *r, uint64_t at_ns, const char *what,
-                 int bottom, bool is_left)
+static void draw_marker(FILE *out, const struct drill_result *r, uint64_t at_ns, const char *what,
+                        int bottom, bool is_left)
 {
     double x = LEFT + ms(r->start_ns, at_ns) / ms(r->start_ns, r->end_ns) * WIDTH;
 
@@ -362,8 +362,8 @@ enum cli_exit drill_write_page(const struct drill_load *load, const struct drill
             LEFT + WIDTH + 10, bottom + 24);
     plot(out, load, r, DRILL_USE, top);
     plot(out, load, r, DRILL_CHANGE, top + HEIGHT + GAP);
-    mark(out, r, r->fault_ns, "fault", bottom, true /* is_left */);
-    mark(out, r, r->undo_ns, "ended", bottom, false /* is_left */);
+    draw_marker(out, r, r->fault_ns, "fault", bottom, true /* is_left */);
+    draw_marker(out, r, r->undo_ns, "ended", bottom, false /* is_left */);
 
     double total_s = ms(r->start_ns, r->end_ns) / 1000;
     int step = total_s > 12 ? (int)(total_s / 12) + 1 : 1;

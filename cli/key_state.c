@@ -57,7 +57,7 @@ static bool has_only_public_keys(const struct key_list *list)
 static enum cli_exit check_selection(const struct key_selector *selector,
                                      const struct key_list *list, bool is_json)
 {
-    const char *fault = NULL;
+    const char *problem = NULL;
 
     if (list->n == 0) {
         km_log(KM_LOG_ERROR,
@@ -68,10 +68,10 @@ static enum cli_exit check_selection(const struct key_selector *selector,
     }
 
     if (!is_one_key(list))
-        fault = "this names more than one key";
+        problem = "this names more than one key";
     else if (!selector->object && has_only_public_keys(list))
-        fault = "this names only a public key";
-    if (!fault)
+        problem = "this names only a public key";
+    if (!problem)
         return CLI_OK;
 
     key_print(list->keys, list->n, is_json);
@@ -79,7 +79,7 @@ static enum cli_exit check_selection(const struct key_selector *selector,
            "%s, so nothing was changed; use --fingerprint or --object with the value that "
            "`keymoot key list` shows for the private or secret key (any client can relabel a "
            "public key without a PIN)",
-           fault);
+           problem);
     return CLI_REFUSED;
 }
 

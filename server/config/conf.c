@@ -252,6 +252,16 @@ static char *with_suffix(const char *path, const char *suffix)
     return ret;
 }
 
+/* Returns false if memory runs out. */
+static bool set_default_paths(struct km_server_conf *conf)
+{
+    if (!conf->watermark_dir)
+        conf->watermark_dir = with_suffix(conf->data_dir, "-mark");
+    if (!conf->next_master_key)
+        conf->next_master_key = with_suffix(conf->master_key, ".next");
+    return conf->watermark_dir && conf->next_master_key;
+}
+
 /* Copies the paths that are not NULL. Returns false if memory runs out. */
 static bool copy_paths(char **to, const char *const *paths, size_t n)
 {
@@ -299,12 +309,7 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
     km_error_set(error, "%s", km_err_text(err));
     if (ret->access && ret->key_separation && ret->placement)
         err = km_conf_read(path, rows, ret, error);
-    if (!err && !ret->watermark_dir && !(ret->watermark_dir = with_suffix(ret->data_dir, "-mark")))
-        err = KM_ERR_NOMEM;
-    if (!err && !ret->next_master_key &&
-        !(ret->next_master_key = with_suffix(ret->master_key, ".next")))
-        err = KM_ERR_NOMEM;
-    if (!err && !list_protected_paths(path, ret))
+    if (!err && !(set_default_paths(ret) && list_protected_paths(path, ret)))
         err = KM_ERR_NOMEM;
     if (!err)
         err = validate(path, ret, error);
