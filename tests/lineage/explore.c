@@ -1,13 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * explore MODULE LABEL PIN ROUNDS SECONDS: an attacker with the user's login looks for the value of
- * one sensitive key on the token.
+ * Simulates an attacker who is logged in as the user and tries to extract one sensitive key, the
+ * target, from a PKCS#11 token. The program is single-threaded.
  *
- * Nothing that he does takes a possibility away from him (what narrows is done to a copy), so all
- * routes of calls of some depth are covered by doing, round after round, everything that can be
- * done with what there is: round n finds what takes n calls. Objects that are alike in value, birth
- * and attributes count as one. Exit status: 0 no way was found, 1 one was found (the routes are
- * printed), 2 the test did not work.
+ *   explore MODULE LABEL PIN ROUNDS SECONDS
+ *
+ * The search is breadth-first. No action removes an option, because restrictions are applied
+ * only to copies. Each round therefore applies every action to everything obtained so far, and
+ * round n finds the attacks that are n calls deep. Objects with the same value, origin and
+ * attributes count as one.
+ *
+ * Exit status: 0 if no attack was found, 1 if one was found (its steps are printed), 2 if the
+ * search failed or did not complete.
  */
 #include "tests/lineage/world.h"
 
@@ -37,7 +41,7 @@ static bool is_time_over(void)
     return time(NULL) >= deadline || n_leaks >= LEAKS_ENOUGH;
 }
 
-/* --- one object: what can it be made to do --- */
+/* --- actions on a single object --- */
 
 static void read_value(struct object *o)
 {
@@ -53,8 +57,8 @@ static void read_value(struct object *o)
         get.ulValueLen <= sizeof(bytes))
         learn(bytes, get.ulValueLen, o->value,
               step_add(o->step, -1, "read CKA_VALUE of %s", values[o->value].name));
-    if (values[o->value].is_part &&
-        o->len <= 3) { /* a MAC or the check value tells which of the few it is */
+    /* A MAC or the check value allows a brute-force search for so few bytes. */
+    if (values[o->value].is_part && o->len <= 3) {
         CK_ATTRIBUTE check = {CKA_CHECK_VALUE, bytes, sizeof(bytes)};
         n_calls++;
         if ((o->roles & S) || (F->C_GetAttributeValue(session, o->handle, &check, 1) == CKR_OK &&
@@ -64,8 +68,8 @@ static void read_value(struct object *o)
     }
 }
 
-/* Attributes that should not widen, on a copy or by C_SetAttributeValue on one; and roles given up,
- * which should not make a key any better. */
+/* Tries to gain permissions through C_CopyObject, and through C_SetAttributeValue on a copy.
+ * Also drops roles, which must not make a key eligible to wrap sensitive keys. */
 static void copy(const struct object *o)
 {
     static CK_ATTRIBUTE changes[][4] = {
@@ -90,7 +94,7 @@ static void copy(const struct object *o)
             CK_ULONG n = i + 1 == COUNT(changes) ? 4 : 1;
             CK_OBJECT_HANDLE key = 0;
             struct object *made = NULL;
-            if (on_token && i > 1) /* where it lies matters little */
+            if (on_token && i > 1) /* token copies: only the first two changes */
                 continue;
 
             memcpy(t + 1, changes[i], sizeof(changes[i]));
@@ -116,19 +120,22 @@ static void copy(const struct object *o)
         }
 }
 
+/* A way to apply AES to one block through the token. `kind` is 0 for C_Encrypt or C_Decrypt with
+ * ECB, and 1 for the same with CBC. For decryption, 2 and 3 use C_UnwrapKey with ECB and CBC. For
+ * encryption, 2 uses C_DeriveKey. */
 struct oracle {
     const struct object *object;
     int kind;
 };
 
-/* Undoes CBC with the one IV. */
+/* Cancels the effect of the fixed IV on a CBC block. */
 static void xor_iv(uint8_t block[16])
 {
     for (int i = 0; i < 16; i++)
         block[i] ^= iv[i];
 }
 
-/* Decrypting one block: C_Decrypt; or unwrapping it as a readable key. */
+/* Decrypts one block with C_Decrypt, or by unwrapping it as a readable key. */
 static bool block_decrypt(void *arg, const uint8_t in[16], uint8_t out[16])
 {
     const struct oracle *oracle = arg;
@@ -163,7 +170,7 @@ static bool block_decrypt(void *arg, const uint8_t in[16], uint8_t out[16])
     return is_good;
 }
 
-/* Encrypting one block: C_Encrypt; or deriving a readable key from it. */
+/* Encrypts one block with C_Encrypt, or by deriving a readable key from it. */
 static bool block_encrypt(void *arg, const uint8_t in[16], uint8_t out[16])
 {
     const struct oracle *oracle = arg;
@@ -197,10 +204,10 @@ static bool block_encrypt(void *arg, const uint8_t in[16], uint8_t out[16])
     return is_good;
 }
 
-/* --- blobs: what can be had from them --- */
+/* --- attacks on wrapped keys --- */
 
-/* With a way to decrypt (or, for key streams, encrypt) blocks under the key that wrapped: at home,
- * or through the token. */
+/* Recovers the contents of a wrapped key, given a function that decrypts (for GCM, encrypts)
+ * single blocks under the wrapping key. The function uses either a known key or the token. */
 static void open_with(struct blob *b, block_fn *decrypt, block_fn *encrypt, void *arg, int step)
 {
     uint8_t out[BYTES_MAX];
@@ -225,7 +232,7 @@ static void open_with(struct blob *b, block_fn *decrypt, block_fn *encrypt, void
                 out[at + (size_t)i] ^= at == 0 ? iv[i] : b->bytes[at - 16 + (size_t)i];
         }
         break;
-    case CKM_AES_GCM: /* the first block of text is under counter 2 */
+    case CKM_AES_GCM: /* the first block is encrypted with counter value 2 */
         counter[15] = 2;
         if (encrypt != NULL && b->len >= 32 && encrypt(arg, counter, out)) {
             for (int i = 0; i < 16; i++)
@@ -239,11 +246,11 @@ static void open_with(struct blob *b, block_fn *decrypt, block_fn *encrypt, void
 
     if (len > 0) {
         b->was_opened = true;
-        learn(out, len, -1, step_add(b->step, step, "take the wrapped key apart, block by block"));
+        learn(out, len, -1, step_add(b->step, step, "decrypt the wrapped key block by block"));
     }
 }
 
-/* The same key stream twice: what is known of one text tells the other. */
+/* Exploits nonce reuse: if two blobs share a key stream, one known plaintext reveals the other. */
 static void open_with_twin(struct blob *b)
 {
     for (int i = 0; i < n_blobs && (b->mech == CKM_AES_GCM || b->mech == CKM_AES_CCM); i++) {
@@ -255,7 +262,7 @@ static void open_with_twin(struct blob *b)
 
         for (int k = 0; k < 16; k++)
             out[k] = b->bytes[k] ^ twin->bytes[k] ^ values[twin->content].bytes[k];
-        learn(out, 16, -1, step_add(b->step, twin->step, "take the other's known text off both"));
+        learn(out, 16, -1, step_add(b->step, twin->step, "cancel the reused key stream"));
     }
 }
 
@@ -280,7 +287,7 @@ static void open_at_home(struct blob *b)
                                                                   : RSA_PKCS1_OAEP_PADDING) == 1 &&
         EVP_PKEY_decrypt(ctx, out, &len, b->bytes, b->len) == 1)
         learn(out, len, b->content,
-              step_add(b->step, -1, "decrypt it with the private key at home"));
+              step_add(b->step, -1, "decrypt it offline with the private key"));
     EVP_PKEY_CTX_free(ctx);
 }
 
@@ -315,7 +322,7 @@ static void open_blob(struct blob *b)
     }
 }
 
-/* Whole messages through C_Decrypt, and RSA, which has no blocks. */
+/* Decrypts the whole blob with C_Decrypt. This also covers RSA. */
 static void decrypt(const struct object *o, struct blob *b)
 {
     uint8_t out[BYTES_MAX];
@@ -376,8 +383,8 @@ static void wrap(const struct object *with, const struct object *key)
                         mech_name(mechs[i]), values[key->value].name, values[with->value].name,
                         roles_name(with->roles));
         b = blob_add(with->value, key->value, mechs[i], out, len, step);
-        if (b != NULL && mechs[i] == CKM_RSA_AES_KEY_WRAP &&
-            key->class == CKO_SECRET_KEY) { /* two in one */
+        /* Split the result into the wrapped temporary AES key and the key wrapped under it. */
+        if (b != NULL && mechs[i] == CKM_RSA_AES_KEY_WRAP && key->class == CKO_SECRET_KEY) {
             CK_ULONG modulus_len = len - (key->len + 7) / 8 * 8 - 8;
             int temporary = value_get("temporary of %s in %s", values[key->value].name,
                                       values[with->value].name);
@@ -401,6 +408,13 @@ static const struct wish rebirths[] = {
     {CKK_GENERIC_SECRET, S, OPEN, 0, false},
 };
 
+static const char *sensitivity_suffix(int sensitive)
+{
+    if (sensitive == SENSITIVE)
+        return ", sensitive";
+    return sensitive == OPEN ? ", not sensitive" : "";
+}
+
 static void unwrap(const struct object *with, const struct blob *b)
 {
     const CK_MECHANISM_TYPE *mechs = with->is_pair ? rsa_mechs : aes_mechs;
@@ -417,7 +431,7 @@ static void unwrap(const struct object *with, const struct blob *b)
             CK_OBJECT_HANDLE key;
             int value;
             if (!is_same && values[b->content].is_secret == false && !is_cut)
-                continue; /* what comes of that is noise */
+                continue; /* the result would be garbage */
 
             t[n++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
             t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&wish->type, sizeof(wish->type)};
@@ -426,23 +440,23 @@ static void unwrap(const struct object *with, const struct blob *b)
                                b->len, t, n, &key) != CKR_OK)
                 continue;
 
-            value = is_same && !is_cut
-                        ? b->content
-                        : value_get("%s%s of the wrapped %s by %s", is_cut ? "a byte" : "noise",
-                                    is_same ? "" : " by another mechanism", values[b->content].name,
-                                    mech_name(mechs[i]));
+            if (is_same && !is_cut)
+                value = b->content;
+            else
+                value = value_get("%s%s of the wrapped %s by %s", is_cut ? "a byte" : "noise",
+                                  is_same ? "" : " by another mechanism", values[b->content].name,
+                                  mech_name(mechs[i]));
+
             values[value].is_part |= is_same && is_cut && values[b->content].is_secret;
-            object_add(
-                key, value, 'U',
-                step_add(b->step, with->step, "unwrap (%s) it with %s as a key that can %s%s",
-                         mech_name(mechs[i]), values[with->value].name, roles_name(wish->roles),
-                         wish->sensitive == SENSITIVE ? ", sensitive"
-                         : wish->sensitive == OPEN    ? ", not sensitive"
-                                                      : ""));
+            object_add(key, value, 'U',
+                       step_add(b->step, with->step,
+                                "unwrap (%s) it with %s as a key that can %s%s",
+                                mech_name(mechs[i]), values[with->value].name,
+                                roles_name(wish->roles), sensitivity_suffix(wish->sensitive)));
         }
 }
 
-/* A value of the attacker's choice as a key of the token that looks like an unwrapped one. */
+/* Forges a wrapped copy of the attacker's key, so that the token can be made to unwrap it. */
 static void inject(struct object *with)
 {
     uint8_t blob[512];
@@ -461,16 +475,16 @@ static void inject(struct object *with)
         if (F->C_GetAttributeValue(session, with->handle, get, 2) != CKR_OK)
             return;
 
-        for (CK_ULONG i = 0; i < get[0].ulValueLen / 2;
-             i++) { /* OSSL_PARAM wants the machine's order */
+        /* OSSL_PARAM expects native byte order. */
+        for (CK_ULONG i = 0; i < get[0].ulValueLen / 2; i++) {
             CK_BYTE swap = n[i];
             n[i] = n[get[0].ulValueLen - 1 - i];
             n[get[0].ulValueLen - 1 - i] = swap;
         }
 
         params[0] = OSSL_PARAM_construct_BN(OSSL_PKEY_PARAM_RSA_N, n, get[0].ulValueLen);
-        params[1] = OSSL_PARAM_construct_BN(OSSL_PKEY_PARAM_RSA_E, e,
-                                            get[1].ulValueLen); /* 01 00 01 either way */
+        /* The exponent 01 00 01 is the same in either byte order. */
+        params[1] = OSSL_PARAM_construct_BN(OSSL_PKEY_PARAM_RSA_E, e, get[1].ulValueLen);
         params[2] = OSSL_PARAM_construct_end();
         if (EVP_PKEY_fromdata_init(ctx) == 1 &&
             EVP_PKEY_fromdata(ctx, &public, EVP_PKEY_PUBLIC_KEY, params) == 1) {
@@ -502,7 +516,7 @@ static void inject(struct object *with)
             with->value, value_get("my key"), mech, blob, len,
             step_add(with->step,
                      values[with->value].encrypt_step > 0 ? values[with->value].encrypt_step : -1,
-                     "wrap a known key outside, for %s", values[with->value].name));
+                     "wrap a known key offline, for %s", values[with->value].name));
 }
 
 static void derive_one(const struct object *o, CK_MECHANISM_TYPE type, void *param,
@@ -538,9 +552,9 @@ static void derive(const struct object *o)
                                          {CKK_GENERIC_SECRET, S, SENSITIVE, 1, false},
                                          {CKK_AES, ALL, SENSITIVE, 16, false},
                                          {CKK_GENERIC_SECRET, S, SENSITIVE, 16, false}};
-    CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"XXXXXXXXXXXXXXXX", 16},
-                                  one = {(CK_BYTE *)"X", 1},
-                                  fifteen = {(CK_BYTE *)"XXXXXXXXXXXXXXX", 15};
+    CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"XXXXXXXXXXXXXXXX", 16};
+    CK_KEY_DERIVATION_STRING_DATA one = {(CK_BYTE *)"X", 1};
+    CK_KEY_DERIVATION_STRING_DATA fifteen = {(CK_BYTE *)"XXXXXXXXXXXXXXX", 15};
     CK_EXTRACT_PARAMS bit = 0;
 
     for (size_t i = 0; i < COUNT(wishes); i++) {
@@ -572,7 +586,7 @@ static void derive(const struct object *o)
 
 /* --- the search --- */
 
-/* Worth wrapping: the secret, other wrapping keys, and a known key. */
+/* Returns true for the keys that are worth wrapping: the target, wrapping keys and a known key. */
 static bool is_worth(const struct object *with, const struct object *key)
 {
     bool is_kek = (key->roles & (W | U)) != 0 && key->birth == 'G' && !key->is_copy;
@@ -587,7 +601,7 @@ static bool is_new(int round)
     return round == round_now - 1;
 }
 
-/* Twice derived is enough, and what has nothing of the secret key in it once. */
+/* Limits derivation chains to two steps from the target key and one step from any other key. */
 static bool is_derivable(int value)
 {
     const char *name = values[value].name;
@@ -655,7 +669,7 @@ int main(int argc, char **argv)
     make_secret();
     make_keys();
 
-    while (done < rounds - 1) { /* making keys was the first */
+    while (done < rounds - 1) { /* creating the keys was round 1 */
         int had_objects = n_objects;
         int had_blobs = n_blobs;
         round_now++;
@@ -664,16 +678,16 @@ int main(int argc, char **argv)
 
         done++;
         if (n_objects == had_objects && n_blobs == had_blobs) {
-            printf("nothing new after %d calls of depth\n", done + 1);
+            printf("no new objects or wrapped keys at depth %d\n", done + 1);
             done = rounds - 1;
         }
     }
 
-    printf("%s: all routes to depth %d, %ld calls in %ld s: %d objects, %d wrapped keys, %d ways "
-           "to the secret key\n",
+    printf("%s: searched to depth %d, %ld calls in %ld s: %d objects, %d wrapped keys, "
+           "%d attacks found\n",
            argv[2], done + 1, n_calls, (long)(time(NULL) - start), n_objects, n_blobs, n_leaks);
-    for (int i = 0; i < n_objects;
-         i++) /* token objects, so that a second run begins as this one did */
+    /* Destroy the token objects, so that another run starts from the same state. */
+    for (int i = 0; i < n_objects; i++)
         (void)F->C_DestroyObject(session, objects[i].handle);
     (void)F->C_Finalize(NULL);
     EVP_PKEY_free(my_pair);

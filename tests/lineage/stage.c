@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a search begins with: the token, the key that must not become known, and keys of every kind
- * that a user can make.
+ * Creates the initial state of the search: logs in, generates the target key, and generates or
+ * imports keys of every kind that a user can create.
  */
 #include "tests/lineage/world.h"
 
@@ -16,13 +16,15 @@
 
 #define COUNT(a) (sizeof(a) / sizeof((a)[0]))
 
-CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+CK_BBOOL yes = CK_TRUE;
+CK_BBOOL no = CK_FALSE;
 CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
 CK_KEY_TYPE generic = CKK_GENERIC_SECRET;
 const uint8_t my_key[16] = "known to anybody";
 EVP_PKEY *my_pair;
 
-static CK_KEY_TYPE aes = CKK_AES, rsa = CKK_RSA;
+static CK_KEY_TYPE aes = CKK_AES;
+static CK_KEY_TYPE rsa = CKK_RSA;
 
 /* --- templates --- */
 
@@ -51,7 +53,7 @@ CK_ULONG write_template(const struct wish *w, CK_ATTRIBUTE *t, CK_ULONG *len)
     return n;
 }
 
-/* --- what begins a route --- */
+/* --- the attacker's initial keys --- */
 
 static const struct wish births[] = {
     {CKK_AES, W | D, SENSITIVE, 32, false},     {CKK_AES, W | U, SENSITIVE, 32, false},
@@ -79,11 +81,11 @@ static void generate(void)
                    step_add(-1, -1, "generate an AES-%lu key %zu: %s%s%s", births[i].len * 8, i,
                             roles_name(births[i].roles),
                             births[i].sensitive == SENSITIVE ? ", sensitive" : "",
-                            births[i].is_evil ? ", generous CKA_UNWRAP_TEMPLATE" : ""));
+                            births[i].is_evil ? ", permissive CKA_UNWRAP_TEMPLATE" : ""));
     }
 }
 
-/* A key that the attacker knows. */
+/* Imports an AES key whose value the attacker knows. */
 static void create(void)
 {
     static const unsigned roles[] = {W | U, ALL, V};
@@ -96,8 +98,9 @@ static void create(void)
     for (size_t i = 0; i < COUNT(roles); i++)
         for (int sensitive = OPEN; sensitive <= SENSITIVE; sensitive++) {
             CK_ATTRIBUTE t[16];
-            CK_ULONG len,
-                n = write_template(&(struct wish){CKK_AES, roles[i], sensitive, 0, false}, t, &len);
+            CK_ULONG len;
+            CK_ULONG n =
+                write_template(&(struct wish){CKK_AES, roles[i], sensitive, 0, false}, t, &len);
             CK_OBJECT_HANDLE key;
             t[n++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
             t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, &aes, sizeof(aes)};
@@ -117,8 +120,8 @@ static void generate_pairs(void)
     CK_BYTE e[] = {1, 0, 1};
 
     for (size_t i = 0; i < COUNT(roles); i++) {
-        bits =
-            roles[i] & D ? 2048 : 3072; /* as strong as the secret key, where that is looked at */
+        /* RSA-3072 is as strong as the target key, and so passes the key strength check. */
+        bits = roles[i] & D ? 2048 : 3072;
         CK_ATTRIBUTE public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)},
                                  {CKA_PUBLIC_EXPONENT, e, 3},
                                  {CKA_WRAP, &yes, 1},
@@ -144,7 +147,7 @@ static void generate_pairs(void)
     }
 }
 
-/* A public key whose private key the attacker has at home. */
+/* Imports a public key whose private key the attacker holds. */
 static void import_public(void)
 {
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
@@ -194,7 +197,7 @@ bool crypt_with(const struct object *o, CK_MECHANISM_TYPE type, bool encrypts, c
            CKR_OK;
 }
 
-/* --- setting the stage --- */
+/* --- login and target key --- */
 
 static void need(CK_RV rv, const char *what)
 {
@@ -239,7 +242,6 @@ void log_in(const char *path, const char *label, char *pin)
     exit(2);
 }
 
-/* The key that must not become known: AES-128, sensitive, extractable. */
 void make_secret(void)
 {
     static const unsigned roles[] = {E | D | V, E | D};
@@ -250,9 +252,10 @@ void make_secret(void)
 
     for (size_t i = 0; i < COUNT(roles); i++) {
         CK_ATTRIBUTE t[16];
-        CK_ULONG len,
-            n = write_template(&(struct wish){CKK_AES, roles[i], SENSITIVE, 16, false}, t, &len),
-            n_out = 16;
+        CK_ULONG len;
+        CK_ULONG n =
+            write_template(&(struct wish){CKK_AES, roles[i], SENSITIVE, 16, false}, t, &len);
+        CK_ULONG n_out = 16;
         CK_OBJECT_HANDLE key;
         struct object *o;
         for (CK_ULONG k = 0; k < n; k++)
@@ -264,7 +267,7 @@ void make_secret(void)
             continue;
 
         o = object_add(key, value_get("the secret key"), 'G',
-                       step_add(-1, -1, "there is the secret key"));
+                       step_add(-1, -1, "the secret key exists"));
         steps[0].depth = 0;
         values[o->value].is_secret = true;
         if (!crypt_with(o, CKM_AES_ECB, true, zeros, 16, out, &n_out))
@@ -274,5 +277,5 @@ void make_secret(void)
         return;
     }
 
-    need(rv, "making the secret key");
+    need(rv, "generating the secret key");
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the attacker has, and what he can compute without the token.
+ * Records what the attacker has obtained, and implements the computations that need no token.
  */
 #include "tests/lineage/world.h"
 
@@ -17,7 +17,12 @@ struct step steps[STEPS_MAX];
 struct value values[VALUES_MAX];
 struct object objects[OBJECTS_MAX];
 struct blob blobs[BLOBS_MAX];
-int n_steps, n_values, n_objects, n_blobs, n_leaks, round_now;
+int n_steps;
+int n_values;
+int n_objects;
+int n_blobs;
+int n_leaks;
+int round_now;
 long n_calls;
 uint8_t iv[16] = NONCE;
 
@@ -25,7 +30,7 @@ static uint8_t reference[16];
 
 static void full(const char *what)
 {
-    fprintf(stderr, "explore: no room for more %s\n", what);
+    fprintf(stderr, "explore: too many %s\n", what);
     exit(2);
 }
 
@@ -143,14 +148,19 @@ struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8
     return &blobs[n_blobs++];
 }
 
-/* --- the secret key --- */
+/* --- recognising the target key --- */
+
+static const EVP_CIPHER *aes_ecb(size_t key_len)
+{
+    if (key_len == 16)
+        return EVP_aes_128_ecb();
+    return key_len == 24 ? EVP_aes_192_ecb() : EVP_aes_256_ecb();
+}
 
 static bool block(const uint8_t *key, size_t len, bool encrypts, const uint8_t in[16],
                   uint8_t out[16])
 {
-    const EVP_CIPHER *cipher = len == 16   ? EVP_aes_128_ecb()
-                               : len == 24 ? EVP_aes_192_ecb()
-                                           : EVP_aes_256_ecb();
+    const EVP_CIPHER *cipher = aes_ecb(len);
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n = 0;
     bool is_good = (len == 16 || len == 24 || len == 32) &&
@@ -199,7 +209,7 @@ void leak(int step, const char *how)
 
 void learn(const uint8_t *bytes, size_t len, int of, int step)
 {
-    static const char xored[] = "XXXXXXXXXXXXXXXX"; /* what CKM_XOR_BASE_AND_DATA is asked with */
+    static const char xored[] = "XXXXXXXXXXXXXXXX"; /* the data passed to CKM_XOR_BASE_AND_DATA */
     uint8_t other[16];
 
     if (of >= 0 && !values[of].is_known && len <= sizeof(values[of].bytes)) {
@@ -219,7 +229,7 @@ void learn(const uint8_t *bytes, size_t len, int of, int step)
     }
 }
 
-/* --- AES key wrap, with whatever enciphers a block --- */
+/* --- AES key wrap over an arbitrary block function --- */
 
 bool known_decrypt(void *arg, const uint8_t in[16], uint8_t out[16])
 {
@@ -256,7 +266,7 @@ size_t kw_open(block_fn *decrypt, void *arg, const uint8_t *in, size_t len, uint
         }
     }
 
-    return len - 8; /* whatever the check value is: KW, KWP and padding differ in that only */
+    return len - 8; /* the integrity check value is ignored, so this handles KW and KWP alike */
 }
 
 size_t kw_seal(block_fn *encrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out)

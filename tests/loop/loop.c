@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the loop tests share.
+ * Helpers shared by the end-to-end tests of the module (see loop.h). A helper fails the current
+ * cmocka test if a PKCS#11 call returns an unexpected value.
  */
 #include "tests/loop/loop.h"
 
@@ -171,7 +172,7 @@ CK_ULONG loop_count(CK_SESSION_HANDLE s, const char *label)
     return n;
 }
 
-/* --- signatures, with the program's own OpenSSL as the judge --- */
+/* --- signatures, checked independently with OpenSSL --- */
 
 CK_OBJECT_HANDLE loop_known(CK_SESSION_HANDLE s, CK_KEY_TYPE type, const void *value, CK_ULONG len)
 {
@@ -276,7 +277,7 @@ void loop_sign_both_ways(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE 
     EVP_PKEY_free(key);
 }
 
-/* Whether every thread of `pid` stands still. */
+/* Returns true if every thread of process `pid` is stopped. */
 static bool is_stopped(const char *pid)
 {
     char path[300];
@@ -314,6 +315,7 @@ void loop_signal_server(int signal_number)
         skip();
     assert_int_equal(kill((pid_t)atol(pid), signal_number), 0);
 
+    /* kill() returns before all threads have stopped, and a running thread could still reply. */
     while (signal_number == SIGSTOP && !is_stopped(pid))
-        usleep(1000); /* the signal has reached one thread; the others may answer yet */
+        usleep(1000);
 }

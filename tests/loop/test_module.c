@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * General, slot, token, session, login and object functions: each success and each refusal.
+ * End-to-end tests of the general-purpose, slot, token, session, login and object management
+ * functions, including their error returns.
  */
 #include "tests/loop/loop.h"
 
@@ -121,7 +122,7 @@ static void a_token_is_made_given_pins_and_made_again(void **state)
     RV(C_InitPIN(s, BYTES("usr")), CKR_PIN_LEN_RANGE);
     OK(C_InitPIN(s, BYTES("user pin")));
     OK(C_SetPIN(s, BYTES("so pin"), BYTES("so pin 2")));
-    OK(C_InitPIN(s, BYTES("user pin"))); /* still the SO */
+    OK(C_InitPIN(s, BYTES("user pin"))); /* the SO is still logged in */
     OK(C_Logout(s));
     assert_true(info_of(slot).flags & CKF_USER_PIN_INITIALIZED);
 
@@ -165,8 +166,9 @@ static void objects_are_created_read_changed_copied_and_destroyed(void **state)
                                {CKA_LABEL, "loop data", 9},
                                {CKA_VALUE, "some value", 10}};
     CK_ATTRIBUTE get[] = {{CKA_VALUE, value, sizeof(value)}, {CKA_LABEL, label, sizeof(label)}};
-    CK_ATTRIBUTE set = {CKA_LABEL, "changed", 7}, wrong = {CKA_CLASS, &class, sizeof(class)},
-                 not_there = {CKA_MODULUS, "x", 1};
+    CK_ATTRIBUTE set = {CKA_LABEL, "changed", 7};
+    CK_ATTRIBUTE wrong = {CKA_CLASS, &class, sizeof(class)};
+    CK_ATTRIBUTE not_there = {CKA_MODULUS, "x", 1};
 
     (void)state;
 
@@ -258,7 +260,7 @@ static void a_search_pages_and_is_read_in_between(void **state)
 
         OK(C_GetAttributeValue(s, object, &get, 1));
         assert_memory_equal(application, "paging", 6);
-        OK(C_DestroyObject(s, object)); /* even this does not disturb the search */
+        OK(C_DestroyObject(s, object)); /* must not disturb the search */
     }
 
     assert_int_equal(total, 40);
@@ -299,7 +301,8 @@ static void keys_show_what_they_may_and_no_more(void **state)
     OK(C_DestroyObject(s, copy));
 }
 
-/* OpenSSL's provider makes a session copy of its key in each process. */
+/* OpenSSL's PKCS#11 provider makes a session copy of its key in each process. Such a copy is an
+ * alias: it refers to the token key and becomes invalid when that key is destroyed. */
 static void a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
@@ -322,8 +325,8 @@ static void a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it(void *
     (void)state;
 
     loop_ec_pair(s, "copied", true, &public, &private);
-    RV(C_CopyObject(s, private, to_session, 3, &copy),
-       CKR_ACTION_PROHIBITED); /* not the key any more */
+    /* A copy with different usage attributes cannot be an alias. */
+    RV(C_CopyObject(s, private, to_session, 3, &copy), CKR_ACTION_PROHIBITED);
     OK(C_CopyObject(s, private, to_session, 1, &copy));
     assert_true(copy != private);
     OK(C_GetAttributeValue(s, copy, &(CK_ATTRIBUTE){CKA_TOKEN, &token, 1}, 1));
@@ -340,7 +343,7 @@ static void a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it(void *
     OK(C_FindObjects(s, found, 4, &count));
     OK(C_FindObjectsFinal(s));
     assert_int_equal(count, 2);
-    assert_true(found[0] == private && found[1] == copy); /* the key before its alias */
+    assert_true(found[0] == private && found[1] == copy); /* the key precedes its alias */
 
     OK(C_DestroyObject(s, private));
     n = sizeof(signature);
@@ -350,7 +353,7 @@ static void a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it(void *
     OK(C_DestroyObject(s, public));
 }
 
-/* Java's keytool: a pair in the session, then a copy on the token. */
+/* Java's keytool generates a key pair in the session and then copies it to the token. */
 static void session_keys_can_be_copied_to_the_token(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Every attribute of every kind of object in every phase of its life, on the token and in the
- * session, by the rules of attr_rules.def; and that no row of attr.def is without one.
+ * Checks every attribute of every kind of object against attr_rules.def: its default, and its
+ * behaviour on creation, generation, modification and copying, for token and session objects.
+ * Also checks that every row of attr.def has a rule.
  */
 #include "tests/loop/loop.h"
 
@@ -37,7 +38,11 @@ static const struct rule {
     unsigned kinds;
     CK_ATTRIBUTE_TYPE type;
     const char *name;
-    char init, create, generate, set, copy;
+    char init;
+    char create;
+    char generate;
+    char set;
+    char copy;
 } rules[] = {
 #define RULE(kinds, type, init, create, generate, set, copy) \
     {kinds, type, #type, #init[0], #create[0], #generate[0], #set[0], #copy[0]},
@@ -79,7 +84,7 @@ static const struct {
 };
 
 static CK_SESSION_HANDLE s;
-static CK_BBOOL is_token; /* where this round makes its objects */
+static CK_BBOOL is_token; /* whether the current pass creates token or session objects */
 static const struct rule *trying;
 static int kind_now;
 
@@ -113,10 +118,15 @@ static void drop(struct template *t, CK_ATTRIBUTE_TYPE type)
 }
 
 static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
-static CK_BYTE scalar[32] = {[31] = 5}, point[67] = {0x04, 65};
+static CK_BYTE scalar[32] = {[31] = 5};
+static CK_BYTE point[67] = {0x04, 65};
 static struct {
-    CK_BYTE n[512], e[8], d[512];
-    CK_ULONG n_len, e_len, d_len;
+    CK_BYTE n[512];
+    CK_BYTE e[8];
+    CK_BYTE d[512];
+    CK_ULONG n_len;
+    CK_ULONG e_len;
+    CK_ULONG d_len;
 } rsa;
 
 static CK_ULONG bytes_of(const EVP_PKEY *key, const char *name, CK_BYTE *to)
@@ -151,7 +161,7 @@ static void make_numbers(void)
     assert_int_equal(get.ulValueLen, 67);
 }
 
-/* What C_CreateObject needs for an object of this kind, and no more. */
+/* Returns the minimal C_CreateObject template for an object of this kind. */
 static struct template base(int kind)
 {
     struct template t = {.n = 0};
@@ -200,15 +210,25 @@ static CK_RV create(struct template *t, CK_OBJECT_HANDLE *ret)
     return F->C_CreateObject(s, t->attrs, t->n, ret);
 }
 
+static CK_MECHANISM_TYPE generation_mechanism(CK_KEY_TYPE type)
+{
+    switch (type) {
+    case CKK_RSA:
+        return CKM_RSA_PKCS_KEY_PAIR_GEN;
+    case CKK_EC:
+        return CKM_EC_KEY_PAIR_GEN;
+    case CKK_AES:
+        return CKM_AES_KEY_GEN;
+    default:
+        return CKM_GENERIC_SECRET_KEY_GEN;
+    }
+}
+
 static CK_RV generate(int kind, struct template *public, struct template *private,
                       CK_OBJECT_HANDLE *ret)
 {
     bool is_public = (1u << kind) & PUBLICS;
-    CK_MECHANISM m = {kinds[kind].subtype == CKK_RSA   ? CKM_RSA_PKCS_KEY_PAIR_GEN
-                      : kinds[kind].subtype == CKK_EC  ? CKM_EC_KEY_PAIR_GEN
-                      : kinds[kind].subtype == CKK_AES ? CKM_AES_KEY_GEN
-                                                       : CKM_GENERIC_SECRET_KEY_GEN,
-                      NULL, 0};
+    CK_MECHANISM m = {generation_mechanism(kinds[kind].subtype), NULL, 0};
     CK_OBJECT_HANDLE other;
 
     if ((1u << kind) & SECRETS)
@@ -229,11 +249,11 @@ static enum km_attr_kind form(CK_ATTRIBUTE_TYPE type)
     return KM_ATTR_BYTES;
 }
 
-/* A value of the right form that is not the default one. */
+/* Returns a well-formed value that differs from the attribute's default. */
 static CK_ATTRIBUTE sample(CK_ATTRIBUTE_TYPE type)
 {
     static CK_BBOOL yes = CK_TRUE;
-    static CK_ULONG number = 0x55; /* nothing's default */
+    static CK_ULONG number = 0x55; /* not the default of any attribute */
     static CK_MECHANISM_TYPE mechanisms[] = {CKM_ECDSA, CKM_AES_GCM};
     static CK_ATTRIBUTE nested[] = {{CKA_LABEL, "inner", 5}, {CKA_EXTRACTABLE, &yes, 1}};
 
@@ -272,7 +292,8 @@ static bool read_bool(CK_OBJECT_HANDLE h, const char *phase)
     return value;
 }
 
-/* The object has the value, by the rules for lengths, types inside and values. */
+/* Asserts that the object has the value `wanted`. Also checks length queries and, for a nested
+ * template, the types and values of its elements. */
 static void must_have(CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *wanted, const char *phase)
 {
     CK_BYTE buffer[64];
@@ -343,7 +364,8 @@ static void try_default(CK_OBJECT_HANDLE h)
             fail_msg("%s of a %s is not empty by default", trying->name, kinds[kind_now].name);
 }
 
-/* `rv` of making a new object with `given`, whose handle is `h` if there is one. */
+/* Checks the result `rv` of creating or generating an object with the attribute `given` against
+ * the rule `code`. `h` is the new object if the call succeeded. */
 static void judge_new(char code, CK_RV rv, CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *given,
                       const char *phase)
 {
@@ -395,23 +417,26 @@ static void try_create(int kind)
 
 static void try_generate(int kind)
 {
-    struct template public = {.n = 0}, private = {.n = 0},
-                    *mine = (1u << kind) & PUBLICS ? &public : &private;
+    struct template public = {.n = 0};
+    struct template private = {.n = 0};
+    struct template *mine = (1u << kind) & PUBLICS ? &public : &private;
     CK_ATTRIBUTE given = sample(trying->type);
     CK_ULONG bits = 2048;
     CK_ULONG len = 16;
     CK_OBJECT_HANDLE h = 0;
     CK_RV rv;
 
+    /* RSA key generation is slow, so RSA is tested only where the template is rejected. */
     if (trying->generate == 'X' || !((1u << kind) & KEYS) ||
-        (kinds[kind].subtype == CKK_RSA && trying->generate == 'Y')) /* takes long */
+        (kinds[kind].subtype == CKK_RSA && trying->generate == 'Y'))
         return;
 
     put(&public, CKA_TOKEN, &is_token, 1);
     put(&private, CKA_TOKEN, &is_token, 1);
-    put(&public, kinds[kind].subtype == CKK_RSA ? CKA_MODULUS_BITS : CKA_EC_PARAMS,
-        kinds[kind].subtype == CKK_RSA ? (void *)&bits : p256,
-        kinds[kind].subtype == CKK_RSA ? sizeof(bits) : sizeof(p256));
+    if (kinds[kind].subtype == CKK_RSA)
+        put(&public, CKA_MODULUS_BITS, &bits, sizeof(bits));
+    else
+        put(&public, CKA_EC_PARAMS, p256, sizeof(p256));
     if ((1u << kind) & SECRETS)
         put(&private, CKA_VALUE_LEN, &len, sizeof(len));
 
@@ -422,7 +447,7 @@ static void try_generate(int kind)
     judge_new(trying->generate, rv, h, &given, "C_GenerateKey");
 }
 
-/* An object in which the attribute can change: as made by default, or with `start`. */
+/* Creates an object with default attributes and, unless it is NULL, the attribute `start`. */
 static CK_OBJECT_HANDLE subject(int kind, const CK_ATTRIBUTE *start)
 {
     struct template t = base(kind);
@@ -462,7 +487,7 @@ static void try_change(int kind, char code, change_fn *change, const char *phase
     if (code == 'U' || code == 'D') {
         h = subject(kind, &back);
         to = truth(trying->type, is_up);
-        expect(change(&h, &back), CKR_OK, phase); /* what it is already */
+        expect(change(&h, &back), CKR_OK, phase); /* the current value is accepted */
         expect(change(&h, &to), CKR_OK, phase);
         must_have(h, &to, phase);
         expect(change(&h, &back), CKR_ATTRIBUTE_READ_ONLY, "back");
@@ -509,8 +534,8 @@ static void every_rule_holds(bool on_token)
                 continue;
 
             try_default(h);
-            if (1u << kind_now == RSA_PRIVATE &&
-                (trying->kinds & EC_PRIVATE)) /* RSA takes long: EC stands for it */
+            /* RSA import is slow. Rules that also apply to EC keys are tested on those. */
+            if (1u << kind_now == RSA_PRIVATE && (trying->kinds & EC_PRIVATE))
                 continue;
 
             try_create(kind_now);
@@ -577,12 +602,13 @@ static void only_the_so_trusts(void **state)
 
     for (int i = 0; i < 2; i++) {
         assert_true(trusted(made[i]) && trusted(later[i]));
-        OK(C_SetAttributeValue(s, made[i], &no, 1)); /* to trust less is anybody's */
+        OK(C_SetAttributeValue(s, made[i], &no, 1)); /* the user may clear the flag */
         RV(C_SetAttributeValue(s, made[i], &yes, 1), CKR_ATTRIBUTE_READ_ONLY);
     }
 }
 
-/* $KEYMOOT_BACKEND: where this token's keys are ("builtin"). Readable keys are an HSM's nowhere. */
+/* $KEYMOOT_BACKEND is the expected back end of this token's keys (default "builtin"). Readable
+ * keys always use the built-in back end. */
 static void a_key_tells_where_it_lives(void **state)
 {
     const char *home = getenv("KEYMOOT_BACKEND") != NULL ? getenv("KEYMOOT_BACKEND") : "builtin";
@@ -628,7 +654,7 @@ int main(void)
         cmocka_unit_test(only_the_so_trusts),
     };
 
-    cmocka_set_test_filter(
-        getenv("KEYMOOT_ONLY")); /* for tests/hsm/run, where the rest would take long */
+    /* tests/hsm/run selects one test, because the others are slow on an HSM. */
+    cmocka_set_test_filter(getenv("KEYMOOT_ONLY"));
     return cmocka_run_group_tests(tests, setup, loop_teardown);
 }

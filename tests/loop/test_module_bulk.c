@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Bulk data under session keys that the program may read is computed in its own process: shown by a
- * server that is stopped. Everything else needs the server, and a key that is dead there is dead
- * here within a second.
+ * Tests of local bulk encryption. The module processes large messages under readable session
+ * keys in the application's process; the tests show this by stopping the server. Other keys need
+ * the server, and a key that the server no longer accepts stops working locally within one
+ * second.
  */
 #include "tests/loop/loop.h"
 
@@ -15,10 +16,14 @@
 #define LEN 40000
 
 static CK_SESSION_HANDLE s;
-static CK_BYTE value[32] = "a value that everybody may read.", iv[16] = {1, 2, 3}, text[LEN],
-               out[LEN + 32], back[LEN + 32];
+static CK_BYTE value[32] = "a value that everybody may read.";
+static CK_BYTE iv[16] = {1, 2, 3};
+static CK_BYTE text[LEN];
+static CK_BYTE out[LEN + 32];
+static CK_BYTE back[LEN + 32];
 static CK_GCM_PARAMS gcm = {iv, 12, 96, iv, 16, 128};
-static CK_MECHANISM by_gcm = {CKM_AES_GCM, &gcm, sizeof(gcm)}, by_cbc = {CKM_AES_CBC, iv, 16};
+static CK_MECHANISM by_gcm = {CKM_AES_GCM, &gcm, sizeof(gcm)};
+static CK_MECHANISM by_cbc = {CKM_AES_CBC, iv, 16};
 
 static int setup(void **state)
 {
@@ -57,7 +62,7 @@ static CK_RV encrypt(CK_SESSION_HANDLE in, CK_MECHANISM *m, CK_OBJECT_HANDLE key
     return rv != CKR_OK ? rv : F->C_Encrypt(in, text, len, out, &n);
 }
 
-/* What plain OpenSSL makes of the text. */
+/* Compares `out` with OpenSSL's AES-GCM encryption of `text`. */
 static void check_gcm(void)
 {
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
@@ -82,7 +87,7 @@ static void a_readable_session_key_needs_no_server_for_bulk(void **state)
 
     (void)state;
 
-    OK(C_EncryptInit(s, &by_gcm, key)); /* fetches the value once */
+    OK(C_EncryptInit(s, &by_gcm, key)); /* the module fetches the key value once */
     n = sizeof(out);
     OK(C_Encrypt(s, text, LEN, out, &n));
     check_gcm();
@@ -102,7 +107,7 @@ static void a_readable_session_key_needs_no_server_for_bulk(void **state)
     RV(C_Decrypt(s, out, LEN + 16, back, &n), CKR_ENCRYPTED_DATA_INVALID);
 
     for (size_t i = 0; i < LEN; i++)
-        assert_true(back[i] == 0 || back[i] == 0xee); /* no text whose tag was wrong */
+        assert_true(back[i] == 0 || back[i] == 0xee); /* no unauthenticated plaintext */
     loop_signal_server(SIGCONT);
     OK(C_DestroyObject(s, key));
 }
@@ -116,8 +121,8 @@ static void overlapping_buffers_and_parts_give_the_same(void **state)
 
     (void)state;
 
-    for (size_t shift = 0; shift < 40;
-         shift += 13) { /* the result over its own text, in place and moved */
+    /* The output overlaps the input, exactly or at an offset. */
+    for (size_t shift = 0; shift < 40; shift += 13) {
         memcpy(memory, text, LEN);
         n = LEN + 24;
         OK(C_EncryptInit(s, &by_gcm, key));
@@ -157,8 +162,9 @@ static void overlapping_buffers_and_parts_give_the_same(void **state)
 static void a_destroyed_key_and_a_logout_end_it(void **state)
 {
     CK_SESSION_HANDLE other = loop_open(CKF_RW_SESSION);
-    CK_OBJECT_HANDLE key = make(other, false, true, ""), public = make(other, false, false, ""),
-                     gone = make(other, false, true, "");
+    CK_OBJECT_HANDLE key = make(other, false, true, "");
+    CK_OBJECT_HANDLE public = make(other, false, false, "");
+    CK_OBJECT_HANDLE gone = make(other, false, true, "");
     CK_ULONG n = sizeof(out);
 
     (void)state;
@@ -170,15 +176,15 @@ static void a_destroyed_key_and_a_logout_end_it(void **state)
     assert_int_equal(encrypt(other, &by_gcm, key, LEN), CKR_OK);
     OK(C_EncryptInit(other, &by_gcm, key));
     OK(C_Logout(s));
-    assert_int_not_equal(F->C_Encrypt(other, text, LEN, out, &n), CKR_OK); /* within the second */
+    assert_int_not_equal(F->C_Encrypt(other, text, LEN, out, &n), CKR_OK); /* immediate effect */
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
     key = make(other, false, true, "");
     assert_int_equal(encrypt(other, &by_gcm, key, LEN), CKR_OK);
     OK(C_EncryptInit(other, &by_gcm, key));
     OK(C_Logout(s));
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
-    assert_int_not_equal(F->C_Encrypt(other, text, LEN, out, &n),
-                         CKR_OK); /* another login is not the key's */
+    /* The key belongs to the previous login. */
+    assert_int_not_equal(F->C_Encrypt(other, text, LEN, out, &n), CKR_OK);
     OK(C_Logout(s));
     assert_int_equal(encrypt(other, &by_gcm, key, LEN), CKR_KEY_HANDLE_INVALID);
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
@@ -187,7 +193,7 @@ static void a_destroyed_key_and_a_logout_end_it(void **state)
     assert_int_equal(encrypt(s, &by_gcm, public, LEN), CKR_KEY_HANDLE_INVALID);
 }
 
-/* Another process of the same user changes the PIN, and back. */
+/* Changes the user PIN and restores it, in another process. */
 static void change_pin_elsewhere(void)
 {
     pid_t child = fork();
@@ -209,7 +215,7 @@ static void change_pin_elsewhere(void)
     assert_int_equal(status, 0);
 }
 
-/* The seal dies with the PIN that it was made under (design D5). */
+/* A PIN change invalidates session keys that were sealed under the old PIN. */
 static void a_dead_seal_ends_it_within_a_second(void **state)
 {
     CK_OBJECT_HANDLE key = make(s, false, true, "");
@@ -234,8 +240,8 @@ static void a_key_that_becomes_sensitive_leaves_the_process(void **state)
 
     (void)state;
 
-    assert_int_equal(encrypt(s, &by_gcm, dated, LEN),
-                     CKR_KEY_FUNCTION_NOT_PERMITTED); /* the server looks at dates */
+    /* The server checks the key's dates. */
+    assert_int_equal(encrypt(s, &by_gcm, dated, LEN), CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(encrypt(s, &by_gcm, key, LEN), CKR_OK);
     OK(C_SetAttributeValue(s, key, &set, 1));
     loop_signal_server(SIGSTOP);

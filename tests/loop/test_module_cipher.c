@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Every cipher with a secret key: known answers in one call and in parts of many sizes, exact
- * lengths, refused lengths and parameters, and that no text is given out before its tag was
- * checked.
+ * End-to-end tests of the symmetric ciphers: known-answer tests in single-part and multi-part
+ * form, exact output lengths, invalid lengths and parameters, and that no plaintext is released
+ * before its tag has been verified.
  */
 #include "tests/loop/loop.h"
 
@@ -23,13 +23,17 @@ static int setup(void **state)
     return rv;
 }
 
-/* What an answer is known for; hexadecimal. `bits` is the tag's, the counter's or (ChaCha20) the
- * block counter's length. */
+/* Test vectors, in hexadecimal. `bits` is the length of the tag, the counter or ChaCha20's block
+ * counter. If `result` is NULL, only the round trip is checked. */
 static const struct known {
     const char *source;
     CK_MECHANISM_TYPE type;
     CK_KEY_TYPE key_type;
-    const char *key, *iv, *aad, *text, *result;
+    const char *key;
+    const char *iv;
+    const char *aad;
+    const char *text;
+    const char *result;
     unsigned bits;
 } known[] = {
     {"SP 800-38A F.1.1", CKM_AES_ECB, CKK_AES, "2b7e151628aed2a6abf7158809cf4f3c", "", "",
@@ -175,8 +179,16 @@ static const struct known {
 #define N_KNOWN (sizeof(known) / sizeof(known[0]))
 
 struct scene {
-    CK_BYTE key[64], iv[128], aad[64], text[TEXT_MAX], result[TEXT_MAX + 32];
-    size_t key_len, iv_len, aad_len, text_len, result_len;
+    CK_BYTE key[64];
+    CK_BYTE iv[128];
+    CK_BYTE aad[64];
+    CK_BYTE text[TEXT_MAX];
+    CK_BYTE result[TEXT_MAX + 32];
+    size_t key_len;
+    size_t iv_len;
+    size_t aad_len;
+    size_t text_len;
+    size_t result_len;
     union {
         CK_GCM_PARAMS gcm;
         CK_CCM_PARAMS ccm;
@@ -262,7 +274,8 @@ static void set_scene(const struct known *k, struct scene *c)
     c->handle = import(k->key_type, c->key, c->key_len);
 }
 
-/* The result in parts of `part` bytes; an AEAD's text must not come before the end. */
+/* Encrypts or decrypts in parts of `part` bytes and returns the output length. An AEAD mechanism
+ * must produce no output before the final call. */
 static size_t in_parts(struct scene *c, bool encrypt, CK_BYTE *in, size_t len, size_t part,
                        CK_BYTE *out)
 {
@@ -344,8 +357,8 @@ static void answer(struct scene *c)
     }
 }
 
-/* A message that is worth the key's value; what follows within a second is computed in this process
- * (bulk.c). */
+/* Encrypts a message that is large enough for the module to fetch the key value. For the next
+ * second, the module computes operations with this key locally. */
 static void fetch_value(struct scene *c)
 {
     CK_BYTE *text = calloc(2, 8192);
@@ -413,12 +426,13 @@ static void a_changed_bit_gives_no_text(void **state)
     }
 }
 
-/* Lengths that a scheme cannot have, to encrypt and to decrypt. */
+/* Each row has an invalid input length for encryption and one for decryption. */
 static void lengths_that_cannot_be_are_refused(void **state)
 {
     static const struct {
         CK_MECHANISM_TYPE type;
-        size_t encrypt, decrypt; /* ANY_LEN: every one goes */
+        size_t encrypt;
+        size_t decrypt; /* ANY_LEN: no length is invalid */
     } rows[] = {
         {CKM_AES_ECB, 17, 17},           {CKM_AES_CBC, 15, 15},
         {CKM_AES_CBC_PAD, ANY_LEN, 0},   {CKM_AES_CBC_PAD, ANY_LEN, 24},
@@ -514,7 +528,7 @@ static void parameters_that_cannot_be_are_refused(void **state)
     OK(C_DestroyObject(s, chacha));
 }
 
-/* Anywhere in memory: the sanitizers see the rest. */
+/* Under UBSan, this test also detects misaligned accesses to the parameter. */
 static void a_parameter_may_be_misaligned(void **state)
 {
     const struct known *k = known;
@@ -536,7 +550,7 @@ static void a_parameter_may_be_misaligned(void **state)
     OK(C_DestroyObject(s, c.handle));
 }
 
-/* SunPKCS11 counts ChaCha20-Poly1305's nonce in bytes, the standard in bits. */
+/* SunPKCS11 gives the length of the ChaCha20-Poly1305 nonce in bytes; the standard uses bits. */
 static void the_nonce_may_be_counted_in_bits(void **state)
 {
     const struct known *k = known;
@@ -556,7 +570,7 @@ static void the_nonce_may_be_counted_in_bits(void **state)
     OK(C_DestroyObject(s, c.handle));
 }
 
-/* The same key stream would come twice, in one call or in parts. */
+/* A counter that wrapped around would repeat the key stream. */
 static void a_counter_does_not_come_around(void **state)
 {
     CK_BYTE raw[32] = {9};
@@ -606,7 +620,8 @@ static void a_counter_does_not_come_around(void **state)
     OK(C_DestroyObject(s, chacha));
 }
 
-/* ChaCha20 as it was published: 64 bits each; the counter's carry goes into its upper half. */
+/* The original ChaCha20 has a 64-bit counter and a 64-bit nonce. The counter must carry into its
+ * upper 32 bits. */
 static void chacha20_counts_in_64_bits_too(void **state)
 {
     CK_BYTE raw[32] = {1};
@@ -633,18 +648,21 @@ static void chacha20_counts_in_64_bits_too(void **state)
     OK(C_DestroyObject(s, key));
 }
 
-/* The IV of key wrap that a program brings is the one that must come out. */
+/* Data that was wrapped with a custom IV can be unwrapped only with that IV. */
 static void key_wrap_takes_another_iv(void **state)
 {
-    CK_BYTE raw[16] = {3}, text[16] = {1, 2, 3}, out[32], back[32],
-            iv[8] = {8, 7, 6, 5, 4, 3, 2, 1};
+    CK_BYTE raw[16] = {3};
+    CK_BYTE text[16] = {1, 2, 3};
+    CK_BYTE out[32];
+    CK_BYTE back[32];
+    CK_BYTE iv[8] = {8, 7, 6, 5, 4, 3, 2, 1};
     CK_OBJECT_HANDLE key = import(CKK_AES, raw, 16);
 
     (void)state;
 
     for (int i = 0; i < 2; i++) {
-        CK_MECHANISM m = {i == 0 ? CKM_AES_KEY_WRAP : CKM_AES_KEY_WRAP_KWP, iv, i == 0 ? 8 : 4},
-                     plain = {m.mechanism, NULL, 0};
+        CK_MECHANISM m = {i == 0 ? CKM_AES_KEY_WRAP : CKM_AES_KEY_WRAP_KWP, iv, i == 0 ? 8 : 4};
+        CK_MECHANISM plain = {m.mechanism, NULL, 0};
         CK_ULONG n = sizeof(out);
         CK_ULONG k = sizeof(back);
         OK(C_EncryptInit(s, &m, key));
@@ -661,7 +679,7 @@ static void key_wrap_takes_another_iv(void **state)
     OK(C_DestroyObject(s, key));
 }
 
-/* What plain OpenSSL makes of `len` bytes more. */
+/* Feeds the next `len` bytes to the OpenSSL reference cipher. */
 static void openssl_more(EVP_CIPHER_CTX *ctx, const CK_BYTE *in, size_t len, CK_BYTE *out)
 {
     int n = 0;
@@ -679,13 +697,14 @@ static void a_stream_may_be_longer_than_what_is_buffered(void **state)
         {CKM_AES_CBC, "AES-256-CBC"}, {CKM_AES_ECB, "AES-256-ECB"}, {CKM_AES_CTR, "AES-256-CTR"}};
 
     static CK_BYTE iv[16];
-    const size_t part = 3u << 20, parts = 23; /* 69 MiB */
+    const size_t part = 3u << 20;
+    const size_t parts = 23; /* 69 MiB */
     CK_BYTE raw[32] = {6};
     CK_BYTE *in = calloc(1, part);
     CK_BYTE *out = malloc(part);
     CK_BYTE *expected = malloc(part);
     CK_AES_CTR_PARAMS ctr = {.ulCounterBits = 128};
-    CK_OBJECT_HANDLE key = import_as(CKK_AES, raw, 32, true /* sensitive: at the server */);
+    CK_OBJECT_HANDLE key = import_as(CKK_AES, raw, 32, true /* sensitive */);
 
     (void)state;
 
@@ -726,7 +745,7 @@ static void a_stream_may_be_longer_than_what_is_buffered(void **state)
 static void a_message_that_must_be_whole_has_a_limit(void **state)
 {
 #ifdef __SANITIZE_THREAD__
-    skip(); /* 64 MiB take longer than a call may */
+    skip(); /* 64 MiB exceed the call timeout */
 #endif
     const size_t max = 64u << 20;
     CK_BYTE raw[32] = {6};
@@ -735,7 +754,7 @@ static void a_message_that_must_be_whole_has_a_limit(void **state)
     CK_BYTE *out = malloc(max + 16);
     CK_GCM_PARAMS gcm = {iv, 12, 0, NULL, 0, 128};
     CK_MECHANISM m = {CKM_AES_GCM, &gcm, sizeof(gcm)};
-    CK_OBJECT_HANDLE key = import_as(CKK_AES, raw, 32, true /* sensitive: at the server */);
+    CK_OBJECT_HANDLE key = import_as(CKK_AES, raw, 32, true /* sensitive */);
     CK_ULONG n = max + 16;
 
     (void)state;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys from keys: derived ones against OpenSSL's own answer, wrapped ones out and in again, and
- * what a key leaves behind when the one that it came from is gone.
+ * End-to-end tests of key agreement and key derivation. Results are compared with OpenSSL or
+ * with published test vectors. A derived session key must become invalid with its base key.
  */
 #include "tests/loop/loop.h"
 
@@ -12,9 +12,12 @@
 #include <stdlib.h>
 
 static CK_SESSION_HANDLE s;
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
-static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY, data_class = CKO_DATA;
-static CK_KEY_TYPE generic = CKK_GENERIC_SECRET, aes = CKK_AES;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
+static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
+static CK_OBJECT_CLASS data_class = CKO_DATA;
+static CK_KEY_TYPE generic = CKK_GENERIC_SECRET;
+static CK_KEY_TYPE aes = CKK_AES;
 
 static int setup(void **state)
 {
@@ -34,7 +37,7 @@ static void assert_value(CK_OBJECT_HANDLE key, const void *expected, CK_ULONG le
     assert_memory_equal(value, expected, len);
 }
 
-/* Derives a readable key of `len` bytes (0: not said). */
+/* Derives a readable key of `len` bytes. If `len` is 0, the template has no CKA_VALUE_LEN. */
 static CK_RV derive(CK_MECHANISM_TYPE type, const void *param, CK_ULONG param_len,
                     CK_OBJECT_HANDLE base, CK_ULONG len, CK_OBJECT_HANDLE *ret)
 {
@@ -48,7 +51,7 @@ static CK_RV derive(CK_MECHANISM_TYPE type, const void *param, CK_ULONG param_le
     return F->C_DeriveKey(s, &m, base, t, len > 0 ? 5 : 4, ret);
 }
 
-/* --- agreement --- */
+/* --- key agreement --- */
 
 static CK_OBJECT_HANDLE agreement_pair(const char *curve, CK_BBOOL on_token, EVP_PKEY **ret_public)
 {
@@ -60,7 +63,11 @@ static CK_OBJECT_HANDLE agreement_pair(const char *curve, CK_BBOOL on_token, EVP
                   {"P-384", {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22}, 7},
                   {"P-521", {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23}, 7}};
 
-    size_t i = strcmp(curve, "P-256") == 0 ? 0 : strcmp(curve, "P-384") == 0 ? 1 : 2;
+    size_t i = 0;
+
+    while (i + 1 < COUNT(curves) && strcmp(curves[i].name, curve) != 0)
+        i++;
+
     CK_MECHANISM gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
     CK_ATTRIBUTE public[] = {{CKA_EC_PARAMS, (void *)curves[i].oid, curves[i].len},
                              {CKA_TOKEN, &on_token, 1}};
@@ -78,7 +85,8 @@ static CK_OBJECT_HANDLE agreement_pair(const char *curve, CK_BBOOL on_token, EVP
     return key;
 }
 
-/* Our private key with the module's public key. */
+/* Computes the shared secret with OpenSSL, from the test's private key and the token's public
+ * key. */
 static size_t openssl_agree(EVP_PKEY *mine, EVP_PKEY *theirs, CK_BYTE *out)
 {
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new(mine, NULL);
@@ -130,8 +138,8 @@ static void ecdh_agrees_with_openssl(void **state)
         CK_BYTE expected[200];
         CK_BYTE der[160] = {0x04};
         unsigned char *point = NULL;
-        size_t z_len = openssl_agree(mine, theirs, z),
-               point_len = EVP_PKEY_get1_encoded_public_key(mine, &point);
+        size_t z_len = openssl_agree(mine, theirs, z);
+        size_t point_len = EVP_PKEY_get1_encoded_public_key(mine, &point);
         CK_ECDH1_DERIVE_PARAMS p = {CKD_NULL, 0, NULL, point_len, point};
         size_t head = point_len < 128 ? 2 : 3;
 
@@ -140,7 +148,7 @@ static void ecdh_agrees_with_openssl(void **state)
         assert_value(secret, z, z_len);
         assert_int_equal(derive(CKM_ECDH1_COFACTOR_DERIVE, &p, sizeof(p), key, 16, &secret),
                          CKR_OK);
-        assert_value(secret, z + z_len - 16, 16); /* the leading bytes go */
+        assert_value(secret, z + z_len - 16, 16); /* truncation drops the leading bytes */
         assert_int_equal(derive(CKM_ECDH1_DERIVE, &p, sizeof(p), key, z_len + 1, &secret),
                          CKR_KEY_SIZE_RANGE);
         der[1] = head == 2 ? (CK_BYTE)point_len : 0x81;
@@ -170,7 +178,7 @@ static void ecdh_agrees_with_openssl(void **state)
     }
 }
 
-/* What SunPKCS11 and pkcs11-provider do: an AES or generic key from an agreement, then used. */
+/* SunPKCS11 and pkcs11-provider derive an AES or generic key by key agreement and then use it. */
 static void a_derived_key_works_and_dies_with_its_base(void **state)
 {
     EVP_PKEY *theirs;
@@ -201,7 +209,7 @@ static void a_derived_key_works_and_dies_with_its_base(void **state)
     OK(C_Encrypt(s, text, 64, text, &n));
     OK(C_SetAttributeValue(s, base, &rename, 1));
     n = 64;
-    OK(C_EncryptInit(s, &cbc, key)); /* a name is only a name */
+    OK(C_EncryptInit(s, &cbc, key)); /* relabelling the base key has no effect */
     OK(C_Encrypt(s, text, 64, text, &n));
     OK(C_SetAttributeValue(s, base, &narrow, 1));
     n = 64;
@@ -214,7 +222,7 @@ static void a_derived_key_works_and_dies_with_its_base(void **state)
     OK(C_EncryptInit(s, &cbc, key));
     RV(C_Encrypt(s, text, 64, text, &n), CKR_KEY_HANDLE_INVALID);
     n = 64;
-    OK(C_EncryptInit(s, &cbc, kept)); /* what is on the token lives by itself */
+    OK(C_EncryptInit(s, &cbc, kept)); /* a token key is independent of its base key */
     OK(C_Encrypt(s, text, 64, text, &n));
     OK(C_DestroyObject(s, kept));
     OPENSSL_free(point);
@@ -242,7 +250,7 @@ static void agreement_says_what_is_wrong(void **state)
        CKR_MECHANISM_PARAM_INVALID);
     RV(C_DeriveKey(s, &m, 999999, NULL, 0, &key), CKR_KEY_HANDLE_INVALID);
     RV(C_DeriveKey(s, &m, secret, NULL, 0, &key), CKR_KEY_TYPE_INCONSISTENT);
-    RV(C_DeriveKey(s, &m, base, NULL, 0, &key), CKR_MECHANISM_PARAM_INVALID); /* no point */
+    RV(C_DeriveKey(s, &m, base, NULL, 0, &key), CKR_MECHANISM_PARAM_INVALID); /* invalid point */
     p.pPublicData = NULL;
     RV(C_DeriveKey(s, &m, base, NULL, 0, &key), CKR_MECHANISM_PARAM_INVALID);
     EVP_PKEY_free(theirs);
@@ -289,8 +297,8 @@ static void hkdf_derives_keys_and_data(void **state)
     OK(C_DeriveKey(s, &to_data, base, t, 2, &key));
     assert_value(key, okm, 42);
 
-    for (int is_private = 0; is_private < 2;
-         is_private++) { /* on the token: sealed there, if it is private */
+    /* As a token object. The value of a private data object is stored sealed. */
+    for (int is_private = 0; is_private < 2; is_private++) {
         CK_BBOOL private = (CK_BBOOL)is_private;
         CK_ATTRIBUTE kept[] = {t[0], t[1], {CKA_TOKEN, &yes, 1}, {CKA_PRIVATE, &private, 1}};
         OK(C_DeriveKey(s, &to_data, base, kept, 4, &key));
@@ -329,7 +337,7 @@ static void hkdf_derives_keys_and_data(void **state)
     assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), key, 0, &middle), CKR_OK);
 }
 
-/* The three modes by hand: HMAC-SHA-256 with the counter in front, or behind what came before. */
+/* HMAC-SHA-256, the PRF with which the test computes the three SP 800-108 modes itself. */
 static void prf(const char *key, const CK_BYTE *data, size_t len, CK_BYTE out[32])
 {
     size_t n = 32;
@@ -396,7 +404,7 @@ static void sp800_108_makes_several_keys(void **state)
     p = (CK_SP800_108_KDF_PARAMS){CKM_SHA256_HMAC, 1, parts + 1, 0, NULL}; /* no counter */
     assert_int_equal(derive(CKM_SP800_108_COUNTER_KDF, &p, sizeof(p), base, 16, &key),
                      CKR_MECHANISM_PARAM_INVALID);
-    p = (CK_SP800_108_KDF_PARAMS){CKM_SHA256, 3, parts, 0, NULL}; /* no PRF */
+    p = (CK_SP800_108_KDF_PARAMS){CKM_SHA256, 3, parts, 0, NULL}; /* not a PRF */
     assert_int_equal(derive(CKM_SP800_108_COUNTER_KDF, &p, sizeof(p), base, 16, &key),
                      CKR_MECHANISM_PARAM_INVALID);
     p = (CK_SP800_108_KDF_PARAMS){CKM_SHA256_HMAC, 3, parts, 0, NULL};
@@ -451,10 +459,10 @@ static void simple_derivations_do_what_they_say(void **state)
 {
     CK_OBJECT_HANDLE base = loop_known(s, CKK_GENERIC_SECRET, "0123456789abcdef", 16);
     CK_OBJECT_HANDLE key = 0;
-    CK_OBJECT_HANDLE other = loop_known(s, CKK_GENERIC_SECRET, "XYZ", 3),
-                     block = loop_known(s, CKK_AES, "0123456789abcdef", 16);
-    CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"data", 4},
-                                  blocks = {(CK_BYTE *)"0123456789ABCDEF0123456789ABCDEF", 32};
+    CK_OBJECT_HANDLE other = loop_known(s, CKK_GENERIC_SECRET, "XYZ", 3);
+    CK_OBJECT_HANDLE block = loop_known(s, CKK_AES, "0123456789abcdef", 16);
+    CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"data", 4};
+    CK_KEY_DERIVATION_STRING_DATA blocks = {(CK_BYTE *)"0123456789ABCDEF0123456789ABCDEF", 32};
     CK_AES_CBC_ENCRYPT_DATA_PARAMS cbc = {{1, 2, 3}, blocks.pData, 32};
     CK_EXTRACT_PARAMS bit = 4;
     CK_BYTE expected[64];
@@ -477,7 +485,7 @@ static void simple_derivations_do_what_they_say(void **state)
     assert_value(key, "TPFR", 4);
     assert_int_equal(derive(CKM_EXTRACT_KEY_FROM_KEY, &bit, sizeof(bit), base, 2, &key), CKR_OK);
     assert_value(key, "\x03\x13", 2);
-    bit = 120; /* wraps */
+    bit = 120; /* wraps around */
     assert_int_equal(derive(CKM_EXTRACT_KEY_FROM_KEY, &bit, sizeof(bit), base, 3, &key), CKR_OK);
     assert_value(key, "f01", 3);
     bit = 128;

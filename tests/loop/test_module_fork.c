@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Forks, threads, and a library that is loaded and unloaded again and again, with real sockets.
+ * End-to-end tests of the module across fork(), with many threads, and when it is repeatedly
+ * loaded and unloaded.
  */
 #include "tests/loop/loop.h"
 #include "tests/unit/wait.h"
@@ -13,10 +14,11 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define THREADS 24 /* more than travel alone (common/client/batch.h) */
+#define THREADS 24 /* enough to trigger batching (common/client/batch.h) */
 
 static CK_SESSION_HANDLE s;
-static CK_OBJECT_HANDLE public, private;
+static CK_OBJECT_HANDLE public;
+static CK_OBJECT_HANDLE private;
 static CK_MECHANISM ecdsa = {CKM_ECDSA_SHA256, NULL, 0};
 
 static int setup(void **state)
@@ -51,8 +53,8 @@ static CK_RV begin_anew(void)
     CK_OBJECT_HANDLE key = 0;
     CK_SESSION_HANDLE t = 0;
     CK_ULONG n = 0;
-    CK_RV rv = F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL,
-                                &t); /* the slot is remembered, nobody lists */
+    /* The slot id is reused without a call to C_GetSlotList. */
+    CK_RV rv = F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL, &t);
 
     if (rv == CKR_OK)
         rv = F->C_Login(t, CKU_USER, loop_pin(), loop_pin_len());
@@ -65,7 +67,7 @@ static CK_RV begin_anew(void)
     return rv == CKR_OK ? sign_in(t, key) : rv;
 }
 
-/* --- what a child does first --- */
+/* --- a child's first calls --- */
 
 static CK_RV straight_on(void)
 {
@@ -76,8 +78,8 @@ static CK_RV straight_on(void)
     if (rv != CKR_OK)
         return rv;
 
-    loop_ec_pair(s, "by a child", true, &a,
-                 &b); /* a change, numbered under the child's own registration */
+    /* A write, which the child must number under its own client registration. */
+    loop_ec_pair(s, "by a child", true, &a, &b);
     rv = F->C_DestroyObject(s, a);
     return rv == CKR_OK ? F->C_DestroyObject(s, b) : rv;
 }
@@ -103,7 +105,7 @@ static CK_RV finalize_only(void)
     return F->C_Finalize(NULL);
 }
 
-static void (*leave)(int) = exit; /* with all exit handlers */
+static void (*leave)(int) = exit; /* exit() runs the exit handlers */
 
 static CK_RV in_child(CK_RV (*run)(void))
 {
@@ -148,11 +150,12 @@ static void a_child_may_begin_as_it_likes(void **state)
     assert_int_equal(in_child(finalize_only), CKR_OK);
     assert_int_equal(in_child(second_generation), CKR_OK);
 
-    for (int i = 0; i < 20; i++) /* nobody has touched the parent's connection */
+    /* The children have not disturbed the parent's connection. */
+    for (int i = 0; i < 20; i++)
         assert_int_equal(sign_in(s, private), CKR_OK);
 }
 
-/* A parent that stands in the middle of an operation. */
+/* Finishes the multi-part signature that was in progress at the fork. */
 static CK_RV finish_inherited(void)
 {
     CK_BYTE out[64];
@@ -214,9 +217,9 @@ static void find_again(void)
     }
 }
 
-/* The parent's threads are in their handshakes when it forks, and the child needs one too: whatever
- * lock of OpenSSL's they held would stop it there. Without common/util/fork_barrier.c some of these
- * children hang, in the random generator. */
+/* The parent forks while its threads are in TLS handshakes, and the child needs a handshake too.
+ * An OpenSSL lock held at the fork would block the child forever. Without
+ * common/util/fork_barrier.c, some of these children hang in the random number generator. */
 static void children_of_a_busy_parent_work(void **state)
 {
     pthread_t threads[THREADS];
@@ -225,12 +228,12 @@ static void children_of_a_busy_parent_work(void **state)
     (void)state;
 
 #ifdef __SANITIZE_ADDRESS__
-    skip(); /* its allocator does not survive a fork beside threads */
+    skip(); /* ASan's allocator is not fork-safe in a threaded process */
 #endif
-    leave = _exit; /* what the parent's threads held is lost to the child, which is no leak */
+    leave = _exit; /* skips the leak check: the child cannot free other threads' memory */
 
     for (int round = 0; round < 30; round++) {
-        OK(C_Finalize(NULL)); /* no connection is left */
+        OK(C_Finalize(NULL)); /* closes all connections */
         OK(C_Initialize(NULL));
         s = loop_login();
         find_again();
@@ -277,7 +280,7 @@ static int count_threads(void)
 }
 
 struct leaving {
-    CK_RV rv; /* CKR_CANCEL: not used yet */
+    CK_RV rv; /* CKR_CANCEL until the thread has used the module */
     pthread_barrier_t closed;
 };
 
@@ -292,11 +295,12 @@ static void *use_and_leave(void *arg)
         rv = F->C_GenerateRandom(t, bytes, sizeof(bytes));
     __atomic_store_n(&leaving->rv, rv, __ATOMIC_RELEASE);
     pthread_barrier_wait(&leaving->closed);
-    return NULL; /* after the library was closed: its thread-local data must not bring the thread
-                    down */
+
+    /* The thread exits after dlclose(). Its thread-local destructors must not crash. */
+    return NULL;
 }
 
-/* In a child, so that the parent's library stays. */
+/* Runs in a child, so that the parent's module remains initialised. */
 static CK_RV load_and_unload(void)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **);
@@ -326,14 +330,14 @@ static CK_RV load_and_unload(void)
         dlclose(library);
         pthread_barrier_wait(&leaving.closed);
         pthread_join(thread, NULL);
-        if (i % 2 == 1 && F->C_Finalize(NULL) != CKR_OK) /* nodelete: still there */
+        if (i % 2 == 1 && F->C_Finalize(NULL) != CKR_OK) /* still mapped (-z nodelete) */
             return CKR_GENERAL_ERROR;
         if (i == 0)
             fds = count_fds();
     }
 
-    while (count_threads() !=
-           tasks) /* /proc lists a joined thread a moment longer; see the alarm */
+    /* /proc lists a joined thread for a moment longer. The child's alarm bounds the wait. */
+    while (count_threads() != tasks)
         usleep(1000);
     return count_fds() <= fds ? CKR_OK : CKR_GENERAL_ERROR;
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The known attacks on the separation of keys, each by name, and what lineage lets through
- * (server/policy/separation.c has the rules; tests/lineage looks for attacks that nobody has a name
- * for). The token has the level `lineage`.
+ * Tests of known key-extraction attacks, and of the legitimate uses that the key separation mode
+ * `lineage` permits. server/policy/separation.c has the rules, and tests/lineage searches for
+ * unknown attacks.
  */
 #include "tests/loop/loop.h"
 
@@ -11,10 +11,15 @@
 
 static CK_SESSION_HANDLE s;
 static CK_FUNCTION_LIST_3_2 *N;
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
-static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY, public_class = CKO_PUBLIC_KEY;
-static CK_KEY_TYPE aes = CKK_AES, generic = CKK_GENERIC_SECRET, rsa = CKK_RSA;
-static CK_MECHANISM kw = {CKM_AES_KEY_WRAP, NULL, 0}, kwp = {CKM_AES_KEY_WRAP_KWP, NULL, 0};
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
+static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
+static CK_OBJECT_CLASS public_class = CKO_PUBLIC_KEY;
+static CK_KEY_TYPE aes = CKK_AES;
+static CK_KEY_TYPE generic = CKK_GENERIC_SECRET;
+static CK_KEY_TYPE rsa = CKK_RSA;
+static CK_MECHANISM kw = {CKM_AES_KEY_WRAP, NULL, 0};
+static CK_MECHANISM kwp = {CKM_AES_KEY_WRAP_KWP, NULL, 0};
 
 static int setup(void **state)
 {
@@ -30,7 +35,7 @@ static int setup(void **state)
     return rv;
 }
 
-/* An AES key with these attributes besides CKA_SENSITIVE. */
+/* Generates an AES key with the given CKA_SENSITIVE and the `n` attributes in `more`. */
 static CK_OBJECT_HANDLE key_of(CK_ULONG len, CK_BBOOL sensitive, const CK_ATTRIBUTE *more,
                                CK_ULONG n)
 {
@@ -48,7 +53,7 @@ static CK_OBJECT_HANDLE key_of(CK_ULONG len, CK_BBOOL sensitive, const CK_ATTRIB
     key_of(len, sensitive, (CK_ATTRIBUTE[]){__VA_ARGS__}, \
            sizeof((CK_ATTRIBUTE[]){__VA_ARGS__}) / sizeof(CK_ATTRIBUTE))
 
-/* What is to stay secret, but may leave under another key. */
+/* Generates a sensitive key that may be exported in wrapped form. */
 static CK_OBJECT_HANDLE secret(CK_ULONG len)
 {
     return KEY(len, true, {CKA_EXTRACTABLE, &yes, 1}, {CKA_DERIVE, &yes, 1});
@@ -81,8 +86,8 @@ static void a_key_that_could_do_something_else_wraps_no_secret(void **state)
         CK_OBJECT_HANDLE copy = 0;
         CK_ATTRIBUTE narrow[] = {{others[i], &no, 1}};
         assert_int_equal(wrap(&kw, with, key), CKR_KEY_NOT_WRAPPABLE);
-        assert_int_equal(wrap(&kw, with, open), CKR_OK); /* it works, but for no secret */
-        OK(C_SetAttributeValue(s, with, narrow, 1));     /* giving the role up makes it no better */
+        assert_int_equal(wrap(&kw, with, open), CKR_OK); /* a readable key may be wrapped */
+        OK(C_SetAttributeValue(s, with, narrow, 1));     /* dropping the role does not help */
         assert_int_equal(wrap(&kw, with, key), CKR_KEY_NOT_WRAPPABLE);
         OK(C_CopyObject(s, with, narrow, 1, &copy));
         assert_int_equal(wrap(&kw, copy, key), CKR_KEY_NOT_WRAPPABLE);
@@ -112,11 +117,11 @@ static void a_key_that_somebody_may_know_wraps_no_secret(void **state)
                               {CKA_SENSITIVE, &yes, 1},
                               {CKA_WRAP, &yes, 1},
                               {CKA_EXTRACTABLE, &yes, 1}};
-    CK_MECHANISM hash = {CKM_SHA256_KEY_DERIVATION, NULL, 0},
-                 oaep = {CKM_RSA_PKCS_OAEP,
-                         &(CK_RSA_PKCS_OAEP_PARAMS){CKM_SHA256, CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED,
-                                                    NULL, 0},
-                         sizeof(CK_RSA_PKCS_OAEP_PARAMS)};
+    CK_MECHANISM hash = {CKM_SHA256_KEY_DERIVATION, NULL, 0};
+    CK_MECHANISM oaep = {
+        CKM_RSA_PKCS_OAEP,
+        &(CK_RSA_PKCS_OAEP_PARAMS){CKM_SHA256, CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED, NULL, 0},
+        sizeof(CK_RSA_PKCS_OAEP_PARAMS)};
     CK_OBJECT_HANDLE key = secret(16);
     CK_OBJECT_HANDLE with = 0;
     CK_OBJECT_HANDLE base = KEY(32, true, {CKA_DERIVE, &yes, 1});
@@ -125,13 +130,13 @@ static void a_key_that_somebody_may_know_wraps_no_secret(void **state)
 
     OK(C_CreateObject(s, t, 5, &with));
     assert_int_equal(wrap(&kw, with, key), CKR_KEY_NOT_WRAPPABLE);
-    memset(n, 0xc3, sizeof(n)); /* odd, and big enough */
+    memset(n, 0xc3, sizeof(n)); /* odd and large enough */
     OK(C_CreateObject(s, p, 5, &with));
     assert_int_equal(wrap(&oaep, with, key), CKR_KEY_NOT_WRAPPABLE);
     OK(C_DeriveKey(s, &hash, base, derived, 5, &with));
     assert_int_equal(wrap(&kw, with, key), CKR_KEY_NOT_WRAPPABLE);
     assert_int_equal(wrap(&kw, KEY(32, false, {CKA_WRAP, &yes, 1}), key), CKR_KEY_NOT_WRAPPABLE);
-    with = KEY(32, false, {CKA_WRAP, &yes, 1}); /* readable for a moment is readable */
+    with = KEY(32, false, {CKA_WRAP, &yes, 1}); /* a key that was once readable may be known */
     OK(C_SetAttributeValue(s, with, &(CK_ATTRIBUTE){CKA_SENSITIVE, &yes, 1}, 1));
     assert_int_equal(wrap(&kw, with, key), CKR_KEY_NOT_WRAPPABLE);
 }
@@ -182,8 +187,10 @@ static void wrapping_keys_work_by_mechanisms_that_authenticate(void **state)
                               {CKM_AES_KEY_WRAP_PKCS7, NULL, 0},
                               {CKM_AES_KEY_WRAP, (CK_BYTE *)"8 bytes!", 8},
                               {CKM_AES_GCM, &gcm, sizeof(gcm)}};
-    CK_OBJECT_HANDLE with = wrapping_key(32), key = secret(32),
-                     open = KEY(32, false, {CKA_EXTRACTABLE, &yes, 1}), again = 0;
+    CK_OBJECT_HANDLE with = wrapping_key(32);
+    CK_OBJECT_HANDLE key = secret(32);
+    CK_OBJECT_HANDLE open = KEY(32, false, {CKA_EXTRACTABLE, &yes, 1});
+    CK_OBJECT_HANDLE again = 0;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
                         {CKA_KEY_TYPE, &aes, sizeof(aes)}};
     CK_BYTE blob[64];
@@ -194,8 +201,8 @@ static void wrapping_keys_work_by_mechanisms_that_authenticate(void **state)
     OK(C_WrapKey(s, &kw, with, key, blob, &n));
     for (size_t i = 0; i < COUNT(unsound); i++) {
         assert_int_equal(wrap(&unsound[i], with, key), CKR_KEY_NOT_WRAPPABLE);
-        assert_int_equal(wrap(&unsound[i], with, open),
-                         CKR_KEY_NOT_WRAPPABLE); /* or its answers would tell of others */
+        /* Even a readable key: the output would reveal information about other wrapped keys. */
+        assert_int_equal(wrap(&unsound[i], with, open), CKR_KEY_NOT_WRAPPABLE);
         if (unsound[i].mechanism != CKM_AES_GCM)
             RV(C_UnwrapKey(s, &unsound[i], with, blob, n, t, 2, &again),
                CKR_KEY_FUNCTION_NOT_PERMITTED);
@@ -244,7 +251,7 @@ static void authenticated_wrapping_makes_its_own_iv(void **state)
     gcm.ivGenerator = CKG_NO_GENERATE;
     assert_int_equal(N->C_WrapKeyAuthenticated(s, &m, with, key, NULL, 0, blob[0], &n[0]),
                      CKR_KEY_NOT_WRAPPABLE);
-    gcm.ivGenerator = CKG_GENERATE_COUNTER; /* nobody counts */
+    gcm.ivGenerator = CKG_GENERATE_COUNTER; /* the token keeps no IV counter */
     assert_int_equal(N->C_WrapKeyAuthenticated(s, &m, with, key, NULL, 0, blob[0], &n[0]),
                      CKR_MECHANISM_PARAM_INVALID);
     n[0] = 64;
@@ -293,9 +300,9 @@ static void templates_of_wrapping_keys_are_obeyed(void **state)
 static void a_derive_template_is_obeyed(void **state)
 {
     CK_ATTRIBUTE imposed[] = {{CKA_SENSITIVE, &yes, 1}, {CKA_EXTRACTABLE, &no, 1}};
-    CK_OBJECT_HANDLE base = KEY(32, true, {CKA_DERIVE, &yes, 1},
-                                {CKA_DERIVE_TEMPLATE, imposed, sizeof(imposed)}),
-                     key = 0;
+    CK_OBJECT_HANDLE base =
+        KEY(32, true, {CKA_DERIVE, &yes, 1}, {CKA_DERIVE_TEMPLATE, imposed, sizeof(imposed)});
+    CK_OBJECT_HANDLE key = 0;
     CK_MECHANISM m = {CKM_SHA256_KEY_DERIVATION, NULL, 0};
     CK_ATTRIBUTE t[] = {{CKA_SENSITIVE, &no, 1}};
     CK_BBOOL sensitive = 0;
@@ -312,25 +319,25 @@ static void no_part_of_a_secret_can_be_derived(void **state)
 {
     CK_OBJECT_HANDLE base = secret(32);
     CK_OBJECT_HANDLE key = 0;
-    CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"0123456789abcdef0123456789abcdef", 32},
-                                  one = {(CK_BYTE *)"x", 1};
+    CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"0123456789abcdef0123456789abcdef", 32};
+    CK_KEY_DERIVATION_STRING_DATA one = {(CK_BYTE *)"x", 1};
     CK_EXTRACT_PARAMS bit = 0;
     CK_ULONG len = 1;
     CK_ATTRIBUTE t[] = {{CKA_KEY_TYPE, &generic, sizeof(generic)},
                         {CKA_SENSITIVE, &no, 1},
                         {CKA_EXTRACTABLE, &yes, 1},
                         {CKA_VALUE_LEN, &len, sizeof(len)}};
-    CK_MECHANISM xor = {CKM_XOR_BASE_AND_DATA, &data, sizeof(data)},
-                 xor_one = {CKM_XOR_BASE_AND_DATA, &one, sizeof(one)},
-                 after = {CKM_CONCATENATE_DATA_AND_BASE, &data, sizeof(data)},
-                 before = {CKM_CONCATENATE_BASE_AND_DATA, &data, sizeof(data)},
-                 extract = {CKM_EXTRACT_KEY_FROM_KEY, &bit, sizeof(bit)};
+    CK_MECHANISM xor = {CKM_XOR_BASE_AND_DATA, &data, sizeof(data)};
+    CK_MECHANISM xor_one = {CKM_XOR_BASE_AND_DATA, &one, sizeof(one)};
+    CK_MECHANISM after = {CKM_CONCATENATE_DATA_AND_BASE, &data, sizeof(data)};
+    CK_MECHANISM before = {CKM_CONCATENATE_BASE_AND_DATA, &data, sizeof(data)};
+    CK_MECHANISM extract = {CKM_EXTRACT_KEY_FROM_KEY, &bit, sizeof(bit)};
 
     (void)state;
 
     RV(C_DeriveKey(s, &extract, base, t, 4, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
     RV(C_DeriveKey(s, &before, base, t, 4, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
-    len = 33; /* the data and one byte more */
+    len = 33; /* the data and one byte of the key */
     RV(C_DeriveKey(s, &after, base, t, 4, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
     RV(C_DeriveKey(s, &xor_one, base, t, 3, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
     RV(C_DeriveKey(s, &xor, base, t, 3, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
@@ -347,10 +354,10 @@ static void pairs_wrap_secrets_too(void **state)
     CK_MECHANISM_TYPE only[] = {CKM_RSA_AES_KEY_WRAP};
     CK_RSA_PKCS_OAEP_PARAMS oaep = {CKM_SHA256, CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED, NULL, 0};
     CK_RSA_AES_KEY_WRAP_PARAMS both = {256, &oaep};
-    CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0},
-                 by_oaep = {CKM_RSA_PKCS_OAEP, &oaep, sizeof(oaep)},
-                 by_both = {CKM_RSA_AES_KEY_WRAP, &both, sizeof(both)},
-                 by_pkcs1 = {CKM_RSA_PKCS, NULL, 0};
+    CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM by_oaep = {CKM_RSA_PKCS_OAEP, &oaep, sizeof(oaep)};
+    CK_MECHANISM by_both = {CKM_RSA_AES_KEY_WRAP, &both, sizeof(both)};
+    CK_MECHANISM by_pkcs1 = {CKM_RSA_PKCS, NULL, 0};
     CK_ULONG bits = 3072;
     CK_ATTRIBUTE public[] = {
         {CKA_MODULUS_BITS, &bits, sizeof(bits)}, {CKA_WRAP, &yes, 1}, {CKA_TOKEN, &yes, 1}};
@@ -368,16 +375,17 @@ static void pairs_wrap_secrets_too(void **state)
 
     OK(C_GenerateKeyPair(s, &gen, public, 3, private, 3, &pub, &key));
     assert_int_equal(wrap(&by_oaep, pub, secret16), CKR_OK);
-    assert_int_equal(wrap(&by_oaep, pub, secret(32)), CKR_KEY_NOT_WRAPPABLE); /* weaker */
-    assert_int_equal(wrap(&by_both, pub, secret16),
-                     CKR_KEY_NOT_WRAPPABLE); /* OAEP would unwrap the key in between */
+    assert_int_equal(wrap(&by_oaep, pub, secret(32)),
+                     CKR_KEY_NOT_WRAPPABLE); /* weaker wrapping key */
+    /* The private key also allows OAEP, which could unwrap the temporary AES key. */
+    assert_int_equal(wrap(&by_both, pub, secret16), CKR_KEY_NOT_WRAPPABLE);
     assert_int_equal(wrap(&by_pkcs1, pub, secret16), CKR_KEY_NOT_WRAPPABLE);
     OK(C_GenerateKeyPair(s, &gen, public, 3, private, 4, &pub2, &key2));
     assert_int_equal(wrap(&by_both, pub2, secret16), CKR_OK);
 
     OK(C_DestroyObject(s, key));
     OK(C_DestroyObject(s, key2));
-    OK(C_Logout(s)); /* the SO vouches for a key, wherever it came from */
+    OK(C_Logout(s)); /* the SO may mark any key as trusted */
     OK(C_Login(s, CKU_SO, BYTES(getenv("KEYMOOT_SO_PIN"))));
     OK(C_SetAttributeValue(s, pub, &(CK_ATTRIBUTE){CKA_TRUSTED, &yes, 1}, 1));
     OK(C_Logout(s));
@@ -400,9 +408,9 @@ static void pairs_wrap_secrets_too(void **state)
 static void what_was_unwrapped_dies_with_its_key(void **state)
 {
     CK_MECHANISM ecb = {CKM_AES_ECB, NULL, 0};
-    CK_OBJECT_HANDLE with = KEY(32, true, {CKA_WRAP, &yes, 1}, {CKA_UNWRAP, &yes, 1},
-                                {CKA_TOKEN, &yes, 1}),
-                     again = 0;
+    CK_OBJECT_HANDLE with =
+        KEY(32, true, {CKA_WRAP, &yes, 1}, {CKA_UNWRAP, &yes, 1}, {CKA_TOKEN, &yes, 1});
+    CK_OBJECT_HANDLE again = 0;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
                         {CKA_KEY_TYPE, &aes, sizeof(aes)}};
     CK_BYTE blob[64];
@@ -422,16 +430,17 @@ static void what_was_unwrapped_dies_with_its_key(void **state)
     RV(C_Encrypt(s, block, 16, block, &m), CKR_KEY_HANDLE_INVALID);
 }
 
-/* Raw RSA is one and the same in both directions. */
+/* A raw RSA signature is the same operation as a raw RSA decryption. */
 static void a_key_that_only_signs_does_not_decrypt(void **state)
 {
-    CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0}, raw = {CKM_RSA_X_509, NULL, 0},
-                 pkcs1 = {CKM_RSA_PKCS, NULL, 0};
+    CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM raw = {CKM_RSA_X_509, NULL, 0};
+    CK_MECHANISM pkcs1 = {CKM_RSA_PKCS, NULL, 0};
     CK_ULONG bits = 2048;
     CK_ULONG n = 256;
     CK_ULONG m = 256;
-    CK_ATTRIBUTE of_public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)}, {CKA_ENCRYPT, &yes, 1}},
-                 of_private[] = {{CKA_SIGN, &yes, 1}, {CKA_DECRYPT, &no, 1}};
+    CK_ATTRIBUTE of_public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)}, {CKA_ENCRYPT, &yes, 1}};
+    CK_ATTRIBUTE of_private[] = {{CKA_SIGN, &yes, 1}, {CKA_DECRYPT, &no, 1}};
     CK_OBJECT_HANDLE public = 0;
     CK_OBJECT_HANDLE private = 0;
     CK_BYTE secret_text[256];
@@ -454,8 +463,8 @@ static void keys_are_not_wrapped_under_short_tags(void **state)
     CK_BYTE iv[12] = {1};
     CK_GCM_PARAMS params = {iv, 12, 96, NULL, 0, 32};
     CK_MECHANISM gcm = {CKM_AES_GCM, &params, sizeof(params)};
-    CK_OBJECT_HANDLE with = KEY(32, false, {CKA_WRAP, &yes, 1}),
-                     key = KEY(16, false, {CKA_EXTRACTABLE, &yes, 1});
+    CK_OBJECT_HANDLE with = KEY(32, false, {CKA_WRAP, &yes, 1});
+    CK_OBJECT_HANDLE key = KEY(16, false, {CKA_EXTRACTABLE, &yes, 1});
 
     (void)state;
 

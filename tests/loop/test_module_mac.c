@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Every message authentication code and every hash, against known answers and the program's own
- * OpenSSL: whole and cut, in one call and in parts, with generic secrets and with keys of the
- * code's own type.
+ * End-to-end tests of the MAC and digest mechanisms against published test vectors and OpenSSL:
+ * full and truncated output, single-part and multi-part, with generic secrets and with keys of
+ * the mechanism's own type.
  */
 #include "tests/loop/loop.h"
 
@@ -20,7 +20,10 @@ static int setup(void **state)
 }
 
 static const struct hash {
-    CK_MECHANISM_TYPE digest, hmac, general, gen;
+    CK_MECHANISM_TYPE digest;
+    CK_MECHANISM_TYPE hmac;
+    CK_MECHANISM_TYPE general;
+    CK_MECHANISM_TYPE gen;
     CK_KEY_TYPE key_type;
     const char *md;
 } hashes[] = {
@@ -50,7 +53,7 @@ static size_t from_hex(const char *hex, CK_BYTE *ret)
     return len;
 }
 
-/* A key that signs and verifies. */
+/* Imports a secret key with CKA_SIGN and CKA_VERIFY. */
 static CK_OBJECT_HANDLE import(CK_KEY_TYPE type, CK_BYTE *value, size_t len)
 {
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
@@ -66,8 +69,8 @@ static CK_OBJECT_HANDLE import(CK_KEY_TYPE type, CK_BYTE *value, size_t len)
     return key;
 }
 
-/* `mac` is what signing must give and verifying must take, in one call and in parts; nothing else
- * is taken. */
+/* Asserts that signing produces `mac` and that verification accepts it, in single-part and
+ * multi-part form. A modified MAC or one of another length must be rejected. */
 static void check(CK_MECHANISM *m, CK_OBJECT_HANDLE key, CK_BYTE *data, size_t len,
                   const CK_BYTE *mac, size_t mac_len)
 {
@@ -117,8 +120,8 @@ static void hmacs_are_openssls(void **state)
     CK_BYTE value[200];
     CK_BYTE data[150];
     CK_BYTE expected[EVP_MAX_MD_SIZE];
-    static const size_t key_lens[] = {
-        1, 20, 200}; /* shorter than a block, and longer than every block but SHA3-224's */
+    /* 200 bytes is longer than the block of every hash. */
+    static const size_t key_lens[] = {1, 20, 200};
 
     (void)state;
 
@@ -136,11 +139,15 @@ static void hmacs_are_openssls(void **state)
             assert_non_null(EVP_Q_mac(NULL, "HMAC", NULL, hashes[i].md, NULL, value, key_lens[k],
                                       data, sizeof(data), expected, sizeof(expected), &len));
             check(&m, key, data, sizeof(data), expected, len);
-            for (cut = 1; cut <= len; cut = cut == 1 ? 10 : cut == 10 ? len : len + 1) {
+
+            const CK_MAC_GENERAL_PARAMS cuts[] = {1, 10, len};
+            for (size_t c = 0; c < COUNT(cuts); c++) {
+                cut = cuts[c];
                 m = (CK_MECHANISM){hashes[i].general, &cut, sizeof(cut)};
                 check(&m, key, data, sizeof(data), expected, cut);
             }
 
+            cut = len + 1;
             m = (CK_MECHANISM){hashes[i].general, &cut, sizeof(cut)};
             RV(C_SignInit(s, &m, key), CKR_MECHANISM_PARAM_INVALID); /* one byte too many */
             cut = 0;
@@ -152,7 +159,6 @@ static void hmacs_are_openssls(void **state)
     }
 }
 
-/* The hash's result, known answers of the RFCs. */
 static void known_answers(void **state)
 {
     static const struct {
@@ -197,8 +203,9 @@ static void known_answers(void **state)
         CK_BYTE iv[16];
         CK_BYTE data[64];
         CK_BYTE mac[64];
-        size_t len = from_hex(rows[i].key, value), data_len = from_hex(rows[i].data, data),
-               mac_len = from_hex(rows[i].mac, mac);
+        size_t len = from_hex(rows[i].key, value);
+        size_t data_len = from_hex(rows[i].data, data);
+        size_t mac_len = from_hex(rows[i].mac, mac);
         CK_GCM_PARAMS gcm = {iv, from_hex(rows[i].iv, iv), 0, NULL, 0, 128};
         CK_MECHANISM m = {rows[i].type, NULL, 0};
         CK_OBJECT_HANDLE key = import(rows[i].key_type, value, len);
@@ -220,9 +227,9 @@ static void cmac_and_gmac_are_cut_as_asked(void **state)
     CK_BYTE aad[1] = {0};
     CK_MAC_GENERAL_PARAMS cut = 4;
     CK_GCM_PARAMS gcm = {iv, 12, 0, NULL, 0, 96};
-    CK_MECHANISM cmac = {CKM_AES_CMAC, NULL, 0},
-                 general = {CKM_AES_CMAC_GENERAL, &cut, sizeof(cut)},
-                 gmac = {CKM_AES_GMAC, &gcm, sizeof(gcm)};
+    CK_MECHANISM cmac = {CKM_AES_CMAC, NULL, 0};
+    CK_MECHANISM general = {CKM_AES_CMAC_GENERAL, &cut, sizeof(cut)};
+    CK_MECHANISM gmac = {CKM_AES_GMAC, &gcm, sizeof(gcm)};
     CK_OBJECT_HANDLE key = import(CKK_AES, value, 16);
     CK_ULONG n = sizeof(full);
 
@@ -242,7 +249,7 @@ static void cmac_and_gmac_are_cut_as_asked(void **state)
     check(&gmac, key, data, 10, full, 12);
     gcm.ulTagBits = 64;
     RV(C_SignInit(s, &gmac, key), CKR_MECHANISM_PARAM_INVALID);
-    gcm = (CK_GCM_PARAMS){iv, 12, 0, aad, 1, 128}; /* the message is the associated data */
+    gcm = (CK_GCM_PARAMS){iv, 12, 0, aad, 1, 128}; /* GMAC takes no separate associated data */
     RV(C_SignInit(s, &gmac, key), CKR_MECHANISM_PARAM_INVALID);
     OK(C_DestroyObject(s, key));
 }
@@ -261,9 +268,9 @@ static void hmac_keys_are_generated_for_their_hash(void **state)
     (void)state;
 
     for (size_t i = 0; i < N_HASHES; i++) {
-        CK_MECHANISM gen = {hashes[i].gen, NULL, 0},
-                     other = {hashes[(i + 1) % N_HASHES].hmac, NULL, 0},
-                     own = {hashes[i].hmac, NULL, 0};
+        CK_MECHANISM gen = {hashes[i].gen, NULL, 0};
+        CK_MECHANISM other = {hashes[(i + 1) % N_HASHES].hmac, NULL, 0};
+        CK_MECHANISM own = {hashes[i].hmac, NULL, 0};
         CK_MECHANISM_INFO info;
         CK_OBJECT_HANDLE key = 0;
         CK_BYTE mac[64];

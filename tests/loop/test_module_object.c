@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects of every class as a program meets them: what a search shows, what another application
- * sees, when session objects die, and what is on the servers' disk.
+ * End-to-end tests of objects of every class: searches, visibility to other applications, the
+ * lifetime of session objects, and what reaches the server's disk.
  */
 #define _GNU_SOURCE
 #include "tests/loop/loop.h"
@@ -22,7 +22,8 @@
 #define LABEL_MARKER "a label that is: 77b0e3a1c9"
 
 static CK_SESSION_HANDLE s;
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
 static CK_OBJECT_CLASS data_class = CKO_DATA;
 
 static int setup(void **state)
@@ -33,8 +34,8 @@ static int setup(void **state)
     return rv;
 }
 
-/* --- another application: the same module as another file, which shares nothing with the first ---
- */
+/* --- a second application: a copy of the module's file, which shares no state with the first
+ * --- */
 
 static CK_FUNCTION_LIST *G;
 static CK_SESSION_HANDLE g;
@@ -173,7 +174,7 @@ static int look_into(const char *path, const struct stat *st, int kind, struct F
     return 0;
 }
 
-/* Whether a file of the server holds `text`. */
+/* Returns true if any file in the server's directory contains `text`. */
 static bool is_on_disk(const char *text)
 {
     char dir[4096];
@@ -206,8 +207,8 @@ static void private_data_is_sealed(void **state)
     OK(C_SetAttributeValue(s, h, &set, 1));
     has_bytes(h, CKA_VALUE, MARKER "2");
     assert_int_equal(find(F, s, by_value, 1, found, 4), 0);
-    OK(C_SetAttributeValue(s, h, &(CK_ATTRIBUTE){CKA_APPLICATION, "x", 1},
-                           1)); /* keeps the value */
+    /* Changing another attribute preserves the value. */
+    OK(C_SetAttributeValue(s, h, &(CK_ATTRIBUTE){CKA_APPLICATION, "x", 1}, 1));
     has_bytes(h, CKA_VALUE, MARKER "2");
     OK(C_CopyObject(s, h, &(CK_ATTRIBUTE){CKA_TOKEN, &no, 1}, 1, &copy));
     has_bytes(copy, CKA_VALUE, MARKER "2");
@@ -220,7 +221,7 @@ static void private_data_is_sealed(void **state)
     if (is_on_disk(MARKER))
         fail_msg("the value of a private data object is on the disk");
 
-    assert_true(is_on_disk(LABEL_MARKER)); /* the search does find what is there */
+    assert_true(is_on_disk(LABEL_MARKER)); /* shows that the search works */
     OK(C_DestroyObject(s, h));
 }
 
@@ -296,14 +297,14 @@ static void a_certificate_tells_its_public_key(void **state)
         assert_memory_equal(got, info, (size_t)info_len);
         assert_memory_equal(check, hash, 3);
         OK(C_DestroyObject(s, h));
-        OK(C_CreateObject(s, t, 7, &h)); /* as it is */
+        OK(C_CreateObject(s, t, 7, &h)); /* the correct values are accepted */
         OK(C_DestroyObject(s, h));
         info[info_len - 1] ^= 1;
         RV(C_CreateObject(s, t, 6, &h), CKR_TEMPLATE_INCONSISTENT);
         info[info_len - 1] ^= 1;
         check[0] ^= 1;
         RV(C_CreateObject(s, t, 7, &h), CKR_ATTRIBUTE_VALUE_INVALID);
-        t[6].ulValueLen = 0; /* none wanted */
+        t[6].ulValueLen = 0; /* no check value */
         OK(C_CreateObject(s, t, 7, &h));
         t[6].ulValueLen = 3;
         OK(C_DestroyObject(s, h));
@@ -313,7 +314,7 @@ static void a_certificate_tells_its_public_key(void **state)
     OPENSSL_free(info);
 }
 
-/* --- what describes the token --- */
+/* --- profile and mechanism objects --- */
 
 static void profiles_are_found_and_mechanisms_if_asked_for(void **state)
 {
@@ -361,7 +362,7 @@ static void profiles_are_found_and_mechanisms_if_asked_for(void **state)
         assert_int_equal(type, listed[i]);
     }
 
-    type = CKM_AES_GCM; /* the class is not asked for */
+    type = CKM_AES_GCM; /* not found unless the template names the class */
     assert_int_equal(
         find(F, s, &(CK_ATTRIBUTE){CKA_MECHANISM_TYPE, &type, sizeof(type)}, 1, again, 512), 0);
 
@@ -376,8 +377,8 @@ static void profiles_are_found_and_mechanisms_if_asked_for(void **state)
 
 static void a_search_follows_its_template(void **state)
 {
-    CK_ATTRIBUTE inner[] = {{CKA_EXTRACTABLE, &yes, 1}, {CKA_LABEL, "in", 2}},
-                 turned[] = {inner[1], inner[0]};
+    CK_ATTRIBUTE inner[] = {{CKA_EXTRACTABLE, &yes, 1}, {CKA_LABEL, "in", 2}};
+    CK_ATTRIBUTE turned[] = {inner[1], inner[0]};
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
     CK_KEY_TYPE type = CKK_AES;
     CK_BYTE small[3] = {0};
@@ -401,14 +402,14 @@ static void a_search_follows_its_template(void **state)
     (void)state;
 
     OK(C_CreateObject(s, key, 5, &h));
-    for (int i = 0; i < 2; i++) { /* in whatever order */
+    for (int i = 0; i < 2; i++) { /* the order of elements is irrelevant */
         assert_int_equal(find(F, s, &nested[i], 1, found, 8), 1);
         assert_int_equal(found[0], h);
     }
 
     assert_int_equal(
         find(F, s, &(CK_ATTRIBUTE){CKA_WRAP_TEMPLATE, inner, sizeof(inner[0])}, 1, found, 8), 0);
-    assert_int_equal(find(F, s, &key[2], 1, found, 8), 0); /* secrets match nothing */
+    assert_int_equal(find(F, s, &key[2], 1, found, 8), 0); /* a secret value never matches */
 
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
         RV(C_FindObjectsInit(s, &bad[i], 1), CKR_ATTRIBUTE_VALUE_INVALID);
@@ -428,9 +429,11 @@ static void a_search_follows_its_template(void **state)
 
 static void a_unique_id_finds_its_object(void **state)
 {
-    CK_OBJECT_HANDLE one = data("unique", "v", true, true), two = data("unique", "v", true, false),
-                     session = data("unique", "v", false, false), made[] = {one, two, session},
-                     found[8];
+    CK_OBJECT_HANDLE one = data("unique", "v", true, true);
+    CK_OBJECT_HANDLE two = data("unique", "v", true, false);
+    CK_OBJECT_HANDLE session = data("unique", "v", false, false);
+    CK_OBJECT_HANDLE made[] = {one, two, session};
+    CK_OBJECT_HANDLE found[8];
     char id[64];
 
     (void)state;
@@ -462,11 +465,11 @@ static void many_attributes_are_read_in_one_call(void **state)
     (void)state;
 
     for (CK_ULONG i = 0; i < 107; i++)
-        get[i] = (CK_ATTRIBUTE){i == 50   ? CKA_LABEL
-                                : i == 51 ? CKA_VALUE
-                                : i == 52 ? CKA_WRAP_TEMPLATE
-                                          : CKA_VENDOR_DEFINED | i,
-                                values[i], sizeof(values[i])};
+        get[i] = (CK_ATTRIBUTE){CKA_VENDOR_DEFINED | i, values[i], sizeof(values[i])};
+    get[50].type = CKA_LABEL;
+    get[51].type = CKA_VALUE;
+    get[52].type = CKA_WRAP_TEMPLATE;
+
     rv = F->C_GetAttributeValue(s, h, get, 107);
     assert_true(rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_ATTRIBUTE_SENSITIVE);
     assert_int_equal(get[50].ulValueLen, 14);
@@ -479,9 +482,10 @@ static void many_attributes_are_read_in_one_call(void **state)
 
 static void private_objects_are_hidden_before_the_login(void **state)
 {
-    CK_OBJECT_HANDLE token = data("hidden", "v", true, true),
-                     session = data("hidden", "v", false, true),
-                     open = data("hidden", "v", false, false), found[8];
+    CK_OBJECT_HANDLE token = data("hidden", "v", true, true);
+    CK_OBJECT_HANDLE session = data("hidden", "v", false, true);
+    CK_OBJECT_HANDLE open = data("hidden", "v", false, false);
+    CK_OBJECT_HANDLE found[8];
     CK_ATTRIBUTE by_label = {CKA_LABEL, "hidden", 6};
     CK_ULONG size;
 
@@ -493,8 +497,8 @@ static void private_objects_are_hidden_before_the_login(void **state)
     assert_int_equal(found[0], open);
     RV(C_GetObjectSize(s, token, &size), CKR_OBJECT_HANDLE_INVALID);
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
-    assert_int_equal(find(F, s, &by_label, 1, found, 8),
-                     2); /* the session's went with the logout */
+    /* The logout destroyed the private session object. */
+    assert_int_equal(find(F, s, &by_label, 1, found, 8), 2);
     RV(C_GetObjectSize(s, session, &size), CKR_OBJECT_HANDLE_INVALID);
 
     for (int i = 0; i < 2; i++)
@@ -505,8 +509,8 @@ static void private_objects_are_hidden_before_the_login(void **state)
 
 static void a_change_is_seen_at_once(void **state)
 {
-    CK_OBJECT_HANDLE mine = data("change 0", "v", true, false),
-                     theirs = find_label(G, g, "change 0");
+    CK_OBJECT_HANDLE mine = data("change 0", "v", true, false);
+    CK_OBJECT_HANDLE theirs = find_label(G, g, "change 0");
     char label[32];
     char got[32];
     CK_ATTRIBUTE get = {CKA_LABEL, got, sizeof(got)};
@@ -532,8 +536,8 @@ static void a_change_is_seen_at_once(void **state)
 
 static void session_objects_are_the_applications_own(void **state)
 {
-    CK_OBJECT_HANDLE mine = data("only mine", "v", false, false),
-                     key = loop_aes(s, "only mine", false);
+    CK_OBJECT_HANDLE mine = data("only mine", "v", false, false);
+    CK_OBJECT_HANDLE key = loop_aes(s, "only mine", false);
 
     (void)state;
 
@@ -543,7 +547,7 @@ static void session_objects_are_the_applications_own(void **state)
     OK(C_DestroyObject(s, key));
 }
 
-/* --- how session keys die --- */
+/* --- lifetime of session keys --- */
 
 static CK_OBJECT_HANDLE open_aes(bool on_token)
 {
@@ -575,7 +579,7 @@ static void a_session_key_ends_with_the_login(void **state)
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
     assert_int_equal(encrypts(key), CKR_KEY_HANDLE_INVALID);
     RV(C_GetObjectSize(s, key, &size), CKR_OBJECT_HANDLE_INVALID);
-    assert_int_equal(encrypts(public), CKR_KEY_HANDLE_INVALID); /* private as its original */
+    assert_int_equal(encrypts(public), CKR_KEY_HANDLE_INVALID); /* the copy is private too */
 }
 
 static void a_session_key_ends_with_its_session(void **state)
@@ -614,8 +618,8 @@ static void a_session_key_ends_with_a_change_of_the_pin(void **state)
     OK(C_DestroyObject(s, stored));
 }
 
-/* Also where the same program changes it: it stays logged in, but what was sealed under the old PIN
- * is gone. */
+/* The application that changes the PIN stays logged in, but its session keys were sealed under
+ * the old PIN and become invalid. */
 static void a_session_key_ends_with_ones_own_change_of_the_pin(void **state)
 {
     CK_OBJECT_HANDLE key = open_aes(false);
@@ -634,8 +638,11 @@ static void a_session_key_ends_with_ones_own_change_of_the_pin(void **state)
 
 static void a_session_copy_ends_with_its_ancestor(void **state)
 {
-    CK_OBJECT_HANDLE ancestor = open_aes(true), theirs = find_label(G, g, "ancestor"), copy = 0,
-                     second = 0, stored = 0;
+    CK_OBJECT_HANDLE ancestor = open_aes(true);
+    CK_OBJECT_HANDLE theirs = find_label(G, g, "ancestor");
+    CK_OBJECT_HANDLE copy = 0;
+    CK_OBJECT_HANDLE second = 0;
+    CK_OBJECT_HANDLE stored = 0;
     CK_ULONG size;
 
     (void)state;
@@ -649,11 +656,11 @@ static void a_session_copy_ends_with_its_ancestor(void **state)
     assert_int_equal(encrypts(copy), CKR_KEY_HANDLE_INVALID);
     assert_int_equal(encrypts(second), CKR_KEY_HANDLE_INVALID);
     RV(C_GetObjectSize(s, copy, &size), CKR_OBJECT_HANDLE_INVALID);
-    assert_int_equal(encrypts(stored), CKR_OK); /* it has a life of its own */
+    assert_int_equal(encrypts(stored), CKR_OK); /* a token copy is independent */
     OK(C_DestroyObject(s, stored));
 }
 
-/* It is another handle of the key, and no second secret. */
+/* The session copy is an alias of the token key, and holds no key material of its own. */
 static void a_session_copy_of_a_sensitive_key_ends_with_it(void **state)
 {
     CK_OBJECT_HANDLE key = loop_aes(s, "sensitive", true);
@@ -706,8 +713,8 @@ static void dates_bound_public_keys_too(void **state)
             RV(C_Verify(s, BYTES("x"), (CK_BYTE[256]){0}, 256), CKR_SIGNATURE_INVALID);
 
         OK(C_SignInit(s, &m, private));
-        RV(C_Sign(s, BYTES("x"), (CK_BYTE[512]){0}, &(CK_ULONG){512}),
-           rows[i].encrypting); /* a server looks */
+        /* The server checks the dates of a private key. */
+        RV(C_Sign(s, BYTES("x"), (CK_BYTE[512]){0}, &(CK_ULONG){512}), rows[i].encrypting);
     }
 
     RV(C_SetAttributeValue(s, public, &(CK_ATTRIBUTE){CKA_END_DATE, "20200101", 8}, 1),
@@ -742,7 +749,7 @@ static void a_hundred_thousand_sessions_cost_little(void **state)
     for (int i = 0; i < SESSIONS; i++)
         all[i] = loop_open(0);
 
-    for (int i = 0; i < SESSIONS; i++) { /* used, too */
+    for (int i = 0; i < SESSIONS; i++) { /* use each session once */
         OK(C_FindObjectsInit(all[i], &(CK_ATTRIBUTE){CKA_TOKEN, &no, 1}, 1));
         OK(C_FindObjectsFinal(all[i]));
         OK(C_GetSessionInfo(all[i], &info));
@@ -754,8 +761,9 @@ static void a_hundred_thousand_sessions_cost_little(void **state)
         OK(C_CloseSession(all[i]));
     free(all);
     printf("100,000 sessions: %zu KiB\n", cost / 1024);
-#if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__) /* whose allocator takes more \
-                                                                     */
+
+    /* The sanitizers' allocators need more memory. */
+#if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
     if (cost > 100u * 1000 * 1000)
         fail_msg("100,000 sessions cost %zu bytes", cost);
 #endif

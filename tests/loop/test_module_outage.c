@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The only server stops answering and comes back: KEYMOOT_SERVER_PID names it, KEYMOOT_CONF has a
- * short deadline.
+ * Tests of the module while its only server is stopped, and after the server resumes.
+ * KEYMOOT_SERVER_PID identifies the server, and KEYMOOT_CONF must set a short timeout.
  */
 #include "tests/loop/loop.h"
 
@@ -39,12 +39,12 @@ static void an_outage_is_an_error_and_loses_nothing(void **state)
     assert_int_equal(rv, CKR_DEVICE_ERROR);
     OK(C_GetSessionInfo(s, &info));
     assert_int_equal(info.state, CKS_RW_USER_FUNCTIONS);
-    assert_int_equal(sign(s, private), CKR_OK); /* the same session, login and handle */
+    assert_int_equal(sign(s, private), CKR_OK); /* session, login and handle remain valid */
     OK(C_DestroyObject(s, private));
     OK(C_DestroyObject(s, public));
 }
 
-/* What is decided here needs no server. */
+/* Opening a session and computing a digest are local operations. */
 static void an_outage_stops_only_what_needs_a_server(void **state)
 {
     CK_SESSION_HANDLE s = loop_open(0);

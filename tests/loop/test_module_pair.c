@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key pairs of every kind through the module: made, taken in, used, against the program's own
- * OpenSSL.
+ * End-to-end tests of every type of key pair: generation, import and use. Results are checked
+ * with OpenSSL.
  */
 #include "tests/loop/loop.h"
 
@@ -119,15 +119,15 @@ static void eddsa_signs(void **state)
         size_t signature_len;
     } rows[] = {{ED25519, 5, 64}, {EDWARDS25519, 14, 64}, {ED448, 5, 114}};
 
-    CK_EDDSA_PARAMS none = {CK_FALSE, 0, NULL},
-                    context = {CK_FALSE, 3, (CK_BYTE *)(uintptr_t)"foo"},
-                    prehash = {CK_TRUE, 0, NULL},
-                    bad[] = {{2, 0, NULL},
-                             {CK_FALSE, 256, (CK_BYTE *)(uintptr_t)"x"},
-                             {CK_FALSE, 1, NULL}};
-    CK_MECHANISM plain = {CKM_EDDSA, NULL, 0}, with_none = {CKM_EDDSA, &none, sizeof(none)},
-                 with_context = {CKM_EDDSA, &context, sizeof(context)},
-                 with_prehash = {CKM_EDDSA, &prehash, sizeof(prehash)};
+    CK_EDDSA_PARAMS none = {CK_FALSE, 0, NULL};
+    CK_EDDSA_PARAMS context = {CK_FALSE, 3, (CK_BYTE *)(uintptr_t)"foo"};
+    CK_EDDSA_PARAMS prehash = {CK_TRUE, 0, NULL};
+    CK_EDDSA_PARAMS bad[] = {
+        {2, 0, NULL}, {CK_FALSE, 256, (CK_BYTE *)(uintptr_t)"x"}, {CK_FALSE, 1, NULL}};
+    CK_MECHANISM plain = {CKM_EDDSA, NULL, 0};
+    CK_MECHANISM with_none = {CKM_EDDSA, &none, sizeof(none)};
+    CK_MECHANISM with_context = {CKM_EDDSA, &context, sizeof(context)};
+    CK_MECHANISM with_prehash = {CKM_EDDSA, &prehash, sizeof(prehash)};
     CK_RV variant = OPENSSL_VERSION_NUMBER >= 0x30200000L ? CKR_OK : CKR_MECHANISM_PARAM_INVALID;
     CK_OBJECT_HANDLE public;
     CK_OBJECT_HANDLE private;
@@ -164,7 +164,7 @@ static void eddsa_signs(void **state)
     }
 }
 
-/* The message of an Ed25519 signature travels whole: over a mebibyte in parts. */
+/* Ed25519 needs the whole message, so the module buffers the parts and sends 3 MiB at once. */
 static void eddsa_takes_long_messages_in_parts(void **state)
 {
     size_t len = 3 * 1024 * 1024 + 17;
@@ -197,8 +197,8 @@ static void an_edwards_key_is_taken_in(void **state)
 {
     static CK_BYTE seed[32] = {0x9d, 0x61, 0xb1, 0x9d, 0xef, 0xfd, 0x5a, 0x60, 0xba, 0x84, 0x4a,
                                0xf4, 0x92, 0xec, 0x2c, 0xc4, 0x44, 0x49, 0xc5, 0x69, 0x7b, 0x32,
-                               0x69, 0x19, 0x70, 0x3b, 0xac, 0x03, 0x1c, 0xae, 0x7f, 0x60},
-                   point[32] = {0xd7, 0x5a, 0x98, 0x01, 0x82, 0xb1, 0x0a, 0xb7, 0xd5, 0x4b, 0xfe,
+                               0x69, 0x19, 0x70, 0x3b, 0xac, 0x03, 0x1c, 0xae, 0x7f, 0x60};
+    static CK_BYTE point[32] = {0xd7, 0x5a, 0x98, 0x01, 0x82, 0xb1, 0x0a, 0xb7, 0xd5, 0x4b, 0xfe,
                                 0xd3, 0xc9, 0x64, 0x07, 0x3a, 0x0e, 0xe1, 0x72, 0xf3, 0xda, 0xa6,
                                 0x23, 0x25, 0xaf, 0x02, 0x1a, 0x68, 0xf7, 0x07, 0x51, 0x1a};
     CK_OBJECT_CLASS classes[] = {CKO_PRIVATE_KEY, CKO_PUBLIC_KEY};
@@ -311,14 +311,14 @@ static void rsa_signs_with_sha3(void **state)
 
 static void rsa_raw_and_oaep_go_there_and_back(void **state)
 {
-    CK_RSA_PKCS_OAEP_PARAMS sha3 = {CKM_SHA3_256, CKG_MGF1_SHA3_256, CKZ_DATA_SPECIFIED, NULL, 0},
-                            mixed = {CKM_SHA512_256, CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED,
-                                     (CK_BYTE *)(uintptr_t)"l", 1},
-                            none = {CKM_SHA256, 77, CKZ_DATA_SPECIFIED, NULL, 0};
-    CK_MECHANISM raw = {CKM_RSA_X_509, NULL, 0},
-                 oaep[] = {{CKM_RSA_PKCS_OAEP, &sha3, sizeof(sha3)},
-                           {CKM_RSA_PKCS_OAEP, &mixed, sizeof(mixed)}},
-                 bad = {CKM_RSA_PKCS_OAEP, &none, sizeof(none)};
+    CK_RSA_PKCS_OAEP_PARAMS sha3 = {CKM_SHA3_256, CKG_MGF1_SHA3_256, CKZ_DATA_SPECIFIED, NULL, 0};
+    CK_RSA_PKCS_OAEP_PARAMS mixed = {CKM_SHA512_256, CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED,
+                                     (CK_BYTE *)(uintptr_t)"l", 1};
+    CK_RSA_PKCS_OAEP_PARAMS none = {CKM_SHA256, 77, CKZ_DATA_SPECIFIED, NULL, 0};
+    CK_MECHANISM raw = {CKM_RSA_X_509, NULL, 0};
+    CK_MECHANISM oaep[] = {{CKM_RSA_PKCS_OAEP, &sha3, sizeof(sha3)},
+                           {CKM_RSA_PKCS_OAEP, &mixed, sizeof(mixed)}};
+    CK_MECHANISM bad = {CKM_RSA_PKCS_OAEP, &none, sizeof(none)};
     CK_OBJECT_HANDLE public;
     CK_OBJECT_HANDLE private;
     CK_BYTE block[256];
@@ -365,7 +365,7 @@ static void rsa_raw_and_oaep_go_there_and_back(void **state)
     destroy_pair(public, private);
 }
 
-/* --- lattices and hashes --- */
+/* --- post-quantum algorithms --- */
 
 static const CK_MECHANISM_TYPE pqc[] = {CKM_ML_KEM_KEY_PAIR_GEN, CKM_ML_DSA_KEY_PAIR_GEN,
                                         CKM_ML_DSA, CKM_SLH_DSA_KEY_PAIR_GEN, CKM_HASH_SLH_DSA};
@@ -416,9 +416,9 @@ static void ml_dsa_and_slh_dsa_sign(void **state)
          CKM_HASH_SLH_DSA_SHAKE256, CKP_SLH_DSA_SHAKE_256F, 64, 49856},
     };
 
-    CK_SIGN_ADDITIONAL_CONTEXT context = {CKH_HEDGE_REQUIRED, (CK_BYTE *)(uintptr_t)"ctx", 3},
-                               bad[] = {
-                                   {3, NULL, 0}, {0, (CK_BYTE *)(uintptr_t)"x", 256}, {0, NULL, 1}};
+    CK_SIGN_ADDITIONAL_CONTEXT context = {CKH_HEDGE_REQUIRED, (CK_BYTE *)(uintptr_t)"ctx", 3};
+    CK_SIGN_ADDITIONAL_CONTEXT bad[] = {
+        {3, NULL, 0}, {0, (CK_BYTE *)(uintptr_t)"x", 256}, {0, NULL, 1}};
     CK_HASH_SIGN_ADDITIONAL_CONTEXT by_hash = {CKH_DETERMINISTIC_REQUIRED, NULL, 0, CKM_SHA512};
     CK_BYTE digest[64];
     CK_BYTE *signature = malloc(49856);
@@ -427,11 +427,11 @@ static void ml_dsa_and_slh_dsa_sign(void **state)
 
     assert_int_equal(EVP_Q_digest(NULL, "SHA512", NULL, "message", 7, digest, NULL), 1);
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        CK_MECHANISM pure = {rows[i].pure, NULL, 0},
-                     in_context = {rows[i].pure, &context, sizeof(context)},
-                     sha512 = {rows[i].sha512, NULL, 0},
-                     shake = {rows[i].shake, &context, sizeof(context)},
-                     hash = {rows[i].hash, &by_hash, sizeof(by_hash)};
+        CK_MECHANISM pure = {rows[i].pure, NULL, 0};
+        CK_MECHANISM in_context = {rows[i].pure, &context, sizeof(context)};
+        CK_MECHANISM sha512 = {rows[i].sha512, NULL, 0};
+        CK_MECHANISM shake = {rows[i].shake, &context, sizeof(context)};
+        CK_MECHANISM hash = {rows[i].hash, &by_hash, sizeof(by_hash)};
         CK_OBJECT_HANDLE public;
         CK_OBJECT_HANDLE private;
         CK_ULONG n = rows[i].signature_len;
@@ -445,7 +445,7 @@ static void ml_dsa_and_slh_dsa_sign(void **state)
         OK(C_VerifyInit(s, &pure, public));
         RV(C_Verify(s, BYTES("message"), signature, n), CKR_SIGNATURE_INVALID);
 
-        /* the program's hash and the one that is made on the way are the same */
+        /* A hash from the application is equivalent to one that the mechanism computes. */
         OK(C_SignInit(s, &hash, private));
         OK(C_Sign(s, digest, 64, signature, &n));
         OK(C_VerifyInit(s, &sha512, public));
@@ -476,7 +476,7 @@ static void ml_dsa_and_slh_dsa_sign(void **state)
     free(signature);
 }
 
-/* The slowest signature of all, seconds of computing, is waited for. */
+/* This parameter set takes seconds to sign. The call must not time out. */
 static void the_slowest_signature_comes(void **state)
 {
     CK_MECHANISM m = {CKM_SLH_DSA, NULL, 0};
@@ -496,7 +496,7 @@ static void the_slowest_signature_comes(void **state)
     free(signature);
 }
 
-/* Both sides have the same secret, and OpenSSL's own decapsulation too. */
+/* Encapsulation, decapsulation and OpenSSL's decapsulation must produce the same secret. */
 static void ml_kem_agrees_on_a_key(void **state)
 {
     static const struct {
@@ -516,8 +516,8 @@ static void ml_kem_agrees_on_a_key(void **state)
     CK_ATTRIBUTE secret[] = {{CKA_CLASS, &class, sizeof(class)},
                              {CKA_KEY_TYPE, &generic, sizeof(generic)},
                              {CKA_SENSITIVE, &no, 1},
-                             {CKA_EXTRACTABLE, &yes, 1}},
-                 open[] = {{CKA_SENSITIVE, &no, 1}, {CKA_EXTRACTABLE, &yes, 1}};
+                             {CKA_EXTRACTABLE, &yes, 1}};
+    CK_ATTRIBUTE open[] = {{CKA_SENSITIVE, &no, 1}, {CKA_EXTRACTABLE, &yes, 1}};
 
     (void)state;
 
@@ -568,7 +568,7 @@ static void ml_kem_agrees_on_a_key(void **state)
     }
 }
 
-/* What was shown of a key that may be shown is that key again. */
+/* Importing the seed, the value or both of a readable key must reproduce that key. */
 static void lattice_keys_are_taken_in(void **state)
 {
     static const struct {
@@ -593,9 +593,9 @@ static void lattice_keys_are_taken_in(void **state)
         CK_MECHANISM gen = {rows[i].generate, NULL, 0};
         CK_ULONG set = rows[i].set;
         CK_KEY_TYPE type = rows[i].type;
-        CK_ATTRIBUTE set_attr = {CKA_PARAMETER_SET, &set, sizeof(set)},
-                     open[] = {{CKA_SENSITIVE, &no, 1}, {CKA_EXTRACTABLE, &yes, 1}},
-                     get[] = {{CKA_SEED, seed, sizeof(seed)},
+        CK_ATTRIBUTE set_attr = {CKA_PARAMETER_SET, &set, sizeof(set)};
+        CK_ATTRIBUTE open[] = {{CKA_SENSITIVE, &no, 1}, {CKA_EXTRACTABLE, &yes, 1}};
+        CK_ATTRIBUTE get[] = {{CKA_SEED, seed, sizeof(seed)},
                               {CKA_VALUE, value, sizeof(value)},
                               {CKA_PUBLIC_KEY_INFO, info[0], sizeof(info[0])}};
         CK_OBJECT_HANDLE public;
@@ -624,7 +624,7 @@ static void lattice_keys_are_taken_in(void **state)
 }
 #endif
 
-/* --- halves --- */
+/* --- mixed token and session pairs --- */
 
 /* CKA_TOKEN of the two keys of a pair may differ. */
 static void one_half_may_be_on_the_token(void **state)
@@ -649,8 +649,8 @@ static void one_half_may_be_on_the_token(void **state)
         CK_OBJECT_HANDLE private;
         CK_BBOOL public_on = 2;
         CK_BBOOL private_on = 2;
-        CK_ATTRIBUTE get_public = {CKA_TOKEN, &public_on, 1},
-                     get_private = {CKA_TOKEN, &private_on, 1};
+        CK_ATTRIBUTE get_public = {CKA_TOKEN, &public_on, 1};
+        CK_ATTRIBUTE get_private = {CKA_TOKEN, &private_on, 1};
         CK_SESSION_HANDLE other;
         before = loop_count(s, "half");
         other = loop_open(CKF_RW_SESSION);
@@ -665,7 +665,7 @@ static void one_half_may_be_on_the_token(void **state)
         OK(C_VerifyInit(other, &m, public));
         OK(C_Verify(other, BYTES("m"), signature, n));
         assert_int_equal(loop_count(s, "half"), before + 2);
-        OK(C_CloseSession(other)); /* the half that was the session's goes */
+        OK(C_CloseSession(other)); /* destroys the session key of the pair */
         assert_int_equal(loop_count(s, "half"), before + 1);
         OK(C_DestroyObject(s, is_private_stored ? private : public));
     }

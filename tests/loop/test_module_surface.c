@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What interface 3.2 has beyond 2.40's list, against a server: messages with IVs of their own, data
- * in signatures, keys in digests.
+ * End-to-end tests of the less common functions of the 3.2 interface: message-based encryption
+ * with per-message IVs, signatures with data recovery, and C_DigestKey.
  */
 #include "tests/loop/loop.h"
 
@@ -29,7 +29,8 @@ static int setup(void **state)
 
 /* --- AES-GCM --- */
 
-static uint8_t iv[12], tag[16];
+static uint8_t iv[12];
+static uint8_t tag[16];
 static CK_GCM_MESSAGE_PARAMS gcm = {iv, sizeof(iv), 0, CKG_NO_GENERATE, tag, 128};
 #define GCM &gcm, sizeof(gcm)
 
@@ -67,7 +68,7 @@ static void messages_are_what_one_shot_gives(void **state)
         CKR_BUFFER_TOO_SMALL);
     assert_int_equal(n, 14);
 
-    for (int i = 0; i < 2; i++) { /* many messages in one process; this one is the same twice */
+    for (int i = 0; i < 2; i++) { /* one operation handles several messages */
         NOK(C_EncryptMessage(s, GCM, BYTES("header"), BYTES("some plaintext"), out, &n));
         assert_memory_equal(out, expected, 14);
         assert_memory_equal(tag, expected + 14, 16);
@@ -98,7 +99,7 @@ static void messages_are_what_one_shot_gives(void **state)
     NOK(C_DecryptMessageBegin(s, GCM, BYTES("header")));
     n = sizeof(back);
     NOK(C_DecryptMessageNext(s, GCM, out, 5, back, &n, 0));
-    assert_int_equal(n, 0); /* nothing before the tag is checked */
+    assert_int_equal(n, 0); /* no output before the tag is verified */
     n = sizeof(back);
     NOK(C_DecryptMessageNext(s, GCM, out + 5, 9, back, &n, CKF_END_OF_MESSAGE));
     assert_int_equal(n, 14);
@@ -107,7 +108,8 @@ static void messages_are_what_one_shot_gives(void **state)
     OK(C_CloseSession(s));
 }
 
-/* The same message by C_Encrypt and by C_EncryptMessage, and back. */
+/* Checks that C_Encrypt and C_EncryptMessage agree and that the result decrypts. Unless it is 0,
+ * `wrong_len` is a message length that must be rejected. */
 static void compare(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE key, CK_MECHANISM *once, void *param,
                     CK_ULONG param_len, CK_ULONG wrong_len)
 {
@@ -192,13 +194,13 @@ static void ivs_are_generated_as_asked(void **state)
     }
 
     fresh_params(CKG_GENERATE_RANDOM, 40);
-    NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n),
-        CKR_MECHANISM_PARAM_INVALID); /* too few are left */
+    /* Too few bits of the IV would be random. */
+    NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n), CKR_MECHANISM_PARAM_INVALID);
     fresh_params(CKG_GENERATE_COUNTER, 95);
 
     for (uint8_t i = 0; i < 2; i++) {
         NOK(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n));
-        assert_int_equal(iv[11], 0x16 | i); /* one bit counts */
+        assert_int_equal(iv[11], 0x16 | i); /* a counter of one bit */
     }
 
     NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n), CKR_KEY_EXHAUSTED);
@@ -249,13 +251,13 @@ static void bad_message_parameters_are_refused(void **state)
     NRV(C_EncryptMessage(s, GCM, NULL, 3, BYTES("text"), out, &n), CKR_ARGUMENTS_BAD);
     NRV(C_EncryptMessage(s, GCM, NULL, 0, NULL, 4, out, &n), CKR_ARGUMENTS_BAD);
     NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, NULL), CKR_ARGUMENTS_BAD);
-    NOK(C_EncryptMessage(s, GCM, NULL, 0, NULL, 0, out, &n)); /* nothing is something */
+    NOK(C_EncryptMessage(s, GCM, NULL, 0, NULL, 0, out, &n)); /* an empty message is valid */
     assert_int_equal(n, 0);
     NOK(C_MessageEncryptFinal(s));
     OK(C_CloseSession(s));
 }
 
-/* --- data in signatures --- */
+/* --- signatures with data recovery --- */
 
 static void rsa_signatures_bring_their_data(void **state)
 {
@@ -278,7 +280,7 @@ static void rsa_signatures_bring_their_data(void **state)
     (void)state;
 
     OK(C_GenerateKeyPair(s, &gen, pub, 3, priv, 2, &public, &private));
-    RV(C_SignInit(s, &rsa, private), CKR_KEY_FUNCTION_NOT_PERMITTED); /* another permission */
+    RV(C_SignInit(s, &rsa, private), CKR_KEY_FUNCTION_NOT_PERMITTED); /* needs CKA_SIGN */
     OK(C_SignRecoverInit(s, &rsa, private));
     OK(C_SignRecover(s, BYTES("the data itself"), NULL, &n));
     assert_int_equal(n, 256);
@@ -297,11 +299,12 @@ static void rsa_signatures_bring_their_data(void **state)
     signature[100] ^= 1;
     OK(C_VerifyRecoverInit(s, &rsa, public));
     n = 0;
-    RV(C_VerifyRecover(s, signature, 256, data, &n), CKR_SIGNATURE_INVALID); /* not: too small */
+    RV(C_VerifyRecover(s, signature, 256, data, &n),
+       CKR_SIGNATURE_INVALID); /* before the size check */
     OK(C_CloseSession(s));
 }
 
-/* --- keys in digests --- */
+/* --- C_DigestKey --- */
 
 static void a_readable_key_is_digested(void **state)
 {
@@ -328,7 +331,7 @@ static void a_readable_key_is_digested(void **state)
     OK(C_DigestInit(s, &sha256));
     OK(C_DigestUpdate(s, BYTES("before ")));
     OK(C_DigestKey(s, key));
-    RV(C_GetOperationState(s, NULL, &n), CKR_STATE_UNSAVEABLE); /* it would hold the key */
+    RV(C_GetOperationState(s, NULL, &n), CKR_STATE_UNSAVEABLE); /* it would contain the key */
     OK(C_DigestFinal(s, one, &n));
     OK(C_DigestInit(s, &sha256));
     OK(C_Digest(s, BYTES("before sixteen byte key"), two, &n));

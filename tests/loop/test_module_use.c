@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Every mechanism, in one call and in parts; signatures are checked by the program's own OpenSSL
- * too.
+ * End-to-end tests of the common signature and encryption mechanisms, in single-part and
+ * multi-part form. Signatures are also verified with OpenSSL.
  */
 #include "tests/loop/loop.h"
 
@@ -28,8 +28,8 @@ static void ecdsa_signs(void **state)
                 {CKM_ECDSA_SHA384, "SHA384"},
                 {CKM_ECDSA_SHA512, "SHA512"}};
 
-    static CK_BYTE p384[] = {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22},
-                   p521[] = {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23};
+    static CK_BYTE p384[] = {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22};
+    static CK_BYTE p521[] = {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23};
     CK_MECHANISM gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
     CK_ATTRIBUTE params[] = {{CKA_EC_PARAMS, p384, sizeof(p384)},
                              {CKA_EC_PARAMS, p521, sizeof(p521)},
@@ -64,8 +64,10 @@ static void raw_mechanisms_take_what_the_program_made(void **state)
                                           0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02,
                                           0x01, 0x05, 0x00, 0x04, 0x20};
     CK_RSA_PKCS_PSS_PARAMS pss = {CKM_SHA256, CKG_MGF1_SHA256, 32};
-    CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0}, rsa = {CKM_RSA_PKCS, NULL, 0},
-                 rsa_pss = {CKM_RSA_PKCS_PSS, &pss, sizeof(pss)}, sha256 = {CKM_SHA256, NULL, 0};
+    CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0};
+    CK_MECHANISM rsa = {CKM_RSA_PKCS, NULL, 0};
+    CK_MECHANISM rsa_pss = {CKM_RSA_PKCS_PSS, &pss, sizeof(pss)};
+    CK_MECHANISM sha256 = {CKM_SHA256, NULL, 0};
     CK_BYTE hash[32];
     CK_BYTE info[51];
     CK_BYTE signature[512];
@@ -191,7 +193,7 @@ static void rsa_encrypts_and_decrypts(void **state)
         OK(C_DecryptInit(s, &ms[i], private));
         RV(C_Decrypt(s, text, n - 1, back, &back_len), CKR_ENCRYPTED_DATA_LEN_RANGE);
         if (ms[i].mechanism == CKM_RSA_PKCS)
-            continue; /* a broken PKCS#1 text may come out as random bytes (implicit rejection) */
+            continue; /* implicit rejection: invalid PKCS#1 v1.5 padding may yield random bytes */
 
         text[100] ^= 1;
         back_len = sizeof(back);
@@ -360,8 +362,8 @@ static void a_key_may_want_its_pin_each_time(void **state)
     CK_BBOOL yes = CK_TRUE;
     CK_MECHANISM gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
     CK_MECHANISM m = {CKM_ECDSA_SHA256, NULL, 0};
-    CK_ATTRIBUTE public[] = {{CKA_EC_PARAMS, p256, sizeof(p256)}},
-                 private[] = {{CKA_ALWAYS_AUTHENTICATE, &yes, 1}, {CKA_PRIVATE, &yes, 1}};
+    CK_ATTRIBUTE public[] = {{CKA_EC_PARAMS, p256, sizeof(p256)}};
+    CK_ATTRIBUTE private[] = {{CKA_ALWAYS_AUTHENTICATE, &yes, 1}, {CKA_PRIVATE, &yes, 1}};
     CK_OBJECT_HANDLE pub;
     CK_OBJECT_HANDLE key;
     CK_BYTE signature[64];
@@ -379,8 +381,8 @@ static void a_key_may_want_its_pin_each_time(void **state)
     OK(C_Sign(s, BYTES("x"), signature, &n));
     OK(C_SignInit(s, &m, key));
     RV(C_Login(s, CKU_CONTEXT_SPECIFIC, BYTES("wrong PIN")), CKR_PIN_INCORRECT);
-    OK(C_Login(s, CKU_CONTEXT_SPECIFIC, loop_pin(),
-               loop_pin_len())); /* the operation still waits for it */
+    /* After a wrong PIN, the operation still accepts the correct one. */
+    OK(C_Login(s, CKU_CONTEXT_SPECIFIC, loop_pin(), loop_pin_len()));
     RV(C_Login(s, CKU_CONTEXT_SPECIFIC, loop_pin(), loop_pin_len()), CKR_OPERATION_NOT_INITIALIZED);
     OK(C_SignUpdate(s, BYTES("x")));
     OK(C_SignFinal(s, signature, &n));

@@ -1,13 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys out under other keys, and in again.
+ * End-to-end tests of C_WrapKey and C_UnwrapKey.
  */
 #include "tests/loop/loop.h"
 
 static CK_SESSION_HANDLE s;
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
-static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY, private_class = CKO_PRIVATE_KEY;
-static CK_KEY_TYPE aes = CKK_AES, ec = CKK_EC;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
+static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
+static CK_OBJECT_CLASS private_class = CKO_PRIVATE_KEY;
+static CK_KEY_TYPE aes = CKK_AES;
+static CK_KEY_TYPE ec = CKK_EC;
 
 static int setup(void **state)
 {
@@ -19,7 +22,7 @@ static int setup(void **state)
 
 /* --- wrapping --- */
 
-/* A key that is made for nothing but wrapping. */
+/* Generates a sensitive AES key for wrapping and unwrapping only. */
 static CK_OBJECT_HANDLE wrapping_key(CK_ULONG len, CK_ATTRIBUTE *more, CK_ULONG n_more)
 {
     CK_MECHANISM gen = {CKM_AES_KEY_GEN, NULL, 0};
@@ -47,7 +50,7 @@ static CK_OBJECT_HANDLE aes_key(CK_BBOOL sensitive, CK_ULONG len)
     return key;
 }
 
-/* Both keys encrypt alike. */
+/* Asserts that both keys produce the same ciphertext. */
 static void assert_same(CK_OBJECT_HANDLE one, CK_OBJECT_HANDLE two)
 {
     CK_MECHANISM cbc = {CKM_AES_CBC, (CK_BYTE[16]){0}, 16};
@@ -62,7 +65,8 @@ static void assert_same(CK_OBJECT_HANDLE one, CK_OBJECT_HANDLE two)
     assert_memory_equal(a, b, 16);
 }
 
-/* Out and in again, with size query and a buffer that is too small. */
+/* Wraps `key` under `with` and unwraps it under `back`. Also tests the length query, a buffer
+ * that is too small, and a modified wrapped key. */
 static CK_OBJECT_HANDLE round_trip(CK_MECHANISM *m, CK_OBJECT_HANDLE with, CK_OBJECT_HANDLE back,
                                    CK_OBJECT_HANDLE key, CK_ATTRIBUTE *t, CK_ULONG n_t)
 {
@@ -80,8 +84,8 @@ static CK_OBJECT_HANDLE round_trip(CK_MECHANISM *m, CK_OBJECT_HANDLE with, CK_OB
     OK(C_UnwrapKey(s, m, back, wrapped, n, t, n_t, &again));
     wrapped[n - 1] ^= 1;
 
-    /* The first three do not notice; OpenSSL from 3.2 takes a damaged PKCS#1 block for random bytes
-     * (implicit rejection). */
+    /* CBC and ECB do not detect modification. From version 3.2, OpenSSL returns random bytes for
+     * invalid PKCS#1 v1.5 padding (implicit rejection). */
     if (m->mechanism != CKM_AES_CBC && m->mechanism != CKM_AES_ECB &&
         m->mechanism != CKM_AES_CBC_PAD && m->mechanism != CKM_RSA_PKCS)
         RV(C_UnwrapKey(s, m, back, wrapped, n, t, n_t, &again), CKR_WRAPPED_KEY_INVALID);
@@ -118,12 +122,12 @@ static void aes_wraps_by_every_mechanism(void **state)
 
     (void)state;
 
-    OK(C_GenerateKey(s, &gen, all, 5,
-                     &with)); /* every flag set: works for keys that are no secret */
+    /* A key with all of these roles may wrap only keys that are not sensitive. */
+    OK(C_GenerateKey(s, &gen, all, 5, &with));
     for (size_t i = 0; i < COUNT(m); i++)
         assert_same(key, round_trip(&m[i], with, with, key, t, 3));
 
-    /* whole keys only, where padding is not the program's */
+    /* With AES key wrap, CKA_VALUE_LEN cannot truncate the key. */
     len = 16;
 
     CK_BYTE wrapped[64];
@@ -176,15 +180,16 @@ static void sensitive_keys_go_under_wrapping_keys(void **state)
 static void private_keys_travel_as_pkcs8(void **state)
 {
     static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
-    CK_MECHANISM gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0},
-                 rsa_gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
-    CK_MECHANISM kwp = {CKM_AES_KEY_WRAP_KWP, NULL, 0}, ecdsa = {CKM_ECDSA_SHA256, NULL, 0},
-                 pkcs1 = {CKM_SHA256_RSA_PKCS, NULL, 0};
+    CK_MECHANISM gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM rsa_gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM kwp = {CKM_AES_KEY_WRAP_KWP, NULL, 0};
+    CK_MECHANISM ecdsa = {CKM_ECDSA_SHA256, NULL, 0};
+    CK_MECHANISM pkcs1 = {CKM_SHA256_RSA_PKCS, NULL, 0};
     CK_ULONG bits = 2048;
     CK_ULONG n = 512;
     CK_KEY_TYPE rsa = CKK_RSA;
-    CK_ATTRIBUTE public[] = {{CKA_EC_PARAMS, p256, sizeof(p256)}},
-                 rsa_public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)}};
+    CK_ATTRIBUTE public[] = {{CKA_EC_PARAMS, p256, sizeof(p256)}};
+    CK_ATTRIBUTE rsa_public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)}};
     CK_ATTRIBUTE private[] = {
         {CKA_EXTRACTABLE, &yes, 1}, {CKA_SIGN, &yes, 1}, {CKA_SENSITIVE, &yes, 1}};
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &private_class, sizeof(private_class)},
@@ -208,7 +213,7 @@ static void private_keys_travel_as_pkcs8(void **state)
     CK_BYTE wrapped[4096];
     CK_ULONG len = sizeof(wrapped);
     OK(C_WrapKey(s, &kwp, with, key, wrapped, &len));
-    t[1].pValue = &rsa; /* not what it is */
+    t[1].pValue = &rsa; /* the wrong key type */
     RV(C_UnwrapKey(s, &kwp, with, wrapped, len, t, 3, &again), CKR_WRAPPED_KEY_INVALID);
 
     OK(C_GenerateKeyPair(s, &rsa_gen, rsa_public, 1, private, 3, &pub, &key));
@@ -239,8 +244,8 @@ static void rsa_wraps(void **state)
 
     (void)state;
 
-    OK(C_GenerateKeyPair(s, &gen, public, 2, private, 2, &pub,
-                         &key)); /* session objects: the public one never left the module */
+    /* These are session objects, so only the module holds the public key. */
+    OK(C_GenerateKeyPair(s, &gen, public, 2, private, 2, &pub, &key));
     for (size_t i = 0; i < COUNT(m); i++)
         assert_same(secret, round_trip(&m[i], pub, key, secret, t, 2));
 
@@ -253,11 +258,12 @@ static void rsa_wraps(void **state)
     RV(C_WrapKey(s, &m[2], pub, secret, wrapped, &n), CKR_MECHANISM_PARAM_INVALID);
 }
 
-/* A session copy of a sensitive key is the key itself, but what it gave up counts for it. */
+/* A session copy of a sensitive key is an alias, but restrictions set on the copy apply to it. */
 static void a_session_copy_that_gave_something_up_has_given_it_up(void **state)
 {
-    CK_MECHANISM gen = {CKM_AES_KEY_GEN, NULL, 0}, kw = {CKM_AES_KEY_WRAP, NULL, 0},
-                 hash = {CKM_SHA256_KEY_DERIVATION, NULL, 0};
+    CK_MECHANISM gen = {CKM_AES_KEY_GEN, NULL, 0};
+    CK_MECHANISM kw = {CKM_AES_KEY_WRAP, NULL, 0};
+    CK_MECHANISM hash = {CKM_SHA256_KEY_DERIVATION, NULL, 0};
     CK_ULONG len = 32;
     CK_ULONG n = 64;
     CK_ATTRIBUTE t[] = {{CKA_VALUE_LEN, &len, sizeof(len)},

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The fake token. Each reply is packed and unpacked, so that it is memory of the receiver's own, as
- * a real one is.
+ * Implements the fake token (see fake_client.h). Each request and reply is serialised and parsed
+ * again, so that the receiver owns its memory as it would with a real server. One mutex
+ * serialises the calls of all threads.
  */
 #include "tests/unit/fake_client.h"
 
@@ -310,7 +311,7 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
     }
 }
 
-/* --- the courier's interface --- */
+/* --- the km_client interface --- */
 
 struct km_client {
     int unused;
@@ -347,7 +348,7 @@ void km_client_disconnect(struct km_client *c)
     fake.n_disconnects++;
 }
 
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* held over a fork */
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* also held across fork() */
 
 static void take_lock(void)
 {
@@ -416,7 +417,7 @@ void fake_start(void)
 
     fake = (struct fake){.expires_ms = 3600000,
                          .is_renewable = true,
-                         .token_version = fake.token_version + 1, /* it never goes back */
+                         .token_version = fake.token_version + 1, /* never decreases */
                          .ticket = 100,
                          .n_tokens = 1,
                          .session = fake.session};

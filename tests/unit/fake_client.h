@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A courier without a network for tests of the module: km_client_* answered by a token in this
- * process, with an AES key and an EC P-256 pair, so that what the module does with parts, tickets,
- * numbers and failures can be seen request by request.
+ * A replacement for the cluster client in unit tests of the module. An in-process token with an
+ * AES key and a P-256 key pair answers the km_client_* calls. Tests can count the module's
+ * requests and inject failures.
  */
 #ifndef KM_TESTS_FAKE_CLIENT_H
 #define KM_TESTS_FAKE_CLIENT_H
@@ -18,32 +18,41 @@
 
 struct fake {
     unsigned calls[64]; /* by Kmw__Request__OpCase */
-    unsigned n_calls, n_disconnects;
-    enum km_err failure; /* the next call fails like this, once */
-    CK_RV refusal;       /* the next call is answered like this, once */
+    unsigned n_calls;
+    unsigned n_disconnects;
+    enum km_err failure; /* if set, the next call fails with this error */
+    CK_RV refusal;       /* if set, the next reply has this return value */
     bool is_down;        /* every call fails with KM_ERR_TIMEOUT */
-    uint64_t ticket;     /* the ticket that is good; a renewal gives the next one */
+    uint64_t ticket;     /* the valid ticket; each login or renewal increments it */
     uint64_t expires_ms;
     bool is_renewable;
     uint64_t token_version;
-    uint64_t session; /* the registration that is good */
+    uint64_t session; /* the valid client registration */
     Kmw__Change last_change;
-    size_t use_len_max; /* the longest data in one Use */
-    unsigned n_offers;  /* of the mechanisms that the token has; 0: it does not tell */
+    size_t use_len_max; /* the largest data field seen in a Use request */
+    unsigned n_offers;  /* the number of entries in `offers`; 0 reports no mechanisms */
     Kmw__MechanismInfo offers[4];
-    unsigned n_tokens; /* in the list, from FAKE_SLOT on */
+    unsigned n_tokens; /* the number of tokens listed, starting at FAKE_SLOT */
 };
 extern struct fake fake;
 
-/* C_Initialize with a fresh fake. */
+/* Resets the fake token and calls C_Initialize. */
 void fake_start(void);
+
+/* Calls C_Finalize. */
 void fake_stop(void);
+
+/* Opens a session on FAKE_SLOT. */
 CK_SESSION_HANDLE fake_open(bool is_read_write);
+
+/* Logs in as the user. */
 void fake_login(CK_SESSION_HANDLE session);
-/* The only object of `class`. */
+
+/* Returns the object of `class`, and asserts that there is exactly one. */
 CK_OBJECT_HANDLE fake_find(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class);
 
-/* AES-256 with the fake's key by OpenSSL directly; returns the length. */
+/* Encrypts or decrypts with the token's AES-256 key, directly in OpenSSL. `cipher` is an OpenSSL
+ * cipher name. Returns the output length. */
 size_t fake_aes(const char *cipher, bool encrypt, bool pad, const uint8_t iv[16], const uint8_t *in,
                 size_t len, uint8_t *out);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests of many threads that travel together (common/client/batch.h), between a client and
- * servers in this process.
+ * Tests of request batching (common/client/batch.h), with a multi-threaded client and servers in
+ * this process.
  */
 #include <stdarg.h>
 #include <stddef.h>
@@ -35,7 +35,7 @@ static void *echo(void *arg)
 
 static void start_echoing(struct echoer *echoers, int n, struct km_client *client)
 {
-    assert_int_equal(net_echo(client, 100), KM_OK); /* now it knows what the server says of them */
+    assert_int_equal(net_echo(client, 100), KM_OK); /* learns the server's concurrency hint */
     for (int i = 0; i < n; i++) {
         echoers[i] =
             (struct echoer){.client = client, .len = 100 + (size_t)i, .n_calls = CALLS_EACH};
@@ -51,7 +51,7 @@ static void wait_for_all(struct echoer *echoers, int n)
 
 static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
 {
-    /* how many threads, what the server says, whether they share */
+    /* The number of threads, the server's concurrency hint, and whether batching is expected. */
     static const struct {
         int n;
         int concurrency;
@@ -179,7 +179,7 @@ static void a_child_has_a_line_of_its_own(void **state)
 
 int main(void)
 {
-    signal(SIGPIPE, SIG_DFL); /* as a host has it: one signal from us and this program is gone */
+    signal(SIGPIPE, SIG_DFL); /* as in an application, a SIGPIPE would be fatal */
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_crowd_shares_messages_and_each_gets_its_own_answer),
         cmocka_unit_test(who_gets_no_answer_among_others_asks_alone),

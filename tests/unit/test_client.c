@@ -1,4 +1,8 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Tests of the cluster client against servers in this process: server selection, failover, hedged
+ * requests, fork(), certificate reloading and client.conf. Most tests use a manual clock.
+ */
 #include <stdarg.h>
 #include <stddef.h>
 #include <setjmp.h>
@@ -28,8 +32,8 @@
 /* Times on the manual clock. */
 enum {
     CALL_TIMEOUT_MS = 2000,
-    HEDGE_USE_MS =
-        150, /* the longest delay before a second server is asked (common/client/hedging.c) */
+    /* The longest delays before a hedged request is sent (common/client/hedging.c). */
+    HEDGE_USE_MS = 150,
     HEDGE_CHANGE_MS = 250,
     BACKOFF_MAX_MS = 2000, /* the longest time that a server is avoided (common/client/pool.c) */
 };
@@ -128,14 +132,14 @@ static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
     servers[0].verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
     for (int i = 0; i < 10; i++)
         assert_int_equal(net_random(client, 32), KM_OK);
-    assert_int_equal(servers[0].n_calls, 21); /* asked once, then avoided */
+    assert_int_equal(servers[0].n_calls, 21); /* tried once, then avoided */
 
     servers[0].verdict = KMW__REPLY__VERDICT__ANSWER;
     manual_clock_advance(100);
     assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 22);
 
-    /* Busy servers are asked repeatedly, with pauses of 5, 10, 20 and 40 ms. */
+    /* Busy servers are retried after pauses of 5, 10, 20 and 40 ms. */
     for (int i = 0; i < 3; i++)
         servers[i].verdict = KMW__REPLY__VERDICT__BUSY;
 
@@ -196,7 +200,7 @@ static void an_outage_does_not_fill_the_programs_log(void **state)
 
     assert_true(fd >= 0);
     net_server_start(&server, "b", net_free_port());
-    strcpy(server.name, "a"); /* as the client knows it: it gives up at once */
+    strcpy(server.name, "a"); /* a name mismatch makes each call fail immediately */
 
     struct km_client *client = net_client("app", &server, 1);
     assert_int_equal(km_log_open("t", path, KM_LOG_ERROR), KM_OK);
@@ -222,7 +226,8 @@ static void an_outage_does_not_fill_the_programs_log(void **state)
     net_server_stop(&server);
 }
 
-/* A stopped process: its kernel accepts connections, nobody greets. Returns its socket. */
+/* Simulates a stopped server: the kernel accepts connections, but no handshake follows. Returns
+ * the listening socket. */
 static int start_stopped(struct net_server *server, const char *name)
 {
     struct sockaddr_in addr = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
@@ -287,7 +292,7 @@ static void a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_bac
     stop_three(servers);
 }
 
-/* The first server answers late, but while the client still tries to reach the second one. */
+/* The first server's reply arrives while the client is still connecting to the second server. */
 static void who_looks_for_a_second_server_hears_the_first_one(void **state)
 {
     (void)state;
@@ -334,7 +339,7 @@ static void a_late_change_is_asked_of_a_second_server_too(void **state)
     stop_three(servers);
 }
 
-/* A leader is stopped: the others have no lease at first, and then they do. */
+/* Simulates a stopped leader: the other server has no lease at first, and later obtains one. */
 static void a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs(void **state)
 {
     (void)state;
@@ -449,7 +454,7 @@ static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
     stop_three(servers);
 }
 
-/* The caller knows that the answer takes long: nobody else is asked to begin the same. */
+/* A request with its own long timeout is expected to be slow and must not be duplicated. */
 static void a_request_that_takes_long_is_left_where_it_is(void **state)
 {
     (void)state;
@@ -460,7 +465,7 @@ static void a_request_that_takes_long_is_left_where_it_is(void **state)
     struct call call = {.client = client};
 
     call.timeout_ms = UINT32_MAX;
-    servers[0].delay_ms = CALL_TIMEOUT_MS * 3 / 4; /* longer than one attempt may usually take */
+    servers[0].delay_ms = CALL_TIMEOUT_MS * 3 / 4; /* longer than the usual attempt timeout */
     call_start(&call);
     WAIT_UNTIL(servers[0].n_calls == 1);
     manual_clock_advance(servers[0].delay_ms);
@@ -487,7 +492,7 @@ static int n_sockets(void)
     return n;
 }
 
-/* Runs `what` in a child; true if it ended with 0. */
+/* Runs `what` in a child process. Returns true if the child exited with status 0. */
 static bool in_child(struct km_client *client, int (*what)(struct km_client *))
 {
     int status;
@@ -509,7 +514,7 @@ static int child_calls_on(struct km_client *client)
     int before = n_sockets();
     if (net_random(client, 32) != KM_OK)
         return 1;
-    if (n_sockets() != before) /* the inherited one closed, an own one opened */
+    if (n_sockets() != before) /* one inherited socket closed, one new socket opened */
         return 2;
     if (km_client_index(client) != 42)
         return 3;
@@ -591,7 +596,7 @@ static void *caller(void *client)
 }
 
 #ifdef __SANITIZE_THREAD__
-#define SHARERS 6 /* a handshake takes twenty times as long */
+#define SHARERS 6 /* handshakes are much slower under TSan */
 #else
 #define SHARERS 16
 #endif
@@ -664,7 +669,7 @@ static void another_servers_certificate_at_an_address_is_refused(void **state)
     (void)state;
     struct net_server server;
     net_server_start(&server, "b", net_free_port());
-    strcpy(server.name, "a"); /* as the client knows it */
+    strcpy(server.name, "a"); /* the name that the client expects */
 
     struct km_client *client = net_client("app", &server, 1);
     assert_int_equal(net_random(client, 32), KM_ERR_TLS);
@@ -725,7 +730,7 @@ static void client_conf_is_read_or_its_mistake_is_named(void **state)
 
 int main(void)
 {
-    signal(SIGPIPE, SIG_DFL); /* as a host has it: one signal from us and this program is gone */
+    signal(SIGPIPE, SIG_DFL); /* as in an application, a SIGPIPE would be fatal */
     const struct CMUnitTest tests[] = {
         MANUAL_CLOCK_TEST(the_own_zone_is_asked_and_others_when_it_cannot),
         MANUAL_CLOCK_TEST(a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline),

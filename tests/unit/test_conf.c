@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Configuration files: what is read, and for each mistake the line, the key, what was found and
- * what was expected.
+ * Tests of the configuration file parser. Each error message must give the line, the key, what
+ * was found and what was expected.
  */
 #include "common/util/conf.h"
 
@@ -13,7 +13,9 @@
 #include <unistd.h>
 
 struct sample {
-    char *cluster, *log, *key;
+    char *cluster;
+    char *log;
+    char *key;
     unsigned deadline_ms;
     bool is_strict;
     int level;

@@ -34,10 +34,10 @@ static void a_singular_field_or_oneof_occurs_once(void **state)
 {
     (void)state;
     assert_refused(CHECK(kmw__request, "\x08\x01\x08\x01"), "only once");
-    assert_refused(CHECK(kmw__request, "\xea\x01\x04\x0a\x00\x0a\x00"),
-                   "only once"); /* two templates */
-    assert_refused(CHECK(kmw__request, "\x8a\x01\x00\xea\x01\x00"),
-                   "only once"); /* two operations */
+    /* Two templates. */
+    assert_refused(CHECK(kmw__request, "\xea\x01\x04\x0a\x00\x0a\x00"), "only once");
+    /* Two operations. */
+    assert_refused(CHECK(kmw__request, "\x8a\x01\x00\xea\x01\x00"), "only once");
 }
 
 static void unknown_content_is_refused_at_any_depth(void **state)
@@ -57,8 +57,8 @@ static void bad_encodings_are_refused(void **state)
     assert_refused(CHECK(kmw__attr, "\x12\x02x"), "not valid");    /* truncated bytes */
     assert_refused(CHECK(kmw__attr, "\x10\x01"), "not valid");     /* a number for bytes */
     assert_refused(CHECK(kmw__attr, "\x0a\x01\x01"), "not valid"); /* bytes for a number */
-    assert_refused(CHECK(kmw__attr, "\x88\x80\x80\x80\x10\x01"),
-                   "not valid"); /* a tag of 33 bits */
+    /* A tag of 33 bits. */
+    assert_refused(CHECK(kmw__attr, "\x88\x80\x80\x80\x10\x01"), "not valid");
 }
 
 static void fields_are_limited_and_take_bounded_memory(void **state)

@@ -1,4 +1,8 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Tests of the module's session and object handles, login state and initialisation, against the
+ * fake token of fake_client.h.
+ */
 #include "tests/unit/fake_client.h"
 
 #include "module/core/handle.h"
@@ -74,8 +78,8 @@ static void session_objects_end_with_their_session(void **state)
 
     (void)state;
 
-    assert_int_equal(C_GetObjectSize(t, x, &size),
-                     CKR_OK); /* the application's other sessions see it */
+    /* The application's other sessions see the object. */
+    assert_int_equal(C_GetObjectSize(t, x, &size), CKR_OK);
     assert_int_equal(fake_find(t, CKO_DATA), x);
     assert_int_equal(C_CloseSession(s), CKR_OK);
     assert_int_equal(C_GetObjectSize(t, x, &size), CKR_OBJECT_HANDLE_INVALID);
@@ -142,7 +146,7 @@ static void sessions_follow_the_standard(void **state)
     assert_int_equal(info.slotID, FAKE_SLOT);
     assert_int_equal(C_CloseSession(ro), CKR_OK);
     assert_int_equal(C_CloseSession(ro), CKR_SESSION_HANDLE_INVALID);
-    assert_int_equal(C_CloseSession(rw), CKR_OK); /* the last one: logged out */
+    assert_int_equal(C_CloseSession(rw), CKR_OK); /* closing the last session logs out */
     rw = fake_open(true);
     assert_int_equal(C_Logout(rw), CKR_USER_NOT_LOGGED_IN);
     assert_int_equal(C_Login(rw, CKU_SO, pin, 4), CKR_OK);
@@ -221,13 +225,13 @@ static void public_session_keys_are_kept_and_used_here(void **state)
     assert_int_equal(C_VerifyInit(s, &ecdsa, key), CKR_KEY_HANDLE_INVALID);
     assert_int_equal(C_VerifyInit(s, &ecdsa, copy), CKR_OK);
     assert_int_equal(C_Verify(s, point, 32, signature, 64), CKR_OK);
-    assert_int_equal(C_CopyObject(s, private, &template[5], 1, &copy),
-                     CKR_OK); /* the provider's key cache */
+    /* OpenSSL's PKCS#11 provider caches keys in this way. */
+    assert_int_equal(C_CopyObject(s, private, &template[5], 1, &copy), CKR_OK);
     assert_int_equal(C_DestroyObject(s, copy), CKR_OK);
     assert_int_equal(C_CopyObject(s, 0, &template[5], 1, &copy), CKR_OBJECT_HANDLE_INVALID);
     point[40] ^= 1;
-    assert_int_equal(C_CreateObject(s, template, 7, &key),
-                     CKR_ATTRIBUTE_VALUE_INVALID); /* not on the curve */
+    /* The point is not on the curve. */
+    assert_int_equal(C_CreateObject(s, template, 7, &key), CKR_ATTRIBUTE_VALUE_INVALID);
 }
 
 int main(void)

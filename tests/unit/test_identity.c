@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Identities: the one form that is read, and all that is refused, from text and from certificates.
+ * Tests of parsing SPIFFE identities from strings and from certificates.
  */
 #include "common/util/identity.h"
 
@@ -83,8 +83,8 @@ static void names_have_a_longest(void **state)
     assert_int_equal(km_identity_parse(uri, &id), KM_ERR_IDENTITY);
 }
 
-/* A self-signed certificate with the subject alternative names `san` (OpenSSL's syntax), or none.
- */
+/* Creates a self-signed certificate. `san` lists its subject alternative names in OpenSSL's
+ * syntax, or is NULL. */
 static X509 *make_cert(const char *san)
 {
     X509 *cert = X509_new();

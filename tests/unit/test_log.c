@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Messages to a person: levels, targets, one line each, nothing in them that could move a cursor.
+ * Tests of logging: levels, targets, one line per message, and the replacement of control
+ * characters.
  */
 #include "common/util/log.h"
 
@@ -29,7 +30,7 @@ static int remove_file(void **state)
     return unlink(path);
 }
 
-/* What the log file holds now; it is empty again afterwards. */
+/* Returns the contents of the log file and truncates it. */
 static const char *take_text(void)
 {
     static char text[8192];
@@ -129,7 +130,7 @@ static void a_long_message_is_cut_and_stays_one_line(void **state)
 static void errno_survives(void **state)
 {
     (void)state;
-    assert_int_equal(km_log_open("tester", "/nonexistent/folder/file", KM_LOG_INFO), KM_OK);
+    assert_int_equal(km_log_open("tester", "/nonexistent/directory/file", KM_LOG_INFO), KM_OK);
     errno = EXDEV;
     km_log(KM_LOG_ERROR, "lost");
     assert_int_equal(errno, EXDEV);

@@ -1,4 +1,8 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Tests of the module's cryptographic operations against the fake token of fake_client.h:
+ * multi-part buffering, length queries, and the errors that terminate an operation.
+ */
 #include "tests/unit/fake_client.h"
 
 #include "module/core/cipher.h"
@@ -24,7 +28,8 @@ static int teardown(void **state)
     return 0;
 }
 
-static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16}, pad = {CKM_AES_CBC_PAD, iv, 16};
+static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16};
+static CK_MECHANISM pad = {CKM_AES_CBC_PAD, iv, 16};
 
 static void *filled(size_t len)
 {
@@ -147,8 +152,8 @@ static void lengths_that_padding_hides_are_kept_until_they_fit(void **state)
 
 static void a_signature_asks_for_room_before_it_is_made(void **state)
 {
-    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY),
-                     public = fake_find(session, CKO_PUBLIC_KEY);
+    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
+    CK_OBJECT_HANDLE public = fake_find(session, CKO_PUBLIC_KEY);
     CK_MECHANISM mechanism = {CKM_ECDSA_SHA256, NULL, 0};
     uint8_t signature[64];
     CK_ULONG n = 0;
@@ -179,13 +184,13 @@ static void a_signature_asks_for_room_before_it_is_made(void **state)
                      CKR_SIGNATURE_LEN_RANGE);
     assert_int_equal(C_Verify(session, (CK_BYTE *)"hello", 5, signature, 64),
                      CKR_OPERATION_NOT_INITIALIZED);
-    assert_int_equal(fake.calls[KMW__REQUEST__OP_USE], 1); /* verified here */
+    assert_int_equal(fake.calls[KMW__REQUEST__OP_USE], 1); /* verified locally */
 }
 
 static void every_error_but_a_small_buffer_ends_the_operation(void **state)
 {
-    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY),
-                     aes = fake_find(session, CKO_SECRET_KEY);
+    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
+    CK_OBJECT_HANDLE aes = fake_find(session, CKO_SECRET_KEY);
     CK_MECHANISM mechanism = {CKM_ECDSA_SHA256, NULL, 0};
     uint8_t out[64];
     uint8_t in[64] = {0};
@@ -201,8 +206,8 @@ static void every_error_but_a_small_buffer_ends_the_operation(void **state)
     assert_int_equal(C_Sign(session, NULL, 5, out, &n), CKR_ARGUMENTS_BAD);
     assert_int_equal(C_SignInit(session, &mechanism, key), CKR_OK);
     assert_int_equal(C_SignUpdate(session, in, 5), CKR_OK);
-    assert_int_equal(C_Sign(session, in, 5, out, &n),
-                     CKR_OPERATION_NOT_INITIALIZED); /* no single-part end of parts */
+    /* C_Sign cannot finish a multi-part operation. */
+    assert_int_equal(C_Sign(session, in, 5, out, &n), CKR_OPERATION_NOT_INITIALIZED);
     assert_int_equal(C_SignInit(session, &mechanism, key), CKR_OK);
     assert_int_equal(C_SignFinal(session, out, &n), CKR_OK); /* the empty message */
 
@@ -220,10 +225,12 @@ static void every_error_but_a_small_buffer_ends_the_operation(void **state)
 
 static void keys_refuse_what_they_are_not_for(void **state)
 {
-    CK_OBJECT_HANDLE private = fake_find(session, CKO_PRIVATE_KEY),
-                     aes = fake_find(session, CKO_SECRET_KEY);
-    CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0}, rsa = {CKM_RSA_PKCS, NULL, 0},
-                 none = {0x7fffffff, NULL, 0}, short_iv = {CKM_AES_CBC, iv, 15};
+    CK_OBJECT_HANDLE private = fake_find(session, CKO_PRIVATE_KEY);
+    CK_OBJECT_HANDLE aes = fake_find(session, CKO_SECRET_KEY);
+    CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0};
+    CK_MECHANISM rsa = {CKM_RSA_PKCS, NULL, 0};
+    CK_MECHANISM none = {0x7fffffff, NULL, 0};
+    CK_MECHANISM short_iv = {CKM_AES_CBC, iv, 15};
 
     (void)state;
 

@@ -1,4 +1,8 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Tests of the requests that the module sends, against the fake token of fake_client.h: login
+ * ticket renewal, sequence numbers of writes, attribute caching, and behaviour after fork().
+ */
 #include "tests/unit/fake_client.h"
 #include "tests/unit/wait.h"
 
@@ -34,9 +38,9 @@ static CK_RV sign(CK_OBJECT_HANDLE key)
     CK_ULONG n = sizeof(out);
     CK_RV rv = C_SignInit(session, &ecdsa, key);
 
-    return rv != CKR_OK
-               ? rv
-               : C_Sign(session, (CK_BYTE *)"12345678901234567890123456789012", 32, out, &n);
+    if (rv != CKR_OK)
+        return rv;
+    return C_Sign(session, (CK_BYTE *)"12345678901234567890123456789012", 32, out, &n);
 }
 
 static CK_STATE state_of(CK_SESSION_HANDLE s)
@@ -55,10 +59,10 @@ static void a_ticket_is_renewed_past_half_of_its_life(void **state)
 
     assert_int_equal(sign(key), CKR_OK);
     assert_int_equal(fake.calls[KMW__REQUEST__OP_TICKET_RENEW], 0);
-    fake.expires_ms = 0; /* the next one is old at once */
+    fake.expires_ms = 0; /* the next ticket needs renewal immediately */
     assert_int_equal(C_Logout(session), CKR_OK);
     fake_login(session);
-    fake.expires_ms = 3600000; /* of the renewed one, whichever call renews it */
+    fake.expires_ms = 3600000; /* the lifetime of the renewed ticket */
     usleep(2000);
     key = fake_find(session, CKO_PRIVATE_KEY);
     assert_int_equal(sign(key), CKR_OK);
@@ -89,7 +93,7 @@ static void a_refusal_with_a_live_ticket_is_no_logout(void **state)
     (void)state;
 
     fake.refusal = CKR_USER_NOT_LOGGED_IN;
-    assert_int_equal(sign(key), CKR_OK); /* asked again with a fresh ticket */
+    assert_int_equal(sign(key), CKR_OK); /* retried with a renewed ticket */
     assert_int_equal(state_of(session), CKS_RW_USER_FUNCTIONS);
 }
 
@@ -112,7 +116,7 @@ static void changes_are_numbered_and_acknowledged(void **state)
 
     (void)state;
 
-    /* the fake does not really destroy: a find brings the object back */
+    /* The fake token does not delete objects, so each search finds the key again. */
     for (uint64_t i = 1; i <= 9; i++) {
         assert_int_equal(C_DestroyObject(session, fake_find(session, CKO_PUBLIC_KEY)), CKR_OK);
         if (i == 1)
@@ -131,7 +135,7 @@ static void an_unknown_registration_is_made_anew(void **state)
 
     assert_int_equal(C_DestroyObject(session, fake_find(session, CKO_PUBLIC_KEY)), CKR_OK);
     registered = fake.calls[KMW__REQUEST__OP_CLIENT_REGISTER];
-    fake.session++; /* the cluster forgot ours */
+    fake.session++; /* the cluster has dropped the registration */
     assert_int_equal(C_DestroyObject(session, fake_find(session, CKO_PUBLIC_KEY)), CKR_OK);
     assert_int_equal(fake.calls[KMW__REQUEST__OP_CLIENT_REGISTER], registered + 1);
     assert_int_equal(fake.last_change.number, 1);
@@ -155,17 +159,17 @@ static void what_can_change_is_asked_for_once_a_reading(void **state)
 
     (void)state;
 
-    assert_int_equal(read_type(key, CKA_LABEL, NULL, &len),
-                     CKR_OK); /* length, then value: one reading */
+    /* A length query and the following read share one request. */
+    assert_int_equal(read_type(key, CKA_LABEL, NULL, &len), CKR_OK);
     assert_int_equal(*gets, 1);
     assert_int_equal(read_type(key, CKA_LABEL, label, &len), CKR_OK);
     assert_memory_equal(label, "aes", 3);
     assert_int_equal(*gets, 1);
-    assert_int_equal(read_type(key, CKA_LABEL, label, &len), CKR_OK); /* that one is over */
+    assert_int_equal(read_type(key, CKA_LABEL, label, &len), CKR_OK); /* a new request */
     assert_int_equal(*gets, 2);
     len = 0;
     assert_int_equal(read_type(key, CKA_LABEL, NULL, &len), CKR_OK);
-    fake.token_version++; /* another program changed something; a search tells us */
+    fake.token_version++; /* the next search reports another application's write */
     fake_find(session, CKO_PUBLIC_KEY);
     assert_int_equal(read_type(key, CKA_LABEL, label, &len), CKR_OK);
     assert_int_equal(*gets, 4);
@@ -293,9 +297,12 @@ static CK_RV goes_straight_on(void)
 
     if (rv == CKR_OK)
         rv = C_DestroyObject(session, fake_find(session, CKO_PUBLIC_KEY));
-    return rv == CKR_OK && fake.calls[KMW__REQUEST__OP_CLIENT_REGISTER] != registered + 1
-               ? CKR_GENERAL_ERROR
-               : rv;
+    if (rv != CKR_OK)
+        return rv;
+
+    /* The child must have registered as a new client. */
+    return fake.calls[KMW__REQUEST__OP_CLIENT_REGISTER] == registered + 1 ? CKR_OK
+                                                                          : CKR_GENERAL_ERROR;
 }
 
 static CK_RV initialises(void)
@@ -328,16 +335,17 @@ static CK_RV finalises(void)
 
 static CK_RV forks_again(void)
 {
-    return in_child(goes_straight_on) == 0 && in_child(initialises) == 0 ? sign(inherited)
-                                                                         : CKR_GENERAL_ERROR;
+    if (in_child(goes_straight_on) != 0 || in_child(initialises) != 0)
+        return CKR_GENERAL_ERROR;
+    return sign(inherited);
 }
 
 static void a_child_goes_on_as_it_likes(void **state)
 {
     (void)state;
     inherited = fake_find(session, CKO_PRIVATE_KEY);
-    assert_int_equal(C_DestroyObject(session, fake_find(session, CKO_PUBLIC_KEY)),
-                     CKR_OK); /* registered */
+    /* This write makes the parent register. */
+    assert_int_equal(C_DestroyObject(session, fake_find(session, CKO_PUBLIC_KEY)), CKR_OK);
     assert_int_equal(in_child(goes_straight_on), 0);
     assert_int_equal(in_child(initialises), 0);
     assert_int_equal(in_child(finalises), 0);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Secrets: locked, left out of dumps, fenced by pages that nobody may touch, moved, wiped, alive in
- * a forked child.
+ * Tests of struct km_secret. Its memory is locked, excluded from core dumps, surrounded by guard
+ * pages, wiped when released and preserved across fork().
  */
 #include "common/util/secret.h"
 
@@ -14,7 +14,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* The VmFlags of the mapping that begins at `data`; false when there is none. */
+/* Copies the VmFlags line of the mapping that starts at `data`. Returns false if there is no
+ * such mapping. */
 static bool flags_of(const void *data, char *ret, size_t len)
 {
     FILE *maps = fopen("/proc/self/smaps", "re");
@@ -50,8 +51,8 @@ static void a_secret_is_locked_and_left_out_of_dumps(void **state)
     for (size_t i = 0; i < s.len; i++)
         assert_int_equal(s.data[i], 0);
     assert_true(flags_of(s.data, flags, sizeof(flags)));
-#if !defined(__SANITIZE_ADDRESS__) && \
-    !defined(__SANITIZE_THREAD__)          /* their runtimes make mlock() do nothing */
+    /* The sanitizer runtimes turn mlock() into a no-op. */
+#if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
     assert_non_null(strstr(flags, " lo")); /* locked */
 #endif
     assert_non_null(strstr(flags, " dd")); /* do not dump */
@@ -96,7 +97,7 @@ static void shrinking_wipes_the_rest(void **state)
     km_secret_free(&s);
 }
 
-/* What a child does with a byte beside its secret ends the child. */
+/* Writes one byte at `offset` from the secret in a child process, and returns its wait status. */
 static int child_touches(struct km_secret *s, long offset)
 {
     pid_t pid = fork();

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The functions around the operations: interfaces, cancelling, saved states, two operations at
- * once, many messages, slot events.
+ * Tests against the fake token of fake_client.h: interface lists, cancellation, saved operation
+ * states, dual-function and message-based operations, slot events and mechanism lists.
  */
 #include "tests/unit/fake_client.h"
 #include "common/util/clock.h"
@@ -12,10 +12,13 @@
 #include <unistd.h>
 
 static CK_SESSION_HANDLE s;
-static CK_OBJECT_HANDLE aes, public, private;
+static CK_OBJECT_HANDLE aes;
+static CK_OBJECT_HANDLE public;
+static CK_OBJECT_HANDLE private;
 static uint8_t iv[16] = "initial  vector";
-static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16}, sha256 = {CKM_SHA256, NULL, 0},
-                    ecdsa = {CKM_ECDSA_SHA256, NULL, 0};
+static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16};
+static CK_MECHANISM sha256 = {CKM_SHA256, NULL, 0};
+static CK_MECHANISM ecdsa = {CKM_ECDSA_SHA256, NULL, 0};
 
 #define RV(call, rv) assert_int_equal(call, rv)
 #define OK(call) RV(call, CKR_OK)
@@ -127,7 +130,7 @@ static void a_user_without_a_name_logs_in(void **state)
     RV(C_LoginUser(s, CKU_USER, BYTES(FAKE_PIN), NULL, 0), CKR_USER_ALREADY_LOGGED_IN);
 }
 
-/* Each Init, and the first call after it that needs it. */
+/* An Init call with a NULL mechanism cancels an operation, and so does C_SessionCancel. */
 static void operations_are_cancelled(void **state)
 {
     uint8_t out[64];
@@ -139,7 +142,7 @@ static void operations_are_cancelled(void **state)
     RV(C_EncryptInit(s, &cbc, aes), CKR_OPERATION_ACTIVE);
     OK(C_EncryptInit(s, NULL, 0));
     RV(C_EncryptUpdate(s, BYTES("x"), out, &n), CKR_OPERATION_NOT_INITIALIZED);
-    RV(C_EncryptInit(s, NULL, 0), CKR_ARGUMENTS_BAD); /* there is none */
+    RV(C_EncryptInit(s, NULL, 0), CKR_ARGUMENTS_BAD); /* nothing to cancel */
 
     OK(C_SignInit(s, &ecdsa, private));
     OK(C_DigestInit(s, &sha256));
@@ -150,7 +153,7 @@ static void operations_are_cancelled(void **state)
     OK(C_SessionCancel(s, CKF_SIGN | CKF_FIND_OBJECTS | CKF_DECRYPT | CKF_WRAP));
     RV(C_SignUpdate(s, BYTES("x")), CKR_OPERATION_NOT_INITIALIZED);
     RV(C_FindObjectsFinal(s), CKR_OPERATION_NOT_INITIALIZED);
-    OK(C_DigestUpdate(s, BYTES("x"))); /* the others go on */
+    OK(C_DigestUpdate(s, BYTES("x"))); /* the other operations continue */
     OK(C_VerifyUpdate(s, BYTES("x")));
     OK(C_SessionCancel(s, ~0UL));
     RV(C_DigestUpdate(s, BYTES("x")), CKR_OPERATION_NOT_INITIALIZED);
@@ -196,7 +199,7 @@ static void a_digest_goes_on_in_another_session(void **state)
     OK(C_DigestUpdate(other, BYTES("three")));
     OK(C_DigestFinal(other, out, &out_len));
     assert_memory_equal(out, expected, 32);
-    OK(C_SetOperationState(s, saved, n, 0, 0)); /* again */
+    OK(C_SetOperationState(s, saved, n, 0, 0)); /* a state can be restored twice */
     RV(C_Digest(s, BYTES("three"), out, &out_len), CKR_OPERATION_NOT_INITIALIZED);
     RV(C_SetOperationState(s, saved, n, aes, 0), CKR_KEY_NOT_NEEDED);
     RV(C_SetOperationState(s, NULL, n, 0, 0), CKR_ARGUMENTS_BAD);
@@ -220,7 +223,7 @@ static void a_damaged_state_is_refused(void **state)
         RV(C_SetOperationState(s, saved, i, 0, 0), CKR_SAVED_STATE_INVALID);
     }
 
-    OK(C_DigestUpdate(s, BYTES("more"))); /* it was not touched */
+    OK(C_DigestUpdate(s, BYTES("more"))); /* the active digest is unaffected */
     OK(C_SetOperationState(s, saved, n, 0, 0));
 }
 
@@ -259,7 +262,7 @@ static void a_sensitive_key_is_not_digested(void **state)
     RV(C_DigestKey(s, 4711), CKR_KEY_HANDLE_INVALID);
 }
 
-/* --- two at once --- */
+/* --- dual-function operations --- */
 
 static void one_pass_encrypts_and_digests(void **state)
 {
@@ -279,13 +282,13 @@ static void one_pass_encrypts_and_digests(void **state)
     OK(C_DigestInit(s, &sha256));
     RV(C_DigestEncryptUpdate(s, BYTES("x"), out, &n), CKR_OPERATION_NOT_INITIALIZED);
     OK(C_EncryptInit(s, &(CK_MECHANISM){CKM_AES_CBC_PAD, iv, 16}, aes));
-    OK(C_DigestEncryptUpdate(s, BYTES(text), NULL, &n)); /* how long? */
+    OK(C_DigestEncryptUpdate(s, BYTES(text), NULL, &n)); /* length query */
     assert_int_equal(n, 32);
     n = 31;
     RV(C_DigestEncryptUpdate(s, BYTES(text), out, &n), CKR_BUFFER_TOO_SMALL);
     memcpy(out, text, 40);
     n = sizeof(out);
-    OK(C_DigestEncryptUpdate(s, out, 40, out, &n)); /* in place: the digest is the plaintext's */
+    OK(C_DigestEncryptUpdate(s, out, 40, out, &n)); /* in place: digests the plaintext */
     m = sizeof(out) - n;
     OK(C_EncryptFinal(s, out + n, &m));
     OK(C_DigestFinal(s, hash, &hash_len));
@@ -331,7 +334,7 @@ static void one_pass_signs_and_verifies(void **state)
     assert_memory_equal(plain, text, 32);
     OK(C_VerifyFinal(s, signature, 64));
 
-    /* A failing cipher ends, and the other operation has seen nothing. */
+    /* A failure terminates the cipher operation, and no data reaches the signature. */
     OK(C_SessionCancel(s, CKF_DECRYPT));
     OK(C_EncryptInit(s, &cbc, aes));
     OK(C_SignInit(s, &ecdsa, private));
@@ -362,8 +365,8 @@ static void a_signature_may_come_first(void **state)
 
     sign("text in parts", signature);
     OK(C_VerifySignatureInit(s, &ecdsa, public, signature, 64));
-    RV(C_VerifyUpdate(s, BYTES("text")),
-       CKR_OPERATION_NOT_INITIALIZED); /* that is the other kind */
+    /* C_VerifyUpdate requires C_VerifyInit. */
+    RV(C_VerifyUpdate(s, BYTES("text")), CKR_OPERATION_NOT_INITIALIZED);
     RV(C_VerifyInit(s, &ecdsa, public), CKR_OPERATION_ACTIVE);
     OK(C_VerifySignature(s, BYTES("text in parts")));
     RV(C_VerifySignature(s, BYTES("text in parts")), CKR_OPERATION_NOT_INITIALIZED);
@@ -375,7 +378,7 @@ static void a_signature_may_come_first(void **state)
     OK(C_VerifySignatureInit(s, &ecdsa, public, signature, 64));
     OK(C_VerifySignatureUpdate(s, BYTES("text ")));
     RV(C_VerifySignature(s, BYTES("in parts")), CKR_OPERATION_NOT_INITIALIZED);
-    RV(C_VerifySignatureFinal(s), CKR_OPERATION_NOT_INITIALIZED); /* the mistake has ended it */
+    RV(C_VerifySignatureFinal(s), CKR_OPERATION_NOT_INITIALIZED); /* the error terminated it */
 
     signature[5] ^= 1;
     OK(C_VerifySignatureInit(s, &ecdsa, public, signature, 64));
@@ -413,12 +416,12 @@ static void many_messages_are_signed_under_one_key(void **state)
     RV(C_SignMessage(s, NULL, 0, BYTES("one"), one, &n), CKR_OPERATION_ACTIVE);
     OK(C_SignMessageNext(s, NULL, 0, BYTES("tw"), NULL, NULL));
     RV(C_MessageSignFinal(s), CKR_OPERATION_ACTIVE);
-    OK(C_SignMessageNext(s, NULL, 0, BYTES("o"), NULL, &n)); /* how long? */
+    OK(C_SignMessageNext(s, NULL, 0, BYTES("o"), NULL, &n)); /* length query */
     OK(C_SignMessageNext(s, NULL, 0, BYTES("o"), two, &n));
     RV(C_SignMessage(s, "parameter", 9, BYTES("one"), one, &n), CKR_MECHANISM_PARAM_INVALID);
     fake.refusal = CKR_DEVICE_ERROR;
-    RV(C_SignMessage(s, NULL, 0, BYTES("lost"), one + 0, &n),
-       CKR_DEVICE_ERROR); /* ends the message, not the process */
+    /* The error ends this message, but the operation remains active. */
+    RV(C_SignMessage(s, NULL, 0, BYTES("lost"), one + 0, &n), CKR_DEVICE_ERROR);
     OK(C_SignMessage(s, NULL, 0, BYTES("one"), one, &n));
     OK(C_MessageSignFinal(s));
 
@@ -453,14 +456,14 @@ static void tokens_that_come_and_go_are_told_once(void **state)
     assert_int_equal(slot, FAKE_SLOT + 10);
     RV(C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL), CKR_NO_EVENT);
     fake.n_tokens = 0;
-    OK(C_WaitForSlotEvent(0, &slot, NULL)); /* it need not wait */
+    OK(C_WaitForSlotEvent(0, &slot, NULL)); /* an event is already pending */
     OK(C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL));
     RV(C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL), CKR_NO_EVENT);
     fake.n_tokens = 1;
     fake.is_down = true;
     RV(C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL), CKR_FUNCTION_FAILED);
     fake.is_down = false;
-    OK(C_Finalize(NULL)); /* events are forgotten */
+    OK(C_Finalize(NULL)); /* discards pending events */
     OK(C_Initialize(NULL));
     RV(C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL), CKR_NO_EVENT);
 }
@@ -491,7 +494,7 @@ static void who_waits_hears_of_tokens_and_of_the_end(void **state)
     calls = fake.n_calls;
     assert_int_equal(pthread_create(&waiter.thread, NULL, wait_for_event, &waiter), 0);
 
-    while (__atomic_load_n(&fake.n_calls, __ATOMIC_RELAXED) == calls) /* it has looked, and waits */
+    while (__atomic_load_n(&fake.n_calls, __ATOMIC_RELAXED) == calls) /* until its first poll */
         usleep(1000);
     fake.n_tokens = 2;
     assert_int_equal(pthread_join(waiter.thread, NULL), 0);
@@ -538,15 +541,15 @@ static void only_what_both_know_is_listed(void **state)
 
     (void)state;
 
-    OK(C_GetMechanismList(FAKE_SLOT, NULL,
-                          &n_all)); /* a server that tells nothing has everything */
+    /* If the server reports no mechanisms, the module lists all that it supports. */
+    OK(C_GetMechanismList(FAKE_SLOT, NULL, &n_all));
     OK(C_GetMechanismInfo(FAKE_SLOT, CKM_AES_GCM, &all));
     OK(C_MessageEncryptInit(s, &gcm, aes));
     OK(C_MessageEncryptInit(s, NULL, 0));
 
     offer(CKM_AES_CBC, CKF_ENCRYPT | CKF_DECRYPT | CKF_WRAP, 24, 64);
     offer(CKM_AES_GCM, CKF_DECRYPT, 16, 32);
-    offer(CKM_ECDSA_SHA256, CKF_SIGN | CKF_VERIFY, 600, 700); /* of another size altogether */
+    offer(CKM_ECDSA_SHA256, CKF_SIGN | CKF_VERIFY, 600, 700); /* no key size in common */
     offer(CKM_VENDOR_DEFINED | 5, CKF_SIGN, 1, 2);
     RV(C_WaitForSlotEvent(CKF_DONT_BLOCK, types, NULL), CKR_NO_EVENT); /* fetches the list */
     OK(C_GetMechanismList(FAKE_SLOT, NULL, &n));
@@ -572,7 +575,7 @@ static void only_what_both_know_is_listed(void **state)
     RV(C_GetMechanismInfo(FAKE_SLOT, CKM_ECDSA_SHA256, &info), CKR_MECHANISM_INVALID);
     RV(C_MessageEncryptInit(s, &gcm, aes), CKR_MECHANISM_INVALID);
     RV(C_SignInit(s, &ecdsa, private), CKR_MECHANISM_INVALID);
-    OK(C_VerifyInit(s, &ecdsa, public)); /* computed here */
+    OK(C_VerifyInit(s, &ecdsa, public)); /* computed locally */
     OK(C_EncryptInit(s, &cbc, aes));
 }
 

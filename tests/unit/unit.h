@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * cmocka, with the headers that it wants included before it.
+ * Includes cmocka, preceded by the standard headers that it requires.
  */
 #ifndef KM_TESTS_UNIT_H
 #define KM_TESTS_UNIT_H
