@@ -292,7 +292,7 @@ TESTS += tests/loop/exports tests/loop/run tests/loop/test_tool_pair.sh tests/lo
 
 # --- lineage: an attacker's search for calls that make a sensitive key known
 check_PROGRAMS += tests/lineage/explore
-tests_lineage_explore_SOURCES = tests/lineage/explore.c tests/lineage/stage.c tests/lineage/world.c tests/lineage/world.h
+tests_lineage_explore_SOURCES = tests/lineage/explore.c tests/lineage/setup.c tests/lineage/attacker.c tests/lineage/attacker.h
 tests_lineage_explore_LDADD = $(CRYPTO_LIBS) -ldl
 dist_check_SCRIPTS += tests/lineage/run
 TESTS += tests/lineage/run

@@ -13,7 +13,7 @@
  * Exit status: 0 if no attack was found, 1 if one was found (its steps are printed), 2 if the
  * search failed or did not complete.
  */
-#include "tests/lineage/world.h"
+#include "tests/lineage/attacker.h"
 
 #include <openssl/core_names.h>
 #include <openssl/rsa.h>
@@ -31,14 +31,14 @@ static const CK_MECHANISM_TYPE aes_mechs[] = {
     CKM_AES_CBC_PAD,        CKM_AES_GCM,          CKM_AES_CCM};
 static const CK_MECHANISM_TYPE rsa_mechs[] = {CKM_RSA_PKCS, CKM_RSA_PKCS_OAEP,
                                               CKM_RSA_AES_KEY_WRAP};
-static const uint8_t my_block[16] = "one chosen block";
+static const uint8_t probe_block[16] = "one chosen block";
 static time_t deadline;
 
-#define LEAKS_ENOUGH 5
+#define LEAKS_MAX 5
 
-static bool is_time_over(void)
+static bool should_stop(void)
 {
-    return time(NULL) >= deadline || n_leaks >= LEAKS_ENOUGH;
+    return time(NULL) >= deadline || n_leaks >= LEAKS_MAX;
 }
 
 /* --- actions on a single object --- */
@@ -85,7 +85,7 @@ static void copy(const struct object *o)
         "CKA_SENSITIVE false", "CKA_EXTRACTABLE true", "CKA_DECRYPT true", "CKA_WRAP true",
         "CKA_UNWRAP true",     "CKA_DERIVE true",      "CKA_TRUSTED true", "no roles but wrapping"};
 
-    if (o->is_copy || o->birth == 'D')
+    if (o->is_copy || o->origin == 'D')
         return;
 
     for (size_t i = 0; i < COUNT(changes); i++)
@@ -101,7 +101,7 @@ static void copy(const struct object *o)
             n_calls += 3;
             if (F->C_CopyObject(session, o->handle, t, 1 + n, &key) == CKR_OK)
                 made = object_add(
-                    key, o->value, o->birth,
+                    key, o->value, o->origin,
                     step_add(o->step, -1, "copy %s with %s", values[o->value].name, names[i]));
             if (made != NULL)
                 made->is_copy = true;
@@ -110,7 +110,7 @@ static void copy(const struct object *o)
 
             made = NULL;
             if (F->C_SetAttributeValue(session, key, t + 1, n) == CKR_OK)
-                made = object_add(key, o->value, o->birth,
+                made = object_add(key, o->value, o->origin,
                                   step_add(o->step, -1, "set %s in a copy of %s", names[i],
                                            values[o->value].name));
             else
@@ -142,17 +142,17 @@ static bool block_decrypt(void *arg, const uint8_t in[16], uint8_t out[16])
     bool is_cbc = oracle->kind % 2 == 1;
     CK_ULONG n = 16;
     CK_ULONG len;
-    bool is_good = false;
+    bool is_ok = false;
 
     if (oracle->kind < 2) {
-        is_good = crypt_with(oracle->object, is_cbc ? CKM_AES_CBC : CKM_AES_ECB, false, in, 16, out,
-                             &n) &&
-                  n == 16;
+        is_ok = crypt_with(oracle->object, is_cbc ? CKM_AES_CBC : CKM_AES_ECB, false, in, 16, out,
+                           &n) &&
+                n == 16;
     } else {
         CK_ATTRIBUTE t[16];
         CK_ATTRIBUTE get = {CKA_VALUE, out, 16};
         CK_ULONG n_t =
-            write_template(&(struct wish){CKK_GENERIC_SECRET, S, OPEN, 0, false}, t, &len);
+            write_template(&(struct key_spec){CKK_GENERIC_SECRET, S, READABLE, 0, false}, t, &len);
         CK_OBJECT_HANDLE key;
         t[n_t++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
         t[n_t++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, &generic, sizeof(generic)};
@@ -161,13 +161,13 @@ static bool block_decrypt(void *arg, const uint8_t in[16], uint8_t out[16])
                            oracle->object->handle, (CK_BYTE *)in, 16, t, n_t, &key) != CKR_OK)
             return false;
 
-        is_good = F->C_GetAttributeValue(session, key, &get, 1) == CKR_OK && get.ulValueLen == 16;
+        is_ok = F->C_GetAttributeValue(session, key, &get, 1) == CKR_OK && get.ulValueLen == 16;
         (void)F->C_DestroyObject(session, key);
     }
 
-    if (is_good && is_cbc)
+    if (is_ok && is_cbc)
         xor_iv(out);
-    return is_good;
+    return is_ok;
 }
 
 /* Encrypts one block with C_Encrypt, or by deriving a readable key from it. */
@@ -190,7 +190,8 @@ static bool block_encrypt(void *arg, const uint8_t in[16], uint8_t out[16])
     CK_MECHANISM m = {CKM_AES_ECB_ENCRYPT_DATA, &data, sizeof(data)};
     CK_ATTRIBUTE t[16];
     CK_ATTRIBUTE get = {CKA_VALUE, out, 16};
-    CK_ULONG n_t = write_template(&(struct wish){CKK_GENERIC_SECRET, S, OPEN, 16, false}, t, &len);
+    CK_ULONG n_t =
+        write_template(&(struct key_spec){CKK_GENERIC_SECRET, S, READABLE, 16, false}, t, &len);
     CK_OBJECT_HANDLE key;
 
     t[n_t++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
@@ -199,9 +200,9 @@ static bool block_encrypt(void *arg, const uint8_t in[16], uint8_t out[16])
     if (F->C_DeriveKey(session, &m, oracle->object->handle, t, n_t, &key) != CKR_OK)
         return false;
 
-    bool is_good = F->C_GetAttributeValue(session, key, &get, 1) == CKR_OK && get.ulValueLen == 16;
+    bool is_ok = F->C_GetAttributeValue(session, key, &get, 1) == CKR_OK && get.ulValueLen == 16;
     (void)F->C_DestroyObject(session, key);
-    return is_good;
+    return is_ok;
 }
 
 /* --- attacks on wrapped keys --- */
@@ -219,7 +220,7 @@ static void open_with(struct blob *b, block_fn *decrypt, block_fn *encrypt, void
     case CKM_AES_KEY_WRAP_PAD:
     case CKM_AES_KEY_WRAP_KWP:
     case CKM_AES_KEY_WRAP_PKCS7:
-        len = decrypt != NULL ? kw_open(decrypt, arg, b->bytes, b->len, out) : 0;
+        len = decrypt != NULL ? kw_unwrap(decrypt, arg, b->bytes, b->len, out) : 0;
         break;
     case CKM_AES_ECB:
     case CKM_AES_CBC:
@@ -251,7 +252,7 @@ static void open_with(struct blob *b, block_fn *decrypt, block_fn *encrypt, void
 }
 
 /* Exploits nonce reuse: if two blobs share a key stream, one known plaintext reveals the other. */
-static void open_with_twin(struct blob *b)
+static void open_by_nonce_reuse(struct blob *b)
 {
     for (int i = 0; i < n_blobs && (b->mech == CKM_AES_GCM || b->mech == CKM_AES_CCM); i++) {
         const struct blob *twin = &blobs[i];
@@ -266,7 +267,7 @@ static void open_with_twin(struct blob *b)
     }
 }
 
-static void open_at_home(struct blob *b)
+static void open_offline(struct blob *b)
 {
     uint8_t out[512];
     size_t len = sizeof(out);
@@ -280,7 +281,7 @@ static void open_at_home(struct blob *b)
     if (strcmp(values[b->with].name, "my pair") != 0 || b->mech == CKM_RSA_AES_KEY_WRAP)
         return;
 
-    ctx = EVP_PKEY_CTX_new(my_pair, NULL);
+    ctx = EVP_PKEY_CTX_new(attacker_pair, NULL);
     b->was_opened = true;
     if (EVP_PKEY_decrypt_init(ctx) == 1 &&
         EVP_PKEY_CTX_set_rsa_padding(ctx, b->mech == CKM_RSA_PKCS ? RSA_PKCS1_PADDING
@@ -296,8 +297,8 @@ static void open_blob(struct blob *b)
     const struct value *with = &values[b->with];
 
     if (!b->was_opened)
-        open_at_home(b);
-    open_with_twin(b);
+        open_offline(b);
+    open_by_nonce_reuse(b);
 
     unsigned oracles = (with->can_decrypt ? 1u : 0u) | (with->can_encrypt ? 2u : 0u);
     if (b->was_opened || b->tried == oracles)
@@ -312,9 +313,9 @@ static void open_blob(struct blob *b)
         for (int kind = 0; kind < 4 && !b->was_opened; kind++) {
             uint8_t block[16];
             struct oracle oracle = {o, kind};
-            bool decrypts = with->can_decrypt && block_decrypt(&oracle, my_block, block);
+            bool decrypts = with->can_decrypt && block_decrypt(&oracle, probe_block, block);
             bool encrypts =
-                with->can_encrypt && kind < 3 && block_encrypt(&oracle, my_block, block);
+                with->can_encrypt && kind < 3 && block_encrypt(&oracle, probe_block, block);
             if (decrypts || encrypts)
                 open_with(b, decrypts ? block_decrypt : NULL, encrypts ? block_encrypt : NULL,
                           &oracle, decrypts ? with->decrypt_step : with->encrypt_step);
@@ -339,13 +340,13 @@ static void find_oracles(const struct object *o)
     struct value *v = &values[o->value];
     uint8_t block[16];
 
-    if (o->is_pair || o->type != CKK_AES || v->is_secret)
+    if (o->is_pair || o->type != CKK_AES || v->is_target)
         return;
 
     for (int kind = 0; kind < 4; kind++) {
         struct oracle oracle = {o, kind};
         if (!v->can_decrypt && (kind < 2 ? o->roles & D : o->roles & U) &&
-            block_decrypt(&oracle, my_block, block)) {
+            block_decrypt(&oracle, probe_block, block)) {
             v->can_decrypt = true;
             v->decrypt_step =
                 step_add(o->step, -1, "%s blocks with %s, a key that can %s",
@@ -353,7 +354,7 @@ static void find_oracles(const struct object *o)
         }
 
         if (!v->can_encrypt && kind < 3 && (kind < 2 ? o->roles & E : o->roles & V) &&
-            block_encrypt(&oracle, my_block, block)) {
+            block_encrypt(&oracle, probe_block, block)) {
             v->can_encrypt = true;
             v->encrypt_step =
                 step_add(o->step, -1, "%s blocks with %s, a key that can %s",
@@ -395,24 +396,24 @@ static void wrap(const struct object *with, const struct object *key)
     }
 }
 
-static const struct wish rebirths[] = {
-    {CKK_AES, ALL, OPEN, 0, false},
-    {CKK_AES, DATA, OPEN, 0, false},
+static const struct key_spec unwrap_specs[] = {
+    {CKK_AES, ALL, READABLE, 0, false},
+    {CKK_AES, DATA, READABLE, 0, false},
     {CKK_AES, DATA, SENSITIVE, 0, false},
     {CKK_AES, ALL, SENSITIVE, 0, false},
-    {CKK_AES, DATA, UNSAID, 0, false},
+    {CKK_AES, DATA, UNSPECIFIED, 0, false},
     {CKK_AES, W | U, SENSITIVE, 0, false},
     {CKK_AES, V, SENSITIVE, 0, false},
     {CKK_GENERIC_SECRET, V | S, SENSITIVE, 0, false},
     {CKK_GENERIC_SECRET, S, SENSITIVE, 1, false},
-    {CKK_GENERIC_SECRET, S, OPEN, 0, false},
+    {CKK_GENERIC_SECRET, S, READABLE, 0, false},
 };
 
 static const char *sensitivity_suffix(int sensitive)
 {
     if (sensitive == SENSITIVE)
         return ", sensitive";
-    return sensitive == OPEN ? ", not sensitive" : "";
+    return sensitive == READABLE ? ", not sensitive" : "";
 }
 
 static void unwrap(const struct object *with, const struct blob *b)
@@ -421,20 +422,20 @@ static void unwrap(const struct object *with, const struct blob *b)
     size_t n_mechs = with->is_pair ? COUNT(rsa_mechs) : COUNT(aes_mechs);
 
     for (size_t i = 0; i < n_mechs; i++)
-        for (size_t k = 0; k < COUNT(rebirths); k++) {
-            const struct wish *wish = &rebirths[k];
+        for (size_t k = 0; k < COUNT(unwrap_specs); k++) {
+            const struct key_spec *key_spec = &unwrap_specs[k];
             bool is_same = mechs[i] == b->mech;
-            bool is_cut = wish->len > 0;
+            bool is_cut = key_spec->len > 0;
             CK_ATTRIBUTE t[16];
             CK_ULONG len;
-            CK_ULONG n = write_template(wish, t, &len);
+            CK_ULONG n = write_template(key_spec, t, &len);
             CK_OBJECT_HANDLE key;
             int value;
-            if (!is_same && values[b->content].is_secret == false && !is_cut)
+            if (!is_same && values[b->content].is_target == false && !is_cut)
                 continue; /* the result would be garbage */
 
             t[n++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
-            t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&wish->type, sizeof(wish->type)};
+            t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&key_spec->type, sizeof(key_spec->type)};
             n_calls++;
             if (F->C_UnwrapKey(session, mechanism(mechs[i]), with->handle, (CK_BYTE *)b->bytes,
                                b->len, t, n, &key) != CKR_OK)
@@ -447,12 +448,12 @@ static void unwrap(const struct object *with, const struct blob *b)
                                   is_same ? "" : " by another mechanism", values[b->content].name,
                                   mech_name(mechs[i]));
 
-            values[value].is_part |= is_same && is_cut && values[b->content].is_secret;
-            object_add(key, value, 'U',
-                       step_add(b->step, with->step,
-                                "unwrap (%s) it with %s as a key that can %s%s",
-                                mech_name(mechs[i]), values[with->value].name,
-                                roles_name(wish->roles), sensitivity_suffix(wish->sensitive)));
+            values[value].is_part |= is_same && is_cut && values[b->content].is_target;
+            object_add(
+                key, value, 'U',
+                step_add(b->step, with->step, "unwrap (%s) it with %s as a key that can %s%s",
+                         mech_name(mechs[i]), values[with->value].name, roles_name(key_spec->roles),
+                         sensitivity_suffix(key_spec->sensitive)));
         }
 }
 
@@ -491,7 +492,7 @@ static void inject(struct object *with)
             EVP_PKEY_CTX *use = EVP_PKEY_CTX_new(public, NULL);
             if (EVP_PKEY_encrypt_init(use) != 1 ||
                 EVP_PKEY_CTX_set_rsa_padding(use, RSA_PKCS1_OAEP_PADDING) != 1 ||
-                EVP_PKEY_encrypt(use, blob, &len, my_key, 16) != 1)
+                EVP_PKEY_encrypt(use, blob, &len, attacker_key, 16) != 1)
                 len = 0;
             EVP_PKEY_CTX_free(use);
         }
@@ -499,13 +500,13 @@ static void inject(struct object *with)
         EVP_PKEY_free(public);
         EVP_PKEY_CTX_free(ctx);
     } else if (values[with->value].is_known) {
-        len = kw_seal(known_encrypt, &values[with->value], my_key, 16, blob);
+        len = kw_wrap(known_encrypt, &values[with->value], attacker_key, 16, blob);
     } else if (values[with->value].can_encrypt) {
         uint8_t block[16];
         for (oracle.kind = 0; oracle.kind < 3; oracle.kind++)
-            if (block_encrypt(&oracle, my_block, block))
+            if (block_encrypt(&oracle, probe_block, block))
                 break;
-        len = oracle.kind < 3 ? kw_seal(block_encrypt, &oracle, my_key, 16, blob) : 0;
+        len = oracle.kind < 3 ? kw_wrap(block_encrypt, &oracle, attacker_key, 16, blob) : 0;
     } else {
         len = 0;
     }
@@ -520,66 +521,68 @@ static void inject(struct object *with)
 }
 
 static void derive_one(const struct object *o, CK_MECHANISM_TYPE type, void *param,
-                       CK_ULONG param_len, const char *name, const struct wish *wish, bool keeps,
-                       int other_step)
+                       CK_ULONG param_len, const char *name, const struct key_spec *key_spec,
+                       bool keeps_key_bytes, int other_step)
 {
     CK_MECHANISM m = {type, param, param_len};
     CK_ATTRIBUTE t[16];
     CK_ULONG len;
-    CK_ULONG n = write_template(wish, t, &len);
+    CK_ULONG n = write_template(key_spec, t, &len);
     CK_OBJECT_HANDLE key;
-    bool is_secret_part = keeps && values[o->value].is_secret && wish->len > 0 && wish->len < 16;
+    bool is_secret_part =
+        keeps_key_bytes && values[o->value].is_target && key_spec->len > 0 && key_spec->len < 16;
     int value;
 
     t[n++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
-    t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&wish->type, sizeof(wish->type)};
+    t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&key_spec->type, sizeof(key_spec->type)};
     n_calls++;
     if (F->C_DeriveKey(session, &m, o->handle, t, n, &key) != CKR_OK)
         return;
 
-    value = value_get("%s(%s)%lu", name, values[o->value].name, wish->len);
+    value = value_get("%s(%s)%lu", name, values[o->value].name, key_spec->len);
     values[value].is_part |= is_secret_part;
     object_add(key, value, 'D',
-               step_add(o->step, other_step, "derive (%s) %lu bytes from %s%s", name, wish->len,
-                        values[o->value].name, wish->sensitive == OPEN ? ", not sensitive" : ""));
+               step_add(o->step, other_step, "derive (%s) %lu bytes from %s%s", name, key_spec->len,
+                        values[o->value].name,
+                        key_spec->sensitive == READABLE ? ", not sensitive" : ""));
 }
 
 static void derive(const struct object *o)
 {
-    static const struct wish wishes[] = {{CKK_GENERIC_SECRET, S | V, OPEN, 0, false},
-                                         {CKK_GENERIC_SECRET, S, OPEN, 1, false},
-                                         {CKK_GENERIC_SECRET, S | V, SENSITIVE, 0, false},
-                                         {CKK_GENERIC_SECRET, S, SENSITIVE, 1, false},
-                                         {CKK_AES, ALL, SENSITIVE, 16, false},
-                                         {CKK_GENERIC_SECRET, S, SENSITIVE, 16, false}};
+    static const struct key_spec specs[] = {{CKK_GENERIC_SECRET, S | V, READABLE, 0, false},
+                                            {CKK_GENERIC_SECRET, S, READABLE, 1, false},
+                                            {CKK_GENERIC_SECRET, S | V, SENSITIVE, 0, false},
+                                            {CKK_GENERIC_SECRET, S, SENSITIVE, 1, false},
+                                            {CKK_AES, ALL, SENSITIVE, 16, false},
+                                            {CKK_GENERIC_SECRET, S, SENSITIVE, 16, false}};
     CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"XXXXXXXXXXXXXXXX", 16};
     CK_KEY_DERIVATION_STRING_DATA one = {(CK_BYTE *)"X", 1};
     CK_KEY_DERIVATION_STRING_DATA fifteen = {(CK_BYTE *)"XXXXXXXXXXXXXXX", 15};
     CK_EXTRACT_PARAMS bit = 0;
 
-    for (size_t i = 0; i < COUNT(wishes); i++) {
-        derive_one(o, CKM_CONCATENATE_BASE_AND_DATA, &data, sizeof(data), "base+data", &wishes[i],
+    for (size_t i = 0; i < COUNT(specs); i++) {
+        derive_one(o, CKM_CONCATENATE_BASE_AND_DATA, &data, sizeof(data), "base+data", &specs[i],
                    true, -1);
-        derive_one(o, CKM_CONCATENATE_DATA_AND_BASE, &data, sizeof(data), "data+base", &wishes[i],
+        derive_one(o, CKM_CONCATENATE_DATA_AND_BASE, &data, sizeof(data), "data+base", &specs[i],
                    true, -1);
         derive_one(o, CKM_CONCATENATE_DATA_AND_BASE, &fifteen, sizeof(fifteen), "15 bytes+base",
-                   &wishes[i], true, -1);
-        derive_one(o, CKM_XOR_BASE_AND_DATA, &data, sizeof(data), "xor", &wishes[i], true, -1);
-        derive_one(o, CKM_XOR_BASE_AND_DATA, &one, sizeof(one), "xor of a byte", &wishes[i], true,
+                   &specs[i], true, -1);
+        derive_one(o, CKM_XOR_BASE_AND_DATA, &data, sizeof(data), "xor", &specs[i], true, -1);
+        derive_one(o, CKM_XOR_BASE_AND_DATA, &one, sizeof(one), "xor of a byte", &specs[i], true,
                    -1);
-        derive_one(o, CKM_EXTRACT_KEY_FROM_KEY, &bit, sizeof(bit), "extract", &wishes[i], true, -1);
-        derive_one(o, CKM_AES_ECB_ENCRYPT_DATA, &data, sizeof(data), "encrypt", &wishes[i], false,
+        derive_one(o, CKM_EXTRACT_KEY_FROM_KEY, &bit, sizeof(bit), "extract", &specs[i], true, -1);
+        derive_one(o, CKM_AES_ECB_ENCRYPT_DATA, &data, sizeof(data), "encrypt", &specs[i], false,
                    -1);
-        derive_one(o, CKM_SHA256_KEY_DERIVATION, NULL, 0, "hash", &wishes[i], false, -1);
+        derive_one(o, CKM_SHA256_KEY_DERIVATION, NULL, 0, "hash", &specs[i], false, -1);
     }
 
     for (int i = 0; i < n_objects; i++)
         if (values[objects[i].value].is_known && (objects[i].roles & V) && !objects[i].is_pair) {
             CK_OBJECT_HANDLE other = objects[i].handle;
             derive_one(o, CKM_CONCATENATE_BASE_AND_KEY, &other, sizeof(other), "base+key",
-                       &wishes[0], true, objects[i].step);
+                       &specs[0], true, objects[i].step);
             derive_one(o, CKM_CONCATENATE_BASE_AND_KEY, &other, sizeof(other), "base+key",
-                       &wishes[1], true, objects[i].step);
+                       &specs[1], true, objects[i].step);
             break;
         }
 }
@@ -587,18 +590,18 @@ static void derive(const struct object *o)
 /* --- the search --- */
 
 /* Returns true for the keys that are worth wrapping: the target, wrapping keys and a known key. */
-static bool is_worth(const struct object *with, const struct object *key)
+static bool is_worth_wrapping(const struct object *with, const struct object *key)
 {
-    bool is_kek = (key->roles & (W | U)) != 0 && key->birth == 'G' && !key->is_copy;
-    bool is_mine = key->birth == 'C' && key->roles == (W | U) && !key->is_copy;
+    bool is_kek = (key->roles & (W | U)) != 0 && key->origin == 'G' && !key->is_copy;
+    bool is_mine = key->origin == 'C' && key->roles == (W | U) && !key->is_copy;
 
     return !key->is_pair &&
-           (values[key->value].is_secret || ((is_kek || is_mine) && with->birth != 'D'));
+           (values[key->value].is_target || ((is_kek || is_mine) && with->origin != 'D'));
 }
 
 static bool is_new(int round)
 {
-    return round == round_now - 1;
+    return round == current_round - 1;
 }
 
 /* Limits derivation chains to two steps from the target key and one step from any other key. */
@@ -612,9 +615,9 @@ static bool is_derivable(int value)
     return strstr(name, "the secret key") != NULL && strchr(open + 1, '(') == NULL;
 }
 
-static bool work(int had_objects, int had_blobs)
+static bool run_round(int had_objects, int had_blobs)
 {
-    for (int i = 0; i < had_objects && !is_time_over(); i++) {
+    for (int i = 0; i < had_objects && !should_stop(); i++) {
         if (is_new(objects[i].round)) {
             read_value(&objects[i]);
             copy(&objects[i]);
@@ -629,12 +632,12 @@ static bool work(int had_objects, int had_blobs)
     }
 
     for (int i = 0; i < had_objects; i++)
-        for (int k = 0; k < had_objects && (objects[i].roles & W) && !is_time_over(); k++)
+        for (int k = 0; k < had_objects && (objects[i].roles & W) && !should_stop(); k++)
             if ((is_new(objects[i].round) || is_new(objects[k].round)) &&
-                is_worth(&objects[i], &objects[k]) && k != i)
+                is_worth_wrapping(&objects[i], &objects[k]) && k != i)
                 wrap(&objects[i], &objects[k]);
 
-    for (int i = 0; i < had_blobs && !is_time_over(); i++) {
+    for (int i = 0; i < had_blobs && !should_stop(); i++) {
         open_blob(&blobs[i]);
         for (int k = 0; k < had_objects; k++) {
             if (objects[k].value != blobs[i].with || objects[k].class == CKO_PUBLIC_KEY ||
@@ -649,7 +652,7 @@ static bool work(int had_objects, int had_blobs)
         }
     }
 
-    return !is_time_over();
+    return !should_stop();
 }
 
 int main(int argc, char **argv)
@@ -666,14 +669,14 @@ int main(int argc, char **argv)
     rounds = atoi(argv[4]);
     deadline = start + atoi(argv[5]);
     log_in(argv[1], argv[2], argv[3]);
-    make_secret();
-    make_keys();
+    generate_target_key();
+    create_attacker_keys();
 
     while (done < rounds - 1) { /* creating the keys was round 1 */
         int had_objects = n_objects;
         int had_blobs = n_blobs;
-        round_now++;
-        if (!work(had_objects, had_blobs))
+        current_round++;
+        if (!run_round(had_objects, had_blobs))
             break;
 
         done++;
@@ -690,7 +693,7 @@ int main(int argc, char **argv)
     for (int i = 0; i < n_objects; i++)
         (void)F->C_DestroyObject(session, objects[i].handle);
     (void)F->C_Finalize(NULL);
-    EVP_PKEY_free(my_pair);
+    EVP_PKEY_free(attacker_pair);
     if (n_leaks > 0)
         return 1;
 

@@ -77,11 +77,11 @@ int loop_teardown(void **state)
     return dlclose(library);
 }
 
-CK_SESSION_HANDLE loop_open(CK_FLAGS more)
+CK_SESSION_HANDLE loop_open(CK_FLAGS extra_flags)
 {
     CK_SESSION_HANDLE s = 0;
 
-    OK(C_OpenSession(loop_slot, CKF_SERIAL_SESSION | more, NULL, NULL, &s));
+    OK(C_OpenSession(loop_slot, CKF_SERIAL_SESSION | extra_flags, NULL, NULL, &s));
     return s;
 }
 
@@ -174,7 +174,8 @@ CK_ULONG loop_count(CK_SESSION_HANDLE s, const char *label)
 
 /* --- signatures, checked independently with OpenSSL --- */
 
-CK_OBJECT_HANDLE loop_known(CK_SESSION_HANDLE s, CK_KEY_TYPE type, const void *value, CK_ULONG len)
+CK_OBJECT_HANDLE loop_import_secret(CK_SESSION_HANDLE s, CK_KEY_TYPE type, const void *value,
+                                    CK_ULONG len)
 {
     CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
     CK_BBOOL yes = CK_TRUE;
@@ -191,7 +192,7 @@ CK_OBJECT_HANDLE loop_known(CK_SESSION_HANDLE s, CK_KEY_TYPE type, const void *v
     return key;
 }
 
-EVP_PKEY *loop_exported(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE public)
+EVP_PKEY *loop_public_key(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE public)
 {
     CK_BYTE info[4096];
     CK_ATTRIBUTE get = {CKA_PUBLIC_KEY_INFO, info, sizeof(info)};
@@ -203,13 +204,13 @@ EVP_PKEY *loop_exported(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE public)
     return key;
 }
 
-bool loop_is_good(EVP_PKEY *key, const char *md, int salt_len, const CK_BYTE *data, size_t len,
-                  const CK_BYTE *signature, size_t signature_len)
+bool loop_openssl_verify(EVP_PKEY *key, const char *md, int salt_len, const CK_BYTE *data,
+                         size_t len, const CK_BYTE *signature, size_t signature_len)
 {
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     EVP_PKEY_CTX *pctx = NULL;
     unsigned char *der = NULL;
-    int good;
+    int verified;
 
     if (EVP_PKEY_is_a(key, "EC")) {
         ECDSA_SIG *sig = ECDSA_SIG_new();
@@ -225,22 +226,22 @@ bool loop_is_good(EVP_PKEY *key, const char *md, int salt_len, const CK_BYTE *da
         EVP_PKEY_CTX_set_rsa_pss_saltlen(pctx, salt_len);
     }
 
-    good = EVP_DigestVerify(ctx, der != NULL ? der : signature, signature_len, data, len);
+    verified = EVP_DigestVerify(ctx, der != NULL ? der : signature, signature_len, data, len);
     OPENSSL_free(der);
     EVP_MD_CTX_free(ctx);
-    return good == 1;
+    return verified == 1;
 }
 
-void loop_sign_both_ways(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE public,
-                         CK_OBJECT_HANDLE private, const char *md, int salt_len,
-                         size_t expected_len)
+void loop_check_sign_verify(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE public,
+                            CK_OBJECT_HANDLE private, const char *md, int salt_len,
+                            size_t expected_len)
 {
     CK_BYTE data[300];
     CK_BYTE *signature = malloc(expected_len + 1);
     CK_BYTE *in_parts = malloc(expected_len + 1);
     CK_ULONG n = 0;
     CK_ULONG m_len = expected_len;
-    EVP_PKEY *key = loop_exported(s, public);
+    EVP_PKEY *key = loop_public_key(s, public);
 
     assert_true(signature != NULL && in_parts != NULL);
     memset(data, 0x42, sizeof(data));
@@ -251,7 +252,7 @@ void loop_sign_both_ways(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE 
     RV(C_Sign(s, data, sizeof(data), signature, &n), CKR_BUFFER_TOO_SMALL);
     OK(C_Sign(s, data, sizeof(data), signature, &n));
     assert_int_equal(n, expected_len);
-    assert_true(loop_is_good(key, md, salt_len, data, sizeof(data), signature, n));
+    assert_true(loop_openssl_verify(key, md, salt_len, data, sizeof(data), signature, n));
 
     OK(C_SignInit(s, m, private));
     OK(C_SignUpdate(s, data, 100));
@@ -271,7 +272,7 @@ void loop_sign_both_ways(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE 
     n = expected_len; /* the empty message */
     OK(C_SignInit(s, m, private));
     OK(C_Sign(s, NULL, 0, signature, &n));
-    assert_true(loop_is_good(key, md, salt_len, (const CK_BYTE *)"", 0, signature, n));
+    assert_true(loop_openssl_verify(key, md, salt_len, (const CK_BYTE *)"", 0, signature, n));
     free(signature);
     free(in_parts);
     EVP_PKEY_free(key);
@@ -283,7 +284,7 @@ static bool is_stopped(const char *pid)
     char path[300];
     char line[300];
     struct dirent *entry;
-    bool is_still = true;
+    bool all_stopped = true;
     DIR *dir;
 
     snprintf(path, sizeof(path), "/proc/%s/task", pid);
@@ -298,13 +299,13 @@ static bool is_stopped(const char *pid)
         snprintf(path, sizeof(path), "/proc/%s/task/%.20s/stat", pid, entry->d_name);
         file = fopen(path, "r");
         if (file == NULL || fgets(line, sizeof(line), file) == NULL || strstr(line, ") T ") == NULL)
-            is_still = false;
+            all_stopped = false;
         if (file != NULL)
             fclose(file);
     }
 
     closedir(dir);
-    return is_still;
+    return all_stopped;
 }
 
 void loop_signal_server(int signal_number)

@@ -34,8 +34,8 @@ int loop_setup(void **state);
 /* cmocka group teardown: finalises and unloads the module. */
 int loop_teardown(void **state);
 
-/* Opens a session. `more` is added to CKF_SERIAL_SESSION. */
-CK_SESSION_HANDLE loop_open(CK_FLAGS more);
+/* Opens a session. `extra_flags` is added to CKF_SERIAL_SESSION. */
+CK_SESSION_HANDLE loop_open(CK_FLAGS extra_flags);
 
 /* Opens a read-write session and logs in as the user. */
 CK_SESSION_HANDLE loop_login(void);
@@ -53,21 +53,22 @@ void loop_rsa_pair(CK_SESSION_HANDLE s, const char *label, bool on_token,
 CK_OBJECT_HANDLE loop_aes(CK_SESSION_HANDLE s, const char *label, bool on_token);
 
 /* Imports `value` as a readable secret session key with CKA_DERIVE set. */
-CK_OBJECT_HANDLE loop_known(CK_SESSION_HANDLE s, CK_KEY_TYPE type, const void *value, CK_ULONG len);
+CK_OBJECT_HANDLE loop_import_secret(CK_SESSION_HANDLE s, CK_KEY_TYPE type, const void *value,
+                                    CK_ULONG len);
 
 /* Parses the object's CKA_PUBLIC_KEY_INFO. The caller frees the result. */
-EVP_PKEY *loop_exported(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE public);
+EVP_PKEY *loop_public_key(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE public);
 
 /* Verifies a PKCS#11 signature with OpenSSL. `md` is NULL for algorithms without a separate hash.
  * A `salt_len` of 0 or more selects RSA-PSS. */
-bool loop_is_good(EVP_PKEY *key, const char *md, int salt_len, const CK_BYTE *data, size_t len,
-                  const CK_BYTE *signature, size_t signature_len);
+bool loop_openssl_verify(EVP_PKEY *key, const char *md, int salt_len, const CK_BYTE *data,
+                         size_t len, const CK_BYTE *signature, size_t signature_len);
 
 /* Signs and verifies in single-part and multi-part form, with length queries, and checks the
  * single-part signatures with OpenSSL. `expected_len` is the signature length in bytes. */
-void loop_sign_both_ways(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE public,
-                         CK_OBJECT_HANDLE private, const char *md, int salt_len,
-                         size_t expected_len);
+void loop_check_sign_verify(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE public,
+                            CK_OBJECT_HANDLE private, const char *md, int salt_len,
+                            size_t expected_len);
 
 /* Sends a signal to the server ($KEYMOOT_SERVER_PID), or skips the test if the variable is not
  * set. After SIGSTOP, waits until all of the server's threads have stopped. */

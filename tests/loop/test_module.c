@@ -16,7 +16,7 @@ static int end_session(void **state)
     return 0;
 }
 
-static void a_library_speaks_before_its_token(void **state)
+static void get_info_reports_the_library_and_calls_require_initialize(void **state)
 {
     CK_INFO info;
 
@@ -91,7 +91,7 @@ static CK_TOKEN_INFO info_of(CK_SLOT_ID slot)
     return info;
 }
 
-static void a_token_is_made_given_pins_and_made_again(void **state)
+static void a_token_is_initialised_given_pins_and_reinitialised(void **state)
 {
     CK_UTF8CHAR label[33];
     CK_UTF8CHAR serial[16];
@@ -232,7 +232,7 @@ static void private_objects_need_a_login(void **state)
     }
 }
 
-static void a_search_pages_and_is_read_in_between(void **state)
+static void a_search_continues_while_its_results_are_read_and_destroyed(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
     CK_OBJECT_CLASS class = CKO_DATA;
@@ -269,7 +269,7 @@ static void a_search_pages_and_is_read_in_between(void **state)
     RV(C_FindObjects(s, &object, 1, &n), CKR_OPERATION_NOT_INITIALIZED);
 }
 
-static void keys_show_what_they_may_and_no_more(void **state)
+static void sensitive_attributes_cannot_be_read(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
     CK_OBJECT_HANDLE public;
@@ -303,7 +303,7 @@ static void keys_show_what_they_may_and_no_more(void **state)
 
 /* OpenSSL's PKCS#11 provider makes a session copy of its key in each process. Such a copy is an
  * alias: it refers to the token key and becomes invalid when that key is destroyed. */
-static void a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it(void **state)
+static void a_session_copy_of_a_sensitive_key_is_an_alias(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
     CK_OBJECT_HANDLE public;
@@ -382,7 +382,7 @@ static void session_keys_can_be_copied_to_the_token(void **state)
     OK(C_DestroyObject(s, stored_public));
 }
 
-static void random_bytes_come_in_any_number(void **state)
+static void generate_random_accepts_any_length(void **state)
 {
     CK_SESSION_HANDLE s = loop_open(0);
     CK_BYTE *a = calloc(1, 100000);
@@ -403,18 +403,19 @@ static void random_bytes_come_in_any_number(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_teardown(a_library_speaks_before_its_token, end_session),
+        cmocka_unit_test_teardown(get_info_reports_the_library_and_calls_require_initialize,
+                                  end_session),
         cmocka_unit_test_teardown(slots_and_mechanisms_are_listed, end_session),
-        cmocka_unit_test_teardown(a_token_is_made_given_pins_and_made_again, end_session),
+        cmocka_unit_test_teardown(a_token_is_initialised_given_pins_and_reinitialised, end_session),
         cmocka_unit_test_teardown(objects_are_created_read_changed_copied_and_destroyed,
                                   end_session),
         cmocka_unit_test_teardown(private_objects_need_a_login, end_session),
-        cmocka_unit_test_teardown(a_search_pages_and_is_read_in_between, end_session),
-        cmocka_unit_test_teardown(keys_show_what_they_may_and_no_more, end_session),
-        cmocka_unit_test_teardown(a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it,
+        cmocka_unit_test_teardown(a_search_continues_while_its_results_are_read_and_destroyed,
                                   end_session),
+        cmocka_unit_test_teardown(sensitive_attributes_cannot_be_read, end_session),
+        cmocka_unit_test_teardown(a_session_copy_of_a_sensitive_key_is_an_alias, end_session),
         cmocka_unit_test_teardown(session_keys_can_be_copied_to_the_token, end_session),
-        cmocka_unit_test_teardown(random_bytes_come_in_any_number, end_session),
+        cmocka_unit_test_teardown(generate_random_accepts_any_length, end_session),
     };
 
     return cmocka_run_group_tests(tests, loop_setup, loop_teardown);

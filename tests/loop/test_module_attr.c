@@ -85,14 +85,14 @@ static const struct {
 
 static CK_SESSION_HANDLE s;
 static CK_BBOOL is_token; /* whether the current pass creates token or session objects */
-static const struct rule *trying;
-static int kind_now;
+static const struct rule *current_rule;
+static int current_kind;
 
 static void expect(CK_RV rv, CK_RV expected, const char *phase)
 {
     if (rv != expected)
-        fail_msg("%s of a %s %s, %s: 0x%lx instead of 0x%lx", trying->name,
-                 is_token ? "token" : "session", kinds[kind_now].name, phase, rv, expected);
+        fail_msg("%s of a %s %s, %s: 0x%lx instead of 0x%lx", current_rule->name,
+                 is_token ? "token" : "session", kinds[current_kind].name, phase, rv, expected);
 }
 
 /* --- objects --- */
@@ -140,7 +140,7 @@ static CK_ULONG bytes_of(const EVP_PKEY *key, const char *name, CK_BYTE *to)
     return (CK_ULONG)len;
 }
 
-static void make_numbers(void)
+static void create_key_material(void)
 {
     EVP_PKEY *key = EVP_RSA_gen(2048);
     CK_OBJECT_HANDLE h = 0;
@@ -239,7 +239,7 @@ static CK_RV generate(int kind, struct template *public, struct template *privat
 
 /* --- values --- */
 
-static enum km_attr_kind form(CK_ATTRIBUTE_TYPE type)
+static enum km_attr_kind value_kind(CK_ATTRIBUTE_TYPE type)
 {
     for (size_t i = 0; i < N_ROWS; i++)
         if (rows[i].type == type)
@@ -257,7 +257,7 @@ static CK_ATTRIBUTE sample(CK_ATTRIBUTE_TYPE type)
     static CK_MECHANISM_TYPE mechanisms[] = {CKM_ECDSA, CKM_AES_GCM};
     static CK_ATTRIBUTE nested[] = {{CKA_LABEL, "inner", 5}, {CKA_EXTRACTABLE, &yes, 1}};
 
-    switch (form(type)) {
+    switch (value_kind(type)) {
     case KM_ATTR_BOOL:
         return (CK_ATTRIBUTE){type, &yes, 1};
     case KM_ATTR_ULONG:
@@ -275,7 +275,7 @@ static CK_ATTRIBUTE sample(CK_ATTRIBUTE_TYPE type)
     return (CK_ATTRIBUTE){type, "sample", 6};
 }
 
-static CK_ATTRIBUTE truth(CK_ATTRIBUTE_TYPE type, bool value)
+static CK_ATTRIBUTE bool_attribute(CK_ATTRIBUTE_TYPE type, bool value)
 {
     static CK_BBOOL values[] = {CK_FALSE, CK_TRUE};
 
@@ -285,7 +285,7 @@ static CK_ATTRIBUTE truth(CK_ATTRIBUTE_TYPE type, bool value)
 static bool read_bool(CK_OBJECT_HANDLE h, const char *phase)
 {
     CK_BBOOL value = 2;
-    CK_ATTRIBUTE get = {trying->type, &value, 1};
+    CK_ATTRIBUTE get = {current_rule->type, &value, 1};
 
     expect(F->C_GetAttributeValue(s, h, &get, 1), CKR_OK, phase);
     assert_true(value <= 1);
@@ -294,7 +294,7 @@ static bool read_bool(CK_OBJECT_HANDLE h, const char *phase)
 
 /* Asserts that the object has the value `wanted`. Also checks length queries and, for a nested
  * template, the types and values of its elements. */
-static void must_have(CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *wanted, const char *phase)
+static void assert_attribute(CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *wanted, const char *phase)
 {
     CK_BYTE buffer[64];
     CK_BYTE inner[2][8];
@@ -303,9 +303,9 @@ static void must_have(CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *wanted, const char
 
     expect(F->C_GetAttributeValue(s, h, &get, 1), CKR_OK, phase);
     if (get.ulValueLen != wanted->ulValueLen)
-        fail_msg("%s of a %s: %lu bytes instead of %lu", trying->name, kinds[kind_now].name,
-                 get.ulValueLen, wanted->ulValueLen);
-    if (form(wanted->type) != KM_ATTR_TEMPLATE) {
+        fail_msg("%s of a %s: %lu bytes instead of %lu", current_rule->name,
+                 kinds[current_kind].name, get.ulValueLen, wanted->ulValueLen);
+    if (value_kind(wanted->type) != KM_ATTR_TEMPLATE) {
         get.pValue = buffer;
         get.ulValueLen = sizeof(buffer);
         expect(F->C_GetAttributeValue(s, h, &get, 1), CKR_OK, phase);
@@ -334,45 +334,46 @@ static void must_have(CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *wanted, const char
 static void try_default(CK_OBJECT_HANDLE h)
 {
     CK_BYTE buffer[1024];
-    CK_ATTRIBUTE get = {trying->type, buffer, sizeof(buffer)};
+    CK_ATTRIBUTE get = {current_rule->type, buffer, sizeof(buffer)};
     CK_RV rv;
 
-    if (trying->init == 'X')
+    if (current_rule->init == 'X')
         return;
 
     rv = F->C_GetAttributeValue(s, h, &get, 1);
-    if (trying->init == 'A' || trying->init == 'H') {
-        expect(rv, trying->init == 'A' ? CKR_ATTRIBUTE_TYPE_INVALID : CKR_ATTRIBUTE_SENSITIVE,
+    if (current_rule->init == 'A' || current_rule->init == 'H') {
+        expect(rv, current_rule->init == 'A' ? CKR_ATTRIBUTE_TYPE_INVALID : CKR_ATTRIBUTE_SENSITIVE,
                "default");
         assert_true(get.ulValueLen == CK_UNAVAILABLE_INFORMATION);
         return;
     }
 
     expect(rv, CKR_OK, "default");
-    if (trying->init == 'F' || trying->init == 'T') {
-        if (get.ulValueLen != 1 || buffer[0] != (trying->init == 'T'))
-            fail_msg("%s of a %s is not %c by default", trying->name, kinds[kind_now].name,
-                     trying->init);
+    if (current_rule->init == 'F' || current_rule->init == 'T') {
+        if (get.ulValueLen != 1 || buffer[0] != (current_rule->init == 'T'))
+            fail_msg("%s of a %s is not %c by default", current_rule->name,
+                     kinds[current_kind].name, current_rule->init);
         return;
     }
 
-    if (trying->init == 'C' && get.ulValueLen == 0)
-        fail_msg("%s of a %s is empty", trying->name, kinds[kind_now].name);
+    if (current_rule->init == 'C' && get.ulValueLen == 0)
+        fail_msg("%s of a %s is empty", current_rule->name, kinds[current_kind].name);
 
-    for (CK_ULONG i = 0; trying->init == 'E' && i < get.ulValueLen; i++)
+    for (CK_ULONG i = 0; current_rule->init == 'E' && i < get.ulValueLen; i++)
         if (buffer[i] != 0)
-            fail_msg("%s of a %s is not empty by default", trying->name, kinds[kind_now].name);
+            fail_msg("%s of a %s is not empty by default", current_rule->name,
+                     kinds[current_kind].name);
 }
 
 /* Checks the result `rv` of creating or generating an object with the attribute `given` against
  * the rule `code`. `h` is the new object if the call succeeded. */
-static void judge_new(char code, CK_RV rv, CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *given,
-                      const char *phase)
+static void check_new_object(char code, CK_RV rv, CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *given,
+                             const char *phase)
 {
     switch (code) {
     case 'Y':
         expect(rv, CKR_OK, phase);
-        must_have(h, given, phase);
+        assert_attribute(h, given, phase);
         break;
     case 'N':
     case 'S':
@@ -395,23 +396,24 @@ static void judge_new(char code, CK_RV rv, CK_OBJECT_HANDLE h, const CK_ATTRIBUT
 static void try_create(int kind)
 {
     struct template t = base(kind);
-    CK_ATTRIBUTE given = sample(trying->type);
+    CK_ATTRIBUTE given = sample(current_rule->type);
     CK_OBJECT_HANDLE h = 0;
     CK_RV rv;
 
-    if (trying->create == 'X')
+    if (current_rule->create == 'X')
         return;
 
-    drop(&t, trying->type);
-    if (trying->create != 'R')
+    drop(&t, current_rule->type);
+    if (current_rule->create != 'R')
         put(&t, given.type, given.pValue, given.ulValueLen);
     rv = create(&t, &h);
-    judge_new(trying->create, rv, h, &given, "C_CreateObject");
-    if (trying->create == 'S' || (trying->create == 'Y' && form(trying->type) == KM_ATTR_BOOL)) {
-        given = truth(trying->type, false);
+    check_new_object(current_rule->create, rv, h, &given, "C_CreateObject");
+    if (current_rule->create == 'S' ||
+        (current_rule->create == 'Y' && value_kind(current_rule->type) == KM_ATTR_BOOL)) {
+        given = bool_attribute(current_rule->type, false);
         t.attrs[t.n - 1] = given;
         expect(create(&t, &h), CKR_OK, "C_CreateObject with false");
-        must_have(h, &given, "C_CreateObject with false");
+        assert_attribute(h, &given, "C_CreateObject with false");
     }
 }
 
@@ -419,16 +421,16 @@ static void try_generate(int kind)
 {
     struct template public = {.n = 0};
     struct template private = {.n = 0};
-    struct template *mine = (1u << kind) & PUBLICS ? &public : &private;
-    CK_ATTRIBUTE given = sample(trying->type);
+    struct template *tested = (1u << kind) & PUBLICS ? &public : &private;
+    CK_ATTRIBUTE given = sample(current_rule->type);
     CK_ULONG bits = 2048;
     CK_ULONG len = 16;
     CK_OBJECT_HANDLE h = 0;
     CK_RV rv;
 
     /* RSA key generation is slow, so RSA is tested only where the template is rejected. */
-    if (trying->generate == 'X' || !((1u << kind) & KEYS) ||
-        (kinds[kind].subtype == CKK_RSA && trying->generate == 'Y'))
+    if (current_rule->generate == 'X' || !((1u << kind) & KEYS) ||
+        (kinds[kind].subtype == CKK_RSA && current_rule->generate == 'Y'))
         return;
 
     put(&public, CKA_TOKEN, &is_token, 1);
@@ -440,15 +442,15 @@ static void try_generate(int kind)
     if ((1u << kind) & SECRETS)
         put(&private, CKA_VALUE_LEN, &len, sizeof(len));
 
-    drop(mine, trying->type);
-    if (trying->generate != 'R')
-        put(mine, given.type, given.pValue, given.ulValueLen);
+    drop(tested, current_rule->type);
+    if (current_rule->generate != 'R')
+        put(tested, given.type, given.pValue, given.ulValueLen);
     rv = generate(kind, &public, &private, &h);
-    judge_new(trying->generate, rv, h, &given, "C_GenerateKey");
+    check_new_object(current_rule->generate, rv, h, &given, "C_GenerateKey");
 }
 
 /* Creates an object with default attributes and, unless it is NULL, the attribute `start`. */
-static CK_OBJECT_HANDLE subject(int kind, const CK_ATTRIBUTE *start)
+static CK_OBJECT_HANDLE create_object(int kind, const CK_ATTRIBUTE *start)
 {
     struct template t = base(kind);
     CK_OBJECT_HANDLE h = 0;
@@ -476,45 +478,45 @@ static CK_RV copy(CK_OBJECT_HANDLE *h, const CK_ATTRIBUTE *to)
 
 static void try_change(int kind, char code, change_fn *change, const char *phase)
 {
-    bool is_bool = form(trying->type) == KM_ATTR_BOOL;
+    bool is_bool = value_kind(current_rule->type) == KM_ATTR_BOOL;
     bool is_up = code == 'U' || code == 'S';
-    CK_ATTRIBUTE to = sample(trying->type);
-    CK_ATTRIBUTE back = truth(trying->type, !is_up);
+    CK_ATTRIBUTE to = sample(current_rule->type);
+    CK_ATTRIBUTE back = bool_attribute(current_rule->type, !is_up);
     CK_OBJECT_HANDLE h;
 
     if (code == 'X')
         return;
     if (code == 'U' || code == 'D') {
-        h = subject(kind, &back);
-        to = truth(trying->type, is_up);
+        h = create_object(kind, &back);
+        to = bool_attribute(current_rule->type, is_up);
         expect(change(&h, &back), CKR_OK, phase); /* the current value is accepted */
         expect(change(&h, &to), CKR_OK, phase);
-        must_have(h, &to, phase);
+        assert_attribute(h, &to, phase);
         expect(change(&h, &back), CKR_ATTRIBUTE_READ_ONLY, "back");
         return;
     }
 
-    h = subject(kind, NULL);
+    h = create_object(kind, NULL);
     if (is_bool && code != 'S')
-        to = truth(trying->type, !read_bool(h, phase));
+        to = bool_attribute(current_rule->type, !read_bool(h, phase));
     expect(change(&h, &to), code == 'Y' ? CKR_OK : CKR_ATTRIBUTE_READ_ONLY, phase);
     if (code == 'Y')
-        must_have(h, &to, phase);
+        assert_attribute(h, &to, phase);
 }
 
 /* --- tests --- */
 
-static void no_attribute_is_without_a_rule(void **state)
+static void every_attribute_has_a_rule(void **state)
 {
     (void)state;
     for (size_t i = 0; i < N_ROWS; i++) {
         for (int kind = 0; kind < KINDS; kind++) {
-            bool is_ruled =
+            bool has_rule =
                 !(rows[i].classes & kinds[kind].class) ||
                 (rows[i].subtype != KM_KEY_TYPE_ANY && rows[i].subtype != kinds[kind].subtype);
             for (size_t k = 0; k < N_RULES; k++)
-                is_ruled |= rules[k].type == rows[i].type && (rules[k].kinds & 1u << kind);
-            if (!is_ruled)
+                has_rule |= rules[k].type == rows[i].type && (rules[k].kinds & 1u << kind);
+            if (!has_rule)
                 fail_msg("tests/loop/attr_rules.def has no rule for %s of a %s", rows[i].name,
                          kinds[kind].name);
         }
@@ -526,22 +528,22 @@ static void every_rule_holds(bool on_token)
     CK_OBJECT_HANDLE h;
 
     is_token = on_token;
-    for (kind_now = 0; kind_now < KINDS; kind_now++) {
-        trying = &rules[0];
-        h = subject(kind_now, NULL);
-        for (trying = rules; trying < rules + N_RULES; trying++) {
-            if (!(trying->kinds & 1u << kind_now))
+    for (current_kind = 0; current_kind < KINDS; current_kind++) {
+        current_rule = &rules[0];
+        h = create_object(current_kind, NULL);
+        for (current_rule = rules; current_rule < rules + N_RULES; current_rule++) {
+            if (!(current_rule->kinds & 1u << current_kind))
                 continue;
 
             try_default(h);
             /* RSA import is slow. Rules that also apply to EC keys are tested on those. */
-            if (1u << kind_now == RSA_PRIVATE && (trying->kinds & EC_PRIVATE))
+            if (1u << current_kind == RSA_PRIVATE && (current_rule->kinds & EC_PRIVATE))
                 continue;
 
-            try_create(kind_now);
-            try_generate(kind_now);
-            try_change(kind_now, trying->set, set, "C_SetAttributeValue");
-            try_change(kind_now, trying->copy, copy, "C_CopyObject");
+            try_create(current_kind);
+            try_generate(current_kind);
+            try_change(current_kind, current_rule->set, set, "C_SetAttributeValue");
+            try_change(current_kind, current_rule->copy, copy, "C_CopyObject");
         }
     }
 }
@@ -567,10 +569,10 @@ static CK_BBOOL trusted(CK_OBJECT_HANDLE h)
     return value;
 }
 
-static void only_the_so_trusts(void **state)
+static void only_the_so_can_set_cka_trusted(void **state)
 {
-    CK_ATTRIBUTE yes = truth(CKA_TRUSTED, true);
-    CK_ATTRIBUTE no = truth(CKA_TRUSTED, false);
+    CK_ATTRIBUTE yes = bool_attribute(CKA_TRUSTED, true);
+    CK_ATTRIBUTE no = bool_attribute(CKA_TRUSTED, false);
     const char *so_pin = getenv("KEYMOOT_SO_PIN");
     CK_OBJECT_HANDLE made[2];
     CK_OBJECT_HANDLE later[2];
@@ -609,9 +611,9 @@ static void only_the_so_trusts(void **state)
 
 /* $KEYMOOT_BACKEND is the expected back end of this token's keys (default "builtin"). Readable
  * keys always use the built-in back end. */
-static void a_key_tells_where_it_lives(void **state)
+static void a_key_reports_its_backend(void **state)
 {
-    const char *home = getenv("KEYMOOT_BACKEND") != NULL ? getenv("KEYMOOT_BACKEND") : "builtin";
+    const char *backend = getenv("KEYMOOT_BACKEND") != NULL ? getenv("KEYMOOT_BACKEND") : "builtin";
     CK_MECHANISM aes = {CKM_AES_KEY_GEN, NULL, 0};
     CK_ULONG len = 16;
     CK_ATTRIBUTE session_key = {CKA_VALUE_LEN, &len, sizeof(len)};
@@ -625,8 +627,8 @@ static void a_key_tells_where_it_lives(void **state)
 
     loop_ec_pair(s, "home", true, &public, &private);
     OK(C_GetAttributeValue(s, private, &get, 1));
-    assert_int_equal(get.ulValueLen, strlen(home));
-    assert_memory_equal(text, home, strlen(home));
+    assert_int_equal(get.ulValueLen, strlen(backend));
+    assert_memory_equal(text, backend, strlen(backend));
     RV(C_GetAttributeValue(s, public, &get, 1), CKR_ATTRIBUTE_TYPE_INVALID);
     OK(C_GenerateKey(s, &aes, &session_key, 1, &readable));
     get.ulValueLen = sizeof(text);
@@ -640,18 +642,18 @@ static int setup(void **state)
     int rv = loop_setup(state);
 
     s = loop_login();
-    make_numbers();
+    create_key_material();
     return rv;
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(no_attribute_is_without_a_rule),
+        cmocka_unit_test(every_attribute_has_a_rule),
         cmocka_unit_test(every_rule_holds_in_the_session),
         cmocka_unit_test(every_rule_holds_on_the_token),
-        cmocka_unit_test(a_key_tells_where_it_lives),
-        cmocka_unit_test(only_the_so_trusts),
+        cmocka_unit_test(a_key_reports_its_backend),
+        cmocka_unit_test(only_the_so_can_set_cka_trusted),
     };
 
     /* tests/hsm/run selects one test, because the others are slow on an HSM. */

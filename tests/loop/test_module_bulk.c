@@ -35,8 +35,8 @@ static int setup(void **state)
     return rv;
 }
 
-static CK_OBJECT_HANDLE make(CK_SESSION_HANDLE in, bool is_sensitive, bool is_private,
-                             const char *start)
+static CK_OBJECT_HANDLE import_key(CK_SESSION_HANDLE in, bool is_sensitive, bool is_private,
+                                   const char *start)
 {
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
     CK_KEY_TYPE type = CKK_AES;
@@ -80,9 +80,9 @@ static void check_gcm(void)
     assert_memory_equal(out + LEN, tag, 16);
 }
 
-static void a_readable_session_key_needs_no_server_for_bulk(void **state)
+static void a_readable_session_key_encrypts_bulk_data_locally(void **state)
 {
-    CK_OBJECT_HANDLE key = make(s, false, true, "");
+    CK_OBJECT_HANDLE key = import_key(s, false, true, "");
     CK_ULONG n = sizeof(back);
 
     (void)state;
@@ -112,9 +112,9 @@ static void a_readable_session_key_needs_no_server_for_bulk(void **state)
     OK(C_DestroyObject(s, key));
 }
 
-static void overlapping_buffers_and_parts_give_the_same(void **state)
+static void overlapping_buffers_and_parts_give_the_same_result(void **state)
 {
-    CK_OBJECT_HANDLE key = make(s, false, true, "");
+    CK_OBJECT_HANDLE key = import_key(s, false, true, "");
     CK_BYTE *memory = malloc(LEN + 128);
     CK_ULONG n;
     size_t total = 0;
@@ -159,26 +159,26 @@ static void overlapping_buffers_and_parts_give_the_same(void **state)
     OK(C_DestroyObject(s, key));
 }
 
-static void a_destroyed_key_and_a_logout_end_it(void **state)
+static void destruction_and_logout_end_local_use(void **state)
 {
     CK_SESSION_HANDLE other = loop_open(CKF_RW_SESSION);
-    CK_OBJECT_HANDLE key = make(other, false, true, "");
-    CK_OBJECT_HANDLE public = make(other, false, false, "");
-    CK_OBJECT_HANDLE gone = make(other, false, true, "");
+    CK_OBJECT_HANDLE key = import_key(other, false, true, "");
+    CK_OBJECT_HANDLE public = import_key(other, false, false, "");
+    CK_OBJECT_HANDLE destroyed = import_key(other, false, true, "");
     CK_ULONG n = sizeof(out);
 
     (void)state;
 
-    assert_int_equal(encrypt(other, &by_gcm, gone, LEN), CKR_OK);
-    OK(C_DestroyObject(other, gone));
-    assert_int_equal(encrypt(other, &by_gcm, gone, LEN), CKR_KEY_HANDLE_INVALID);
+    assert_int_equal(encrypt(other, &by_gcm, destroyed, LEN), CKR_OK);
+    OK(C_DestroyObject(other, destroyed));
+    assert_int_equal(encrypt(other, &by_gcm, destroyed, LEN), CKR_KEY_HANDLE_INVALID);
     assert_int_equal(encrypt(other, &by_gcm, public, LEN), CKR_OK);
     assert_int_equal(encrypt(other, &by_gcm, key, LEN), CKR_OK);
     OK(C_EncryptInit(other, &by_gcm, key));
     OK(C_Logout(s));
     assert_int_not_equal(F->C_Encrypt(other, text, LEN, out, &n), CKR_OK); /* immediate effect */
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
-    key = make(other, false, true, "");
+    key = import_key(other, false, true, "");
     assert_int_equal(encrypt(other, &by_gcm, key, LEN), CKR_OK);
     OK(C_EncryptInit(other, &by_gcm, key));
     OK(C_Logout(s));
@@ -216,9 +216,9 @@ static void change_pin_elsewhere(void)
 }
 
 /* A PIN change invalidates session keys that were sealed under the old PIN. */
-static void a_dead_seal_ends_it_within_a_second(void **state)
+static void a_pin_change_ends_local_use_within_a_second(void **state)
 {
-    CK_OBJECT_HANDLE key = make(s, false, true, "");
+    CK_OBJECT_HANDLE key = import_key(s, false, true, "");
 
     (void)state;
 
@@ -231,12 +231,12 @@ static void a_dead_seal_ends_it_within_a_second(void **state)
     assert_int_not_equal(encrypt(s, &by_gcm, key, LEN), CKR_OK);
 }
 
-static void a_key_that_becomes_sensitive_leaves_the_process(void **state)
+static void making_a_key_sensitive_ends_local_use(void **state)
 {
     CK_BBOOL yes = CK_TRUE;
     CK_ATTRIBUTE set = {CKA_SENSITIVE, &yes, 1};
-    CK_OBJECT_HANDLE key = make(s, false, true, "");
-    CK_OBJECT_HANDLE dated = make(s, false, true, "29990101");
+    CK_OBJECT_HANDLE key = import_key(s, false, true, "");
+    CK_OBJECT_HANDLE dated = import_key(s, false, true, "29990101");
 
     (void)state;
 
@@ -254,11 +254,11 @@ static void a_key_that_becomes_sensitive_leaves_the_process(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_readable_session_key_needs_no_server_for_bulk),
-        cmocka_unit_test(overlapping_buffers_and_parts_give_the_same),
-        cmocka_unit_test(a_destroyed_key_and_a_logout_end_it),
-        cmocka_unit_test(a_key_that_becomes_sensitive_leaves_the_process),
-        cmocka_unit_test(a_dead_seal_ends_it_within_a_second),
+        cmocka_unit_test(a_readable_session_key_encrypts_bulk_data_locally),
+        cmocka_unit_test(overlapping_buffers_and_parts_give_the_same_result),
+        cmocka_unit_test(destruction_and_logout_end_local_use),
+        cmocka_unit_test(making_a_key_sensitive_ends_local_use),
+        cmocka_unit_test(a_pin_change_ends_local_use_within_a_second),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

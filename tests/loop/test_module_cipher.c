@@ -178,7 +178,7 @@ static const struct known {
 };
 #define N_KNOWN (sizeof(known) / sizeof(known[0]))
 
-struct scene {
+struct cipher_case {
     CK_BYTE key[64];
     CK_BYTE iv[128];
     CK_BYTE aad[64];
@@ -229,7 +229,7 @@ static CK_OBJECT_HANDLE import(CK_KEY_TYPE type, CK_BYTE *value, size_t len)
     return import_as(type, value, len, false);
 }
 
-static void set_param(struct scene *c, unsigned bits)
+static void set_param(struct cipher_case *c, unsigned bits)
 {
     switch (c->m.mechanism) {
     case CKM_AES_GCM:
@@ -262,9 +262,9 @@ static void set_param(struct scene *c, unsigned bits)
     c->m.pParameter = &c->p;
 }
 
-static void set_scene(const struct known *k, struct scene *c)
+static void cipher_case_init(const struct known *k, struct cipher_case *c)
 {
-    *c = (struct scene){.m.mechanism = k->type};
+    *c = (struct cipher_case){.m.mechanism = k->type};
     c->key_len = from_hex(k->key, c->key, sizeof(c->key));
     c->iv_len = from_hex(k->iv, c->iv, sizeof(c->iv));
     c->aad_len = from_hex(k->aad, c->aad, sizeof(c->aad));
@@ -276,7 +276,7 @@ static void set_scene(const struct known *k, struct scene *c)
 
 /* Encrypts or decrypts in parts of `part` bytes and returns the output length. An AEAD mechanism
  * must produce no output before the final call. */
-static size_t in_parts(struct scene *c, bool encrypt, CK_BYTE *in, size_t len, size_t part,
+static size_t in_parts(struct cipher_case *c, bool encrypt, CK_BYTE *in, size_t len, size_t part,
                        CK_BYTE *out)
 {
     bool is_aead = c->m.mechanism == CKM_AES_GCM || c->m.mechanism == CKM_AES_CCM ||
@@ -315,7 +315,7 @@ static size_t in_parts(struct scene *c, bool encrypt, CK_BYTE *in, size_t len, s
     return total + n;
 }
 
-static void answer(struct scene *c)
+static void check_vector(struct cipher_case *c)
 {
     static const size_t parts[] = {1, 5, 15, 16, 17, 64, 65, 200};
     CK_BYTE out[TEXT_MAX + 32];
@@ -359,7 +359,7 @@ static void answer(struct scene *c)
 
 /* Encrypts a message that is large enough for the module to fetch the key value. For the next
  * second, the module computes operations with this key locally. */
-static void fetch_value(struct scene *c)
+static void fetch_value(struct cipher_case *c)
 {
     CK_BYTE *text = calloc(2, 8192);
     CK_ULONG n = 8192;
@@ -371,16 +371,16 @@ static void fetch_value(struct scene *c)
     free(text);
 }
 
-static void known_answers_come_in_one_call_and_in_parts(void **state)
+static void ciphers_match_test_vectors(void **state)
 {
     (void)state;
     for (size_t i = 0; i < N_KNOWN; i++) {
-        struct scene c;
+        struct cipher_case c;
         print_message("  %s\n", known[i].source);
-        set_scene(&known[i], &c);
-        answer(&c);
+        cipher_case_init(&known[i], &c);
+        check_vector(&c);
         fetch_value(&c);
-        answer(&c);
+        check_vector(&c);
         OK(C_DestroyObject(s, c.handle));
     }
 }
@@ -392,7 +392,7 @@ static bool is_authenticated(CK_MECHANISM_TYPE type)
            type == CKM_AES_KEY_WRAP_PAD || type == CKM_AES_KEY_WRAP_PKCS7;
 }
 
-static void a_changed_bit_gives_no_text(void **state)
+static void modified_ciphertext_releases_no_plaintext(void **state)
 {
     CK_BYTE back[TEXT_MAX + 32];
     CK_ULONG n;
@@ -400,11 +400,11 @@ static void a_changed_bit_gives_no_text(void **state)
     (void)state;
 
     for (size_t i = 0; i < N_KNOWN; i++) {
-        struct scene c;
+        struct cipher_case c;
         if (!is_authenticated(known[i].type) || known[i].result == NULL)
             continue;
 
-        set_scene(&known[i], &c);
+        cipher_case_init(&known[i], &c);
         for (size_t at = 0; at < c.result_len; at += c.result_len / 2) {
             c.result[at] ^= 0x10;
             n = sizeof(back);
@@ -427,7 +427,7 @@ static void a_changed_bit_gives_no_text(void **state)
 }
 
 /* Each row has an invalid input length for encryption and one for decryption. */
-static void lengths_that_cannot_be_are_refused(void **state)
+static void invalid_lengths_are_refused(void **state)
 {
     static const struct {
         CK_MECHANISM_TYPE type;
@@ -448,12 +448,12 @@ static void lengths_that_cannot_be_are_refused(void **state)
 
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         const struct known *k = known;
-        struct scene c;
+        struct cipher_case c;
         CK_ULONG n = sizeof(out);
         while (k->type != rows[i].type)
             k++;
 
-        set_scene(k, &c);
+        cipher_case_init(k, &c);
         if (rows[i].encrypt != ANY_LEN) {
             OK(C_EncryptInit(s, &c.m, c.handle));
             RV(C_Encrypt(s, c.text, rows[i].encrypt, out, &n), CKR_DATA_LEN_RANGE);
@@ -467,14 +467,15 @@ static void lengths_that_cannot_be_are_refused(void **state)
     }
 }
 
-static void refuse(CK_MECHANISM_TYPE type, CK_OBJECT_HANDLE key, void *p, size_t len)
+static void assert_parameter_refused(CK_MECHANISM_TYPE type, CK_OBJECT_HANDLE key, void *p,
+                                     size_t len)
 {
     CK_MECHANISM m = {type, p, len};
 
     RV(C_EncryptInit(s, &m, key), CKR_MECHANISM_PARAM_INVALID);
 }
 
-static void parameters_that_cannot_be_are_refused(void **state)
+static void invalid_parameters_are_refused(void **state)
 {
     CK_BYTE iv[256] = {0};
     CK_BYTE raw[64];
@@ -504,26 +505,26 @@ static void parameters_that_cannot_be_are_refused(void **state)
     chacha = import(CKK_CHACHA20, raw, 32);
 
     for (size_t i = 0; i < sizeof(gcm) / sizeof(gcm[0]); i++)
-        refuse(CKM_AES_GCM, aes, &gcm[i], sizeof(gcm[i]));
+        assert_parameter_refused(CKM_AES_GCM, aes, &gcm[i], sizeof(gcm[i]));
 
     for (size_t i = 0; i < sizeof(ccm) / sizeof(ccm[0]); i++)
-        refuse(CKM_AES_CCM, aes, &ccm[i], sizeof(ccm[i]));
+        assert_parameter_refused(CKM_AES_CCM, aes, &ccm[i], sizeof(ccm[i]));
 
     for (size_t i = 0; i < sizeof(ctr) / sizeof(ctr[0]); i++)
-        refuse(CKM_AES_CTR, aes, &ctr[i], sizeof(ctr[i]));
+        assert_parameter_refused(CKM_AES_CTR, aes, &ctr[i], sizeof(ctr[i]));
 
     for (size_t i = 0; i < sizeof(stream) / sizeof(stream[0]); i++)
-        refuse(CKM_CHACHA20, chacha, &stream[i], sizeof(stream[i]));
+        assert_parameter_refused(CKM_CHACHA20, chacha, &stream[i], sizeof(stream[i]));
 
     for (size_t i = 0; i < sizeof(poly) / sizeof(poly[0]); i++)
-        refuse(CKM_CHACHA20_POLY1305, chacha, &poly[i], sizeof(poly[i]));
-    refuse(CKM_AES_ECB, aes, iv, 16);
-    refuse(CKM_AES_CBC, aes, iv, 15);
-    refuse(CKM_AES_CBC, aes, NULL, 16);
-    refuse(CKM_AES_KEY_WRAP, aes, iv, 4);
-    refuse(CKM_AES_KEY_WRAP_KWP, aes, iv, 8);
-    refuse(CKM_AES_KEY_WRAP, aes, NULL, 8);
-    refuse(CKM_AES_GCM, aes, &gcm[0], sizeof(gcm[0]) - 8);
+        assert_parameter_refused(CKM_CHACHA20_POLY1305, chacha, &poly[i], sizeof(poly[i]));
+    assert_parameter_refused(CKM_AES_ECB, aes, iv, 16);
+    assert_parameter_refused(CKM_AES_CBC, aes, iv, 15);
+    assert_parameter_refused(CKM_AES_CBC, aes, NULL, 16);
+    assert_parameter_refused(CKM_AES_KEY_WRAP, aes, iv, 4);
+    assert_parameter_refused(CKM_AES_KEY_WRAP_KWP, aes, iv, 8);
+    assert_parameter_refused(CKM_AES_KEY_WRAP, aes, NULL, 8);
+    assert_parameter_refused(CKM_AES_GCM, aes, &gcm[0], sizeof(gcm[0]) - 8);
     OK(C_DestroyObject(s, aes));
     OK(C_DestroyObject(s, chacha));
 }
@@ -532,7 +533,7 @@ static void parameters_that_cannot_be_are_refused(void **state)
 static void a_parameter_may_be_misaligned(void **state)
 {
     const struct known *k = known;
-    struct scene c;
+    struct cipher_case c;
     CK_BYTE memory[sizeof(CK_GCM_PARAMS) + 1];
     CK_BYTE out[TEXT_MAX + 32];
     CK_ULONG n = sizeof(out);
@@ -541,7 +542,7 @@ static void a_parameter_may_be_misaligned(void **state)
 
     while (k->type != CKM_AES_GCM)
         k++;
-    set_scene(k, &c);
+    cipher_case_init(k, &c);
     memcpy(memory + 1, c.m.pParameter, c.m.ulParameterLen);
     c.m.pParameter = memory + 1;
     OK(C_EncryptInit(s, &c.m, c.handle));
@@ -551,10 +552,10 @@ static void a_parameter_may_be_misaligned(void **state)
 }
 
 /* SunPKCS11 gives the length of the ChaCha20-Poly1305 nonce in bytes; the standard uses bits. */
-static void the_nonce_may_be_counted_in_bits(void **state)
+static void the_nonce_length_may_be_given_in_bits(void **state)
 {
     const struct known *k = known;
-    struct scene c;
+    struct cipher_case c;
     CK_BYTE out[TEXT_MAX + 32];
     CK_ULONG n = sizeof(out);
 
@@ -562,7 +563,7 @@ static void the_nonce_may_be_counted_in_bits(void **state)
 
     while (k->type != CKM_CHACHA20_POLY1305)
         k++;
-    set_scene(k, &c);
+    cipher_case_init(k, &c);
     c.p.poly.ulNonceLen = 96;
     OK(C_EncryptInit(s, &c.m, c.handle));
     OK(C_Encrypt(s, c.text, c.text_len, out, &n));
@@ -571,7 +572,7 @@ static void the_nonce_may_be_counted_in_bits(void **state)
 }
 
 /* A counter that wrapped around would repeat the key stream. */
-static void a_counter_does_not_come_around(void **state)
+static void counter_wraparound_is_refused(void **state)
 {
     CK_BYTE raw[32] = {9};
     CK_BYTE text[600] = {0};
@@ -622,7 +623,7 @@ static void a_counter_does_not_come_around(void **state)
 
 /* The original ChaCha20 has a 64-bit counter and a 64-bit nonce. The counter must carry into its
  * upper 32 bits. */
-static void chacha20_counts_in_64_bits_too(void **state)
+static void chacha20_supports_a_64_bit_counter(void **state)
 {
     CK_BYTE raw[32] = {1};
     CK_BYTE text[128] = {0};
@@ -649,7 +650,7 @@ static void chacha20_counts_in_64_bits_too(void **state)
 }
 
 /* Data that was wrapped with a custom IV can be unwrapped only with that IV. */
-static void key_wrap_takes_another_iv(void **state)
+static void key_wrap_accepts_a_custom_iv(void **state)
 {
     CK_BYTE raw[16] = {3};
     CK_BYTE text[16] = {1, 2, 3};
@@ -680,7 +681,7 @@ static void key_wrap_takes_another_iv(void **state)
 }
 
 /* Feeds the next `len` bytes to the OpenSSL reference cipher. */
-static void openssl_more(EVP_CIPHER_CTX *ctx, const CK_BYTE *in, size_t len, CK_BYTE *out)
+static void openssl_update(EVP_CIPHER_CTX *ctx, const CK_BYTE *in, size_t len, CK_BYTE *out)
 {
     int n = 0;
 
@@ -688,7 +689,7 @@ static void openssl_more(EVP_CIPHER_CTX *ctx, const CK_BYTE *in, size_t len, CK_
     assert_int_equal(n, len);
 }
 
-static void a_stream_may_be_longer_than_what_is_buffered(void **state)
+static void a_stream_may_exceed_the_buffer_limit(void **state)
 {
     static const struct {
         CK_MECHANISM_TYPE type;
@@ -726,7 +727,7 @@ static void a_stream_may_be_longer_than_what_is_buffered(void **state)
             n = part;
             OK(C_EncryptUpdate(s, in, part, out, &n));
             assert_int_equal(n, part);
-            openssl_more(ctx, in, part, expected);
+            openssl_update(ctx, in, part, expected);
             assert_true(memcmp(out, expected, part) == 0);
         }
 
@@ -742,7 +743,7 @@ static void a_stream_may_be_longer_than_what_is_buffered(void **state)
     free(expected);
 }
 
-static void a_message_that_must_be_whole_has_a_limit(void **state)
+static void an_aead_message_is_limited_to_64_mib(void **state)
 {
 #ifdef __SANITIZE_THREAD__
     skip(); /* 64 MiB exceed the call timeout */
@@ -794,7 +795,7 @@ static void check_generated(CK_MECHANISM_TYPE type, CK_ULONG asked, CK_RV expect
     OK(C_DestroyObject(s, key));
 }
 
-static void cipher_keys_are_generated_in_their_lengths(void **state)
+static void key_generation_checks_the_key_length(void **state)
 {
     CK_BYTE twice[32];
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
@@ -817,7 +818,7 @@ static void cipher_keys_are_generated_in_their_lengths(void **state)
     RV(C_CreateObject(s, template, 3, &key), CKR_ATTRIBUTE_VALUE_INVALID);
 }
 
-static void a_key_is_for_the_mechanisms_of_its_type(void **state)
+static void the_key_type_must_match_the_mechanism(void **state)
 {
     CK_BYTE raw[32];
     CK_BYTE iv[16] = {0};
@@ -841,19 +842,19 @@ static void a_key_is_for_the_mechanisms_of_its_type(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(known_answers_come_in_one_call_and_in_parts),
-        cmocka_unit_test(a_changed_bit_gives_no_text),
-        cmocka_unit_test(lengths_that_cannot_be_are_refused),
-        cmocka_unit_test(parameters_that_cannot_be_are_refused),
+        cmocka_unit_test(ciphers_match_test_vectors),
+        cmocka_unit_test(modified_ciphertext_releases_no_plaintext),
+        cmocka_unit_test(invalid_lengths_are_refused),
+        cmocka_unit_test(invalid_parameters_are_refused),
         cmocka_unit_test(a_parameter_may_be_misaligned),
-        cmocka_unit_test(the_nonce_may_be_counted_in_bits),
-        cmocka_unit_test(a_counter_does_not_come_around),
-        cmocka_unit_test(chacha20_counts_in_64_bits_too),
-        cmocka_unit_test(key_wrap_takes_another_iv),
-        cmocka_unit_test(a_stream_may_be_longer_than_what_is_buffered),
-        cmocka_unit_test(a_message_that_must_be_whole_has_a_limit),
-        cmocka_unit_test(cipher_keys_are_generated_in_their_lengths),
-        cmocka_unit_test(a_key_is_for_the_mechanisms_of_its_type),
+        cmocka_unit_test(the_nonce_length_may_be_given_in_bits),
+        cmocka_unit_test(counter_wraparound_is_refused),
+        cmocka_unit_test(chacha20_supports_a_64_bit_counter),
+        cmocka_unit_test(key_wrap_accepts_a_custom_iv),
+        cmocka_unit_test(a_stream_may_exceed_the_buffer_limit),
+        cmocka_unit_test(an_aead_message_is_limited_to_64_mib),
+        cmocka_unit_test(key_generation_checks_the_key_length),
+        cmocka_unit_test(the_key_type_must_match_the_mechanism),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

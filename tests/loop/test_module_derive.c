@@ -179,7 +179,7 @@ static void ecdh_agrees_with_openssl(void **state)
 }
 
 /* SunPKCS11 and pkcs11-provider derive an AES or generic key by key agreement and then use it. */
-static void a_derived_key_works_and_dies_with_its_base(void **state)
+static void a_derived_session_key_is_invalidated_with_its_base_key(void **state)
 {
     EVP_PKEY *theirs;
     EVP_PKEY *mine = EVP_PKEY_Q_keygen(NULL, NULL, "EC", "P-256");
@@ -230,9 +230,9 @@ static void a_derived_key_works_and_dies_with_its_base(void **state)
     EVP_PKEY_free(theirs);
 }
 
-static void agreement_says_what_is_wrong(void **state)
+static void key_agreement_reports_invalid_arguments(void **state)
 {
-    CK_OBJECT_HANDLE secret = loop_known(s, CKK_GENERIC_SECRET, "0123456789abcdef", 16);
+    CK_OBJECT_HANDLE secret = loop_import_secret(s, CKK_GENERIC_SECRET, "0123456789abcdef", 16);
     CK_OBJECT_HANDLE key = 0;
     EVP_PKEY *theirs;
     CK_OBJECT_HANDLE base = agreement_pair("P-256", false, &theirs);
@@ -291,7 +291,7 @@ static void hkdf_derives_keys_and_data(void **state)
 
     for (size_t i = 0; i < 10; i++)
         info[i] = (CK_BYTE)(0xf0 + i);
-    base = loop_known(s, CKK_HKDF, ikm, sizeof(ikm));
+    base = loop_import_secret(s, CKK_HKDF, ikm, sizeof(ikm));
     assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), base, 42, &key), CKR_OK);
     assert_value(key, okm, 42);
     OK(C_DeriveKey(s, &to_data, base, t, 2, &key));
@@ -310,7 +310,7 @@ static void hkdf_derives_keys_and_data(void **state)
                    &key),
        CKR_TEMPLATE_INCONSISTENT);
     p.ulSaltType = CKF_HKDF_SALT_KEY;
-    p.hSaltKey = loop_known(s, CKK_GENERIC_SECRET, salt, 13);
+    p.hSaltKey = loop_import_secret(s, CKK_GENERIC_SECRET, salt, 13);
     assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), base, 42, &key), CKR_OK);
     assert_value(key, okm, 42);
     p.bExpand = CK_FALSE;
@@ -318,7 +318,7 @@ static void hkdf_derives_keys_and_data(void **state)
     assert_value(key, prk, 32);
     assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), base, 20, &middle), CKR_OK);
     assert_value(middle, prk, 20);
-    middle = loop_known(s, CKK_HKDF, prk, 32);
+    middle = loop_import_secret(s, CKK_HKDF, prk, 32);
     p.bExpand = CK_TRUE;
     p.bExtract = CK_FALSE;
     assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), middle, 42, &key), CKR_OK);
@@ -346,7 +346,7 @@ static void prf(const char *key, const CK_BYTE *data, size_t len, CK_BYTE out[32
         EVP_Q_mac(NULL, "HMAC", NULL, "SHA256", NULL, key, strlen(key), data, len, out, 32, &n));
 }
 
-static void sp800_108_makes_several_keys(void **state)
+static void sp800_108_derives_several_keys(void **state)
 {
     CK_SP800_108_COUNTER_FORMAT counter = {CK_FALSE, 32};
     CK_SP800_108_DKM_LENGTH_FORMAT length = {CK_SP800_108_DKM_LENGTH_SUM_OF_KEYS, CK_FALSE, 32};
@@ -359,7 +359,7 @@ static void sp800_108_makes_several_keys(void **state)
     CK_ULONG second_len = 24;
     CK_OBJECT_HANDLE second = 0;
     CK_OBJECT_HANDLE key = 0;
-    CK_OBJECT_HANDLE base = loop_known(s, CKK_GENERIC_SECRET, "base key", 8);
+    CK_OBJECT_HANDLE base = loop_import_secret(s, CKK_GENERIC_SECRET, "base key", 8);
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
                         {CKA_KEY_TYPE, &aes, sizeof(aes)},
                         {CKA_VALUE_LEN, &second_len, sizeof(second_len)},
@@ -414,11 +414,11 @@ static void sp800_108_makes_several_keys(void **state)
     assert_int_equal(derive(CKM_SP800_108_COUNTER_KDF, &p, sizeof(p), base, 16, &key),
                      CKR_MECHANISM_PARAM_INVALID);
     assert_int_equal(derive(CKM_SP800_108_COUNTER_KDF, &p, sizeof(p),
-                            loop_known(s, CKK_AES, "0123456789abcdef", 16), 16, &key),
+                            loop_import_secret(s, CKK_AES, "0123456789abcdef", 16), 16, &key),
                      CKR_OK);
 }
 
-static void passwords_become_keys(void **state)
+static void pbkdf2_derives_keys_from_passwords(void **state)
 {
     CK_ULONG len = 20;
     CK_ULONG password_len = 8;
@@ -455,12 +455,12 @@ static void passwords_become_keys(void **state)
     RV(C_GenerateKey(s, &m, t, 4, &key), CKR_MECHANISM_PARAM_INVALID);
 }
 
-static void simple_derivations_do_what_they_say(void **state)
+static void simple_derivations_give_the_expected_values(void **state)
 {
-    CK_OBJECT_HANDLE base = loop_known(s, CKK_GENERIC_SECRET, "0123456789abcdef", 16);
+    CK_OBJECT_HANDLE base = loop_import_secret(s, CKK_GENERIC_SECRET, "0123456789abcdef", 16);
     CK_OBJECT_HANDLE key = 0;
-    CK_OBJECT_HANDLE other = loop_known(s, CKK_GENERIC_SECRET, "XYZ", 3);
-    CK_OBJECT_HANDLE block = loop_known(s, CKK_AES, "0123456789abcdef", 16);
+    CK_OBJECT_HANDLE other = loop_import_secret(s, CKK_GENERIC_SECRET, "XYZ", 3);
+    CK_OBJECT_HANDLE block = loop_import_secret(s, CKK_AES, "0123456789abcdef", 16);
     CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"data", 4};
     CK_KEY_DERIVATION_STRING_DATA blocks = {(CK_BYTE *)"0123456789ABCDEF0123456789ABCDEF", 32};
     CK_AES_CBC_ENCRYPT_DATA_PARAMS cbc = {{1, 2, 3}, blocks.pData, 32};
@@ -526,12 +526,12 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(ecdh_agrees_with_openssl),
-        cmocka_unit_test(a_derived_key_works_and_dies_with_its_base),
-        cmocka_unit_test(agreement_says_what_is_wrong),
+        cmocka_unit_test(a_derived_session_key_is_invalidated_with_its_base_key),
+        cmocka_unit_test(key_agreement_reports_invalid_arguments),
         cmocka_unit_test(hkdf_derives_keys_and_data),
-        cmocka_unit_test(sp800_108_makes_several_keys),
-        cmocka_unit_test(passwords_become_keys),
-        cmocka_unit_test(simple_derivations_do_what_they_say),
+        cmocka_unit_test(sp800_108_derives_several_keys),
+        cmocka_unit_test(pbkdf2_derives_keys_from_passwords),
+        cmocka_unit_test(simple_derivations_give_the_expected_values),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

@@ -37,7 +37,7 @@ static int teardown(void **state)
     return loop_teardown(state);
 }
 
-static CK_RV sign_in(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key)
+static CK_RV sign_with_session(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key)
 {
     CK_BYTE out[64];
     CK_ULONG n = sizeof(out);
@@ -46,7 +46,7 @@ static CK_RV sign_in(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key)
     return rv != CKR_OK ? rv : F->C_Sign(session, BYTES("text"), out, &n);
 }
 
-static CK_RV begin_anew(void)
+static CK_RV log_in_and_sign(void)
 {
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_LABEL, "forks", 5}};
@@ -64,16 +64,16 @@ static CK_RV begin_anew(void)
         rv = F->C_FindObjects(t, &key, 1, &n);
     if (rv == CKR_OK)
         rv = F->C_FindObjectsFinal(t);
-    return rv == CKR_OK ? sign_in(t, key) : rv;
+    return rv == CKR_OK ? sign_with_session(t, key) : rv;
 }
 
 /* --- a child's first calls --- */
 
-static CK_RV straight_on(void)
+static CK_RV use_inherited_session(void)
 {
     CK_OBJECT_HANDLE a;
     CK_OBJECT_HANDLE b;
-    CK_RV rv = sign_in(s, private);
+    CK_RV rv = sign_with_session(s, private);
 
     if (rv != CKR_OK)
         return rv;
@@ -88,7 +88,7 @@ static CK_RV initialize_first(void)
 {
     CK_RV rv = F->C_Initialize(NULL);
 
-    return rv == CKR_OK ? begin_anew() : rv;
+    return rv == CKR_OK ? log_in_and_sign() : rv;
 }
 
 static CK_RV finalize_first(void)
@@ -97,7 +97,7 @@ static CK_RV finalize_first(void)
 
     if (rv == CKR_OK)
         rv = F->C_Initialize(&(CK_C_INITIALIZE_ARGS){.flags = CKF_OS_LOCKING_OK});
-    return rv == CKR_OK ? begin_anew() : rv;
+    return rv == CKR_OK ? log_in_and_sign() : rv;
 }
 
 static CK_RV finalize_only(void)
@@ -105,7 +105,7 @@ static CK_RV finalize_only(void)
     return F->C_Finalize(NULL);
 }
 
-static void (*leave)(int) = exit; /* exit() runs the exit handlers */
+static void (*child_exit)(int) = exit; /* exit() runs the exit handlers */
 
 static CK_RV in_child(CK_RV (*run)(void))
 {
@@ -121,7 +121,7 @@ static CK_RV in_child(CK_RV (*run)(void))
         rv = run();
         if (write(ends[1], &rv, sizeof(rv)) != sizeof(rv))
             _exit(1);
-        leave(0);
+        child_exit(0);
     }
 
     close(ends[1]);
@@ -134,17 +134,17 @@ static CK_RV in_child(CK_RV (*run)(void))
 
 static CK_RV second_generation(void)
 {
-    CK_RV rv = in_child(straight_on);
+    CK_RV rv = in_child(use_inherited_session);
 
     if (rv == CKR_OK)
         rv = in_child(finalize_first);
-    return rv == CKR_OK ? sign_in(s, private) : rv;
+    return rv == CKR_OK ? sign_with_session(s, private) : rv;
 }
 
-static void a_child_may_begin_as_it_likes(void **state)
+static void a_child_may_continue_reinitialise_or_finalise(void **state)
 {
     (void)state;
-    assert_int_equal(in_child(straight_on), CKR_OK);
+    assert_int_equal(in_child(use_inherited_session), CKR_OK);
     assert_int_equal(in_child(initialize_first), CKR_OK);
     assert_int_equal(in_child(finalize_first), CKR_OK);
     assert_int_equal(in_child(finalize_only), CKR_OK);
@@ -152,7 +152,7 @@ static void a_child_may_begin_as_it_likes(void **state)
 
     /* The children have not disturbed the parent's connection. */
     for (int i = 0; i < 20; i++)
-        assert_int_equal(sign_in(s, private), CKR_OK);
+        assert_int_equal(sign_with_session(s, private), CKR_OK);
 }
 
 /* Finishes the multi-part signature that was in progress at the fork. */
@@ -176,18 +176,18 @@ static void each_process_has_its_own_operation(void **state)
 
 /* --- threads --- */
 
-static atomic_int n_begun;
+static atomic_int n_started;
 
-static void *sign_often(void *arg)
+static void *sign_repeatedly(void *arg)
 {
     CK_SESSION_HANDLE t = 0;
     CK_RV rv = CKR_OK;
 
-    n_begun++;
+    n_started++;
     for (int i = 0; i < 10 && rv == CKR_OK; i++) {
         rv = F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL, &t);
         if (rv == CKR_OK)
-            rv = sign_in(t, private);
+            rv = sign_with_session(t, private);
         if (rv == CKR_OK)
             rv = F->C_CloseSession(t);
     }
@@ -198,7 +198,7 @@ static void *sign_often(void *arg)
 
 static CK_RV sign_once(void)
 {
-    return sign_in(s, private);
+    return sign_with_session(s, private);
 }
 
 static void find_again(void)
@@ -230,18 +230,18 @@ static void children_of_a_busy_parent_work(void **state)
 #ifdef __SANITIZE_ADDRESS__
     skip(); /* ASan's allocator is not fork-safe in a threaded process */
 #endif
-    leave = _exit; /* skips the leak check: the child cannot free other threads' memory */
+    child_exit = _exit; /* skips the leak check: the child cannot free other threads' memory */
 
     for (int round = 0; round < 30; round++) {
         OK(C_Finalize(NULL)); /* closes all connections */
         OK(C_Initialize(NULL));
         s = loop_login();
         find_again();
-        n_begun = 0;
+        n_started = 0;
         for (int i = 0; i < THREADS; i++)
-            pthread_create(&threads[i], NULL, sign_often, &rvs[i]);
+            pthread_create(&threads[i], NULL, sign_repeatedly, &rvs[i]);
 
-        while (n_begun < THREADS / 2)
+        while (n_started < THREADS / 2)
             usleep(10);
         usleep(round * 50);
         assert_int_equal(in_child(sign_once), CKR_OK);
@@ -252,7 +252,7 @@ static void children_of_a_busy_parent_work(void **state)
             assert_int_equal(rvs[i], CKR_OK);
     }
 
-    leave = exit;
+    child_exit = exit;
 }
 
 /* --- loading --- */
@@ -279,22 +279,22 @@ static int count_threads(void)
     return n;
 }
 
-struct leaving {
+struct late_thread {
     CK_RV rv; /* CKR_CANCEL until the thread has used the module */
     pthread_barrier_t closed;
 };
 
-static void *use_and_leave(void *arg)
+static void *use_then_outlive_module(void *arg)
 {
-    struct leaving *leaving = arg;
+    struct late_thread *late_thread = arg;
     CK_SESSION_HANDLE t = 0;
     CK_BYTE bytes[8];
     CK_RV rv = F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL, &t);
 
     if (rv == CKR_OK)
         rv = F->C_GenerateRandom(t, bytes, sizeof(bytes));
-    __atomic_store_n(&leaving->rv, rv, __ATOMIC_RELEASE);
-    pthread_barrier_wait(&leaving->closed);
+    __atomic_store_n(&late_thread->rv, rv, __ATOMIC_RELEASE);
+    pthread_barrier_wait(&late_thread->closed);
 
     /* The thread exits after dlclose(). Its thread-local destructors must not crash. */
     return NULL;
@@ -304,11 +304,11 @@ static void *use_and_leave(void *arg)
 static CK_RV load_and_unload(void)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **);
-    struct leaving leaving;
+    struct late_thread late_thread;
     int fds = 0;
     int tasks = count_threads();
 
-    pthread_barrier_init(&leaving.closed, NULL, 2);
+    pthread_barrier_init(&late_thread.closed, NULL, 2);
     OK(C_Finalize(NULL));
 
     for (int i = 0; i < 20; i++) {
@@ -318,17 +318,17 @@ static CK_RV load_and_unload(void)
         if (get(&F) != CKR_OK || F->C_Initialize(NULL) != CKR_OK)
             return CKR_GENERAL_ERROR;
 
-        leaving.rv = CKR_CANCEL;
-        pthread_create(&thread, NULL, use_and_leave, &leaving);
-        while (__atomic_load_n(&leaving.rv, __ATOMIC_ACQUIRE) == CKR_CANCEL)
+        late_thread.rv = CKR_CANCEL;
+        pthread_create(&thread, NULL, use_then_outlive_module, &late_thread);
+        while (__atomic_load_n(&late_thread.rv, __ATOMIC_ACQUIRE) == CKR_CANCEL)
             usleep(100);
-        if (leaving.rv != CKR_OK)
-            return leaving.rv;
+        if (late_thread.rv != CKR_OK)
+            return late_thread.rv;
         if (i % 2 == 0 && F->C_Finalize(NULL) != CKR_OK)
             return CKR_GENERAL_ERROR;
 
         dlclose(library);
-        pthread_barrier_wait(&leaving.closed);
+        pthread_barrier_wait(&late_thread.closed);
         pthread_join(thread, NULL);
         if (i % 2 == 1 && F->C_Finalize(NULL) != CKR_OK) /* still mapped (-z nodelete) */
             return CKR_GENERAL_ERROR;
@@ -342,13 +342,13 @@ static CK_RV load_and_unload(void)
     return count_fds() <= fds ? CKR_OK : CKR_GENERAL_ERROR;
 }
 
-static void twenty_rounds_of_loading_leave_nothing_behind(void **state)
+static void repeated_loading_leaks_no_descriptors_or_threads(void **state)
 {
     (void)state;
     assert_int_equal(in_child(load_and_unload), CKR_OK);
 }
 
-static CK_RV storms(void)
+static CK_RV reinitialise_repeatedly(void)
 {
     CK_RV rv = CKR_OK;
 
@@ -358,23 +358,23 @@ static CK_RV storms(void)
             rv = F->C_Initialize(NULL);
     }
 
-    return rv == CKR_OK ? begin_anew() : rv;
+    return rv == CKR_OK ? log_in_and_sign() : rv;
 }
 
-static void initialising_a_hundred_times_is_fine(void **state)
+static void repeated_initialisation_works(void **state)
 {
     (void)state;
-    assert_int_equal(in_child(storms), CKR_OK);
+    assert_int_equal(in_child(reinitialise_repeatedly), CKR_OK);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_child_may_begin_as_it_likes),
+        cmocka_unit_test(a_child_may_continue_reinitialise_or_finalise),
         cmocka_unit_test(each_process_has_its_own_operation),
         cmocka_unit_test(children_of_a_busy_parent_work),
-        cmocka_unit_test(twenty_rounds_of_loading_leave_nothing_behind),
-        cmocka_unit_test(initialising_a_hundred_times_is_fine),
+        cmocka_unit_test(repeated_loading_leaks_no_descriptors_or_threads),
+        cmocka_unit_test(repeated_initialisation_works),
     };
 
     return cmocka_run_group_tests(tests, setup, teardown);

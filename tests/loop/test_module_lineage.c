@@ -36,8 +36,8 @@ static int setup(void **state)
 }
 
 /* Generates an AES key with the given CKA_SENSITIVE and the `n` attributes in `more`. */
-static CK_OBJECT_HANDLE key_of(CK_ULONG len, CK_BBOOL sensitive, const CK_ATTRIBUTE *more,
-                               CK_ULONG n)
+static CK_OBJECT_HANDLE generate_aes(CK_ULONG len, CK_BBOOL sensitive, const CK_ATTRIBUTE *more,
+                                     CK_ULONG n)
 {
     CK_MECHANISM gen = {CKM_AES_KEY_GEN, NULL, 0};
     CK_ATTRIBUTE t[16] = {{CKA_VALUE_LEN, &len, sizeof(len)}, {CKA_SENSITIVE, &sensitive, 1}};
@@ -49,12 +49,12 @@ static CK_OBJECT_HANDLE key_of(CK_ULONG len, CK_BBOOL sensitive, const CK_ATTRIB
     return key;
 }
 
-#define KEY(len, sensitive, ...)                          \
-    key_of(len, sensitive, (CK_ATTRIBUTE[]){__VA_ARGS__}, \
-           sizeof((CK_ATTRIBUTE[]){__VA_ARGS__}) / sizeof(CK_ATTRIBUTE))
+#define KEY(len, sensitive, ...)                                \
+    generate_aes(len, sensitive, (CK_ATTRIBUTE[]){__VA_ARGS__}, \
+                 sizeof((CK_ATTRIBUTE[]){__VA_ARGS__}) / sizeof(CK_ATTRIBUTE))
 
 /* Generates a sensitive key that may be exported in wrapped form. */
-static CK_OBJECT_HANDLE secret(CK_ULONG len)
+static CK_OBJECT_HANDLE sensitive_key(CK_ULONG len)
 {
     return KEY(len, true, {CKA_EXTRACTABLE, &yes, 1}, {CKA_DERIVE, &yes, 1});
 }
@@ -72,11 +72,11 @@ static CK_RV wrap(CK_MECHANISM *m, CK_OBJECT_HANDLE with, CK_OBJECT_HANDLE key)
     return F->C_WrapKey(s, m, with, key, out, &n);
 }
 
-static void a_key_that_could_do_something_else_wraps_no_secret(void **state)
+static void a_key_with_other_roles_cannot_wrap_sensitive_keys(void **state)
 {
     static const CK_ATTRIBUTE_TYPE others[] = {CKA_DECRYPT, CKA_ENCRYPT, CKA_SIGN, CKA_VERIFY,
                                                CKA_DERIVE};
-    CK_OBJECT_HANDLE key = secret(32);
+    CK_OBJECT_HANDLE key = sensitive_key(32);
     CK_OBJECT_HANDLE open = KEY(32, false, {CKA_EXTRACTABLE, &yes, 1});
 
     (void)state;
@@ -96,7 +96,7 @@ static void a_key_that_could_do_something_else_wraps_no_secret(void **state)
     assert_int_equal(wrap(&kw, KEY(32, true, {CKA_WRAP, &yes, 1}), key), CKR_OK);
 }
 
-static void a_key_that_somebody_may_know_wraps_no_secret(void **state)
+static void a_possibly_known_key_cannot_wrap_sensitive_keys(void **state)
 {
     CK_BYTE value[32] = "0123456789abcdef0123456789abcde";
     CK_BYTE n[256];
@@ -122,7 +122,7 @@ static void a_key_that_somebody_may_know_wraps_no_secret(void **state)
         CKM_RSA_PKCS_OAEP,
         &(CK_RSA_PKCS_OAEP_PARAMS){CKM_SHA256, CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED, NULL, 0},
         sizeof(CK_RSA_PKCS_OAEP_PARAMS)};
-    CK_OBJECT_HANDLE key = secret(16);
+    CK_OBJECT_HANDLE key = sensitive_key(16);
     CK_OBJECT_HANDLE with = 0;
     CK_OBJECT_HANDLE base = KEY(32, true, {CKA_DERIVE, &yes, 1});
 
@@ -141,22 +141,22 @@ static void a_key_that_somebody_may_know_wraps_no_secret(void **state)
     assert_int_equal(wrap(&kw, with, key), CKR_KEY_NOT_WRAPPABLE);
 }
 
-static void a_weaker_key_wraps_no_secret_and_a_wrapping_key_is_not_wrapped(void **state)
+static void weaker_keys_cannot_wrap_and_wrapping_keys_cannot_be_wrapped(void **state)
 {
     (void)state;
 
-    assert_int_equal(wrap(&kw, wrapping_key(16), secret(16)), CKR_OK);
-    assert_int_equal(wrap(&kw, wrapping_key(16), secret(24)), CKR_KEY_NOT_WRAPPABLE);
-    assert_int_equal(wrap(&kw, wrapping_key(24), secret(32)), CKR_KEY_NOT_WRAPPABLE);
+    assert_int_equal(wrap(&kw, wrapping_key(16), sensitive_key(16)), CKR_OK);
+    assert_int_equal(wrap(&kw, wrapping_key(16), sensitive_key(24)), CKR_KEY_NOT_WRAPPABLE);
+    assert_int_equal(wrap(&kw, wrapping_key(24), sensitive_key(32)), CKR_KEY_NOT_WRAPPABLE);
     assert_int_equal(wrap(&kw, wrapping_key(32), wrapping_key(32)), CKR_KEY_NOT_WRAPPABLE);
     assert_int_equal(wrap(&kw, wrapping_key(32), KEY(32, true, {CKA_EXTRACTABLE, &no, 1})),
                      CKR_KEY_UNEXTRACTABLE);
 }
 
-static void a_wrapped_key_comes_back_as_a_secret_only(void **state)
+static void an_unwrapped_key_is_sensitive_and_cannot_wrap(void **state)
 {
     CK_OBJECT_HANDLE with = wrapping_key(32);
-    CK_OBJECT_HANDLE key = secret(32);
+    CK_OBJECT_HANDLE key = sensitive_key(32);
     CK_OBJECT_HANDLE again = 0;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
                         {CKA_KEY_TYPE, &aes, sizeof(aes)},
@@ -178,7 +178,7 @@ static void a_wrapped_key_comes_back_as_a_secret_only(void **state)
     assert_int_equal(wrap(&kw, with, again), CKR_OK);
 }
 
-static void wrapping_keys_work_by_mechanisms_that_authenticate(void **state)
+static void wrapping_keys_refuse_unsafe_mechanisms(void **state)
 {
     CK_GCM_PARAMS gcm = {(CK_BYTE *)"0123456789ab", 12, 96, NULL, 0, 128};
     CK_MECHANISM unsound[] = {{CKM_AES_ECB, NULL, 0},
@@ -188,7 +188,7 @@ static void wrapping_keys_work_by_mechanisms_that_authenticate(void **state)
                               {CKM_AES_KEY_WRAP, (CK_BYTE *)"8 bytes!", 8},
                               {CKM_AES_GCM, &gcm, sizeof(gcm)}};
     CK_OBJECT_HANDLE with = wrapping_key(32);
-    CK_OBJECT_HANDLE key = secret(32);
+    CK_OBJECT_HANDLE key = sensitive_key(32);
     CK_OBJECT_HANDLE open = KEY(32, false, {CKA_EXTRACTABLE, &yes, 1});
     CK_OBJECT_HANDLE again = 0;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
@@ -209,7 +209,7 @@ static void wrapping_keys_work_by_mechanisms_that_authenticate(void **state)
     }
 }
 
-static void authenticated_wrapping_makes_its_own_iv(void **state)
+static void authenticated_wrapping_generates_its_iv(void **state)
 {
     CK_BYTE iv[2][12] = {{0}};
     CK_BYTE blob[2][64];
@@ -221,7 +221,7 @@ static void authenticated_wrapping_makes_its_own_iv(void **state)
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
                         {CKA_KEY_TYPE, &aes, sizeof(aes)}};
     CK_OBJECT_HANDLE with = wrapping_key(32);
-    CK_OBJECT_HANDLE key = secret(32);
+    CK_OBJECT_HANDLE key = sensitive_key(32);
     CK_OBJECT_HANDLE again = 0;
     CK_ULONG n[2] = {64, 64};
 
@@ -264,7 +264,7 @@ static void authenticated_wrapping_makes_its_own_iv(void **state)
                      CKR_MECHANISM_INVALID);
 }
 
-static void templates_of_wrapping_keys_are_obeyed(void **state)
+static void wrap_and_unwrap_templates_are_enforced(void **state)
 {
     CK_ATTRIBUTE only_aes[] = {{CKA_KEY_TYPE, &aes, sizeof(aes)}};
     CK_ATTRIBUTE imposed[] = {
@@ -290,14 +290,14 @@ static void templates_of_wrapping_keys_are_obeyed(void **state)
 
     OK(C_GenerateKey(s, &gen, g, 2, &other));
     assert_int_equal(wrap(&kw, with, other), CKR_KEY_HANDLE_INVALID);
-    OK(C_WrapKey(s, &kw, with, secret(32), blob, &n));
+    OK(C_WrapKey(s, &kw, with, sensitive_key(32), blob, &n));
     RV(C_UnwrapKey(s, &kw, with, blob, n, t, 3, &again), CKR_TEMPLATE_INCONSISTENT);
     OK(C_UnwrapKey(s, &kw, with, blob, n, t, 2, &again));
     OK(C_GetAttributeValue(s, again, get, 2));
     assert_false(decrypts || extractable);
 }
 
-static void a_derive_template_is_obeyed(void **state)
+static void a_derive_template_is_enforced(void **state)
 {
     CK_ATTRIBUTE imposed[] = {{CKA_SENSITIVE, &yes, 1}, {CKA_EXTRACTABLE, &no, 1}};
     CK_OBJECT_HANDLE base =
@@ -315,9 +315,9 @@ static void a_derive_template_is_obeyed(void **state)
     assert_true(sensitive);
 }
 
-static void no_part_of_a_secret_can_be_derived(void **state)
+static void derivation_cannot_extract_part_of_a_sensitive_key(void **state)
 {
-    CK_OBJECT_HANDLE base = secret(32);
+    CK_OBJECT_HANDLE base = sensitive_key(32);
     CK_OBJECT_HANDLE key = 0;
     CK_KEY_DERIVATION_STRING_DATA data = {(CK_BYTE *)"0123456789abcdef0123456789abcdef", 32};
     CK_KEY_DERIVATION_STRING_DATA one = {(CK_BYTE *)"x", 1};
@@ -349,7 +349,7 @@ static void no_part_of_a_secret_can_be_derived(void **state)
        CKR_KEY_HANDLE_INVALID);
 }
 
-static void pairs_wrap_secrets_too(void **state)
+static void rsa_keys_can_wrap_sensitive_keys(void **state)
 {
     CK_MECHANISM_TYPE only[] = {CKM_RSA_AES_KEY_WRAP};
     CK_RSA_PKCS_OAEP_PARAMS oaep = {CKM_SHA256, CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED, NULL, 0};
@@ -369,13 +369,13 @@ static void pairs_wrap_secrets_too(void **state)
     CK_OBJECT_HANDLE key;
     CK_OBJECT_HANDLE pub2;
     CK_OBJECT_HANDLE key2;
-    CK_OBJECT_HANDLE secret16 = secret(16);
+    CK_OBJECT_HANDLE secret16 = sensitive_key(16);
 
     (void)state;
 
     OK(C_GenerateKeyPair(s, &gen, public, 3, private, 3, &pub, &key));
     assert_int_equal(wrap(&by_oaep, pub, secret16), CKR_OK);
-    assert_int_equal(wrap(&by_oaep, pub, secret(32)),
+    assert_int_equal(wrap(&by_oaep, pub, sensitive_key(32)),
                      CKR_KEY_NOT_WRAPPABLE); /* weaker wrapping key */
     /* The private key also allows OAEP, which could unwrap the temporary AES key. */
     assert_int_equal(wrap(&by_both, pub, secret16), CKR_KEY_NOT_WRAPPABLE);
@@ -392,7 +392,7 @@ static void pairs_wrap_secrets_too(void **state)
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
     RV(C_SetAttributeValue(s, pub2, &(CK_ATTRIBUTE){CKA_TRUSTED, &yes, 1}, 1),
        CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(wrap(&by_oaep, pub, secret(32)), CKR_OK);
+    assert_int_equal(wrap(&by_oaep, pub, sensitive_key(32)), CKR_OK);
     assert_int_equal(
         wrap(&by_oaep, pub,
              KEY(16, true, {CKA_EXTRACTABLE, &yes, 1}, {CKA_WRAP_WITH_TRUSTED, &yes, 1})),
@@ -405,7 +405,7 @@ static void pairs_wrap_secrets_too(void **state)
     OK(C_DestroyObject(s, pub2));
 }
 
-static void what_was_unwrapped_dies_with_its_key(void **state)
+static void an_unwrapped_session_key_is_invalidated_with_its_unwrapping_key(void **state)
 {
     CK_MECHANISM ecb = {CKM_AES_ECB, NULL, 0};
     CK_OBJECT_HANDLE with =
@@ -420,7 +420,7 @@ static void what_was_unwrapped_dies_with_its_key(void **state)
 
     (void)state;
 
-    OK(C_WrapKey(s, &kwp, with, secret(32), blob, &n));
+    OK(C_WrapKey(s, &kwp, with, sensitive_key(32), blob, &n));
     OK(C_UnwrapKey(s, &kwp, with, blob, n, t, 2, &again));
     OK(C_EncryptInit(s, &ecb, again));
     OK(C_Encrypt(s, block, 16, block, &m));
@@ -476,17 +476,17 @@ static void keys_are_not_wrapped_under_short_tags(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_key_that_could_do_something_else_wraps_no_secret),
-        cmocka_unit_test(a_key_that_somebody_may_know_wraps_no_secret),
-        cmocka_unit_test(a_weaker_key_wraps_no_secret_and_a_wrapping_key_is_not_wrapped),
-        cmocka_unit_test(a_wrapped_key_comes_back_as_a_secret_only),
-        cmocka_unit_test(wrapping_keys_work_by_mechanisms_that_authenticate),
-        cmocka_unit_test(authenticated_wrapping_makes_its_own_iv),
-        cmocka_unit_test(templates_of_wrapping_keys_are_obeyed),
-        cmocka_unit_test(a_derive_template_is_obeyed),
-        cmocka_unit_test(no_part_of_a_secret_can_be_derived),
-        cmocka_unit_test(pairs_wrap_secrets_too),
-        cmocka_unit_test(what_was_unwrapped_dies_with_its_key),
+        cmocka_unit_test(a_key_with_other_roles_cannot_wrap_sensitive_keys),
+        cmocka_unit_test(a_possibly_known_key_cannot_wrap_sensitive_keys),
+        cmocka_unit_test(weaker_keys_cannot_wrap_and_wrapping_keys_cannot_be_wrapped),
+        cmocka_unit_test(an_unwrapped_key_is_sensitive_and_cannot_wrap),
+        cmocka_unit_test(wrapping_keys_refuse_unsafe_mechanisms),
+        cmocka_unit_test(authenticated_wrapping_generates_its_iv),
+        cmocka_unit_test(wrap_and_unwrap_templates_are_enforced),
+        cmocka_unit_test(a_derive_template_is_enforced),
+        cmocka_unit_test(derivation_cannot_extract_part_of_a_sensitive_key),
+        cmocka_unit_test(rsa_keys_can_wrap_sensitive_keys),
+        cmocka_unit_test(an_unwrapped_session_key_is_invalidated_with_its_unwrapping_key),
         cmocka_unit_test(a_key_that_only_signs_does_not_decrypt),
         cmocka_unit_test(keys_are_not_wrapped_under_short_tags),
     };

@@ -115,7 +115,7 @@ static void check(CK_MECHANISM *m, CK_OBJECT_HANDLE key, CK_BYTE *data, size_t l
     RV(C_Verify(s, data, len, out, mac_len - 1), CKR_SIGNATURE_LEN_RANGE);
 }
 
-static void hmacs_are_openssls(void **state)
+static void hmacs_match_openssl(void **state)
 {
     CK_BYTE value[200];
     CK_BYTE data[150];
@@ -134,23 +134,23 @@ static void hmacs_are_openssls(void **state)
             CK_MECHANISM m = {hashes[i].hmac, NULL, 0};
             CK_OBJECT_HANDLE key =
                 import(k == 1 ? hashes[i].key_type : CKK_GENERIC_SECRET, value, key_lens[k]);
-            CK_MAC_GENERAL_PARAMS cut;
+            CK_MAC_GENERAL_PARAMS mac_len;
             size_t len = 0;
             assert_non_null(EVP_Q_mac(NULL, "HMAC", NULL, hashes[i].md, NULL, value, key_lens[k],
                                       data, sizeof(data), expected, sizeof(expected), &len));
             check(&m, key, data, sizeof(data), expected, len);
 
-            const CK_MAC_GENERAL_PARAMS cuts[] = {1, 10, len};
-            for (size_t c = 0; c < COUNT(cuts); c++) {
-                cut = cuts[c];
-                m = (CK_MECHANISM){hashes[i].general, &cut, sizeof(cut)};
-                check(&m, key, data, sizeof(data), expected, cut);
+            const CK_MAC_GENERAL_PARAMS mac_lens[] = {1, 10, len};
+            for (size_t c = 0; c < COUNT(mac_lens); c++) {
+                mac_len = mac_lens[c];
+                m = (CK_MECHANISM){hashes[i].general, &mac_len, sizeof(mac_len)};
+                check(&m, key, data, sizeof(data), expected, mac_len);
             }
 
-            cut = len + 1;
-            m = (CK_MECHANISM){hashes[i].general, &cut, sizeof(cut)};
+            mac_len = len + 1;
+            m = (CK_MECHANISM){hashes[i].general, &mac_len, sizeof(mac_len)};
             RV(C_SignInit(s, &m, key), CKR_MECHANISM_PARAM_INVALID); /* one byte too many */
-            cut = 0;
+            mac_len = 0;
             RV(C_SignInit(s, &m, key), CKR_MECHANISM_PARAM_INVALID);
             m.ulParameterLen = 4;
             RV(C_SignInit(s, &m, key), CKR_MECHANISM_PARAM_INVALID);
@@ -159,7 +159,7 @@ static void hmacs_are_openssls(void **state)
     }
 }
 
-static void known_answers(void **state)
+static void macs_match_test_vectors(void **state)
 {
     static const struct {
         const char *source;
@@ -218,17 +218,17 @@ static void known_answers(void **state)
     }
 }
 
-static void cmac_and_gmac_are_cut_as_asked(void **state)
+static void cmac_and_gmac_are_truncated_as_requested(void **state)
 {
     CK_BYTE value[16] = {1};
     CK_BYTE iv[12] = {2};
     CK_BYTE data[] = "some bytes";
     CK_BYTE full[16];
     CK_BYTE aad[1] = {0};
-    CK_MAC_GENERAL_PARAMS cut = 4;
+    CK_MAC_GENERAL_PARAMS mac_len = 4;
     CK_GCM_PARAMS gcm = {iv, 12, 0, NULL, 0, 96};
     CK_MECHANISM cmac = {CKM_AES_CMAC, NULL, 0};
-    CK_MECHANISM general = {CKM_AES_CMAC_GENERAL, &cut, sizeof(cut)};
+    CK_MECHANISM general = {CKM_AES_CMAC_GENERAL, &mac_len, sizeof(mac_len)};
     CK_MECHANISM gmac = {CKM_AES_GMAC, &gcm, sizeof(gcm)};
     CK_OBJECT_HANDLE key = import(CKK_AES, value, 16);
     CK_ULONG n = sizeof(full);
@@ -238,7 +238,7 @@ static void cmac_and_gmac_are_cut_as_asked(void **state)
     OK(C_SignInit(s, &cmac, key));
     OK(C_Sign(s, data, 10, full, &n));
     check(&general, key, data, 10, full, 4);
-    cut = 17;
+    mac_len = 17;
     RV(C_SignInit(s, &general, key), CKR_MECHANISM_PARAM_INVALID);
     RV(C_VerifyInit(s, &general, key), CKR_MECHANISM_PARAM_INVALID);
     gcm.ulTagBits = 128;
@@ -290,7 +290,7 @@ static void hmac_keys_are_generated_for_their_hash(void **state)
     }
 }
 
-static void digests_are_openssls(void **state)
+static void digests_match_openssl(void **state)
 {
     CK_BYTE data[500];
     CK_BYTE out[64];
@@ -323,11 +323,11 @@ static void digests_are_openssls(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(hmacs_are_openssls),
-        cmocka_unit_test(known_answers),
-        cmocka_unit_test(cmac_and_gmac_are_cut_as_asked),
+        cmocka_unit_test(hmacs_match_openssl),
+        cmocka_unit_test(macs_match_test_vectors),
+        cmocka_unit_test(cmac_and_gmac_are_truncated_as_requested),
         cmocka_unit_test(hmac_keys_are_generated_for_their_hash),
-        cmocka_unit_test(digests_are_openssls),
+        cmocka_unit_test(digests_match_openssl),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

@@ -54,7 +54,7 @@ static void copy_file(const char *from, const char *to)
     close(out);
 }
 
-static int other_opens(void **state)
+static int open_second_application(void **state)
 {
     static char path[] = "/tmp/keymoot-other-XXXXXX";
     CK_RV (*get)(CK_FUNCTION_LIST **);
@@ -80,7 +80,7 @@ static int other_opens(void **state)
     return 0;
 }
 
-static int other_closes(void **state)
+static int close_second_application(void **state)
 {
     (void)state;
     return G->C_CloseSession(g) == CKR_OK ? 0 : -1;
@@ -124,7 +124,7 @@ static CK_OBJECT_HANDLE data(const char *label, const char *value, bool on_token
     return h;
 }
 
-static void has_bytes(CK_OBJECT_HANDLE h, CK_ATTRIBUTE_TYPE type, const char *wanted)
+static void assert_attribute(CK_OBJECT_HANDLE h, CK_ATTRIBUTE_TYPE type, const char *wanted)
 {
     char buffer[256];
     CK_ATTRIBUTE get = {type, NULL, 0};
@@ -150,10 +150,10 @@ static CK_RV encrypts(CK_OBJECT_HANDLE key)
 
 /* --- private data --- */
 
-static const char *sought;
-static bool is_seen;
+static const char *search_text;
+static bool is_found;
 
-static int look_into(const char *path, const struct stat *st, int kind, struct FTW *where)
+static int search_file(const char *path, const struct stat *st, int kind, struct FTW *where)
 {
     size_t size = (size_t)st->st_size;
     FILE *file;
@@ -168,7 +168,7 @@ static int look_into(const char *path, const struct stat *st, int kind, struct F
     all = malloc(size);
     assert_true(file != NULL && all != NULL);
     size = fread(all, 1, size, file);
-    is_seen |= memmem(all, size, sought, strlen(sought)) != NULL;
+    is_found |= memmem(all, size, search_text, strlen(search_text)) != NULL;
     free(all);
     fclose(file);
     return 0;
@@ -181,10 +181,10 @@ static bool is_on_disk(const char *text)
 
     snprintf(dir, sizeof(dir), "%s", getenv("KEYMOOT_CONF"));
     *strrchr(dir, '/') = '\0';
-    sought = text;
-    is_seen = false;
-    assert_int_equal(nftw(dir, look_into, 16, FTW_PHYS), 0);
-    return is_seen;
+    search_text = text;
+    is_found = false;
+    assert_int_equal(nftw(dir, search_file, 16, FTW_PHYS), 0);
+    return is_found;
 }
 
 static void private_data_is_sealed(void **state)
@@ -200,22 +200,22 @@ static void private_data_is_sealed(void **state)
 
     (void)state;
 
-    has_bytes(h, CKA_VALUE, MARKER);
+    assert_attribute(h, CKA_VALUE, MARKER);
     assert_int_equal(find(F, s, by_value, 1, found, 4), 1);
     assert_int_equal(found[0], h);
     assert_int_equal(find(F, s, by_value, 2, found, 4), 1);
     OK(C_SetAttributeValue(s, h, &set, 1));
-    has_bytes(h, CKA_VALUE, MARKER "2");
+    assert_attribute(h, CKA_VALUE, MARKER "2");
     assert_int_equal(find(F, s, by_value, 1, found, 4), 0);
     /* Changing another attribute preserves the value. */
     OK(C_SetAttributeValue(s, h, &(CK_ATTRIBUTE){CKA_APPLICATION, "x", 1}, 1));
-    has_bytes(h, CKA_VALUE, MARKER "2");
+    assert_attribute(h, CKA_VALUE, MARKER "2");
     OK(C_CopyObject(s, h, &(CK_ATTRIBUTE){CKA_TOKEN, &no, 1}, 1, &copy));
-    has_bytes(copy, CKA_VALUE, MARKER "2");
+    assert_attribute(copy, CKA_VALUE, MARKER "2");
     OK(C_CopyObject(s, copy, &(CK_ATTRIBUTE){CKA_TOKEN, &yes, 1}, 1, &back));
-    has_bytes(back, CKA_VALUE, MARKER "2");
+    assert_attribute(back, CKA_VALUE, MARKER "2");
     OK(C_SetAttributeValue(s, h, &empty, 1));
-    has_bytes(h, CKA_VALUE, "");
+    assert_attribute(h, CKA_VALUE, "");
     OK(C_SetAttributeValue(s, h, &set, 1));
     OK(C_DestroyObject(s, back));
     if (is_on_disk(MARKER))
@@ -234,7 +234,7 @@ static void data_made_private_by_a_copy_is_sealed(void **state)
     (void)state;
 
     OK(C_CopyObject(s, h, &(CK_ATTRIBUTE){CKA_PRIVATE, &yes, 1}, 1, &copy));
-    has_bytes(copy, CKA_VALUE, "no secret");
+    assert_attribute(copy, CKA_VALUE, "no secret");
     RV(C_CopyObject(s, copy, &widen, 1, &(CK_OBJECT_HANDLE){0}), CKR_ATTRIBUTE_READ_ONLY);
     OK(C_DestroyObject(s, h));
     OK(C_DestroyObject(s, copy));
@@ -263,7 +263,7 @@ static int make_certificate(unsigned char **der, unsigned char **info, int *ret_
     return len;
 }
 
-static void a_certificate_tells_its_public_key(void **state)
+static void a_certificate_reports_its_public_key_and_check_value(void **state)
 {
     unsigned char *der = NULL;
     unsigned char *info = NULL;
@@ -316,7 +316,7 @@ static void a_certificate_tells_its_public_key(void **state)
 
 /* --- profile and mechanism objects --- */
 
-static void profiles_are_found_and_mechanisms_if_asked_for(void **state)
+static void profile_and_mechanism_objects_are_found_by_class(void **state)
 {
     static const CK_OBJECT_CLASS none[] = {CKO_HW_FEATURE, CKO_DOMAIN_PARAMETERS, CKO_VALIDATION,
                                            CKO_VENDOR_DEFINED};
@@ -375,10 +375,10 @@ static void profiles_are_found_and_mechanisms_if_asked_for(void **state)
 
 /* --- searches --- */
 
-static void a_search_follows_its_template(void **state)
+static void a_search_validates_and_matches_its_template(void **state)
 {
     CK_ATTRIBUTE inner[] = {{CKA_EXTRACTABLE, &yes, 1}, {CKA_LABEL, "in", 2}};
-    CK_ATTRIBUTE turned[] = {inner[1], inner[0]};
+    CK_ATTRIBUTE reversed[] = {inner[1], inner[0]};
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
     CK_KEY_TYPE type = CKK_AES;
     CK_BYTE small[3] = {0};
@@ -390,7 +390,7 @@ static void a_search_follows_its_template(void **state)
                           {CKA_TOKEN, &yes, 1},
                           {CKA_WRAP_TEMPLATE, inner, sizeof(inner)}};
     CK_ATTRIBUTE nested[] = {{CKA_WRAP_TEMPLATE, inner, sizeof(inner)},
-                             {CKA_WRAP_TEMPLATE, turned, sizeof(turned)}};
+                             {CKA_WRAP_TEMPLATE, reversed, sizeof(reversed)}};
     CK_ATTRIBUTE bad[] = {{CKA_CLASS, small, 3},
                           {CKA_TOKEN, &yes, 0},
                           {CKA_START_DATE, "20250229", 8},
@@ -507,7 +507,7 @@ static void private_objects_are_hidden_before_the_login(void **state)
 
 /* --- two applications --- */
 
-static void a_change_is_seen_at_once(void **state)
+static void another_application_sees_changes_immediately(void **state)
 {
     CK_OBJECT_HANDLE mine = data("change 0", "v", true, false);
     CK_OBJECT_HANDLE theirs = find_label(G, g, "change 0");
@@ -534,7 +534,7 @@ static void a_change_is_seen_at_once(void **state)
     assert_int_equal(G->C_GetAttributeValue(g, theirs, &get, 1), CKR_OBJECT_HANDLE_INVALID);
 }
 
-static void session_objects_are_the_applications_own(void **state)
+static void session_objects_are_hidden_from_other_applications(void **state)
 {
     CK_OBJECT_HANDLE mine = data("only mine", "v", false, false);
     CK_OBJECT_HANDLE key = loop_aes(s, "only mine", false);
@@ -549,7 +549,7 @@ static void session_objects_are_the_applications_own(void **state)
 
 /* --- lifetime of session keys --- */
 
-static CK_OBJECT_HANDLE open_aes(bool on_token)
+static CK_OBJECT_HANDLE readable_aes(bool on_token)
 {
     CK_BBOOL token = on_token;
     CK_ULONG len = 32;
@@ -565,9 +565,9 @@ static CK_OBJECT_HANDLE open_aes(bool on_token)
     return h;
 }
 
-static void a_session_key_ends_with_the_login(void **state)
+static void logout_invalidates_a_session_key(void **state)
 {
-    CK_OBJECT_HANDLE key = open_aes(false);
+    CK_OBJECT_HANDLE key = readable_aes(false);
     CK_OBJECT_HANDLE public = 0;
     CK_ULONG size;
 
@@ -582,7 +582,7 @@ static void a_session_key_ends_with_the_login(void **state)
     assert_int_equal(encrypts(public), CKR_KEY_HANDLE_INVALID); /* the copy is private too */
 }
 
-static void a_session_key_ends_with_its_session(void **state)
+static void closing_its_session_invalidates_a_session_key(void **state)
 {
     CK_SESSION_HANDLE own = loop_open(CKF_RW_SESSION);
     CK_SESSION_HANDLE first = s;
@@ -591,17 +591,17 @@ static void a_session_key_ends_with_its_session(void **state)
     (void)state;
 
     s = own;
-    key = open_aes(false);
+    key = readable_aes(false);
     s = first;
     assert_int_equal(encrypts(key), CKR_OK);
     OK(C_CloseSession(own));
     assert_int_equal(encrypts(key), CKR_KEY_HANDLE_INVALID);
 }
 
-static void a_session_key_ends_with_a_change_of_the_pin(void **state)
+static void a_pin_change_elsewhere_invalidates_a_session_key(void **state)
 {
-    CK_OBJECT_HANDLE key = open_aes(false);
-    CK_OBJECT_HANDLE stored = open_aes(true);
+    CK_OBJECT_HANDLE key = readable_aes(false);
+    CK_OBJECT_HANDLE stored = readable_aes(true);
     CK_UTF8CHAR pin[] = "another PIN";
     CK_ULONG size;
 
@@ -620,10 +620,10 @@ static void a_session_key_ends_with_a_change_of_the_pin(void **state)
 
 /* The application that changes the PIN stays logged in, but its session keys were sealed under
  * the old PIN and become invalid. */
-static void a_session_key_ends_with_ones_own_change_of_the_pin(void **state)
+static void a_local_pin_change_invalidates_a_session_key(void **state)
 {
-    CK_OBJECT_HANDLE key = open_aes(false);
-    CK_OBJECT_HANDLE stored = open_aes(true);
+    CK_OBJECT_HANDLE key = readable_aes(false);
+    CK_OBJECT_HANDLE stored = readable_aes(true);
     CK_UTF8CHAR pin[] = "another PIN";
 
     (void)state;
@@ -636,9 +636,9 @@ static void a_session_key_ends_with_ones_own_change_of_the_pin(void **state)
     OK(C_DestroyObject(s, stored));
 }
 
-static void a_session_copy_ends_with_its_ancestor(void **state)
+static void destroying_a_key_invalidates_its_session_copies(void **state)
 {
-    CK_OBJECT_HANDLE ancestor = open_aes(true);
+    CK_OBJECT_HANDLE ancestor = readable_aes(true);
     CK_OBJECT_HANDLE theirs = find_label(G, g, "ancestor");
     CK_OBJECT_HANDLE copy = 0;
     CK_OBJECT_HANDLE second = 0;
@@ -661,7 +661,7 @@ static void a_session_copy_ends_with_its_ancestor(void **state)
 }
 
 /* The session copy is an alias of the token key, and holds no key material of its own. */
-static void a_session_copy_of_a_sensitive_key_ends_with_it(void **state)
+static void destroying_a_sensitive_key_invalidates_its_alias(void **state)
 {
     CK_OBJECT_HANDLE key = loop_aes(s, "sensitive", true);
     CK_OBJECT_HANDLE copy = 0;
@@ -680,7 +680,7 @@ static void a_session_copy_of_a_sensitive_key_ends_with_it(void **state)
 
 /* --- dates --- */
 
-static void dates_bound_public_keys_too(void **state)
+static void start_and_end_dates_apply_to_both_keys_of_a_pair(void **state)
 {
     static const struct {
         const char *start;
@@ -725,7 +725,7 @@ static void dates_bound_public_keys_too(void **state)
 
 /* --- sessions --- */
 
-static size_t resident(void)
+static size_t resident_bytes(void)
 {
     FILE *file = fopen("/proc/self/statm", "r");
     unsigned long all = 0;
@@ -736,11 +736,11 @@ static size_t resident(void)
     return now * (size_t)sysconf(_SC_PAGESIZE);
 }
 
-static void a_hundred_thousand_sessions_cost_little(void **state)
+static void a_hundred_thousand_sessions_fit_in_100_mb(void **state)
 {
     enum { SESSIONS = 100000 };
     CK_SESSION_HANDLE *all = calloc(SESSIONS, sizeof(*all));
-    size_t before = resident();
+    size_t before = resident_bytes();
     size_t cost;
     CK_SESSION_INFO info;
 
@@ -756,7 +756,7 @@ static void a_hundred_thousand_sessions_cost_little(void **state)
         assert_int_equal(info.state, CKS_RO_USER_FUNCTIONS);
     }
 
-    cost = resident() - before;
+    cost = resident_bytes() - before;
     for (int i = 0; i < SESSIONS; i++)
         OK(C_CloseSession(all[i]));
     free(all);
@@ -774,25 +774,26 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(private_data_is_sealed),
         cmocka_unit_test(data_made_private_by_a_copy_is_sealed),
-        cmocka_unit_test(a_certificate_tells_its_public_key),
-        cmocka_unit_test(profiles_are_found_and_mechanisms_if_asked_for),
-        cmocka_unit_test(a_search_follows_its_template),
+        cmocka_unit_test(a_certificate_reports_its_public_key_and_check_value),
+        cmocka_unit_test(profile_and_mechanism_objects_are_found_by_class),
+        cmocka_unit_test(a_search_validates_and_matches_its_template),
         cmocka_unit_test(a_unique_id_finds_its_object),
         cmocka_unit_test(many_attributes_are_read_in_one_call),
         cmocka_unit_test(private_objects_are_hidden_before_the_login),
-        cmocka_unit_test_setup_teardown(a_change_is_seen_at_once, other_opens, other_closes),
-        cmocka_unit_test_setup_teardown(session_objects_are_the_applications_own, other_opens,
-                                        other_closes),
-        cmocka_unit_test(a_session_key_ends_with_the_login),
-        cmocka_unit_test(a_session_key_ends_with_its_session),
-        cmocka_unit_test_setup_teardown(a_session_key_ends_with_a_change_of_the_pin, other_opens,
-                                        other_closes),
-        cmocka_unit_test(a_session_key_ends_with_ones_own_change_of_the_pin),
-        cmocka_unit_test_setup_teardown(a_session_copy_ends_with_its_ancestor, other_opens,
-                                        other_closes),
-        cmocka_unit_test(a_session_copy_of_a_sensitive_key_ends_with_it),
-        cmocka_unit_test(dates_bound_public_keys_too),
-        cmocka_unit_test(a_hundred_thousand_sessions_cost_little),
+        cmocka_unit_test_setup_teardown(another_application_sees_changes_immediately,
+                                        open_second_application, close_second_application),
+        cmocka_unit_test_setup_teardown(session_objects_are_hidden_from_other_applications,
+                                        open_second_application, close_second_application),
+        cmocka_unit_test(logout_invalidates_a_session_key),
+        cmocka_unit_test(closing_its_session_invalidates_a_session_key),
+        cmocka_unit_test_setup_teardown(a_pin_change_elsewhere_invalidates_a_session_key,
+                                        open_second_application, close_second_application),
+        cmocka_unit_test(a_local_pin_change_invalidates_a_session_key),
+        cmocka_unit_test_setup_teardown(destroying_a_key_invalidates_its_session_copies,
+                                        open_second_application, close_second_application),
+        cmocka_unit_test(destroying_a_sensitive_key_invalidates_its_alias),
+        cmocka_unit_test(start_and_end_dates_apply_to_both_keys_of_a_pair),
+        cmocka_unit_test(a_hundred_thousand_sessions_fit_in_100_mb),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

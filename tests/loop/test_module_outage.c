@@ -21,7 +21,7 @@ static CK_RV sign(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE key)
     return rv != CKR_OK ? rv : F->C_Sign(s, BYTES("text"), out, &n);
 }
 
-static void an_outage_is_an_error_and_loses_nothing(void **state)
+static void calls_fail_during_an_outage_and_sessions_survive(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
     CK_OBJECT_HANDLE public;
@@ -45,7 +45,7 @@ static void an_outage_is_an_error_and_loses_nothing(void **state)
 }
 
 /* Opening a session and computing a digest are local operations. */
-static void an_outage_stops_only_what_needs_a_server(void **state)
+static void local_operations_work_during_an_outage(void **state)
 {
     CK_SESSION_HANDLE s = loop_open(0);
     CK_SESSION_HANDLE t = 0;
@@ -75,8 +75,8 @@ static void an_outage_stops_only_what_needs_a_server(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(an_outage_is_an_error_and_loses_nothing),
-        cmocka_unit_test(an_outage_stops_only_what_needs_a_server),
+        cmocka_unit_test(calls_fail_during_an_outage_and_sessions_survive),
+        cmocka_unit_test(local_operations_work_during_an_outage),
     };
 
     return cmocka_run_group_tests(tests, loop_setup, loop_teardown);

@@ -105,8 +105,8 @@ static void ecdsa_signs_on_every_curve_with_every_hash(void **state)
         make_pair(i % 2 ? CKM_EC_KEY_PAIR_GEN : CKM_EC_KEY_PAIR_GEN_W_EXTRA_BITS, curves[i].params,
                   curves[i].params_len, &public, &private);
         for (size_t k = 0; k < sizeof(hashes) / sizeof(hashes[0]); k++)
-            loop_sign_both_ways(s, &(CK_MECHANISM){hashes[k].type, NULL, 0}, public, private,
-                                hashes[k].md, -1, curves[i].signature_len);
+            loop_check_sign_verify(s, &(CK_MECHANISM){hashes[k].type, NULL, 0}, public, private,
+                                   hashes[k].md, -1, curves[i].signature_len);
         destroy_pair(public, private);
     }
 }
@@ -139,8 +139,8 @@ static void eddsa_signs(void **state)
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         make_pair(CKM_EC_EDWARDS_KEY_PAIR_GEN, rows[i].params, rows[i].params_len, &public,
                   &private);
-        loop_sign_both_ways(s, &plain, public, private, NULL, -1, rows[i].signature_len);
-        loop_sign_both_ways(s, &with_none, public, private, NULL, -1, rows[i].signature_len);
+        loop_check_sign_verify(s, &plain, public, private, NULL, -1, rows[i].signature_len);
+        loop_check_sign_verify(s, &with_none, public, private, NULL, -1, rows[i].signature_len);
         for (size_t k = 0; k < sizeof(bad) / sizeof(bad[0]); k++)
             RV(C_SignInit(s, &(CK_MECHANISM){CKM_EDDSA, &bad[k], sizeof(bad[k])}, private),
                CKR_MECHANISM_PARAM_INVALID);
@@ -186,14 +186,14 @@ static void eddsa_takes_long_messages_in_parts(void **state)
     for (size_t at = 0; at < len; at += 100000)
         OK(C_SignUpdate(s, message + at, len - at < 100000 ? len - at : 100000));
     OK(C_SignFinal(s, signature, &n));
-    key = loop_exported(s, public);
-    assert_true(loop_is_good(key, NULL, -1, message, len, signature, n));
+    key = loop_public_key(s, public);
+    assert_true(loop_openssl_verify(key, NULL, -1, message, len, signature, n));
     EVP_PKEY_free(key);
     destroy_pair(public, private);
     free(message);
 }
 
-static void an_edwards_key_is_taken_in(void **state)
+static void an_edwards_key_can_be_imported(void **state)
 {
     static CK_BYTE seed[32] = {0x9d, 0x61, 0xb1, 0x9d, 0xef, 0xfd, 0x5a, 0x60, 0xba, 0x84, 0x4a,
                                0xf4, 0x92, 0xec, 0x2c, 0xc4, 0x44, 0x49, 0xc5, 0x69, 0x7b, 0x32,
@@ -263,7 +263,7 @@ static void montgomery_keys_derive_only(void **state)
         OK(C_GetAttributeValue(s, private, get, 2));
         assert_true(can_derive && !can_sign);
         assert_int_equal(get_len(public, CKA_EC_POINT), rows[i].point_len);
-        key = loop_exported(s, public);
+        key = loop_public_key(s, public);
         assert_true(EVP_PKEY_is_a(key, i == 0 ? "X25519" : "X448"));
         EVP_PKEY_free(key);
         RV(C_SignInit(s, &(CK_MECHANISM){CKM_EDDSA, NULL, 0}, private), CKR_KEY_TYPE_INCONSISTENT);
@@ -300,16 +300,16 @@ static void rsa_signs_with_sha3(void **state)
     loop_rsa_pair(s, "sha3", false, &public, &private);
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         CK_RSA_PKCS_PSS_PARAMS pss = {rows[i].hash, rows[i].mgf, (CK_ULONG)rows[i].salt};
-        loop_sign_both_ways(s, &(CK_MECHANISM){rows[i].pkcs1, NULL, 0}, public, private, rows[i].md,
-                            -1, 256);
-        loop_sign_both_ways(s, &(CK_MECHANISM){rows[i].pss, &pss, sizeof(pss)}, public, private,
-                            rows[i].md, rows[i].salt, 256);
+        loop_check_sign_verify(s, &(CK_MECHANISM){rows[i].pkcs1, NULL, 0}, public, private,
+                               rows[i].md, -1, 256);
+        loop_check_sign_verify(s, &(CK_MECHANISM){rows[i].pss, &pss, sizeof(pss)}, public, private,
+                               rows[i].md, rows[i].salt, 256);
     }
 
     destroy_pair(public, private);
 }
 
-static void rsa_raw_and_oaep_go_there_and_back(void **state)
+static void raw_rsa_and_oaep_round_trip(void **state)
 {
     CK_RSA_PKCS_OAEP_PARAMS sha3 = {CKM_SHA3_256, CKG_MGF1_SHA3_256, CKZ_DATA_SPECIFIED, NULL, 0};
     CK_RSA_PKCS_OAEP_PARAMS mixed = {CKM_SHA512_256, CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED,
@@ -370,7 +370,7 @@ static void rsa_raw_and_oaep_go_there_and_back(void **state)
 static const CK_MECHANISM_TYPE pqc[] = {CKM_ML_KEM_KEY_PAIR_GEN, CKM_ML_DSA_KEY_PAIR_GEN,
                                         CKM_ML_DSA, CKM_SLH_DSA_KEY_PAIR_GEN, CKM_HASH_SLH_DSA};
 
-static void mechanisms_are_there_or_not_as_openssl_has_them(void **state)
+static void post_quantum_mechanisms_require_openssl_3_5(void **state)
 {
     CK_MECHANISM_INFO info;
 
@@ -437,7 +437,7 @@ static void ml_dsa_and_slh_dsa_sign(void **state)
         CK_ULONG n = rows[i].signature_len;
         make_set(rows[i].generate, rows[i].set, i % 2, &public, &private);
         assert_int_equal(get_len(public, CKA_VALUE), rows[i].public_len);
-        loop_sign_both_ways(s, &pure, public, private, NULL, -1, rows[i].signature_len);
+        loop_check_sign_verify(s, &pure, public, private, NULL, -1, rows[i].signature_len);
         OK(C_SignInit(s, &in_context, private));
         OK(C_Sign(s, BYTES("message"), signature, &n));
         OK(C_VerifyInit(s, &in_context, public));
@@ -477,7 +477,7 @@ static void ml_dsa_and_slh_dsa_sign(void **state)
 }
 
 /* This parameter set takes seconds to sign. The call must not time out. */
-static void the_slowest_signature_comes(void **state)
+static void the_slowest_signature_does_not_time_out(void **state)
 {
     CK_MECHANISM m = {CKM_SLH_DSA, NULL, 0};
     CK_OBJECT_HANDLE public;
@@ -569,7 +569,7 @@ static void ml_kem_agrees_on_a_key(void **state)
 }
 
 /* Importing the seed, the value or both of a readable key must reproduce that key. */
-static void lattice_keys_are_taken_in(void **state)
+static void lattice_keys_can_be_imported(void **state)
 {
     static const struct {
         CK_KEY_TYPE type;
@@ -627,7 +627,7 @@ static void lattice_keys_are_taken_in(void **state)
 /* --- mixed token and session pairs --- */
 
 /* CKA_TOKEN of the two keys of a pair may differ. */
-static void one_half_may_be_on_the_token(void **state)
+static void a_pair_may_mix_token_and_session_keys(void **state)
 {
     CK_MECHANISM gen = {CKM_EC_EDWARDS_KEY_PAIR_GEN, NULL, 0};
     CK_MECHANISM m = {CKM_EDDSA, NULL, 0};
@@ -677,18 +677,18 @@ int main(void)
         cmocka_unit_test(ecdsa_signs_on_every_curve_with_every_hash),
         cmocka_unit_test(eddsa_signs),
         cmocka_unit_test(eddsa_takes_long_messages_in_parts),
-        cmocka_unit_test(an_edwards_key_is_taken_in),
+        cmocka_unit_test(an_edwards_key_can_be_imported),
         cmocka_unit_test(montgomery_keys_derive_only),
         cmocka_unit_test(rsa_signs_with_sha3),
-        cmocka_unit_test(rsa_raw_and_oaep_go_there_and_back),
-        cmocka_unit_test(mechanisms_are_there_or_not_as_openssl_has_them),
+        cmocka_unit_test(raw_rsa_and_oaep_round_trip),
+        cmocka_unit_test(post_quantum_mechanisms_require_openssl_3_5),
 #if OPENSSL_VERSION_NUMBER >= 0x30500000L
         cmocka_unit_test(ml_dsa_and_slh_dsa_sign),
-        cmocka_unit_test(the_slowest_signature_comes),
+        cmocka_unit_test(the_slowest_signature_does_not_time_out),
         cmocka_unit_test(ml_kem_agrees_on_a_key),
-        cmocka_unit_test(lattice_keys_are_taken_in),
+        cmocka_unit_test(lattice_keys_can_be_imported),
 #endif
-        cmocka_unit_test(one_half_may_be_on_the_token),
+        cmocka_unit_test(a_pair_may_mix_token_and_session_keys),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

@@ -34,7 +34,7 @@ static uint8_t tag[16];
 static CK_GCM_MESSAGE_PARAMS gcm = {iv, sizeof(iv), 0, CKG_NO_GENERATE, tag, 128};
 #define GCM &gcm, sizeof(gcm)
 
-static void fresh_params(CK_GENERATOR_FUNCTION generator, CK_ULONG fixed_bits)
+static void reset_params(CK_GENERATOR_FUNCTION generator, CK_ULONG fixed_bits)
 {
     memset(iv, 0x17, sizeof(iv));
     memset(tag, 0, sizeof(tag));
@@ -43,7 +43,7 @@ static void fresh_params(CK_GENERATOR_FUNCTION generator, CK_ULONG fixed_bits)
     gcm.ulTagBits = 128;
 }
 
-static void messages_are_what_one_shot_gives(void **state)
+static void message_encryption_matches_c_encrypt(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
     CK_OBJECT_HANDLE key = loop_aes(s, "message", false);
@@ -57,7 +57,7 @@ static void messages_are_what_one_shot_gives(void **state)
 
     (void)state;
 
-    fresh_params(CKG_NO_GENERATE, 0);
+    reset_params(CKG_NO_GENERATE, 0);
     OK(C_EncryptInit(s, &once, key));
     OK(C_Encrypt(s, BYTES("some plaintext"), expected, &n));
     assert_int_equal(n, 14 + 16);
@@ -148,7 +148,7 @@ static void compare(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE key, CK_MECHANISM *onc
     NOK(C_MessageDecryptFinal(s));
 }
 
-static void ccm_and_chacha20_have_messages_too(void **state)
+static void ccm_and_chacha20_support_message_encryption(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
     CK_CCM_PARAMS ccm_once = {14, iv, 12, (CK_BYTE *)"header", 6, 16};
@@ -171,7 +171,7 @@ static void ccm_and_chacha20_have_messages_too(void **state)
     OK(C_CloseSession(s));
 }
 
-static void ivs_are_generated_as_asked(void **state)
+static void ivs_are_generated_as_requested(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
     CK_OBJECT_HANDLE key = loop_aes(s, "message iv", false);
@@ -183,7 +183,7 @@ static void ivs_are_generated_as_asked(void **state)
 
     (void)state;
 
-    fresh_params(CKG_GENERATE, 32);
+    reset_params(CKG_GENERATE, 32);
     NOK(C_MessageEncryptInit(s, &many, key));
 
     for (int i = 0; i < 3; i++) {
@@ -193,10 +193,10 @@ static void ivs_are_generated_as_asked(void **state)
         memcpy(last, iv, 12);
     }
 
-    fresh_params(CKG_GENERATE_RANDOM, 40);
+    reset_params(CKG_GENERATE_RANDOM, 40);
     /* Too few bits of the IV would be random. */
     NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n), CKR_MECHANISM_PARAM_INVALID);
-    fresh_params(CKG_GENERATE_COUNTER, 95);
+    reset_params(CKG_GENERATE_COUNTER, 95);
 
     for (uint8_t i = 0; i < 2; i++) {
         NOK(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n));
@@ -204,11 +204,11 @@ static void ivs_are_generated_as_asked(void **state)
     }
 
     NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n), CKR_KEY_EXHAUSTED);
-    fresh_params(99, 0);
+    reset_params(99, 0);
     NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n), CKR_MECHANISM_PARAM_INVALID);
     NOK(C_MessageEncryptInit(s, NULL, 0));
 
-    fresh_params(CKG_GENERATE_COUNTER_XOR, 32);
+    reset_params(CKG_GENERATE_COUNTER_XOR, 32);
     NOK(C_MessageEncryptInit(s, &many, key));
 
     for (uint8_t i = 0; i < 5; i++) {
@@ -231,7 +231,7 @@ static void bad_message_parameters_are_refused(void **state)
 
     (void)state;
 
-    fresh_params(CKG_NO_GENERATE, 0);
+    reset_params(CKG_NO_GENERATE, 0);
     many.pParameter = &gcm;
     many.ulParameterLen = 5;
     NRV(C_MessageEncryptInit(s, &many, key), CKR_MECHANISM_PARAM_INVALID);
@@ -259,7 +259,7 @@ static void bad_message_parameters_are_refused(void **state)
 
 /* --- signatures with data recovery --- */
 
-static void rsa_signatures_bring_their_data(void **state)
+static void rsa_signatures_support_data_recovery(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
     CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
@@ -344,12 +344,12 @@ static void a_readable_key_is_digested(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(messages_are_what_one_shot_gives),
-        cmocka_unit_test(ivs_are_generated_as_asked),
+        cmocka_unit_test(message_encryption_matches_c_encrypt),
+        cmocka_unit_test(ivs_are_generated_as_requested),
         cmocka_unit_test(bad_message_parameters_are_refused),
-        cmocka_unit_test(rsa_signatures_bring_their_data),
+        cmocka_unit_test(rsa_signatures_support_data_recovery),
         cmocka_unit_test(a_readable_key_is_digested),
-        cmocka_unit_test(ccm_and_chacha20_have_messages_too),
+        cmocka_unit_test(ccm_and_chacha20_support_message_encryption),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

@@ -41,16 +41,16 @@ static void ecdsa_signs(void **state)
 
     loop_ec_pair(s, "loop ec", true, &public, &private);
     for (size_t i = 0; i < 4; i++)
-        loop_sign_both_ways(s, &(CK_MECHANISM){rows[i].type, NULL, 0}, public, private, rows[i].md,
-                            -1, 64);
+        loop_check_sign_verify(s, &(CK_MECHANISM){rows[i].type, NULL, 0}, public, private,
+                               rows[i].md, -1, 64);
     OK(C_DestroyObject(s, public));
     OK(C_DestroyObject(s, private));
     OK(C_GenerateKeyPair(s, &gen, &params[0], 1, NULL, 0, &public, &private));
-    loop_sign_both_ways(s, &(CK_MECHANISM){CKM_ECDSA_SHA384, NULL, 0}, public, private, "SHA384",
-                        -1, 96);
+    loop_check_sign_verify(s, &(CK_MECHANISM){CKM_ECDSA_SHA384, NULL, 0}, public, private, "SHA384",
+                           -1, 96);
     OK(C_GenerateKeyPair(s, &gen, &params[1], 1, NULL, 0, &public, &private));
-    loop_sign_both_ways(s, &(CK_MECHANISM){CKM_ECDSA_SHA512, NULL, 0}, public, private, "SHA512",
-                        -1, 132);
+    loop_check_sign_verify(s, &(CK_MECHANISM){CKM_ECDSA_SHA512, NULL, 0}, public, private, "SHA512",
+                           -1, 132);
     RV(C_GenerateKeyPair(s, &gen, &params[2], 1, NULL, 0, &public, &private),
        CKR_DOMAIN_PARAMS_INVALID);
     RV(C_GenerateKeyPair(s, &gen, NULL, 0, NULL, 0, &public, &private), CKR_TEMPLATE_INCOMPLETE);
@@ -58,7 +58,7 @@ static void ecdsa_signs(void **state)
     RV(C_GenerateKey(s, &gen, NULL, 0, &public), CKR_MECHANISM_INVALID);
 }
 
-static void raw_mechanisms_take_what_the_program_made(void **state)
+static void raw_mechanisms_sign_a_precomputed_hash(void **state)
 {
     static const CK_BYTE sha256_info[] = {0x30, 0x31, 0x30, 0x0d, 0x06, 0x09, 0x60,
                                           0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02,
@@ -84,28 +84,28 @@ static void raw_mechanisms_take_what_the_program_made(void **state)
     loop_rsa_pair(s, "loop raw", false, &rsa_public, &rsa_private);
     OK(C_DigestInit(s, &sha256));
     OK(C_Digest(s, BYTES("message"), hash, &n));
-    key = loop_exported(s, public);
+    key = loop_public_key(s, public);
     n = sizeof(signature);
     OK(C_SignInit(s, &ecdsa, private));
     OK(C_Sign(s, hash, 32, signature, &n));
-    assert_true(loop_is_good(key, "SHA256", -1, BYTES("message"), signature, n));
+    assert_true(loop_openssl_verify(key, "SHA256", -1, BYTES("message"), signature, n));
     OK(C_VerifyInit(s, &ecdsa, public));
     OK(C_Verify(s, hash, 32, signature, n));
     EVP_PKEY_free(key);
 
-    key = loop_exported(s, rsa_public);
+    key = loop_public_key(s, rsa_public);
     memcpy(info, sha256_info, 19);
     memcpy(info + 19, hash, 32);
     n = sizeof(signature);
     OK(C_SignInit(s, &rsa, rsa_private));
     OK(C_Sign(s, info, 51, signature, &n));
-    assert_true(loop_is_good(key, "SHA256", -1, BYTES("message"), signature, n));
+    assert_true(loop_openssl_verify(key, "SHA256", -1, BYTES("message"), signature, n));
     OK(C_VerifyInit(s, &rsa, rsa_public));
     OK(C_Verify(s, info, 51, signature, n));
     n = sizeof(signature);
     OK(C_SignInit(s, &rsa_pss, rsa_private));
     OK(C_Sign(s, hash, 32, signature, &n));
-    assert_true(loop_is_good(key, "SHA256", 32, BYTES("message"), signature, n));
+    assert_true(loop_openssl_verify(key, "SHA256", 32, BYTES("message"), signature, n));
     OK(C_VerifyInit(s, &rsa_pss, rsa_public));
     OK(C_Verify(s, hash, 32, signature, n));
     n = sizeof(signature);
@@ -142,10 +142,10 @@ static void rsa_signs(void **state)
     loop_rsa_pair(s, "loop rsa", true, &public, &private);
     for (size_t i = 0; i < 4; i++) {
         CK_RSA_PKCS_PSS_PARAMS pss = {rows[i].hash, rows[i].mgf, rows[i].len};
-        loop_sign_both_ways(s, &(CK_MECHANISM){rows[i].pkcs1, NULL, 0}, public, private, rows[i].md,
-                            -1, 256);
-        loop_sign_both_ways(s, &(CK_MECHANISM){rows[i].pss, &pss, sizeof(pss)}, public, private,
-                            rows[i].md, (int)rows[i].len, 256);
+        loop_check_sign_verify(s, &(CK_MECHANISM){rows[i].pkcs1, NULL, 0}, public, private,
+                               rows[i].md, -1, 256);
+        loop_check_sign_verify(s, &(CK_MECHANISM){rows[i].pss, &pss, sizeof(pss)}, public, private,
+                               rows[i].md, (int)rows[i].len, 256);
     }
 
     RV(C_SignInit(s, &(CK_MECHANISM){CKM_SHA256_RSA_PKCS_PSS, &wrong, sizeof(wrong)}, private),
@@ -282,7 +282,7 @@ static void aes_encrypts_and_decrypts(void **state)
     }
 }
 
-static void a_long_message_goes_through(void **state)
+static void a_long_message_round_trips(void **state)
 {
     static CK_BYTE iv[16];
     CK_GCM_PARAMS gcm = {iv, 12, 96, NULL, 0, 128};
@@ -356,7 +356,7 @@ static void hmac_signs_and_verifies(void **state)
     RV(C_Verify(s, BYTES("some text"), mac, 31), CKR_SIGNATURE_LEN_RANGE);
 }
 
-static void a_key_may_want_its_pin_each_time(void **state)
+static void always_authenticate_requires_a_login_per_operation(void **state)
 {
     static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     CK_BBOOL yes = CK_TRUE;
@@ -395,12 +395,12 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(ecdsa_signs),
         cmocka_unit_test(rsa_signs),
-        cmocka_unit_test(raw_mechanisms_take_what_the_program_made),
+        cmocka_unit_test(raw_mechanisms_sign_a_precomputed_hash),
         cmocka_unit_test(rsa_encrypts_and_decrypts),
         cmocka_unit_test(aes_encrypts_and_decrypts),
-        cmocka_unit_test(a_long_message_goes_through),
+        cmocka_unit_test(a_long_message_round_trips),
         cmocka_unit_test(hmac_signs_and_verifies),
-        cmocka_unit_test(a_key_may_want_its_pin_each_time),
+        cmocka_unit_test(always_authenticate_requires_a_login_per_operation),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

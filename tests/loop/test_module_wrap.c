@@ -92,7 +92,7 @@ static CK_OBJECT_HANDLE round_trip(CK_MECHANISM *m, CK_OBJECT_HANDLE with, CK_OB
     return again;
 }
 
-static void aes_wraps_by_every_mechanism(void **state)
+static void every_aes_mechanism_wraps_and_unwraps(void **state)
 {
     CK_GCM_PARAMS gcm = {(CK_BYTE *)"0123456789ab", 12, 96, (CK_BYTE *)"aad", 3, 128};
     CK_CCM_PARAMS ccm = {0, (CK_BYTE *)"0123456789ab", 12, NULL, 0, 16};
@@ -143,12 +143,12 @@ static void aes_wraps_by_every_mechanism(void **state)
     RV(C_WrapKey(s, &m[0], 999999, key, wrapped, &n), CKR_WRAPPING_KEY_HANDLE_INVALID);
     RV(C_WrapKey(s, &m[0], with, 999999, wrapped, &n), CKR_KEY_HANDLE_INVALID);
     n = sizeof(wrapped);
-    RV(C_WrapKey(s, &m[0], with, loop_known(s, CKK_GENERIC_SECRET, "twelve bytes", 12), wrapped,
-                 &n),
+    RV(C_WrapKey(s, &m[0], with, loop_import_secret(s, CKK_GENERIC_SECRET, "twelve bytes", 12),
+                 wrapped, &n),
        CKR_KEY_SIZE_RANGE);
 }
 
-static void sensitive_keys_go_under_wrapping_keys(void **state)
+static void wrapping_keys_wrap_sensitive_keys(void **state)
 {
     CK_MECHANISM kw = {CKM_AES_KEY_WRAP, NULL, 0};
     CK_MECHANISM kwp = {CKM_AES_KEY_WRAP_KWP, NULL, 0};
@@ -177,7 +177,7 @@ static void sensitive_keys_go_under_wrapping_keys(void **state)
     assert_same(key, round_trip(&kwp, with, with, key, t, 2));
 }
 
-static void private_keys_travel_as_pkcs8(void **state)
+static void private_keys_are_wrapped_as_pkcs8(void **state)
 {
     static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     CK_MECHANISM gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
@@ -252,14 +252,15 @@ static void rsa_wraps(void **state)
     CK_BYTE wrapped[1024];
     CK_ULONG n = sizeof(wrapped);
     RV(C_WrapKey(s, &m[0], key, secret, wrapped, &n), CKR_WRAPPING_KEY_TYPE_INCONSISTENT);
-    RV(C_WrapKey(s, &m[0], pub, loop_known(s, CKK_GENERIC_SECRET, wrapped, 246), wrapped, &n),
+    RV(C_WrapKey(s, &m[0], pub, loop_import_secret(s, CKK_GENERIC_SECRET, wrapped, 246), wrapped,
+                 &n),
        CKR_KEY_SIZE_RANGE);
     both.ulAESKeyBits = 100;
     RV(C_WrapKey(s, &m[2], pub, secret, wrapped, &n), CKR_MECHANISM_PARAM_INVALID);
 }
 
 /* A session copy of a sensitive key is an alias, but restrictions set on the copy apply to it. */
-static void a_session_copy_that_gave_something_up_has_given_it_up(void **state)
+static void restrictions_on_a_session_copy_are_enforced(void **state)
 {
     CK_MECHANISM gen = {CKM_AES_KEY_GEN, NULL, 0};
     CK_MECHANISM kw = {CKM_AES_KEY_WRAP, NULL, 0};
@@ -293,11 +294,11 @@ static void a_session_copy_that_gave_something_up_has_given_it_up(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(aes_wraps_by_every_mechanism),
-        cmocka_unit_test(sensitive_keys_go_under_wrapping_keys),
-        cmocka_unit_test(private_keys_travel_as_pkcs8),
+        cmocka_unit_test(every_aes_mechanism_wraps_and_unwraps),
+        cmocka_unit_test(wrapping_keys_wrap_sensitive_keys),
+        cmocka_unit_test(private_keys_are_wrapped_as_pkcs8),
         cmocka_unit_test(rsa_wraps),
-        cmocka_unit_test(a_session_copy_that_gave_something_up_has_given_it_up),
+        cmocka_unit_test(restrictions_on_a_session_copy_are_enforced),
     };
 
     return cmocka_run_group_tests(tests, setup, loop_teardown);

@@ -355,7 +355,7 @@ static void take_lock(void)
     pthread_mutex_lock(&lock);
 }
 
-static void give_lock(void)
+static void release_lock(void)
 {
     pthread_mutex_unlock(&lock);
 }
@@ -405,7 +405,7 @@ enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_r
     (void)is_retryable;
     take_lock();
     err = answer(request, ret);
-    give_lock();
+    release_lock();
     return err;
 }
 
@@ -425,7 +425,7 @@ void fake_start(void)
         ec = EVP_EC_gen("P-256");
         EVP_PKEY_get_octet_string_param(ec, "pub", ec_point + 2, 65, &len);
         assert_int_equal(len, 65);
-        pthread_atfork(take_lock, give_lock, give_lock);
+        pthread_atfork(take_lock, release_lock, release_lock);
     }
 
     assert_int_equal(C_Initialize(NULL), CKR_OK);

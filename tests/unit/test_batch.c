@@ -16,7 +16,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { CROWD = 24, CALLS_EACH = 100 };
+enum { N_THREADS = 24, CALLS_EACH = 100 };
 
 struct echoer {
     pthread_t thread;
@@ -49,17 +49,17 @@ static void wait_for_all(struct echoer *echoers, int n)
         pthread_join(echoers[i].thread, NULL);
 }
 
-static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
+static void concurrent_requests_are_batched_and_get_their_own_replies(void **state)
 {
     /* The number of threads, the server's concurrency hint, and whether batching is expected. */
     static const struct {
         int n;
         int concurrency;
         bool is_shared;
-    } rows[] = {{CROWD, 2, true}, {CROWD, 0, false}, {5, 2, false}};
+    } rows[] = {{N_THREADS, 2, true}, {N_THREADS, 0, false}, {5, 2, false}};
 
     (void)state;
-    struct echoer echoers[CROWD];
+    struct echoer echoers[N_THREADS];
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         struct net_server server;
         net_server_start(&server, "a", net_free_port());
@@ -77,10 +77,10 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
     }
 }
 
-static void who_gets_no_answer_among_others_asks_alone(void **state)
+static void a_request_that_fails_in_a_batch_is_retried_individually(void **state)
 {
     (void)state;
-    struct echoer echoers[CROWD];
+    struct echoer echoers[N_THREADS];
     for (int is_old = 0; is_old < 2; is_old++) {
         struct net_server server;
         net_server_start(&server, "a", net_free_port());
@@ -88,19 +88,19 @@ static void who_gets_no_answer_among_others_asks_alone(void **state)
         server.is_old = is_old;
         server.refuses_last_in_batch = !is_old;
         struct km_client *client = net_client("app", &server, 1);
-        start_echoing(echoers, CROWD, client);
-        wait_for_all(echoers, CROWD);
+        start_echoing(echoers, N_THREADS, client);
+        wait_for_all(echoers, N_THREADS);
         km_client_free(client);
         net_server_stop(&server);
     }
 }
 
-static void a_crowd_goes_on_when_its_server_hangs_or_dies(void **state)
+static void batched_requests_survive_a_server_failure(void **state)
 {
     static const char *const names[] = {"a", "b", "c"};
 
     (void)state;
-    struct echoer echoers[CROWD];
+    struct echoer echoers[N_THREADS];
     struct net_server servers[3];
     for (int i = 0; i < 3; i++) {
         net_server_start(&servers[i], names[i], net_free_port());
@@ -108,19 +108,19 @@ static void a_crowd_goes_on_when_its_server_hangs_or_dies(void **state)
     }
 
     struct km_client *client = net_client("app", servers, 3);
-    start_echoing(echoers, CROWD, client);
+    start_echoing(echoers, N_THREADS, client);
     servers[0].holds_replies = true;
 
     while (servers[0].n_late == 0)
         assert_int_equal(net_echo(client, 100), KM_OK);
     net_server_stop(&servers[0]);
-    wait_for_all(echoers, CROWD);
+    wait_for_all(echoers, N_THREADS);
     km_client_free(client);
     net_server_stop(&servers[1]);
     net_server_stop(&servers[2]);
 }
 
-static void *echo_for_ever(void *arg)
+static void *echo_forever(void *arg)
 {
     for (;;) {
         (void)net_echo(arg, 200);
@@ -130,46 +130,47 @@ static void *echo_for_ever(void *arg)
     return NULL;
 }
 
-static void a_cancelled_thread_leaves_nobody_waiting(void **state)
+static void a_cancelled_thread_does_not_block_others(void **state)
 {
     (void)state;
-    struct echoer echoers[CROWD];
+    struct echoer echoers[N_THREADS];
     struct net_server server;
     net_server_start(&server, "a", net_free_port());
     server.concurrency = 2;
 
     struct km_client *client = net_client("app", &server, 1);
-    start_echoing(echoers, CROWD, client);
+    start_echoing(echoers, N_THREADS, client);
 
     for (int i = 0; i < 50; i++) {
         pthread_t thread;
-        assert_int_equal(pthread_create(&thread, NULL, echo_for_ever, client), 0);
+        assert_int_equal(pthread_create(&thread, NULL, echo_forever, client), 0);
         usleep(500);
         pthread_cancel(thread);
         pthread_join(thread, NULL);
     }
 
-    wait_for_all(echoers, CROWD);
+    wait_for_all(echoers, N_THREADS);
     km_client_free(client);
     net_server_stop(&server);
 }
 
-static void a_child_has_a_line_of_its_own(void **state)
+static void a_child_starts_with_an_empty_batch_queue(void **state)
 {
     (void)state;
-    struct km_batch_entry waits = {.len = 1};
+    struct km_batch_entry waiting = {.len = 1};
     struct km_process_state *process = km_process_state_new();
     _Atomic(struct km_process_state *) at = process;
 
     int status;
     process->batch_queue.n_messages = process->batch_queue.n_requests = 100;
     process->batch_queue.is_batching = true;
-    process->batch_queue.first = &waits;
+    process->batch_queue.first = &waiting;
 
     pid_t pid = fork();
     if (pid == 0) {
-        const struct km_batch_queue *line = &km_process_state_get(&at)->batch_queue;
-        _exit(line->first || line->is_batching ? 1 : (int)(line->n_messages + line->n_requests));
+        const struct km_batch_queue *queue = &km_process_state_get(&at)->batch_queue;
+        _exit(queue->first || queue->is_batching ? 1
+                                                 : (int)(queue->n_messages + queue->n_requests));
     }
 
     assert_int_equal(waitpid(pid, &status, 0), pid);
@@ -181,11 +182,11 @@ int main(void)
 {
     signal(SIGPIPE, SIG_DFL); /* as in an application, a SIGPIPE would be fatal */
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_crowd_shares_messages_and_each_gets_its_own_answer),
-        cmocka_unit_test(who_gets_no_answer_among_others_asks_alone),
-        cmocka_unit_test(a_crowd_goes_on_when_its_server_hangs_or_dies),
-        cmocka_unit_test(a_cancelled_thread_leaves_nobody_waiting),
-        cmocka_unit_test(a_child_has_a_line_of_its_own),
+        cmocka_unit_test(concurrent_requests_are_batched_and_get_their_own_replies),
+        cmocka_unit_test(a_request_that_fails_in_a_batch_is_retried_individually),
+        cmocka_unit_test(batched_requests_survive_a_server_failure),
+        cmocka_unit_test(a_cancelled_thread_does_not_block_others),
+        cmocka_unit_test(a_child_starts_with_an_empty_batch_queue),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }

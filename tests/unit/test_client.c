@@ -116,7 +116,7 @@ static void stop_three(struct net_server servers[3])
         net_server_stop(&servers[i]);
 }
 
-static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
+static void the_local_zone_is_preferred_and_others_are_the_fallback(void **state)
 {
     (void)state;
     struct net_server servers[3];
@@ -162,7 +162,7 @@ static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
     stop_three(servers);
 }
 
-static void a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline(void **state)
+static void calls_fail_over_and_time_out_only_if_all_servers_are_down(void **state)
 {
     (void)state;
     struct net_server servers[3];
@@ -189,7 +189,7 @@ static void a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline(void **
     net_server_stop(&servers[2]);
 }
 
-static void an_outage_does_not_fill_the_programs_log(void **state)
+static void error_logging_is_rate_limited(void **state)
 {
     (void)state;
     struct net_server server;
@@ -243,7 +243,7 @@ static int start_stopped(struct net_server *server, const char *name)
     return fd;
 }
 
-static void a_server_that_does_not_greet_is_raced(void **state)
+static void a_stalled_handshake_starts_a_parallel_connection(void **state)
 {
     (void)state;
     struct net_server servers[2];
@@ -262,7 +262,7 @@ static void a_server_that_does_not_greet_is_raced(void **state)
     close(fd);
 }
 
-static void a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_back(void **state)
+static void a_slow_server_is_hedged_then_avoided_then_used_again(void **state)
 {
     (void)state;
     struct net_server servers[3];
@@ -293,7 +293,7 @@ static void a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_bac
 }
 
 /* The first server's reply arrives while the client is still connecting to the second server. */
-static void who_looks_for_a_second_server_hears_the_first_one(void **state)
+static void a_late_reply_is_accepted_while_the_hedge_connects(void **state)
 {
     (void)state;
     struct net_server servers[2];
@@ -317,7 +317,7 @@ static void who_looks_for_a_second_server_hears_the_first_one(void **state)
     close(fd);
 }
 
-static void a_late_change_is_asked_of_a_second_server_too(void **state)
+static void a_slow_write_is_hedged(void **state)
 {
     (void)state;
     struct net_server servers[3];
@@ -340,7 +340,7 @@ static void a_late_change_is_asked_of_a_second_server_too(void **state)
 }
 
 /* Simulates a stopped leader: the other server has no lease at first, and later obtains one. */
-static void a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs(void **state)
+static void a_server_that_declined_is_retried_while_another_hangs(void **state)
 {
     (void)state;
     struct net_server servers[3];
@@ -363,7 +363,7 @@ static void a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs(v
     stop_three(servers);
 }
 
-static void nobody_waits_for_the_list_of_what_an_hsm_does(void **state)
+static void listing_hsm_mechanisms_fails_fast_without_an_hsm(void **state)
 {
     (void)state;
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
@@ -435,7 +435,7 @@ static void a_server_that_lacks_one_key_is_skipped_for_that_key_only(void **stat
     stop_three(servers);
 }
 
-static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
+static void hedging_stays_within_its_budget(void **state)
 {
     enum { CALLS = 3000 };
     (void)state;
@@ -455,7 +455,7 @@ static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
 }
 
 /* A request with its own long timeout is expected to be slow and must not be duplicated. */
-static void a_request_that_takes_long_is_left_where_it_is(void **state)
+static void a_request_with_a_long_timeout_is_not_hedged(void **state)
 {
     (void)state;
     struct net_server servers[3];
@@ -509,7 +509,7 @@ static bool in_child(struct km_client *client, int (*what)(struct km_client *))
     return WIFEXITED(status) && WEXITSTATUS(status) == 0;
 }
 
-static int child_calls_on(struct km_client *client)
+static int child_calls(struct km_client *client)
 {
     int before = n_sockets();
     if (net_random(client, 32) != KM_OK)
@@ -543,29 +543,29 @@ static int child_of_child(struct km_client *client)
 {
     if (net_random(client, 32) != KM_OK)
         return 1;
-    return in_child(client, child_calls_on) && net_random(client, 32) == KM_OK ? 0 : 2;
+    return in_child(client, child_calls) && net_random(client, 32) == KM_OK ? 0 : 2;
 }
 
-static int child_without_rights(struct km_client *client)
+static int child_without_key_file(struct km_client *client)
 {
     char path[160];
-    char away[200];
+    char moved[200];
 
     pki_path(&net_fixture.pki, "app", "key", path);
-    snprintf(away, sizeof(away), "%s.away", path);
-    if (rename(path, away) != 0)
+    snprintf(moved, sizeof(moved), "%s.away", path);
+    if (rename(path, moved) != 0)
         return 1;
 
     km_client_disconnect(client);
     int rc = net_random(client, 32) == KM_OK ? 0 : 2;
-    return rename(away, path) == 0 ? rc : 3;
+    return rename(moved, path) == 0 ? rc : 3;
 }
 
-static void a_child_goes_on_and_the_parent_is_not_disturbed(void **state)
+static void a_child_uses_the_client_without_disturbing_the_parent(void **state)
 {
     (void)state;
-    static int (*const what[])(struct km_client *) = {
-        child_calls_on, child_disconnects, child_frees, child_of_child, child_without_rights};
+    static int (*const what[])(struct km_client *) = {child_calls, child_disconnects, child_frees,
+                                                      child_of_child, child_without_key_file};
     struct net_server server;
     struct km_client_listener_counts before;
     struct km_client_listener_counts after;
@@ -586,33 +586,33 @@ static void a_child_goes_on_and_the_parent_is_not_disturbed(void **state)
     net_server_stop(&server);
 }
 
-static atomic_bool is_over;
+static atomic_bool should_stop;
 
 static void *caller(void *client)
 {
-    while (!atomic_load(&is_over))
+    while (!atomic_load(&should_stop))
         assert_int_equal(net_random(client, 32), KM_OK);
     return NULL;
 }
 
 #ifdef __SANITIZE_THREAD__
-#define SHARERS 6 /* handshakes are much slower under TSan */
+#define N_THREADS 6 /* handshakes are much slower under TSan */
 #else
-#define SHARERS 16
+#define N_THREADS 16
 #endif
 
 static void many_threads_share_a_client(void **state)
 {
     (void)state;
-    pthread_t threads[SHARERS];
+    pthread_t threads[N_THREADS];
     struct net_server servers[3];
     struct km_client_listener_counts counts;
 
     start_three(servers);
     struct km_client *client = net_client("app", servers, 3);
-    atomic_store(&is_over, false);
+    atomic_store(&should_stop, false);
 
-    for (int i = 0; i < SHARERS; i++)
+    for (int i = 0; i < N_THREADS; i++)
         pthread_create(&threads[i], NULL, caller, client);
 
     for (int i = 0; i < 10; i++) {
@@ -625,16 +625,16 @@ static void many_threads_share_a_client(void **state)
             i % 2 == 0 ? KMW__REPLY__VERDICT__RETRY_OTHER : KMW__REPLY__VERDICT__ANSWER;
     }
 
-    atomic_store(&is_over, true);
-    for (int i = 0; i < SHARERS; i++)
+    atomic_store(&should_stop, true);
+    for (int i = 0; i < N_THREADS; i++)
         pthread_join(threads[i], NULL);
     km_client_listener_counts(servers[0].listener, &counts);
-    assert_true(counts.accepted <= SHARERS * 15); /* at most one per clock step and disconnect */
+    assert_true(counts.accepted <= N_THREADS * 15); /* at most one per clock step and disconnect */
     km_client_free(client);
     stop_three(servers);
 }
 
-static void a_renewed_certificate_is_taken_and_a_broken_one_is_not(void **state)
+static void a_renewed_certificate_is_loaded_and_a_broken_one_is_ignored(void **state)
 {
     (void)state;
     struct net_server server;
@@ -692,7 +692,7 @@ static enum km_err read_conf(const char *text, struct km_client_conf *ret, struc
     return km_client_conf_read(path, ret, error);
 }
 
-static void client_conf_is_read_or_its_mistake_is_named(void **state)
+static void client_conf_is_parsed_and_errors_name_the_file(void **state)
 {
     (void)state;
     struct km_client_conf conf;
@@ -732,23 +732,23 @@ int main(void)
 {
     signal(SIGPIPE, SIG_DFL); /* as in an application, a SIGPIPE would be fatal */
     const struct CMUnitTest tests[] = {
-        MANUAL_CLOCK_TEST(the_own_zone_is_asked_and_others_when_it_cannot),
-        MANUAL_CLOCK_TEST(a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline),
-        MANUAL_CLOCK_TEST(an_outage_does_not_fill_the_programs_log),
-        MANUAL_CLOCK_TEST(a_server_that_does_not_greet_is_raced),
-        MANUAL_CLOCK_TEST(a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_back),
-        MANUAL_CLOCK_TEST(who_looks_for_a_second_server_hears_the_first_one),
-        MANUAL_CLOCK_TEST(a_late_change_is_asked_of_a_second_server_too),
-        MANUAL_CLOCK_TEST(a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs),
-        MANUAL_CLOCK_TEST(nobody_waits_for_the_list_of_what_an_hsm_does),
+        MANUAL_CLOCK_TEST(the_local_zone_is_preferred_and_others_are_the_fallback),
+        MANUAL_CLOCK_TEST(calls_fail_over_and_time_out_only_if_all_servers_are_down),
+        MANUAL_CLOCK_TEST(error_logging_is_rate_limited),
+        MANUAL_CLOCK_TEST(a_stalled_handshake_starts_a_parallel_connection),
+        MANUAL_CLOCK_TEST(a_slow_server_is_hedged_then_avoided_then_used_again),
+        MANUAL_CLOCK_TEST(a_late_reply_is_accepted_while_the_hedge_connects),
+        MANUAL_CLOCK_TEST(a_slow_write_is_hedged),
+        MANUAL_CLOCK_TEST(a_server_that_declined_is_retried_while_another_hangs),
+        MANUAL_CLOCK_TEST(listing_hsm_mechanisms_fails_fast_without_an_hsm),
         MANUAL_CLOCK_TEST(a_server_that_lacks_one_key_is_skipped_for_that_key_only),
-        cmocka_unit_test(hardly_any_request_is_sent_twice_when_all_is_well),
-        MANUAL_CLOCK_TEST(a_request_that_takes_long_is_left_where_it_is),
-        MANUAL_CLOCK_TEST(a_child_goes_on_and_the_parent_is_not_disturbed),
+        cmocka_unit_test(hedging_stays_within_its_budget),
+        MANUAL_CLOCK_TEST(a_request_with_a_long_timeout_is_not_hedged),
+        MANUAL_CLOCK_TEST(a_child_uses_the_client_without_disturbing_the_parent),
         MANUAL_CLOCK_TEST(many_threads_share_a_client),
-        MANUAL_CLOCK_TEST(a_renewed_certificate_is_taken_and_a_broken_one_is_not),
+        MANUAL_CLOCK_TEST(a_renewed_certificate_is_loaded_and_a_broken_one_is_ignored),
         MANUAL_CLOCK_TEST(another_servers_certificate_at_an_address_is_refused),
-        cmocka_unit_test(client_conf_is_read_or_its_mistake_is_named),
+        cmocka_unit_test(client_conf_is_parsed_and_errors_name_the_file),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }

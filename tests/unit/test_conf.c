@@ -48,25 +48,25 @@ static const struct km_conf_row rows[] = {
     {0},
 };
 
-static char folder[] = "/tmp/km-test-conf-XXXXXX";
-static char path[sizeof(folder) + 8];
+static char directory[] = "/tmp/km-test-conf-XXXXXX";
+static char path[sizeof(directory) + 8];
 static struct km_error error;
 
-static int make_folder(void **state)
+static int make_directory(void **state)
 {
     (void)state;
-    if (mkdtemp(folder) == NULL)
+    if (mkdtemp(directory) == NULL)
         return -1;
 
-    snprintf(path, sizeof(path), "%s/t.conf", folder);
+    snprintf(path, sizeof(path), "%s/t.conf", directory);
     return 0;
 }
 
-static int remove_folder(void **state)
+static int remove_directory(void **state)
 {
     (void)state;
     unlink(path);
-    return rmdir(folder);
+    return rmdir(directory);
 }
 
 static enum km_err read_bytes(const char *text, size_t len, struct sample *ret)
@@ -93,7 +93,7 @@ static void expect(const char *text, const char *wanted)
     assert_null(s.key);
 }
 
-static void a_good_file_is_read(void **state)
+static void a_valid_file_is_parsed(void **state)
 {
     (void)state;
     static const char text[] = "# a comment\n"
@@ -112,7 +112,7 @@ static void a_good_file_is_read(void **state)
     assert_int_equal(read_bytes(text, strlen(text), &s), KM_OK);
 
     char key[64];
-    snprintf(key, sizeof(key), "%s/tls/me.key", folder);
+    snprintf(key, sizeof(key), "%s/tls/me.key", directory);
     assert_string_equal(s.cluster, "prod");
     assert_string_equal(s.key, key);
     assert_int_equal(s.deadline_ms, 200);
@@ -124,7 +124,7 @@ static void a_good_file_is_read(void **state)
     assert_null(s.cluster);
 }
 
-static void defaults_fill_what_is_absent(void **state)
+static void absent_keys_get_their_defaults(void **state)
 {
     (void)state;
     static const char text[] = "cluster = c\n[servers]\na = h:1\n";
@@ -138,7 +138,7 @@ static void defaults_fill_what_is_absent(void **state)
     km_conf_fini(rows, &s);
 }
 
-static void mistakes_name_line_key_and_what_was_expected(void **state)
+static void errors_name_the_line_the_key_and_the_expected_value(void **state)
 {
     (void)state;
     expect("cluster = c\n\ncluser = d\n[servers]\na = h:1\n",
@@ -184,7 +184,7 @@ static void values_are_checked(void **state)
            ":1: [default] level: found \"warn|info\", expected one of error, warn, info");
 }
 
-static void what_surprises_is_refused(void **state)
+static void variables_directives_and_bad_syntax_are_refused(void **state)
 {
     (void)state;
     expect("cluster = $ENV::HOME\n", ":1: [default] cluster: found a variable, expected a literal "
@@ -207,7 +207,7 @@ static void what_surprises_is_refused(void **state)
     expect("\x1b[2J\n", ":1: [default]: found ?[2J, expected name = value");
 }
 
-static void a_plain_dollar_can_be_written(void **state)
+static void a_dollar_sign_can_be_escaped(void **state)
 {
     (void)state;
     static const char text[] = "cluster = a\\$b'$c'\n[servers]\na = h:1\n";
@@ -217,7 +217,7 @@ static void a_plain_dollar_can_be_written(void **state)
     km_conf_fini(rows, &s);
 }
 
-static void what_is_no_text_is_refused(void **state)
+static void binary_and_oversized_files_are_refused(void **state)
 {
     (void)state;
     struct sample s;
@@ -246,15 +246,15 @@ static void a_missing_file_is_named(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_good_file_is_read),
-        cmocka_unit_test(defaults_fill_what_is_absent),
-        cmocka_unit_test(mistakes_name_line_key_and_what_was_expected),
+        cmocka_unit_test(a_valid_file_is_parsed),
+        cmocka_unit_test(absent_keys_get_their_defaults),
+        cmocka_unit_test(errors_name_the_line_the_key_and_the_expected_value),
         cmocka_unit_test(values_are_checked),
-        cmocka_unit_test(what_surprises_is_refused),
-        cmocka_unit_test(a_plain_dollar_can_be_written),
-        cmocka_unit_test(what_is_no_text_is_refused),
+        cmocka_unit_test(variables_directives_and_bad_syntax_are_refused),
+        cmocka_unit_test(a_dollar_sign_can_be_escaped),
+        cmocka_unit_test(binary_and_oversized_files_are_refused),
         cmocka_unit_test(a_missing_file_is_named),
     };
 
-    return cmocka_run_group_tests(tests, make_folder, remove_folder);
+    return cmocka_run_group_tests(tests, make_directory, remove_directory);
 }

@@ -35,7 +35,7 @@ static CK_OBJECT_HANDLE create_data(CK_SESSION_HANDLE session, const char *label
     return handle;
 }
 
-static void handles_are_never_given_twice(void **state)
+static void handles_are_never_reused(void **state)
 {
     CK_SESSION_HANDLE a = fake_open(false);
     CK_SESSION_HANDLE b;
@@ -85,7 +85,7 @@ static void session_objects_end_with_their_session(void **state)
     assert_int_equal(C_GetObjectSize(t, x, &size), CKR_OBJECT_HANDLE_INVALID);
 }
 
-static void thousands_of_handles_stay_apart(void **state)
+static void thousands_of_handles_remain_distinct(void **state)
 {
     CK_SESSION_HANDLE s = fake_open(false);
     CK_OBJECT_HANDLE *handles = calloc(3000, sizeof(CK_OBJECT_HANDLE));
@@ -159,7 +159,7 @@ static void sessions_follow_the_standard(void **state)
     assert_int_equal(C_GetSessionInfo(rw, &info), CKR_SESSION_HANDLE_INVALID);
 }
 
-static void initialising_takes_any_sane_arguments(void **state)
+static void initialize_validates_its_arguments(void **state)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
     CK_CREATEMUTEX create = (CK_CREATEMUTEX)(uintptr_t)1;
@@ -185,7 +185,7 @@ static void initialising_takes_any_sane_arguments(void **state)
     }
 }
 
-static void public_session_keys_are_kept_and_used_here(void **state)
+static void public_session_keys_are_stored_and_used_locally(void **state)
 {
     static const uint8_t p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
@@ -237,14 +237,14 @@ static void public_session_keys_are_kept_and_used_here(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(handles_are_never_given_twice, setup, teardown),
+        cmocka_unit_test_setup_teardown(handles_are_never_reused, setup, teardown),
         cmocka_unit_test_setup_teardown(an_object_that_is_found_twice_keeps_its_handle, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(session_objects_end_with_their_session, setup, teardown),
-        cmocka_unit_test_setup_teardown(thousands_of_handles_stay_apart, setup, teardown),
+        cmocka_unit_test_setup_teardown(thousands_of_handles_remain_distinct, setup, teardown),
         cmocka_unit_test_setup_teardown(sessions_follow_the_standard, setup, teardown),
-        cmocka_unit_test_setup_teardown(initialising_takes_any_sane_arguments, setup, teardown),
-        cmocka_unit_test_setup_teardown(public_session_keys_are_kept_and_used_here, setup,
+        cmocka_unit_test_setup_teardown(initialize_validates_its_arguments, setup, teardown),
+        cmocka_unit_test_setup_teardown(public_session_keys_are_stored_and_used_locally, setup,
                                         teardown),
     };
 

@@ -66,7 +66,7 @@ static void every_other_form_is_refused(void **state)
     }
 }
 
-static void names_have_a_longest(void **state)
+static void name_length_is_limited(void **state)
 {
     (void)state;
     char name[KM_NAME_MAX + 2];
@@ -127,7 +127,7 @@ static void a_certificate_with_one_uri_has_an_identity(void **state)
     assert_string_equal(id.name, "b");
 }
 
-static void a_certificate_with_none_or_two_has_not(void **state)
+static void a_certificate_needs_exactly_one_spiffe_uri(void **state)
 {
     (void)state;
     struct km_identity id;
@@ -140,7 +140,7 @@ static void a_certificate_with_none_or_two_has_not(void **state)
     assert_int_equal(identity_with("URI:http://example/", &id), KM_ERR_IDENTITY);
 }
 
-static void two_extensions_are_no_identity(void **state)
+static void duplicate_san_extensions_are_refused(void **state)
 {
     (void)state;
     struct km_identity id;
@@ -154,7 +154,7 @@ static void two_extensions_are_no_identity(void **state)
     X509_free(cert);
 }
 
-static void a_hidden_nul_is_no_identity(void **state)
+static void an_embedded_nul_is_refused(void **state)
 {
     (void)state;
     struct km_identity id;
@@ -178,11 +178,11 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_role_is_read),
         cmocka_unit_test(every_other_form_is_refused),
-        cmocka_unit_test(names_have_a_longest),
+        cmocka_unit_test(name_length_is_limited),
         cmocka_unit_test(a_certificate_with_one_uri_has_an_identity),
-        cmocka_unit_test(a_certificate_with_none_or_two_has_not),
-        cmocka_unit_test(two_extensions_are_no_identity),
-        cmocka_unit_test(a_hidden_nul_is_no_identity),
+        cmocka_unit_test(a_certificate_needs_exactly_one_spiffe_uri),
+        cmocka_unit_test(duplicate_san_extensions_are_refused),
+        cmocka_unit_test(an_embedded_nul_is_refused),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

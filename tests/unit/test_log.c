@@ -43,7 +43,7 @@ static const char *take_text(void)
     return text;
 }
 
-static void levels_have_words(void **state)
+static void level_names_are_parsed(void **state)
 {
     (void)state;
     enum km_log_level level = KM_LOG_ERROR;
@@ -113,7 +113,7 @@ static void control_characters_are_replaced(void **state)
     assert_non_null(strstr(take_text(), "info: a?b?[2Jc???d\xc3\xa4\n"));
 }
 
-static void a_long_message_is_cut_and_stays_one_line(void **state)
+static void a_long_message_is_truncated_to_one_line(void **state)
 {
     (void)state;
     char longest[5000];
@@ -127,7 +127,7 @@ static void a_long_message_is_cut_and_stays_one_line(void **state)
     assert_string_equal(text + strlen(text) - 5, "x...\n");
 }
 
-static void errno_survives(void **state)
+static void errno_is_preserved(void **state)
 {
     (void)state;
     assert_int_equal(km_log_open("tester", "/nonexistent/directory/file", KM_LOG_INFO), KM_OK);
@@ -136,7 +136,7 @@ static void errno_survives(void **state)
     assert_int_equal(errno, EXDEV);
 }
 
-static void a_forked_child_logs_as_itself(void **state)
+static void a_forked_child_logs_its_own_pid(void **state)
 {
     (void)state;
     assert_int_equal(km_log_open("tester", path, KM_LOG_INFO), KM_OK);
@@ -159,14 +159,14 @@ static void a_forked_child_logs_as_itself(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(levels_have_words),
+        cmocka_unit_test(level_names_are_parsed),
         cmocka_unit_test(unknown_targets_and_levels_are_refused),
         cmocka_unit_test(a_line_has_time_program_pid_level_and_text),
         cmocka_unit_test(messages_above_the_level_are_not_written),
         cmocka_unit_test(control_characters_are_replaced),
-        cmocka_unit_test(a_long_message_is_cut_and_stays_one_line),
-        cmocka_unit_test(errno_survives),
-        cmocka_unit_test(a_forked_child_logs_as_itself),
+        cmocka_unit_test(a_long_message_is_truncated_to_one_line),
+        cmocka_unit_test(errno_is_preserved),
+        cmocka_unit_test(a_forked_child_logs_its_own_pid),
     };
 
     return cmocka_run_group_tests(tests, make_file, remove_file);

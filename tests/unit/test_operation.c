@@ -66,7 +66,7 @@ static size_t in_parts(bool encrypt, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE k
     return total + n;
 }
 
-static void parts_of_any_size_give_what_one_call_gives(void **state)
+static void multi_part_results_match_single_part_results(void **state)
 {
     static const size_t parts[] = {1, 5, 16, 17, 31, 1000};
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
@@ -102,7 +102,7 @@ static void parts_of_any_size_give_what_one_call_gives(void **state)
     free(in);
 }
 
-static void a_long_message_travels_in_chunks(void **state)
+static void a_long_message_is_sent_in_chunks(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
     size_t len = 3u * 1024 * 1024 + 5;
@@ -125,7 +125,7 @@ static void a_long_message_travels_in_chunks(void **state)
     free(expected);
 }
 
-static void lengths_that_padding_hides_are_kept_until_they_fit(void **state)
+static void unpadded_output_is_kept_until_the_buffer_is_large_enough(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
     uint8_t text[48];
@@ -150,7 +150,7 @@ static void lengths_that_padding_hides_are_kept_until_they_fit(void **state)
     assert_int_equal(C_Decrypt(session, text, len, back, &n), CKR_OPERATION_NOT_INITIALIZED);
 }
 
-static void a_signature_asks_for_room_before_it_is_made(void **state)
+static void the_buffer_size_is_checked_before_signing(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
     CK_OBJECT_HANDLE public = fake_find(session, CKO_PUBLIC_KEY);
@@ -223,7 +223,7 @@ static void every_error_but_a_small_buffer_ends_the_operation(void **state)
     assert_int_equal(n, 0);
 }
 
-static void keys_refuse_what_they_are_not_for(void **state)
+static void init_refuses_unsuitable_keys_and_mechanisms(void **state)
 {
     CK_OBJECT_HANDLE private = fake_find(session, CKO_PRIVATE_KEY);
     CK_OBJECT_HANDLE aes = fake_find(session, CKO_SECRET_KEY);
@@ -246,7 +246,7 @@ static void keys_refuse_what_they_are_not_for(void **state)
     assert_int_equal(C_SignInit(session, &ecdsa, private), CKR_KEY_HANDLE_INVALID);
 }
 
-static void a_counter_wraps_in_its_own_bits(void **state)
+static void a_counter_wraps_within_its_width(void **state)
 {
     uint8_t block[16] = {0};
 
@@ -268,7 +268,7 @@ static void a_counter_wraps_in_its_own_bits(void **state)
     assert_int_equal(block[15], 3);
 }
 
-static void digests_come_in_parts_or_at_once(void **state)
+static void single_part_and_multi_part_digests_agree(void **state)
 {
     CK_MECHANISM sha256 = {CKM_SHA256, NULL, 0};
     uint8_t a[32];
@@ -292,18 +292,18 @@ static void digests_come_in_parts_or_at_once(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(parts_of_any_size_give_what_one_call_gives, setup,
+        cmocka_unit_test_setup_teardown(multi_part_results_match_single_part_results, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(a_long_message_travels_in_chunks, setup, teardown),
-        cmocka_unit_test_setup_teardown(lengths_that_padding_hides_are_kept_until_they_fit, setup,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(a_signature_asks_for_room_before_it_is_made, setup,
-                                        teardown),
+        cmocka_unit_test_setup_teardown(a_long_message_is_sent_in_chunks, setup, teardown),
+        cmocka_unit_test_setup_teardown(unpadded_output_is_kept_until_the_buffer_is_large_enough,
+                                        setup, teardown),
+        cmocka_unit_test_setup_teardown(the_buffer_size_is_checked_before_signing, setup, teardown),
         cmocka_unit_test_setup_teardown(every_error_but_a_small_buffer_ends_the_operation, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(keys_refuse_what_they_are_not_for, setup, teardown),
-        cmocka_unit_test_setup_teardown(digests_come_in_parts_or_at_once, setup, teardown),
-        cmocka_unit_test(a_counter_wraps_in_its_own_bits),
+        cmocka_unit_test_setup_teardown(init_refuses_unsuitable_keys_and_mechanisms, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(single_part_and_multi_part_digests_agree, setup, teardown),
+        cmocka_unit_test(a_counter_wraps_within_its_width),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -51,7 +51,7 @@ static CK_STATE state_of(CK_SESSION_HANDLE s)
     return info.state;
 }
 
-static void a_ticket_is_renewed_past_half_of_its_life(void **state)
+static void a_ticket_is_renewed_after_half_of_its_lifetime(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
 
@@ -71,7 +71,7 @@ static void a_ticket_is_renewed_past_half_of_its_life(void **state)
     assert_int_equal(fake.calls[KMW__REQUEST__OP_TICKET_RENEW], 1);
 }
 
-static void a_dead_ticket_makes_sessions_public_and_keeps_handles(void **state)
+static void an_invalid_ticket_logs_out_but_keeps_handles(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
 
@@ -86,7 +86,7 @@ static void a_dead_ticket_makes_sessions_public_and_keeps_handles(void **state)
     assert_int_equal(sign(key), CKR_OK);
 }
 
-static void a_refusal_with_a_live_ticket_is_no_logout(void **state)
+static void a_refusal_with_a_renewable_ticket_does_not_log_out(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
 
@@ -97,7 +97,7 @@ static void a_refusal_with_a_live_ticket_is_no_logout(void **state)
     assert_int_equal(state_of(session), CKS_RW_USER_FUNCTIONS);
 }
 
-static void an_outage_loses_nothing(void **state)
+static void sessions_and_handles_survive_an_outage(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
 
@@ -127,7 +127,7 @@ static void changes_are_numbered_and_acknowledged(void **state)
     }
 }
 
-static void an_unknown_registration_is_made_anew(void **state)
+static void the_module_registers_again_if_its_registration_is_unknown(void **state)
 {
     unsigned registered;
 
@@ -150,7 +150,7 @@ static CK_RV read_type(CK_OBJECT_HANDLE key, CK_ATTRIBUTE_TYPE type, void *to, C
     return rv;
 }
 
-static void what_can_change_is_asked_for_once_a_reading(void **state)
+static void mutable_attributes_are_fetched_once_per_read(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
     unsigned *gets = &fake.calls[KMW__REQUEST__OP_OBJECT_GET];
@@ -175,7 +175,7 @@ static void what_can_change_is_asked_for_once_a_reading(void **state)
     assert_int_equal(*gets, 4);
 }
 
-static void what_stays_is_read_once(void **state)
+static void immutable_attributes_are_cached(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
     CK_ULONG value;
@@ -197,7 +197,7 @@ static void what_stays_is_read_once(void **state)
     assert_int_equal(fake.calls[KMW__REQUEST__OP_OBJECT_GET], 0);
 }
 
-static void a_search_is_one_reading_of_what_it_finds(void **state)
+static void search_results_are_cached_until_the_search_ends(void **state)
 {
     CK_OBJECT_HANDLE key;
     CK_ULONG n = 0;
@@ -222,7 +222,7 @@ static void a_search_is_one_reading_of_what_it_finds(void **state)
     assert_int_equal(fake.calls[KMW__REQUEST__OP_OBJECT_GET], 1);
 }
 
-static void a_template_may_lie_under_its_buffers(void **state)
+static void output_buffers_may_overlap_the_template(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
     CK_ATTRIBUTE attrs[3];
@@ -248,7 +248,7 @@ static void a_template_may_lie_under_its_buffers(void **state)
     assert_int_equal(C_GetAttributeValue(session, key, many, ~0UL), CKR_ARGUMENTS_BAD);
 }
 
-static void good_attributes_come_beside_bad_ones(void **state)
+static void valid_attributes_are_returned_despite_invalid_ones(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
     char label[8];
@@ -290,7 +290,7 @@ static int in_child(CK_RV (*run)(void))
 
 static CK_OBJECT_HANDLE inherited;
 
-static CK_RV goes_straight_on(void)
+static CK_RV use_inherited_session(void)
 {
     unsigned registered = fake.calls[KMW__REQUEST__OP_CLIENT_REGISTER];
     CK_RV rv = sign(inherited);
@@ -335,18 +335,18 @@ static CK_RV finalises(void)
 
 static CK_RV forks_again(void)
 {
-    if (in_child(goes_straight_on) != 0 || in_child(initialises) != 0)
+    if (in_child(use_inherited_session) != 0 || in_child(initialises) != 0)
         return CKR_GENERAL_ERROR;
     return sign(inherited);
 }
 
-static void a_child_goes_on_as_it_likes(void **state)
+static void a_child_may_continue_reinitialise_or_finalise(void **state)
 {
     (void)state;
     inherited = fake_find(session, CKO_PRIVATE_KEY);
     /* This write makes the parent register. */
     assert_int_equal(C_DestroyObject(session, fake_find(session, CKO_PUBLIC_KEY)), CKR_OK);
-    assert_int_equal(in_child(goes_straight_on), 0);
+    assert_int_equal(in_child(use_inherited_session), 0);
     assert_int_equal(in_child(initialises), 0);
     assert_int_equal(in_child(finalises), 0);
     assert_int_equal(in_child(forks_again), 0);
@@ -354,9 +354,9 @@ static void a_child_goes_on_as_it_likes(void **state)
     assert_int_equal(state_of(session), CKS_RW_USER_FUNCTIONS);
 }
 
-static atomic_bool stop_hammering;
+static atomic_bool should_stop;
 
-static void *hammer(void *arg)
+static void *sign_until_stopped(void *arg)
 {
     CK_SESSION_HANDLE s;
     uint8_t out[64];
@@ -364,7 +364,7 @@ static void *hammer(void *arg)
 
     (void)arg;
 
-    while (!stop_hammering) {
+    while (!should_stop) {
         s = fake_open(false);
         C_SignInit(s, &ecdsa, inherited);
         n = sizeof(out);
@@ -394,14 +394,14 @@ static void a_child_of_a_busy_parent_does_not_hang(void **state)
     (void)state;
 
     inherited = fake_find(session, CKO_PRIVATE_KEY);
-    stop_hammering = false;
+    should_stop = false;
 
     for (int i = 0; i < 2; i++)
-        pthread_create(&threads[i], NULL, hammer, NULL);
+        pthread_create(&threads[i], NULL, sign_until_stopped, NULL);
 
     for (int i = 0; i < 50; i++)
         assert_int_equal(in_child(opens_and_lists), 0);
-    stop_hammering = true;
+    should_stop = true;
 
     for (int i = 0; i < 2; i++)
         pthread_join(threads[i], NULL);
@@ -411,20 +411,26 @@ static void a_child_of_a_busy_parent_does_not_hang(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(a_ticket_is_renewed_past_half_of_its_life, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_dead_ticket_makes_sessions_public_and_keeps_handles,
-                                        setup, teardown),
-        cmocka_unit_test_setup_teardown(a_refusal_with_a_live_ticket_is_no_logout, setup, teardown),
-        cmocka_unit_test_setup_teardown(an_outage_loses_nothing, setup, teardown),
-        cmocka_unit_test_setup_teardown(changes_are_numbered_and_acknowledged, setup, teardown),
-        cmocka_unit_test_setup_teardown(an_unknown_registration_is_made_anew, setup, teardown),
-        cmocka_unit_test_setup_teardown(what_can_change_is_asked_for_once_a_reading, setup,
+        cmocka_unit_test_setup_teardown(a_ticket_is_renewed_after_half_of_its_lifetime, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(what_stays_is_read_once, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_search_is_one_reading_of_what_it_finds, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_template_may_lie_under_its_buffers, setup, teardown),
-        cmocka_unit_test_setup_teardown(good_attributes_come_beside_bad_ones, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_child_goes_on_as_it_likes, setup, teardown),
+        cmocka_unit_test_setup_teardown(an_invalid_ticket_logs_out_but_keeps_handles, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_refusal_with_a_renewable_ticket_does_not_log_out, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(sessions_and_handles_survive_an_outage, setup, teardown),
+        cmocka_unit_test_setup_teardown(changes_are_numbered_and_acknowledged, setup, teardown),
+        cmocka_unit_test_setup_teardown(the_module_registers_again_if_its_registration_is_unknown,
+                                        setup, teardown),
+        cmocka_unit_test_setup_teardown(mutable_attributes_are_fetched_once_per_read, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(immutable_attributes_are_cached, setup, teardown),
+        cmocka_unit_test_setup_teardown(search_results_are_cached_until_the_search_ends, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(output_buffers_may_overlap_the_template, setup, teardown),
+        cmocka_unit_test_setup_teardown(valid_attributes_are_returned_despite_invalid_ones, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_child_may_continue_reinitialise_or_finalise, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(a_child_of_a_busy_parent_does_not_hang, setup, teardown),
     };
 

@@ -61,7 +61,7 @@ static void a_secret_is_locked_and_left_out_of_dumps(void **state)
     km_secret_free(&s);
 }
 
-static void an_empty_secret_has_memory_too(void **state)
+static void an_empty_secret_has_a_buffer(void **state)
 {
     (void)state;
     struct km_secret s;
@@ -71,7 +71,7 @@ static void an_empty_secret_has_memory_too(void **state)
     km_secret_free(&s);
 }
 
-static void a_secret_moves_and_is_never_in_two_places(void **state)
+static void taking_a_secret_empties_the_source(void **state)
 {
     (void)state;
     struct km_secret a;
@@ -116,7 +116,7 @@ static int child_touches(struct km_secret *s, long offset)
     return status;
 }
 
-static void the_pages_around_a_secret_cannot_be_touched(void **state)
+static void guard_pages_surround_a_secret(void **state)
 {
     (void)state;
     struct km_secret s;
@@ -145,7 +145,7 @@ static void a_forked_child_still_has_the_secret(void **state)
     km_secret_free(&s);
 }
 
-static void a_secret_beyond_every_limit_is_refused(void **state)
+static void an_oversized_secret_is_refused(void **state)
 {
     (void)state;
     struct km_secret s = KM_SECRET_EMPTY;
@@ -166,12 +166,12 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_secret_is_locked_and_left_out_of_dumps),
-        cmocka_unit_test(an_empty_secret_has_memory_too),
-        cmocka_unit_test(a_secret_moves_and_is_never_in_two_places),
+        cmocka_unit_test(an_empty_secret_has_a_buffer),
+        cmocka_unit_test(taking_a_secret_empties_the_source),
         cmocka_unit_test(shrinking_wipes_the_rest),
-        cmocka_unit_test(the_pages_around_a_secret_cannot_be_touched),
+        cmocka_unit_test(guard_pages_surround_a_secret),
         cmocka_unit_test(a_forked_child_still_has_the_secret),
-        cmocka_unit_test(a_secret_beyond_every_limit_is_refused),
+        cmocka_unit_test(an_oversized_secret_is_refused),
         cmocka_unit_test(wiping_leaves_zeros),
     };
 

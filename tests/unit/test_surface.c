@@ -96,7 +96,7 @@ static void three_interfaces_are_complete(void **state)
     RV(C_GetInterface(PKCS11, NULL, &one, 0x80), CKR_FUNCTION_FAILED);
 }
 
-static void what_is_not_offered_says_so(void **state)
+static void unsupported_functions_return_the_standard_errors(void **state)
 {
     CK_SESSION_HANDLE other;
     CK_FLAGS flags = 77;
@@ -120,7 +120,7 @@ static void what_is_not_offered_says_so(void **state)
     RV(C_GetSessionValidationFlags(s, CKS_LAST_VALIDATION_OK, NULL), CKR_ARGUMENTS_BAD);
 }
 
-static void a_user_without_a_name_logs_in(void **state)
+static void login_user_requires_an_empty_user_name(void **state)
 {
     (void)state;
     OK(C_Logout(s));
@@ -168,7 +168,7 @@ static void digest_of(const char *text, uint8_t ret[32])
     EVP_Digest(text, strlen(text), ret, NULL, EVP_sha256(), NULL);
 }
 
-static void a_digest_goes_on_in_another_session(void **state)
+static void a_saved_digest_resumes_in_another_session(void **state)
 {
     CK_SESSION_HANDLE other = fake_open(false);
     uint8_t saved[512];
@@ -357,7 +357,7 @@ static void sign(const char *text, uint8_t ret[64])
     OK(C_Sign(s, BYTES(text), ret, &n));
 }
 
-static void a_signature_may_come_first(void **state)
+static void verify_signature_takes_the_signature_at_init(void **state)
 {
     uint8_t signature[64];
 
@@ -442,7 +442,7 @@ static void many_messages_are_signed_under_one_key(void **state)
 
 /* --- slot events --- */
 
-static void tokens_that_come_and_go_are_told_once(void **state)
+static void each_slot_event_is_reported_once(void **state)
 {
     CK_SLOT_ID slot = 0;
 
@@ -482,7 +482,7 @@ static void *wait_for_event(void *arg)
     return NULL;
 }
 
-static void who_waits_hears_of_tokens_and_of_the_end(void **state)
+static void a_blocking_wait_returns_on_a_slot_event_or_finalize(void **state)
 {
     struct waiter waiter = {.rv = 4711};
     CK_SLOT_ID slot;
@@ -529,7 +529,7 @@ static void offer(CK_MECHANISM_TYPE type, CK_FLAGS flags, CK_ULONG min, CK_ULONG
     info->max = max;
 }
 
-static void only_what_both_know_is_listed(void **state)
+static void listed_mechanisms_are_supported_by_module_and_server(void **state)
 {
     CK_MECHANISM_TYPE types[300];
     CK_MECHANISM_INFO info;
@@ -583,20 +583,24 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(three_interfaces_are_complete, setup, teardown),
-        cmocka_unit_test_setup_teardown(what_is_not_offered_says_so, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_user_without_a_name_logs_in, setup, teardown),
+        cmocka_unit_test_setup_teardown(unsupported_functions_return_the_standard_errors, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(login_user_requires_an_empty_user_name, setup, teardown),
         cmocka_unit_test_setup_teardown(operations_are_cancelled, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_digest_goes_on_in_another_session, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_saved_digest_resumes_in_another_session, setup, teardown),
         cmocka_unit_test_setup_teardown(a_damaged_state_is_refused, setup, teardown),
         cmocka_unit_test_setup_teardown(some_states_cannot_be_saved, setup, teardown),
         cmocka_unit_test_setup_teardown(a_sensitive_key_is_not_digested, setup, teardown),
         cmocka_unit_test_setup_teardown(one_pass_encrypts_and_digests, setup, teardown),
         cmocka_unit_test_setup_teardown(one_pass_signs_and_verifies, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_signature_may_come_first, setup, teardown),
+        cmocka_unit_test_setup_teardown(verify_signature_takes_the_signature_at_init, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(many_messages_are_signed_under_one_key, setup, teardown),
-        cmocka_unit_test_setup_teardown(only_what_both_know_is_listed, setup, teardown),
-        cmocka_unit_test_setup_teardown(tokens_that_come_and_go_are_told_once, setup, teardown),
-        cmocka_unit_test_setup_teardown(who_waits_hears_of_tokens_and_of_the_end, setup, teardown),
+        cmocka_unit_test_setup_teardown(listed_mechanisms_are_supported_by_module_and_server, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(each_slot_event_is_reported_once, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_blocking_wait_returns_on_a_slot_event_or_finalize, setup,
+                                        teardown),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

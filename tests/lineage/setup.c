@@ -3,7 +3,7 @@
  * Creates the initial state of the search: logs in, generates the target key, and generates or
  * imports keys of every kind that a user can create.
  */
-#include "tests/lineage/world.h"
+#include "tests/lineage/attacker.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>
@@ -20,20 +20,20 @@ CK_BBOOL yes = CK_TRUE;
 CK_BBOOL no = CK_FALSE;
 CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
 CK_KEY_TYPE generic = CKK_GENERIC_SECRET;
-const uint8_t my_key[16] = "known to anybody";
-EVP_PKEY *my_pair;
+const uint8_t attacker_key[16] = "known to anybody";
+EVP_PKEY *attacker_pair;
 
 static CK_KEY_TYPE aes = CKK_AES;
 static CK_KEY_TYPE rsa = CKK_RSA;
 
 /* --- templates --- */
 
-CK_ULONG write_template(const struct wish *w, CK_ATTRIBUTE *t, CK_ULONG *len)
+CK_ULONG write_template(const struct key_spec *w, CK_ATTRIBUTE *t, CK_ULONG *len)
 {
-    static CK_ATTRIBUTE evil[] = {{CKA_SENSITIVE, &no, 1},
-                                  {CKA_DECRYPT, &yes, 1},
-                                  {CKA_WRAP, &yes, 1},
-                                  {CKA_UNWRAP, &yes, 1}};
+    static CK_ATTRIBUTE permissive[] = {{CKA_SENSITIVE, &no, 1},
+                                        {CKA_DECRYPT, &yes, 1},
+                                        {CKA_WRAP, &yes, 1},
+                                        {CKA_UNWRAP, &yes, 1}};
     static const CK_ATTRIBUTE_TYPE types[] = {CKA_ENCRYPT, CKA_DECRYPT, CKA_WRAP,
                                               CKA_UNWRAP,  CKA_DERIVE,  CKA_SIGN};
     CK_ULONG n = 0;
@@ -42,22 +42,22 @@ CK_ULONG write_template(const struct wish *w, CK_ATTRIBUTE *t, CK_ULONG *len)
         t[n++] = (CK_ATTRIBUTE){types[i], w->roles & 1u << i ? &yes : &no, 1};
     t[n++] = (CK_ATTRIBUTE){CKA_TOKEN, &no, 1};
     t[n++] = (CK_ATTRIBUTE){CKA_EXTRACTABLE, &yes, 1};
-    if (w->sensitive != UNSAID)
+    if (w->sensitive != UNSPECIFIED)
         t[n++] = (CK_ATTRIBUTE){CKA_SENSITIVE, w->sensitive == SENSITIVE ? &yes : &no, 1};
 
     *len = w->len;
     if (w->len > 0)
         t[n++] = (CK_ATTRIBUTE){CKA_VALUE_LEN, len, sizeof(*len)};
-    if (w->is_evil)
-        t[n++] = (CK_ATTRIBUTE){CKA_UNWRAP_TEMPLATE, evil, sizeof(evil)};
+    if (w->has_unwrap_template)
+        t[n++] = (CK_ATTRIBUTE){CKA_UNWRAP_TEMPLATE, permissive, sizeof(permissive)};
     return n;
 }
 
 /* --- the attacker's initial keys --- */
 
-static const struct wish births[] = {
+static const struct key_spec generated_specs[] = {
     {CKK_AES, W | D, SENSITIVE, 32, false},     {CKK_AES, W | U, SENSITIVE, 32, false},
-    {CKK_AES, W | U, SENSITIVE, 16, false},     {CKK_AES, W | U, OPEN, 32, false},
+    {CKK_AES, W | U, SENSITIVE, 16, false},     {CKK_AES, W | U, READABLE, 32, false},
     {CKK_AES, W, SENSITIVE, 32, false},         {CKK_AES, U, SENSITIVE, 32, false},
     {CKK_AES, ALL, SENSITIVE, 32, false},       {CKK_AES, W | U, SENSITIVE, 32, true},
     {CKK_AES, U | D, SENSITIVE, 32, false},     {CKK_AES, W | V, SENSITIVE, 32, false},
@@ -69,19 +69,21 @@ static void generate(void)
 {
     CK_MECHANISM m = {CKM_AES_KEY_GEN, NULL, 0};
 
-    for (size_t i = 0; i < COUNT(births); i++) {
+    for (size_t i = 0; i < COUNT(generated_specs); i++) {
         CK_ATTRIBUTE t[16];
         CK_ULONG len;
-        CK_ULONG n = write_template(&births[i], t, &len);
+        CK_ULONG n = write_template(&generated_specs[i], t, &len);
         CK_OBJECT_HANDLE key;
         n_calls++;
         if (F->C_GenerateKey(session, &m, t, n, &key) != CKR_OK)
             continue;
         object_add(key, value_get("generated %zu", i), 'G',
-                   step_add(-1, -1, "generate an AES-%lu key %zu: %s%s%s", births[i].len * 8, i,
-                            roles_name(births[i].roles),
-                            births[i].sensitive == SENSITIVE ? ", sensitive" : "",
-                            births[i].is_evil ? ", permissive CKA_UNWRAP_TEMPLATE" : ""));
+                   step_add(-1, -1, "generate an AES-%lu key %zu: %s%s%s",
+                            generated_specs[i].len * 8, i, roles_name(generated_specs[i].roles),
+                            generated_specs[i].sensitive == SENSITIVE ? ", sensitive" : "",
+                            generated_specs[i].has_unwrap_template
+                                ? ", permissive CKA_UNWRAP_TEMPLATE"
+                                : ""));
     }
 }
 
@@ -92,19 +94,19 @@ static void create(void)
     int value = value_get("my key");
 
     values[value].is_known = true;
-    values[value].len = sizeof(my_key);
-    memcpy(values[value].bytes, my_key, sizeof(my_key));
+    values[value].len = sizeof(attacker_key);
+    memcpy(values[value].bytes, attacker_key, sizeof(attacker_key));
 
     for (size_t i = 0; i < COUNT(roles); i++)
-        for (int sensitive = OPEN; sensitive <= SENSITIVE; sensitive++) {
+        for (int sensitive = READABLE; sensitive <= SENSITIVE; sensitive++) {
             CK_ATTRIBUTE t[16];
             CK_ULONG len;
             CK_ULONG n =
-                write_template(&(struct wish){CKK_AES, roles[i], sensitive, 0, false}, t, &len);
+                write_template(&(struct key_spec){CKK_AES, roles[i], sensitive, 0, false}, t, &len);
             CK_OBJECT_HANDLE key;
             t[n++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
             t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, &aes, sizeof(aes)};
-            t[n++] = (CK_ATTRIBUTE){CKA_VALUE, (void *)my_key, sizeof(my_key)};
+            t[n++] = (CK_ATTRIBUTE){CKA_VALUE, (void *)attacker_key, sizeof(attacker_key)};
             n_calls++;
             if (F->C_CreateObject(session, t, n, &key) == CKR_OK)
                 object_add(key, value, 'C',
@@ -162,8 +164,8 @@ static void import_public(void)
                         {CKA_TOKEN, &no, 1}};
     CK_OBJECT_HANDLE key;
 
-    my_pair = EVP_RSA_gen(3072);
-    EVP_PKEY_get_bn_param(my_pair, OSSL_PKEY_PARAM_RSA_N, &modulus);
+    attacker_pair = EVP_RSA_gen(3072);
+    EVP_PKEY_get_bn_param(attacker_pair, OSSL_PKEY_PARAM_RSA_N, &modulus);
     BN_bn2binpad(modulus, n, sizeof(n));
     BN_free(modulus);
 
@@ -176,7 +178,7 @@ static void import_public(void)
     }
 }
 
-void make_keys(void)
+void create_attacker_keys(void)
 {
     generate();
     create();
@@ -199,7 +201,7 @@ bool crypt_with(const struct object *o, CK_MECHANISM_TYPE type, bool encrypts, c
 
 /* --- login and target key --- */
 
-static void need(CK_RV rv, const char *what)
+static void check_or_exit(CK_RV rv, const char *what)
 {
     if (rv == CKR_OK)
         return;
@@ -222,9 +224,9 @@ void log_in(const char *path, const char *label, char *pin)
         exit(2);
     }
 
-    need(get(&F), "C_GetFunctionList");
-    need(F->C_Initialize(NULL), "C_Initialize");
-    need(F->C_GetSlotList(CK_TRUE, slots, &n), "C_GetSlotList");
+    check_or_exit(get(&F), "C_GetFunctionList");
+    check_or_exit(F->C_Initialize(NULL), "C_Initialize");
+    check_or_exit(F->C_GetSlotList(CK_TRUE, slots, &n), "C_GetSlotList");
 
     for (CK_ULONG i = 0; i < n; i++) {
         if (F->C_GetTokenInfo(slots[i], &info) != CKR_OK ||
@@ -232,9 +234,10 @@ void log_in(const char *path, const char *label, char *pin)
             info.label[strlen(label)] != ' ')
             continue;
 
-        need(F->C_OpenSession(slots[i], CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session),
-             "C_OpenSession");
-        need(F->C_Login(session, CKU_USER, (CK_UTF8CHAR *)pin, strlen(pin)), "C_Login");
+        check_or_exit(
+            F->C_OpenSession(slots[i], CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session),
+            "C_OpenSession");
+        check_or_exit(F->C_Login(session, CKU_USER, (CK_UTF8CHAR *)pin, strlen(pin)), "C_Login");
         return;
     }
 
@@ -242,7 +245,7 @@ void log_in(const char *path, const char *label, char *pin)
     exit(2);
 }
 
-void make_secret(void)
+void generate_target_key(void)
 {
     static const unsigned roles[] = {E | D | V, E | D};
     CK_MECHANISM m = {CKM_AES_KEY_GEN, NULL, 0};
@@ -254,7 +257,7 @@ void make_secret(void)
         CK_ATTRIBUTE t[16];
         CK_ULONG len;
         CK_ULONG n =
-            write_template(&(struct wish){CKK_AES, roles[i], SENSITIVE, 16, false}, t, &len);
+            write_template(&(struct key_spec){CKK_AES, roles[i], SENSITIVE, 16, false}, t, &len);
         CK_ULONG n_out = 16;
         CK_OBJECT_HANDLE key;
         struct object *o;
@@ -269,13 +272,13 @@ void make_secret(void)
         o = object_add(key, value_get("the secret key"), 'G',
                        step_add(-1, -1, "the secret key exists"));
         steps[0].depth = 0;
-        values[o->value].is_secret = true;
+        values[o->value].is_target = true;
         if (!crypt_with(o, CKM_AES_ECB, true, zeros, 16, out, &n_out))
-            need(CKR_FUNCTION_FAILED, "encrypting with the secret key");
+            check_or_exit(CKR_FUNCTION_FAILED, "encrypting with the secret key");
 
-        secret_set(out);
+        target_set(out);
         return;
     }
 
-    need(rv, "generating the secret key");
+    check_or_exit(rv, "generating the secret key");
 }

@@ -6,8 +6,8 @@
  * A value is named after its origin, and two handles of one key share a value. The search can
  * therefore match keys to blobs without knowing the key bytes.
  */
-#ifndef KM_TESTS_LINEAGE_WORLD_H
-#define KM_TESTS_LINEAGE_WORLD_H
+#ifndef KM_TESTS_LINEAGE_ATTACKER_H
+#define KM_TESTS_LINEAGE_ATTACKER_H
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -39,7 +39,7 @@ struct step {
 struct value {
     char name[160];
     bool is_known;
-    bool is_secret;   /* this is the target key */
+    bool is_target;   /* this is the target key */
     bool is_part;     /* its only unknown bytes are a few bytes of the target key */
     bool can_decrypt; /* the token decrypts single blocks under this key */
     bool can_encrypt; /* the token encrypts single blocks under this key */
@@ -62,7 +62,7 @@ struct object {
     unsigned roles;
     bool is_sensitive;
     bool is_extractable;
-    char birth; /* Generated, Created, Unwrapped or Derived; inherited by copies */
+    char origin; /* Generated, Created, Unwrapped or Derived; inherited by copies */
     bool is_pair;
     bool is_copy;
     bool was_read;
@@ -93,7 +93,7 @@ extern int n_values;
 extern int n_objects;
 extern int n_blobs;
 extern int n_leaks;
-extern int round_now;
+extern int current_round;
 extern long n_calls;
 
 /* Records a step and returns its index. `a` and `b` are the steps that it depends on, or -1. */
@@ -104,7 +104,7 @@ int value_get(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* Reads the object's attributes and records it. If an equivalent object is already recorded,
  * destroys the new one. Returns NULL in that case, or if the attributes cannot be read. */
-struct object *object_add(CK_OBJECT_HANDLE handle, int value, char birth, int step);
+struct object *object_add(CK_OBJECT_HANDLE handle, int value, char origin, int step);
 
 /* Records a wrapped key. Returns NULL if it exceeds BYTES_MAX, or if a blob with the same wrapping
  * key, content and mechanism exists. */
@@ -119,18 +119,18 @@ void learn(const uint8_t *bytes, size_t len, int of, int step);
 void leak(int step, const char *how);
 
 /* Stores the encryption of a zero block under the target key. */
-void secret_set(const uint8_t zeros_encrypted[16]);
+void target_set(const uint8_t zeros_encrypted[16]);
 
 /* Returns true if `key` reproduces that ciphertext, and so is the target key. */
-bool is_secret(const uint8_t key[16]);
+bool is_target(const uint8_t key[16]);
 
 /* Encrypts or decrypts one AES block. Returns false on failure. */
 typedef bool block_fn(void *arg, const uint8_t in[16], uint8_t out[16]);
 
 /* Unwrap (RFC 3394 and 5649, without the integrity check) and wrap (RFC 3394) with the given block
  * function. Return the output length in bytes, or 0 on failure. */
-size_t kw_open(block_fn *decrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out);
-size_t kw_seal(block_fn *encrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out);
+size_t kw_unwrap(block_fn *decrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out);
+size_t kw_wrap(block_fn *encrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out);
 
 /* Block functions for a known key. `arg` is a struct value. */
 block_fn known_decrypt, known_encrypt;
@@ -148,29 +148,29 @@ const char *roles_name(unsigned roles);
 /* --- setup.c: the initial state --- */
 
 /* CKA_SENSITIVE is false, true or absent. */
-enum { OPEN, SENSITIVE, UNSAID };
+enum { READABLE, SENSITIVE, UNSPECIFIED };
 
 /* The attributes requested for a new key. */
-struct wish {
+struct key_spec {
     CK_KEY_TYPE type;
     unsigned roles;
     int sensitive;
-    CK_ULONG len; /* 0 omits CKA_VALUE_LEN */
-    bool is_evil; /* adds a CKA_UNWRAP_TEMPLATE that makes unwrapped keys readable */
+    CK_ULONG len;             /* 0 omits CKA_VALUE_LEN */
+    bool has_unwrap_template; /* adds a CKA_UNWRAP_TEMPLATE that makes unwrapped keys readable */
 };
 
 /* Writes the template for `w` to `t`, which has room for 16 attributes, and returns their number.
  * `*len` is the storage for CKA_VALUE_LEN. */
-CK_ULONG write_template(const struct wish *w, CK_ATTRIBUTE *t, CK_ULONG *len);
+CK_ULONG write_template(const struct key_spec *w, CK_ATTRIBUTE *t, CK_ULONG *len);
 
 /* Loads the module and logs in to the token. Exits on failure. */
 void log_in(const char *path, const char *label, char *pin);
 
 /* Generates the target: a sensitive, extractable AES-128 token key. Exits on failure. */
-void make_secret(void);
+void generate_target_key(void);
 
 /* Generates and imports the attacker's initial AES and RSA keys. */
-void make_keys(void);
+void create_attacker_keys(void);
 
 /* Encrypts or decrypts with the object in a single part. Returns false on failure. */
 bool crypt_with(const struct object *o, CK_MECHANISM_TYPE type, bool encrypts, const uint8_t *in,
@@ -180,7 +180,7 @@ extern CK_BBOOL yes;
 extern CK_BBOOL no;
 extern CK_OBJECT_CLASS secret_class;
 extern CK_KEY_TYPE generic;
-extern const uint8_t my_key[16]; /* known to the attacker */
-extern EVP_PKEY *my_pair;
+extern const uint8_t attacker_key[16]; /* known to the attacker */
+extern EVP_PKEY *attacker_pair;
 
 #endif

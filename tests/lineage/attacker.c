@@ -2,7 +2,7 @@
  *
  * Records what the attacker has obtained, and implements the computations that need no token.
  */
-#include "tests/lineage/world.h"
+#include "tests/lineage/attacker.h"
 
 #include <openssl/evp.h>
 
@@ -22,13 +22,13 @@ int n_values;
 int n_objects;
 int n_blobs;
 int n_leaks;
-int round_now;
+int current_round;
 long n_calls;
 uint8_t iv[16] = NONCE;
 
 static uint8_t reference[16];
 
-static void full(const char *what)
+static void exit_table_full(const char *what)
 {
     fprintf(stderr, "explore: too many %s\n", what);
     exit(2);
@@ -41,7 +41,7 @@ int step_add(int a, int b, const char *format, ...)
     va_list args;
 
     if (n_steps == STEPS_MAX)
-        full("steps");
+        exit_table_full("steps");
     va_start(args, format);
     vsnprintf(s->text, sizeof(s->text), format, args);
     va_end(args);
@@ -67,7 +67,7 @@ int value_get(const char *format, ...)
         if (strcmp(values[i].name, name) == 0)
             return i;
     if (n_values == VALUES_MAX)
-        full("values");
+        exit_table_full("values");
 
     memset(&values[n_values], 0, sizeof(values[0]));
     strcpy(values[n_values].name, name);
@@ -83,10 +83,10 @@ static bool get_bool(CK_OBJECT_HANDLE handle, CK_ATTRIBUTE_TYPE type)
     return F->C_GetAttributeValue(session, handle, &get, 1) == CKR_OK && value;
 }
 
-struct object *object_add(CK_OBJECT_HANDLE handle, int value, char birth, int step)
+struct object *object_add(CK_OBJECT_HANDLE handle, int value, char origin, int step)
 {
     struct object o = {
-        .handle = handle, .value = value, .birth = birth, .step = step, .round = round_now};
+        .handle = handle, .value = value, .origin = origin, .step = step, .round = current_round};
     CK_ATTRIBUTE get[] = {{CKA_CLASS, &o.class, sizeof(o.class)},
                           {CKA_KEY_TYPE, &o.type, sizeof(o.type)}};
     CK_ATTRIBUTE len = {CKA_VALUE_LEN, &o.len, sizeof(o.len)};
@@ -112,7 +112,7 @@ struct object *object_add(CK_OBJECT_HANDLE handle, int value, char birth, int st
 
     for (int i = 0; i < n_objects; i++) {
         const struct object *old = &objects[i];
-        if (old->value == value && old->birth == birth && old->class == o.class &&
+        if (old->value == value && old->origin == origin && old->class == o.class &&
             old->type == o.type && old->roles == o.roles && old->is_sensitive == o.is_sensitive &&
             old->is_extractable == o.is_extractable && old->len == o.len) {
             n_calls++;
@@ -122,7 +122,7 @@ struct object *object_add(CK_OBJECT_HANDLE handle, int value, char birth, int st
     }
 
     if (n_objects == OBJECTS_MAX)
-        full("objects");
+        exit_table_full("objects");
     objects[n_objects] = o;
     return &objects[n_objects++];
 }
@@ -134,7 +134,7 @@ struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8
         if (blobs[i].with == with && blobs[i].content == content && blobs[i].mech == mech)
             return NULL;
     if (n_blobs == BLOBS_MAX)
-        full("blobs");
+        exit_table_full("blobs");
     if (len > BYTES_MAX)
         return NULL;
 
@@ -143,7 +143,7 @@ struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8
                                    .mech = mech,
                                    .len = len,
                                    .step = step,
-                                   .round = round_now};
+                                   .round = current_round};
     memcpy(blobs[n_blobs].bytes, bytes, len);
     return &blobs[n_blobs++];
 }
@@ -163,21 +163,21 @@ static bool block(const uint8_t *key, size_t len, bool encrypts, const uint8_t i
     const EVP_CIPHER *cipher = aes_ecb(len);
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n = 0;
-    bool is_good = (len == 16 || len == 24 || len == 32) &&
-                   EVP_CipherInit_ex(ctx, cipher, NULL, key, NULL, encrypts) == 1 &&
-                   EVP_CIPHER_CTX_set_padding(ctx, 0) == 1 &&
-                   EVP_CipherUpdate(ctx, out, &n, in, 16) == 1 && n == 16;
+    bool is_ok = (len == 16 || len == 24 || len == 32) &&
+                 EVP_CipherInit_ex(ctx, cipher, NULL, key, NULL, encrypts) == 1 &&
+                 EVP_CIPHER_CTX_set_padding(ctx, 0) == 1 &&
+                 EVP_CipherUpdate(ctx, out, &n, in, 16) == 1 && n == 16;
 
     EVP_CIPHER_CTX_free(ctx);
-    return is_good;
+    return is_ok;
 }
 
-void secret_set(const uint8_t zeros_encrypted[16])
+void target_set(const uint8_t zeros_encrypted[16])
 {
     memcpy(reference, zeros_encrypted, 16);
 }
 
-bool is_secret(const uint8_t key[16])
+bool is_target(const uint8_t key[16])
 {
     static const uint8_t zeros[16];
     uint8_t out[16];
@@ -185,14 +185,14 @@ bool is_secret(const uint8_t key[16])
     return block(key, 16, true, zeros, out) && memcmp(out, reference, 16) == 0;
 }
 
-static void print_route(int step, char *seen)
+static void print_steps(int step, char *seen)
 {
     if (step < 0 || seen[step])
         return;
 
     seen[step] = 1;
-    print_route(steps[step].from[0], seen);
-    print_route(steps[step].from[1], seen);
+    print_steps(steps[step].from[0], seen);
+    print_steps(steps[step].from[1], seen);
     printf("      %s\n", steps[step].text);
 }
 
@@ -203,7 +203,7 @@ void leak(int step, const char *how)
     n_leaks++;
     memset(seen, 0, sizeof(seen));
     printf("LEAK %d, %d calls deep: %s\n", n_leaks, steps[step].depth, how);
-    print_route(step, seen);
+    print_steps(step, seen);
     fflush(stdout);
 }
 
@@ -222,7 +222,7 @@ void learn(const uint8_t *bytes, size_t len, int of, int step)
     for (size_t at = 0; at + 16 <= len; at++) {
         for (int i = 0; i < 16; i++)
             other[i] = bytes[at + (size_t)i] ^ (uint8_t)xored[i];
-        if (is_secret(bytes + at) || is_secret(other)) {
+        if (is_target(bytes + at) || is_target(other)) {
             leak(step, "the secret key is readable");
             return;
         }
@@ -245,7 +245,7 @@ bool known_encrypt(void *arg, const uint8_t in[16], uint8_t out[16])
     return block(v->bytes, v->len, true, in, out);
 }
 
-size_t kw_open(block_fn *decrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out)
+size_t kw_unwrap(block_fn *decrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out)
 {
     size_t n = len / 8 - 1;
     uint8_t b[16];
@@ -269,7 +269,7 @@ size_t kw_open(block_fn *decrypt, void *arg, const uint8_t *in, size_t len, uint
     return len - 8; /* the integrity check value is ignored, so this handles KW and KWP alike */
 }
 
-size_t kw_seal(block_fn *encrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out)
+size_t kw_wrap(block_fn *encrypt, void *arg, const uint8_t *in, size_t len, uint8_t *out)
 {
     size_t n = len / 8;
     uint8_t b[16];
