@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Certificate objects. A token keeps what it is given, so a value that OpenSSL cannot read is
- * stored all the same; only where it can, the public key in it is told, and a wrong one refused. No
+ * Certificate objects. A certificate that OpenSSL cannot parse is stored anyway. If it can be
+ * parsed, its public key is extracted and must match any CKA_PUBLIC_KEY_INFO in the template. No
  * state; any thread.
  */
 #include "common/crypto/cert.h"
@@ -21,43 +21,34 @@ static bool is_empty(const ProtobufCBinaryData *value)
     return !value || value->len == 0;
 }
 
-static CK_RV refuse(CK_RV rv, CK_ATTRIBUTE_TYPE type, const char *why, CK_ATTRIBUTE_TYPE *ret_type,
-                    const char **ret_why)
-{
-    *ret_type = type;
-    *ret_why = why;
-    return rv;
-}
-
-/* Tables 20 to 22 of the standard: a value, or where to find it and hashes by which to know it. */
-static CK_RV check_form(const struct km_cert *cert, CK_ATTRIBUTE_TYPE *ret_type,
-                        const char **ret_why)
+/* A certificate needs either a value, or a URL and the hashes that identify it (PKCS#11 v3.2 tables
+ * 20 to 22). */
+static CK_RV check_form(const struct km_cert *cert, struct km_error *error)
 {
     if (cert->type > CKC_WTLS)
-        return refuse(CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE, "is none that can be kept",
-                      ret_type, ret_why);
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "CKA_CERTIFICATE_TYPE is not supported");
     if (cert->category > CATEGORY_MAX)
-        return refuse(CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_CATEGORY, "is not 0 to 3",
-                      ret_type, ret_why);
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "CKA_CERTIFICATE_CATEGORY must be 0 to %d", CATEGORY_MAX);
     if (!is_empty(cert->value))
         return CKR_OK;
     if (is_empty(cert->url))
-        return refuse(CKR_ATTRIBUTE_VALUE_INVALID, CKA_VALUE, "is empty, and there is no CKA_URL",
-                      ret_type, ret_why);
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "CKA_VALUE must not be empty unless CKA_URL is given");
     if (is_empty(cert->hash_of_subject))
-        return refuse(CKR_TEMPLATE_INCOMPLETE, CKA_HASH_OF_SUBJECT_PUBLIC_KEY,
-                      "is missing beside a CKA_URL", ret_type, ret_why);
+        return km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
+                          "CKA_HASH_OF_SUBJECT_PUBLIC_KEY is required with CKA_URL");
 
     if (is_empty(cert->hash_of_issuer))
-        return refuse(CKR_TEMPLATE_INCOMPLETE, CKA_HASH_OF_ISSUER_PUBLIC_KEY,
-                      "is missing beside a CKA_URL", ret_type, ret_why);
+        return km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
+                          "CKA_HASH_OF_ISSUER_PUBLIC_KEY is required with CKA_URL");
     return CKR_OK;
 }
 
-/* First three bytes of SHA-1 (PKCS#11 v3.2 4.6.2). */
+/* The check value is the first three bytes of the SHA-1 hash (PKCS#11 v3.2 4.6.2). */
 static CK_RV check_check_value(OSSL_LIB_CTX *libctx, const struct km_cert *cert,
-                               struct km_cert_derived *ret, CK_ATTRIBUTE_TYPE *ret_type,
-                               const char **ret_why)
+                               struct km_cert_derived *ret, struct km_error *error)
 {
     uint8_t hash[EVP_MAX_MD_SIZE];
     bool is_unwanted = cert->check_value && cert->check_value->len == 0;
@@ -65,18 +56,19 @@ static CK_RV check_check_value(OSSL_LIB_CTX *libctx, const struct km_cert *cert,
     if (is_empty(cert->value) || is_unwanted)
         return CKR_OK;
     if (EVP_Q_digest(libctx, "SHA1", NULL, cert->value->data, cert->value->len, hash, NULL) != 1)
-        return refuse(CKR_HOST_MEMORY, CKA_CHECK_VALUE, "cannot be computed", ret_type, ret_why);
+        return km_fail_rv(error, CKR_HOST_MEMORY, "cannot compute CKA_CHECK_VALUE");
     if (cert->check_value && (cert->check_value->len != KM_CHECK_VALUE_LEN ||
                               memcmp(cert->check_value->data, hash, KM_CHECK_VALUE_LEN) != 0))
-        return refuse(CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE, "does not fit the certificate",
-                      ret_type, ret_why);
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "CKA_CHECK_VALUE does not match the certificate");
 
     memcpy(ret->check_value, hash, KM_CHECK_VALUE_LEN);
     ret->check_value_len = KM_CHECK_VALUE_LEN;
     return CKR_OK;
 }
 
-/* DER of the public key in an X.509 certificate, malloc'ed; 0: it cannot be read. */
+/* Extracts the DER-encoded public key of an X.509 certificate into `*ret`, which the caller frees.
+ * Returns its length, or 0 on failure. */
 static size_t read_public_key_info(OSSL_LIB_CTX *libctx, const ProtobufCBinaryData *value,
                                    uint8_t **ret)
 {
@@ -102,8 +94,7 @@ static size_t read_public_key_info(OSSL_LIB_CTX *libctx, const ProtobufCBinaryDa
 }
 
 static CK_RV check_public_key_info(OSSL_LIB_CTX *libctx, const struct km_cert *cert,
-                                   struct km_cert_derived *ret, CK_ATTRIBUTE_TYPE *ret_type,
-                                   const char **ret_why)
+                                   struct km_cert_derived *ret, struct km_error *error)
 {
     const ProtobufCBinaryData *given = cert->public_key_info;
     uint8_t *info = NULL;
@@ -115,8 +106,8 @@ static CK_RV check_public_key_info(OSSL_LIB_CTX *libctx, const struct km_cert *c
         return CKR_OK;
     if (!is_empty(given) && (given->len != len || memcmp(given->data, info, len) != 0)) {
         free(info);
-        return refuse(CKR_TEMPLATE_INCONSISTENT, CKA_PUBLIC_KEY_INFO, "is not the certificate's",
-                      ret_type, ret_why);
+        return km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT,
+                          "CKA_PUBLIC_KEY_INFO does not match the certificate");
     }
 
     ret->public_key_info = info;
@@ -125,16 +116,16 @@ static CK_RV check_public_key_info(OSSL_LIB_CTX *libctx, const struct km_cert *c
 }
 
 CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_cert_derived *ret,
-                    CK_ATTRIBUTE_TYPE *ret_type, const char **ret_why)
+                    struct km_error *error)
 {
-    struct km_cert_derived facts = {.check_value_len = 0};
-    CK_RV rv = check_form(cert, ret_type, ret_why);
+    struct km_cert_derived derived = {.check_value_len = 0};
+    CK_RV rv = check_form(cert, error);
 
     if (rv == CKR_OK)
-        rv = check_check_value(libctx, cert, &facts, ret_type, ret_why);
+        rv = check_check_value(libctx, cert, &derived, error);
     if (rv == CKR_OK)
-        rv = check_public_key_info(libctx, cert, &facts, ret_type, ret_why);
+        rv = check_public_key_info(libctx, cert, &derived, error);
     if (rv == CKR_OK)
-        *ret = facts;
+        *ret = derived;
     return rv;
 }

@@ -215,9 +215,7 @@ static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_
         .public_key_info = value_of(object, CKA_PUBLIC_KEY_INFO),
     };
     struct km_cert_derived facts;
-    CK_ATTRIBUTE_TYPE type;
-    const char *why;
-    CK_RV rv = km_cert_check(km_local_context(), &cert, &facts, &type, &why);
+    CK_RV rv = km_cert_check(km_local_context(), &cert, &facts, NULL);
 
     KM_TRY(rv);
     if (facts.check_value_len > 0)

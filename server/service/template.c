@@ -372,13 +372,12 @@ static CK_RV complete_certificate(struct builder *builder)
         .public_key_info = km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO),
     };
     struct km_cert_derived facts;
-    CK_ATTRIBUTE_TYPE type;
-    const char *why;
-    CK_RV rv = km_cert_check(NULL, &cert, &facts, &type, &why);
+    CK_RV rv = km_cert_check(NULL, &cert, &facts, builder->error);
     enum km_err err = KM_OK;
 
     if (rv != CKR_OK)
-        return km_template_refuse(builder->error, rv, type, why);
+        return rv;
+
     if (facts.check_value_len > 0)
         err = km_metadata_put(metadata, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
     if (err == KM_OK && facts.public_key_info)

@@ -76,6 +76,7 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
 
     if (!secret || metadata->secret_id.len != KM_SECRET_ID_REQUESTED)
         return km_metadata_pack(metadata, ret);
+    /* The purpose is a key derivation label and must not change. */
     if (builtin_mac(&b->base, "material", secret->data, secret->len, mac) != KM_BE_OK)
         return KM_ERR_CRYPTO;
 
