@@ -182,33 +182,41 @@ static CK_RV generate_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, C
 #define FUNCTIONS(X) \
     X(C_Initialize, (void *args), real->C_Initialize(args), false) \
     X(C_Finalize, (void *args), real->C_Finalize(args), false) \
-    X(C_GetSlotList, (CK_BBOOL present, CK_SLOT_ID *ret, CK_ULONG *n), real->C_GetSlotList(present, ret, n), false) \
-    X(C_GetTokenInfo, (CK_SLOT_ID slot, CK_TOKEN_INFO *ret), real->C_GetTokenInfo(slot, ret), false) \
-    X(C_OpenSession, (CK_SLOT_ID slot, CK_FLAGS flags, void *arg, CK_NOTIFY notify, CK_ULONG *ret), \
+    X(C_GetSlotList, (CK_BBOOL present, CK_SLOT_ID *ret, CK_ULONG *n), \
+      real->C_GetSlotList(present, ret, n), false) \
+    X(C_GetTokenInfo, (CK_SLOT_ID slot, CK_TOKEN_INFO *ret), \
+      real->C_GetTokenInfo(slot, ret), false) \
+    X(C_OpenSession, \
+      (CK_SLOT_ID slot, CK_FLAGS flags, void *arg, CK_NOTIFY notify, CK_ULONG *ret), \
       real->C_OpenSession(slot, flags, arg, notify, ret), false) \
-    X(C_Login, (CK_ULONG s, CK_USER_TYPE user, CK_BYTE *pin, CK_ULONG len), real->C_Login(s, user, pin, len), false) \
+    X(C_Login, (CK_ULONG s, CK_USER_TYPE user, CK_BYTE *pin, CK_ULONG len), \
+      real->C_Login(s, user, pin, len), false) \
     X(C_Logout, (CK_ULONG s), real->C_Logout(s), false) \
-    X(C_FindObjectsInit, (CK_ULONG s, CK_ATTRIBUTE *t, CK_ULONG n), real->C_FindObjectsInit(s, t, n), false) \
-    X(C_FindObjects, (CK_ULONG s, CK_ULONG *ret, CK_ULONG max, CK_ULONG *n), real->C_FindObjects(s, ret, max, n), false) \
+    X(C_FindObjectsInit, (CK_ULONG s, CK_ATTRIBUTE *t, CK_ULONG n), \
+      real->C_FindObjectsInit(s, t, n), false) \
+    X(C_FindObjects, (CK_ULONG s, CK_ULONG *ret, CK_ULONG max, CK_ULONG *n), \
+      real->C_FindObjects(s, ret, max, n), false) \
     X(C_FindObjectsFinal, (CK_ULONG s), real->C_FindObjectsFinal(s), false) \
     X(C_GetAttributeValue, (CK_ULONG s, CK_ULONG key, CK_ATTRIBUTE *t, CK_ULONG n), \
       real->C_GetAttributeValue(s, key, t, n), false) \
     X(C_SignInit, (CK_ULONG s, CK_MECHANISM *m, CK_ULONG key), real->C_SignInit(s, m, key), false) \
     X(C_Sign, (CK_ULONG s, CK_BYTE *data, CK_ULONG len, CK_BYTE *ret, CK_ULONG *ret_len), \
       real->C_Sign(s, data, len, ret, ret_len), false) \
-    X(C_WrapKey, (CK_ULONG s, CK_MECHANISM *m, CK_ULONG kek, CK_ULONG key, CK_BYTE *ret, CK_ULONG *len), \
+    X(C_WrapKey, \
+      (CK_ULONG s, CK_MECHANISM *m, CK_ULONG kek, CK_ULONG key, CK_BYTE *ret, CK_ULONG *len), \
       wrap_key(s, m, kek, key, ret, len), false) \
-    X(C_UnwrapKey, (CK_ULONG s, CK_MECHANISM *m, CK_ULONG kek, CK_BYTE *data, CK_ULONG len, CK_ATTRIBUTE *t, \
-                    CK_ULONG n, CK_ULONG *ret), \
+    X(C_UnwrapKey, (CK_ULONG s, CK_MECHANISM *m, CK_ULONG kek, CK_BYTE *data, CK_ULONG len, \
+                    CK_ATTRIBUTE *t, CK_ULONG n, CK_ULONG *ret), \
       real->C_UnwrapKey(s, m, kek, data, len, t, n, ret), is_token(t, n)) \
     X(C_CreateObject, (CK_ULONG s, CK_ATTRIBUTE *t, CK_ULONG n, CK_ULONG *ret), \
       create_object(s, t, n, ret), is_token(t, n)) \
     X(C_GenerateKey, (CK_ULONG s, CK_MECHANISM *m, CK_ATTRIBUTE *t, CK_ULONG n, CK_ULONG *ret), \
       generate_key(s, m, t, n, ret), is_token(t, n)) \
-    X(C_GenerateKeyPair, (CK_ULONG s, CK_MECHANISM *m, CK_ATTRIBUTE *public, CK_ULONG n_public, CK_ATTRIBUTE *t, \
-                          CK_ULONG n, CK_ULONG *ret_public, CK_ULONG *ret), \
+    X(C_GenerateKeyPair, (CK_ULONG s, CK_MECHANISM *m, CK_ATTRIBUTE *public, CK_ULONG n_public, \
+                          CK_ATTRIBUTE *t, CK_ULONG n, CK_ULONG *ret_public, CK_ULONG *ret), \
       generate_pair(s, m, public, n_public, t, n, ret_public, ret), is_token(t, n)) \
-    X(C_DestroyObject, (CK_ULONG s, CK_ULONG key), real->C_DestroyObject(s, key), has_flag(s, key, CKA_TOKEN))
+    X(C_DestroyObject, (CK_ULONG s, CK_ULONG key), \
+      real->C_DestroyObject(s, key), has_flag(s, key, CKA_TOKEN))
 /* clang-format on */
 
 #define DEFINE(name, parameters, call, modifies)                \

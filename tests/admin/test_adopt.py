@@ -180,7 +180,8 @@ class Adopt(ClusterTest):
 
         # The server does not trust the names in a request.
         own = cluster.connect("server/a", user.token)
-        (listed,) = [item for item in own.call(hsm_list={}).hsm_list.objects if item.id == native.id]
+        objects = own.call(hsm_list={}).hsm_list.objects
+        (listed,) = [item for item in objects if item.id == native.id]
         listed.id = listed.cka_label = b"foreign"
         self.assert_refused(own.call(hsm_adopt={"object": listed}), "FUNCTION_FAILED", "changed")
         listed.id = b"keymoot:quickstart:transport"
@@ -229,7 +230,9 @@ class Adopt(ClusterTest):
         for operation, key, name in ("SIGN", ec, "ECDSA"), ("ENCRYPT", aes, "AES_ECB"):
             use = wire.Use(operation=operation, mechanism=mechanism(name), data=bytes(32))
             use.key.id = key.id
-            wait_until(lambda: at_b.call_once(use=use).lacks_key, "server b reports the key missing")
+            wait_until(
+                lambda: at_b.call_once(use=use).lacks_key, "server b reports the key missing"
+            )
         self.assert_ok(at_b.set(ec, LABEL=b"renamed where it is missing"))
 
         # Later copies are found by either name, beside the other key.
@@ -250,7 +253,8 @@ class Adopt(ClusterTest):
     def check_rotation_and_restore(self, size, mode="wrap"):
         cluster, user, _ = self.start(size, mode)
         for server in cluster.servers:
-            server.config.write_text(server.config.read_text().replace("min_hsms = 1", "min_hsms = 2"))
+            config = server.config.read_text()
+            server.config.write_text(config.replace("min_hsms = 1", "min_hsms = 2"))
         cluster.restart()
 
         holder = cluster.servers[-1]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What backup, backup verify, restore and recover check and report."""
+"""The checks and reports of the commands backup, backup verify, restore and recover."""
 
 import hashlib
 import shutil

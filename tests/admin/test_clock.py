@@ -39,7 +39,7 @@ class OneWrongClock(ClockTest):
             self.assertIn(outcome(reply), ("OK", "RETRY_OTHER", "BUSY"), reply.reason)
             return "clock" in reply.reason
 
-        wait_until(is_aside, f"server {server.name} steps aside")
+        wait_until(is_aside, f"server {server.name} is out of service")
 
     def check_jump(self, wrong, right, seconds):
         self.clocks[wrong].set_offset(DAY + seconds)
@@ -58,7 +58,9 @@ class OneWrongClock(ClockTest):
         for wrong, right in zip(servers, servers[1:] + servers):
             self.check_jump(wrong, right, 13 * HOUR)
             self.check_jump(wrong, right, -13 * HOUR)
-            self.assertRegex(wrong.log(), r"(?s)s ahead of the cluster.*s behind the cluster.*agrees")
+            self.assertRegex(
+                wrong.log(), r"(?s)s ahead of the cluster.*s behind the cluster.*agrees"
+            )
 
     def test_leader_and_followers_step_aside_and_return(self):
         self.start(3, DAY)

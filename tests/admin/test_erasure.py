@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Obsolete records leave every file of every server."""
+"""Obsolete records are erased from every file of every server."""
 
 import contextlib
 import glob

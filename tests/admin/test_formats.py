@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Data from development versions is refused and left alone."""
+"""Data from development versions is refused and is not modified."""
 
 from fixture import ClusterTest
 from fixture.environment import TIMEOUT_S

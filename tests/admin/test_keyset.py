@@ -108,7 +108,9 @@ class Mismatch(KeySetTest):
         newer = backup.take_backup(self.cluster)
 
         backup.restore(self.cluster, older)
-        self.assert_fails(server, ["discard", "--yes"], "the matching backup, or see keymoot hsm reset")
+        self.assert_fails(
+            server, ["discard", "--yes"], "the matching backup, or see keymoot hsm reset"
+        )
         self.assertEqual(backup.verify(self.cluster, newer).returncode, 0)
 
     def test_a_second_ceremony_at_the_same_time_is_refused(self):
@@ -243,11 +245,15 @@ class Rotation(KeySetTest):
             wait_until((self.a.directory / "hsm/fault.held").exists, "the HSM is generating")
             keyset.rotate(self.cluster)
             backup.take_backup(self.cluster)
-            self.assert_ok(self.cluster.operator().call(hsm_retire={"step": "COMMIT", "current": 2}))
+            self.assert_ok(
+                self.cluster.operator().call(hsm_retire={"step": "COMMIT", "current": 2})
+            )
 
         user.receive()
         (key,) = self.assert_ok(user.submit(request)).objects.objects
-        self.assertEqual([one.records for one in keyset.listed_sets(self.cluster.operator())], [0, 5])
+        self.assertEqual(
+            [one.records for one in keyset.listed_sets(self.cluster.operator())], [0, 5]
+        )
         keyset.retire(self.cluster)
         self.assert_ok(user.encrypt(key))
 
@@ -355,7 +361,8 @@ class Rotation(KeySetTest):
         keyset.begin_rotation(cluster, a)
         clone()
         for server in cluster.servers:
-            server.config.write_text(server.config.read_text().replace("min_hsms = 1", "min_hsms = 2"))
+            config = server.config.read_text()
+            server.config.write_text(config.replace("min_hsms = 1", "min_hsms = 2"))
         cluster.start()
 
         keyset.wait_until_moved(cluster, a, 2)

@@ -72,7 +72,8 @@ class InterruptedCeremony(ClusterTest):
         hsm(self.cluster, self.b, *self.join_arguments)
         self.assertEqual(labels(self.a), set_labels(1), point)
         # A request that is never answered leaves its transport key to `hsm orphans`.
-        self.assertEqual([one for one in labels(self.b) if one != "transport"], set_labels(1), point)
+        remaining = [one for one in labels(self.b) if one != "transport"]
+        self.assertEqual(remaining, set_labels(1), point)
         self.cluster.start()
         self.keys.check()
 

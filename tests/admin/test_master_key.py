@@ -24,7 +24,7 @@ def check_value(key):
 
 
 class Application:
-    """Holds one of everything that depends on the master key, and `count` AES token keys."""
+    """Holds one of each kind of data that depends on the master key, and `count` AES token keys."""
 
     def __init__(self, cluster, count=3):
         self.cluster = cluster

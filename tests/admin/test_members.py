@@ -202,7 +202,8 @@ class HsmChecks(ClusterTest):
     def test_servers_still_check_new_keys_on_each_other_after_a_renewal(self):
         cluster = self.start_cluster(2, hsm=True)
         for server in cluster.servers:
-            server.config.write_text(server.config.read_text().replace("min_hsms = 1", "min_hsms = 2"))
+            config = server.config.read_text()
+            server.config.write_text(config.replace("min_hsms = 1", "min_hsms = 2"))
         cluster.restart()
         user = cluster.new_token()
         user.generate_aes()
@@ -227,7 +228,10 @@ class Applications(MembersTest):
         self.impostor.answer = self.answer
         self.operations = []
         self.genuine = self.user.call(token_list={})
-        self.notices = [forged_notice(self.cluster, "a", "c"), forged_notice(self.cluster, "b", "ops")]
+        self.notices = [
+            forged_notice(self.cluster, "a", "c"),
+            forged_notice(self.cluster, "b", "ops"),
+        ]
 
     def answer(self, request):
         """Claims to be the only member, with an index that no other server has."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `keymoot cluster status` says about servers that do not serve."""
+"""The output of `keymoot cluster status` for servers that are out of service."""
 
 from fixture import ClusterTest, wait_until
 

@@ -25,7 +25,13 @@ def member(number, **fields):
 
 def status(leader, **fields):
     servers = [member(1, is_leader=True, **leader), member(2), member(3)]
-    defaults = {"cluster": "c", "leader": 1, "answered_by": 1, "lease_valid": True, "servers": servers}
+    defaults = {
+        "cluster": "c",
+        "leader": 1,
+        "answered_by": 1,
+        "lease_valid": True,
+        "servers": servers,
+    }
     return {"cluster_status": defaults | fields}
 
 

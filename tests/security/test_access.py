@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who can reach a token and its private objects."""
+"""Access control for tokens and their private objects."""
 
 from fixture import ClusterTest, ck, mechanism, outcome, reference, wait_until, wire
 

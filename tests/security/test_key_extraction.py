@@ -17,7 +17,7 @@ class Derivation(ClusterTest):
 
     def test_a_stray_second_key_cannot_truncate_a_concatenation(self):
         # Truncated to 64 bytes, the result would have one unknown byte, which one MAC reveals.
-        # Only the level "off" permits the mechanism for a sensitive key at all.
+        # Only the separation mode "off" permits the mechanism for a sensitive key at all.
         user = self.cluster.new_token("off")
         key = user.generate_aes(**DERIVE_ONLY)
         mech = mechanism("CONCATENATE_DATA_AND_BASE", shared_data=bytes(63))

@@ -88,7 +88,8 @@ class Separation(ClusterTest):
         kwp = mechanism("AES_KEY_WRAP_KWP")
 
         def wrap(**attributes):
-            return self.user.wrap(kek, self.user.generate_ec(EXTRACTABLE=True, **attributes)[1], kwp)
+            _, private = self.user.generate_ec(EXTRACTABLE=True, **attributes)
+            return self.user.wrap(kek, private, kwp)
 
         self.assert_ok(wrap())
         self.assert_refused(wrap(ALWAYS_AUTHENTICATE=True), "KEY_NOT_WRAPPABLE")
@@ -196,6 +197,7 @@ class Separation(ClusterTest):
         )
         kek = user.generate_aes(WRAP=True, UNWRAP=True, UNWRAP_TEMPLATE=signers)
 
-        wrapped = self.assert_ok(user.wrap(kek, user.generate_ec(EXTRACTABLE=True)[1], kwp)).use.data
+        _, signing_key = user.generate_ec(EXTRACTABLE=True)
+        wrapped = self.assert_ok(user.wrap(kek, signing_key, kwp)).use.data
         key = made(user.unwrap(kek, wrapped, kwp, CLASS=ck.CKO_PRIVATE_KEY, KEY_TYPE=ck.CKK_EC))
         self.assert_ok(user.sign(key))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What each certificate role may request, and what the administrative roles can learn."""
+"""The operations that each certificate role may request, and the data that it can read."""
 
 import os
 
@@ -11,10 +11,10 @@ PERMITTED = {
         ticket_renew object_create object_copy object_destroy object_set object_get object_find
         key_generate key_pair_generate key_derive key_wrap key_unwrap key_encapsulate
         key_decapsulate use batch progress random""",
-    "operator": """token_list server_list client_register key_list key_state token_set backup backup_done
-        master_key_status master_key_change
-        cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote cluster_upgrade
-        hsm_retire hsm_reset hsm_survey""",
+    "operator": """token_list server_list client_register key_list key_state token_set
+        backup backup_done master_key_status master_key_change
+        cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
+        cluster_upgrade hsm_retire hsm_reset hsm_survey""",
     "officer": "token_list server_list client_register key_list key_state token_set",
     "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove",
     "auditor": "",

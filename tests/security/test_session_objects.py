@@ -31,7 +31,7 @@ def forgeries_of(obj):
 
 
 def invented_head(client, **attributes):
-    """An encoded metadata with any attributes. Its other fields are those of a genuine object."""
+    """Encoded metadata with arbitrary attributes. The other fields come from a genuine object."""
     model = client.generate_aes(TOKEN=False, PRIVATE=False)
     metadata = log.Metadata.FromString(log.Object.FromString(model.sealed).metadata)
     for field in ("attrs", "lineage", "secret_id"):
