@@ -34,7 +34,7 @@ class Erasure(ClusterTest):
         """The key's seal, once the search finds it on all servers."""
         data = require_ok(self.cluster.operator().call(backup={})).backup.data
         records = log.Snapshot.FromString(data.removeprefix(b"KMSNAP")).objects
-        (seal,) = [r.seal for r in records if log.Head.FromString(r.metadata).id == key.id]
+        (seal,) = [r.seal for r in records if log.Metadata.FromString(r.metadata).id == key.id]
 
         for server in self.cluster.servers:
             wait_until(lambda: files_with(seal, server), f"server {server.name} stores the seal")
@@ -63,7 +63,7 @@ class Erasure(ClusterTest):
         self.assert_ok(self.user.init_token("shared", self.user.token.slot))
         self.wait_until_erased(seal)
 
-    def test_an_absent_member_delays_nobody_and_erases_when_it_returns(self):
+    def test_an_absent_member_does_not_delay_erasure_and_erases_on_return(self):
         self.start(3, erase_within_s=1)
         *present, absent = self.cluster.servers
         key = self.user.generate_aes()
