@@ -52,13 +52,13 @@ def issue_expired_operator(pki):
 def sign_again(backup, certificate, key):
     """Returns a copy of the backup with another signer, made as PROTOCOL.md describes it."""
     data = backup.path.read_bytes()
-    (head_len,) = struct.unpack_from("<I", data, 8)
+    (header_len,) = struct.unpack_from("<I", data, 8)
     (signature_len,) = struct.unpack("<I", data[-4:])
-    ciphertext = data[12 + head_len : -4 - signature_len]
+    ciphertext = data[12 + header_len : -4 - signature_len]
 
-    head = wire.BackupHeader.FromString(data[12 : 12 + head_len])
-    head.certificates[:] = [ssl.PEM_cert_to_DER_cert(certificate.read_text())]
-    body = data[:8] + struct.pack("<I", head.ByteSize()) + head.SerializeToString() + ciphertext
+    header = wire.BackupHeader.FromString(data[12 : 12 + header_len])
+    header.certificates[:] = [ssl.PEM_cert_to_DER_cert(certificate.read_text())]
+    body = data[:8] + struct.pack("<I", header.ByteSize()) + header.SerializeToString() + ciphertext
 
     text = "keymoot backup " + hashlib.sha256(body).hexdigest()
     signature = openssl("dgst", "-sha256", "-sign", key, stdin=text.encode())

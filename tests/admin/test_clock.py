@@ -31,19 +31,19 @@ class ClockTest(ClusterTest):
 
 
 class OneWrongClock(ClockTest):
-    def wait_until_aside(self, server):
+    def wait_until_out_of_service(self, server):
         client = self.user_at(server)
 
-        def is_aside():
+        def is_out_of_service():
             reply = client.call_once(ticket_renew={})
             self.assertIn(outcome(reply), ("OK", "RETRY_OTHER", "BUSY"), reply.reason)
             return "clock" in reply.reason
 
-        wait_until(is_aside, f"server {server.name} is out of service")
+        wait_until(is_out_of_service, f"server {server.name} is out of service")
 
     def check_jump(self, wrong, right, seconds):
         self.clocks[wrong].set_offset(DAY + seconds)
-        self.wait_until_aside(wrong)
+        self.wait_until_out_of_service(wrong)
         wait_until(lambda: "clock" in str(self.cluster.member_status(wrong)), "status says why")
 
         self.user = self.user_at(right)
@@ -62,7 +62,7 @@ class OneWrongClock(ClockTest):
                 wrong.log(), r"(?s)s ahead of the cluster.*s behind the cluster.*agrees"
             )
 
-    def test_leader_and_followers_step_aside_and_return(self):
+    def test_leader_and_followers_leave_service_and_return(self):
         self.start(3, DAY)
         self.check_each_server()
 
@@ -76,7 +76,7 @@ class OneWrongClock(ClockTest):
         self.clocks[wrong].set_offset(HOUR)
         wrong.start()
         right.start()
-        self.wait_until_aside(wrong)
+        self.wait_until_out_of_service(wrong)
         self.assert_ok(self.user_at(right).encrypt(self.key))
 
 

@@ -423,19 +423,19 @@ static void unwrap(const struct object *with, const struct blob *b)
 
     for (size_t i = 0; i < n_mechs; i++)
         for (size_t k = 0; k < COUNT(unwrap_specs); k++) {
-            const struct key_spec *key_spec = &unwrap_specs[k];
+            const struct key_spec *spec = &unwrap_specs[k];
             bool is_same = mechs[i] == b->mech;
-            bool is_cut = key_spec->len > 0;
+            bool is_cut = spec->len > 0;
             CK_ATTRIBUTE t[16];
             CK_ULONG len;
-            CK_ULONG n = write_template(key_spec, t, &len);
+            CK_ULONG n = write_template(spec, t, &len);
             CK_OBJECT_HANDLE key;
             int value;
             if (!is_same && values[b->content].is_target == false && !is_cut)
                 continue; /* the result would be garbage */
 
             t[n++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
-            t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&key_spec->type, sizeof(key_spec->type)};
+            t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&spec->type, sizeof(spec->type)};
             n_calls++;
             if (F->C_UnwrapKey(session, mechanism(mechs[i]), with->handle, (CK_BYTE *)b->bytes,
                                b->len, t, n, &key) != CKR_OK)
@@ -449,11 +449,11 @@ static void unwrap(const struct object *with, const struct blob *b)
                                   mech_name(mechs[i]));
 
             values[value].is_part |= is_same && is_cut && values[b->content].is_target;
-            object_add(
-                key, value, 'U',
-                step_add(b->step, with->step, "unwrap (%s) it with %s as a key that can %s%s",
-                         mech_name(mechs[i]), values[with->value].name, roles_name(key_spec->roles),
-                         sensitivity_suffix(key_spec->sensitive)));
+            object_add(key, value, 'U',
+                       step_add(b->step, with->step,
+                                "unwrap (%s) it with %s as a key that can %s%s",
+                                mech_name(mechs[i]), values[with->value].name,
+                                roles_name(spec->roles), sensitivity_suffix(spec->sensitive)));
         }
 }
 
@@ -521,30 +521,30 @@ static void inject(struct object *with)
 }
 
 static void derive_one(const struct object *o, CK_MECHANISM_TYPE type, void *param,
-                       CK_ULONG param_len, const char *name, const struct key_spec *key_spec,
+                       CK_ULONG param_len, const char *name, const struct key_spec *spec,
                        bool keeps_key_bytes, int other_step)
 {
     CK_MECHANISM m = {type, param, param_len};
     CK_ATTRIBUTE t[16];
     CK_ULONG len;
-    CK_ULONG n = write_template(key_spec, t, &len);
+    CK_ULONG n = write_template(spec, t, &len);
     CK_OBJECT_HANDLE key;
     bool is_secret_part =
-        keeps_key_bytes && values[o->value].is_target && key_spec->len > 0 && key_spec->len < 16;
+        keeps_key_bytes && values[o->value].is_target && spec->len > 0 && spec->len < 16;
     int value;
 
     t[n++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
-    t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&key_spec->type, sizeof(key_spec->type)};
+    t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, (void *)&spec->type, sizeof(spec->type)};
     n_calls++;
     if (F->C_DeriveKey(session, &m, o->handle, t, n, &key) != CKR_OK)
         return;
 
-    value = value_get("%s(%s)%lu", name, values[o->value].name, key_spec->len);
+    value = value_get("%s(%s)%lu", name, values[o->value].name, spec->len);
     values[value].is_part |= is_secret_part;
     object_add(key, value, 'D',
-               step_add(o->step, other_step, "derive (%s) %lu bytes from %s%s", name, key_spec->len,
+               step_add(o->step, other_step, "derive (%s) %lu bytes from %s%s", name, spec->len,
                         values[o->value].name,
-                        key_spec->sensitive == READABLE ? ", not sensitive" : ""));
+                        spec->sensitive == READABLE ? ", not sensitive" : ""));
 }
 
 static void derive(const struct object *o)

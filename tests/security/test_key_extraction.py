@@ -27,8 +27,8 @@ class Derivation(ClusterTest):
         self.assert_refused(user.derive(key, mech), "MECHANISM_PARAM_INVALID")
 
     def test_the_bytes_of_a_protected_key_cannot_be_rearranged(self):
-        for level in ("shared", "strict"):
-            user = self.cluster.new_token(level)
+        for label in ("shared", "strict"):
+            user = self.cluster.new_token(label)
             readable = user.generate_aes(**DERIVE_ONLY, **READABLE)
             sensitive = user.generate_aes(**DERIVE_ONLY, SENSITIVE=True, EXTRACTABLE=True)
             unextractable = user.generate_aes(**DERIVE_ONLY, SENSITIVE=False, EXTRACTABLE=False)
@@ -42,7 +42,7 @@ class Derivation(ClusterTest):
             ]
 
             for name, parameters, length in derivations:
-                with self.subTest(level=level, mechanism=name, length=length):
+                with self.subTest(label=label, mechanism=name, length=length):
                     mech = mechanism(name, **parameters)
                     self.assert_ok(user.derive(readable, mech, VALUE_LEN=length))
                     for key in (sensitive, unextractable):
@@ -76,13 +76,13 @@ class Derivation(ClusterTest):
         sensitive_children = {"DERIVE_TEMPLATE": template(SENSITIVE=True)}
         fixed_length = template(SENSITIVE=True, VALUE_LEN=32)
 
-        for level, attributes in (("strict", {}), ("shared", sensitive_children)):
-            user = self.cluster.new_token(level)
+        for label, attributes in (("strict", {}), ("shared", sensitive_children)):
+            user = self.cluster.new_token(label)
             fixed = user.generate_aes(**DERIVE_ONLY, DERIVE_TEMPLATE=fixed_length)
             unfixed = user.generate_aes(**DERIVE_ONLY, **attributes)
 
             for mech in (HKDF, mechanism("SHA256_KEY_DERIVATION")):
-                with self.subTest(level=level, mechanism=hex(mech.type)):
+                with self.subTest(label=label, mechanism=hex(mech.type)):
                     self.assert_ok(user.derive(fixed, mech, VALUE_LEN=32))
                     self.assert_ok(user.derive(unfixed, mech, VALUE_LEN=32))
 

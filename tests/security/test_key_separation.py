@@ -42,7 +42,7 @@ class Separation(ClusterTest):
         self.assert_ok(derive(64))
         self.assert_refused(derive(65), "KEY_FUNCTION_NOT_PERMITTED")
 
-    def test_a_derived_base_cannot_choose_the_length_at_level_strict(self):
+    def test_a_derived_base_cannot_choose_the_length_in_strict_mode(self):
         user = self.cluster.new_token("strict")
         short = template(VALUE_LEN=16)
         intermediates = template(VALUE_LEN=16, DERIVE=True)
@@ -95,7 +95,7 @@ class Separation(ClusterTest):
         self.assert_refused(wrap(ALWAYS_AUTHENTICATE=True), "KEY_NOT_WRAPPABLE")
         self.assert_refused(wrap(DERIVE_TEMPLATE=template(SENSITIVE=True)), "KEY_NOT_WRAPPABLE")
 
-    def test_an_unwrapped_key_gains_no_use_at_level_strict(self):
+    def test_an_unwrapped_key_gains_no_use_in_strict_mode(self):
         user = self.cluster.new_token("strict")
         ciphers = template(SIGN=False, VERIFY=False, DERIVE=False)
         kek = user.generate_aes(WRAP=True, UNWRAP=True, UNWRAP_TEMPLATE=ciphers)
@@ -169,7 +169,7 @@ class Separation(ClusterTest):
         self.assert_ok(self.user.wrap(kek, self.user.generate_aes(EXTRACTABLE=True, PRIVATE=False)))
         self.assert_refused(self.user.wrap(kek, key), "KEY_NOT_WRAPPABLE")
 
-    def test_an_intermediate_key_cannot_be_derived_again_as_a_mac_key_at_level_strict(self):
+    def test_an_intermediate_key_cannot_be_derived_again_as_a_mac_key_in_strict_mode(self):
         user = self.cluster.new_token("strict")
 
         root = user.generate_aes(**DERIVE_ONLY)
@@ -180,7 +180,7 @@ class Separation(ClusterTest):
         self.assert_ok(user.derive(made(user.derive(root, HKDF, **DERIVE_ONLY)), HKDF))
         self.assert_refused(user.derive(root, HKDF, SIGN=True), "TEMPLATE_INCONSISTENT")
 
-    def test_an_imported_key_unwraps_only_sensitive_data_keys_at_level_strict(self):
+    def test_an_imported_key_unwraps_only_sensitive_data_keys_in_strict_mode(self):
         user = self.cluster.new_token("strict")
         key = user.import_secret(os.urandom(32), WRAP=True, UNWRAP=True)
         wrapped = self.assert_ok(user.wrap(key, user.generate_aes(TOKEN=False))).use.data
@@ -189,7 +189,7 @@ class Separation(ClusterTest):
         for attributes in ({"SENSITIVE": False}, DERIVE_ONLY):
             self.assert_refused(user.unwrap(key, wrapped, **attributes), "TEMPLATE_INCONSISTENT")
 
-    def test_a_signing_key_can_be_unwrapped_again_at_level_strict(self):
+    def test_a_signing_key_can_be_unwrapped_again_in_strict_mode(self):
         user = self.cluster.new_token("strict")
         kwp = mechanism("AES_KEY_WRAP_KWP")
         signers = template(

@@ -30,7 +30,7 @@ def forgeries_of(obj):
     }
 
 
-def invented_head(client, **attributes):
+def invented_metadata(client, **attributes):
     """Encoded metadata with arbitrary attributes. The other fields come from a genuine object."""
     model = client.generate_aes(TOKEN=False, PRIVATE=False)
     metadata = log.Metadata.FromString(log.Object.FromString(model.sealed).metadata)
@@ -135,7 +135,7 @@ class Forgeries(ClusterTest):
         ciphertext = self.assert_ok(encapsulate(public)).objects.ciphertext
         self.assert_verifies("decapsulate", private, decapsulate, "UNWRAPPING_KEY_HANDLE_INVALID")
 
-        metadata = invented_head(
+        metadata = invented_metadata(
             user,
             CLASS=ck.CKO_PUBLIC_KEY,
             KEY_TYPE=ck.CKK_ML_KEM,
@@ -156,7 +156,7 @@ class Forgeries(ClusterTest):
             "WRAP": True,
             "TRUSTED": True,
         }
-        metadata = invented_head(user, **trusted)
+        metadata = invented_metadata(user, **trusted)
         # SoftHSMv2 has OAEP with SHA-1 only.
         oaep = mechanism("RSA_PKCS_OAEP", hash=ck.CKM_SHA_1, mgf=ck.CKG_MGF1_SHA1)
 
@@ -187,9 +187,9 @@ class SessionObjects(ClusterTest):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()
 
-    def test_an_invented_head_cannot_poison_the_log(self):
+    def test_invented_metadata_cannot_poison_the_log(self):
         attacker = self.cluster.connect("client/other", self.user.token)
-        metadata = invented_head(attacker, CLASS=ck.CKO_DATA, PRIVATE=False) + UNKNOWN_FIELD
+        metadata = invented_metadata(attacker, CLASS=ck.CKO_DATA, PRIVATE=False) + UNKNOWN_FIELD
 
         self.assert_refused(attacker.copy(blob(metadata, b""), TOKEN=True), "OBJECT_HANDLE_INVALID")
         self.assert_ok(attacker.copy(attacker.generate_aes(TOKEN=False, PRIVATE=False), TOKEN=True))
@@ -199,7 +199,7 @@ class SessionObjects(ClusterTest):
 
     def test_an_invented_data_object_is_refused_whatever_its_seal(self):
         data = {"CLASS": ck.CKO_DATA, "PRIVATE": False, "VALUE": b"value"}
-        metadata = invented_head(self.user, **data)
+        metadata = invented_metadata(self.user, **data)
 
         for seal in (b"", b"\x01" * 80, b"\x02" * 80, b"\xff"):
             with self.subTest(seal=seal[:1]):
