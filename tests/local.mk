@@ -204,8 +204,10 @@ tests_unit_test_peers_SOURCES = tests/unit/test_peers.c $(net_fixture) $(manual_
 tests_unit_test_peers_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_peers_LDADD = $(net_libs)
 if HAVE_TEST_LIBS
-unit_programs += tests/unit/test_nng_sockets
+unit_programs += tests/unit/test_nng_sockets tests/unit/test_dialer
 endif
+tests_unit_test_dialer_SOURCES = tests/unit/test_dialer.c
+tests_unit_test_dialer_LDADD = $(net_libs)
 tests_unit_test_nng_sockets_SOURCES = tests/unit/test_nng_sockets.c $(net_fixture)
 tests_unit_test_nng_sockets_LDADD = $(net_libs)
 dist_check_SCRIPTS += tests/unit/nng-linkage

@@ -25,6 +25,9 @@
 #define WATCHDOG_TICKS 60       /* counted, so that a suspended process does not time out */
 #define LAST_ID_BIT 0x80000000u /* marks the last request id in a header */
 
+/* nng stops reading while this queue is full, and would then not notice the end of the stream. */
+#define QUEUED_REPLIES_MAX 16
+
 /* Bits of km_dialer.pending. */
 enum {
     CONNECTED = 1 << 0,
@@ -340,6 +343,8 @@ static int dial(struct km_dialer *dialer, const struct sockaddr *address, size_t
         rv = nng_req0_open_raw(&dialer->socket);
     if (rv == 0)
         rv = nng_socket_set_size(dialer->socket, NNG_OPT_RECVMAXSZ, KM_SP_ID_LEN + body_max);
+    if (rv == 0)
+        rv = nng_socket_set_int(dialer->socket, NNG_OPT_RECVBUF, QUEUED_REPLIES_MAX);
     if (rv == 0)
         rv = nng_socket_set_ms(dialer->socket, NNG_OPT_RECONNMINT, RETRY_MIN_MS);
     if (rv == 0)
