@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the path costs: p50 and p99 of a 300-byte echo, client to front door and back, in one
- * process, beside the same through a bare blocking TLS 1.3 socket. Not a test: prints, claims
- * nothing.  net-echo [ROUNDS]
+ * Usage: net-echo [ROUNDS]
+ *
+ * Prints the p50 and p99 latency of a 300-byte echo between the client library and the client
+ * listener in one process, and for comparison that of a plain blocking TLS 1.3 socket.
  */
 #include "tests/unit/net_fixture.h"
 
@@ -112,7 +113,7 @@ int main(int argc, char **argv)
             us[i] = now_us() - start;
     }
 
-    double ours = report("client-front", us, rounds);
+    double ours = report("keymoot", us, rounds);
     bare(us, rounds);
 
     double theirs = report("bare TLS", us, rounds);

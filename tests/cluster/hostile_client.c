@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * stranger PORT KIND [COUNT]: an unauthenticated client that behaves badly at a server's front
- * door, and says what the server did.
- * - silent: COUNT connections that never send a byte
- * - greeted: COUNT connections that speak nng's greeting and then fall silent
- * - garbage: COUNT connections that send random bytes
- * - oversized: COUNT connections that announce a message of 1 TiB and begin to send it
- * - truncated: COUNT connections that send half a message and close
- * - pipelined: COUNT connections that send ten requests at once before any handshake
- * Waits until the server has closed every connection that it took (or 120 s) and prints how many it
- * closed and how long the longest stood open (counted from its own connect: a full backlog makes a
- * thousand connects take seconds).
+ * Usage: hostile_client PORT KIND [COUNT]
+ *
+ * Opens COUNT unauthenticated connections to a server on 127.0.0.1. Depending on KIND, each one:
+ *
+ *   silent     sends nothing
+ *   greeted    sends only the SP greeting
+ *   garbage    sends random bytes
+ *   oversized  announces a message of 1 TiB and starts to send it
+ *   truncated  sends half a message and closes
+ *   pipelined  sends ten requests at once, without a handshake
+ *
+ * Waits up to 120 seconds for the server to close them all, then prints the counts and the longest
+ * lifetime of a connection as JSON. Exits with status 1 if any is still open.
  */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -26,7 +28,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { COUNT_MAX = 4000, PATIENCE_S = 120 };
+enum { COUNT_MAX = 4000, TIMEOUT_S = 120 };
 
 static double now_s(void)
 {
@@ -68,7 +70,7 @@ static void misbehave(int fd, const char *kind, unsigned seed)
     }
 
     put(fd, greeting, sizeof(greeting));
-    junk[0] |= 0x80; /* a request id that nng accepts */
+    junk[0] |= 0x80; /* a valid request id */
     if (!strcmp(kind, "oversized"))
         put_message(fd, 1ull << 40, junk, sizeof(junk));
     else if (!strcmp(kind, "truncated"))
@@ -90,7 +92,8 @@ int main(int argc, char **argv)
     for (size_t i = 0; argc > 2 && i < sizeof(kinds) / sizeof(kinds[0]); i++)
         known |= !strcmp(argv[2], kinds[i]);
     if (!known || count < 1 || count > COUNT_MAX) {
-        fputs("usage: stranger PORT silent|greeted|garbage|oversized|truncated|pipelined [COUNT]\n",
+        fputs("usage: hostile_client PORT KIND [COUNT]\n"
+              "KIND: silent, greeted, garbage, oversized, truncated or pipelined\n",
               stderr);
         return 2;
     }
@@ -130,7 +133,7 @@ int main(int argc, char **argv)
     double start = now_s();
     double longest = 0;
 
-    while (open_now > 0 && now_s() - start < PATIENCE_S) {
+    while (open_now > 0 && now_s() - start < TIMEOUT_S) {
         poll(fds, (nfds_t)count, 200);
         for (int i = 0; i < count; i++) {
             uint8_t buf[512];
@@ -139,7 +142,7 @@ int main(int argc, char **argv)
 
             ssize_t n = recv(fds[i].fd, buf, sizeof(buf), MSG_DONTWAIT);
             if (n > 0 || (n < 0 && errno == EAGAIN))
-                continue; /* nng's greeting */
+                continue; /* the server's greeting */
 
             close(fds[i].fd);
             fds[i].fd = -1;

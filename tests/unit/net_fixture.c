@@ -1,4 +1,8 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * See net_fixture.h. Requests run on the listener's I/O threads; a delayed reply has its own
+ * thread.
+ */
 #include "tests/unit/net_fixture.h"
 
 #include "common/util/clock.h"
@@ -60,7 +64,7 @@ int net_free_port(void)
 
 /* --- server */
 
-struct late {
+struct delayed_reply {
     struct net_server *server;
     struct km_client_request *request;
     uint8_t *data;
@@ -70,17 +74,17 @@ struct late {
 static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t len, int verdict,
                        size_t *ret_len);
 
-/* One reply for each, and the last one is BUSY if the test wants it. */
+/* Replies to each request of a batch. */
 static void answer_all(struct net_server *server, const Kmw__Batch *in, Kmw__Batch *out)
 {
     out->n_messages = in->n_messages;
     out->messages = calloc(in->n_messages, sizeof(out->messages[0]));
 
     for (size_t i = 0; i < in->n_messages; i++) {
-        bool is_spoilt = i + 1 == in->n_messages && atomic_load(&server->refuses_last_in_batch);
+        bool is_refused = i + 1 == in->n_messages && atomic_load(&server->refuses_last_in_batch);
         out->messages[i].data =
             answer(server, in->messages[i].data, in->messages[i].len,
-                   is_spoilt ? KMW__REPLY__VERDICT__BUSY : KMW__REPLY__VERDICT__ANSWER,
+                   is_refused ? KMW__REPLY__VERDICT__BUSY : KMW__REPLY__VERDICT__ANSWER,
                    &out->messages[i].len);
     }
 
@@ -94,7 +98,7 @@ static bool lacks_key(struct net_server *server, const Kmw__Request *request)
     return server->missing_key && key && key->id.len > 0 && key->id.data[0] == server->missing_key;
 }
 
-/* The packed reply; the caller frees it. */
+/* Returns the packed reply, which the caller frees. */
 static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t len, int verdict,
                        size_t *ret_len)
 {
@@ -155,7 +159,7 @@ static void reply_to(struct net_server *server, struct km_client_request *reques
 
 static void *reply_late(void *arg)
 {
-    struct late *late = arg;
+    struct delayed_reply *late = arg;
 
     usleep((useconds_t)atomic_load(&late->server->delay_ms) * 1000);
     while (late->server->holds_replies)
@@ -167,8 +171,8 @@ static void *reply_late(void *arg)
     return NULL;
 }
 
-static pthread_mutex_t identity_lock =
-    PTHREAD_MUTEX_INITIALIZER; /* requests come on several threads */
+/* Protects last_identity. */
+static pthread_mutex_t identity_lock = PTHREAD_MUTEX_INITIALIZER;
 
 static void on_request(void *arg, struct km_client_request *request,
                        const struct km_identity *identity, const uint8_t *data, size_t len)
@@ -184,9 +188,9 @@ static void on_request(void *arg, struct km_client_request *request,
         return;
     }
 
-    struct late *late = malloc(sizeof(*late));
+    struct delayed_reply *late = malloc(sizeof(*late));
     pthread_t thread;
-    *late = (struct late){server, request, malloc(len), len};
+    *late = (struct delayed_reply){server, request, malloc(len), len};
     memcpy(late->data, data, len);
     atomic_fetch_add(&server->n_late, 1);
     pthread_create(&thread, NULL, reply_late, late);
@@ -234,7 +238,7 @@ void net_server_stop(struct net_server *server)
     server->listener = NULL;
     server->holds_replies = false;
 
-    while (atomic_load(&server->n_late) > 0) /* they answer into the void */
+    while (atomic_load(&server->n_late) > 0) /* their replies are discarded */
         usleep(1000);
 }
 
@@ -244,7 +248,7 @@ void net_assert_identity(struct net_server *server, const char *uri)
     bool is_same = strcmp(server->last_identity, uri) == 0;
     pthread_mutex_unlock(&identity_lock);
     if (!is_same)
-        fprintf(stderr, "%s asked last, not %s\n", server->last_identity, uri);
+        fprintf(stderr, "the last request came from %s, not %s\n", server->last_identity, uri);
     assert(is_same);
 }
 
@@ -334,7 +338,7 @@ enum km_err net_echo(struct km_client *client, size_t len)
     return err;
 }
 
-/* --- connections to misuse */
+/* --- raw connections */
 
 int net_connect(int port, bool is_other_source)
 {

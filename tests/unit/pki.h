@@ -17,15 +17,21 @@ struct pki {
     const char *usage;
 };
 
+/* Creates the directory and a CA. */
 void pki_init(struct pki *pki);
+
+/* Removes the directory and frees the CA. */
 void pki_fini(struct pki *pki);
 
-/* Writes <name>.crt and <name>.key: a certificate for `uri`, valid until `days` from now (negative:
- * expired). */
+/* Writes `file`.crt and `file`.key for `uri`. The certificate expires `days` from now, which may be
+ * negative. */
 void pki_issue(struct pki *pki, const char *file, const char *uri, int days);
+
+/* Writes the path of `file`.`suffix` to `buf` and returns `buf`. */
 const char *pki_path(struct pki *pki, const char *file, const char *suffix, char buf[160]);
 
-/* A km_tls from those files, trusting `trust`'s CA; asserts that it works. */
+/* Returns a TLS context with the certificate `file` that trusts `trust`'s CA. The caller releases
+ * it with km_tls_unref. */
 struct km_tls *pki_tls(struct pki *pki, const char *file, struct pki *trust, bool is_server);
 
 #endif

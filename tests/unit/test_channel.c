@@ -1,4 +1,7 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The TLS channel, with both ends in one thread and no network.
+ */
 #include <stdarg.h>
 #include <stddef.h>
 #include <setjmp.h>
@@ -13,7 +16,8 @@
 #include <string.h>
 #include <sys/stat.h>
 
-static struct pki pki, other_pki;
+static struct pki pki;
+static struct pki other_pki;
 
 static int setup(void **state)
 {
@@ -40,14 +44,16 @@ static int teardown(void **state)
 }
 
 struct pair {
-    struct km_channel *client, *server;
-    enum km_err client_err, server_err;
+    struct km_channel *client;
+    struct km_channel *server;
+    enum km_err client_err;
+    enum km_err server_err;
     unsigned frames; /* sent by the client */
 };
 
-/* Runs a handshake to its end, however it ends. */
-static struct pair shake(struct km_tls *client_tls, struct km_tls *server_tls, const char *expect,
-                         SSL_SESSION *resume)
+/* Runs a handshake until it succeeds or fails. Releases both TLS contexts. */
+static struct pair handshake(struct km_tls *client_tls, struct km_tls *server_tls,
+                             const char *expect, SSL_SESSION *resume)
 {
     struct pair pair = {0};
     const uint8_t *in = NULL;
@@ -88,7 +94,7 @@ static void pair_free(struct pair *pair)
 static struct pair good_pair(void)
 {
     struct pair pair =
-        shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL);
+        handshake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL);
 
     assert_int_equal(pair.client_err, KM_OK);
     assert_int_equal(pair.server_err, KM_OK);
@@ -131,19 +137,19 @@ static void two_exchanges_authenticate_both_ends(void **state)
     pair_free(&pair);
 }
 
-static void a_resumed_connection_still_knows_who_is_there(void **state)
+static void a_resumed_session_keeps_both_identities(void **state)
 {
     (void)state;
     struct km_tls *server_tls = pki_tls(&pki, "srv", &pki, true);
     struct km_tls *client_tls = pki_tls(&pki, "app", &pki, false);
-    struct pair first = shake(km_tls_ref(client_tls), km_tls_ref(server_tls), "a", NULL);
+    struct pair first = handshake(km_tls_ref(client_tls), km_tls_ref(server_tls), "a", NULL);
     SSL_SESSION *ticket = km_channel_take_session(first.client);
 
     assert_non_null(ticket);
     pair_free(&first);
 
     for (int i = 0; i < 2; i++) {
-        struct pair again = shake(km_tls_ref(client_tls), km_tls_ref(server_tls), "a", ticket);
+        struct pair again = handshake(km_tls_ref(client_tls), km_tls_ref(server_tls), "a", ticket);
         assert_int_equal(again.client_err, KM_OK);
         assert_int_equal(again.server_err, KM_OK);
         assert_int_equal(SSL_session_reused(again.client->ssl), 1);
@@ -157,8 +163,8 @@ static void a_resumed_connection_still_knows_who_is_there(void **state)
         pair_free(&again);
     }
 
-    /* A ticket of server a is of no use at a server that must be b. */
-    struct pair wrong = shake(km_tls_ref(client_tls), km_tls_ref(server_tls), "b", ticket);
+    /* A session with server a cannot be resumed where server b is expected. */
+    struct pair wrong = handshake(km_tls_ref(client_tls), km_tls_ref(server_tls), "b", ticket);
     assert_int_equal(wrong.client_err, KM_ERR_IDENTITY);
     pair_free(&wrong);
     SSL_SESSION_free(ticket);
@@ -166,7 +172,7 @@ static void a_resumed_connection_still_knows_who_is_there(void **state)
     km_tls_unref(client_tls);
 }
 
-/* The handshake fails at both ends, and the given one says why. */
+/* Asserts that both ends failed, and that the refusing end's reason contains `why`. */
 static void expect_refusal(struct pair pair, bool is_by_server, const char *why)
 {
     const char *reason = km_channel_reason(is_by_server ? pair.server : pair.client);
@@ -182,28 +188,27 @@ static void expect_refusal(struct pair pair, bool is_by_server, const char *why)
     pair_free(&pair);
 }
 
-static void strangers_and_impostors_are_refused_with_a_reason(void **state)
+static void invalid_certificates_are_refused_with_a_reason(void **state)
 {
     (void)state;
+    expect_refusal(handshake(pki_tls(&other_pki, "app", &pki, false),
+                             pki_tls(&pki, "srv", &pki, true), "a", NULL),
+                   true, "issuer");
+    expect_refusal(handshake(pki_tls(&pki, "app", &pki, false),
+                             pki_tls(&other_pki, "srv", &pki, true), "a", NULL),
+                   false, "issuer");
     expect_refusal(
-        shake(pki_tls(&other_pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL),
-        true, "issuer");
+        handshake(pki_tls(&pki, "old", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL),
+        true, "expired");
+    expect_refusal(handshake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "oldsrv", &pki, true),
+                             "a", NULL),
+                   false, "expired");
     expect_refusal(
-        shake(pki_tls(&pki, "app", &pki, false), pki_tls(&other_pki, "srv", &pki, true), "a", NULL),
-        false, "issuer");
-    expect_refusal(
-        shake(pki_tls(&pki, "old", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL), true,
-        "expired");
-    expect_refusal(
-        shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "oldsrv", &pki, true), "a", NULL),
-        false, "expired");
-    expect_refusal(
-        shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "b", NULL),
+        handshake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "b", NULL),
         false, "another server");
 }
 
-/* A server end without km_tls_new's own checks: what an attacker would run with a client's
- * certificate. */
+/* An attacker with a client certificate runs a server, bypassing the checks of km_tls_new. */
 static void a_clients_certificate_does_not_make_a_server(void **state)
 {
     (void)state;
@@ -217,8 +222,8 @@ static void a_clients_certificate_does_not_make_a_server(void **state)
     assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, true, &tls, &error), KM_ERR_IDENTITY);
     assert_non_null(strstr(error.reason, "not a server's"));
 
-    /* The certificate is swapped underneath: one that its key usage betrays, then one that only its
-     * role does. */
+    /* Replace the certificate in the context. The first is refused for its key usage, the second
+     * only for its role. */
     for (int i = 0; i < 2; i++) {
         struct km_tls *rogue = pki_tls(&pki, "srv", &pki, true);
         pki.usage = i == 0 ? NULL : "";
@@ -228,7 +233,7 @@ static void a_clients_certificate_does_not_make_a_server(void **state)
         pki_path(&pki, "rogue", "key", key);
         assert_int_equal(SSL_CTX_use_certificate_file(rogue->ctx, cert, SSL_FILETYPE_PEM), 1);
         assert_int_equal(SSL_CTX_use_PrivateKey_file(rogue->ctx, key, SSL_FILETYPE_PEM), 1);
-        expect_refusal(shake(pki_tls(&pki, "app", &pki, false), rogue, "a", NULL), false,
+        expect_refusal(handshake(pki_tls(&pki, "app", &pki, false), rogue, "a", NULL), false,
                        i == 0 ? "purpose" : "not a server's");
     }
 }
@@ -245,7 +250,7 @@ static void another_cluster_is_refused(void **state)
                                 pki_path(&pki, "c2app", "key", key), pki.ca_path, false, &foreign,
                                 &error),
                      KM_OK);
-    struct pair pair = shake(foreign, pki_tls(&pki, "srv", &pki, true), "a", NULL);
+    struct pair pair = handshake(foreign, pki_tls(&pki, "srv", &pki, true), "a", NULL);
     assert_int_equal(pair.client_err, KM_ERR_IDENTITY);
     pair_free(&pair);
     assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &foreign, &error),
@@ -254,20 +259,21 @@ static void another_cluster_is_refused(void **state)
                                 pki_path(&pki, "c2srv", "key", key), pki.ca_path, true, &foreign,
                                 &error),
                      KM_OK);
-    expect_refusal(shake(pki_tls(&pki, "app", &pki, false), foreign, "a", NULL), false,
+    expect_refusal(handshake(pki_tls(&pki, "app", &pki, false), foreign, "a", NULL), false,
                    "another cluster");
 }
 
 static void a_client_without_certificate_is_refused(void **state)
 {
     (void)state;
-    struct km_tls *naked = pki_tls(&pki, "app", &pki, false);
+    struct km_tls *anonymous = pki_tls(&pki, "app", &pki, false);
     SSL_CTX *bare = SSL_CTX_new(TLS_client_method());
-    SSL_CTX_set_verify(bare, SSL_VERIFY_PEER, SSL_CTX_get_verify_callback(naked->ctx));
+    SSL_CTX_set_verify(bare, SSL_VERIFY_PEER, SSL_CTX_get_verify_callback(anonymous->ctx));
     SSL_CTX_load_verify_file(bare, pki.ca_path);
-    SSL_CTX_free(naked->ctx);
-    naked->ctx = bare;
-    expect_refusal(shake(naked, pki_tls(&pki, "srv", &pki, true), "a", NULL), true, "certificate");
+    SSL_CTX_free(anonymous->ctx);
+    anonymous->ctx = bare;
+    expect_refusal(handshake(anonymous, pki_tls(&pki, "srv", &pki, true), "a", NULL), true,
+                   "certificate");
 }
 
 static void bad_files_are_named(void **state)
@@ -296,7 +302,7 @@ static void bad_files_are_named(void **state)
     assert_null(tls);
 }
 
-static void garbage_is_an_error_and_nothing_else(void **state)
+static void garbage_fails_the_handshake(void **state)
 {
     (void)state;
     struct km_tls *tls = pki_tls(&pki, "srv", &pki, true);
@@ -311,7 +317,7 @@ static void garbage_is_an_error_and_nothing_else(void **state)
         size_t len = (size_t)rand() % sizeof(bytes);
         for (size_t i = 0; i < len; i++)
             bytes[i] = (uint8_t)rand();
-        if (round % 2 == 0 && len > 16) { /* get past the magic, and past the record layer */
+        if (round % 2 == 0 && len > 16) { /* a valid magic and record header */
             memcpy(bytes, "\x01KMT\x01\x16\x03\x01", 8);
             bytes[8] = (uint8_t)((len - 10) >> 8);
             bytes[9] = (uint8_t)(len - 10);
@@ -327,8 +333,8 @@ static void garbage_is_an_error_and_nothing_else(void **state)
     km_tls_unref(tls);
 }
 
-/* Frames changed, cut, doubled or swapped on the way: every one an error. */
-static void a_frame_that_was_touched_is_refused(void **state)
+/* Modified, truncated and replayed frames are all refused. */
+static void a_modified_frame_is_refused(void **state)
 {
     (void)state;
     for (int what = 0; what < 6; what++) {
@@ -348,7 +354,7 @@ static void a_frame_that_was_touched_is_refused(void **state)
             copy[len - 1] ^= 1;
             break;
         case 1:
-            copy[0] = 3; /* DATA made MORE */
+            copy[0] = 3; /* changes the frame kind from DATA to MORE */
             break;
         case 2:
             len--;
@@ -376,14 +382,14 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(two_exchanges_authenticate_both_ends),
-        cmocka_unit_test(a_resumed_connection_still_knows_who_is_there),
-        cmocka_unit_test(strangers_and_impostors_are_refused_with_a_reason),
+        cmocka_unit_test(a_resumed_session_keeps_both_identities),
+        cmocka_unit_test(invalid_certificates_are_refused_with_a_reason),
         cmocka_unit_test(a_clients_certificate_does_not_make_a_server),
         cmocka_unit_test(another_cluster_is_refused),
         cmocka_unit_test(a_client_without_certificate_is_refused),
         cmocka_unit_test(bad_files_are_named),
-        cmocka_unit_test(garbage_is_an_error_and_nothing_else),
-        cmocka_unit_test(a_frame_that_was_touched_is_refused),
+        cmocka_unit_test(garbage_fails_the_handshake),
+        cmocka_unit_test(a_modified_frame_is_refused),
     };
 
     return cmocka_run_group_tests(tests, setup, teardown);

@@ -1,4 +1,7 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The client listener, with well-behaved and with hostile clients.
+ */
 #include <stdarg.h>
 #include <stddef.h>
 #include <setjmp.h>
@@ -84,9 +87,8 @@ static void an_answer_may_come_later_from_another_thread(void **state)
     net_server_stop(&server);
 }
 
-/* nng's own REQ socket shakes hands and is answered, through a reply that is longer than what a
- * socket takes at once. */
-static void genuine_nng_is_served(void **state)
+/* nng's own REQ socket completes the handshake and receives a large reply. */
+static void an_nng_req_socket_is_served(void **state)
 {
     (void)state;
     enum { LEN = 50000 };
@@ -210,7 +212,7 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\5\x80\0\0\1\1", 21); /* an empty handshake */
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\1oops", 29);
 
-    /* a frame version to come */
+    /* an unknown frame version */
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\x02oops", 29);
 
     /* data before the handshake */
@@ -239,7 +241,7 @@ static void a_second_message_before_the_answer_closes_the_pipe(void **state)
     struct km_client_listener_counts counts;
     net_server_start(&server, "a", net_free_port());
 
-    /* before the handshake: many first messages in one write */
+    /* Before the handshake: many messages in one write. */
     uint8_t bytes[8 + 50 * 21];
     memcpy(bytes, GREETING, 8);
 
@@ -247,7 +249,7 @@ static void a_second_message_before_the_answer_closes_the_pipe(void **state)
         memcpy(bytes + 8 + 21 * i, "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\1oops", 21);
     expect_closed(&server, bytes, sizeof(bytes));
 
-    /* after it, while the first is in work, and together with it */
+    /* After the handshake: a second request while the first is in progress, or right behind it. */
     server.holds_replies = true;
 
     struct net_raw raw;
@@ -281,8 +283,8 @@ static long resident_kib(void)
     return pages * (sysconf(_SC_PAGESIZE) / 1024);
 }
 
-/* From the same address as the honest client, and with a header that promises a big message. */
-static void a_thousand_silent_connections_disturb_nobody(void **state)
+/* Most come from the legitimate client's address, and half announce a large message. */
+static void clients_are_served_during_a_thousand_silent_connections(void **state)
 {
     (void)state;
     enum { N = 1000 };
@@ -314,8 +316,8 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
             assert_int_equal(send(fds[i], GREETING, 8, MSG_NOSIGNAL), 8);
         if (i % 50 == 0) {
             struct km_client *fresh = net_client("app", &server, 1);
-            assert_int_equal(net_random(fresh, 32), KM_OK);  /* a new one gets in */
-            assert_int_equal(net_random(client, 32), KM_OK); /* one that is in stays in */
+            assert_int_equal(net_random(fresh, 32), KM_OK);  /* a new client */
+            assert_int_equal(net_random(client, 32), KM_OK); /* an existing client */
             km_client_free(fresh);
             km_client_listener_counts(server.listener, &counts);
             worst =
@@ -324,10 +326,10 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
         }
     }
 
-    print_message("   at most %u strangers at once, %ld KiB more memory, %llu shown out\n", worst,
+    print_message("   at most %u unauthenticated, %ld KiB more memory, %llu evicted\n", worst,
                   peak - before, (unsigned long long)counts.refused_limit);
     assert_true(worst <= 64);
-#ifndef __SANITIZE_ADDRESS__ /* whose quarantine keeps what was freed */
+#ifndef __SANITIZE_ADDRESS__ /* ASan's quarantine keeps freed memory */
     assert_true(peak - before < 32 * 1024);
 #endif
     expire_handshakes(&server, N);
@@ -341,7 +343,7 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
     setrlimit(RLIMIT_NOFILE, &old);
 }
 
-static void a_stranger_is_told_why_and_counted(void **state)
+static void a_refused_certificate_is_reported_and_counted(void **state)
 {
     (void)state;
     struct net_server server;
@@ -362,7 +364,7 @@ static void a_stranger_is_told_why_and_counted(void **state)
     net_server_stop(&server);
 }
 
-static void a_restarted_server_is_not_noticed(void **state)
+static void a_client_reconnects_to_a_restarted_server(void **state)
 {
     (void)state;
     struct net_server server;
@@ -387,16 +389,16 @@ int main(void)
         cmocka_unit_test(a_request_is_answered_with_the_callers_identity),
         cmocka_unit_test(messages_of_any_size_cross_in_both_directions),
         cmocka_unit_test(an_answer_may_come_later_from_another_thread),
-        cmocka_unit_test(genuine_nng_is_served),
+        cmocka_unit_test(an_nng_req_socket_is_served),
         MANUAL_CLOCK_TEST(garbage_at_the_port_closes_that_connection_only),
         MANUAL_CLOCK_TEST(a_second_message_before_the_answer_closes_the_pipe),
-        MANUAL_CLOCK_TEST(a_thousand_silent_connections_disturb_nobody),
-        MANUAL_CLOCK_TEST(a_stranger_is_told_why_and_counted),
-        MANUAL_CLOCK_TEST(a_restarted_server_is_not_noticed),
+        MANUAL_CLOCK_TEST(clients_are_served_during_a_thousand_silent_connections),
+        MANUAL_CLOCK_TEST(a_refused_certificate_is_reported_and_counted),
+        MANUAL_CLOCK_TEST(a_client_reconnects_to_a_restarted_server),
     };
     int n_failed = cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 
     if (n_failed == 0)
-        nng_fini(); /* its threads would end at some time after us, and be taken for leaks */
+        nng_fini(); /* joins nng's threads, which a sanitizer could report as leaks */
     return n_failed;
 }

@@ -1,4 +1,7 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The links between servers, with all servers on one event loop.
+ */
 #define _GNU_SOURCE /* unshare */
 #include <stdarg.h>
 #include <stddef.h>
@@ -22,16 +25,21 @@
 static struct pki pki;
 static uv_loop_t loop;
 
-/* One server's link, as its replica would use it. */
+/* One server's link, used as its replica would use it. */
 struct node {
     struct km_link *link;
     uint64_t id;
-    char name[8], address[32];
-    struct km_tls *server_tls, *client_tls;
-    bool is_up[5], is_closed;
-    unsigned n_messages, n_changes;
-    uint64_t next[5]; /* number of the next message from each; the first 8 bytes of a message */
-    bool is_out_of_order, is_damaged;
+    char name[8];
+    char address[32];
+    struct km_tls *server_tls;
+    struct km_tls *client_tls;
+    bool is_up[5];
+    bool is_closed;
+    unsigned n_messages;
+    unsigned n_changes;
+    uint64_t next[5]; /* by sender; a message starts with its 8-byte sequence number */
+    bool is_out_of_order;
+    bool is_damaged;
     size_t n_bytes;
 };
 
@@ -49,7 +57,7 @@ static int setup(void **state)
     }
 
     pki.usage = "serverAuth,clientAuth";
-    pki_issue(&pki, "app", "spiffe://c1/client/s2", 10); /* a client that goes by a member's name */
+    pki_issue(&pki, "app", "spiffe://c1/client/s2", 10); /* a client with a member's name */
     pki.usage = NULL;
     return uv_loop_init(&loop);
 }
@@ -110,7 +118,7 @@ static void node_open(struct node *node, uint64_t id, const char *certificate, c
     node->link->ops->listen(node->link, &events, node);
 }
 
-static void introduce(struct node *nodes, size_t n)
+static void set_all_members(struct node *nodes, size_t n)
 {
     struct km_link_member members[4];
 
@@ -126,18 +134,21 @@ static void on_timer(uv_timer_t *timer)
     (void)timer;
 }
 
-/* Runs the loop until `is_true(arg)` or `ms` have passed; tells which. */
+/* Runs the loop until `is_true(arg)` holds, for at most `ms`. Returns whether it holds. */
 static bool run_until(bool (*is_true)(void *), void *arg, int ms)
 {
     uv_timer_t timer;
     uint64_t end = uv_hrtime() + (uint64_t)ms * 1000000;
-    bool is_reached = false;
+    bool is_reached = is_true(arg);
 
     uv_timer_init(&loop, &timer);
     uv_timer_start(&timer, on_timer, 5, 5);
 
-    while (!(is_reached = is_true(arg)) && uv_hrtime() < end)
+    while (!is_reached && uv_hrtime() < end) {
         uv_run(&loop, UV_RUN_ONCE);
+        is_reached = is_true(arg);
+    }
+
     uv_close((uv_handle_t *)&timer, NULL);
     uv_run(&loop, UV_RUN_NOWAIT);
     return is_reached;
@@ -198,7 +209,7 @@ static void open_three(struct node nodes[3])
 {
     for (int i = 0; i < 3; i++)
         node_open(&nodes[i], (uint64_t)i + 1, NULL, NULL);
-    introduce(nodes, 3);
+    set_all_members(nodes, 3);
     assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
 }
 
@@ -258,8 +269,8 @@ static void a_snapshot_of_many_megabytes_crosses(void **state)
     send_one(&nodes[0], 2, 3, 100);
     assert_true(run_until(has_three_big, &nodes[1], WAIT_TIMEOUT_MS));
 
-    /* one that is larger than the queue goes out if nothing waits; what does not fit beside it is
-     * dropped */
+    /* A message larger than the queue limit is sent if the queue is empty. The next one does not
+     * fit and is dropped. */
     send_one(&nodes[0], 3, 1, 48 * MIB);
     send_one(&nodes[0], 3, 2, MIB);
     nodes[2].n_messages = 2;
@@ -288,7 +299,7 @@ static void a_restarted_server_is_found_again(void **state)
 
     for (int round = 0; round < 3; round++) {
         strcpy(address, nodes[0].address);
-        for (int k = 0; k < 200; k++) { /* it goes while messages arrive */
+        for (int k = 0; k < 200; k++) { /* close it while messages arrive */
             send_one(&nodes[1], 1, 1000000, 64);
             send_one(&nodes[2], 1, 1000000, 64);
             uv_run(&loop, UV_RUN_NOWAIT);
@@ -297,10 +308,10 @@ static void a_restarted_server_is_found_again(void **state)
         node_close(&nodes[0]);
         assert_true(run_until(sees_1_down, nodes, WAIT_TIMEOUT_MS));
         for (int k = 0; k < 100; k++)
-            send_one(&nodes[1], 1, 1000000, 100000); /* nobody there: dropped, not kept */
+            send_one(&nodes[1], 1, 1000000, 100000); /* dropped, since the peer is down */
 
         node_open(&nodes[0], 1, NULL, address);
-        introduce(nodes, 3);
+        set_all_members(nodes, 3);
         assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
         nodes[1].next[1] = nodes[0].next[2] = 0;
         send_one(&nodes[1], 1, 7, 100);
@@ -329,23 +340,23 @@ static void a_name_is_looked_up_and_all_its_addresses_are_tried(void **state)
     nodes[1].link->ops->set_members(nodes[1].link, members, 2);
     nodes[0].link->ops->set_members(nodes[0].link, members, 2);
     assert_true(run_until(is_up_with_2, &nodes[0], WAIT_TIMEOUT_MS));
-    members[1].address = "no-such-server.invalid:1"; /* leaving while a name is looked up */
+    members[1].address = "no-such-server.invalid:1"; /* close during the lookup */
     nodes[0].link->ops->set_members(nodes[0].link, members, 2);
     node_close(&nodes[0]);
     node_close(&nodes[1]);
 }
 
-static void who_is_not_a_member_gets_neither_in_nor_through(void **state)
+static void only_members_can_connect_and_send(void **state)
 {
     (void)state;
     static struct node nodes[2];
     static struct node intruder;
     node_open(&nodes[0], 1, NULL, NULL);
     node_open(&nodes[1], 2, NULL, NULL);
-    introduce(nodes, 2);
+    set_all_members(nodes, 2);
 
-    /* a server of the cluster, but no member; a member's name under another id; a client with a
-     * member's name */
+    /* A server that is not a member, a member's certificate with another id, a client with a
+     * member's name, and a member's id with another server's certificate. */
     static const struct {
         uint64_t id;
         const char *certificate;
@@ -366,7 +377,7 @@ static void who_is_not_a_member_gets_neither_in_nor_through(void **state)
         node_close(&intruder);
     }
 
-    /* a member that is removed is put out */
+    /* A removed member is disconnected. */
     assert_true(run_until(is_set, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
     nodes[0].n_messages = 0;
     send_one(&nodes[1], 1, 1, 100);
@@ -387,7 +398,7 @@ static void who_is_not_a_member_gets_neither_in_nor_through(void **state)
     node_close(&nodes[1]);
 }
 
-static void strangers_do_not_keep_members_out(void **state)
+static void unauthenticated_connections_do_not_lock_out_members(void **state)
 {
     (void)state;
     enum { N = 200 };
@@ -406,7 +417,7 @@ static void strangers_do_not_keep_members_out(void **state)
             i % 2 ? 8 : 23);
     }
 
-    introduce(nodes, 3);
+    set_all_members(nodes, 3);
     assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
 
     for (int i = 0; i < N; i++)
@@ -414,8 +425,8 @@ static void strangers_do_not_keep_members_out(void **state)
     close_three(nodes);
 }
 
-/* A network of our own, before the first thread, so that packets can be dropped in it. Needs root
- * and nft. */
+/* Enters a private network namespace in which packets can be dropped. This must happen before the
+ * first thread starts, and needs root and nft. */
 static bool has_own_network;
 static void own_network(void)
 {
@@ -455,8 +466,8 @@ int main(void)
         MANUAL_CLOCK_TEST(a_snapshot_of_many_megabytes_crosses),
         cmocka_unit_test(a_restarted_server_is_found_again),
         cmocka_unit_test(a_name_is_looked_up_and_all_its_addresses_are_tried),
-        cmocka_unit_test(who_is_not_a_member_gets_neither_in_nor_through),
-        cmocka_unit_test(strangers_do_not_keep_members_out),
+        cmocka_unit_test(only_members_can_connect_and_send),
+        cmocka_unit_test(unauthenticated_connections_do_not_lock_out_members),
         cmocka_unit_test(a_link_comes_back_after_a_partition),
     };
 

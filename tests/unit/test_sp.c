@@ -1,4 +1,7 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The module's own SP client (common/wire/sp.c), tested against libnng and against faulty servers.
+ */
 #include <stdarg.h>
 #include <stddef.h>
 #include <setjmp.h>
@@ -28,7 +31,7 @@ static struct sockaddr_in loopback(int port)
                                 .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
 }
 
-/* A listening socket of ours on a free port. */
+/* Returns a listening socket on a free port. */
 static int listener(int *ret_port)
 {
     struct sockaddr_in addr = loopback(0);
@@ -61,7 +64,7 @@ static enum km_err connect_to(struct km_sp *sp, int port, int timeout_ms)
     return err;
 }
 
-/* Genuine nng, cooked mode: doubles every byte string it gets. */
+/* An nng REP server that replies with two copies of each request. */
 static void *doubler(void *arg)
 {
     nng_socket *rep = arg;
@@ -80,7 +83,7 @@ static void *doubler(void *arg)
     return NULL;
 }
 
-static void we_speak_to_genuine_nng(void **state)
+static void the_client_works_with_an_nng_rep_socket(void **state)
 {
     (void)state;
     nng_socket rep;
@@ -132,11 +135,11 @@ static void read_fully(int fd, uint8_t *buf, size_t len)
     }
 }
 
-/* The other direction: what a genuine nng REQ socket sends is what sp.c sends. */
-static void genuine_nng_sends_what_we_send(void **state)
+/* sp.c sends the same bytes as an nng REQ socket. */
+static void the_client_sends_the_same_bytes_as_nng(void **state)
 {
     (void)state;
-    uint8_t genuine[2][8 + 12 + 3];
+    uint8_t sent[2][8 + 12 + 3];
     int port;
     int fd = listener(&port);
 
@@ -177,17 +180,17 @@ static void genuine_nng_sends_what_we_send(void **state)
             assert_int_equal(nng_sendmsg(req, msg, 0), 0);
         }
 
-        read_fully(conn, genuine[ours], sizeof(genuine[ours]));
-        assert_true(genuine[ours][16] & 0x80); /* the request id, the only bytes that may differ */
-        memset(genuine[ours] + 16, 0, 4);
+        read_fully(conn, sent[ours], sizeof(sent[ours]));
+        assert_true(sent[ours][16] & 0x80); /* the request id, the only bytes that may differ */
+        memset(sent[ours] + 16, 0, 4);
         if (!ours)
-            nng_close(req); /* first: it would dial again */
+            nng_close(req); /* before the connection closes, or it would reconnect */
 
         close(conn);
         km_sp_close(&sp);
     }
 
-    assert_memory_equal(genuine[0], genuine[1], sizeof(genuine[0]));
+    assert_memory_equal(sent[0], sent[1], sizeof(sent[0]));
     close(fd);
 }
 
@@ -226,13 +229,13 @@ static void a_wrong_or_silent_server_is_an_error(void **state)
         enum km_err exchanging;
     } cases[] = {
         {"HTTP/1.1 400 Bad Request\r\n", 26, KM_ERR_PROTO, 0},
-        {"\0SP\0\0\x30\0\0", 8, KM_ERR_PROTO, 0},       /* a REQ like us */
-        {"\0SP\0\0\x31\0", 7, KM_ERR_TIMEOUT, 0},       /* cut short */
-        {"\0SP\0\0\x31\0\0", 8, KM_OK, KM_ERR_TIMEOUT}, /* greets, then nothing */
+        {"\0SP\0\0\x30\0\0", 8, KM_ERR_PROTO, 0},       /* the greeting of a REQ socket */
+        {"\0SP\0\0\x31\0", 7, KM_ERR_TIMEOUT, 0},       /* truncated greeting */
+        {"\0SP\0\0\x31\0\0", 8, KM_OK, KM_ERR_TIMEOUT}, /* no reply */
         {"\0SP\0\0\x31\0\0\xff\xff\xff\xff\xff\xff\xff\xff", 16, KM_OK, KM_ERR_PROTO},
         {"\0SP\0\0\x31\0\0\0\0\0\0\0\0\0\3abc", 19, KM_OK, KM_ERR_PROTO}, /* no room for an id */
         {"\0SP\0\0\x31\0\0\0\0\0\0\0\0\0\4\x80\0\0\0", 20, KM_OK,
-         KM_ERR_PROTO}, /* an answer to nothing we asked */
+         KM_ERR_PROTO}, /* an unknown request id */
     };
 
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
@@ -259,7 +262,7 @@ static void a_wrong_or_silent_server_is_an_error(void **state)
     }
 }
 
-static void nobody_there_is_a_net_error(void **state)
+static void a_refused_connection_is_a_net_error(void **state)
 {
     (void)state;
     int port;
@@ -275,14 +278,14 @@ static void nobody_there_is_a_net_error(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(we_speak_to_genuine_nng),
-        cmocka_unit_test(genuine_nng_sends_what_we_send),
+        cmocka_unit_test(the_client_works_with_an_nng_rep_socket),
+        cmocka_unit_test(the_client_sends_the_same_bytes_as_nng),
         cmocka_unit_test(a_wrong_or_silent_server_is_an_error),
-        cmocka_unit_test(nobody_there_is_a_net_error),
+        cmocka_unit_test(a_refused_connection_is_a_net_error),
     };
     int n_failed = cmocka_run_group_tests(tests, NULL, NULL);
 
     if (n_failed == 0)
-        nng_fini(); /* its threads would end at some time after us, and be taken for leaks */
+        nng_fini(); /* joins nng's threads, which a sanitizer could report as leaks */
     return n_failed;
 }
