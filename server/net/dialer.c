@@ -92,9 +92,11 @@ static void on_pipe_event(nng_pipe pipe, nng_pipe_ev event, void *arg)
 
     pthread_mutex_unlock(&dialer->lock);
 
-    /* nng reconnects by itself, but the caller's TLS session belongs to the first connection. */
+    /* nng would reconnect by itself, but the caller's TLS session belongs to this connection. */
     if (!is_first && event == NNG_PIPE_EV_ADD_PRE)
         (void)nng_pipe_close(pipe);
+    else if (is_first && event == NNG_PIPE_EV_ADD_PRE)
+        km_nng_postpone_reconnect(pipe);
     else if (is_first && event == NNG_PIPE_EV_ADD_POST)
         post(dialer, CONNECTED);
     else if (is_first && event == NNG_PIPE_EV_REM_POST)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Helpers and workarounds for libnng. Both workarounds need a descriptor that nng does not expose,
+ * Helpers and workarounds for libnng. Two workarounds need a descriptor that nng does not expose,
  * and find it by its addresses in /proc/self/fd. No state; any thread.
  */
 #include "server/net/nng_support.h"
@@ -140,6 +140,14 @@ void km_nng_raise_backlog(nng_stream_listener *listener)
 
     (void)listen(fd, SOMAXCONN);
     close(fd);
+}
+
+/* nng 1.5 leaks a connection if its socket is closed in the middle of the SP greeting. That would
+ * be likely if nng reconnected just as the lost connection's socket is being closed. Reconnecting
+ * cannot be disabled, so it is delayed by a random part of a day. */
+void km_nng_postpone_reconnect(nng_pipe pipe)
+{
+    (void)nng_dialer_set_ms(nng_pipe_dialer(pipe), NNG_OPT_RECONNMINT, 24 * 3600 * 1000);
 }
 
 /* Before nng 1.6, closing a pipe while a message is arriving can leave its receive operation
