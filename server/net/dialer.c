@@ -25,9 +25,6 @@
 #define WATCHDOG_TICKS 60       /* counted, so that a suspended process does not time out */
 #define LAST_ID_BIT 0x80000000u /* marks the last request id in a header */
 
-/* nng stops reading while this queue is full, and would then not notice the end of the stream. */
-#define QUEUED_REPLIES_MAX 16
-
 /* Bits of km_dialer.pending. */
 enum {
     CONNECTED = 1 << 0,
@@ -39,6 +36,7 @@ enum {
 
 struct km_dialer {
     nng_socket socket;
+    nng_dialer nng_dialer;
     nng_aio *send_aio;
     nng_aio *receive_aio;
 
@@ -62,6 +60,7 @@ struct km_dialer {
     nng_pipe pipe;    /* the first pipe; all later ones are rejected */
     bool has_pipe;
     bool is_removed;
+    bool is_draining; /* replies are discarded */
 };
 
 /* --- nng's callbacks */
@@ -72,6 +71,18 @@ static void post(struct km_dialer *dialer, unsigned event)
     dialer->pending |= event;
     uv_async_send(&dialer->wakeup);
     pthread_mutex_unlock(&dialer->lock);
+}
+
+static void on_pipe_removed(struct km_dialer *dialer)
+{
+    km_nng_prevent_reconnect(dialer->nng_dialer);
+
+    pthread_mutex_lock(&dialer->lock);
+    dialer->is_removed = true;
+    pthread_cond_signal(&dialer->removed);
+    pthread_mutex_unlock(&dialer->lock);
+
+    post(dialer, DISCONNECTED);
 }
 
 static void on_pipe_event(nng_pipe pipe, nng_pipe_ev event, void *arg)
@@ -85,22 +96,15 @@ static void on_pipe_event(nng_pipe pipe, nng_pipe_ev event, void *arg)
     }
 
     bool is_first = nng_pipe_id(pipe) == nng_pipe_id(dialer->pipe);
-    if (is_first && event == NNG_PIPE_EV_REM_POST) {
-        dialer->is_removed = true;
-        pthread_cond_signal(&dialer->removed);
-    }
-
     pthread_mutex_unlock(&dialer->lock);
 
     /* nng would reconnect by itself, but the caller's TLS session belongs to this connection. */
     if (!is_first && event == NNG_PIPE_EV_ADD_PRE)
         (void)nng_pipe_close(pipe);
-    else if (is_first && event == NNG_PIPE_EV_ADD_PRE)
-        km_nng_postpone_reconnect(pipe);
     else if (is_first && event == NNG_PIPE_EV_ADD_POST)
         post(dialer, CONNECTED);
     else if (is_first && event == NNG_PIPE_EV_REM_POST)
-        post(dialer, DISCONNECTED);
+        on_pipe_removed(dialer);
 }
 
 static void on_send_done(void *arg)
@@ -125,20 +129,36 @@ static void on_receive_done(void *arg)
         return;
     }
 
+    nng_msg *reply = nng_aio_get_msg(dialer->receive_aio);
+
     pthread_mutex_lock(&dialer->lock);
-    dialer->reply = nng_aio_get_msg(dialer->receive_aio);
+    bool is_draining = dialer->is_draining;
+    if (!is_draining)
+        dialer->reply = reply;
     pthread_mutex_unlock(&dialer->lock);
-    post(dialer, RECEIVED);
+
+    if (is_draining) {
+        nng_msg_free(reply);
+        nng_recv_aio(dialer->socket, dialer->receive_aio);
+    } else {
+        post(dialer, RECEIVED);
+    }
 }
 
 /* --- closing */
 
-static void wait_for_removal(struct km_dialer *dialer)
+/* nng notices the end of the stream only while its replies are being received. */
+static void drain_until_removed(struct km_dialer *dialer)
 {
     struct timespec deadline = km_clock_after(CLOCK_MONOTONIC, REMOVAL_MS);
     int rv = 0;
 
+    nng_aio_cancel(dialer->receive_aio);
+    nng_aio_wait(dialer->receive_aio);
+
     pthread_mutex_lock(&dialer->lock);
+    dialer->is_draining = true;
+    nng_recv_aio(dialer->socket, dialer->receive_aio);
     while (!dialer->is_removed && rv == 0)
         rv = pthread_cond_clockwait(&dialer->removed, &dialer->lock, CLOCK_MONOTONIC, &deadline);
     pthread_mutex_unlock(&dialer->lock);
@@ -151,8 +171,6 @@ static void *close_socket(void *arg)
 
     if (dialer->send_aio)
         nng_aio_stop(dialer->send_aio);
-    if (dialer->receive_aio)
-        nng_aio_stop(dialer->receive_aio);
 
     pthread_mutex_lock(&dialer->lock);
     bool is_connected = dialer->has_pipe && !dialer->is_removed;
@@ -160,7 +178,10 @@ static void *close_socket(void *arg)
     pthread_mutex_unlock(&dialer->lock);
 
     if (is_connected && km_nng_prepare_close(pipe))
-        wait_for_removal(dialer);
+        drain_until_removed(dialer);
+
+    if (dialer->receive_aio)
+        nng_aio_stop(dialer->receive_aio);
     if (nng_socket_id(dialer->socket) > 0)
         (void)nng_close(dialer->socket);
 
@@ -346,19 +367,19 @@ static int dial(struct km_dialer *dialer, const struct sockaddr *address, size_t
     if (rv == 0)
         rv = nng_socket_set_size(dialer->socket, NNG_OPT_RECVMAXSZ, KM_SP_ID_LEN + body_max);
     if (rv == 0)
-        rv = nng_socket_set_int(dialer->socket, NNG_OPT_RECVBUF, QUEUED_REPLIES_MAX);
-    if (rv == 0)
         rv = nng_socket_set_ms(dialer->socket, NNG_OPT_RECONNMINT, RETRY_MIN_MS);
     if (rv == 0)
         rv = nng_socket_set_ms(dialer->socket, NNG_OPT_RECONNMAXT, RETRY_MAX_MS);
 
     for (size_t i = 0; i < sizeof(pipe_events) / sizeof(pipe_events[0]) && rv == 0; i++)
         rv = nng_pipe_notify(dialer->socket, pipe_events[i], on_pipe_event, dialer);
+    if (rv == 0)
+        rv = nng_dialer_create(&dialer->nng_dialer, dialer->socket, url);
     if (rv != 0)
         return rv;
 
     nng_recv_aio(dialer->socket, dialer->receive_aio);
-    return nng_dial(dialer->socket, url, NULL, NNG_FLAG_NONBLOCK);
+    return nng_dialer_start(dialer->nng_dialer, NNG_FLAG_NONBLOCK);
 }
 
 enum km_err km_dialer_open(uv_loop_t *loop, const struct sockaddr *address, size_t body_max,

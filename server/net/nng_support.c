@@ -142,12 +142,17 @@ void km_nng_raise_backlog(nng_stream_listener *listener)
     close(fd);
 }
 
-/* nng 1.5 leaks a connection if its socket is closed in the middle of the SP greeting. That would
- * be likely if nng reconnected just as the lost connection's socket is being closed. Reconnecting
- * cannot be disabled, so it is delayed by a random part of a day. */
-void km_nng_postpone_reconnect(nng_pipe pipe)
+static bool is_nng_1_5(void)
 {
-    (void)nng_dialer_set_ms(nng_pipe_dialer(pipe), NNG_OPT_RECONNMINT, 24 * 3600 * 1000);
+    return strncmp(nng_version(), "1.5.", 4) == 0;
+}
+
+/* nng 1.5 can leak a connection if its socket is closed during the SP greeting. That is likely
+ * after a lost connection, because nng often reconnects at once, whatever its back-off is. */
+void km_nng_prevent_reconnect(nng_dialer dialer)
+{
+    if (is_nng_1_5())
+        (void)nng_dialer_close(dialer);
 }
 
 /* Before nng 1.6, closing a pipe while a message is arriving can leave its receive operation
@@ -158,9 +163,8 @@ bool km_nng_prepare_close(nng_pipe pipe)
 {
     nng_sockaddr local = {0};
     nng_sockaddr remote = {0};
-    unsigned minor;
 
-    if (sscanf(nng_version(), "1.%u", &minor) != 1 || minor >= 6)
+    if (!is_nng_1_5())
         return false;
 
     /* These fail if the connection is already broken, which nng notices by itself. */

@@ -28,9 +28,8 @@ void km_nng_to_sockaddr(const nng_sockaddr *address, struct sockaddr_storage *re
  * the kernel does not drop connections when many clients connect at once. Best effort. */
 void km_nng_raise_backlog(nng_stream_listener *listener);
 
-/* Keeps the dialer of `pipe` from reconnecting soon after the pipe is lost. Call it during
- * NNG_PIPE_EV_ADD_PRE. */
-void km_nng_postpone_reconnect(nng_pipe pipe);
+/* Call this during NNG_PIPE_EV_REM_POST if the dialer's socket is going to be closed. */
+void km_nng_prevent_reconnect(nng_dialer dialer);
 
 /* Call this before closing a socket that has the TCP pipe `pipe`. If it returns true, nng is about
  * to remove the pipe, and the caller should wait for NNG_PIPE_EV_REM_POST before nng_close(). Takes
