@@ -41,8 +41,8 @@ a_failed_join_names_its_cause() {
 
     # The command can name the cause only after the new server has refused the leader.
     try_to_join() { join 4 --standby --timeout 2 2>&1; }
-    wait_until prints 'd (4): .*does its \[members\] name them' try_to_join
-    wait_until prints 'missing: d: .*does its \[members\] name them' ops status
+    wait_until prints 'd (4): .*its \[members\] section is up to date' try_to_join
+    wait_until prints 'missing: d: .*its \[members\] section is up to date' ops status
     cluster_kill "$c" d KILL
     mv "$c/d/server.conf.right" "$c/d/server.conf"
     cluster_start "$c" d
