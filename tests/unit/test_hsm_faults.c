@@ -383,6 +383,57 @@ static void a_slow_tpm_key_generation_causes_no_restart(void **state)
     object_free(&private);
 }
 
+static bool is_busy(void)
+{
+    struct km_hsm_status status;
+
+    km_hsm_status(backend, &status);
+    return status.is_busy;
+}
+
+static void *run_generation(void *ret_result)
+{
+    struct km_error error = {0};
+
+    *(enum km_backend_result *)ret_result = try_pair(&error);
+    return NULL;
+}
+
+static void a_key_destroyed_while_the_hsm_is_busy_is_removed_later(void **state)
+{
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    enum km_backend_result generated = KM_BE_UNAVAILABLE;
+    struct km_error error = {0};
+    struct hsm native;
+    pthread_t thread;
+
+    (void)state;
+
+    softhsm_make(&native);
+    native.conf.quirks.mode = KM_HSM_NATIVE;
+    hsm_init(&native);
+    softhsm_use_wrapper(&native, bad_library, "BAD_HSM=slow");
+    backend = hsm_open(&native, builtin);
+    make_rsa(2048, &public, &private);
+
+    assert_int_equal(pthread_create(&thread, NULL, run_generation, &generated), 0);
+    WAIT_UNTIL(is_busy());
+    enum km_backend_result destroyed = km_hsm_destroy(backend, &private, &error);
+    pthread_join(thread, NULL);
+    assert_int_equal(generated, KM_BE_OK);
+    assert_int_equal(destroyed, KM_BE_UNAVAILABLE);
+
+    WAIT_UNTIL(km_hsm_check_key(backend, &private, &error) == KM_BE_RETRY_OTHER &&
+               strstr(error.reason, "does not have the key"));
+    assert_int_equal(restarts(), 0);
+
+    backend->ops->close(backend);
+    softhsm_remove(&native);
+    object_free(&public);
+    object_free(&private);
+}
+
 struct load {
     const Kml__Object *keys;
     size_t n;
@@ -572,6 +623,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_rejected_pin_is_not_retried),
         cmocka_unit_test(a_failed_key_generation_is_retried),
         cmocka_unit_test(a_slow_tpm_key_generation_causes_no_restart),
+        cmocka_unit_test(a_key_destroyed_while_the_hsm_is_busy_is_removed_later),
         cmocka_unit_test(the_sandbox_protects_the_parent_process),
         cmocka_unit_test(the_sandbox_hides_the_servers_files),
         cmocka_unit_test(signing_survives_cache_evictions_and_kills),
