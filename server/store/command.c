@@ -110,7 +110,9 @@ static enum km_err check_command(const Kml__Command *command, uint32_t feature_l
         return KM_OK;
     if (command->feature_level->level > KM_FEATURE_LEVEL)
         return km_fail(error, KM_ERR_VERSION, "unknown feature level");
-    if (command->feature_level->level < KM_FEATURE_LEVEL_MIN)
+
+    /* No version ever had level 0, so the handler refuses it like any other downgrade. */
+    if (command->feature_level->level > 0 && command->feature_level->level < KM_FEATURE_LEVEL_MIN)
         return km_fail(error, KM_ERR_VERSION,
                        "feature level of a development version that is no longer supported");
 

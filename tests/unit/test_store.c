@@ -654,6 +654,8 @@ static void the_feature_level_is_bounded(void **state)
     command.feature_level = &body;
     body.level = KM_FEATURE_LEVEL;
     assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
+    body.level = 0;
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_FUNCTION_REJECTED);
     body.level = KM_FEATURE_LEVEL_MIN;
     assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_FUNCTION_REJECTED);
     body.level = KM_FEATURE_LEVEL_MIN - 1;
