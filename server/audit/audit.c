@@ -13,6 +13,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "server/util/thread.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -47,7 +48,7 @@ struct km_audit {
 
     /* Protected by `lock`. */
     bool is_closing;
-    struct buffer queue; /* the queue */
+    struct buffer queue; /* records not yet taken by the writer thread */
     uint64_t queued;     /* records queued since the log was opened */
     uint64_t durable;    /* how many of them are on disk */
     uint64_t awaited;    /* the newest record that a caller waits for */
@@ -399,7 +400,7 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
         km_log(KM_LOG_WARN, "audit: %s: %s", dir, reason);
     }
 
-    if (pthread_create(&audit->thread, NULL, writer_main, audit)) {
+    if (!km_thread_start(&audit->thread, NULL, "km-audit", writer_main, audit)) {
         km_error_set(error, "cannot start the audit log writer thread");
         err = KM_ERR_NOMEM;
         goto out;

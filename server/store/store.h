@@ -47,7 +47,7 @@
 #define KM_FINGERPRINT_LEN 16
 
 /* Identifies key material: all objects with the same secret or public key have the same
- * fingerprint. It is the truncated SHA-256 of Metadata.fingerprint (secret keys) or of
+ * fingerprint. It is the truncated SHA-256 of Metadata.secret_id (secret keys) or of
  * CKA_PUBLIC_KEY_INFO. The length is 0 if the fingerprint is unknown or the object is not a key. */
 struct km_fingerprint {
     uint8_t data[KM_FINGERPRINT_LEN];
