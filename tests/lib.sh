@@ -287,7 +287,7 @@ loads_kill() {
 # were acknowledged.
 changes_start() {
     rm -f "$scratch/acked"
-    load_name=changes load_start keep "$1" --acked "$scratch/acked"
+    load_name=changes load_start create "$1" --acked "$scratch/acked"
     load_name=changes load_wait_calls 20
 }
 changes_verify() {

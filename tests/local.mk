@@ -305,7 +305,7 @@ TESTS += tests/security/run
 
 # --- programs that the shell tests use: built by `make`, so that a test can be run by hand at once
 noinst_PROGRAMS += tests/bench/keymoot-bench tests/cluster/relay tests/cluster/lost_reply tests/cluster/hostile_client \
-	tests/cluster/load tests/cluster/explain tests/cluster/wire tests/cluster/last_use
+	tests/cluster/load tests/cluster/check_history tests/cluster/link_emulator tests/cluster/last_use
 tests_bench_keymoot_bench_SOURCES = tests/bench/keymoot-bench.c
 tests_bench_keymoot_bench_LDADD = -lpthread -ldl
 tests_cluster_relay_SOURCES = tests/cluster/relay.c
@@ -314,13 +314,13 @@ tests_cluster_lost_reply_SOURCES = tests/cluster/lost_reply.c
 tests_cluster_lost_reply_LDADD = -ldl
 tests_cluster_load_SOURCES = tests/cluster/load.c tests/cluster/history.h cli/load.c cli/load.h
 tests_cluster_load_LDADD = -lpthread -ldl
-tests_cluster_wire_SOURCES = tests/cluster/wire.c
-tests_cluster_explain_SOURCES = tests/cluster/explain.c tests/cluster/history.h
+tests_cluster_link_emulator_SOURCES = tests/cluster/link_emulator.c
+tests_cluster_check_history_SOURCES = tests/cluster/check_history.c tests/cluster/history.h
 # preloaded into servers
-noinst_DATA = tests/cluster/bad_host.so
-tests/cluster/bad_host.so: tests/cluster/bad_host.c
-	$(AM_V_CC)mkdir -p tests/cluster && $(CC) $(AM_CPPFLAGS) $(AM_CFLAGS) $(CFLAGS) -fPIC -shared -o $@ $(srcdir)/tests/cluster/bad_host.c -ldl
-CLEANFILES += tests/cluster/bad_host.so
+noinst_DATA = tests/cluster/fault_injector.so
+tests/cluster/fault_injector.so: tests/cluster/fault_injector.c
+	$(AM_V_CC)mkdir -p tests/cluster && $(CC) $(AM_CPPFLAGS) $(AM_CFLAGS) $(CFLAGS) -fPIC -shared -o $@ $(srcdir)/tests/cluster/fault_injector.c -ldl
+CLEANFILES += tests/cluster/fault_injector.so
 # Preloaded into commands. It precedes a sanitizer's runtime, so it is built without the usual flags.
 noinst_DATA += tests/admin/interrupt_write.so
 tests/admin/interrupt_write.so: tests/admin/interrupt_write.c
@@ -434,9 +434,9 @@ bench: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/bench/run
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/bench/recovery
 
-dist_check_SCRIPTS += tests/cluster/explain.sh
-TESTS += tests/cluster/explain.sh
-EXTRA_DIST += docs/faults.md tests/cluster/faults tests/cluster/faults.def tests/cluster/faults_page.sh tests/cluster/fault_kinds.sh tests/cluster/bad_host.c
+dist_check_SCRIPTS += tests/cluster/test-check-history.sh
+TESTS += tests/cluster/test-check-history.sh
+EXTRA_DIST += docs/faults.md tests/cluster/faults tests/cluster/faults.def tests/cluster/faults_page.sh tests/cluster/fault_kinds.sh tests/cluster/fault_injector.c
 EXTRA_DIST += tests/lib.sh tests/run tests/debian13 tests/bench/run tests/hsm/run tests/hsm/native tests/hsm/shared tests/hsm/tpm tests/hsm/hsm.sh tests/cluster/run tests/hosts/run tests/hosts/hosts.sh \
 	tests/hosts/openssl.sh tests/hosts/nginx.sh tests/hosts/apache.sh tests/hosts/postgresql.sh tests/hosts/openssh.sh tests/hosts/java.sh \
 	tests/hosts/adopted tests/hosts/Host.java tests/hosts/pkcs11-tool.sh tests/hosts/gnutls.sh contrib/hosts/README.md contrib/hosts/snippet contrib/hosts/uri-pem \
@@ -444,17 +444,17 @@ EXTRA_DIST += tests/lib.sh tests/run tests/debian13 tests/bench/run tests/hsm/ru
 
 # --- the standard's functions, row by row, against any module; tests/conform/run has keymoot and SoftHSMv2
 noinst_PROGRAMS += tests/conform/conform
-tests_conform_conform_SOURCES = tests/conform/conform.c tests/conform/conform.h tests/conform/names.c tests/conform/stage.c \
-	tests/conform/keys.c tests/conform/keys.h tests/conform/rows_every.c tests/conform/rows_general.c tests/conform/rows_session.c \
-	tests/conform/rows_fork.c tests/conform/rows_object.c tests/conform/rows_family.c tests/conform/rows_mechanism.c tests/conform/rows_key.c \
-	tests/conform/every.h tests/conform/rows_interface.c tests/conform/rows_message.c tests/conform/rows_latest.c \
-	tests/conform/returns.c tests/conform/returns.def tests/conform/rows_make.c \
-	tests/conform/rows_recover.c tests/conform/rows_argument.c tests/conform/rows_login.c
+tests_conform_conform_SOURCES = tests/conform/conform.c tests/conform/conform.h tests/conform/names.c tests/conform/fixture.c \
+	tests/conform/keys.c tests/conform/keys.h tests/conform/cases_common.c tests/conform/cases_general.c tests/conform/cases_session.c \
+	tests/conform/cases_fork.c tests/conform/cases_object.c tests/conform/cases_crypto.c tests/conform/cases_mechanism.c tests/conform/cases_key.c \
+	tests/conform/cases_common.h tests/conform/cases_interface.c tests/conform/cases_message.c tests/conform/cases_v3_2.c \
+	tests/conform/returns.c tests/conform/returns.def tests/conform/cases_key_creation.c \
+	tests/conform/cases_recover.c tests/conform/cases_argument.c tests/conform/cases_login.c
 tests_conform_conform_LDADD = -ldl -lpthread
 # known answers, from Debian's python3-cryptography-vectors
 noinst_PROGRAMS += tests/conform/kat
 tests_conform_kat_SOURCES = tests/conform/kat.c tests/conform/kat.h tests/conform/kat.def tests/conform/kat_read.c tests/conform/kat_cipher.c \
-	tests/conform/kat_sign.c tests/conform/kat_derive.c tests/conform/kat_lattice.c tests/conform/names.c tests/conform/stage.c tests/conform/keys.c
+	tests/conform/kat_sign.c tests/conform/kat_derive.c tests/conform/kat_lattice.c tests/conform/names.c tests/conform/fixture.c tests/conform/keys.c
 tests_conform_kat_LDADD = -ldl -lpthread
 tests/conform/names.$(OBJEXT): tests/conform/rv.inc
 tests/conform/rv.inc: common/pkcs11/cryptoki_const.h

@@ -140,13 +140,13 @@ static CK_RV run_change(struct worker *w)
  * writes the label to
  * --acked. */
 static FILE *acked;
-static CK_RV run_keep(struct worker *w)
+static CK_RV run_create(struct worker *w)
 {
     char label[64];
     CK_BBOOL yes = CK_TRUE;
     CK_ULONG len = 32;
     CK_MECHANISM mech = {CKM_AES_KEY_GEN, NULL, 0};
-    int n = snprintf(label, sizeof(label), "keep-%ld-%lx-%" PRIu64, (long)getpid(), w->session,
+    int n = snprintf(label, sizeof(label), "create-%ld-%lx-%" PRIu64, (long)getpid(), w->session,
                      w->calls);
     CK_ATTRIBUTE t[] = {{CKA_TOKEN, &yes, 1},
                         {CKA_VALUE_LEN, &len, sizeof(len)},
@@ -234,7 +234,7 @@ static const struct op {
     {"rsa", run_rsa, "bench-rsa", CKO_PRIVATE_KEY, false},
     {"gcm", run_gcm, "bench-aes", CKO_SECRET_KEY, false},
     {"change", run_change, NULL, 0, true},
-    {"keep", run_keep, NULL, 0, true},
+    {"create", run_create, NULL, 0, true},
     {"bulk", run_bulk, NULL, 0, false},
     {"find", run_find, NULL, 0, false},
     {"random", run_random, NULL, 0, false},
@@ -465,7 +465,8 @@ static void usage(FILE *out)
         "FILE]\n"
         "Calls one operation of a PKCS#11 module from N threads and prints latency, throughput and "
         "errors as JSON.\n"
-        "  --op NAME     ecdsa, rsa, gcm, bulk, change, keep, find, random, start (default ecdsa)\n"
+        "  --op NAME     ecdsa, rsa, gcm, bulk, change, create, find, random, start (default "
+        "ecdsa)\n"
         "  --warm-up S   seconds before those that are measured (default 0)\n"
         "  --acked FILE  keep: the label of each key and what its call answered\n"
         "  --verify FILE checks the keys of such a file: none lost, none twice; and ends\n"

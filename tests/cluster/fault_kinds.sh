@@ -73,16 +73,16 @@ rate_seen() {
 }
 rate_off() { ip netns exec "$(ns "$1")" tc qdisc del dev eth0 root; }
 
-# host CALL EFFECT EVERY [FILE]: a fault in a system call. bad_host.c is preloaded into every
+# host CALL EFFECT EVERY [FILE]: a fault in a system call. fault_injector.c is preloaded into every
 # server.
 
-# host_configure VICTIM TEXT: bad_host.c rereads its control file when the leading number changes.
+# host_configure VICTIM TEXT: fault_injector.c rereads its control file when the leading number changes.
 host_configure() {
     host_generation=$((${host_generation:-0} + 1))
     {
         printf '%08d %s\n' $((10#$(date +%N) % 90000000 + host_generation)) "$2"
         head -c 200 /dev/zero
-    } | dd of="$c/$1/bad_host" conv=notrunc status=none
+    } | dd of="$c/$1/fault_injector" conv=notrunc status=none
 }
 host_on() {
     local victim=$1
@@ -91,13 +91,13 @@ host_on() {
 }
 host_seen() {
     local n
-    n=$(tail -c +2049 "$c/$1/bad_host" | tr -d '\0' | sed -n 1p)
+    n=$(tail -c +2049 "$c/$1/fault_injector" | tr -d '\0' | sed -n 1p)
     [ "${n:-0}" -gt 0 ] && echo "$n calls hit$(cluster_is_up "$c" "$1" ||
         echo ", $(last_error "$1")")"
 }
 host_off() {
     host_configure "$1" none
-    head -c 2048 /dev/zero | dd of="$c/$1/bad_host" bs=2048 seek=1 conv=notrunc status=none
+    head -c 2048 /dev/zero | dd of="$c/$1/fault_injector" bs=2048 seek=1 conv=notrunc status=none
     cluster_start "$c" "$1"
 }
 
@@ -109,7 +109,7 @@ wire_on() {
     in_switch ip link set "to-$victim" nomaster
     in_switch ip link set "far-$victim" up
     in_switch ip link set "near-$victim" master br0 up
-    in_switch "$build/tests/cluster/wire" "to-$victim" "far-$victim" "$@" >"$scratch/wire.$victim" &
+    in_switch "$build/tests/cluster/link_emulator" "to-$victim" "far-$victim" "$@" >"$scratch/wire.$victim" &
     echo $! >"$scratch/wire.$victim.pid"
 }
 wire_seen() {

@@ -8,15 +8,15 @@
 #define KM_TESTS_HISTORY_H
 
 /* verb, what VALUE is */
-#define HISTORY_VERBS(X)                                       \
-    X(make)  /* a key is generated under a label of its own */ \
-    X(gone)  /* it is destroyed */                             \
-    X(count) /* VALUE objects were found under the label */    \
-    X(use)   /* the key is used */                             \
-    X(write) /* VALUE is written to a data object */           \
-    X(read)  /* VALUE was read from it */                      \
-    X(wrong) /* a wrong PIN; VALUE 0: incorrect, 1: locked */  \
-    X(reset) /* the SO sets a new PIN */
+#define HISTORY_VERBS(X)                                           \
+    X(create)    /* a key is generated under a label of its own */ \
+    X(destroy)   /* it is destroyed */                             \
+    X(count)     /* VALUE objects were found under the label */    \
+    X(use)       /* the key is used */                             \
+    X(write)     /* VALUE is written to a data object */           \
+    X(read)      /* VALUE was read from it */                      \
+    X(wrong_pin) /* a wrong PIN; VALUE 0: incorrect, 1: locked */  \
+    X(reset_pin) /* the SO sets a new PIN */
 enum verb {
 #define HISTORY_ENUM(name) VERB_##name,
     HISTORY_VERBS(HISTORY_ENUM)

@@ -50,9 +50,9 @@ enum group {
         N_GROUPS
 };
 static const enum group group_of[N_VERBS] = {
-    [VERB_make] = GROUP_changes, [VERB_gone] = GROUP_changes,  [VERB_count] = GROUP_reads,
-    [VERB_use] = GROUP_uses,     [VERB_write] = GROUP_changes, [VERB_read] = GROUP_reads,
-    [VERB_wrong] = GROUP_logins, [VERB_reset] = GROUP_logins,
+    [VERB_create] = GROUP_changes,   [VERB_destroy] = GROUP_changes,  [VERB_count] = GROUP_reads,
+    [VERB_use] = GROUP_uses,         [VERB_write] = GROUP_changes,    [VERB_read] = GROUP_reads,
+    [VERB_wrong_pin] = GROUP_logins, [VERB_reset_pin] = GROUP_logins,
 };
 
 enum phase { PHASE_FREE, PHASE_MADE_NOW, PHASE_THERE, PHASE_GOING, PHASE_GONE };
@@ -207,7 +207,7 @@ static void make_key(struct worker *w, unsigned place, unsigned generation)
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_GenerateKey(w->session, &mech, t, 5, &w->keys[place]);
 
-    note(w, VERB_make, key, start, 0, rv);
+    note(w, VERB_create, key, start, 0, rv);
     w->generations[place] = generation;
     if (rv != CKR_OK)
         w->keys[place] = 0;
@@ -239,7 +239,7 @@ static void keep(struct worker *w)
         atomic_compare_exchange_strong(&shared->keys[place].phase, &expected, PHASE_GOING)) {
         uint64_t start = load_now_ns();
         CK_RV rv = p11->C_DestroyObject(w->session, w->keys[place]);
-        note(w, VERB_gone, key_of(place, generation), start, 0, rv);
+        note(w, VERB_destroy, key_of(place, generation), start, 0, rv);
         atomic_store(&shared->keys[place].phase, PHASE_GONE);
         return;
     }
@@ -292,7 +292,7 @@ static void set_pin(struct worker *w, CK_SESSION_HANDLE session)
         p11->C_Logout(session);
     }
 
-    note(w, VERB_reset, 0, start, 0, rv);
+    note(w, VERB_reset_pin, 0, start, 0, rv);
 }
 
 /* No guess is under way while the PIN is set: which PIN it was counted at, nobody could say. What
@@ -312,7 +312,8 @@ static void guess(struct worker *w, CK_SESSION_HANDLE session)
     CK_RV rv = p11->C_Login(session, CKU_USER, (CK_BYTE *)pin, strlen(pin));
     bool is_locked = rv == CKR_PIN_LOCKED;
 
-    note(w, VERB_wrong, 0, start, is_locked, is_locked || rv == CKR_PIN_INCORRECT ? CKR_OK : rv);
+    note(w, VERB_wrong_pin, 0, start, is_locked,
+         is_locked || rv == CKR_PIN_INCORRECT ? CKR_OK : rv);
     atomic_fetch_sub(&shared->guessing, 1);
 
     unsigned nobody = 0;
@@ -425,10 +426,11 @@ static void write_history(unsigned process, const struct worker *workers, unsign
 #undef HISTORY_NAME
     };
 
-    static const char *const answers[] = {"ok", "no", "lost"};
+    static const char *const answers[] = {"ok", "refused", "unknown"};
     static const char *const kinds[] = {
-        [VERB_make] = "key",   [VERB_gone] = "key",  [VERB_count] = "key", [VERB_use] = "key",
-        [VERB_write] = "data", [VERB_read] = "data", [VERB_wrong] = "pin", [VERB_reset] = "pin",
+        [VERB_create] = "key",    [VERB_destroy] = "key",   [VERB_count] = "key",
+        [VERB_use] = "key",       [VERB_write] = "data",    [VERB_read] = "data",
+        [VERB_wrong_pin] = "pin", [VERB_reset_pin] = "pin",
     };
     char path[4096];
 

@@ -5,7 +5,7 @@
  * other questions. Nothing crashes or leaks, and no success is one that wrote too much or handed
  * out no handle (surface.c looks at each).
  */
-#include "tests/fuzz/surface.h"
+#include "tests/fuzz/api_calls.h"
 
 #include "common/pkcs11/attr.h"
 

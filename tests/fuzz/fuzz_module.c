@@ -3,7 +3,7 @@
  * The module through its C_* functions, with a whole server in this process behind it: no call may
  * crash, leak, write past what it was given, or answer a code that does not exist.
  */
-#include "tests/fuzz/surface.h"
+#include "tests/fuzz/api_calls.h"
 
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {

@@ -65,10 +65,10 @@ tests_fuzz_fuzz_sp_SOURCES = tests/fuzz/fuzz_sp.c $(fuzz_main)
 tests_fuzz_fuzz_sp_LDADD = $(fuzz_libs)
 
 # The module's C_* functions, against an honest server and against one that tampers with replies.
-fuzz_surface = tests/fuzz/surface.c tests/fuzz/surface.h tests/fuzz/surface_args.c \
-	tests/fuzz/surface_args.h tests/fuzz/surface_later.c tests/fuzz/surface_wire.c $(server_fixture)
-tests/fuzz/surface.$(OBJEXT): tests/conform/rv.inc
-tests_fuzz_fuzz_module_SOURCES = tests/fuzz/fuzz_module.c $(fuzz_surface) $(fuzz_main)
+fuzz_api_calls = tests/fuzz/api_calls.c tests/fuzz/api_calls.h tests/fuzz/api_args.c \
+	tests/fuzz/api_args.h tests/fuzz/api_calls_v3.c tests/fuzz/api_client.c $(server_fixture)
+tests/fuzz/api_calls.$(OBJEXT): tests/conform/rv.inc
+tests_fuzz_fuzz_module_SOURCES = tests/fuzz/fuzz_module.c $(fuzz_api_calls) $(fuzz_main)
 tests_fuzz_fuzz_module_LDADD = module/libkmmodule.la $(unit_libs)
-tests_fuzz_fuzz_hostile_SOURCES = tests/fuzz/fuzz_hostile.c $(fuzz_surface) $(fuzz_main)
+tests_fuzz_fuzz_hostile_SOURCES = tests/fuzz/fuzz_hostile.c $(fuzz_api_calls) $(fuzz_main)
 tests_fuzz_fuzz_hostile_LDADD = module/libkmmodule.la $(unit_libs)

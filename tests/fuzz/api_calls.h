@@ -4,8 +4,8 @@
  * and hostile ones. What is behind the module is the harness's: an honest server in this process
  * (fuzz_module), or one that lies (fuzz_hostile).
  */
-#ifndef KM_TESTS_FUZZ_SURFACE_H
-#define KM_TESTS_FUZZ_SURFACE_H
+#ifndef KM_TESTS_FUZZ_API_CALLS_H
+#define KM_TESTS_FUZZ_API_CALLS_H
 
 #include "tests/fuzz/fuzz.h"
 

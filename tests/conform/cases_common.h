@@ -4,8 +4,8 @@
  * order of checks is part of them: these come before any other mistake in the arguments
  * (v2.40 5.1).
  */
-#ifndef KM_TESTS_CONFORM_EVERY_H
-#define KM_TESTS_CONFORM_EVERY_H
+#ifndef KM_TESTS_CONFORM_CASES_COMMON_H
+#define KM_TESTS_CONFORM_CASES_COMMON_H
 
 #include "tests/conform/conform.h"
 

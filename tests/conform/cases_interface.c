@@ -2,7 +2,7 @@
  *
  * Interfaces, and what every function of 3.0 and 3.2 answers alike (v3.2 5.4, 5.1).
  */
-#include "tests/conform/every.h"
+#include "tests/conform/cases_common.h"
 
 static CK_BYTE in[16], out[64];
 static CK_ULONG len = sizeof(out);

@@ -4,7 +4,7 @@
  * The order of checks is part of it: these come before any other mistake in the arguments
  * (v2.40 5.1).
  */
-#include "tests/conform/every.h"
+#include "tests/conform/cases_common.h"
 
 static CK_BYTE in[16], out[64];
 static CK_ULONG len = sizeof(out);

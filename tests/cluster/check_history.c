@@ -45,10 +45,10 @@ static bool step(const struct call *c, uint64_t state, uint64_t *next)
 {
     *next = state;
     switch (c->verb) {
-    case VERB_make: /* a key is 0: not there yet, 1: there, 2: gone */
+    case VERB_create: /* a key is 0: not there yet, 1: there, 2: gone */
         *next = 1;
         return state == 0;
-    case VERB_gone:
+    case VERB_destroy:
         *next = c->heard == HEARD_no ? state : 2;
         return (state == 1) == (c->heard != HEARD_no);
     case VERB_count:
@@ -58,10 +58,10 @@ static bool step(const struct call *c, uint64_t state, uint64_t *next)
         return true;
     case VERB_read:
         return c->value == state;
-    case VERB_wrong:
+    case VERB_wrong_pin:
         *next = state < PIN_TRIES ? state + 1 : state; /* the tenth wrong one locks, and says so */
         return c->heard == HEARD_lost || (c->value != 0) == (*next == PIN_TRIES);
-    case VERB_reset:
+    case VERB_reset_pin:
         *next = 0;
         return true;
     case VERB_use:
@@ -225,7 +225,7 @@ static const char *explain(const struct call *of, size_t n, const struct call **
             *ret_stuck = &of[events[at].call];
         }
 
-        why = tried.n > TRIED_MAX ? "too many orders to try" : "no order explains it";
+        why = tried.n > TRIED_MAX ? "too many orders to try" : "not linearizable";
         if (n_done == 0 || tried.n > TRIED_MAX)
             break;
 
@@ -254,7 +254,7 @@ static const char *judge_uses(const struct call *of, size_t n, const struct call
     uint64_t returned = UINT64_MAX;
 
     for (size_t i = 0; i < n; i++) {
-        if (of[i].verb != VERB_gone || of[i].heard == HEARD_no)
+        if (of[i].verb != VERB_destroy || of[i].heard == HEARD_no)
             continue;
 
         began = of[i].start < began ? of[i].start : began;
@@ -270,7 +270,7 @@ static const char *judge_uses(const struct call *of, size_t n, const struct call
         if (of[i].heard == HEARD_ok && of[i].start > returned)
             return "a key was used after its destruction had returned";
         if (of[i].heard == HEARD_no && of[i].end < began)
-            return "a key was refused that nobody had destroyed";
+            return "a key was refused before its destruction began";
     }
 
     return NULL;
@@ -283,7 +283,7 @@ static const char *const verb_names[] = {
     HISTORY_VERBS(HISTORY_NAME)
 #undef HISTORY_NAME
 };
-static const char *const heard_names[] = {"ok", "no", "lost"};
+static const char *const heard_names[] = {"ok", "refused", "unknown"};
 
 static int find_name(const char *const *names, int n, const char *name)
 {
@@ -348,7 +348,7 @@ static size_t essence(const struct call *of, size_t n, struct call *ret)
     for (size_t i = 0; i < n; i++) {
         bool is_silent =
             of[i].heard == HEARD_lost && (of[i].verb == VERB_read || of[i].verb == VERB_count);
-        bool is_undone = of[i].heard == HEARD_no && of[i].verb != VERB_gone;
+        bool is_undone = of[i].heard == HEARD_no && of[i].verb != VERB_destroy;
         bool is_seen = of[i].heard != HEARD_lost || of[i].verb != VERB_write;
         for (size_t j = 0; j < n && !is_seen; j++)
             is_seen =

@@ -2,7 +2,7 @@
  *
  * Where arguments come from. One thread.
  */
-#include "tests/fuzz/surface_args.h"
+#include "tests/fuzz/api_args.h"
 
 #include "common/pkcs11/mech.h"
 

@@ -3,7 +3,7 @@
  * The courier's interface without a network: requests go to the service of server_kit.c and come
  * back packed, as they would over a connection, so that a harness can lay hands on them.
  */
-#include "tests/fuzz/surface.h"
+#include "tests/fuzz/api_calls.h"
 
 #include "tests/loop/server_fixture.h"
 

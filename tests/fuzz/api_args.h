@@ -3,10 +3,10 @@
  * Arguments of calls, drawn from the input. One draw in thirty is a hostile one, so that most calls
  * get far.
  */
-#ifndef KM_TESTS_FUZZ_SURFACE_ARGS_H
-#define KM_TESTS_FUZZ_SURFACE_ARGS_H
+#ifndef KM_TESTS_FUZZ_API_ARGS_H
+#define KM_TESTS_FUZZ_API_ARGS_H
 
-#include "tests/fuzz/surface.h"
+#include "tests/fuzz/api_calls.h"
 
 #include <stdbool.h>
 #include <string.h>

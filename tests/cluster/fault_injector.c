@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * bad_host.so, preloaded into one keymootd: a host whose disk or clock fails when it is told to.
- * The file $BAD_HOST (4 KiB, mapped) says what, and hears how often that happened. Up to four lines
- * "GENERATION CALL EFFECT EVERY FILE", for instance "7 sync error:5 1 raft.db". CALL: sync, write,
- * read, open (of files whose path has FILE in it), wall, boot (clocks). EFFECT: error:ERRNO,
- * delay:MS, short:BYTES (a write that stops there), shift:MS, drift:PERMILLE. EVERY n-th such call
- * is hit. The count stands as text at byte 2048. The first line's generation tells that the file
- * has changed.
+ * fault_injector.so, preloaded into one keymootd: a host whose disk or clock fails when it is told
+ * to. The file $FAULT_INJECTOR_FILE (4 KiB, mapped) says what, and hears how often that happened.
+ * Up to four lines "GENERATION CALL EFFECT EVERY FILE", for instance "7 sync error:5 1 raft.db".
+ * CALL: sync, write, read, open (of files whose path has FILE in it), wall, boot (clocks). EFFECT:
+ * error:ERRNO, delay:MS, short:BYTES (a write that stops there), shift:MS, drift:PERMILLE. EVERY
+ * n-th such call is hit. The count stands as text at byte 2048. The first line's generation tells
+ * that the file has changed.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -62,12 +62,12 @@ static void find_real(void)
 __attribute__((constructor)) static void start(void)
 {
     find_real();
-    const char *path = getenv("BAD_HOST");
+    const char *path = getenv("FAULT_INJECTOR_FILE");
     int fd = path ? real_open64(path, O_RDWR | O_CLOEXEC) : -1;
     void *at = fd < 0 ? MAP_FAILED : mmap(NULL, MAP_LEN, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 
     if (at == MAP_FAILED) {
-        fputs("bad_host: BAD_HOST names no file of 4096 bytes\n", stderr);
+        fputs("fault_injector: FAULT_INJECTOR_FILE names no file of 4096 bytes\n", stderr);
         _exit(1);
     }
 

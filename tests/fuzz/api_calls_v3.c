@@ -2,7 +2,7 @@
  *
  * Calls of the functions that came with 3.0 and 3.2.
  */
-#include "tests/fuzz/surface_args.h"
+#include "tests/fuzz/api_args.h"
 
 static CK_GCM_MESSAGE_PARAMS gcm;
 static CK_BYTE iv[16], tag[16];

@@ -2,10 +2,10 @@
  *
  * The interpreter: which call comes next, and what must hold after it. One thread.
  */
-#include "tests/fuzz/surface.h"
+#include "tests/fuzz/api_calls.h"
 
 #include "tests/loop/server_fixture.h"
-#include "tests/fuzz/surface_args.h"
+#include "tests/fuzz/api_args.h"
 
 #include <stdlib.h>
 
