@@ -126,3 +126,18 @@ class Batches(ClusterTest):
     def test_a_batch_has_at_most_eight_requests(self):
         self.assert_ok(self.user.call(batch={"messages": [self.valid] * 8}))
         self.assert_refused(self.user.call(batch={"messages": [self.valid] * 9}), "DEVICE_ERROR")
+
+
+class HsmBatches(ClusterTest):
+    def test_requests_with_hsm_keys_run_in_a_batch(self):
+        user = self.start_cluster(hsm=True).new_token()
+        _, key = user.generate_ec()
+        self.assertGreater(self.assert_ok(user.sign(key)).concurrency, 0)
+
+        use = wire.Use(key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32))
+        valid = user.request(use=use).SerializeToString()
+        batch = self.assert_ok(user.call(batch={"messages": [valid] * 7 + [b"\xff"]})).batch
+
+        replies = [wire.Reply.FromString(reply) for reply in batch.messages]
+        self.assertEqual([outcome(reply) for reply in replies], ["OK"] * 7 + ["BUSY"])
+        self.assertEqual(len({reply.use.data for reply in replies[:7]}), 7)
