@@ -20,10 +20,10 @@ refused() {
 with() { sed "$1" "$conf" >"$scratch/changed.conf"; }
 
 wrong_options_and_configurations_are_named() {
-    refused 2 'usage' --nonsense
+    refused 2 'unknown option' --nonsense
     refused 2 '--config' --check
     refused 78 'no/such' --config /no/such/file
-    refused 0 'good' --config "$conf" --check
+    refused 0 'is valid' --config "$conf" --check
     with 's/^zone = .*/colour = red/'
     refused 78 'colour' --config "$scratch/changed.conf" --check
     with '/^ca = /d'
@@ -63,7 +63,7 @@ readiness_reload_and_stop_are_reported() {
     echo junk >"$c/pki/a.crt"
     kill -HUP "$(cluster_pid "$c" a)"
     wait_until grep -q 'reload failed' "$c/a/log"
-    grep -q 'reload: .*a.crt' "$c/a/log" || fail "a broken certificate is not named"
+    grep -q 'reload failed: .*a.crt' "$c/a/log" || fail "a broken certificate is not named"
     cluster_wait "$c"
     cp "$scratch/a.crt" "$c/pki/a.crt"
     sed -i 's/^log_level = .*/log_level = debug/' "$conf"
