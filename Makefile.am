@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# One non-recursive Makefile; each folder says what it builds in its own local.mk.
+# One non-recursive Makefile; each directory lists what it builds in its own local.mk.
 ACLOCAL_AMFLAGS = -I m4
 AM_CPPFLAGS = -I$(top_builddir) -I$(top_srcdir)
 AM_CFLAGS = $(HARDEN) $(SANITIZE) $(CRYPTO_CFLAGS) $(PROTOBUFC_CFLAGS)
@@ -19,14 +19,17 @@ EXTRA_DIST = contrib/install-deps contrib/keymootd.service
 BUILT_SOURCES =
 CLEANFILES =
 MOSTLYCLEANFILES =
-# The longest test starts first, so that the others run beside it.
-TESTS = tests/admin/run
+noinst_DATA =
+TESTS =
 
 .proto.pb-c.c:
 	$(AM_V_GEN)$(PROTOC_C) -I$(srcdir) --c_out=. $(srcdir)/$*.proto
 SUFFIXES = .proto .pb-c.c
 %.pb-c.h: %.pb-c.c
 	@test -f $@ || { rm -f $<; $(MAKE) $<; }
+
+.PHONY: built-sources
+built-sources: $(BUILT_SOURCES)
 
 include common/local.mk
 include module/local.mk

@@ -16,7 +16,7 @@ PKG_PROG_PKG_CONFIG
 AC_CHECK_PROG([PROTOC_C], [protoc-c], [protoc-c])
 AS_IF([test -z "$PROTOC_C"], [AC_MSG_ERROR([protoc-c not found: install protobuf-c-compiler])])
 
-dnl What each part stands on. The servers link shared libraries; the module carries its own (design D3).
+dnl The servers link shared libraries. The module links its own copies; see --with-openssl.
 PKG_CHECK_MODULES([CRYPTO], [libcrypto >= 3.0 libssl >= 3.0])
 PKG_CHECK_MODULES([PROTOBUFC], [libprotobuf-c >= 1.4])
 PKG_CHECK_MODULES([RAFT], [raft = 0.22.1], [],
@@ -42,7 +42,9 @@ dnl Needed only by the unit tests.
 PKG_CHECK_MODULES([CMOCKA], [cmocka >= 1.1.5], [have_test_libs=yes], [have_test_libs=no])
 AM_CONDITIONAL([HAVE_TEST_LIBS], [test "$have_test_libs" = yes])
 
-AC_ARG_WITH([openssl], [AS_HELP_STRING([--with-openssl=static|shared], [the module's own OpenSSL and protobuf-c: linked statically with hidden symbols (default), or shared])],
+AC_ARG_WITH([openssl],
+  [AS_HELP_STRING([--with-openssl=static|shared],
+    [link OpenSSL and protobuf-c into the module statically (default), or use shared libraries])],
   [], [with_openssl=static])
 AS_CASE([$with_openssl],
   [static], [
@@ -50,30 +52,40 @@ AS_CASE([$with_openssl],
     libcrypto_a=`$CC -print-file-name=libcrypto.a`
     libprotobuf_c_a=`$CC -print-file-name=libprotobuf-c.a`
     for a in "$libssl_a" "$libcrypto_a" "$libprotobuf_c_a"; do
-      AS_IF([test ! -f "$a"], [AC_MSG_ERROR([static library not found: $a (or use --with-openssl=shared)])])
+      AS_IF([test ! -f "$a"],
+        [AC_MSG_ERROR([static library not found: $a (or use --with-openssl=shared)])])
     done
     MODULE_LIBS="$libssl_a $libcrypto_a $libprotobuf_c_a"
     dnl Debian 13's static libcrypto also needs these
-    AS_IF([nm "$libcrypto_a" 2>/dev/null | grep -q 'U inflateInit'], [MODULE_LIBS="$MODULE_LIBS -lz"])
-    AS_IF([nm "$libcrypto_a" 2>/dev/null | grep -q 'U ZSTD_compress'], [MODULE_LIBS="$MODULE_LIBS -lzstd"])],
+    AS_IF([nm "$libcrypto_a" 2>/dev/null | grep -q 'U inflateInit'],
+      [MODULE_LIBS="$MODULE_LIBS -lz"])
+    AS_IF([nm "$libcrypto_a" 2>/dev/null | grep -q 'U ZSTD_compress'],
+      [MODULE_LIBS="$MODULE_LIBS -lzstd"])],
   [shared], [MODULE_LIBS="$CRYPTO_LIBS $PROTOBUFC_LIBS"],
   [AC_MSG_ERROR([--with-openssl takes static or shared, not $with_openssl])])
 AC_SUBST([MODULE_LIBS])
 
-AC_ARG_ENABLE([sanitize], [AS_HELP_STRING([--enable-sanitize=address|thread], [build with ASan+UBSan or TSan])], [], [enable_sanitize=no])
+AC_ARG_ENABLE([sanitize],
+  [AS_HELP_STRING([--enable-sanitize=address|thread], [build with ASan and UBSan, or with TSan])],
+  [], [enable_sanitize=no])
 SANITIZE=
 AS_CASE([$enable_sanitize],
   [no], [],
-  [yes|address], [SANITIZE="-fsanitize=address,undefined -fno-sanitize-recover=undefined -fno-omit-frame-pointer"],
+  [yes|address], [
+    SANITIZE="-fsanitize=address,undefined -fno-sanitize-recover=undefined"
+    SANITIZE="$SANITIZE -fno-omit-frame-pointer"],
   [thread], [SANITIZE="-fsanitize=thread -fno-omit-frame-pointer"],
   [AC_MSG_ERROR([--enable-sanitize takes address or thread])])
 AC_SUBST([SANITIZE])
 AM_CONDITIONAL([SANITIZED], [test -n "$SANITIZE"])
 
-AC_ARG_ENABLE([werror], [AS_HELP_STRING([--enable-werror], [warnings are errors])], [], [enable_werror=no])
-HARDEN="-O2 -g -std=gnu11 -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes -Wvla -Wformat=2 -fstack-protector-strong -fno-strict-aliasing"
+AC_ARG_ENABLE([werror], [AS_HELP_STRING([--enable-werror], [treat warnings as errors])],
+  [], [enable_werror=no])
+HARDEN="-O2 -g -std=gnu11 -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes"
+HARDEN="$HARDEN -Wvla -Wformat=2 -fstack-protector-strong -fno-strict-aliasing"
 AS_IF([test "$enable_werror" = yes], [HARDEN="$HARDEN -Werror"])
-AS_IF([test -z "$SANITIZE"], [HARDEN="$HARDEN -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2 -fstack-clash-protection"])
+AS_IF([test -z "$SANITIZE"],
+  [HARDEN="$HARDEN -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2 -fstack-clash-protection"])
 AS_CASE([$host_cpu], [x86_64], [HARDEN="$HARDEN -fcf-protection"])
 AC_SUBST([HARDEN])
 AC_SUBST([HARDEN_LDFLAGS], ["-Wl,-z,relro -Wl,-z,now -Wl,-z,noexecstack"])

@@ -22,8 +22,6 @@ CLEANFILES += $(fuzz_generated)
 tests/fuzz/fuzz.pb-c.c: tests/fuzz/$(am__dirstamp)
 tests/fuzz/constants.inc: common/pkcs11/cryptoki_const.h common/pkcs11/cryptoki_mech.h
 	$(AM_V_GEN)mkdir -p $(@D) && sed -n 's/^#define \(CK[A-Z0-9_]*\) .*/{"\1", \1},/p' $^ >$@
-.PHONY: built-sources
-built-sources: $(BUILT_SOURCES)
 
 fuzz_main = tests/fuzz/fuzz_main.c tests/fuzz/fuzz.h
 fuzz_mutator = tests/fuzz/message.c tests/fuzz/message.h tests/fuzz/mutator.c tests/fuzz/mutator.h \

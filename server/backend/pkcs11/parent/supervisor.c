@@ -487,7 +487,7 @@ enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervis
     pthread_cond_init(&supervisor->free, &attr);
     pthread_condattr_destroy(&attr);
 
-    if (!km_thread_start(&supervisor->thread, NULL, "km-hsm", supervise, supervisor)) {
+    if (!km_thread_start(&supervisor->thread, NULL, "km-supervisor", supervise, supervisor)) {
         free((char *)(uintptr_t)supervisor->conf.program);
         kmh__conf__free_unpacked(supervisor->copy, NULL);
         free(supervisor);

@@ -1,0 +1,25 @@
+# SPDX-License-Identifier: Apache-2.0
+# Benchmarks.
+noinst_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup
+EXTRA_PROGRAMS += tests/bench/net-echo
+EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/bench/gaps \
+	tests/bench/recovery
+
+tests_bench_fill_LDADD = $(unit_libs)
+
+tests_bench_keymoot_bench_LDADD = -lpthread -ldl
+
+tests_bench_lookup_LDFLAGS = -rdynamic
+tests_bench_lookup_LDADD = -ldl
+
+tests_bench_net_echo_SOURCES = tests/bench/net-echo.c $(net_fixture)
+tests_bench_net_echo_LDADD = $(net_libs)
+
+.PHONY: bench check-keys
+bench: all
+	$(run_test)/bench/run
+	$(run_test)/bench/recovery
+
+# A token with KEYS (100,000) key pairs.
+check-keys: all
+	$(run_test)/bench/keys

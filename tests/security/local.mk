@@ -1,0 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
+# Hostile certificate holders, against real servers.
+TESTS += tests/security/run
+EXTRA_DIST += tests/security
