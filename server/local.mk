@@ -3,7 +3,8 @@
 sbin_PROGRAMS += keymootd
 keymootd_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
-	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(MICROHTTPD_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(GFSHARE_LIBS)
+	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(MICROHTTPD_LIBS) $(SQLITE_LIBS) \
+	$(SYSTEMD_LIBS) $(GFSHARE_LIBS)
 EXTRA_DIST += conf/server.conf
 
 keymootd_SOURCES = \

@@ -11,8 +11,10 @@ tests_sim_sim_SOURCES = tests/sim/check.c tests/sim/client.c tests/sim/client.h 
 	$(server_raft_sources)
 tests_sim_sim_CPPFLAGS = $(AM_CPPFLAGS) -DKM_SIMULATOR
 tests_sim_sim_LDFLAGS = $(AM_LDFLAGS) \
-	-Wl,--wrap=open,--wrap=openat,--wrap=close,--wrap=read,--wrap=write,--wrap=pread,--wrap=pwrite,--wrap=ftruncate \
-	-Wl,--wrap=fsync,--wrap=fdatasync,--wrap=faccessat,--wrap=renameat,--wrap=flock,--wrap=clock_gettime,--wrap=_exit,--wrap=km_crc32c
+	-Wl,--wrap=open,--wrap=openat,--wrap=close,--wrap=read,--wrap=write \
+	-Wl,--wrap=pread,--wrap=pwrite,--wrap=ftruncate \
+	-Wl,--wrap=fsync,--wrap=fdatasync,--wrap=faccessat,--wrap=renameat,--wrap=flock \
+	-Wl,--wrap=clock_gettime,--wrap=_exit,--wrap=km_crc32c
 tests_sim_sim_LDADD = $(unit_libs)
 
 # The simulator has its own copy of server/raft, the only one that contains the mutants
