@@ -546,7 +546,6 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
     enum km_err err;
 
     clear(rows, target);
-    km_error_set(error, "%s: %s", path, km_err_text(KM_ERR_NOMEM));
 
     err = read_text(&r);
     if (err == KM_OK)
@@ -558,8 +557,11 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
     if (err == KM_OK)
         err = set_absent(&r);
 
+    if (err == KM_ERR_NOMEM)
+        km_error_set(error, "%s: %s", path, km_err_text(err));
     if (err != KM_OK)
         km_conf_fini(rows, target);
+
     NCONF_free(r.conf);
     free(r.entries);
     free(r.text);

@@ -76,7 +76,8 @@ rate_off() { ip netns exec "$(ns "$1")" tc qdisc del dev eth0 root; }
 # host CALL EFFECT EVERY [FILE]: a fault in a system call. fault_injector.c is preloaded into every
 # server.
 
-# host_configure VICTIM TEXT: fault_injector.c rereads its control file when the leading number changes.
+# host_configure VICTIM TEXT: fault_injector.c rereads its control file when the leading number
+# changes.
 host_configure() {
     host_generation=$((${host_generation:-0} + 1))
     {
@@ -109,7 +110,8 @@ wire_on() {
     in_switch ip link set "to-$victim" nomaster
     in_switch ip link set "far-$victim" up
     in_switch ip link set "near-$victim" master br0 up
-    in_switch "$build/tests/cluster/link_emulator" "to-$victim" "far-$victim" "$@" >"$scratch/wire.$victim" &
+    in_switch "$build/tests/cluster/link_emulator" "to-$victim" "far-$victim" "$@" \
+        >"$scratch/wire.$victim" &
     echo $! >"$scratch/wire.$victim.pid"
 }
 wire_seen() {

@@ -93,7 +93,8 @@ health_and_metrics_show_whether_keys_are_usable() {
     wait_until is_healthy
     wait_until prints '^keymoot_healthy 1$' page "$web" /metrics
     output=$(page "$web" /metrics)
-    grep -qx 'keymoot_requests_total{operation="cluster.status",outcome="success"} [1-9].*' <<<"$output" ||
+    grep -qx 'keymoot_requests_total{operation="cluster.status",outcome="success"} [1-9].*' \
+        <<<"$output" ||
         fail "no request was counted: $output"
     cluster_kill "$c" a TERM
     cluster_make "$alone" 3 "$((port + 10))" >/dev/null
