@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What every function answers alike: before C_Initialize, and with a session handle that is none.
- * The order of checks is part of it: these come before any other mistake in the arguments
- * (v2.40 5.1).
+ * Applies the common cases in cases_common.h to the functions of PKCS#11 2.40.
  */
 #include "tests/conform/cases_common.h"
 
-static CK_BYTE in[16], out[64];
+static CK_BYTE in[16];
+static CK_BYTE out[64];
 static CK_ULONG len = sizeof(out);
-static CK_OBJECT_HANDLE key = 1, made, made_too;
+static CK_OBJECT_HANDLE key = 1;
+static CK_OBJECT_HANDLE made;
+static CK_OBJECT_HANDLE made_too;
 static CK_MECHANISM mech = {CKM_SHA256, NULL, 0};
 static CK_ATTRIBUTE attr = {CKA_LABEL, "x", 1};
 static CK_SLOT_INFO slot_info;
@@ -89,32 +90,37 @@ EVERY_SESSION(C_SeedRandom, (s, in, sizeof(in)))
 EVERY_SESSION(C_GenerateRandom, (s, out, sizeof(out)))
 /* clang-format on */
 
-/* The two that only say that nothing runs in parallel: whatever the session (v2.40 5.16). */
-ROW(C_GetFunctionStatus, CKR_FUNCTION_NOT_PARALLEL, "a session")
+/* These legacy functions return CKR_FUNCTION_NOT_PARALLEL for any session (v2.40 5.16). */
+CASE(C_GetFunctionStatus, CKR_FUNCTION_NOT_PARALLEL, "an open session")
 {
     return F->C_GetFunctionStatus(open_ro());
 }
-ROW_OR(C_GetFunctionStatus, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVALID,
-       "session handle 0")
+
+CASE_OR(C_GetFunctionStatus, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVALID,
+        "session handle 0")
 {
     return F->C_GetFunctionStatus(0);
 }
-ROW_OR(C_GetFunctionStatus, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL,
-       "the library is not initialised")
+
+CASE_OR(C_GetFunctionStatus, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL,
+        "the library is not initialised")
 {
     MUST(F->C_Finalize(NULL));
     return F->C_GetFunctionStatus(1);
 }
-ROW(C_CancelFunction, CKR_FUNCTION_NOT_PARALLEL, "a session")
+
+CASE(C_CancelFunction, CKR_FUNCTION_NOT_PARALLEL, "an open session")
 {
     return F->C_CancelFunction(open_ro());
 }
-ROW_OR(C_CancelFunction, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVALID, "session handle 0")
+
+CASE_OR(C_CancelFunction, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVALID, "session handle 0")
 {
     return F->C_CancelFunction(0);
 }
-ROW_OR(C_CancelFunction, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL,
-       "the library is not initialised")
+
+CASE_OR(C_CancelFunction, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL,
+        "the library is not initialised")
 {
     MUST(F->C_Finalize(NULL));
     return F->C_CancelFunction(1);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A process that forks: the child starts with C_Initialize, or goes on where the standard's reading
- * of 2.40 5.4 lets it; the parent notices nothing.
+ * Behaviour after fork(). The child either calls C_Initialize or, where v2.40 5.4 permits,
+ * continues with the inherited state. The parent must not be affected.
  */
 #include "tests/conform/conform.h"
 
@@ -12,12 +12,13 @@ static CK_RV child_initializes(void *unused)
 
     (void)unused;
     if (rv == CKR_OK)
-        rv = F->C_OpenSession(the_slot, CKF_SERIAL_SESSION, NULL, NULL, &s);
+        rv = F->C_OpenSession(test_slot, CKF_SERIAL_SESSION, NULL, NULL, &s);
     if (rv == CKR_OK)
         rv = F->C_Finalize(NULL);
     return rv;
 }
-ROW(C_Initialize, CKR_OK, "in a child after fork; the parent's session goes on")
+
+CASE(C_Initialize, CKR_OK, "in a child after fork; the parent's session stays valid")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_RV rv = in_child(child_initializes, NULL);
@@ -32,7 +33,8 @@ static CK_RV child_asks(void *session)
 
     return F->C_GetSessionInfo(*(CK_SESSION_HANDLE *)session, &info);
 }
-ROW_OR(C_GetSessionInfo, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_OK, "in a child after fork")
+
+CASE_OR(C_GetSessionInfo, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_OK, "in a child after fork")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_RV rv = in_child(child_asks, &s);
@@ -46,8 +48,9 @@ static CK_RV child_finalizes(void *unused)
     (void)unused;
     return F->C_Finalize(NULL);
 }
-ROW_OR(C_Finalize, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_OK,
-       "first call of a child after fork; the parent goes on")
+
+CASE_OR(C_Finalize, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_OK,
+        "first call of a child after fork; the parent is unaffected")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_RV rv = in_child(child_finalizes, NULL);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * General purpose functions, slots and what a token tells of itself (v2.40 5.4, 5.5; v3.0 5.4).
+ * General-purpose functions, and slot, token and mechanism information (v2.40 5.4, 5.5; v3.0
+ * 5.4).
  */
 #include "tests/conform/conform.h"
 
@@ -13,6 +14,7 @@ static CK_RV make_mutex(void **mutex)
     *mutex = &one;
     return CKR_OK;
 }
+
 static CK_RV use_mutex(void *mutex)
 {
     return mutex != NULL ? CKR_OK : CKR_MUTEX_BAD;
@@ -34,51 +36,61 @@ static bool is_padded(const CK_UTF8CHAR *text, size_t len)
 
 /* --- C_Initialize, C_Finalize --- */
 
-ROW(C_Initialize, CKR_OK, "NULL arguments")
+CASE(C_Initialize, CKR_OK, "NULL arguments")
 {
     MUST(F->C_Finalize(NULL));
     return F->C_Initialize(NULL);
 }
-ROW(C_Initialize, CKR_OK, "no flag, no callback")
+
+CASE(C_Initialize, CKR_OK, "no flag, no callback")
 {
     return initialize((CK_C_INITIALIZE_ARGS){0});
 }
-ROW(C_Initialize, CKR_OK, "the system's locks allowed")
+
+CASE(C_Initialize, CKR_OK, "OS locking is allowed")
 {
     return initialize((CK_C_INITIALIZE_ARGS){.flags = CKF_OS_LOCKING_OK});
 }
-ROW(C_Initialize, CKR_OK, "callbacks or the system's locks")
+
+CASE(C_Initialize, CKR_OK, "callbacks and OS locking are both allowed")
 {
     return initialize((CK_C_INITIALIZE_ARGS){make_mutex, use_mutex, use_mutex, use_mutex,
                                              CKF_OS_LOCKING_OK, NULL});
 }
-ROW_OR(C_Initialize, CKR_OK, CKR_CANT_LOCK, "callbacks only")
+
+CASE_OR(C_Initialize, CKR_OK, CKR_CANT_LOCK, "callbacks only")
 {
     return initialize((CK_C_INITIALIZE_ARGS){make_mutex, use_mutex, use_mutex, use_mutex, 0, NULL});
 }
-ROW_OR(C_Initialize, CKR_OK, CKR_NEED_TO_CREATE_THREADS, "threads forbidden")
+
+CASE_OR(C_Initialize, CKR_OK, CKR_NEED_TO_CREATE_THREADS, "threads forbidden")
 {
     return initialize(
         (CK_C_INITIALIZE_ARGS){.flags = CKF_LIBRARY_CANT_CREATE_OS_THREADS | CKF_OS_LOCKING_OK});
 }
-ROW(C_Initialize, CKR_ARGUMENTS_BAD, "one callback missing")
+
+CASE(C_Initialize, CKR_ARGUMENTS_BAD, "one callback missing")
 {
     return initialize(
         (CK_C_INITIALIZE_ARGS){make_mutex, use_mutex, use_mutex, NULL, CKF_OS_LOCKING_OK, NULL});
 }
-ROW(C_Initialize, CKR_ARGUMENTS_BAD, "one callback only")
+
+CASE(C_Initialize, CKR_ARGUMENTS_BAD, "one callback only")
 {
     return initialize((CK_C_INITIALIZE_ARGS){.LockMutex = use_mutex});
 }
-ROW(C_Initialize, CKR_ARGUMENTS_BAD, "pReserved is not NULL")
+
+CASE(C_Initialize, CKR_ARGUMENTS_BAD, "pReserved is not NULL")
 {
-    return initialize((CK_C_INITIALIZE_ARGS){.pReserved = &the_slot});
+    return initialize((CK_C_INITIALIZE_ARGS){.pReserved = &test_slot});
 }
-ROW(C_Initialize, CKR_CRYPTOKI_ALREADY_INITIALIZED, "twice")
+
+CASE(C_Initialize, CKR_CRYPTOKI_ALREADY_INITIALIZED, "twice")
 {
     return F->C_Initialize(NULL);
 }
-ROW(C_Initialize, CKR_OK, "ten times after C_Finalize, with a session each")
+
+CASE(C_Initialize, CKR_OK, "ten times after C_Finalize, with a session each")
 {
     for (int i = 0; i < 9; i++) {
         (void)open_ro();
@@ -89,7 +101,8 @@ ROW(C_Initialize, CKR_OK, "ten times after C_Finalize, with a session each")
     MUST(F->C_Finalize(NULL));
     return F->C_Initialize(NULL);
 }
-ROW(C_Finalize, CKR_OK, "with sessions open, which are gone afterwards")
+
+CASE(C_Finalize, CKR_OK, "with sessions open, which it closes")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_RV rv = F->C_Finalize(NULL);
@@ -100,14 +113,15 @@ ROW(C_Finalize, CKR_OK, "with sessions open, which are gone afterwards")
     CHECK(state_of(open_rw()) == CKS_RW_PUBLIC_SESSION);
     return rv;
 }
-ROW(C_Finalize, CKR_ARGUMENTS_BAD, "pReserved is not NULL")
+
+CASE(C_Finalize, CKR_ARGUMENTS_BAD, "pReserved is not NULL")
 {
-    return F->C_Finalize(&the_slot);
+    return F->C_Finalize(&test_slot);
 }
 
 /* --- C_GetInfo, C_GetFunctionList --- */
 
-ROW(C_GetInfo, CKR_OK, "fields are padded with blanks, flags are 0")
+CASE(C_GetInfo, CKR_OK, "fields are padded with blanks, flags are 0")
 {
     CK_INFO info;
     CK_RV rv;
@@ -119,11 +133,13 @@ ROW(C_GetInfo, CKR_OK, "fields are padded with blanks, flags are 0")
     CHECK(info.cryptokiVersion.major == 2 || info.cryptokiVersion.major == 3);
     return rv;
 }
-ROW(C_GetInfo, CKR_ARGUMENTS_BAD, "NULL")
+
+CASE(C_GetInfo, CKR_ARGUMENTS_BAD, "NULL")
 {
     return F->C_GetInfo(NULL);
 }
-ROW(C_GetFunctionList, CKR_OK, "no entry is NULL; needs no C_Initialize")
+
+CASE(C_GetFunctionList, CKR_OK, "no entry is NULL; needs no C_Initialize")
 {
     CK_FUNCTION_LIST *list = NULL;
     CK_RV rv;
@@ -136,32 +152,34 @@ ROW(C_GetFunctionList, CKR_OK, "no entry is NULL; needs no C_Initialize")
 #undef KM_FUNC
     return rv;
 }
-ROW(C_GetFunctionList, CKR_ARGUMENTS_BAD, "NULL")
+
+CASE(C_GetFunctionList, CKR_ARGUMENTS_BAD, "NULL")
 {
     return F->C_GetFunctionList(NULL);
 }
 
 /* --- slots --- */
 
-ROW(C_GetSlotList, CKR_OK, "the number, then as many")
+CASE(C_GetSlotList, CKR_OK, "a count query, then the list")
 {
     CK_SLOT_ID slots[256];
     CK_ULONG n = 0;
-    CK_ULONG room = LEN(slots);
+    CK_ULONG capacity = LEN(slots);
     bool is_there = false;
 
     MUST(F->C_GetSlotList(CK_FALSE, NULL, &n));
-    CHECK(n >= 1 && n <= room);
+    CHECK(n >= 1 && n <= capacity);
 
-    CK_RV rv = F->C_GetSlotList(CK_FALSE, slots, &room);
-    CHECK(room == n);
+    CK_RV rv = F->C_GetSlotList(CK_FALSE, slots, &capacity);
+    CHECK(capacity == n);
 
     for (CK_ULONG i = 0; i < n; i++)
-        is_there |= slots[i] == the_slot;
+        is_there |= slots[i] == test_slot;
     CHECK(is_there);
     return rv;
 }
-ROW(C_GetSlotList, CKR_OK, "with tokens only: each of them has one")
+
+CASE(C_GetSlotList, CKR_OK, "tokenPresent lists only slots with a token")
 {
     CK_SLOT_ID slots[256];
     CK_SLOT_INFO info;
@@ -175,7 +193,8 @@ ROW(C_GetSlotList, CKR_OK, "with tokens only: each of them has one")
 
     return rv;
 }
-ROW(C_GetSlotList, CKR_BUFFER_TOO_SMALL, "room for none; the number comes back")
+
+CASE(C_GetSlotList, CKR_BUFFER_TOO_SMALL, "an empty buffer; the count is returned")
 {
     CK_SLOT_ID slots[1] = {NO_SLOT};
     CK_ULONG n = 0;
@@ -187,38 +206,43 @@ ROW(C_GetSlotList, CKR_BUFFER_TOO_SMALL, "room for none; the number comes back")
     CHECK(n == all && slots[0] == NO_SLOT);
     return rv;
 }
-ROW(C_GetSlotList, CKR_ARGUMENTS_BAD, "pulCount is NULL")
+
+CASE(C_GetSlotList, CKR_ARGUMENTS_BAD, "pulCount is NULL")
 {
     return F->C_GetSlotList(CK_FALSE, NULL, NULL);
 }
-ROW(C_GetSlotInfo, CKR_OK, "padded; a token is present")
+
+CASE(C_GetSlotInfo, CKR_OK, "padded; a token is present")
 {
     CK_SLOT_INFO info;
     CK_RV rv;
 
     memset(&info, 0, sizeof(info));
-    rv = F->C_GetSlotInfo(the_slot, &info);
+    rv = F->C_GetSlotInfo(test_slot, &info);
     CHECK(is_padded(info.slotDescription, 64) && is_padded(info.manufacturerID, 32));
     CHECK(info.flags & CKF_TOKEN_PRESENT);
     return rv;
 }
-ROW(C_GetSlotInfo, CKR_SLOT_ID_INVALID, "a slot that does not exist")
+
+CASE(C_GetSlotInfo, CKR_SLOT_ID_INVALID, "a slot that does not exist")
 {
     CK_SLOT_INFO info;
 
     return F->C_GetSlotInfo(NO_SLOT, &info);
 }
-ROW(C_GetSlotInfo, CKR_ARGUMENTS_BAD, "NULL")
+
+CASE(C_GetSlotInfo, CKR_ARGUMENTS_BAD, "NULL")
 {
-    return F->C_GetSlotInfo(the_slot, NULL);
+    return F->C_GetSlotInfo(test_slot, NULL);
 }
-ROW(C_GetTokenInfo, CKR_OK, "padded; initialised, with a user PIN; lengths that make sense")
+
+CASE(C_GetTokenInfo, CKR_OK, "padded; initialised, with a user PIN; consistent PIN length limits")
 {
     CK_TOKEN_INFO info;
     CK_RV rv;
 
     memset(&info, 0, sizeof(info));
-    rv = F->C_GetTokenInfo(the_slot, &info);
+    rv = F->C_GetTokenInfo(test_slot, &info);
     CHECK(is_padded(info.label, 32) && is_padded(info.manufacturerID, 32) &&
           is_padded(info.model, 16));
     CHECK(is_padded(info.serialNumber, 16));
@@ -226,127 +250,141 @@ ROW(C_GetTokenInfo, CKR_OK, "padded; initialised, with a user PIN; lengths that 
     CHECK(info.ulMinPinLen <= strlen(user_pin) && info.ulMaxPinLen >= strlen(user_pin));
     return rv;
 }
-ROW(C_GetTokenInfo, CKR_OK, "sessions are counted")
+
+CASE(C_GetTokenInfo, CKR_OK, "sessions are counted")
 {
     CK_TOKEN_INFO before;
     CK_TOKEN_INFO after;
 
-    MUST(F->C_GetTokenInfo(the_slot, &before));
+    MUST(F->C_GetTokenInfo(test_slot, &before));
     (void)open_ro();
     (void)open_rw();
 
-    CK_RV rv = F->C_GetTokenInfo(the_slot, &after);
+    CK_RV rv = F->C_GetTokenInfo(test_slot, &after);
     CHECK(after.ulSessionCount == CK_UNAVAILABLE_INFORMATION ||
           after.ulSessionCount == before.ulSessionCount + 2);
     CHECK(after.ulRwSessionCount == CK_UNAVAILABLE_INFORMATION ||
           after.ulRwSessionCount == before.ulRwSessionCount + 1);
     return rv;
 }
-ROW(C_GetTokenInfo, CKR_SLOT_ID_INVALID, "a slot that does not exist")
+
+CASE(C_GetTokenInfo, CKR_SLOT_ID_INVALID, "a slot that does not exist")
 {
     CK_TOKEN_INFO info;
 
     return F->C_GetTokenInfo(NO_SLOT, &info);
 }
-ROW(C_GetTokenInfo, CKR_ARGUMENTS_BAD, "NULL")
+
+CASE(C_GetTokenInfo, CKR_ARGUMENTS_BAD, "NULL")
 {
-    return F->C_GetTokenInfo(the_slot, NULL);
+    return F->C_GetTokenInfo(test_slot, NULL);
 }
 
 /* --- mechanisms --- */
 
-ROW(C_GetMechanismList, CKR_OK, "the number, then as many, none twice")
+CASE(C_GetMechanismList, CKR_OK, "a count query, then the list, without duplicates")
 {
     CK_MECHANISM_TYPE types[512];
     CK_ULONG n = 0;
-    CK_ULONG room = LEN(types);
+    CK_ULONG capacity = LEN(types);
 
-    MUST(F->C_GetMechanismList(the_slot, NULL, &n));
-    CHECK(n >= 1 && n <= room);
+    MUST(F->C_GetMechanismList(test_slot, NULL, &n));
+    CHECK(n >= 1 && n <= capacity);
 
-    CK_RV rv = F->C_GetMechanismList(the_slot, types, &room);
-    CHECK(room == n);
+    CK_RV rv = F->C_GetMechanismList(test_slot, types, &capacity);
+    CHECK(capacity == n);
 
     for (CK_ULONG i = 0; i < n; i++)
         for (CK_ULONG k = i + 1; k < n; k++)
             CHECK(types[i] != types[k]);
     return rv;
 }
-ROW(C_GetMechanismList, CKR_BUFFER_TOO_SMALL, "room for one; the number comes back")
+
+CASE(C_GetMechanismList, CKR_BUFFER_TOO_SMALL, "a buffer for one entry; the count is returned")
 {
     CK_MECHANISM_TYPE types[1];
     CK_ULONG n = 1;
     CK_ULONG all = 0;
     CK_RV rv;
 
-    MUST(F->C_GetMechanismList(the_slot, NULL, &all));
-    rv = F->C_GetMechanismList(the_slot, types, &n);
+    MUST(F->C_GetMechanismList(test_slot, NULL, &all));
+    rv = F->C_GetMechanismList(test_slot, types, &n);
     CHECK(n == all);
     return rv;
 }
-ROW(C_GetMechanismList, CKR_ARGUMENTS_BAD, "pulCount is NULL")
+
+CASE(C_GetMechanismList, CKR_ARGUMENTS_BAD, "pulCount is NULL")
 {
-    return F->C_GetMechanismList(the_slot, NULL, NULL);
+    return F->C_GetMechanismList(test_slot, NULL, NULL);
 }
-ROW(C_GetMechanismList, CKR_SLOT_ID_INVALID, "a slot that does not exist")
+
+CASE(C_GetMechanismList, CKR_SLOT_ID_INVALID, "a slot that does not exist")
 {
     CK_ULONG n = 0;
 
     return F->C_GetMechanismList(NO_SLOT, NULL, &n);
 }
-ROW(C_GetMechanismInfo, CKR_OK, "of each that is listed: it does something; sizes are in order")
+
+CASE(C_GetMechanismInfo, CKR_OK, "each listed mechanism has a function and a valid size range")
 {
     CK_MECHANISM_TYPE types[512];
     CK_MECHANISM_INFO info;
     CK_ULONG n = LEN(types);
 
-    MUST(F->C_GetMechanismList(the_slot, types, &n));
+    MUST(F->C_GetMechanismList(test_slot, types, &n));
     for (CK_ULONG i = 0; i < n; i++) {
-        MUST(F->C_GetMechanismInfo(the_slot, types[i], &info));
+        MUST(F->C_GetMechanismInfo(test_slot, types[i], &info));
         CHECK((info.flags & ~(CKF_HW | CKF_EC_F_P | CKF_EC_NAMEDCURVE | CKF_EC_UNCOMPRESS)) != 0);
         CHECK(info.ulMinKeySize <= info.ulMaxKeySize);
     }
 
     return CKR_OK;
 }
-ROW(C_GetMechanismInfo, CKR_MECHANISM_INVALID, "a mechanism that does not exist")
+
+CASE(C_GetMechanismInfo, CKR_MECHANISM_INVALID, "a mechanism that does not exist")
 {
     CK_MECHANISM_INFO info;
 
-    return F->C_GetMechanismInfo(the_slot, NO_MECHANISM, &info);
+    return F->C_GetMechanismInfo(test_slot, NO_MECHANISM, &info);
 }
-ROW(C_GetMechanismInfo, CKR_SLOT_ID_INVALID, "a slot that does not exist")
+
+CASE(C_GetMechanismInfo, CKR_SLOT_ID_INVALID, "a slot that does not exist")
 {
     CK_MECHANISM_INFO info;
 
     return F->C_GetMechanismInfo(NO_SLOT, CKM_SHA256, &info);
 }
-ROW(C_GetMechanismInfo, CKR_ARGUMENTS_BAD, "NULL")
+
+CASE(C_GetMechanismInfo, CKR_ARGUMENTS_BAD, "NULL")
 {
-    return F->C_GetMechanismInfo(the_slot, CKM_SHA256, NULL);
+    return F->C_GetMechanismInfo(test_slot, CKM_SHA256, NULL);
 }
 
 /* --- slot events --- */
 
-ROW(C_WaitForSlotEvent, CKR_NO_EVENT, "not waiting, and nothing happened")
+CASE(C_WaitForSlotEvent, CKR_NO_EVENT, "non-blocking, with no pending event")
 {
     CK_SLOT_ID slot;
 
+    /* Discard the events that earlier cases caused. */
     while (F->C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL) == CKR_OK) {
-    } /* what earlier rows caused */
+    }
 
     return F->C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL);
 }
-ROW(C_WaitForSlotEvent, CKR_ARGUMENTS_BAD, "pSlot is NULL")
+
+CASE(C_WaitForSlotEvent, CKR_ARGUMENTS_BAD, "pSlot is NULL")
 {
     return F->C_WaitForSlotEvent(CKF_DONT_BLOCK, NULL, NULL);
 }
-ROW(C_WaitForSlotEvent, CKR_ARGUMENTS_BAD, "pReserved is not NULL")
+
+CASE(C_WaitForSlotEvent, CKR_ARGUMENTS_BAD, "pReserved is not NULL")
 {
     CK_SLOT_ID slot;
 
     return F->C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, &slot);
 }
+
 static void *finalize_later(void *unused)
 {
     struct timespec delay = {0, 100 * 1000 * 1000};
@@ -356,8 +394,9 @@ static void *finalize_later(void *unused)
     (void)F->C_Finalize(NULL);
     return NULL;
 }
-ROW(C_WaitForSlotEvent, CKR_CRYPTOKI_NOT_INITIALIZED,
-    "waiting while another thread calls C_Finalize")
+
+CASE(C_WaitForSlotEvent, CKR_CRYPTOKI_NOT_INITIALIZED,
+     "waiting while another thread calls C_Finalize")
 {
     CK_SLOT_ID slot;
     pthread_t thread;
@@ -367,7 +406,7 @@ ROW(C_WaitForSlotEvent, CKR_CRYPTOKI_NOT_INITIALIZED,
     }
 
     if (pthread_create(&thread, NULL, finalize_later, NULL) != 0)
-        row_skip("no thread");
+        case_skip("no thread");
     rv = F->C_WaitForSlotEvent(0, &slot, NULL);
     pthread_join(thread, NULL);
     return rv;

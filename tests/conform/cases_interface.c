@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Interfaces, and what every function of 3.0 and 3.2 answers alike (v3.2 5.4, 5.1).
+ * Interface discovery, and the common cases in cases_common.h for the functions of PKCS#11 3.0
+ * and 3.2 (v3.2 5.4, 5.1).
  */
 #include "tests/conform/cases_common.h"
 
-static CK_BYTE in[16], out[64];
+static CK_BYTE in[16];
+static CK_BYTE out[64];
 static CK_ULONG len = sizeof(out);
-static CK_OBJECT_HANDLE key = 1, made;
+static CK_OBJECT_HANDLE key = 1;
+static CK_OBJECT_HANDLE made;
 static CK_MECHANISM mech = {CKM_SHA256, NULL, 0};
 static CK_ATTRIBUTE attr = {CKA_LABEL, "x", 1};
 static CK_FLAGS flags;
@@ -68,20 +71,24 @@ static CK_RV interface(const char *name, CK_VERSION version, CK_FLAGS wanted)
     CHECK(version.major == 0 || (got.major == version.major && got.minor == version.minor));
     return rv;
 }
-ROW(C_GetInterface, CKR_OK, "the default one; needs no C_Initialize")
+
+CASE(C_GetInterface, CKR_OK, "the default one; needs no C_Initialize")
 {
     MUST(F->C_Finalize(NULL));
     return interface(NULL, (CK_VERSION){0, 0}, 0);
 }
-ROW(C_GetInterface, CKR_OK, "by name")
+
+CASE(C_GetInterface, CKR_OK, "by name")
 {
     return interface("PKCS 11", (CK_VERSION){0, 0}, 0);
 }
-ROW(C_GetInterface, CKR_OK, "2.40")
+
+CASE(C_GetInterface, CKR_OK, "2.40")
 {
     return interface("PKCS 11", (CK_VERSION){2, 40}, 0);
 }
-ROW(C_GetInterface, CKR_OK, "3.0; no entry is NULL")
+
+CASE(C_GetInterface, CKR_OK, "3.0; no entry is NULL")
 {
     CK_FUNCTION_LIST_3_0 *list = F30;
 
@@ -90,7 +97,8 @@ ROW(C_GetInterface, CKR_OK, "3.0; no entry is NULL")
 #include "common/pkcs11/cryptoki_funcs.def"
     return interface("PKCS 11", (CK_VERSION){3, 0}, 0);
 }
-ROW(C_GetInterface, CKR_OK, "3.2; no entry is NULL")
+
+CASE(C_GetInterface, CKR_OK, "3.2; no entry is NULL")
 {
     CK_FUNCTION_LIST_3_2 *list = F32;
 
@@ -100,39 +108,45 @@ ROW(C_GetInterface, CKR_OK, "3.2; no entry is NULL")
 #include "common/pkcs11/cryptoki_funcs.def"
     return interface("PKCS 11", (CK_VERSION){3, 2}, 0);
 }
-ROW(C_GetInterface, CKR_FUNCTION_FAILED, "a name that nobody has")
+
+CASE(C_GetInterface, CKR_FUNCTION_FAILED, "an unknown name")
 {
     return interface("Conform", (CK_VERSION){0, 0}, 0);
 }
-ROW(C_GetInterface, CKR_FUNCTION_FAILED, "a version that there is not")
+
+CASE(C_GetInterface, CKR_FUNCTION_FAILED, "an unknown version")
 {
     return interface("PKCS 11", (CK_VERSION){9, 9}, 0);
 }
-ROW(C_GetInterface, CKR_FUNCTION_FAILED, "a flag that there is not")
+
+CASE(C_GetInterface, CKR_FUNCTION_FAILED, "an unknown flag")
 {
     return interface("PKCS 11", (CK_VERSION){0, 0}, 1UL << 30);
 }
-ROW(C_GetInterface, CKR_ARGUMENTS_BAD, "ppInterface is NULL")
+
+CASE(C_GetInterface, CKR_ARGUMENTS_BAD, "ppInterface is NULL")
 {
     return get_interface(NULL, NULL, NULL, 0);
 }
-ROW(C_GetInterfaceList, CKR_OK, "the number, then as many; each has a name and a list")
+
+CASE(C_GetInterfaceList, CKR_OK, "a count query, then the list; each has a name and a list")
 {
     CK_INTERFACE list[16];
     CK_ULONG n = 0;
-    CK_ULONG room = LEN(list);
+    CK_ULONG capacity = LEN(list);
     CK_RV rv;
 
     MUST(F30->C_GetInterfaceList(NULL, &n));
-    CHECK(n >= 1 && n <= room);
-    rv = F30->C_GetInterfaceList(list, &room);
-    CHECK(room == n);
+    CHECK(n >= 1 && n <= capacity);
+    rv = F30->C_GetInterfaceList(list, &capacity);
+    CHECK(capacity == n);
 
     for (CK_ULONG i = 0; i < n; i++)
         CHECK(list[i].pInterfaceName != NULL && list[i].pFunctionList != NULL);
     return rv;
 }
-ROW(C_GetInterfaceList, CKR_BUFFER_TOO_SMALL, "room for none; the number comes back")
+
+CASE(C_GetInterfaceList, CKR_BUFFER_TOO_SMALL, "an empty buffer; the count is returned")
 {
     CK_INTERFACE list[1];
     CK_ULONG n = 0;
@@ -141,7 +155,8 @@ ROW(C_GetInterfaceList, CKR_BUFFER_TOO_SMALL, "room for none; the number comes b
     CHECK(n >= 1);
     return rv;
 }
-ROW(C_GetInterfaceList, CKR_ARGUMENTS_BAD, "pulCount is NULL")
+
+CASE(C_GetInterfaceList, CKR_ARGUMENTS_BAD, "pulCount is NULL")
 {
     return F30->C_GetInterfaceList(NULL, NULL);
 }

@@ -1,24 +1,33 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The functions that make keys alike: what each of them says to the same mistakes in a template, a
- * session, a parameter (v3.2 5.18). C_GenerateKey and C_CreateObject have rows of their own.
+ * Errors in the template, session or mechanism parameter, applied to each function that creates
+ * keys (v3.2 5.18). C_GenerateKey and C_CreateObject are tested in cases_key.c and
+ * cases_object.c.
  */
 #include "tests/conform/keys.h"
 
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
-static CK_BYTE wrapped[2048], iv[12],
-    four[4] = {1}, bad_params[] = {0x55, 0x55},
-    no_curve[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x77};
-static CK_ULONG wrapped_len, value_len = 32, odd_len = 31;
-static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY, private_class = CKO_PRIVATE_KEY,
-                       data_class = CKO_DATA;
-static CK_KEY_TYPE aes_type = CKK_AES, generic_type = CKK_GENERIC_SECRET, ec_type = CKK_EC;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
+static CK_BYTE wrapped[2048];
+static CK_BYTE iv[12];
+static CK_BYTE four[4] = {1};
+static CK_BYTE bad_params[] = {0x55, 0x55};
+static CK_BYTE no_curve[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x77};
+static CK_ULONG wrapped_len;
+static CK_ULONG value_len = 32;
+static CK_ULONG odd_len = 31;
+static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
+static CK_OBJECT_CLASS private_class = CKO_PRIVATE_KEY;
+static CK_OBJECT_CLASS data_class = CKO_DATA;
+static CK_KEY_TYPE aes_type = CKK_AES;
+static CK_KEY_TYPE generic_type = CKK_GENERIC_SECRET;
+static CK_KEY_TYPE ec_type = CKK_EC;
 static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
 
-/* --- a template, with one attribute changed, added, or left out --- */
+/* --- changing, adding or omitting one attribute of a template --- */
 
-#define LEFT_OUT(type) ((CK_ATTRIBUTE){type, NULL, CK_UNAVAILABLE_INFORMATION})
-#define AS_IT_IS ((CK_ATTRIBUTE){CKA_VENDOR_DEFINED, NULL, CK_UNAVAILABLE_INFORMATION})
+#define OMITTED(type) ((CK_ATTRIBUTE){type, NULL, CK_UNAVAILABLE_INFORMATION})
+#define UNCHANGED ((CK_ATTRIBUTE){CKA_VENDOR_DEFINED, NULL, CK_UNAVAILABLE_INFORMATION})
 
 static CK_ULONG change(CK_ATTRIBUTE *template, CK_ULONG n, CK_ATTRIBUTE attr)
 {
@@ -34,58 +43,59 @@ static CK_ULONG change(CK_ATTRIBUTE *template, CK_ULONG n, CK_ATTRIBUTE attr)
                   : n - (attr.ulValueLen == CK_UNAVAILABLE_INFORMATION);
 }
 
-/* An AES key that everybody may see. */
-#define SECRET_KEY                                        \
-    {                                                     \
-        {CKA_CLASS, &secret_class, sizeof(secret_class)}, \
-        {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},      \
-        {CKA_PRIVATE, &no, 1},                            \
-        {CKA_SENSITIVE, &no, 1},                          \
-        {CKA_ENCRYPT, &yes, 1},                           \
+/* The template of an AES key that is neither private nor sensitive. */
+#define SECRET_KEY                                                              \
+    {                                                                           \
+        {CKA_CLASS, &secret_class, sizeof(secret_class)},                       \
+            {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)}, {CKA_PRIVATE, &no, 1}, \
+            {CKA_SENSITIVE, &no, 1}, {CKA_ENCRYPT, &yes, 1},                    \
     }
 
-/* --- the makers: what they need is made by `prepare` in a session of the user, and everybody may
- * use it --- */
+/* --- adapters for the functions that create keys --- */
 
-struct maker {
+/* `prepare` runs in a user session and returns the key that `make` needs, as a public object. */
+struct key_creator {
     CK_OBJECT_HANDLE (*prepare)(CK_SESSION_HANDLE s);
-    CK_RV (*make)(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
-                  CK_ATTRIBUTE attr);
+    CK_RV(*make)
+    (CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech, CK_ATTRIBUTE attr);
     CK_MECHANISM *mech;
 };
 
-static CK_OBJECT_HANDLE nothing(CK_SESSION_HANDLE s)
+static CK_OBJECT_HANDLE prepare_nothing(CK_SESSION_HANDLE s)
 {
     (void)s;
     return 0;
 }
+
 static CK_RV make_pair(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
                        CK_ATTRIBUTE attr)
 {
-    CK_ATTRIBUTE of_public = {CKA_EC_PARAMS, p256, sizeof(p256)};
-    CK_ATTRIBUTE of_private[4] = {
+    CK_ATTRIBUTE public_template = {CKA_EC_PARAMS, p256, sizeof(p256)};
+    CK_ATTRIBUTE private_template[4] = {
         {CKA_PRIVATE, &no, 1}, {CKA_SENSITIVE, &no, 1}, {CKA_SIGN, &yes, 1}};
     CK_OBJECT_HANDLE one;
     CK_OBJECT_HANDLE two;
 
     (void)with;
 
-    return F->C_GenerateKeyPair(s, mech, &of_public, 1, of_private, change(of_private, 3, attr),
-                                &one, &two);
+    return F->C_GenerateKeyPair(s, mech, &public_template, 1, private_template,
+                                change(private_template, 3, attr), &one, &two);
 }
+
 static CK_MECHANISM ec_gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
-static const struct maker pairs = {nothing, make_pair, &ec_gen};
+static const struct key_creator pairs = {prepare_nothing, make_pair, &ec_gen};
 
 static CK_MECHANISM kw = {CKM_AES_KEY_WRAP, NULL, 0};
 static CK_OBJECT_HANDLE wrap(CK_SESSION_HANDLE s)
 {
-    NEED(CKM_AES_KEY_WRAP, CKF_WRAP | CKF_UNWRAP);
-    CK_OBJECT_HANDLE with = aes(s, MAY_WRAP | IS_PUBLIC);
+    REQUIRE(CKM_AES_KEY_WRAP, CKF_WRAP | CKF_UNWRAP);
+    CK_OBJECT_HANDLE with = secret_key(s, MAY_WRAP | IS_PUBLIC);
 
     wrapped_len = sizeof(wrapped);
-    MUST(F->C_WrapKey(s, &kw, with, aes(s, MAY_ENCRYPT | IS_PUBLIC), wrapped, &wrapped_len));
+    MUST(F->C_WrapKey(s, &kw, with, secret_key(s, MAY_ENCRYPT | IS_PUBLIC), wrapped, &wrapped_len));
     return with;
 }
+
 static CK_RV unwrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
                     CK_ATTRIBUTE attr)
 {
@@ -95,20 +105,22 @@ static CK_RV unwrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *me
     return F->C_UnwrapKey(s, mech, with, wrapped, wrapped_len, template, change(template, 5, attr),
                           &key);
 }
-static const struct maker unwrapping = {wrap, unwrap, &kw};
+
+static const struct key_creator unwrapping = {wrap, unwrap, &kw};
 
 static CK_GCM_WRAP_PARAMS gcm_params = {iv, sizeof(iv), 0, CKG_NO_GENERATE, NULL, 0, 128};
 static CK_MECHANISM gcm = {CKM_AES_GCM, &gcm_params, sizeof(gcm_params)};
 static CK_OBJECT_HANDLE wrap_authenticated(CK_SESSION_HANDLE s)
 {
-    NEED(CKM_AES_GCM, CKF_WRAP | CKF_UNWRAP);
-    CK_OBJECT_HANDLE with = aes(s, MAY_WRAP | IS_PUBLIC);
+    REQUIRE(CKM_AES_GCM, CKF_WRAP | CKF_UNWRAP);
+    CK_OBJECT_HANDLE with = secret_key(s, MAY_WRAP | IS_PUBLIC);
 
     wrapped_len = sizeof(wrapped);
-    MUST(F32->C_WrapKeyAuthenticated(s, &gcm, with, aes(s, MAY_ENCRYPT | IS_PUBLIC), four, 4,
+    MUST(F32->C_WrapKeyAuthenticated(s, &gcm, with, secret_key(s, MAY_ENCRYPT | IS_PUBLIC), four, 4,
                                      wrapped, &wrapped_len));
     return with;
 }
+
 static CK_RV unwrap_authenticated(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
                                   CK_ATTRIBUTE attr)
 {
@@ -118,17 +130,19 @@ static CK_RV unwrap_authenticated(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK
     return F32->C_UnwrapKeyAuthenticated(s, mech, with, wrapped, wrapped_len, template,
                                          change(template, 5, attr), four, 4, &key);
 }
-static const struct maker unwrapping_authenticated = {wrap_authenticated, unwrap_authenticated,
-                                                      &gcm};
+
+static const struct key_creator unwrapping_authenticated = {wrap_authenticated,
+                                                            unwrap_authenticated, &gcm};
 
 static CK_HKDF_PARAMS hkdf_params = {CK_TRUE, CK_TRUE, CKM_SHA256, CKF_HKDF_SALT_NULL, NULL, 0,
                                      0,       NULL,    0};
 static CK_MECHANISM hkdf = {CKM_HKDF_DERIVE, &hkdf_params, sizeof(hkdf_params)};
 static CK_OBJECT_HANDLE base(CK_SESSION_HANDLE s)
 {
-    NEED(CKM_HKDF_DERIVE, CKF_DERIVE);
-    return aes(s, MAY_DERIVE | IS_PUBLIC | OF_GENERIC);
+    REQUIRE(CKM_HKDF_DERIVE, CKF_DERIVE);
+    return secret_key(s, MAY_DERIVE | IS_PUBLIC | IS_GENERIC);
 }
+
 static CK_RV derive(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
                     CK_ATTRIBUTE attr)
 {
@@ -138,7 +152,8 @@ static CK_RV derive(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *me
     template[5] = (CK_ATTRIBUTE){CKA_VALUE_LEN, &value_len, sizeof(value_len)};
     return F->C_DeriveKey(s, mech, with, template, change(template, 6, attr), &key);
 }
-static const struct maker deriving = {base, derive, &hkdf};
+
+static const struct key_creator deriving = {base, derive, &hkdf};
 
 static CK_MECHANISM kem = {CKM_ML_KEM, NULL, 0};
 static void kem_pair(CK_SESSION_HANDLE s, CK_BBOOL *may, CK_OBJECT_HANDLE *ret_public,
@@ -146,12 +161,15 @@ static void kem_pair(CK_SESSION_HANDLE s, CK_BBOOL *may, CK_OBJECT_HANDLE *ret_p
 {
     CK_MECHANISM gen = {CKM_ML_KEM_KEY_PAIR_GEN, NULL, 0};
     CK_ML_KEM_PARAMETER_SET_TYPE set = CKP_ML_KEM_768;
-    CK_ATTRIBUTE of_public[] = {{CKA_PARAMETER_SET, &set, sizeof(set)}, {CKA_ENCAPSULATE, may, 1}};
-    CK_ATTRIBUTE of_private[] = {{CKA_DECAPSULATE, may, 1}, {CKA_PRIVATE, &no, 1}};
+    CK_ATTRIBUTE public_template[] = {{CKA_PARAMETER_SET, &set, sizeof(set)},
+                                      {CKA_ENCAPSULATE, may, 1}};
+    CK_ATTRIBUTE private_template[] = {{CKA_DECAPSULATE, may, 1}, {CKA_PRIVATE, &no, 1}};
 
-    NEED(CKM_ML_KEM, CKF_ENCAPSULATE | CKF_DECAPSULATE);
-    MUST(F->C_GenerateKeyPair(s, &gen, of_public, 2, of_private, 2, ret_public, ret_private));
+    REQUIRE(CKM_ML_KEM, CKF_ENCAPSULATE | CKF_DECAPSULATE);
+    MUST(F->C_GenerateKeyPair(s, &gen, public_template, 2, private_template, 2, ret_public,
+                              ret_private));
 }
+
 static CK_OBJECT_HANDLE kem_public(CK_SESSION_HANDLE s)
 {
     CK_OBJECT_HANDLE public;
@@ -160,6 +178,7 @@ static CK_OBJECT_HANDLE kem_public(CK_SESSION_HANDLE s)
     kem_pair(s, &yes, &public, &private);
     return public;
 }
+
 static CK_RV encapsulate(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
                          CK_ATTRIBUTE attr)
 {
@@ -170,7 +189,8 @@ static CK_RV encapsulate(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANIS
     return F32->C_EncapsulateKey(s, mech, with, template, change(template, 5, attr), wrapped,
                                  &wrapped_len, &key);
 }
-static const struct maker encapsulating = {kem_public, encapsulate, &kem};
+
+static const struct key_creator encapsulating = {kem_public, encapsulate, &kem};
 
 static CK_OBJECT_HANDLE kem_private(CK_SESSION_HANDLE s)
 {
@@ -178,9 +198,10 @@ static CK_OBJECT_HANDLE kem_private(CK_SESSION_HANDLE s)
     CK_OBJECT_HANDLE private;
 
     kem_pair(s, &yes, &public, &private);
-    MUST(encapsulate(s, public, &kem, AS_IT_IS));
+    MUST(encapsulate(s, public, &kem, UNCHANGED));
     return private;
 }
+
 static CK_RV decapsulate(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
                          CK_ATTRIBUTE attr)
 {
@@ -190,44 +211,50 @@ static CK_RV decapsulate(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANIS
     return F32->C_DecapsulateKey(s, mech, with, template, change(template, 5, attr), wrapped,
                                  wrapped_len, &key);
 }
-static const struct maker decapsulating = {kem_private, decapsulate, &kem};
 
-/* --- what the rows do --- */
+static const struct key_creator decapsulating = {kem_private, decapsulate, &kem};
 
-static CK_RV with(const struct maker *m, CK_ATTRIBUTE attr)
+/* --- test bodies --- */
+
+static CK_RV with_attribute(const struct key_creator *m, CK_ATTRIBUTE attr)
 {
     CK_SESSION_HANDLE s = open_user();
 
     return m->make(s, m->prepare(s), m->mech, attr);
 }
-static CK_RV with_param(const struct maker *m)
+
+static CK_RV with_param(const struct key_creator *m)
 {
     CK_SESSION_HANDLE s = open_user();
 
-    return m->make(s, m->prepare(s), &(CK_MECHANISM){m->mech->mechanism, four, 3}, AS_IT_IS);
+    return m->make(s, m->prepare(s), &(CK_MECHANISM){m->mech->mechanism, four, 3}, UNCHANGED);
 }
-static CK_RV with_key(const struct maker *m, CK_OBJECT_HANDLE key)
-{
-    CK_SESSION_HANDLE s = open_user();
 
-    (void)m->prepare(s);
-    return m->make(s, key, m->mech, AS_IT_IS);
-}
-static CK_RV with_ec_key(const struct maker *m, CK_OBJECT_CLASS half)
+static CK_RV with_key(const struct key_creator *m, CK_OBJECT_HANDLE key)
 {
     CK_SESSION_HANDLE s = open_user();
 
     (void)m->prepare(s);
-    return m->make(s, pair(s, CKK_EC, half), m->mech, AS_IT_IS);
+    return m->make(s, key, m->mech, UNCHANGED);
 }
-static CK_RV read_only(const struct maker *m)
+
+static CK_RV with_ec_key(const struct key_creator *m, CK_OBJECT_CLASS half)
+{
+    CK_SESSION_HANDLE s = open_user();
+
+    (void)m->prepare(s);
+    return m->make(s, pair_key(s, CKK_EC, half), m->mech, UNCHANGED);
+}
+
+static CK_RV read_only(const struct key_creator *m)
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key = m->prepare(s);
 
     return m->make(open_ro(), key, m->mech, (CK_ATTRIBUTE){CKA_TOKEN, &yes, 1});
 }
-static CK_RV logged_out(const struct maker *m)
+
+static CK_RV logged_out(const struct key_creator *m)
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key = m->prepare(s);
@@ -236,40 +263,45 @@ static CK_RV logged_out(const struct maker *m)
     return m->make(s, key, m->mech, (CK_ATTRIBUTE){CKA_PRIVATE, &yes, 1});
 }
 
-#define R(name, id, function, want, also, when, call) \
-    ROW_AS(name##_##id, function, want, also, when)   \
-    {                                                 \
-        return call;                                  \
+#define CASE_EXPR_OR(name, id, function, want, also, description, call) \
+    CASE_AS(name##_##id, function, want, also, description)             \
+    {                                                                   \
+        return call;                                                    \
     }
-#define MAKER(name, function)                                                                     \
-    R(name, ok, function, CKR_OK, CKR_OK, "a key that everybody may see", with(&name, AS_IT_IS))  \
-    R(name, read_only, function, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "CKA_LOCAL", \
-      with(&name, (CK_ATTRIBUTE){CKA_LOCAL, &yes, 1}))                                            \
-    R(name, type, function, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT,                \
-      "an attribute that does not exist", with(&name, (CK_ATTRIBUTE){0x0fff0000, four, 1}))       \
-    R(name, value, function, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,              \
-      "a boolean of four bytes", with(&name, (CK_ATTRIBUTE){CKA_DERIVE, four, 4}))                \
-    R(name, class, function, CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_VALUE_INVALID,              \
-      "a data object", with(&name, (CK_ATTRIBUTE){CKA_CLASS, &data_class, sizeof(data_class)}))   \
-    R(name, param, function, CKR_MECHANISM_PARAM_INVALID, CKR_MECHANISM_PARAM_INVALID,            \
-      "a parameter of three bytes", with_param(&name))                                            \
-    R(name, ro, function, CKR_SESSION_READ_ONLY, CKR_SESSION_READ_ONLY,                           \
-      "on the token, in a read-only session", read_only(&name))                                   \
-    R(name, out, function, CKR_USER_NOT_LOGGED_IN, CKR_USER_NOT_LOGGED_IN,                        \
-      "a private key after C_Logout", logged_out(&name))
-MAKER(pairs, C_GenerateKeyPair)
-MAKER(unwrapping, C_UnwrapKey)
-MAKER(unwrapping_authenticated, C_UnwrapKeyAuthenticated)
-MAKER(deriving, C_DeriveKey)
-MAKER(encapsulating, C_EncapsulateKey)
-MAKER(decapsulating, C_DecapsulateKey)
+#define CREATOR_CASES(name, function)                                                             \
+    CASE_EXPR_OR(name, ok, function, CKR_OK, CKR_OK, "a non-private key",                         \
+                 with_attribute(&name, UNCHANGED))                                                \
+    CASE_EXPR_OR(name, read_only, function, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT,   \
+                 "CKA_LOCAL", with_attribute(&name, (CK_ATTRIBUTE){CKA_LOCAL, &yes, 1}))          \
+    CASE_EXPR_OR(name, type, function, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT,     \
+                 "an attribute that does not exist",                                              \
+                 with_attribute(&name, (CK_ATTRIBUTE){0x0fff0000, four, 1}))                      \
+    CASE_EXPR_OR(name, value, function, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,   \
+                 "a boolean of four bytes",                                                       \
+                 with_attribute(&name, (CK_ATTRIBUTE){CKA_DERIVE, four, 4}))                      \
+    CASE_EXPR_OR(                                                                                 \
+        name, class, function, CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_VALUE_INVALID,            \
+        "a data object",                                                                          \
+        with_attribute(&name, (CK_ATTRIBUTE){CKA_CLASS, &data_class, sizeof(data_class)}))        \
+    CASE_EXPR_OR(name, param, function, CKR_MECHANISM_PARAM_INVALID, CKR_MECHANISM_PARAM_INVALID, \
+                 "a parameter of three bytes", with_param(&name))                                 \
+    CASE_EXPR_OR(name, ro, function, CKR_SESSION_READ_ONLY, CKR_SESSION_READ_ONLY,                \
+                 "on the token, in a read-only session", read_only(&name))                        \
+    CASE_EXPR_OR(name, out, function, CKR_USER_NOT_LOGGED_IN, CKR_USER_NOT_LOGGED_IN,             \
+                 "a private key after C_Logout", logged_out(&name))
+CREATOR_CASES(pairs, C_GenerateKeyPair)
+CREATOR_CASES(unwrapping, C_UnwrapKey)
+CREATOR_CASES(unwrapping_authenticated, C_UnwrapKeyAuthenticated)
+CREATOR_CASES(deriving, C_DeriveKey)
+CREATOR_CASES(encapsulating, C_EncapsulateKey)
+CREATOR_CASES(decapsulating, C_DecapsulateKey)
 
-/* --- with the wrong key --- */
+/* --- wrong keys --- */
 
-#define KEYED(name, function, half, no_handle, no_type)                          \
-    R(name, no_key, function, no_handle, no_handle, "a key that does not exist", \
-      with_key(&name, NO_HANDLE))                                                \
-    R(name, other_key, function, no_type, no_type, "an EC key", with_ec_key(&name, half))
+#define KEYED(name, function, half, no_handle, no_type)                                     \
+    CASE_EXPR_OR(name, no_key, function, no_handle, no_handle, "a key that does not exist", \
+                 with_key(&name, NO_HANDLE))                                                \
+    CASE_EXPR_OR(name, other_key, function, no_type, no_type, "an EC key", with_ec_key(&name, half))
 KEYED(unwrapping_authenticated, C_UnwrapKeyAuthenticated, CKO_PRIVATE_KEY,
       CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT)
 KEYED(encapsulating, C_EncapsulateKey, CKO_PUBLIC_KEY, CKR_KEY_HANDLE_INVALID,
@@ -277,16 +309,19 @@ KEYED(encapsulating, C_EncapsulateKey, CKO_PUBLIC_KEY, CKR_KEY_HANDLE_INVALID,
 KEYED(decapsulating, C_DecapsulateKey, CKO_PRIVATE_KEY, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
       CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT)
 
-ROW(C_EncapsulateKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "a public key that may not")
+CASE(C_EncapsulateKey, CKR_KEY_FUNCTION_NOT_PERMITTED,
+     "a public key that does not permit the operation")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE public;
     CK_OBJECT_HANDLE private;
 
     kem_pair(s, &no, &public, &private);
-    return encapsulate(s, public, &kem, AS_IT_IS);
+    return encapsulate(s, public, &kem, UNCHANGED);
 }
-ROW(C_DecapsulateKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "a private key that may not")
+
+CASE(C_DecapsulateKey, CKR_KEY_FUNCTION_NOT_PERMITTED,
+     "a private key that does not permit the operation")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE public;
@@ -294,18 +329,20 @@ ROW(C_DecapsulateKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "a private key that may no
 
     kem_pair(s, &no, &public, &private);
     wrapped_len = 1088;
-    return decapsulate(s, private, &kem, AS_IT_IS);
+    return decapsulate(s, private, &kem, UNCHANGED);
 }
-ROW_OR(C_DecapsulateKey, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID,
-       "a ciphertext that is too short")
+
+CASE_OR(C_DecapsulateKey, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID,
+        "a ciphertext that is too short")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key = kem_private(s);
 
     wrapped_len--;
-    return decapsulate(s, key, &kem, AS_IT_IS);
+    return decapsulate(s, key, &kem, UNCHANGED);
 }
-ROW(C_EncapsulateKey, CKR_OK, "the length first")
+
+CASE(C_EncapsulateKey, CKR_OK, "a length query")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_RV rv;
@@ -315,25 +352,28 @@ ROW(C_EncapsulateKey, CKR_OK, "the length first")
     return rv;
 }
 
-/* --- with lengths, types and curves that do not fit --- */
+/* --- invalid lengths and types --- */
 
-ROW(C_DeriveKey, CKR_TEMPLATE_INCOMPLETE, "SHAKE-256 without length")
+CASE(C_DeriveKey, CKR_TEMPLATE_INCOMPLETE, "SHAKE-256 without length")
 {
     CK_SESSION_HANDLE s = open_user();
 
-    NEED(CKM_SHAKE_256_KEY_DERIVATION, CKF_DERIVE);
+    REQUIRE(CKM_SHAKE_256_KEY_DERIVATION, CKF_DERIVE);
     return derive(s, base(s), &(CK_MECHANISM){CKM_SHAKE_256_KEY_DERIVATION, NULL, 0},
-                  LEFT_OUT(CKA_VALUE_LEN));
+                  OMITTED(CKA_VALUE_LEN));
 }
-ROW_OR(C_DeriveKey, CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, "an AES key of 31 bytes")
+
+CASE_OR(C_DeriveKey, CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, "an AES key of 31 bytes")
 {
-    return with(&deriving, (CK_ATTRIBUTE){CKA_VALUE_LEN, &odd_len, sizeof(odd_len)});
+    return with_attribute(&deriving, (CK_ATTRIBUTE){CKA_VALUE_LEN, &odd_len, sizeof(odd_len)});
 }
-ROW(C_UnwrapKeyAuthenticated, CKR_TEMPLATE_INCOMPLETE, "no key type")
+
+CASE(C_UnwrapKeyAuthenticated, CKR_TEMPLATE_INCOMPLETE, "no key type")
 {
-    return with(&unwrapping_authenticated, LEFT_OUT(CKA_KEY_TYPE));
+    return with_attribute(&unwrapping_authenticated, OMITTED(CKA_KEY_TYPE));
 }
-/* A secret of 31 bytes that comes back as an AES key. */
+
+/* Creates a 31-byte generic secret, which is too short to be unwrapped as an AES key. */
 static CK_OBJECT_HANDLE odd_secret(CK_SESSION_HANDLE s)
 {
     CK_BYTE value[31] = "thirty-one bytes are no AES key";
@@ -347,18 +387,19 @@ static CK_OBJECT_HANDLE odd_secret(CK_SESSION_HANDLE s)
     MUST(F->C_CreateObject(s, template, 5, &key));
     return key;
 }
-ROW_OR(C_UnwrapKeyAuthenticated, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID,
-       "31 bytes as an AES key")
+
+CASE_OR(C_UnwrapKeyAuthenticated, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID,
+        "31 bytes as an AES key")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE by = wrap_authenticated(s);
 
     wrapped_len = sizeof(wrapped);
     MUST(F32->C_WrapKeyAuthenticated(s, &gcm, by, odd_secret(s), four, 4, wrapped, &wrapped_len));
-    return unwrap_authenticated(s, by, &gcm, AS_IT_IS);
+    return unwrap_authenticated(s, by, &gcm, UNCHANGED);
 }
 
-/* --- keys on curves and with parameter sets that there are not --- */
+/* --- unknown curves and parameter sets --- */
 
 static CK_RV import_public(CK_KEY_TYPE type, CK_ATTRIBUTE one, CK_ATTRIBUTE two)
 {
@@ -369,28 +410,32 @@ static CK_RV import_public(CK_KEY_TYPE type, CK_ATTRIBUTE one, CK_ATTRIBUTE two)
 
     return F->C_CreateObject(open_user(), template, 4, &key);
 }
+
 static CK_BYTE point[67] = {0x04, 65, 0x04};
-ROW(C_CreateObject, CKR_CURVE_NOT_SUPPORTED, "an EC key on a curve that does not exist")
+CASE(C_CreateObject, CKR_CURVE_NOT_SUPPORTED, "an EC key on a curve that does not exist")
 {
     return import_public(CKK_EC, (CK_ATTRIBUTE){CKA_EC_PARAMS, no_curve, sizeof(no_curve)},
                          (CK_ATTRIBUTE){CKA_EC_POINT, point, sizeof(point)});
 }
-ROW_OR(C_CreateObject, CKR_DOMAIN_PARAMS_INVALID, CKR_ATTRIBUTE_VALUE_INVALID,
-       "an EC key, bytes that are no curve")
+
+CASE_OR(C_CreateObject, CKR_DOMAIN_PARAMS_INVALID, CKR_ATTRIBUTE_VALUE_INVALID,
+        "an EC key with malformed parameters")
 {
     return import_public(CKK_EC, (CK_ATTRIBUTE){CKA_EC_PARAMS, bad_params, sizeof(bad_params)},
                          (CK_ATTRIBUTE){CKA_EC_POINT, point, sizeof(point)});
 }
+
 static CK_ULONG no_set = 77;
-ROW(C_CreateObject, CKR_PARAMETER_SET_NOT_SUPPORTED,
-    "an ML-DSA key with a parameter set that does not exist")
+CASE(C_CreateObject, CKR_PARAMETER_SET_NOT_SUPPORTED,
+     "an ML-DSA key with a parameter set that does not exist")
 {
-    NEED(CKM_ML_DSA, CKF_VERIFY);
+    REQUIRE(CKM_ML_DSA, CKF_VERIFY);
     return import_public(CKK_ML_DSA, (CK_ATTRIBUTE){CKA_PARAMETER_SET, &no_set, sizeof(no_set)},
                          (CK_ATTRIBUTE){CKA_VALUE, wrapped, 1312});
 }
-ROW(C_GenerateKeyPair, CKR_PARAMETER_SET_NOT_SUPPORTED,
-    "ML-DSA with a parameter set that does not exist")
+
+CASE(C_GenerateKeyPair, CKR_PARAMETER_SET_NOT_SUPPORTED,
+     "ML-DSA with a parameter set that does not exist")
 {
     CK_MECHANISM gen = {CKM_ML_DSA_KEY_PAIR_GEN, NULL, 0};
     CK_ATTRIBUTE set = {CKA_PARAMETER_SET, &no_set, sizeof(no_set)};
@@ -398,87 +443,98 @@ ROW(C_GenerateKeyPair, CKR_PARAMETER_SET_NOT_SUPPORTED,
     CK_OBJECT_HANDLE one;
     CK_OBJECT_HANDLE two;
 
-    NEED(CKM_ML_DSA, CKF_SIGN);
+    REQUIRE(CKM_ML_DSA, CKF_SIGN);
     return F->C_GenerateKeyPair(open_user(), &gen, &set, 1, &sign, 1, &one, &two);
 }
 
 /* --- wrapping --- */
 
 static CK_RV wrap_with(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_OBJECT_HANDLE by,
-                       CK_OBJECT_HANDLE key, CK_ULONG room)
+                       CK_OBJECT_HANDLE key, CK_ULONG capacity)
 {
-    wrapped_len = room;
+    wrapped_len = capacity;
     return F32->C_WrapKeyAuthenticated(s, mech, by, key, four, 4, wrapped, &wrapped_len);
 }
+
 static CK_SESSION_HANDLE need_gcm(void)
 {
-    NEED(CKM_AES_GCM, CKF_WRAP | CKF_UNWRAP);
+    REQUIRE(CKM_AES_GCM, CKF_WRAP | CKF_UNWRAP);
     return open_user();
 }
-ROW(C_WrapKeyAuthenticated, CKR_BUFFER_TOO_SMALL, "room for one byte")
+
+CASE(C_WrapKeyAuthenticated, CKR_BUFFER_TOO_SMALL, "a one-byte buffer")
 {
     CK_SESSION_HANDLE s = need_gcm();
 
-    return wrap_with(s, &gcm, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT), 1);
+    return wrap_with(s, &gcm, secret_key(s, MAY_WRAP), secret_key(s, MAY_ENCRYPT), 1);
 }
-ROW(C_WrapKeyAuthenticated, CKR_ARGUMENTS_BAD, "the length is NULL")
+
+CASE(C_WrapKeyAuthenticated, CKR_ARGUMENTS_BAD, "the length is NULL")
 {
     CK_SESSION_HANDLE s = need_gcm();
 
-    return F32->C_WrapKeyAuthenticated(s, &gcm, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT), four, 4,
-                                       wrapped, NULL);
+    return F32->C_WrapKeyAuthenticated(s, &gcm, secret_key(s, MAY_WRAP), secret_key(s, MAY_ENCRYPT),
+                                       four, 4, wrapped, NULL);
 }
-ROW(C_WrapKeyAuthenticated, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes")
+
+CASE(C_WrapKeyAuthenticated, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes")
 {
     CK_SESSION_HANDLE s = need_gcm();
 
-    return wrap_with(s, &(CK_MECHANISM){CKM_AES_GCM, four, 3}, aes(s, MAY_WRAP),
-                     aes(s, MAY_ENCRYPT), sizeof(wrapped));
+    return wrap_with(s, &(CK_MECHANISM){CKM_AES_GCM, four, 3}, secret_key(s, MAY_WRAP),
+                     secret_key(s, MAY_ENCRYPT), sizeof(wrapped));
 }
-ROW(C_WrapKeyAuthenticated, CKR_WRAPPING_KEY_TYPE_INCONSISTENT, "an RSA key for an AES mechanism")
+
+CASE(C_WrapKeyAuthenticated, CKR_WRAPPING_KEY_TYPE_INCONSISTENT, "an RSA key for an AES mechanism")
 {
     CK_SESSION_HANDLE s = need_gcm();
 
-    return wrap_with(s, &gcm, pair(s, CKK_RSA, CKO_PUBLIC_KEY), aes(s, MAY_ENCRYPT),
+    return wrap_with(s, &gcm, pair_key(s, CKK_RSA, CKO_PUBLIC_KEY), secret_key(s, MAY_ENCRYPT),
                      sizeof(wrapped));
 }
-ROW_OR(C_WrapKeyAuthenticated, CKR_KEY_NOT_WRAPPABLE, CKR_KEY_HANDLE_INVALID, "a public key")
+
+CASE_OR(C_WrapKeyAuthenticated, CKR_KEY_NOT_WRAPPABLE, CKR_KEY_HANDLE_INVALID, "a public key")
 {
     CK_SESSION_HANDLE s = need_gcm();
 
-    return wrap_with(s, &gcm, aes(s, MAY_WRAP), pair(s, CKK_EC, CKO_PUBLIC_KEY), sizeof(wrapped));
+    return wrap_with(s, &gcm, secret_key(s, MAY_WRAP), pair_key(s, CKK_EC, CKO_PUBLIC_KEY),
+                     sizeof(wrapped));
 }
-ROW(C_UnwrapKeyAuthenticated, CKR_MECHANISM_INVALID, "a mechanism that does not authenticate")
+
+CASE(C_UnwrapKeyAuthenticated, CKR_MECHANISM_INVALID, "a mechanism that does not authenticate")
 {
     CK_SESSION_HANDLE s = open_user();
 
-    return unwrap_authenticated(s, wrap_authenticated(s), &kw, AS_IT_IS);
+    return unwrap_authenticated(s, wrap_authenticated(s), &kw, UNCHANGED);
 }
-ROW(C_UnwrapKeyAuthenticated, CKR_ARGUMENTS_BAD, "phKey is NULL")
+
+CASE(C_UnwrapKeyAuthenticated, CKR_ARGUMENTS_BAD, "phKey is NULL")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE by = wrap_authenticated(s);
 
     return F32->C_UnwrapKeyAuthenticated(s, &gcm, by, wrapped, wrapped_len, NULL, 0, four, 4, NULL);
 }
-ROW(C_WrapKey, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes")
+
+CASE(C_WrapKey, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes")
 {
     CK_SESSION_HANDLE s = open_user();
 
-    NEED(CKM_AES_KEY_WRAP, CKF_WRAP);
+    REQUIRE(CKM_AES_KEY_WRAP, CKF_WRAP);
     wrapped_len = sizeof(wrapped);
-    return F->C_WrapKey(s, &(CK_MECHANISM){CKM_AES_KEY_WRAP, four, 3}, aes(s, MAY_WRAP),
-                        aes(s, MAY_ENCRYPT), wrapped, &wrapped_len);
+    return F->C_WrapKey(s, &(CK_MECHANISM){CKM_AES_KEY_WRAP, four, 3}, secret_key(s, MAY_WRAP),
+                        secret_key(s, MAY_ENCRYPT), wrapped, &wrapped_len);
 }
-ROW(C_WrapKey, CKR_KEY_SIZE_RANGE, "RSA PKCS#1 of a secret that is too long for it")
+
+CASE(C_WrapKey, CKR_KEY_SIZE_RANGE, "RSA PKCS#1 of a secret that is too long for it")
 {
     static CK_BYTE value[250] = {1};
     CK_SESSION_HANDLE s = open_user();
     CK_MECHANISM pkcs1 = {CKM_RSA_PKCS, NULL, 0};
     CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
     CK_ULONG bits = 2048;
-    CK_ATTRIBUTE of_public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)}, {CKA_WRAP, &yes, 1}};
-    CK_ATTRIBUTE of_private = {CKA_UNWRAP, &yes, 1};
+    CK_ATTRIBUTE public_template[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)}, {CKA_WRAP, &yes, 1}};
+    CK_ATTRIBUTE private_template = {CKA_UNWRAP, &yes, 1};
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
                                {CKA_KEY_TYPE, &generic_type, sizeof(generic_type)},
                                {CKA_VALUE, value, sizeof(value)},
@@ -488,16 +544,17 @@ ROW(C_WrapKey, CKR_KEY_SIZE_RANGE, "RSA PKCS#1 of a secret that is too long for 
     CK_OBJECT_HANDLE private;
     CK_OBJECT_HANDLE key;
 
-    NEED(CKM_RSA_PKCS, CKF_WRAP);
-    MUST(F->C_GenerateKeyPair(s, &gen, of_public, 2, &of_private, 1, &public, &private));
+    REQUIRE(CKM_RSA_PKCS, CKF_WRAP);
+    MUST(
+        F->C_GenerateKeyPair(s, &gen, public_template, 2, &private_template, 1, &public, &private));
     MUST(F->C_CreateObject(s, template, 5, &key));
     wrapped_len = sizeof(wrapped);
     return F->C_WrapKey(s, &pkcs1, public, key, wrapped, &wrapped_len);
 }
 
-/* A secret that comes back as a private key. */
-ROW_OR(C_UnwrapKey, CKR_WRAPPED_KEY_INVALID, CKR_TEMPLATE_INCONSISTENT,
-       "an AES key's value as an EC key")
+/* Unwraps a secret key with the template of a private key. */
+CASE_OR(C_UnwrapKey, CKR_WRAPPED_KEY_INVALID, CKR_TEMPLATE_INCONSISTENT,
+        "an AES key's value as an EC key")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE by = wrap(s);

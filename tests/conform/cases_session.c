@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sessions, login and PINs: states and their transitions (v2.40 5.5 C_InitToken ff., 5.6; PKCS #11
- * usage guide 2.6).
+ * Session states, login and PIN management (v2.40 5.5, 5.6; PKCS #11 usage guide 2.6).
  */
 #include "tests/conform/conform.h"
 
@@ -9,30 +8,34 @@
 
 /* --- C_OpenSession, C_CloseSession, C_CloseAllSessions, C_GetSessionInfo --- */
 
-ROW(C_OpenSession, CKR_OK, "read-only")
+CASE(C_OpenSession, CKR_OK, "read-only")
 {
     CK_SESSION_HANDLE s = CK_INVALID_HANDLE;
-    CK_RV rv = F->C_OpenSession(the_slot, CKF_SERIAL_SESSION, NULL, NULL, &s);
+    CK_RV rv = F->C_OpenSession(test_slot, CKF_SERIAL_SESSION, NULL, NULL, &s);
 
     CHECK(s != CK_INVALID_HANDLE && state_of(s) == CKS_RO_PUBLIC_SESSION);
     return rv;
 }
-ROW(C_OpenSession, CKR_OK, "read-write, with application data and callback")
+
+CASE(C_OpenSession, CKR_OK, "read-write, with application data and callback")
 {
     CK_SESSION_HANDLE s = CK_INVALID_HANDLE;
-    CK_RV rv = F->C_OpenSession(the_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, &the_slot, NULL, &s);
+    CK_RV rv =
+        F->C_OpenSession(test_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, &test_slot, NULL, &s);
 
     CHECK(state_of(s) == CKS_RW_PUBLIC_SESSION);
     return rv;
 }
-ROW(C_OpenSession, CKR_OK, "takes over the user's login")
+
+CASE(C_OpenSession, CKR_OK, "inherits the user's login")
 {
     (void)open_user();
     CHECK(state_of(open_rw()) == CKS_RW_USER_FUNCTIONS);
     CHECK(state_of(open_ro()) == CKS_RO_USER_FUNCTIONS);
     return CKR_OK;
 }
-ROW(C_OpenSession, CKR_OK, "a thousand at once")
+
+CASE(C_OpenSession, CKR_OK, "1000 simultaneous sessions")
 {
     CK_SESSION_HANDLE s[1000];
 
@@ -42,36 +45,42 @@ ROW(C_OpenSession, CKR_OK, "a thousand at once")
           s[0] != s[999]);
     return CKR_OK;
 }
-ROW(C_OpenSession, CKR_SESSION_PARALLEL_NOT_SUPPORTED, "without CKF_SERIAL_SESSION")
+
+CASE(C_OpenSession, CKR_SESSION_PARALLEL_NOT_SUPPORTED, "without CKF_SERIAL_SESSION")
 {
     CK_SESSION_HANDLE s;
 
-    return F->C_OpenSession(the_slot, CKF_RW_SESSION, NULL, NULL, &s);
+    return F->C_OpenSession(test_slot, CKF_RW_SESSION, NULL, NULL, &s);
 }
-ROW(C_OpenSession, CKR_SLOT_ID_INVALID, "a slot that does not exist")
+
+CASE(C_OpenSession, CKR_SLOT_ID_INVALID, "a slot that does not exist")
 {
     CK_SESSION_HANDLE s;
 
     return F->C_OpenSession(NO_SLOT, CKF_SERIAL_SESSION, NULL, NULL, &s);
 }
-ROW(C_OpenSession, CKR_ARGUMENTS_BAD, "phSession is NULL")
+
+CASE(C_OpenSession, CKR_ARGUMENTS_BAD, "phSession is NULL")
 {
-    return F->C_OpenSession(the_slot, CKF_SERIAL_SESSION, NULL, NULL, NULL);
+    return F->C_OpenSession(test_slot, CKF_SERIAL_SESSION, NULL, NULL, NULL);
 }
-ROW(C_OpenSession, CKR_TOKEN_NOT_RECOGNIZED, "a token that is not initialised")
+
+CASE(C_OpenSession, CKR_TOKEN_NOT_RECOGNIZED, "a token that is not initialised")
 {
     CK_SESSION_HANDLE s;
 
     return F->C_OpenSession(free_slot(), CKF_SERIAL_SESSION, NULL, NULL, &s);
 }
-ROW(C_OpenSession, CKR_SESSION_READ_WRITE_SO_EXISTS, "read-only while the SO is logged in")
+
+CASE(C_OpenSession, CKR_SESSION_READ_WRITE_SO_EXISTS, "read-only while the SO is logged in")
 {
     CK_SESSION_HANDLE s;
 
     (void)open_so();
-    return F->C_OpenSession(the_slot, CKF_SERIAL_SESSION, NULL, NULL, &s);
+    return F->C_OpenSession(test_slot, CKF_SERIAL_SESSION, NULL, NULL, &s);
 }
-ROW(C_CloseSession, CKR_OK, "a session; the other goes on")
+
+CASE(C_CloseSession, CKR_OK, "a session; other sessions stay open")
 {
     CK_SESSION_HANDLE s = open_ro();
     CK_SESSION_HANDLE other = open_ro();
@@ -80,7 +89,8 @@ ROW(C_CloseSession, CKR_OK, "a session; the other goes on")
     CHECK(state_of(other) == CKS_RO_PUBLIC_SESSION);
     return rv;
 }
-ROW(C_CloseSession, CKR_OK, "the last one: the login ends")
+
+CASE(C_CloseSession, CKR_OK, "the last session: the login ends")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_RV rv = F->C_CloseSession(s);
@@ -88,7 +98,8 @@ ROW(C_CloseSession, CKR_OK, "the last one: the login ends")
     CHECK(state_of(open_rw()) == CKS_RW_PUBLIC_SESSION);
     return rv;
 }
-ROW(C_CloseSession, CKR_OK, "not the last one: the login stays")
+
+CASE(C_CloseSession, CKR_OK, "not the last session: the login stays")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_SESSION_HANDLE other = open_ro();
@@ -97,43 +108,48 @@ ROW(C_CloseSession, CKR_OK, "not the last one: the login stays")
     CHECK(state_of(other) == CKS_RO_USER_FUNCTIONS);
     return rv;
 }
-ROW(C_CloseAllSessions, CKR_OK, "several sessions: handles are dead, the login ends")
+
+CASE(C_CloseAllSessions, CKR_OK, "several sessions: the handles become invalid, the login ends")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_SESSION_HANDLE other = open_ro();
     CK_SESSION_INFO info;
-    CK_RV rv = F->C_CloseAllSessions(the_slot);
+    CK_RV rv = F->C_CloseAllSessions(test_slot);
 
     CHECK(F->C_GetSessionInfo(s, &info) == CKR_SESSION_HANDLE_INVALID);
     CHECK(F->C_GetSessionInfo(other, &info) == CKR_SESSION_HANDLE_INVALID);
     CHECK(state_of(open_rw()) == CKS_RW_PUBLIC_SESSION);
     return rv;
 }
-ROW(C_CloseAllSessions, CKR_OK, "no session is open")
+
+CASE(C_CloseAllSessions, CKR_OK, "no session is open")
 {
-    return F->C_CloseAllSessions(the_slot);
+    return F->C_CloseAllSessions(test_slot);
 }
-ROW(C_CloseAllSessions, CKR_SLOT_ID_INVALID, "a slot that does not exist")
+
+CASE(C_CloseAllSessions, CKR_SLOT_ID_INVALID, "a slot that does not exist")
 {
     return F->C_CloseAllSessions(NO_SLOT);
 }
-ROW(C_GetSessionInfo, CKR_OK, "slot, state and flags")
+
+CASE(C_GetSessionInfo, CKR_OK, "slot, state and flags")
 {
     CK_SESSION_INFO info;
     CK_RV rv = F->C_GetSessionInfo(open_rw(), &info);
 
-    CHECK(info.slotID == the_slot && info.state == CKS_RW_PUBLIC_SESSION);
+    CHECK(info.slotID == test_slot && info.state == CKS_RW_PUBLIC_SESSION);
     CHECK(info.flags == (CKF_SERIAL_SESSION | CKF_RW_SESSION));
     return rv;
 }
-ROW(C_GetSessionInfo, CKR_ARGUMENTS_BAD, "NULL")
+
+CASE(C_GetSessionInfo, CKR_ARGUMENTS_BAD, "NULL")
 {
     return F->C_GetSessionInfo(open_ro(), NULL);
 }
 
 /* --- C_Login, C_Logout --- */
 
-ROW(C_Login, CKR_OK, "the user: all sessions change, read-only ones too")
+CASE(C_Login, CKR_OK, "the user: all sessions change, read-only ones too")
 {
     CK_SESSION_HANDLE ro = open_ro();
     CK_SESSION_HANDLE rw = open_rw();
@@ -142,7 +158,8 @@ ROW(C_Login, CKR_OK, "the user: all sessions change, read-only ones too")
     CHECK(state_of(ro) == CKS_RO_USER_FUNCTIONS && state_of(rw) == CKS_RW_USER_FUNCTIONS);
     return rv;
 }
-ROW(C_Login, CKR_OK, "the SO")
+
+CASE(C_Login, CKR_OK, "the SO")
 {
     CK_SESSION_HANDLE rw = open_rw();
     CK_RV rv = F->C_Login(rw, CKU_SO, TEXT(so_pin));
@@ -150,7 +167,8 @@ ROW(C_Login, CKR_OK, "the SO")
     CHECK(state_of(rw) == CKS_RW_SO_FUNCTIONS);
     return rv;
 }
-ROW(C_Login, CKR_OK, "again after C_Logout, as the other one")
+
+CASE(C_Login, CKR_OK, "again after C_Logout, as the other user type")
 {
     CK_SESSION_HANDLE s = open_user();
 
@@ -159,47 +177,57 @@ ROW(C_Login, CKR_OK, "again after C_Logout, as the other one")
     MUST(F->C_Logout(s));
     return F->C_Login(s, CKU_USER, TEXT(user_pin));
 }
-ROW(C_Login, CKR_USER_ALREADY_LOGGED_IN, "the user twice")
+
+CASE(C_Login, CKR_USER_ALREADY_LOGGED_IN, "the user twice")
 {
     return F->C_Login(open_user(), CKU_USER, TEXT(user_pin));
 }
-ROW(C_Login, CKR_USER_ALREADY_LOGGED_IN, "the user twice, through another session")
+
+CASE(C_Login, CKR_USER_ALREADY_LOGGED_IN, "the user twice, through another session")
 {
     (void)open_user();
     return F->C_Login(open_ro(), CKU_USER, TEXT(user_pin));
 }
-ROW(C_Login, CKR_USER_ALREADY_LOGGED_IN, "the SO twice")
+
+CASE(C_Login, CKR_USER_ALREADY_LOGGED_IN, "the SO twice")
 {
     return F->C_Login(open_so(), CKU_SO, TEXT(so_pin));
 }
-ROW(C_Login, CKR_USER_ANOTHER_ALREADY_LOGGED_IN, "the SO while the user is")
+
+CASE(C_Login, CKR_USER_ANOTHER_ALREADY_LOGGED_IN, "the SO while the user is logged in")
 {
     return F->C_Login(open_user(), CKU_SO, TEXT(so_pin));
 }
-ROW(C_Login, CKR_USER_ANOTHER_ALREADY_LOGGED_IN, "the user while the SO is")
+
+CASE(C_Login, CKR_USER_ANOTHER_ALREADY_LOGGED_IN, "the user while the SO is logged in")
 {
     return F->C_Login(open_so(), CKU_USER, TEXT(user_pin));
 }
-ROW(C_Login, CKR_SESSION_READ_ONLY_EXISTS, "the SO while a read-only session is open")
+
+CASE(C_Login, CKR_SESSION_READ_ONLY_EXISTS, "the SO while a read-only session is open")
 {
     CK_SESSION_HANDLE rw = open_rw();
 
     (void)open_ro();
     return F->C_Login(rw, CKU_SO, TEXT(so_pin));
 }
-ROW(C_Login, CKR_USER_TYPE_INVALID, "a user type that does not exist")
+
+CASE(C_Login, CKR_USER_TYPE_INVALID, "a user type that does not exist")
 {
     return F->C_Login(open_rw(), 77, TEXT(user_pin));
 }
-ROW(C_Login, CKR_OPERATION_NOT_INITIALIZED, "context-specific, and no operation waits for it")
+
+CASE(C_Login, CKR_OPERATION_NOT_INITIALIZED, "context-specific, with no active operation")
 {
     return F->C_Login(open_user(), CKU_CONTEXT_SPECIFIC, TEXT(user_pin));
 }
-ROW_OR(C_Login, CKR_ARGUMENTS_BAD, CKR_PIN_INCORRECT, "pPin is NULL, its length is not 0")
+
+CASE_OR(C_Login, CKR_ARGUMENTS_BAD, CKR_PIN_INCORRECT, "pPin is NULL with a nonzero length")
 {
     return F->C_Login(open_rw(), CKU_USER, NULL, 8);
 }
-ROW(C_Login, CKR_PIN_INCORRECT, "a wrong user PIN; the right one works afterwards")
+
+CASE(C_Login, CKR_PIN_INCORRECT, "a wrong user PIN; the right one works afterwards")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
     CK_RV rv = F->C_Login(s, CKU_USER, TEXT("not this one"));
@@ -207,7 +235,8 @@ ROW(C_Login, CKR_PIN_INCORRECT, "a wrong user PIN; the right one works afterward
     MUST(F->C_Login(s, CKU_USER, TEXT(SCRATCH_PIN)));
     return rv;
 }
-ROW(C_Login, CKR_PIN_INCORRECT, "a wrong SO PIN; the right one works afterwards")
+
+CASE(C_Login, CKR_PIN_INCORRECT, "a wrong SO PIN; the right one works afterwards")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
     CK_RV rv = F->C_Login(s, CKU_SO, TEXT("not this one"));
@@ -215,11 +244,13 @@ ROW(C_Login, CKR_PIN_INCORRECT, "a wrong SO PIN; the right one works afterwards"
     MUST(F->C_Login(s, CKU_SO, TEXT(SCRATCH_SO_PIN)));
     return rv;
 }
-ROW_OR(C_Login, CKR_PIN_INCORRECT, CKR_PIN_LEN_RANGE, "an empty PIN")
+
+CASE_OR(C_Login, CKR_PIN_INCORRECT, CKR_PIN_LEN_RANGE, "an empty PIN")
 {
     return F->C_Login(open_at(scratch_slot(), CKF_RW_SESSION), CKU_USER, TEXT(""));
 }
-ROW(C_Login, CKR_USER_PIN_NOT_INITIALIZED, "a token without user PIN")
+
+CASE(C_Login, CKR_USER_PIN_NOT_INITIALIZED, "a token without user PIN")
 {
     CK_SLOT_ID slot = scratch_slot();
     CK_UTF8CHAR label[33];
@@ -228,8 +259,9 @@ ROW(C_Login, CKR_USER_PIN_NOT_INITIALIZED, "a token without user PIN")
     MUST(F->C_InitToken(slot, TEXT(SCRATCH_SO_PIN), label));
     return F->C_Login(open_at(slot, CKF_RW_SESSION), CKU_USER, TEXT(SCRATCH_PIN));
 }
-ROW(C_Login, CKR_PIN_LOCKED,
-    "after wrong PINs without end, even with the right one; the SO unlocks it")
+
+CASE(C_Login, CKR_PIN_LOCKED,
+     "after too many wrong PINs, even with the right one; the SO unlocks it")
 {
     CK_SLOT_ID slot = scratch_slot();
     CK_SESSION_HANDLE s = open_at(slot, CKF_RW_SESSION);
@@ -250,7 +282,8 @@ ROW(C_Login, CKR_PIN_LOCKED,
     MUST(F->C_Login(s, CKU_USER, TEXT(SCRATCH_PIN)));
     return rv;
 }
-ROW(C_Logout, CKR_OK, "the user: all sessions change")
+
+CASE(C_Logout, CKR_OK, "the user: all sessions change")
 {
     CK_SESSION_HANDLE rw = open_user();
     CK_SESSION_HANDLE ro = open_ro();
@@ -259,7 +292,8 @@ ROW(C_Logout, CKR_OK, "the user: all sessions change")
     CHECK(state_of(ro) == CKS_RO_PUBLIC_SESSION && state_of(rw) == CKS_RW_PUBLIC_SESSION);
     return rv;
 }
-ROW(C_Logout, CKR_OK, "the SO")
+
+CASE(C_Logout, CKR_OK, "the SO")
 {
     CK_SESSION_HANDLE s = open_so();
     CK_RV rv = F->C_Logout(s);
@@ -267,7 +301,8 @@ ROW(C_Logout, CKR_OK, "the SO")
     CHECK(state_of(s) == CKS_RW_PUBLIC_SESSION);
     return rv;
 }
-ROW(C_Logout, CKR_USER_NOT_LOGGED_IN, "nobody is logged in")
+
+CASE(C_Logout, CKR_USER_NOT_LOGGED_IN, "not logged in")
 {
     return F->C_Logout(open_ro());
 }
@@ -282,7 +317,7 @@ static CK_UTF8CHAR *scratch_label(void)
     return label;
 }
 
-ROW(C_InitToken, CKR_OK, "again: objects and user PIN are gone, the label is there")
+CASE(C_InitToken, CKR_OK, "reinitialising erases the objects and user PIN, and sets the label")
 {
     CK_SLOT_ID slot = scratch_slot();
     CK_SESSION_HANDLE s = open_at(slot, CKF_RW_SESSION);
@@ -309,35 +344,42 @@ ROW(C_InitToken, CKR_OK, "again: objects and user PIN are gone, the label is the
     CHECK(n == 0);
     return rv;
 }
-ROW(C_InitToken, CKR_PIN_INCORRECT, "again with a wrong SO PIN")
+
+CASE(C_InitToken, CKR_PIN_INCORRECT, "reinitialising with a wrong SO PIN")
 {
     return F->C_InitToken(scratch_slot(), TEXT("not this one"), scratch_label());
 }
-ROW(C_InitToken, CKR_SESSION_EXISTS, "while a session is open")
+
+CASE(C_InitToken, CKR_SESSION_EXISTS, "while a session is open")
 {
     CK_SLOT_ID slot = scratch_slot();
 
     (void)open_at(slot, 0);
     return F->C_InitToken(slot, TEXT(SCRATCH_SO_PIN), scratch_label());
 }
-ROW(C_InitToken, CKR_SLOT_ID_INVALID, "a slot that does not exist")
+
+CASE(C_InitToken, CKR_SLOT_ID_INVALID, "a slot that does not exist")
 {
     return F->C_InitToken(NO_SLOT, TEXT(SCRATCH_SO_PIN), scratch_label());
 }
-ROW(C_InitToken, CKR_ARGUMENTS_BAD, "no label")
+
+CASE(C_InitToken, CKR_ARGUMENTS_BAD, "no label")
 {
     return F->C_InitToken(scratch_slot(), TEXT(SCRATCH_SO_PIN), NULL);
 }
-ROW_OR(C_InitToken, CKR_ARGUMENTS_BAD, CKR_PIN_INCORRECT, "pPin is NULL, its length is not 0")
+
+CASE_OR(C_InitToken, CKR_ARGUMENTS_BAD, CKR_PIN_INCORRECT, "pPin is NULL with a nonzero length")
 {
     return F->C_InitToken(scratch_slot(), NULL, 8, scratch_label());
 }
-ROW_OR(C_InitToken, CKR_PIN_LEN_RANGE, CKR_PIN_INCORRECT,
-       "a new token with a PIN that is too short")
+
+CASE_OR(C_InitToken, CKR_PIN_LEN_RANGE, CKR_PIN_INCORRECT,
+        "a new token with a PIN that is too short")
 {
     return F->C_InitToken(free_slot(), TEXT("1"), scratch_label());
 }
-ROW(C_InitPIN, CKR_OK, "a new PIN, with which the user logs in")
+
+CASE(C_InitPIN, CKR_OK, "a new PIN, with which the user logs in")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
 
@@ -348,22 +390,26 @@ ROW(C_InitPIN, CKR_OK, "a new PIN, with which the user logs in")
     MUST(F->C_Login(s, CKU_USER, TEXT("another one")));
     return rv;
 }
-ROW(C_InitPIN, CKR_USER_NOT_LOGGED_IN, "nobody is logged in")
+
+CASE(C_InitPIN, CKR_USER_NOT_LOGGED_IN, "not logged in")
 {
     return F->C_InitPIN(open_rw(), TEXT("another one"));
 }
-ROW(C_InitPIN, CKR_USER_NOT_LOGGED_IN, "the user is logged in")
+
+CASE(C_InitPIN, CKR_USER_NOT_LOGGED_IN, "the user is logged in")
 {
     return F->C_InitPIN(open_user(), TEXT("another one"));
 }
-ROW(C_InitPIN, CKR_PIN_LEN_RANGE, "a PIN that is too short")
+
+CASE(C_InitPIN, CKR_PIN_LEN_RANGE, "a PIN that is too short")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
 
     MUST(F->C_Login(s, CKU_SO, TEXT(SCRATCH_SO_PIN)));
     return F->C_InitPIN(s, TEXT("1"));
 }
-ROW(C_InitPIN, CKR_PIN_LEN_RANGE, "a PIN that is too long")
+
+CASE(C_InitPIN, CKR_PIN_LEN_RANGE, "a PIN that is too long")
 {
     static CK_UTF8CHAR pin[100000];
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
@@ -372,14 +418,16 @@ ROW(C_InitPIN, CKR_PIN_LEN_RANGE, "a PIN that is too long")
     MUST(F->C_Login(s, CKU_SO, TEXT(SCRATCH_SO_PIN)));
     return F->C_InitPIN(s, pin, sizeof(pin));
 }
-ROW(C_InitPIN, CKR_ARGUMENTS_BAD, "pPin is NULL, its length is not 0")
+
+CASE(C_InitPIN, CKR_ARGUMENTS_BAD, "pPin is NULL with a nonzero length")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
 
     MUST(F->C_Login(s, CKU_SO, TEXT(SCRATCH_SO_PIN)));
     return F->C_InitPIN(s, NULL, 8);
 }
-ROW(C_SetPIN, CKR_OK, "the user's")
+
+CASE(C_SetPIN, CKR_OK, "the user PIN")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
 
@@ -391,7 +439,8 @@ ROW(C_SetPIN, CKR_OK, "the user's")
     MUST(F->C_Login(s, CKU_USER, TEXT("another one")));
     return rv;
 }
-ROW(C_SetPIN, CKR_OK, "nobody is logged in: the user's")
+
+CASE(C_SetPIN, CKR_OK, "the user PIN, when not logged in")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
     CK_RV rv = F->C_SetPIN(s, TEXT(SCRATCH_PIN), TEXT("another one"));
@@ -399,7 +448,8 @@ ROW(C_SetPIN, CKR_OK, "nobody is logged in: the user's")
     MUST(F->C_Login(s, CKU_USER, TEXT("another one")));
     return rv;
 }
-ROW(C_SetPIN, CKR_OK, "the SO's")
+
+CASE(C_SetPIN, CKR_OK, "the SO PIN")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
 
@@ -411,34 +461,39 @@ ROW(C_SetPIN, CKR_OK, "the SO's")
     MUST(F->C_SetPIN(s, TEXT("another one"), TEXT(SCRATCH_SO_PIN)));
     return rv;
 }
-ROW(C_SetPIN, CKR_PIN_INCORRECT, "a wrong old PIN")
+
+CASE(C_SetPIN, CKR_PIN_INCORRECT, "a wrong old PIN")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
 
     MUST(F->C_Login(s, CKU_USER, TEXT(SCRATCH_PIN)));
     return F->C_SetPIN(s, TEXT("not this one"), TEXT("another one"));
 }
-ROW(C_SetPIN, CKR_PIN_LEN_RANGE, "a new PIN that is too short")
+
+CASE(C_SetPIN, CKR_PIN_LEN_RANGE, "a new PIN that is too short")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
 
     MUST(F->C_Login(s, CKU_USER, TEXT(SCRATCH_PIN)));
     return F->C_SetPIN(s, TEXT(SCRATCH_PIN), TEXT("1"));
 }
-ROW(C_SetPIN, CKR_SESSION_READ_ONLY, "a read-only session")
+
+CASE(C_SetPIN, CKR_SESSION_READ_ONLY, "a read-only session")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), 0);
 
     return F->C_SetPIN(s, TEXT(SCRATCH_PIN), TEXT("another one"));
 }
-ROW(C_SetPIN, CKR_SESSION_READ_ONLY, "a read-only session, the user logged in")
+
+CASE(C_SetPIN, CKR_SESSION_READ_ONLY, "a read-only session, the user logged in")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), 0);
 
     MUST(F->C_Login(s, CKU_USER, TEXT(SCRATCH_PIN)));
     return F->C_SetPIN(s, TEXT(SCRATCH_PIN), TEXT("another one"));
 }
-ROW(C_SetPIN, CKR_ARGUMENTS_BAD, "pNewPin is NULL, its length is not 0")
+
+CASE(C_SetPIN, CKR_ARGUMENTS_BAD, "pNewPin is NULL with a nonzero length")
 {
     CK_SESSION_HANDLE s = open_at(scratch_slot(), CKF_RW_SESSION);
 

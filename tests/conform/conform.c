@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The suite as a program: chooses rows, runs them in child processes against one module or two, and
- * prints. The parent never loads a module; results come back through shared memory, so that a crash
- * loses nothing but its row.
+ * The conformance test driver. It selects test cases, runs them against one or two modules and
+ * prints the results. The parent process never loads a module. A child runs the cases and writes
+ * the results to shared memory, so a crash affects only the case that caused it.
  */
 #include "tests/conform/conform.h"
 
@@ -15,43 +15,39 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define ROW_SECONDS_MAX 120
+#define CASE_TIMEOUT_S 120
 
-extern const struct row *const __start_conform_rows[], *const __stop_conform_rows[];
+extern const struct test_case *const __start_conform_cases[], *const __stop_conform_cases[];
 
-static const struct row **rows;
-static size_t n_rows;
+static const struct test_case **cases;
+static size_t n_cases;
 
-static const char usage[] = "usage: conform --module PATH [--token LABEL | --slot N] --pin PIN "
-                            "--so-pin PIN [--only TEXT]... [--quiet]\n"
-                            "               [--known FILE | --write-known FILE]\n"
-                            "               [--against --module PATH [--token LABEL | --slot N] "
-                            "--pin PIN --so-pin PIN [--all]]\n"
-                            "       conform --list [--only TEXT]...\n"
-                            "       conform --returns [--all]\n"
-                            "  --only TEXT     only rows whose text contains TEXT (\"C_Sign\", "
-                            "\"CKR_ARGUMENTS_BAD\", \"twice\")\n"
-                            "  --quiet         print only what did not pass\n"
-                            "  --known FILE    rows that this module is known to answer otherwise "
-                            "(as --write-known writes them) count as "
-                            "passed\n"
-                            "  --returns       whether each return value that the standard lists "
-                            "has a row or a reason; --all: the reasons\n"
-                            "  --against ...   a second module: its answers beside the first one's "
-                            "where they differ, with --all everywhere\n";
+static const char usage[] =
+    "usage: conform --module PATH [--token LABEL | --slot N] --pin PIN --so-pin PIN\n"
+    "               [--only TEXT]... [--quiet] [--known FILE | --write-known FILE]\n"
+    "               [--against --module PATH [--token LABEL | --slot N]\n"
+    "                --pin PIN --so-pin PIN [--all]]\n"
+    "       conform --list [--only TEXT]...\n"
+    "       conform --returns [--all]\n"
+    "  --only TEXT     run only the cases whose name contains TEXT, such as C_Sign\n"
+    "  --quiet         do not print the cases that passed\n"
+    "  --known FILE    accept the deviations listed in FILE (see --write-known)\n"
+    "  --returns       check that each return value in the standard has a test case or\n"
+    "                  an exemption; --all prints the exemptions\n"
+    "  --against ...   compare with a second module; --all also prints equal results\n";
 
 /* --- running --- */
 
-static void work(const struct subject *subject, struct result *results, size_t first)
+static void run_child(const struct subject *subject, struct result *results, size_t first)
 {
-    stage_open(subject);
-    for (size_t i = first; i < n_rows; i++) {
-        alarm(ROW_SECONDS_MAX);
-        stage_run(rows[i], &results[i]);
+    fixture_open(subject);
+    for (size_t i = first; i < n_cases; i++) {
+        alarm(CASE_TIMEOUT_S);
+        fixture_run(cases[i], &results[i]);
     }
 
-    alarm(ROW_SECONDS_MAX);
-    stage_close();
+    alarm(CASE_TIMEOUT_S);
+    fixture_close();
     exit(0);
 }
 
@@ -59,13 +55,21 @@ static size_t first_not_run(const struct result *results)
 {
     size_t i = 0;
 
-    while (i < n_rows && results[i].outcome != ROW_NOT_RUN)
+    while (i < n_cases && results[i].outcome != CASE_NOT_RUN)
         i++;
     return i;
 }
 
-/* All rows; a worker that dies is followed by another one that starts behind the row that killed
- * it. */
+static const char *describe_exit(int status)
+{
+    if (!WIFSIGNALED(status))
+        return "the process exited";
+    if (WTERMSIG(status) == SIGALRM)
+        return "timed out";
+    return strsignal(WTERMSIG(status));
+}
+
+/* Runs all cases. If the child process dies, a new one continues after the case that killed it. */
 static bool run(const struct subject *subject, struct result *results)
 {
     for (;;) {
@@ -74,7 +78,7 @@ static bool run(const struct subject *subject, struct result *results)
         int status = 0;
 
         if (pid == 0)
-            work(subject, results, first);
+            run_child(subject, results, first);
         if (pid < 0) {
             perror("conform: fork");
             return false;
@@ -84,10 +88,10 @@ static bool run(const struct subject *subject, struct result *results)
         }
 
         size_t at = first_not_run(results);
-        if (at == n_rows) {
+        if (at == n_cases) {
             if (status != 0)
                 fprintf(stderr,
-                        "conform: all rows ran, but the process that ran them ended badly (%d)\n",
+                        "conform: all cases ran, but the child process failed (status %d)\n",
                         status);
             return status == 0;
         }
@@ -97,33 +101,30 @@ static bool run(const struct subject *subject, struct result *results)
             return false;
         }
 
-        results[at].outcome = ROW_FAILED;
+        results[at].outcome = CASE_FAILED;
         results[at].got = CKR_GENERAL_ERROR;
-        snprintf(results[at].note, sizeof(results[at].note), "%s",
-                 !WIFSIGNALED(status)          ? "the process ended"
-                 : WTERMSIG(status) == SIGALRM ? "hung"
-                                               : strsignal(WTERMSIG(status)));
+        snprintf(results[at].note, sizeof(results[at].note), "%s", describe_exit(status));
     }
 }
 
 /* --- printing --- */
 
-static void row_text(const struct row *row, char *text, size_t len)
+static void case_name(const struct test_case *test, char *text, size_t len)
 {
     char want[64];
 
-    snprintf(want, sizeof(want), "%s", rv_name(row->want));
-    if (row->also != row->want) {
+    snprintf(want, sizeof(want), "%s", rv_name(test->want));
+    if (test->also != test->want) {
         strncat(want, "|", sizeof(want) - strlen(want) - 1);
-        strncat(want, rv_name(row->also), sizeof(want) - strlen(want) - 1);
+        strncat(want, rv_name(test->also), sizeof(want) - strlen(want) - 1);
     }
 
-    snprintf(text, len, "%s %s: %s", row->function, want, row->when);
+    snprintf(text, len, "%s %s: %s", test->function, want, test->description);
 }
 
-static const char *answer_text(const struct result *r, char *text, size_t len)
+static const char *result_text(const struct result *r, char *text, size_t len)
 {
-    if (r->outcome == ROW_SKIPPED)
+    if (r->outcome == CASE_SKIPPED)
         snprintf(text, len, "(%s)", r->note);
     else if (r->note[0] != '\0')
         snprintf(text, len, "%s%s%s", r->note, r->got == CKR_OK ? "" : " = ",
@@ -133,9 +134,9 @@ static const char *answer_text(const struct result *r, char *text, size_t len)
     return text;
 }
 
-/* Whether `known` tells of it: lines of a row's text, a tab, the answer, and perhaps a tab and the
- * reason. */
-static bool is_known(FILE *known, const char *row, const char *answer)
+/* True if `known` lists this result. Each line has the case's name, a tab and the result,
+ * optionally followed by a tab and a reason. */
+static bool is_known(FILE *known, const char *name, const char *answer)
 {
     char line[600];
     char want[600];
@@ -145,7 +146,7 @@ static bool is_known(FILE *known, const char *row, const char *answer)
     if (known == NULL)
         return false;
 
-    len = (size_t)snprintf(want, sizeof(want), "%s\t%s", row, answer);
+    len = (size_t)snprintf(want, sizeof(want), "%s\t%s", name, answer);
     rewind(known);
 
     while (!is_found && fgets(line, sizeof(line), known) != NULL)
@@ -161,32 +162,32 @@ static int report(const struct result *results, bool is_quiet, FILE *known, FILE
     char text[256];
     char answer[256];
 
-    for (size_t i = 0; i < n_rows; i++) {
+    for (size_t i = 0; i < n_cases; i++) {
         const struct result *r = &results[i];
         enum outcome outcome = r->outcome;
 
-        row_text(rows[i], text, sizeof(text));
-        answer_text(r, answer, sizeof(answer));
-        if (outcome == ROW_FAILED && write_known != NULL)
+        case_name(cases[i], text, sizeof(text));
+        result_text(r, answer, sizeof(answer));
+        if (outcome == CASE_FAILED && write_known != NULL)
             fprintf(write_known, "%s\t%s\n", text, answer);
-        if (outcome == ROW_FAILED && is_known(known, text, answer)) {
+        if (outcome == CASE_FAILED && is_known(known, text, answer)) {
             n_known++;
-            outcome = ROW_PASSED;
+            outcome = CASE_PASSED;
         }
 
         n[outcome]++;
-        if (is_quiet && outcome == ROW_PASSED)
+        if (is_quiet && outcome == CASE_PASSED)
             continue;
-        if (r->outcome == ROW_PASSED)
+        if (r->outcome == CASE_PASSED)
             printf("PASS %s\n", text);
         else
             printf("%s %s -> %s\n", outcome == r->outcome ? words[outcome] : "KNOWN", text, answer);
     }
 
     if (n_known > 0)
-        printf("%u of the passed answer otherwise than the standard, as known\n", n_known);
-    printf("%u passed, %u failed, %u skipped\n", n[ROW_PASSED], n[ROW_FAILED], n[ROW_SKIPPED]);
-    return n[ROW_FAILED] == 0 && n[ROW_PASSED] > 0 ? 0 : 1;
+        printf("%u of the passed cases are known deviations from the standard\n", n_known);
+    printf("%u passed, %u failed, %u skipped\n", n[CASE_PASSED], n[CASE_FAILED], n[CASE_SKIPPED]);
+    return n[CASE_FAILED] == 0 && n[CASE_PASSED] > 0 ? 0 : 1;
 }
 
 static int compare(const struct result *a, const struct result *b, bool is_all)
@@ -196,21 +197,21 @@ static int compare(const struct result *a, const struct result *b, bool is_all)
     char theirs[256];
     unsigned differ = 0;
 
-    printf("%-80s %-40s %s\n", "row", "first", "second");
-    for (size_t i = 0; i < n_rows; i++) {
+    printf("%-80s %-40s %s\n", "case", "first", "second");
+    for (size_t i = 0; i < n_cases; i++) {
         bool is_same =
-            a[i].outcome == b[i].outcome && (a[i].outcome != ROW_FAILED || a[i].got == b[i].got);
+            a[i].outcome == b[i].outcome && (a[i].outcome != CASE_FAILED || a[i].got == b[i].got);
 
         if (is_same && !is_all)
             continue;
 
         differ += !is_same;
-        row_text(rows[i], text, sizeof(text));
+        case_name(cases[i], text, sizeof(text));
         printf("%s %-78s %-40s %s\n", is_same ? " " : "!", text,
-               answer_text(&a[i], ours, sizeof(ours)), answer_text(&b[i], theirs, sizeof(theirs)));
+               result_text(&a[i], ours, sizeof(ours)), result_text(&b[i], theirs, sizeof(theirs)));
     }
 
-    printf("%zu rows, %u differ\n", n_rows, differ);
+    printf("%zu cases, %u differ\n", n_cases, differ);
     return 0;
 }
 
@@ -219,10 +220,15 @@ static int compare(const struct result *a, const struct result *b, bool is_all)
 #define ONLY_MAX 16
 struct options {
     struct subject subjects[2];
-    unsigned n_subjects, n_only;
+    unsigned n_subjects;
+    unsigned n_only;
     const char *only[ONLY_MAX];
-    bool is_list, is_returns, is_quiet, is_all;
-    const char *known, *write_known;
+    bool is_list;
+    bool is_returns;
+    bool is_quiet;
+    bool is_all;
+    const char *known;
+    const char *write_known;
 };
 
 static void read_options(int argc, char **argv, struct options *o)
@@ -314,36 +320,36 @@ static void read_options(int argc, char **argv, struct options *o)
     }
 }
 
-/* The linker keeps the files apart, the compiler not the order in them. */
-static int by_place(const void *a, const void *b)
+/* Sorts by file and position, because the compiler may reorder the entries within a file. */
+static int by_position(const void *a, const void *b)
 {
-    const struct row *left = *(const struct row *const *)a;
-    const struct row *right = *(const struct row *const *)b;
+    const struct test_case *left = *(const struct test_case *const *)a;
+    const struct test_case *right = *(const struct test_case *const *)b;
     int files = strcmp(left->file, right->file);
 
     return files != 0 ? files : left->order - right->order;
 }
 
-static void choose_rows(const struct options *o)
+static void select_cases(const struct options *o)
 {
-    size_t n = (size_t)(__stop_conform_rows - __start_conform_rows);
+    size_t n = (size_t)(__stop_conform_cases - __start_conform_cases);
     char text[256];
 
-    rows = calloc(n, sizeof(struct row *));
-    if (rows == NULL)
+    cases = calloc(n, sizeof(struct test_case *));
+    if (cases == NULL)
         exit(2);
 
     for (size_t i = 0; i < n; i++) {
         bool is_chosen = o->n_only == 0;
 
-        row_text(__start_conform_rows[i], text, sizeof(text));
+        case_name(__start_conform_cases[i], text, sizeof(text));
         for (unsigned k = 0; k < o->n_only; k++)
             is_chosen |= strstr(text, o->only[k]) != NULL;
         if (is_chosen)
-            rows[n_rows++] = __start_conform_rows[i];
+            cases[n_cases++] = __start_conform_cases[i];
     }
 
-    qsort(rows, n_rows, sizeof(struct row *), by_place);
+    qsort(cases, n_cases, sizeof(struct test_case *), by_position);
 }
 
 static FILE *open_file(const char *path, const char *mode)
@@ -363,16 +369,16 @@ int main(int argc, char **argv)
     struct options o = {0};
     struct result *results[2] = {NULL, NULL};
     char text[256];
-    bool is_whole = true;
+    bool is_complete = true;
     int rc;
 
     read_options(argc, argv, &o);
-    choose_rows(&o);
+    select_cases(&o);
     if (o.is_returns)
-        return returns_check(rows, n_rows, o.is_all) ? 0 : 1;
+        return returns_check(cases, n_cases, o.is_all) ? 0 : 1;
     if (o.is_list) {
-        for (size_t i = 0; i < n_rows; i++) {
-            row_text(rows[i], text, sizeof(text));
+        for (size_t i = 0; i < n_cases; i++) {
+            case_name(cases[i], text, sizeof(text));
             puts(text);
         }
 
@@ -381,11 +387,11 @@ int main(int argc, char **argv)
 
     setvbuf(stdout, NULL, _IOLBF, 0);
     for (unsigned i = 0; i < o.n_subjects; i++) {
-        results[i] = mmap(NULL, (n_rows + 1) * sizeof(struct result), PROT_READ | PROT_WRITE,
+        results[i] = mmap(NULL, (n_cases + 1) * sizeof(struct result), PROT_READ | PROT_WRITE,
                           MAP_SHARED | MAP_ANONYMOUS, -1, 0);
         if (results[i] == MAP_FAILED)
             return 2;
-        is_whole &= run(&o.subjects[i], results[i]);
+        is_complete &= run(&o.subjects[i], results[i]);
     }
 
     if (o.n_subjects == 2) {
@@ -400,6 +406,6 @@ int main(int argc, char **argv)
             fclose(known);
     }
 
-    free(rows);
-    return is_whole ? rc : 1;
+    free(cases);
+    return is_complete ? rc : 1;
 }

@@ -1,16 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The conformance suite: a row for each function and return value of the standard that can be
- * provoked, against any module. A row is a claim and a small function that provokes it:
+ * The PKCS#11 conformance suite, which runs against any module. It has a test case for each
+ * function and return value of the standard that can be triggered. A case consists of the
+ * function, the expected return value, a description and a body:
  *
- *     ROW(C_CloseSession, CKR_OK, "a session")
+ *     CASE(C_CloseSession, CKR_OK, "an open session")
  *     {
  *         return F->C_CloseSession(open_ro());
  *     }
  *
- * It starts with an initialised library and no session, may leave what it likes behind, and answers
- * the code of the call that it is about. Rows run in a process of their own, so that a module's
- * crash or hang costs one row.
+ * The body starts with an initialised library and no open session, need not clean up, and
+ * returns the result of the call under test. Cases run in a child process, so a crash or hang in
+ * the module fails only one case.
  */
 #ifndef KM_TESTS_CONFORM_H
 #define KM_TESTS_CONFORM_H
@@ -22,104 +23,119 @@
 #include <stdint.h>
 #include <string.h>
 
-struct row {
+struct test_case {
     const char *file;
     int order; /* in the file */
-    const char *function, *when;
-    CK_RV want, also; /* `also`: the standard leaves a choice, or lists two codes for one mistake */
-    CK_RV (*provoke)(void);
+    const char *function;
+    const char *description;
+    CK_RV want;
+    CK_RV also; /* a second result that the standard permits; otherwise equal to `want` */
+    CK_RV (*run)(void);
 };
 
-/* clang-format off */
-#define ROW_AS_(id, function_, want_, also_, when_)                                                                    \
-    static CK_RV provoke_##id(void);                                                                                   \
-    static const struct row row_##id = {__FILE__, __COUNTER__, #function_, when_, want_, also_, provoke_##id};          \
-    static const struct row *const row_at_##id __attribute__((used, section("conform_rows"))) = &row_##id;             \
-    static CK_RV provoke_##id(void)
-#define ROW_AS(id, function_, want_, also_, when_) ROW_AS_(id, function_, want_, also_, when_)
-#define ROW_OR(function_, want_, also_, when_) ROW_AS(__LINE__, function_, want_, also_, when_)
-#define ROW(function_, want_, when_) ROW_AS(__LINE__, function_, want_, want_, when_)
-/* clang-format on */
+/* Registers a case in a linker section. `id` must be unique in the file. */
+#define CASE_AS_(id, function_, want_, also_, description_)                                     \
+    static CK_RV run_##id(void);                                                                \
+    static const struct test_case case_##id = {__FILE__, __COUNTER__, #function_, description_, \
+                                               want_,    also_,       run_##id};                \
+    static const struct test_case *const entry_##id                                             \
+        __attribute__((used, section("conform_cases"))) = &case_##id;                           \
+    static CK_RV run_##id(void)
+#define CASE_AS(id, function, want, also, description) \
+    CASE_AS_(id, function, want, also, description)
+#define CASE_OR(function, want, also, description) \
+    CASE_AS(__LINE__, function, want, also, description)
+#define CASE(function, want, description) CASE_AS(__LINE__, function, want, want, description)
 
-/* --- what a row uses (stage.c) --- */
+/* --- helpers for test cases (fixture.c) --- */
 
 extern CK_FUNCTION_LIST *F;
-/* The later function lists; the row is skipped where the module has none. */
+/* Return the 3.0 and 3.2 function lists. They skip the case if the module has no such list. */
 CK_FUNCTION_LIST_3_0 *list_3_0(void);
 CK_FUNCTION_LIST_3_2 *list_3_2(void);
+/* Calls the module's C_GetInterface, or skips the case if it is not exported. */
 CK_RV get_interface(CK_UTF8CHAR *name, CK_VERSION *version, CK_INTERFACE **ret, CK_FLAGS flags);
 #define F30 list_3_0()
 #define F32 list_3_2()
-extern CK_SLOT_ID the_slot;
+extern CK_SLOT_ID test_slot;
 extern char *user_pin, *so_pin;
 
 #define TEXT(s) (CK_UTF8CHAR *)(s), strlen(s)
 #define TEXT_ONLY(s) (CK_UTF8CHAR *)(s)
 #define LEN(array) (sizeof(array) / sizeof((array)[0]))
-/* A handle and a slot that nobody gave out. */
+/* Values that are not a valid handle, slot ID or mechanism. */
 #define NO_HANDLE 0x5a5a5a5aUL
 #define NO_SLOT 0x5a5a5a5aUL
 #define NO_MECHANISM 0x5a5a5a5aUL
 
-/* The row ends here. */
-_Noreturn void row_skip(const char *why);
-_Noreturn void row_fail(const char *what, CK_RV rv);
-/* What must succeed on the way to the call, and what must be true after it. */
-#define MUST(call)                    \
-    do {                              \
-        CK_RV must_rv = (call);       \
-        if (must_rv != CKR_OK)        \
-            row_fail(#call, must_rv); \
+/* End the current case as skipped or as failed. */
+_Noreturn void case_skip(const char *why);
+_Noreturn void case_fail(const char *what, CK_RV rv);
+/* MUST fails the case unless `call` returns CKR_OK; CHECK fails it unless `condition` holds. */
+#define MUST(call)                     \
+    do {                               \
+        CK_RV must_rv = (call);        \
+        if (must_rv != CKR_OK)         \
+            case_fail(#call, must_rv); \
     } while (0)
-#define CHECK(condition)                               \
-    do {                                               \
-        if (!(condition))                              \
-            row_fail("not true: " #condition, CKR_OK); \
+#define CHECK(condition)                                \
+    do {                                                \
+        if (!(condition))                               \
+            case_fail("not true: " #condition, CKR_OK); \
     } while (0)
 
+/* Open a read-only or read-write session on the token under test. */
 CK_SESSION_HANDLE open_ro(void);
 CK_SESSION_HANDLE open_rw(void);
-/* A read-write session, and the user or the SO logged in. */
+/* Open a read-write session and log in as the user or the SO. */
 CK_SESSION_HANDLE open_user(void);
 CK_SESSION_HANDLE open_so(void);
+/* Returns the state that C_GetSessionInfo reports for `s`. */
 CK_STATE state_of(CK_SESSION_HANDLE s);
 
-/* A token that may be locked and wiped: made of the uninitialised slot, or of the one that an
- * earlier row made. Its user and SO PIN are SCRATCH_PIN and SCRATCH_SO_PIN, and no session is open.
- */
 #define SCRATCH_PIN "conform user"
 #define SCRATCH_SO_PIN "conform so pin"
+/* Returns the slot of a freshly initialised token that the case may lock or erase. Its PINs are
+ * SCRATCH_PIN and SCRATCH_SO_PIN, and no session is open. The first call takes a free slot. */
 CK_SLOT_ID scratch_slot(void);
-CK_SLOT_ID free_slot(void); /* an uninitialised one, or the row is skipped */
+/* Returns a slot with an uninitialised token, or skips the case. */
+CK_SLOT_ID free_slot(void);
+/* Opens a session on `slot` with CKF_SERIAL_SESSION and the flags in `more`. */
 CK_SESSION_HANDLE open_at(CK_SLOT_ID slot, CK_FLAGS more);
 
-/* Runs `work` in a child and returns what it returned. */
+/* Runs `work` in a forked child and returns its result. Fails the case if the child dies. */
 CK_RV in_child(CK_RV (*work)(void *), void *argument);
 
-/* --- the run (conform.c) --- */
+/* --- helpers for the drivers (conform.c, kat.c) --- */
 
-enum outcome { ROW_NOT_RUN, ROW_PASSED, ROW_FAILED, ROW_SKIPPED };
+enum outcome { CASE_NOT_RUN, CASE_PASSED, CASE_FAILED, CASE_SKIPPED };
 struct result {
     enum outcome outcome;
     CK_RV got;
     char note[120];
 };
 struct subject {
-    const char *module, *token, *slot, *user_pin, *so_pin;
+    const char *module;
+    const char *token;
+    const char *slot;
+    const char *user_pin;
+    const char *so_pin;
 };
-/* Loads the module and finds the slot. Exits with a message when that fails: there is nothing to
- * test then. */
-void stage_open(const struct subject *subject);
-void stage_close(void);
-/* A row by itself, and with the tidying up that the next one needs. */
-void stage_try(const struct row *row, struct result *ret);
-void stage_run(const struct row *row, struct result *ret);
+/* Loads and initialises the module and finds the slot. Prints a message and exits on failure. */
+void fixture_open(const struct subject *subject);
+/* Destroys the test keys and unloads the module. */
+void fixture_close(void);
+/* Runs one case without cleaning up. */
+void fixture_try(const struct test_case *test, struct result *ret);
+/* Runs one case, then reinitialises the library if necessary and closes all sessions. */
+void fixture_run(const struct test_case *test, struct result *ret);
 
-/* Prints which of the standard's return values (returns.def) no row provokes and no reason
- * explains; with `is_loud` the reasons, too. False if there are any. `rows` are all rows. */
-bool returns_check(const struct row *const *rows, size_t n, bool is_loud);
+/* Prints the return values in returns.def that have neither a test case nor an exemption, and
+ * returns false if there are any. `is_verbose` also prints the exemptions. `cases` must be the
+ * complete suite. */
+bool returns_check(const struct test_case *const *cases, size_t n, bool is_verbose);
 
-/* "CKR_OK", or "0x..." of a static buffer. */
+/* Returns a name such as "CKR_OK", or the value in hexadecimal in a static buffer. */
 const char *rv_name(CK_RV rv);
 
 #endif

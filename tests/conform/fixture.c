@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the rows stand on: the loaded module, its slot, sessions, a token to spoil. One thread, in a
- * process that belongs to the rows.
+ * The fixture for the test cases: the loaded module, its slot, sessions and a scratch token. It
+ * is single-threaded. A case ends early by longjmp() to the function that started it.
  */
 #include "tests/conform/keys.h"
 
@@ -13,35 +13,36 @@
 #include <unistd.h>
 
 CK_FUNCTION_LIST *F;
-CK_SLOT_ID the_slot;
-char *user_pin, *so_pin;
+CK_SLOT_ID test_slot;
+char *user_pin;
+char *so_pin;
 
 #define SCRATCH_LABEL "conform scratch"
 #define SLOTS_MAX 256
 
 static void *library;
-static jmp_buf row_end;
+static jmp_buf case_end;
 static struct result *current;
 
-/* --- a row's end --- */
+/* --- running a case --- */
 
-void row_skip(const char *why)
+void case_skip(const char *why)
 {
-    current->outcome = ROW_SKIPPED;
+    current->outcome = CASE_SKIPPED;
     snprintf(current->note, sizeof(current->note), "%s", why);
-    longjmp(row_end, 1);
+    longjmp(case_end, 1);
 }
 
-void row_fail(const char *what, CK_RV rv)
+void case_fail(const char *what, CK_RV rv)
 {
-    current->outcome = ROW_FAILED;
+    current->outcome = CASE_FAILED;
     current->got = rv;
     snprintf(current->note, sizeof(current->note), "%s", what);
-    longjmp(row_end, 1);
+    longjmp(case_end, 1);
 }
 
-/* Whatever the row did: initialised, and no session. */
-static void tidy(void)
+/* Restores the initial state: the library is initialised and no session is open. */
+static void reset_library(void)
 {
     CK_SLOT_ID slots[SLOTS_MAX];
     CK_ULONG n = SLOTS_MAX;
@@ -54,33 +55,33 @@ static void tidy(void)
             (void)F->C_CloseAllSessions(slots[i]);
 }
 
-void stage_try(const struct row *row, struct result *ret)
+void fixture_try(const struct test_case *test, struct result *ret)
 {
     struct result result = {0};
 
     current = &result;
-    if (setjmp(row_end) == 0) {
-        CK_RV got = row->provoke();
+    if (setjmp(case_end) == 0) {
+        CK_RV got = test->run();
 
         current->got = got;
-        current->outcome = got == row->want || got == row->also ? ROW_PASSED : ROW_FAILED;
+        current->outcome = got == test->want || got == test->also ? CASE_PASSED : CASE_FAILED;
     }
 
     *ret = *current;
 }
 
-void stage_run(const struct row *row, struct result *ret)
+void fixture_run(const struct test_case *test, struct result *ret)
 {
     struct result result;
 
-    stage_try(row, &result);
-    tidy();
+    fixture_try(test, &result);
+    reset_library();
     *ret = result;
 }
 
 /* --- the module --- */
 
-static _Noreturn void give_up(const char *what, const char *why)
+static _Noreturn void die(const char *what, const char *why)
 {
     fprintf(stderr, "conform: %s: %s\n", what, why);
     exit(2);
@@ -101,8 +102,8 @@ static bool find_label(const char *label, CK_SLOT_ID *ret)
     CK_SLOT_ID slots[SLOTS_MAX];
     CK_ULONG n = 0;
 
-    if (F->C_GetSlotList(CK_TRUE, NULL, &n) !=
-        CKR_OK) /* asking for the number makes the list anew (v2.40 5.5) */
+    /* Querying the count refreshes the slot list (v2.40 5.5). */
+    if (F->C_GetSlotList(CK_TRUE, NULL, &n) != CKR_OK)
         return false;
 
     n = SLOTS_MAX;
@@ -118,7 +119,7 @@ static bool find_label(const char *label, CK_SLOT_ID *ret)
     return false;
 }
 
-/* --- later interfaces --- */
+/* --- the 3.x interfaces --- */
 
 CK_RV get_interface(CK_UTF8CHAR *name, CK_VERSION *version, CK_INTERFACE **ret, CK_FLAGS flags)
 {
@@ -127,7 +128,7 @@ CK_RV get_interface(CK_UTF8CHAR *name, CK_VERSION *version, CK_INTERFACE **ret, 
     if (get == NULL)
         *(void **)&get = dlsym(library, "C_GetInterface");
     if (get == NULL)
-        row_skip("no C_GetInterface");
+        case_skip("no C_GetInterface");
     return get(name, version, ret, flags);
 }
 
@@ -137,7 +138,7 @@ static void *list_of(CK_BYTE minor)
     CK_INTERFACE *found = NULL;
 
     if (get_interface(TEXT_ONLY("PKCS 11"), &version, &found, 0) != CKR_OK || found == NULL)
-        row_skip(minor == 0 ? "no interface 3.0" : "no interface 3.2");
+        case_skip(minor == 0 ? "no interface 3.0" : "no interface 3.2");
     return found->pFunctionList;
 }
 
@@ -151,41 +152,42 @@ CK_FUNCTION_LIST_3_2 *list_3_2(void)
     return list_of(2);
 }
 
-void stage_open(const struct subject *subject)
+void fixture_open(const struct subject *subject)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **) = NULL;
     CK_RV rv;
 
     library = dlopen(subject->module, RTLD_NOW | RTLD_LOCAL);
     if (library == NULL)
-        give_up("the module does not load", dlerror());
+        die("cannot load the module", dlerror());
     *(void **)&get = dlsym(library, "C_GetFunctionList");
     if (get == NULL || get(&F) != CKR_OK)
-        give_up(subject->module, "has no C_GetFunctionList");
+        die(subject->module, "has no C_GetFunctionList");
 
     rv = F->C_Initialize(NULL);
     if (rv != CKR_OK)
-        give_up("C_Initialize", rv_name(rv));
+        die("C_Initialize", rv_name(rv));
     if (subject->slot != NULL)
-        the_slot = strtoul(subject->slot, NULL, 0);
-    else if (!find_label(subject->token, &the_slot))
-        give_up(subject->token, "no token has this label");
+        test_slot = strtoul(subject->slot, NULL, 0);
+    else if (!find_label(subject->token, &test_slot))
+        die(subject->token, "no token has this label");
 
     user_pin = (char *)subject->user_pin;
     so_pin = (char *)subject->so_pin;
 }
 
-void stage_close(void)
+void fixture_close(void)
 {
     CK_SESSION_HANDLE s;
     CK_RV rv;
 
-    if (F->C_OpenSession(the_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &s) == CKR_OK &&
+    if (F->C_OpenSession(test_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &s) ==
+            CKR_OK &&
         F->C_Login(s, CKU_USER, TEXT(user_pin)) == CKR_OK)
         keys_destroy(s);
     rv = F->C_Finalize(NULL);
     if (rv != CKR_OK)
-        give_up("C_Finalize at the end", rv_name(rv));
+        die("C_Finalize at the end", rv_name(rv));
     dlclose(library);
 }
 
@@ -201,12 +203,12 @@ CK_SESSION_HANDLE open_at(CK_SLOT_ID slot, CK_FLAGS more)
 
 CK_SESSION_HANDLE open_ro(void)
 {
-    return open_at(the_slot, 0);
+    return open_at(test_slot, 0);
 }
 
 CK_SESSION_HANDLE open_rw(void)
 {
-    return open_at(the_slot, CKF_RW_SESSION);
+    return open_at(test_slot, CKF_RW_SESSION);
 }
 
 CK_SESSION_HANDLE open_user(void)
@@ -245,7 +247,7 @@ CK_SLOT_ID free_slot(void)
             !(info.flags & CKF_TOKEN_INITIALIZED))
             return slots[i - 1];
 
-    row_skip("no slot with an uninitialised token");
+    case_skip("no slot with an uninitialised token");
 }
 
 CK_SLOT_ID scratch_slot(void)
@@ -258,8 +260,8 @@ CK_SLOT_ID scratch_slot(void)
         slot = free_slot();
     snprintf((char *)label, sizeof(label), "%-32.32s", SCRATCH_LABEL);
     MUST(F->C_InitToken(slot, TEXT(SCRATCH_SO_PIN), label));
-    if (!find_label(SCRATCH_LABEL, &slot)) /* SoftHSM renumbers */
-        row_skip("the new token is in no slot");
+    if (!find_label(SCRATCH_LABEL, &slot)) /* SoftHSM renumbers its slots */
+        case_skip("cannot find the new token");
 
     s = open_at(slot, CKF_RW_SESSION);
     MUST(F->C_Login(s, CKU_SO, TEXT(SCRATCH_SO_PIN)));
@@ -268,7 +270,7 @@ CK_SLOT_ID scratch_slot(void)
     return slot;
 }
 
-/* --- children --- */
+/* --- child processes --- */
 
 CK_RV in_child(CK_RV (*work)(void *), void *argument)
 {
@@ -278,16 +280,17 @@ CK_RV in_child(CK_RV (*work)(void *), void *argument)
     pid_t pid;
 
     if (pipe(ends) != 0)
-        row_skip("no pipe");
+        case_skip("no pipe");
     pid = fork();
     if (pid < 0)
-        row_skip("no fork");
+        case_skip("no fork");
     if (pid == 0) {
         alarm(60);
         current = &(struct result){0};
-        rv = setjmp(row_end) == 0     ? work(argument)
-             : current->got != CKR_OK ? current->got
-                                      : CKR_GENERAL_ERROR;
+        if (setjmp(case_end) == 0)
+            rv = work(argument);
+        else
+            rv = current->got != CKR_OK ? current->got : CKR_GENERAL_ERROR;
         _exit(write(ends[1], &rv, sizeof(rv)) == (ssize_t)sizeof(rv) ? 0 : 1);
     }
 
@@ -296,8 +299,8 @@ CK_RV in_child(CK_RV (*work)(void *), void *argument)
     close(ends[0]);
     (void)waitpid(pid, &status, 0);
     if (!is_answered)
-        row_fail(WIFSIGNALED(status) && WTERMSIG(status) == SIGALRM ? "the child hung"
-                                                                    : "the child died",
-                 CKR_GENERAL_ERROR);
+        case_fail(WIFSIGNALED(status) && WTERMSIG(status) == SIGALRM ? "the child hung"
+                                                                     : "the child died",
+                  CKR_GENERAL_ERROR);
     return rv;
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Known answers as a program: each file of kat.def through the module's C_* functions. A mechanism
- * that the token does not list skips its file; vectors that cannot apply (a key of 1024 bits, say)
- * are counted by reason.
+ * The known-answer test driver. It runs each vector file in kat.def through a module's C_*
+ * functions. A file is skipped if the token does not list its mechanism. Unsupported vectors,
+ * such as those with a 1024-bit key, are counted by reason.
  */
 #include "tests/conform/kat.h"
 
@@ -22,41 +22,45 @@ static const struct kat_file files[] = {
 };
 
 static const char usage[] =
-    "usage: kat --module PATH (--token LABEL | --slot N) --pin PIN --so-pin PIN [--vectors "
-    "FOLDER] [--own FOLDER] [--acvp FOLDER] [--each N]\n"
-    "           [--only TEXT] [--quiet]\n"
-    "  --each N        N vectors of each file, evenly chosen; without it, all\n"
-    "  --only TEXT     only files whose path or mechanism contains TEXT\n";
+    "usage: kat --module PATH (--token LABEL | --slot N) --pin PIN --so-pin PIN\n"
+    "           [--vectors DIR] [--own DIR] [--acvp DIR] [--each N] [--only TEXT] [--quiet]\n"
+    "  --each N        run N evenly spaced vectors from each file (default: all)\n"
+    "  --only TEXT     run only the files whose path or mechanism contains TEXT\n";
 
 struct run {
     const struct kat_file *file;
-    size_t each, total, seen, passed, failed, skipped;
+    size_t each;
+    size_t total;
+    size_t seen;
+    size_t passed;
+    size_t failed;
+    size_t skipped;
     struct {
         char why[120];
         size_t n;
     } reasons[REASONS_MAX];
     size_t n_reasons;
 };
-static struct run now;
-static const struct vector *the_vector;
+static struct run current;
+static const struct vector *current_vector;
 
 static CK_RV run_vector(void)
 {
-    now.file->run(the_vector, now.file);
+    current.file->run(current_vector, current.file);
     return CKR_OK;
 }
 
-/* Vectors that say nothing about this mechanism, so that a sample is not made of them. */
+/* False for vectors that are irrelevant to the mechanism. They are excluded before sampling. */
 static bool applies(const struct vector *v)
 {
     const char *curve = kat_text(v, "curve"), *tag = kat_text(v, "Tag"), *aad = kat_text(v, "AAD"),
                *text = kat_text(v, "PT");
 
-    if (now.file->run == kat_ecdsa)
+    if (current.file->run == kat_ecdsa)
         return curve != NULL &&
                (strncmp(curve, "P-256", 5) == 0 || strncmp(curve, "P-384", 5) == 0 ||
                 strncmp(curve, "P-521", 5) == 0 || strncmp(curve, "K-256", 5) == 0);
-    if (now.file->run == kat_gmac)
+    if (current.file->run == kat_gmac)
         return tag != NULL && strlen(tag) == 32 && aad != NULL && aad[0] != '\0' && text != NULL &&
                text[0] == '\0';
 
@@ -66,27 +70,28 @@ static bool applies(const struct vector *v)
 static void count_vector(const struct vector *v, void *unused)
 {
     (void)unused;
-    now.total += applies(v);
+    current.total += applies(v);
 }
 
 static void note_reason(const char *why)
 {
     size_t i = 0;
 
-    while (i < now.n_reasons && strcmp(now.reasons[i].why, why) != 0)
+    while (i < current.n_reasons && strcmp(current.reasons[i].why, why) != 0)
         i++;
     if (i == REASONS_MAX)
         return;
-    if (i == now.n_reasons)
-        snprintf(now.reasons[now.n_reasons++].why, sizeof(now.reasons[0].why), "%s", why);
-    now.reasons[i].n++;
+    if (i == current.n_reasons)
+        snprintf(current.reasons[current.n_reasons++].why, sizeof(current.reasons[0].why), "%s",
+                 why);
+    current.reasons[i].n++;
 }
 
 static void try_vector(const struct vector *v, void *unused)
 {
-    static const struct row row = {.function = "vector", .when = "", .provoke = run_vector};
-    size_t half =
-        now.total / 2; /* the middle of each stretch, and the last one, which has the longest key */
+    static const struct test_case test = {
+        .function = "vector", .description = "", .run = run_vector};
+    size_t half = current.total / 2;
     struct result result;
     size_t index;
 
@@ -94,51 +99,54 @@ static void try_vector(const struct vector *v, void *unused)
     if (!applies(v))
         return;
 
-    index = now.seen++;
-    if (now.each != 0 && now.total > now.each && index + 1 != now.total &&
-        ((index + 1) * now.each + half) / now.total == (index * now.each + half) / now.total)
+    /* Sample the middle of each interval, and the last vector, which has the longest key. */
+    index = current.seen++;
+    if (current.each != 0 && current.total > current.each && index + 1 != current.total &&
+        ((index + 1) * current.each + half) / current.total ==
+            (index * current.each + half) / current.total)
         return;
 
-    the_vector = v;
+    current_vector = v;
     kat_session = open_rw();
-    stage_try(&row, &result);
-    kat_forget();
+    fixture_try(&test, &result);
+    kat_free_all();
     (void)F->C_CloseSession(kat_session);
 
     switch (result.outcome) {
-    case ROW_PASSED:
-        now.passed++;
+    case CASE_PASSED:
+        current.passed++;
         break;
-    case ROW_SKIPPED:
-        now.skipped++;
+    case CASE_SKIPPED:
+        current.skipped++;
         note_reason(result.note);
         break;
     default:
-        now.failed++;
-        printf("FAIL %s, vector %zu: %s%s%s\n", now.file->path, v->index, result.note,
+        current.failed++;
+        printf("FAIL %s, vector %zu: %s%s%s\n", current.file->path, v->index, result.note,
                result.got == CKR_OK ? "" : " = ", result.got == CKR_OK ? "" : rv_name(result.got));
     }
 }
 
-/* Returns whether the file was tried. */
-static bool run_file(const struct kat_file *file, const char *folder, const char *own,
+/* Returns false if the file was skipped. */
+static bool run_file(const struct kat_file *file, const char *directory, const char *own,
                      const char *acvp, size_t each)
 {
     CK_MECHANISM_INFO info;
     char path[4096];
 
-    now = (struct run){.file = file, .each = each};
+    current = (struct run){.file = file, .each = each};
     if (strncmp(file->path, "own/", 4) == 0)
         snprintf(path, sizeof(path), "%s/%s", own, file->path + 4);
     else if (strncmp(file->path, "acvp/", 5) == 0)
         snprintf(path, sizeof(path), "%s/%s", acvp, file->path + 5);
     else
-        snprintf(path, sizeof(path), "%s/%s", folder, file->path);
-    if (F->C_GetMechanismInfo(the_slot, file->mechanism, &info) != CKR_OK) {
+        snprintf(path, sizeof(path), "%s/%s", directory, file->path);
+    if (F->C_GetMechanismInfo(test_slot, file->mechanism, &info) != CKR_OK) {
         if (!kat_read(path, file, count_vector, NULL))
             printf("SKIP %s: no such file\n", file->path);
         else
-            printf("SKIP %s: no %s (%zu vectors)\n", file->path, file->mechanism_name, now.total);
+            printf("SKIP %s: no %s (%zu vectors)\n", file->path, file->mechanism_name,
+                   current.total);
         return false;
     }
 
@@ -153,16 +161,18 @@ static bool run_file(const struct kat_file *file, const char *folder, const char
 
 static void print_file(bool is_quiet)
 {
-    const char *word = now.failed > 0 ? "FAIL" : now.passed > 0 ? "PASS" : "SKIP";
+    const char *word = current.passed > 0 ? "PASS" : "SKIP";
 
-    if (is_quiet && now.failed == 0 && now.passed > 0)
+    if (current.failed > 0)
+        word = "FAIL";
+    if (is_quiet && current.failed == 0 && current.passed > 0)
         return;
 
-    printf("%s %s: %zu passed, %zu failed, %zu not for this token, of %zu", word, now.file->path,
-           now.passed, now.failed, now.skipped, now.total);
-    for (size_t i = 0; i < now.n_reasons; i++)
-        printf("%s%zu %s", i == 0 ? " (" : ", ", now.reasons[i].n, now.reasons[i].why);
-    printf("%s\n", now.n_reasons > 0 ? ")" : "");
+    printf("%s %s: %zu passed, %zu failed, %zu unsupported, of %zu", word, current.file->path,
+           current.passed, current.failed, current.skipped, current.total);
+    for (size_t i = 0; i < current.n_reasons; i++)
+        printf("%s%zu %s", i == 0 ? " (" : ", ", current.reasons[i].n, current.reasons[i].why);
+    printf("%s\n", current.n_reasons > 0 ? ")" : "");
 }
 
 int main(int argc, char **argv)
@@ -174,8 +184,10 @@ int main(int argc, char **argv)
         {"own", 1, NULL, OWN},       {"acvp", 1, NULL, ACVP},     {"each", 1, NULL, EACH},
         {"only", 1, NULL, ONLY},     {"quiet", 0, NULL, QUIET},   {NULL, 0, NULL, 0}};
     struct subject s = {0};
-    const char *folder = "/usr/lib/python3/dist-packages/cryptography_vectors",
-               *own = "tests/conform/vectors", *acvp = "acvp", *only = "";
+    const char *directory = "/usr/lib/python3/dist-packages/cryptography_vectors";
+    const char *own = "tests/conform/vectors";
+    const char *acvp = "acvp";
+    const char *only = "";
     size_t each = 0;
     size_t passed = 0;
     size_t failed = 0;
@@ -202,7 +214,7 @@ int main(int argc, char **argv)
             s.so_pin = optarg;
             break;
         case VECTORS:
-            folder = optarg;
+            directory = optarg;
             break;
         case OWN:
             own = optarg;
@@ -230,27 +242,28 @@ int main(int argc, char **argv)
         return 2;
     }
 
-    stage_open(&s);
-    (void)open_user(); /* keeps the login while each vector's session comes and goes with its
-                          objects */
+    fixture_open(&s);
+
+    /* This session keeps the user logged in while each vector opens and closes its own. */
+    (void)open_user();
     for (size_t i = 0; i < LEN(files); i++) {
         if (strstr(files[i].path, only) == NULL && strstr(files[i].mechanism_name, only) == NULL)
             continue;
-        if (!run_file(&files[i], folder, own, acvp, each)) {
+        if (!run_file(&files[i], directory, own, acvp, each)) {
             skipped++;
             continue;
         }
 
         print_file(is_quiet);
-        vectors += now.passed + now.failed;
-        none += now.skipped;
-        passed += now.failed == 0 && now.passed > 0;
-        failed += now.failed > 0;
-        skipped += now.failed == 0 && now.passed == 0;
+        vectors += current.passed + current.failed;
+        none += current.skipped;
+        passed += current.failed == 0 && current.passed > 0;
+        failed += current.failed > 0;
+        skipped += current.failed == 0 && current.passed == 0;
     }
 
-    stage_close();
-    printf("%zu vectors, %zu not for this token; files: %zu passed, %zu failed, %zu skipped\n",
-           vectors, none, passed, failed, skipped);
+    fixture_close();
+    printf("%zu vectors, %zu unsupported; files: %zu passed, %zu failed, %zu skipped\n", vectors,
+           none, passed, failed, skipped);
     return failed == 0 && passed > 0 ? 0 : 1;
 }

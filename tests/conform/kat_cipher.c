@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Vectors of ciphers, MACs and digests.
+ * Known-answer handlers for ciphers, MACs and digests.
  */
 #include "tests/conform/kat.h"
 
@@ -24,22 +24,22 @@ CK_OBJECT_HANDLE kat_secret(CK_KEY_TYPE type, struct bytes value, CK_ATTRIBUTE_T
     CK_RV rv = F->C_CreateObject(kat_session, template, 7, &key);
 
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID || rv == CKR_KEY_SIZE_RANGE)
-        row_skip("a key of this size");
+        case_skip("unsupported key size");
     MUST(rv);
     return key;
 }
 
-void kat_same(const char *what, struct bytes got, struct bytes want)
+void kat_check_equal(const char *what, struct bytes got, struct bytes want)
 {
     if (got.n != want.n || (want.n > 0 && memcmp(got.p, want.p, want.n) != 0))
-        row_fail(what, CKR_OK);
+        case_fail(what, CKR_OK);
 }
 
 CK_RV kat_crypt(const struct vector *v, bool is_encrypt, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
                 struct bytes in, struct bytes *out)
 {
-    CK_ULONG room = in.n + 64;
-    CK_ULONG n = room;
+    CK_ULONG capacity = in.n + 64;
+    CK_ULONG n = capacity;
     CK_ULONG at = 0;
     CK_RV rv = is_encrypt ? F->C_EncryptInit(kat_session, mech, key)
                           : F->C_DecryptInit(kat_session, mech, key);
@@ -47,7 +47,7 @@ CK_RV kat_crypt(const struct vector *v, bool is_encrypt, CK_MECHANISM *mech, CK_
     if (rv != CKR_OK)
         return rv;
 
-    out->p = kat_alloc(room);
+    out->p = kat_alloc(capacity);
     out->n = 0;
     if (v->index % 2 == 0) {
         rv = is_encrypt ? F->C_Encrypt(kat_session, in.p, in.n, out->p, &n)
@@ -58,12 +58,12 @@ CK_RV kat_crypt(const struct vector *v, bool is_encrypt, CK_MECHANISM *mech, CK_
 
     for (CK_ULONG i = 0, part; rv == CKR_OK && i < in.n; i += part, at += n) {
         part = in.n - i < 23 ? in.n - i : 23;
-        n = room - at;
+        n = capacity - at;
         rv = is_encrypt ? F->C_EncryptUpdate(kat_session, in.p + i, part, out->p + at, &n)
                         : F->C_DecryptUpdate(kat_session, in.p + i, part, out->p + at, &n);
     }
 
-    n = room - at;
+    n = capacity - at;
     if (rv == CKR_OK)
         rv = is_encrypt ? F->C_EncryptFinal(kat_session, out->p + at, &n)
                         : F->C_DecryptFinal(kat_session, out->p + at, &n);
@@ -105,19 +105,19 @@ CK_RV kat_sign(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
     return F->C_SignFinal(kat_session, ret->p, &ret->n);
 }
 
-/* There and back. */
-static void both_ways(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
-                      struct bytes plain, struct bytes cipher)
+/* Checks encryption and decryption against the vector. */
+static void check_round_trip(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
+                             struct bytes plain, struct bytes cipher)
 {
     struct bytes got;
 
     MUST(kat_crypt(v, true, mech, key, plain, &got));
-    kat_same("encrypted otherwise", got, cipher);
+    kat_check_equal("wrong ciphertext", got, cipher);
     MUST(kat_crypt(v, false, mech, key, cipher, &got));
-    kat_same("decrypted otherwise", got, plain);
+    kat_check_equal("wrong plaintext", got, plain);
 }
 
-/* A tag that is wrong: whatever comes out is not taken. */
+/* Checks that a ciphertext with an invalid tag is rejected. */
 static void must_not_decrypt(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
                              struct bytes cipher)
 {
@@ -125,7 +125,7 @@ static void must_not_decrypt(const struct vector *v, CK_MECHANISM *mech, CK_OBJE
     CK_RV rv = kat_crypt(v, false, mech, key, cipher, &got);
 
     if (rv != CKR_ENCRYPTED_DATA_INVALID && rv != CKR_AEAD_DECRYPT_FAILED)
-        row_fail("a wrong tag", rv);
+        case_fail("invalid tag was not rejected", rv);
 }
 
 static struct bytes join(struct bytes a, struct bytes b)
@@ -139,7 +139,7 @@ static struct bytes join(struct bytes a, struct bytes b)
     return both;
 }
 
-/* The modes whose parameter is an IV, and CTR. */
+/* AES modes whose parameter is an IV, and CTR. */
 void kat_aes(const struct vector *v, const struct kat_file *file)
 {
     struct bytes iv = kat_bytes_or_none(v, "IV");
@@ -152,13 +152,14 @@ void kat_aes(const struct vector *v, const struct kat_file *file)
         mech = (CK_MECHANISM){CKM_AES_CTR, &ctr, sizeof(ctr)};
     }
 
-    both_ways(v, &mech, key, kat_bytes(v, "PLAINTEXT"), kat_bytes(v, "CIPHERTEXT"));
+    check_round_trip(v, &mech, key, kat_bytes(v, "PLAINTEXT"), kat_bytes(v, "CIPHERTEXT"));
 }
 
 void kat_gcm(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes iv = kat_bytes(v, "IV"), aad = kat_bytes_or_none(v, "AAD"),
-                 tag = kat_bytes(v, "Tag");
+    struct bytes iv = kat_bytes(v, "IV");
+    struct bytes aad = kat_bytes_or_none(v, "AAD");
+    struct bytes tag = kat_bytes(v, "Tag");
     CK_GCM_PARAMS params = {iv.p, iv.n, iv.n * 8, aad.p, aad.n, tag.n * 8};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
     CK_OBJECT_HANDLE key = kat_secret(CKK_AES, kat_bytes(v, "Key"), CKA_ENCRYPT, CKA_DECRYPT);
@@ -167,25 +168,27 @@ void kat_gcm(const struct vector *v, const struct kat_file *file)
     if (kat_has(v, "FAIL"))
         must_not_decrypt(v, &mech, key, cipher);
     else
-        both_ways(v, &mech, key, kat_bytes_or_none(v, "PT"), cipher);
+        check_round_trip(v, &mech, key, kat_bytes_or_none(v, "PT"), cipher);
 }
 
-/* GCM's vectors without text: what is authenticated is the message. */
+/* Uses the GCM vectors that have no plaintext. Their associated data is the message. */
 void kat_gmac(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes iv = kat_bytes(v, "IV"), message = kat_bytes(v, "AAD"), want = kat_bytes(v, "Tag"),
-                 got;
+    struct bytes iv = kat_bytes(v, "IV");
+    struct bytes message = kat_bytes(v, "AAD");
+    struct bytes want = kat_bytes(v, "Tag");
+    struct bytes got;
     CK_GCM_PARAMS params = {iv.p, iv.n, iv.n * 8, NULL, 0, 128};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
     CK_OBJECT_HANDLE key = kat_secret(CKK_AES, kat_bytes(v, "Key"), CKA_SIGN, CKA_VERIFY);
 
     MUST(kat_sign(v, &mech, key, message, &got));
-    kat_same("another MAC", got, want);
+    kat_check_equal("wrong MAC", got, want);
     MUST(kat_verify(v, &mech, key, message, want));
 }
 
-/* The counter has 32 bits beside the RFC's nonce; newer editions of the file split the 16 bytes in
- * halves. */
+/* The counter has 32 bits with the RFC's 96-bit nonce. Newer versions of the file use 64 bits
+ * for each. */
 void kat_chacha20(const struct vector *v, const struct kat_file *file)
 {
     struct bytes nonce = kat_bytes(v, "NONCE");
@@ -198,14 +201,17 @@ void kat_chacha20(const struct vector *v, const struct kat_file *file)
 
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
 
-    both_ways(v, &mech, kat_secret(CKK_CHACHA20, kat_bytes(v, "KEY"), CKA_ENCRYPT, CKA_DECRYPT),
-              kat_bytes(v, "PLAINTEXT"), kat_bytes(v, "CIPHERTEXT"));
+    check_round_trip(v, &mech,
+                     kat_secret(CKK_CHACHA20, kat_bytes(v, "KEY"), CKA_ENCRYPT, CKA_DECRYPT),
+                     kat_bytes(v, "PLAINTEXT"), kat_bytes(v, "CIPHERTEXT"));
 }
 
 void kat_ccm(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes nonce = kat_bytes(v, "Nonce"), aad = kat_bytes(v, "Adata"),
-                 cipher = kat_bytes(v, "CT"), plain = kat_bytes_or_none(v, "Payload");
+    struct bytes nonce = kat_bytes(v, "Nonce");
+    struct bytes aad = kat_bytes(v, "Adata");
+    struct bytes cipher = kat_bytes(v, "CT");
+    struct bytes plain = kat_bytes_or_none(v, "Payload");
     CK_ULONG tag_len = kat_number(v, "Tlen");
     const char *result = kat_text(v, "Result");
     bool is_wrong = result != NULL && strncmp(result, "Fail", 4) == 0;
@@ -214,12 +220,12 @@ void kat_ccm(const struct vector *v, const struct kat_file *file)
     CK_OBJECT_HANDLE key = kat_secret(CKK_AES, kat_bytes(v, "Key"), CKA_ENCRYPT, CKA_DECRYPT);
 
     if (kat_number(v, "Alen") == 0)
-        params.ulAADLen = 0; /* the file says 00 */
+        params.ulAADLen = 0; /* the file writes an empty value as 00 */
     plain.n = kat_number(v, "Plen") == 0 ? 0 : plain.n;
     if (is_wrong)
         must_not_decrypt(v, &mech, key, cipher);
     else
-        both_ways(v, &mech, key, plain, cipher);
+        check_round_trip(v, &mech, key, plain, cipher);
 }
 
 void kat_xts(const struct vector *v, const struct kat_file *file)
@@ -228,43 +234,45 @@ void kat_xts(const struct vector *v, const struct kat_file *file)
     CK_MECHANISM mech = {file->mechanism, tweak.p, tweak.n};
 
     if (kat_number(v, "DataUnitLen") % 8 != 0)
-        row_skip("a length in bits");
-    both_ways(v, &mech, kat_secret(CKK_AES_XTS, kat_bytes(v, "Key"), CKA_ENCRYPT, CKA_DECRYPT),
-              kat_bytes(v, "PT"), kat_bytes(v, "CT"));
+        case_skip("length is not a whole number of bytes");
+    check_round_trip(v, &mech,
+                     kat_secret(CKK_AES_XTS, kat_bytes(v, "Key"), CKA_ENCRYPT, CKA_DECRYPT),
+                     kat_bytes(v, "PT"), kat_bytes(v, "CT"));
 }
 
 void kat_chacha(const struct vector *v, const struct kat_file *file)
 {
     bool is_openssl = kat_has(v, "Ciphertext");
-    struct bytes nonce = kat_bytes(v, is_openssl ? "IV" : "NONCE"),
-                 aad = kat_bytes_or_none(v, is_openssl ? "AAD" : "AD"),
-                 cipher = join(kat_bytes(v, is_openssl ? "Ciphertext" : "CT"), kat_bytes(v, "Tag"));
+    struct bytes nonce = kat_bytes(v, is_openssl ? "IV" : "NONCE");
+    struct bytes aad = kat_bytes_or_none(v, is_openssl ? "AAD" : "AD");
+    struct bytes cipher = join(kat_bytes(v, is_openssl ? "Ciphertext" : "CT"), kat_bytes(v, "Tag"));
     CK_SALSA20_CHACHA20_POLY1305_PARAMS params = {nonce.p, nonce.n, aad.p, aad.n};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
     CK_OBJECT_HANDLE key = kat_secret(CKK_CHACHA20, kat_bytes(v, "Key"), CKA_ENCRYPT, CKA_DECRYPT);
 
     if (nonce.n != 12)
-        row_skip("a nonce of another length than 12");
+        case_skip("nonce is not 12 bytes");
     if (kat_has(v, "Result"))
         must_not_decrypt(v, &mech, key, cipher);
     else
-        both_ways(v, &mech, key, kat_bytes(v, is_openssl ? "Plaintext" : "IN"), cipher);
+        check_round_trip(v, &mech, key, kat_bytes(v, is_openssl ? "Plaintext" : "IN"), cipher);
 }
 
-/* HMAC and CMAC; `extra` is the key's type. */
+/* HMAC and CMAC. `extra` is the key type. */
 void kat_mac(const struct vector *v, const struct kat_file *file)
 {
     CK_MECHANISM mech = {file->mechanism, NULL, 0};
-    struct bytes message = kat_bytes(v, kat_has(v, "Msg") ? "Msg" : "MESSAGE"),
-                 want = kat_bytes(v, kat_has(v, "MD") ? "MD" : "OUTPUT"), got;
+    struct bytes message = kat_bytes(v, kat_has(v, "Msg") ? "Msg" : "MESSAGE");
+    struct bytes want = kat_bytes(v, kat_has(v, "MD") ? "MD" : "OUTPUT");
+    struct bytes got;
     CK_OBJECT_HANDLE key = kat_secret(file->extra, kat_bytes(v, "Key"), CKA_SIGN, CKA_VERIFY);
 
     CK_RV rv = kat_sign(v, &mech, key, message, &got);
 
     if (rv == CKR_KEY_SIZE_RANGE)
-        row_skip("a key of this size");
+        case_skip("unsupported key size");
     MUST(rv);
-    kat_same("another MAC", got, want);
+    kat_check_equal("wrong MAC", got, want);
     MUST(kat_verify(v, &mech, key, message, want));
     want.p[0] ^= 1;
     CHECK(kat_verify(v, &mech, key, message, want) == CKR_SIGNATURE_INVALID);
@@ -288,5 +296,5 @@ void kat_digest(const struct vector *v, const struct kat_file *file)
         MUST(F->C_DigestFinal(kat_session, got.p, &got.n));
     }
 
-    kat_same("another digest", got, kat_bytes(v, "MD"));
+    kat_check_equal("wrong digest", got, kat_bytes(v, "MD"));
 }

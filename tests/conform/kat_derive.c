@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Vectors of key wrapping, key agreement and key derivation.
+ * Known-answer handlers for key wrapping, key agreement and key derivation.
  */
 #include "tests/conform/kat.h"
 
@@ -8,12 +8,13 @@
 #include <stdlib.h>
 #include <strings.h>
 
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
 static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
 static CK_KEY_TYPE generic = CKK_GENERIC_SECRET;
 
-/* A made secret must be these bytes: read, or where the token keeps it to itself, used. */
-static void same_secret(const struct vector *v, CK_OBJECT_HANDLE key, struct bytes want)
+/* Checks that `key` has the value `want`. A sensitive key is compared by computing an HMAC. */
+static void check_secret(const struct vector *v, CK_OBJECT_HANDLE key, struct bytes want)
 {
     struct bytes got = {kat_alloc(4096), 4096};
     struct bytes mac;
@@ -26,13 +27,13 @@ static void same_secret(const struct vector *v, CK_OBJECT_HANDLE key, struct byt
         MUST(kat_sign(v, &hmac, key, want, &mac));
         MUST(kat_sign(v, &hmac, kat_secret(CKK_GENERIC_SECRET, want, CKA_SIGN, CKA_VERIFY), want,
                       &wanted_mac));
-        kat_same("another key, as its MAC shows", mac, wanted_mac);
+        kat_check_equal("wrong key (compared by HMAC)", mac, wanted_mac);
         return;
     }
 
     MUST(rv);
     got.n = read.ulValueLen;
-    kat_same("another key", got, want);
+    kat_check_equal("wrong key", got, want);
 }
 
 #define SECRET_TEMPLATE(name, len)                                           \
@@ -49,7 +50,7 @@ static CK_RV derive(CK_MECHANISM *mech, CK_OBJECT_HANDLE base, CK_ULONG len, CK_
     CK_RV rv = F->C_DeriveKey(kat_session, mech, base, template, 6, ret);
 
     if (rv == CKR_KEY_SIZE_RANGE || rv == CKR_ATTRIBUTE_VALUE_INVALID)
-        row_skip("a key of this size");
+        case_skip("unsupported key size");
     return rv;
 }
 
@@ -57,33 +58,33 @@ void kat_wrap(const struct vector *v, const struct kat_file *file)
 {
     bool is_botan = kat_has(v, "Output");
 
-    if (!has(file->mechanism, CKF_WRAP | CKF_UNWRAP))
-        row_skip("no wrapping");
+    if (!has_mechanism(file->mechanism, CKF_WRAP | CKF_UNWRAP))
+        case_skip("no wrapping");
 
     CK_MECHANISM mech = {file->mechanism, NULL, 0};
-    struct bytes plain = kat_bytes_or_none(v, is_botan ? "Input" : "P"),
-                 wrapped = kat_bytes(v, is_botan ? "Output" : "C");
+    struct bytes plain = kat_bytes_or_none(v, is_botan ? "Input" : "P");
+    struct bytes wrapped = kat_bytes(v, is_botan ? "Output" : "C");
     struct bytes got = {kat_alloc(plain.n + 64), plain.n + 64};
-    CK_OBJECT_HANDLE by = kat_secret(CKK_AES, kat_bytes(v, is_botan ? "Key" : "K"), CKA_WRAP,
-                                     CKA_UNWRAP),
-                     key = 0;
+    CK_OBJECT_HANDLE by =
+        kat_secret(CKK_AES, kat_bytes(v, is_botan ? "Key" : "K"), CKA_WRAP, CKA_UNWRAP);
+    CK_OBJECT_HANDLE key = 0;
 
     SECRET_TEMPLATE(template, plain.n);
     CK_RV rv = F->C_UnwrapKey(kat_session, &mech, by, wrapped.p, wrapped.n, template, 5, &key);
 
     if (kat_has(v, "FAIL")) {
         if (rv != CKR_WRAPPED_KEY_INVALID && rv != CKR_WRAPPED_KEY_LEN_RANGE)
-            row_fail("a wrong wrapping", rv);
+            case_fail("invalid wrapped key was not rejected", rv);
         return;
     }
 
     if (rv == CKR_KEY_SIZE_RANGE || rv == CKR_WRAPPED_KEY_LEN_RANGE)
-        row_skip("a key of this size");
+        case_skip("unsupported key size");
     MUST(rv);
-    same_secret(v, key, plain);
+    check_secret(v, key, plain);
     MUST(F->C_WrapKey(kat_session, &mech, by,
                       kat_secret(CKK_GENERIC_SECRET, plain, CKA_SIGN, CKA_VERIFY), got.p, &got.n));
-    kat_same("wrapped otherwise", got, wrapped);
+    kat_check_equal("wrong wrapped key", got, wrapped);
 }
 
 /* --- agreement --- */
@@ -91,7 +92,8 @@ void kat_wrap(const struct vector *v, const struct kat_file *file)
 static const struct {
     const char *name;
     CK_BYTE oid[12];
-    CK_ULONG oid_len, len;
+    CK_ULONG oid_len;
+    CK_ULONG len;
 } curves[] = {
     {"EC", {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07}, 10, 32},
     {"ED", {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22}, 7, 48},
@@ -103,8 +105,10 @@ static const struct {
 
 static void put(CK_BYTE *to, struct bytes from, CK_ULONG len)
 {
-    while (from.n > len)
-        from.p++, from.n--;
+    while (from.n > len) {
+        from.p++;
+        from.n--;
+    }
     memcpy(to + len - from.n, from.p, from.n);
 }
 
@@ -122,12 +126,12 @@ static CK_OBJECT_HANDLE private_key(CK_KEY_TYPE type, CK_ATTRIBUTE params, struc
     CK_RV rv = F->C_CreateObject(kat_session, template, 7, &key);
 
     if (rv == CKR_CURVE_NOT_SUPPORTED || rv == CKR_ATTRIBUTE_VALUE_INVALID)
-        row_skip("a curve that the token does not have");
+        case_skip("curve not supported by the token");
     MUST(rv);
     return key;
 }
 
-/* NIST's files have pairs of ours (IUT) and the peer's (CAVS); the RFC's have A and B. */
+/* NIST's files name our key IUT and the peer's CAVS. The RFC's file names them A and B. */
 void kat_ecdh(const struct vector *v, const struct kat_file *file)
 {
     bool is_rfc = kat_has(v, "x_Z");
@@ -142,7 +146,7 @@ void kat_ecdh(const struct vector *v, const struct kat_file *file)
     CK_ULONG len;
 
     if (curve == NULL && is_rfc)
-        row_fail("no curve", CKR_OK);
+        case_fail("no curve", CKR_OK);
     if (!is_rfc) /* [EC - SHA256] */
         for (size_t i = 0; i < v->n; i++)
             if (strlen(v->fields[i].name) > 5 && strncmp(v->fields[i].name + 2, " - SHA", 6) == 0)
@@ -152,7 +156,7 @@ void kat_ecdh(const struct vector *v, const struct kat_file *file)
            strncmp(curve, curves[c].name, strlen(curves[c].name)) != 0)
         c++;
     if (curve == NULL || c == LEN(curves))
-        row_skip("a curve that nobody needs");
+        case_skip("curve not covered by this test");
 
     len = curves[c].len;
     put(point + 1, kat_bytes(v, is_rfc ? "x_qB" : "QsCAVSx"), len);
@@ -166,25 +170,25 @@ void kat_ecdh(const struct vector *v, const struct kat_file *file)
                     (struct bytes){value, len});
 
     CK_RV rv = derive(&mech, base, len, &key);
-    if (result != NULL && result[0] == 'F') { /* a point that is none, or a Z that is another */
+    if (result != NULL && result[0] == 'F') { /* the point is invalid or Z is wrong */
         CK_BYTE got[66];
         CK_ATTRIBUTE read = {CKA_VALUE, got, sizeof(got)};
         if (rv == CKR_OK && F->C_GetAttributeValue(kat_session, key, &read, 1) == CKR_OK &&
             memcmp(got, secret.p, secret.n) == 0 && strstr(result, "(0") == NULL &&
             strstr(result, "Z") != NULL)
-            row_fail("a wrong Z came out", rv);
+            case_fail("derived the incorrect Z of a negative vector", rv);
         return;
     }
 
     MUST(rv);
-    same_secret(v, key, secret);
+    check_secret(v, key, secret);
 }
 
-/* X25519, X448 (`extra` 1). */
+/* X25519, or X448 if `extra` is 1. */
 void kat_montgomery(const struct vector *v, const struct kat_file *file)
 {
-    static CK_BYTE x25519[] = {0x06, 0x03, 0x2b, 0x65, 0x6e},
-                   x448[] = {0x06, 0x03, 0x2b, 0x65, 0x6f};
+    static CK_BYTE x25519[] = {0x06, 0x03, 0x2b, 0x65, 0x6e};
+    static CK_BYTE x448[] = {0x06, 0x03, 0x2b, 0x65, 0x6f};
     struct bytes point = kat_bytes(v, "INPUT_U");
     struct bytes want = kat_bytes(v, "OUTPUT_U");
     CK_ECDH1_DERIVE_PARAMS params = {CKD_NULL, 0, NULL, point.n, point.p};
@@ -192,23 +196,24 @@ void kat_montgomery(const struct vector *v, const struct kat_file *file)
     CK_MECHANISM_INFO info;
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
 
-    if (F->C_GetMechanismInfo(the_slot, CKM_EC_MONTGOMERY_KEY_PAIR_GEN, &info) != CKR_OK)
-        row_skip("no CKM_EC_MONTGOMERY_KEY_PAIR_GEN");
+    if (F->C_GetMechanismInfo(test_slot, CKM_EC_MONTGOMERY_KEY_PAIR_GEN, &info) != CKR_OK)
+        case_skip("no CKM_EC_MONTGOMERY_KEY_PAIR_GEN");
     MUST(derive(&mech,
                 private_key(CKK_EC_MONTGOMERY,
                             (CK_ATTRIBUTE){CKA_EC_PARAMS, file->extra == 1 ? x448 : x25519, 5},
                             kat_bytes(v, "INPUT_SCALAR")),
                 want.n, &key));
-    same_secret(v, key, want);
+    check_secret(v, key, want);
 }
 
 /* --- derivation --- */
 
-/* `extra` 0: SHA-1, 1: SHA-256. */
+/* The hash is SHA-256 if `extra` is 1, and SHA-1 otherwise. */
 void kat_hkdf(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes salt = kat_bytes_or_none(v, "salt"), info = kat_bytes_or_none(v, "info"),
-                 want = kat_bytes(v, "OKM");
+    struct bytes salt = kat_bytes_or_none(v, "salt");
+    struct bytes info = kat_bytes_or_none(v, "info");
+    struct bytes want = kat_bytes(v, "OKM");
     CK_HKDF_PARAMS params = {CK_TRUE,
                              CK_TRUE,
                              file->extra == 1 ? CKM_SHA256 : CKM_SHA_1,
@@ -223,7 +228,7 @@ void kat_hkdf(const struct vector *v, const struct kat_file *file)
 
     MUST(derive(&mech, kat_secret(CKK_GENERIC_SECRET, kat_bytes(v, "IKM"), CKA_DERIVE, CKA_DERIVE),
                 want.n, &key));
-    same_secret(v, key, want);
+    check_secret(v, key, want);
 }
 
 void kat_kbkdf(const struct vector *v, const struct kat_file *file)
@@ -253,7 +258,7 @@ void kat_kbkdf(const struct vector *v, const struct kat_file *file)
     while (p < LEN(prfs) && prf != NULL && strncmp(prf, prfs[p].name, strlen(prfs[p].name)) != 0)
         p++;
     if (prf == NULL || p == LEN(prfs))
-        row_skip("a PRF with triple DES");
+        case_skip("a PRF with triple DES");
     if (where != NULL && strcmp(where, "MIDDLE_FIXED") == 0) {
         before = kat_bytes(v, "DataBeforeCtrData");
         after = kat_bytes(v, "DataAfterCtrData");
@@ -275,7 +280,7 @@ void kat_kbkdf(const struct vector *v, const struct kat_file *file)
                       want.n, &key);
 
     MUST(rv);
-    same_secret(v, key, want);
+    check_secret(v, key, want);
 }
 
 static struct bytes text_bytes(const char *text)
@@ -293,8 +298,9 @@ static struct bytes text_bytes(const char *text)
 
 void kat_pbkdf2(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes password = text_bytes(kat_text(v, "PASSWORD")),
-                 salt = text_bytes(kat_text(v, "SALT")), want = kat_bytes(v, "DERIVED_KEY");
+    struct bytes password = text_bytes(kat_text(v, "PASSWORD"));
+    struct bytes salt = text_bytes(kat_text(v, "SALT"));
+    struct bytes want = kat_bytes(v, "DERIVED_KEY");
 
     static const struct {
         const char *name;
@@ -324,8 +330,8 @@ void kat_pbkdf2(const struct vector *v, const struct kat_file *file)
         if (strcmp(prf, prfs[i].name) == 0)
             params.prf = prfs[i].prf;
     if (params.iterations > 1000000)
-        row_skip("too many iterations");
+        case_skip("too many iterations");
 
     MUST(F->C_GenerateKey(kat_session, &mech, template, 6, &key));
-    same_secret(v, key, want);
+    check_secret(v, key, want);
 }

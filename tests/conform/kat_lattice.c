@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Vectors of ML-KEM and ML-DSA: keys from their seeds, and what an encapsulated secret is (FIPS
- * 203, 204).
+ * Known-answer handlers for ML-KEM and ML-DSA: key generation from a seed, and decapsulation
+ * (FIPS 203 and 204).
  */
 #include "tests/conform/kat.h"
 
 #define INFO_MAX 4096
 
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
 
-/* A private key of the vector's set, from its seed or its value. */
+/* Imports a private key with the vector's parameter set, from a seed or an expanded value. */
 static CK_OBJECT_HANDLE private_key(const struct vector *v, CK_KEY_TYPE type,
                                     CK_ATTRIBUTE_TYPE from, const char *field)
 {
@@ -35,8 +36,11 @@ void kat_lattice_keys(const struct vector *v, const struct kat_file *file)
 
     MUST(F->C_GetAttributeValue(kat_session, private_key(v, file->extra, CKA_SEED, "seed"), &read,
                                 1));
-    CHECK(read.ulValueLen > want.n); /* the key is the structure's end */
-    kat_same("another public key", (struct bytes){info.p + read.ulValueLen - want.n, want.n}, want);
+
+    /* The raw key is at the end of the SubjectPublicKeyInfo. */
+    CHECK(read.ulValueLen > want.n);
+    kat_check_equal("wrong public key", (struct bytes){info.p + read.ulValueLen - want.n, want.n},
+                    want);
 }
 
 void kat_decapsulate(const struct vector *v, const struct kat_file *file)
@@ -57,5 +61,5 @@ void kat_decapsulate(const struct vector *v, const struct kat_file *file)
                                template, 4, cipher.p, cipher.n, &key));
     MUST(F->C_GetAttributeValue(kat_session, key, &read, 1));
     got.n = read.ulValueLen;
-    kat_same("another secret", got, kat_bytes(v, "secret"));
+    kat_check_equal("wrong secret", got, kat_bytes(v, "secret"));
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The formats of vector files. A block without the field that ends a vector holds for the vectors
- * below it, as a section does.
+ * Parsers for the vector file formats. A block that lacks the field that completes a vector
+ * applies to all following vectors, like a section header.
  */
 #include "tests/conform/kat.h"
 
@@ -10,23 +10,23 @@
 #include <stdlib.h>
 #include <strings.h>
 
-static struct vector now;
-static CK_BYTE *given[64];
-static size_t n_given;
+static struct vector current;
+static CK_BYTE *allocations[64];
+static size_t n_allocations;
 
 CK_BYTE *kat_alloc(size_t len)
 {
     CK_BYTE *p = calloc(1, len + 1);
 
-    if (p == NULL || n_given == LEN(given))
+    if (p == NULL || n_allocations == LEN(allocations))
         abort();
-    return given[n_given++] = p;
+    return allocations[n_allocations++] = p;
 }
 
-void kat_forget(void)
+void kat_free_all(void)
 {
-    while (n_given > 0)
-        free(given[--n_given]);
+    while (n_allocations > 0)
+        free(allocations[--n_allocations]);
 }
 
 /* --- fields --- */
@@ -42,34 +42,34 @@ static size_t find(const struct vector *v, const char *name)
 
 static void set(const char *name, const char *value, bool is_kept)
 {
-    size_t at = find(&now, name);
+    size_t at = find(&current, name);
 
     if (at == KAT_FIELDS_MAX)
         abort();
-    if (at == now.n)
-        now.n++;
+    if (at == current.n)
+        current.n++;
 
-    free(now.fields[at].value);
-    snprintf(now.fields[at].name, sizeof(now.fields[at].name), "%.47s", name);
-    now.fields[at].value = value == NULL ? NULL : strdup(value);
-    now.fields[at].is_kept = is_kept;
+    free(current.fields[at].value);
+    snprintf(current.fields[at].name, sizeof(current.fields[at].name), "%.47s", name);
+    current.fields[at].value = value == NULL ? NULL : strdup(value);
+    current.fields[at].is_kept = is_kept;
 }
 
 static void drop(bool is_all)
 {
     size_t kept = 0;
 
-    for (size_t i = 0; i < now.n; i++) {
-        if (now.fields[i].is_kept && !is_all) {
-            now.fields[kept++] = now.fields[i];
+    for (size_t i = 0; i < current.n; i++) {
+        if (current.fields[i].is_kept && !is_all) {
+            current.fields[kept++] = current.fields[i];
             continue;
         }
 
-        free(now.fields[i].value);
+        free(current.fields[i].value);
     }
 
-    now.n = kept;
-    memset(&now.fields[kept], 0, sizeof(now.fields) - kept * sizeof(now.fields[0]));
+    current.n = kept;
+    memset(&current.fields[kept], 0, sizeof(current.fields) - kept * sizeof(current.fields[0]));
 }
 
 const char *kat_text(const struct vector *v, const char *name)
@@ -114,7 +114,7 @@ struct bytes kat_bytes_or_none(const struct vector *v, const char *name)
         return b;
     }
 
-    if (len % 2 == 1) { /* a number without its leading 0 */
+    if (len % 2 == 1) { /* the leading zero is omitted */
         b.p[b.n++] = (CK_BYTE)digit(*text);
         text++;
     }
@@ -127,39 +127,39 @@ struct bytes kat_bytes_or_none(const struct vector *v, const char *name)
 struct bytes kat_bytes(const struct vector *v, const char *name)
 {
     if (kat_text(v, name) == NULL)
-        row_fail(name, CKR_OK);
+        case_fail(name, CKR_OK);
     return kat_bytes_or_none(v, name);
 }
 
 /* --- lines --- */
 
-struct reading {
+struct parser {
     const struct kat_file *file;
     void (*found)(const struct vector *v, void *context);
     void *context;
 };
 
-static void end_vector(struct reading *r)
+static void end_vector(struct parser *r)
 {
-    r->found(&now, r->context);
-    now.index++;
+    r->found(&current, r->context);
+    current.index++;
 }
 
-/* A block is over. */
-static void end_block(struct reading *r)
+/* Handles the end of a block, which is either a vector or fields shared by later vectors. */
+static void end_block(struct parser *r)
 {
-    if (kat_has(&now, r->file->last)) {
+    if (kat_has(&current, r->file->last)) {
         end_vector(r);
 
         /* An RSA exponent is given once for all vectors of a modulus. */
-        for (size_t i = 0; i < now.n; i++)
-            now.fields[i].is_kept |= strcmp(now.fields[i].name, "e") == 0;
+        for (size_t i = 0; i < current.n; i++)
+            current.fields[i].is_kept |= strcmp(current.fields[i].name, "e") == 0;
         drop(false);
         return;
     }
 
-    for (size_t i = 0; i < now.n; i++)
-        now.fields[i].is_kept = true;
+    for (size_t i = 0; i < current.n; i++)
+        current.fields[i].is_kept = true;
 }
 
 static char *trim(char *text)
@@ -174,8 +174,8 @@ static char *trim(char *text)
     return text;
 }
 
-/* "name = value" or a name alone. */
-static void take_pair(char *text, bool is_kept)
+/* Parses "name = value" or a name without a value. */
+static void parse_field(char *text, bool is_kept)
 {
     char *value = strchr(text, '=');
 
@@ -184,11 +184,11 @@ static void take_pair(char *text, bool is_kept)
     set(trim(text), value == NULL ? NULL : trim(value), is_kept);
 }
 
-static void nist_line(struct reading *r, char *line)
+static void nist_line(struct parser *r, char *line)
 {
     char *state = NULL;
 
-    if (line[0] == '\t' || line[0] == '#') /* how an answer comes about; a comment */
+    if (line[0] == '\t' || line[0] == '#') /* intermediate values or a comment */
         return;
 
     line = trim(line);
@@ -202,13 +202,13 @@ static void nist_line(struct reading *r, char *line)
         else
             for (char *part = strtok_r(line + 1, ",", &state); part != NULL;
                  part = strtok_r(NULL, ",", &state))
-                take_pair(part, true);
+                parse_field(part, true);
     } else {
-        take_pair(line, false);
+        parse_field(line, false);
     }
 }
 
-static void pkcs_line(struct reading *r, char *line)
+static void pkcs_line(struct parser *r, char *line)
 {
     static char name[48];
     static char value[8192];
@@ -240,17 +240,15 @@ static void pkcs_line(struct reading *r, char *line)
     }
 }
 
-static void colon_line(struct reading *r, char *line)
+static void colon_line(struct parser *r, char *line)
 {
     char name[2] = "0";
-    char *state = NULL;
 
     if (line[0] == '\n' || line[0] == '#')
         return;
 
     for (char *part; (part = strsep(&line, ":")) != NULL && *name < '4'; (*name)++)
         set(name, part, false);
-    (void)state;
     end_vector(r);
     drop(true);
 }
@@ -258,18 +256,18 @@ static void colon_line(struct reading *r, char *line)
 bool kat_read(const char *path, const struct kat_file *file,
               void (*found)(const struct vector *v, void *context), void *context)
 {
-    static void (*const lines[])(struct reading *, char *) = {
+    static void (*const lines[])(struct parser *, char *) = {
         [NIST] = nist_line, [PKCS] = pkcs_line, [COLON] = colon_line};
-    struct reading r = {file, found, context};
+    struct parser r = {file, found, context};
     FILE *in = fopen(path, "re");
     char *line = NULL;
-    size_t room = 0;
+    size_t capacity = 0;
 
     if (in == NULL)
         return false;
 
-    now.index = 0;
-    while (getline(&line, &room, in) > 0)
+    current.index = 0;
+    while (getline(&line, &capacity, in) > 0)
         lines[file->format](&r, line);
     if (file->format == NIST)
         end_block(&r);

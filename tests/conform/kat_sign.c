@@ -1,20 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Vectors of RSA, ECDSA and EdDSA.
+ * Known-answer handlers for RSA, ECDSA and EdDSA.
  */
 #include "tests/conform/kat.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
 
-/* --- which mechanism a hash's name means --- */
+/* --- mechanisms by hash name --- */
 
 static const struct {
     const char *name;
     unsigned bits;
-    CK_MECHANISM_TYPE digest, pkcs, pss, ecdsa;
+    CK_MECHANISM_TYPE digest;
+    CK_MECHANISM_TYPE pkcs;
+    CK_MECHANISM_TYPE pss;
+    CK_MECHANISM_TYPE ecdsa;
     CK_RSA_PKCS_MGF_TYPE mgf;
 } hashes[] = {
     {"SHA1", 1, CKM_SHA_1, CKM_SHA1_RSA_PKCS, CKM_SHA1_RSA_PKCS_PSS, CKM_ECDSA_SHA1, CKG_MGF1_SHA1},
@@ -41,7 +45,7 @@ static size_t hash_by_name(const char *name)
     for (size_t i = 0; name != NULL && i < LEN(hashes); i++)
         if (strcmp(name, hashes[i].name) == 0)
             return i;
-    row_skip("another hash");
+    case_skip("unsupported hash");
 }
 
 static size_t hash_by_bits(CK_ULONG bits)
@@ -49,15 +53,17 @@ static size_t hash_by_bits(CK_ULONG bits)
     for (size_t i = 0; i < LEN(hashes); i++)
         if (hashes[i].bits == bits)
             return i;
-    row_skip("another hash");
+    case_skip("unsupported hash");
 }
 
 /* --- keys --- */
 
-static struct bytes number(struct bytes b) /* without leading zeros */
+static struct bytes strip_zeros(struct bytes b)
 {
-    while (b.n > 1 && b.p[0] == 0)
-        b.p++, b.n--;
+    while (b.n > 1 && b.p[0] == 0) {
+        b.p++;
+        b.n--;
+    }
     return b;
 }
 
@@ -65,8 +71,8 @@ static CK_OBJECT_HANDLE rsa_public(struct bytes modulus, struct bytes exponent)
 {
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     CK_KEY_TYPE type = CKK_RSA;
-    struct bytes n = number(modulus);
-    struct bytes e = number(exponent);
+    struct bytes n = strip_zeros(modulus);
+    struct bytes e = strip_zeros(exponent);
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
                                {CKA_KEY_TYPE, &type, sizeof(type)},
                                {CKA_MODULUS, n.p, n.n},
@@ -76,7 +82,7 @@ static CK_OBJECT_HANDLE rsa_public(struct bytes modulus, struct bytes exponent)
     CK_RV rv = F->C_CreateObject(kat_session, template, 5, &key);
 
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID || rv == CKR_KEY_SIZE_RANGE)
-        row_skip("a key of this size");
+        case_skip("unsupported key size");
     MUST(rv);
     return key;
 }
@@ -105,18 +111,18 @@ static CK_OBJECT_HANDLE rsa_private(const struct vector *v, CK_ATTRIBUTE_TYPE us
     CK_RV rv;
 
     for (size_t i = 0; i < LEN(parts); i++) {
-        struct bytes b = number(kat_bytes(v, parts[i].name));
+        struct bytes b = strip_zeros(kat_bytes(v, parts[i].name));
         template[4 + i] = (CK_ATTRIBUTE){parts[i].type, b.p, b.n};
     }
 
     rv = F->C_CreateObject(kat_session, template, 12, &key);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID || rv == CKR_KEY_SIZE_RANGE)
-        row_skip("a key of this size");
+        case_skip("unsupported key size");
     MUST(rv);
     return key;
 }
 
-/* --- verdicts --- */
+/* --- expected results --- */
 
 static bool is_good(const struct vector *v)
 {
@@ -128,18 +134,18 @@ static bool is_good(const struct vector *v)
 static void expect(CK_RV rv, bool is_right)
 {
     if (rv == CKR_KEY_SIZE_RANGE)
-        row_skip("a key of this size");
+        case_skip("unsupported key size");
     if (is_right)
         MUST(rv);
     else if (rv != CKR_SIGNATURE_INVALID && rv != CKR_SIGNATURE_LEN_RANGE)
-        row_fail("a wrong signature", rv);
+        case_fail("invalid signature was not rejected", rv);
 }
 
-/* A mechanism that the token does not list is not tested by this vector. */
+/* Skips the vector if the token cannot verify with the mechanism. */
 static void need_verify(CK_MECHANISM_TYPE type)
 {
-    if (!has(type, CKF_VERIFY))
-        row_skip("a hash that the token does not verify with");
+    if (!has_mechanism(type, CKF_VERIFY))
+        case_skip("hash not supported for verification");
 }
 
 void kat_rsa_verify(const struct vector *v, const struct kat_file *file)
@@ -153,7 +159,7 @@ void kat_rsa_verify(const struct vector *v, const struct kat_file *file)
     expect(kat_verify(v, &mech, key, kat_bytes(v, "Msg"), kat_bytes(v, "S")), is_good(v));
 }
 
-/* `extra`: the salt's length. */
+/* `extra` is the salt length. */
 void kat_pss_verify(const struct vector *v, const struct kat_file *file)
 {
     size_t h = hash_by_name(kat_text(v, "SHAAlg"));
@@ -166,7 +172,7 @@ void kat_pss_verify(const struct vector *v, const struct kat_file *file)
     expect(kat_verify(v, &mech, key, kat_bytes(v, "Msg"), kat_bytes(v, "S")), is_good(v));
 }
 
-/* RSA Laboratories' own: SHA-1; `extra` is PSS's salt's length. */
+/* RSA Laboratories' vectors, which use SHA-1. `extra` is the PSS salt length, or 0 for v1.5. */
 void kat_rsa_signature(const struct vector *v, const struct kat_file *file)
 {
     CK_RSA_PKCS_PSS_PARAMS params = {CKM_SHA_1, CKG_MGF1_SHA1, file->extra};
@@ -187,10 +193,10 @@ static void decrypt(const struct vector *v, CK_MECHANISM *mech)
     CK_RV rv = F->C_DecryptInit(kat_session, mech, rsa_private(v, CKA_DECRYPT));
 
     if (rv == CKR_KEY_SIZE_RANGE)
-        row_skip("a key of this size");
+        case_skip("unsupported key size");
     MUST(rv);
     MUST(F->C_Decrypt(kat_session, cipher.p, cipher.n, got.p, &got.n));
-    kat_same("decrypted otherwise", got, kat_bytes(v, "Message"));
+    kat_check_equal("wrong plaintext", got, kat_bytes(v, "Message"));
 }
 
 void kat_rsa_decrypt(const struct vector *v, const struct kat_file *file)
@@ -198,13 +204,13 @@ void kat_rsa_decrypt(const struct vector *v, const struct kat_file *file)
     decrypt(v, &(CK_MECHANISM){file->mechanism, NULL, 0});
 }
 
-/* `extra`: the bits of the hash, and 1000 times those of the mask's hash; as the files are named:
- * mask first. */
+/* `extra` is 1000 times the size in bits of the OAEP hash plus that of the MGF1 hash, with 1 for
+ * SHA-1. The file names list the MGF1 hash first. */
 void kat_oaep(const struct vector *v, const struct kat_file *file)
 {
-    size_t hash = hash_by_bits(file->extra % 1000);
-    size_t mask = hash_by_bits(file->extra / 1000);
-    CK_RSA_PKCS_OAEP_PARAMS params = {hashes[mask].digest, hashes[hash].mgf, CKZ_DATA_SPECIFIED,
+    size_t mgf_hash = hash_by_bits(file->extra % 1000);
+    size_t hash = hash_by_bits(file->extra / 1000);
+    CK_RSA_PKCS_OAEP_PARAMS params = {hashes[hash].digest, hashes[mgf_hash].mgf, CKZ_DATA_SPECIFIED,
                                       NULL, 0};
 
     decrypt(v, &(CK_MECHANISM){file->mechanism, &params, sizeof(params)});
@@ -215,7 +221,8 @@ void kat_oaep(const struct vector *v, const struct kat_file *file)
 static const struct {
     const char *name;
     CK_BYTE oid[12];
-    CK_ULONG oid_len, len; /* len: bytes of a coordinate */
+    CK_ULONG oid_len;
+    CK_ULONG len; /* size of a coordinate in bytes */
 } curves[] = {
     {"P-256", {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07}, 10, 32},
     {"P-384", {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22}, 7, 48},
@@ -225,17 +232,17 @@ static const struct {
 
 static void pad(CK_BYTE *to, struct bytes from, CK_ULONG len)
 {
-    from = number(from);
+    from = strip_zeros(from);
     if (from.n > len)
-        row_fail("a coordinate that is too long", CKR_OK);
+        case_fail("a coordinate that is too long", CKR_OK);
     memset(to, 0, len);
     memcpy(to + len - from.n, from.p, from.n);
 }
 
 void kat_ecdsa(const struct vector *v, const struct kat_file *file)
 {
-    const char *section = kat_text(v, "curve"),
-               *hash = section == NULL ? NULL : strchr(section, ',');
+    const char *section = kat_text(v, "curve");
+    const char *hash = section == NULL ? NULL : strchr(section, ',');
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     CK_KEY_TYPE type = CKK_EC;
     CK_BYTE point[3 + 1 + 2 * 66];
@@ -249,14 +256,14 @@ void kat_ecdsa(const struct vector *v, const struct kat_file *file)
     (void)file;
     section = section == NULL ? kat_text(v, "curve") : section;
     if (hash == NULL)
-        row_fail("no curve", CKR_OK);
+        case_fail("no curve", CKR_OK);
 
     while (c < LEN(curves) && strncmp(section, curves[c].name, strlen(curves[c].name)) != 0)
         c++;
     if (c == LEN(curves))
-        row_skip("a curve that nobody needs");
+        case_skip("curve not covered by this test");
 
-    /* ",SHA-256" is SHA256, ",SHA3-256" stays */
+    /* The table spells "SHA-256" as "SHA256", but "SHA3-256" is unchanged. */
     snprintf(name, sizeof(name), "%s%s", strncmp(hash + 1, "SHA-", 4) == 0 ? "SHA" : "",
              hash + (strncmp(hash + 1, "SHA-", 4) == 0 ? 5 : 1));
 
@@ -282,29 +289,31 @@ void kat_ecdsa(const struct vector *v, const struct kat_file *file)
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     rv = F->C_CreateObject(kat_session, template, 5, &key);
     if (rv != CKR_OK && !is_good(v))
-        return; /* the vector's key may be no point */
+        return; /* the vector's public key may be an invalid point */
     if (rv == CKR_CURVE_NOT_SUPPORTED || rv == CKR_ATTRIBUTE_VALUE_INVALID)
-        row_skip("a curve that the token does not have");
+        case_skip("curve not supported by the token");
 
     MUST(rv);
     rv = kat_verify(v, &mech, key, kat_bytes(v, "Msg"), (struct bytes){sig, 2 * len});
     if (is_good(v))
         MUST(rv);
     else if (rv == CKR_OK)
-        row_fail("a wrong signature", rv);
+        case_fail("invalid signature was not rejected", rv);
 }
 
-/* `extra`: 0 Ed25519 (value, public, message, signature || message), 1 Ed448. */
+/* Ed25519 (fields: private key, public key, message, signature || message), or Ed448 if `extra`
+ * is 1. */
 void kat_eddsa(const struct vector *v, const struct kat_file *file)
 {
-    static CK_BYTE ed25519[] = {0x06, 0x03, 0x2b, 0x65, 0x70},
-                   ed448[] = {0x06, 0x03, 0x2b, 0x65, 0x71};
+    static CK_BYTE ed25519[] = {0x06, 0x03, 0x2b, 0x65, 0x70};
+    static CK_BYTE ed448[] = {0x06, 0x03, 0x2b, 0x65, 0x71};
     bool is_448 = file->extra == 1;
-    struct bytes value = kat_bytes(v, is_448 ? "SECRET" : "0"),
-                 public = kat_bytes(v, is_448 ? "PUBLIC" : "1"),
-                 message = kat_bytes(v, is_448 ? "MESSAGE" : "2"),
-                 signature = kat_bytes(v, is_448 ? "SIGNATURE" : "3"),
-                 context = kat_bytes_or_none(v, "CONTEXT"), got;
+    struct bytes value = kat_bytes(v, is_448 ? "SECRET" : "0");
+    struct bytes public = kat_bytes(v, is_448 ? "PUBLIC" : "1");
+    struct bytes message = kat_bytes(v, is_448 ? "MESSAGE" : "2");
+    struct bytes signature = kat_bytes(v, is_448 ? "SIGNATURE" : "3");
+    struct bytes context = kat_bytes_or_none(v, "CONTEXT");
+    struct bytes got;
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     CK_OBJECT_CLASS private_class = CKO_PRIVATE_KEY;
     CK_KEY_TYPE type = CKK_EC_EDWARDS;
@@ -316,7 +325,7 @@ void kat_eddsa(const struct vector *v, const struct kat_file *file)
     struct vector whole = *v;
 
     v = &whole;
-    whole.index = 0; /* the mechanism knows no parts */
+    whole.index = 0; /* EdDSA is single-part only */
     if (is_448)
         mech = (CK_MECHANISM){CKM_EDDSA, &params, sizeof(params)};
     else
@@ -325,27 +334,27 @@ void kat_eddsa(const struct vector *v, const struct kat_file *file)
     value.n = is_448 ? 57 : 32;
     memcpy(point + 2, public.p, public.n);
 
-    CK_ATTRIBUTE of_public[] = {{CKA_CLASS, &class, sizeof(class)},
-                                {CKA_KEY_TYPE, &type, sizeof(type)},
-                                curve,
-                                {CKA_EC_POINT, point, 2 + public.n},
-                                {CKA_VERIFY, &yes, 1}};
-    CK_ATTRIBUTE of_private[] = {{CKA_CLASS, &private_class, sizeof(class)},
-                                 {CKA_KEY_TYPE, &type, sizeof(type)},
-                                 curve,
-                                 {CKA_VALUE, value.p, value.n},
-                                 {CKA_SIGN, &yes, 1}};
-    MUST(F->C_CreateObject(kat_session, of_public, 5, &key));
+    CK_ATTRIBUTE public_template[] = {{CKA_CLASS, &class, sizeof(class)},
+                                      {CKA_KEY_TYPE, &type, sizeof(type)},
+                                      curve,
+                                      {CKA_EC_POINT, point, 2 + public.n},
+                                      {CKA_VERIFY, &yes, 1}};
+    CK_ATTRIBUTE private_template[] = {{CKA_CLASS, &private_class, sizeof(class)},
+                                       {CKA_KEY_TYPE, &type, sizeof(type)},
+                                       curve,
+                                       {CKA_VALUE, value.p, value.n},
+                                       {CKA_SIGN, &yes, 1}};
+    MUST(F->C_CreateObject(kat_session, public_template, 5, &key));
 
     CK_RV rv = kat_verify(v, &mech, key, message, signature);
     if (context.n > 0 && rv == CKR_MECHANISM_PARAM_INVALID)
-        row_skip("a context, which the token's OpenSSL cannot");
+        case_skip("context not supported by the token's OpenSSL");
     MUST(rv);
     signature.p[3] ^= 1;
     CHECK(kat_verify(v, &mech, key, message, signature) == CKR_SIGNATURE_INVALID);
     signature.p[3] ^= 1;
-    rv = F->C_CreateObject(kat_session, of_private, 5, &key);
+    rv = F->C_CreateObject(kat_session, private_template, 5, &key);
     MUST(rv);
     MUST(kat_sign(v, &mech, key, message, &got));
-    kat_same("another signature", got, signature);
+    kat_check_equal("wrong signature", got, signature);
 }

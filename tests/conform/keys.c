@@ -1,44 +1,45 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys for the rows. Symmetric keys are session objects, made at each request; key pairs are token
- * objects, made once in a run since that takes time, found again by label, and destroyed at its
- * end.
+ * Keys for the test cases. Secret keys are created on each request. Key pairs are slow to
+ * generate, so they are token objects that are generated once per run, found by label or ID and
+ * destroyed at the end.
  */
 #include "tests/conform/keys.h"
 
 #define PAIR_LABEL "conform pair"
 
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
 static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
 
-bool has(CK_MECHANISM_TYPE type, CK_FLAGS flags)
+bool has_mechanism(CK_MECHANISM_TYPE type, CK_FLAGS flags)
 {
     CK_MECHANISM_INFO info;
 
-    return F->C_GetMechanismInfo(the_slot, type, &info) == CKR_OK && (info.flags & flags) == flags;
+    return F->C_GetMechanismInfo(test_slot, type, &info) == CKR_OK && (info.flags & flags) == flags;
 }
 
-void need(const char *name, CK_MECHANISM_TYPE type, CK_FLAGS flags)
+void require_mechanism(const char *name, CK_MECHANISM_TYPE type, CK_FLAGS flags)
 {
     static char why[64] = "no ";
 
-    if (has(type, flags))
+    if (has_mechanism(type, flags))
         return;
 
     strncpy(why + 3, name, sizeof(why) - 4);
-    row_skip(why);
+    case_skip(why);
 }
 
 /* --- symmetric --- */
 
-CK_OBJECT_HANDLE aes(CK_SESSION_HANDLE s, CK_ULONG usages)
+CK_OBJECT_HANDLE secret_key(CK_SESSION_HANDLE s, CK_ULONG usages)
 {
-    static CK_BYTE value[32] =
-        "0123456789abcde"; /* SoftHSM wants an HMAC key as long as the hash */
+    /* SoftHSM requires an HMAC key at least as long as the hash. */
+    static CK_BYTE value[32] = "0123456789abcde";
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
-    CK_KEY_TYPE type = usages & OF_GENERIC ? CKK_GENERIC_SECRET : CKK_AES;
+    CK_KEY_TYPE type = usages & IS_GENERIC ? CKK_GENERIC_SECRET : CKK_AES;
     CK_BBOOL is_sensitive = (usages & IS_SENSITIVE) != 0;
-    CK_BBOOL is_extractable = !(usages & IS_KEPT);
+    CK_BBOOL is_extractable = !(usages & IS_UNEXTRACTABLE);
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     CK_ATTRIBUTE template[16] = {{CKA_CLASS, &class, sizeof(class)},
                                  {CKA_KEY_TYPE, &type, sizeof(type)},
@@ -88,25 +89,25 @@ static void make_pair(CK_SESSION_HANDLE s, CK_KEY_TYPE type)
     CK_BYTE f4[] = {1, 0, 1};
     CK_OBJECT_HANDLE public;
     CK_OBJECT_HANDLE private;
-    CK_ATTRIBUTE of_public[] = {{CKA_TOKEN, &yes, 1},
-                                {CKA_VERIFY, &yes, 1},
-                                {CKA_LABEL, PAIR_LABEL, strlen(PAIR_LABEL)},
-                                is_rsa ? (CK_ATTRIBUTE){CKA_MODULUS_BITS, &bits, sizeof(bits)}
-                                       : (CK_ATTRIBUTE){CKA_EC_PARAMS, p256, sizeof(p256)},
-                                {CKA_ENCRYPT, &yes, 1},
-                                {CKA_PUBLIC_EXPONENT, f4, sizeof(f4)}};
-    CK_ATTRIBUTE of_private[] = {{CKA_TOKEN, &yes, 1},
-                                 {CKA_PRIVATE, &yes, 1},
-                                 {CKA_SENSITIVE, &yes, 1},
-                                 {CKA_SIGN, &yes, 1},
-                                 {CKA_LABEL, PAIR_LABEL, strlen(PAIR_LABEL)},
-                                 {is_rsa ? CKA_DECRYPT : CKA_DERIVE, &yes, 1}};
+    CK_ATTRIBUTE public_template[] = {{CKA_TOKEN, &yes, 1},
+                                      {CKA_VERIFY, &yes, 1},
+                                      {CKA_LABEL, PAIR_LABEL, strlen(PAIR_LABEL)},
+                                      is_rsa ? (CK_ATTRIBUTE){CKA_MODULUS_BITS, &bits, sizeof(bits)}
+                                             : (CK_ATTRIBUTE){CKA_EC_PARAMS, p256, sizeof(p256)},
+                                      {CKA_ENCRYPT, &yes, 1},
+                                      {CKA_PUBLIC_EXPONENT, f4, sizeof(f4)}};
+    CK_ATTRIBUTE private_template[] = {{CKA_TOKEN, &yes, 1},
+                                       {CKA_PRIVATE, &yes, 1},
+                                       {CKA_SENSITIVE, &yes, 1},
+                                       {CKA_SIGN, &yes, 1},
+                                       {CKA_LABEL, PAIR_LABEL, strlen(PAIR_LABEL)},
+                                       {is_rsa ? CKA_DECRYPT : CKA_DERIVE, &yes, 1}};
 
-    MUST(F->C_GenerateKeyPair(s, &mech, of_public, is_rsa ? 6 : 4, of_private, 6, &public,
-                              &private));
+    MUST(F->C_GenerateKeyPair(s, &mech, public_template, is_rsa ? 6 : 4, private_template, 6,
+                              &public, &private));
 }
 
-CK_OBJECT_HANDLE pair(CK_SESSION_HANDLE s, CK_KEY_TYPE type, CK_OBJECT_CLASS class)
+CK_OBJECT_HANDLE pair_key(CK_SESSION_HANDLE s, CK_KEY_TYPE type, CK_OBJECT_CLASS class)
 {
     CK_OBJECT_HANDLE found = find_pair(s, type, class);
 
@@ -132,8 +133,8 @@ static CK_OBJECT_HANDLE find_half(CK_SESSION_HANDLE s, CK_OBJECT_CLASS class, co
     return n == 1 ? found : CK_INVALID_HANDLE;
 }
 
-struct key_pair made_once(CK_SESSION_HANDLE s, const char *id,
-                          void (*make)(CK_SESSION_HANDLE s, const char *id))
+struct key_pair find_or_make_pair(CK_SESSION_HANDLE s, const char *id,
+                                  void (*make)(CK_SESSION_HANDLE s, const char *id))
 {
     if (find_half(s, CKO_PRIVATE_KEY, id) == CK_INVALID_HANDLE)
         make(s, id);

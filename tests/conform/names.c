@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Names of return values, from the header itself (rv.inc is made of common/pkcs11/cryptoki.h).
+ * Names of return values. rv.inc is generated from common/pkcs11/cryptoki.h.
  */
 #include "tests/conform/conform.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Whether the rows are complete: returns.def against them, without a module.
+ * Checks that the test cases cover the return values in returns.def. No module is loaded.
  */
 #include "tests/conform/conform.h"
 
@@ -9,7 +9,8 @@
 #define CODE_MAX 64
 
 static const struct {
-    const char *function, *codes;
+    const char *function;
+    const char *codes;
 } listed[] = {
 #define RETURNS(function, codes) {#function, codes},
 #define NEVER(function, code, why)
@@ -20,10 +21,13 @@ static const struct {
 #undef NEVER
 #undef BEYOND
 
-static struct reason {
-    const char *function, *code, *why;
-    bool is_beyond, is_used;
-} reasons[] = {
+static struct exemption {
+    const char *function;
+    const char *code;
+    const char *why;
+    bool is_beyond;
+    bool is_used;
+} exemptions[] = {
 #define RETURNS(function, codes)
 #define NEVER(function, code, why) {#function, #code, why, false, false},
 #define BEYOND(function, code, why) {#function, #code, why, true, false},
@@ -37,10 +41,11 @@ static const char *const functions[] = {
 #include "common/pkcs11/cryptoki_funcs.def"
 };
 
-/* The next word of `*at`, or false at the end. */
+/* Copies the next word of `*at` to `code` and advances `*at`. Returns false at the end. */
 static bool next_code(const char **at, char code[CODE_MAX])
 {
-    size_t len = strcspn(*at += strspn(*at, " "), " ");
+    *at += strspn(*at, " ");
+    size_t len = strcspn(*at, " ");
 
     snprintf(code, CODE_MAX, "%.*s", (int)len, *at);
     *at += len;
@@ -71,42 +76,43 @@ static const char *short_name(CK_RV rv)
     return rv_name(rv) + strlen("CKR_");
 }
 
-static bool has_row(const struct row *const *rows, size_t n, const char *function, const char *code)
+static bool has_case(const struct test_case *const *cases, size_t n, const char *function,
+                     const char *code)
 {
     for (size_t i = 0; i < n; i++)
-        if (strcmp(rows[i]->function, function) == 0 &&
-            (strcmp(short_name(rows[i]->want), code) == 0 ||
-             strcmp(short_name(rows[i]->also), code) == 0))
+        if (strcmp(cases[i]->function, function) == 0 &&
+            (strcmp(short_name(cases[i]->want), code) == 0 ||
+             strcmp(short_name(cases[i]->also), code) == 0))
             return true;
 
     return false;
 }
 
-/* One that names the function before one for all. */
-static struct reason *find_reason(const char *function, const char *code, bool is_beyond)
+/* An exemption for this function takes precedence over one for ANY. */
+static struct exemption *find_exemption(const char *function, const char *code, bool is_beyond)
 {
-    struct reason *found = NULL;
+    struct exemption *found = NULL;
 
-    for (size_t i = 0; i < LEN(reasons); i++) {
-        bool is_own = strcmp(reasons[i].function, function) == 0;
-        if (strcmp(reasons[i].code, code) == 0 && reasons[i].is_beyond == is_beyond &&
-            (is_own || (found == NULL && strcmp(reasons[i].function, "ANY") == 0)))
-            found = &reasons[i];
+    for (size_t i = 0; i < LEN(exemptions); i++) {
+        bool is_own = strcmp(exemptions[i].function, function) == 0;
+        if (strcmp(exemptions[i].code, code) == 0 && exemptions[i].is_beyond == is_beyond &&
+            (is_own || (found == NULL && strcmp(exemptions[i].function, "ANY") == 0)))
+            found = &exemptions[i];
     }
 
     return found;
 }
 
-static unsigned complain(const char *function, const char *code, const char *what)
+static unsigned report_failure(const char *function, const char *code, const char *what)
 {
     printf("FAIL %s CKR_%s: %s\n", function, code, what);
     return 1;
 }
 
-bool returns_check(const struct row *const *rows, size_t n, bool is_loud)
+bool returns_check(const struct test_case *const *cases, size_t n, bool is_verbose)
 {
-    unsigned n_rows = 0;
-    unsigned n_reasons = 0;
+    unsigned n_tested = 0;
+    unsigned n_exempt = 0;
     unsigned failed = 0;
     char code[CODE_MAX];
 
@@ -114,44 +120,45 @@ bool returns_check(const struct row *const *rows, size_t n, bool is_loud)
         const char *codes = codes_of(functions[i]);
         const char *at = codes;
         if (codes == NULL)
-            failed += complain(functions[i], "ANY", "the function is not in returns.def");
+            failed += report_failure(functions[i], "ANY", "the function is not in returns.def");
 
         while (codes != NULL && next_code(&at, code)) {
-            struct reason *reason = find_reason(functions[i], code, false);
-            bool is_provoked = has_row(rows, n, functions[i], code);
-            n_rows += is_provoked;
-            n_reasons += !is_provoked && reason != NULL;
-            if (!is_provoked && reason == NULL)
+            struct exemption *exemption = find_exemption(functions[i], code, false);
+            bool is_tested = has_case(cases, n, functions[i], code);
+            n_tested += is_tested;
+            n_exempt += !is_tested && exemption != NULL;
+            if (!is_tested && exemption == NULL)
                 failed +=
-                    complain(functions[i], code, "neither a row nor a reason why there is none");
-            if (is_provoked && reason != NULL && strcmp(reason->function, "ANY") != 0)
-                failed += complain(functions[i], code,
-                                   "a row provokes it, and a reason says that none can");
-            if (!is_provoked && reason != NULL) {
-                reason->is_used = true;
-                if (is_loud)
-                    printf("%s CKR_%s: %s\n", functions[i], code, reason->why);
+                    report_failure(functions[i], code, "has neither a test case nor an exemption");
+            if (is_tested && exemption != NULL && strcmp(exemption->function, "ANY") != 0)
+                failed +=
+                    report_failure(functions[i], code, "has both a test case and an exemption");
+            if (!is_tested && exemption != NULL) {
+                exemption->is_used = true;
+                if (is_verbose)
+                    printf("%s CKR_%s: %s\n", functions[i], code, exemption->why);
             }
         }
     }
 
     for (size_t i = 0; i < n; i++) {
-        const char *codes = codes_of(rows[i]->function);
-        snprintf(code, sizeof(code), "%s", short_name(rows[i]->want));
-        struct reason *reason = find_reason(rows[i]->function, code, true);
-        if (codes == NULL || is_listed(codes, code) || is_listed(codes, short_name(rows[i]->also)))
+        const char *codes = codes_of(cases[i]->function);
+        snprintf(code, sizeof(code), "%s", short_name(cases[i]->want));
+        struct exemption *exemption = find_exemption(cases[i]->function, code, true);
+        if (codes == NULL || is_listed(codes, code) || is_listed(codes, short_name(cases[i]->also)))
             continue;
-        if (reason == NULL)
-            failed += complain(rows[i]->function, code,
-                               "a row wants it, and the standard does not list it");
+        if (exemption == NULL)
+            failed += report_failure(cases[i]->function, code,
+                                     "expected by a test case, but not listed in the standard");
         else
-            reason->is_used = true;
+            exemption->is_used = true;
     }
 
-    for (size_t i = 0; i < LEN(reasons); i++)
-        if (!reasons[i].is_used)
-            failed += complain(reasons[i].function, reasons[i].code, "a reason that nothing needs");
-    printf("%u return values of %zu functions: %u in rows, %u with a reason, %u wrong or missing\n",
-           n_rows + n_reasons + failed, LEN(functions), n_rows, n_reasons, failed);
+    for (size_t i = 0; i < LEN(exemptions); i++)
+        if (!exemptions[i].is_used)
+            failed +=
+                report_failure(exemptions[i].function, exemptions[i].code, "unused exemption");
+    printf("%u return values of %zu functions: %u tested, %u exempt, %u wrong or missing\n",
+           n_tested + n_exempt + failed, LEN(functions), n_tested, n_exempt, failed);
     return failed == 0;
 }
