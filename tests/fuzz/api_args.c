@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Where arguments come from. One thread.
+ * Generates call arguments from the fuzz input. Single-threaded.
  */
 #include "tests/fuzz/api_args.h"
 
@@ -14,9 +14,9 @@
 #define GUARD_BYTE 0xa5
 
 CK_SESSION_HANDLE sessions[SESSIONS];
-size_t the_session;
+size_t main_session;
 CK_OBJECT_HANDLE objects[OBJECTS];
-CK_OBJECT_HANDLE kept[KEPT];
+CK_OBJECT_HANDLE permanent[N_PERMANENT];
 CK_BYTE p256[10] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
 
 static const uint8_t *input;
@@ -46,7 +46,7 @@ size_t take_below(size_t n)
     return take() % n;
 }
 
-bool odd(void)
+bool rarely(void)
 {
     return take() >= 248;
 }
@@ -117,7 +117,7 @@ struct in data(bool can_be_huge)
                                     48, 64, 65, 100, 128, 255, 256, 257, 300, 512, 2000};
     CK_ULONG len = lens[take_below(COUNT(lens))];
 
-    if (!odd())
+    if (!rarely())
         return (struct in){bytes(len), len};
     if (can_be_huge && take() & 1)
         return (struct in){bytes(16), HUGE};
@@ -130,14 +130,18 @@ struct out output(const struct in *over)
     struct out o = {NULL, 0, 0, NULL};
     uint8_t kind = take();
 
-    if (kind < 24) { /* asks for the length, and the variable holds anything */
-        o.len = o.room = take_ulong();
+    if (kind < 24) { /* a length query, with an arbitrary initial length */
+        o.len = o.capacity = take_ulong();
     } else if (kind < 48 && over != NULL && over->p != NULL && over->len < HUGE) {
         o.p = over->p;
-        o.room = o.len = over->len;
+        o.capacity = o.len = over->len;
     } else {
-        o.room = o.len = kind % 4 == 0 ? take_below(64) : kind % 4 == 1 ? 32 : OUT_MAX;
-        o.p = writable(o.room);
+        if (kind % 4 == 0)
+            o.capacity = take_below(64);
+        else
+            o.capacity = kind % 4 == 1 ? 32 : OUT_MAX;
+        o.len = o.capacity;
+        o.p = writable(o.capacity);
     }
 
     return o;
@@ -145,35 +149,35 @@ struct out output(const struct in *over)
 
 CK_ULONG *len_of(struct out *o)
 {
-    o->len_p = odd() ? NULL : &o->len;
+    o->len_p = rarely() ? NULL : &o->len;
     return o->len_p;
 }
 
 void check_out(CK_RV rv, const struct out *o)
 {
-    assert(rv != CKR_OK || o->p == NULL || o->len_p == NULL || o->len <= o->room);
+    assert(rv != CKR_OK || o->p == NULL || o->len_p == NULL || o->len <= o->capacity);
 }
 
 CK_SESSION_HANDLE session(void)
 {
-    if (odd())
+    if (rarely())
         return take_ulong();
-    return sessions[odd() ? take_below(SESSIONS) : the_session];
+    return sessions[rarely() ? take_below(SESSIONS) : main_session];
 }
 
 CK_OBJECT_HANDLE object(void)
 {
-    return odd() ? take_ulong() : objects[take_below(OBJECTS)];
+    return rarely() ? take_ulong() : objects[take_below(OBJECTS)];
 }
 
-CK_OBJECT_HANDLE *keep_object(void)
+CK_OBJECT_HANDLE *new_object_slot(void)
 {
-    return odd() ? NULL : &objects[OBJECTS / 2 + take_below(OBJECTS / 2)];
+    return rarely() ? NULL : &objects[OBJECTS / 2 + take_below(OBJECTS / 2)];
 }
 
 /* --- mechanisms --- */
 
-/* A structure with pointers into exact memory, or bytes; of any mechanism. */
+/* Gives `mech` the parameter of a random mechanism. Its pointers refer to exactly sized buffers. */
 static void any_parameter(CK_MECHANISM *mech)
 {
     struct in a = data(true);
@@ -239,11 +243,11 @@ static void any_parameter(CK_MECHANISM *mech)
         SET(string, {a.p, a.len});
         break;
     case 11:
-        SET(kdf, {CKM_SHA256_HMAC, odd() ? n : 0, NULL, odd() ? n : 0, NULL});
+        SET(kdf, {CKM_SHA256_HMAC, rarely() ? n : 0, NULL, rarely() ? n : 0, NULL});
         break;
     case 12:
         SET(pbkdf2,
-            {1, a.p, a.len, take_below(100), take_below(9), NULL, odd() ? n : 0, b.p, b.len});
+            {1, a.p, a.len, take_below(100), take_below(9), NULL, rarely() ? n : 0, b.p, b.len});
         break;
     case 13:
         SET(number, {n});
@@ -254,7 +258,10 @@ static void any_parameter(CK_MECHANISM *mech)
 #undef SET
     mech->pParameter = bytes(len);
     memcpy(mech->pParameter, &u, len);
-    mech->ulParameterLen = odd() ? take_ulong() % (len + 1) : odd() ? HUGE : len;
+    if (rarely())
+        mech->ulParameterLen = take_ulong() % (len + 1);
+    else
+        mech->ulParameterLen = rarely() ? HUGE : len;
 }
 
 CK_MECHANISM *any_mechanism(void)
@@ -263,22 +270,22 @@ CK_MECHANISM *any_mechanism(void)
     size_t n;
     const struct km_mech *all = km_mechs(&n);
 
-    if (odd())
+    if (rarely())
         return NULL;
 
-    mech = (CK_MECHANISM){odd() ? take_ulong() : all[(size_t)take() * n / 256].type, NULL, 0};
-    if (mech.mechanism == CKM_RSA_PKCS_KEY_PAIR_GEN) /* takes too long to be drawn often */
+    mech = (CK_MECHANISM){rarely() ? take_ulong() : all[(size_t)take() * n / 256].type, NULL, 0};
+    if (mech.mechanism == CKM_RSA_PKCS_KEY_PAIR_GEN) /* too slow to fuzz */
         mech.mechanism = CKM_EC_KEY_PAIR_GEN;
     any_parameter(&mech);
     return &mech;
 }
 
-CK_MECHANISM *mostly(CK_MECHANISM given)
+CK_MECHANISM *mechanism_or_any(CK_MECHANISM given)
 {
     static CK_MECHANISM mech;
 
     mech = given;
-    return odd() ? any_mechanism() : &mech;
+    return rarely() ? any_mechanism() : &mech;
 }
 
 static CK_BYTE iv[16];
@@ -292,7 +299,8 @@ static CK_ULONG mac_len = 8;
 static const struct recipe {
     const char *what;
     CK_MECHANISM mech;
-    enum kept use, other; /* `other`: for what the public half does */
+    enum permanent use;   /* the key for signing and decrypting */
+    enum permanent other; /* the key for verifying and encrypting */
 } recipes[] = {
     {"ED", {CKM_AES_CBC, iv, 16}, AES, AES},
     {"ED", {CKM_AES_CBC_PAD, iv, 16}, AES, AES},
@@ -314,7 +322,7 @@ static const struct recipe {
     {"G", {CKM_SHA3_512, NULL, 0}, AES, AES},
 };
 
-CK_MECHANISM *fitting(char what, CK_OBJECT_HANDLE *ret_key)
+CK_MECHANISM *suitable_mechanism(char what, CK_OBJECT_HANDLE *ret_key)
 {
     static CK_MECHANISM mech;
     size_t at = take_below(COUNT(recipes));
@@ -322,14 +330,14 @@ CK_MECHANISM *fitting(char what, CK_OBJECT_HANDLE *ret_key)
     while (strchr(recipes[at].what, what) == NULL)
         at = (at + 1) % COUNT(recipes);
     mech = recipes[at].mech;
-    *ret_key = kept[what == 'V' || what == 'E' ? recipes[at].other : recipes[at].use];
-    if (odd())
+    *ret_key = permanent[what == 'V' || what == 'E' ? recipes[at].other : recipes[at].use];
+    if (rarely())
         *ret_key = object();
-    if (odd())
+    if (rarely())
         mech.ulParameterLen = take_ulong() % (mech.ulParameterLen + 1);
-    if (odd())
+    if (rarely())
         any_parameter(&mech);
-    return odd() ? any_mechanism() : &mech;
+    return rarely() ? any_mechanism() : &mech;
 }
 
 /* --- templates --- */
@@ -384,9 +392,14 @@ static CK_ATTRIBUTE any_attr(bool is_read, unsigned depth)
     bool is_nested =
         (a.type & CKF_ARRAY_ATTRIBUTE) && a.type != CKA_ALLOWED_MECHANISMS && depth > 0;
     uint8_t how = take();
-    CK_ULONG len = how % 4 == 0 ? 1 : how % 4 == 1 ? 8 : take_below(64);
+    CK_ULONG len;
 
-    if (odd()) { /* NULL, and a length */
+    if (how % 4 == 0)
+        len = 1;
+    else
+        len = how % 4 == 1 ? 8 : take_below(64);
+
+    if (rarely()) { /* NULL with an arbitrary length */
         a.ulValueLen = is_read ? 0 : take_ulong();
     } else if (is_nested && how % 2 == 0) {
         struct attrs inner = any_attrs(is_read, depth - 1);
@@ -395,7 +408,7 @@ static CK_ATTRIBUTE any_attr(bool is_read, unsigned depth)
     } else if (is_read) {
         a.pValue = writable(len);
         a.ulValueLen = len;
-    } else if (odd()) {
+    } else if (rarely()) {
         a.pValue = bytes(8);
         a.ulValueLen = HUGE;
     } else {
@@ -404,7 +417,7 @@ static CK_ATTRIBUTE any_attr(bool is_read, unsigned depth)
         if (len == 8)
             memcpy(a.pValue, &(CK_ULONG){take_below(64)}, 8);
         if (len == 1)
-            *(CK_BYTE *)a.pValue &= odd() ? 255 : 1;
+            *(CK_BYTE *)a.pValue &= rarely() ? 255 : 1;
     }
 
     return a;
@@ -414,7 +427,7 @@ struct attrs any_attrs(bool is_read, unsigned depth)
 {
     struct attrs t = {NULL, take_below(8)};
 
-    if (odd())
+    if (rarely())
         return (struct attrs){NULL, take_ulong()};
     if (args_are_full())
         return (struct attrs){NULL, 0};
@@ -422,12 +435,12 @@ struct attrs any_attrs(bool is_read, unsigned depth)
     t.p = (CK_ATTRIBUTE *)(void *)bytes(t.n * sizeof(CK_ATTRIBUTE));
     for (CK_ULONG i = 0; i < t.n; i++)
         t.p[i] = any_attr(is_read, depth);
-    if (!is_read && odd() && t.n > 0)
+    if (!is_read && rarely() && t.n > 0)
         t.n = HUGE;
     return t;
 }
 
-struct attrs making(const CK_ATTRIBUTE *base, CK_ULONG n)
+struct attrs template_from(const CK_ATTRIBUTE *base, CK_ULONG n)
 {
     struct attrs more = take() < 64 ? any_attrs(false, 2) : (struct attrs){NULL, 0};
     struct attrs t;
@@ -443,7 +456,7 @@ struct attrs making(const CK_ATTRIBUTE *base, CK_ULONG n)
 
     for (CK_ULONG i = 0; i < n; i++) {
         const void *from = t.p[i].pValue;
-        t.p[i].ulValueLen = odd() ? t.p[i].ulValueLen / 2 : t.p[i].ulValueLen;
+        t.p[i].ulValueLen = rarely() ? t.p[i].ulValueLen / 2 : t.p[i].ulValueLen;
         t.p[i].pValue = bytes(t.p[i].ulValueLen);
         memcpy(t.p[i].pValue, from, t.p[i].ulValueLen);
     }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The interpreter: which call comes next, and what must hold after it. One thread.
+ * Chooses C_* calls from the input and checks the result of each. Single-threaded.
  */
 #include "tests/fuzz/api_calls.h"
 
@@ -14,38 +14,42 @@
 static CK_SLOT_ID slot;
 static bool is_initialized;
 static CK_OBJECT_HANDLE wrapping; /* a key that may wrap */
-static CK_BYTE wrapped[128], point[65];
+static CK_BYTE wrapped[128];
+static CK_BYTE point[65];
 static CK_ULONG wrapped_len;
 
-static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+static CK_BBOOL yes = CK_TRUE;
+static CK_BBOOL no = CK_FALSE;
 static CK_ULONG key_len = 16;
-static CK_OBJECT_CLASS data_class = CKO_DATA, secret_class = CKO_SECRET_KEY;
-static CK_KEY_TYPE aes_type = CKK_AES, generic_type = CKK_GENERIC_SECRET;
+static CK_OBJECT_CLASS data_class = CKO_DATA;
+static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
+static CK_KEY_TYPE aes_type = CKK_AES;
+static CK_KEY_TYPE generic_type = CKK_GENERIC_SECRET;
 static CK_BYTE key_value[16];
-static const CK_ATTRIBUTE of_data[] = {
+static const CK_ATTRIBUTE data_template[] = {
     {CKA_CLASS, &data_class, sizeof(data_class)}, {CKA_LABEL, "data", 4}, {CKA_VALUE, "value", 5}};
-static const CK_ATTRIBUTE of_secret[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
-                                         {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},
-                                         {CKA_VALUE, key_value, 16},
-                                         {CKA_EXTRACTABLE, &yes, 1},
-                                         {CKA_ENCRYPT, &yes, 1}};
-static const CK_ATTRIBUTE of_made[] = {
+static const CK_ATTRIBUTE secret_template[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
+                                               {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},
+                                               {CKA_VALUE, key_value, 16},
+                                               {CKA_EXTRACTABLE, &yes, 1},
+                                               {CKA_ENCRYPT, &yes, 1}};
+static const CK_ATTRIBUTE generate_template[] = {
     {CKA_VALUE_LEN, &key_len, sizeof(key_len)}, {CKA_ENCRYPT, &yes, 1}, {CKA_EXTRACTABLE, &yes, 1}};
-static const CK_ATTRIBUTE of_unwrapped[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
-                                            {CKA_KEY_TYPE, &generic_type, sizeof(generic_type)}};
-static const CK_ATTRIBUTE of_derived[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
-                                          {CKA_KEY_TYPE, &generic_type, sizeof(generic_type)},
-                                          {CKA_VALUE_LEN, &key_len, sizeof(key_len)}};
-static const CK_ATTRIBUTE of_pair[] = {{CKA_EC_PARAMS, p256, sizeof(p256)}};
-static const CK_ATTRIBUTE of_private[] = {{CKA_SIGN, &yes, 1}, {CKA_TOKEN, &no, 1}};
-static const CK_ATTRIBUTE of_change[] = {{CKA_LABEL, "changed", 7}};
+static const CK_ATTRIBUTE unwrap_template[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
+                                               {CKA_KEY_TYPE, &generic_type, sizeof(generic_type)}};
+static const CK_ATTRIBUTE derive_template[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
+                                               {CKA_KEY_TYPE, &generic_type, sizeof(generic_type)},
+                                               {CKA_VALUE_LEN, &key_len, sizeof(key_len)}};
+static const CK_ATTRIBUTE public_template[] = {{CKA_EC_PARAMS, p256, sizeof(p256)}};
+static const CK_ATTRIBUTE private_template[] = {{CKA_SIGN, &yes, 1}, {CKA_TOKEN, &no, 1}};
+static const CK_ATTRIBUTE change_template[] = {{CKA_LABEL, "changed", 7}};
 
 static CK_BYTE *text(const char *s)
 {
     return (CK_BYTE *)(uintptr_t)s;
 }
 
-/* --- what must hold --- */
+/* --- checks --- */
 
 static CK_RV check_rv(CK_RV rv)
 {
@@ -60,12 +64,12 @@ static CK_RV check_rv(CK_RV rv)
     while (i < COUNT(known) && known[i] != rv)
         i++;
 
-    /* A lying server can name any code below the standard's last one. */
-    assert(i < COUNT(known) || (surface_tampers != NULL && rv < CKR_PARAMETER_SET_NOT_SUPPORTED));
+    /* A malicious server can return any value below the highest one in the standard. */
+    assert(i < COUNT(known) || (api_tamper != NULL && rv < CKR_PARAMETER_SET_NOT_SUPPORTED));
     return rv;
 }
 
-static void check_made(CK_RV rv, const CK_OBJECT_HANDLE *handle)
+static void check_created(CK_RV rv, const CK_OBJECT_HANDLE *handle)
 {
     assert(rv != CKR_OK || (handle != NULL && *handle != CK_INVALID_HANDLE));
 }
@@ -101,55 +105,57 @@ static CK_RV call_general(unsigned which)
         CK_ULONG many[16];
     } ret;
 
-    CK_C_INITIALIZE_ARGS args = {.flags = take_ulong(), .pReserved = odd() ? &ret : NULL};
-    CK_SLOT_ID where = odd() ? take_ulong() : slot;
+    CK_C_INITIALIZE_ARGS args = {.flags = take_ulong(), .pReserved = rarely() ? &ret : NULL};
+    CK_SLOT_ID where = rarely() ? take_ulong() : slot;
     struct out o = {.len = take_below(COUNT(ret.many))};
     struct in a = data(true);
     CK_RV rv;
 
     switch (which) {
     case 0:
-        return C_GetInfo(odd() ? NULL : &ret.info);
+        return C_GetInfo(rarely() ? NULL : &ret.info);
     case 1:
-        return C_GetFunctionList(odd() ? NULL : &ret.list);
+        return C_GetFunctionList(rarely() ? NULL : &ret.list);
     case 2:
         return C_GetSlotList(take() & 1, take() & 1 ? NULL : ret.many, len_of(&o));
     case 3:
-        return C_GetSlotInfo(where, odd() ? NULL : &ret.slot);
+        return C_GetSlotInfo(where, rarely() ? NULL : &ret.slot);
     case 4:
-        return C_GetTokenInfo(where, odd() ? NULL : &ret.token);
+        return C_GetTokenInfo(where, rarely() ? NULL : &ret.token);
     case 5:
         return C_GetMechanismList(where, take() & 1 ? NULL : ret.many, len_of(&o));
     case 6:
-        return C_GetMechanismInfo(where, take_ulong(), odd() ? NULL : &ret.mechanism);
+        return C_GetMechanismInfo(where, take_ulong(), rarely() ? NULL : &ret.mechanism);
     case 7:
-        return C_GetSessionInfo(session(), odd() ? NULL : &ret.session);
+        return C_GetSessionInfo(session(), rarely() ? NULL : &ret.session);
     case 8:
-        return C_WaitForSlotEvent(CKF_DONT_BLOCK, odd() ? NULL : &ret.many[0], odd() ? &ret : NULL);
+        return C_WaitForSlotEvent(CKF_DONT_BLOCK, rarely() ? NULL : &ret.many[0],
+                                  rarely() ? &ret : NULL);
     case 9:
         return C_OpenSession(where,
                              CKF_SERIAL_SESSION | (take() & 3 ? CKF_RW_SESSION : 0) |
-                                 (odd() ? take_ulong() : 0),
-                             NULL, NULL, odd() ? NULL : &sessions[take_below(SESSIONS)]);
+                                 (rarely() ? take_ulong() : 0),
+                             NULL, NULL, rarely() ? NULL : &sessions[take_below(SESSIONS)]);
     case 10:
         return take() & 7 ? CKR_OK : C_CloseSession(session());
     case 11:
-        return odd() && take() & 1 ? C_CloseAllSessions(where) : CKR_OK;
-    case 12: /* the right PIN mostly: wrong ones lock it */
-        return odd() ? C_Login(session(), take_ulong(), a.p, a.len)
-                     : C_Login(session(), odd() ? CKU_CONTEXT_SPECIFIC : CKU_USER, text(USER_PIN),
-                               strlen(USER_PIN));
+        return rarely() && take() & 1 ? C_CloseAllSessions(where) : CKR_OK;
+    case 12: /* usually the correct PIN, because wrong ones lock it */
+        if (rarely())
+            return C_Login(session(), take_ulong(), a.p, a.len);
+        return C_Login(session(), rarely() ? CKU_CONTEXT_SPECIFIC : CKU_USER, text(USER_PIN),
+                       strlen(USER_PIN));
     case 13:
-        return odd() ? C_Logout(session()) : CKR_OK;
+        return rarely() ? C_Logout(session()) : CKR_OK;
     case 14:
         return C_InitPIN(session(), a.p, a.len);
     case 15:
         return C_SetPIN(session(), a.p, a.len, a.p, a.len);
     case 16:
-        if (!odd() || take() & 1)
+        if (!rarely() || take() & 1)
             return CKR_OK;
 
-        rv = C_Finalize(odd() ? &ret : NULL);
+        rv = C_Finalize(rarely() ? &ret : NULL);
         is_initialized &= rv != CKR_OK;
         return rv;
     case 17:
@@ -160,7 +166,7 @@ static CK_RV call_general(unsigned which)
         return C_SeedRandom(session(), a.p, a.len < HUGE ? a.len : 16);
     case 19:
         o = output(NULL);
-        return C_GenerateRandom(session(), o.p, o.room);
+        return C_GenerateRandom(session(), o.p, o.capacity);
     case 20:
         return C_GetFunctionStatus(session());
     default:
@@ -170,7 +176,7 @@ static CK_RV call_general(unsigned which)
 
 static CK_RV call_find(unsigned which)
 {
-    struct attrs t = odd() ? any_attrs(false, 1) : (struct attrs){NULL, 0};
+    struct attrs t = rarely() ? any_attrs(false, 1) : (struct attrs){NULL, 0};
     CK_ULONG n = 0;
 
     switch (which) {
@@ -179,8 +185,8 @@ static CK_RV call_find(unsigned which)
     case 1:
         return C_FindObjectsInit(session(), t.p, t.n);
     case 2:
-        return C_FindObjects(session(), odd() ? NULL : objects, take_below(OBJECTS),
-                             odd() ? NULL : &n);
+        return C_FindObjects(session(), rarely() ? NULL : objects, take_below(OBJECTS),
+                             rarely() ? NULL : &n);
     default:
         return C_FindObjectsFinal(session());
     }
@@ -188,31 +194,31 @@ static CK_RV call_find(unsigned which)
 
 static CK_RV call_object(unsigned which)
 {
-    CK_OBJECT_HANDLE *made = keep_object();
+    CK_OBJECT_HANDLE *made = new_object_slot();
     struct attrs t;
     CK_ULONG size;
     CK_RV rv;
 
     switch (which) {
     case 0:
-        t = take() & 1 ? MAKING(of_data) : MAKING(of_secret);
+        t = take() & 1 ? TEMPLATE_FROM(data_template) : TEMPLATE_FROM(secret_template);
         rv = C_CreateObject(session(), t.p, t.n, made);
-        check_made(rv, made);
+        check_created(rv, made);
         return rv;
     case 1:
-        t = MAKING(of_change);
+        t = TEMPLATE_FROM(change_template);
         rv = C_CopyObject(session(), object(), t.p, t.n, made);
-        check_made(rv, made);
+        check_created(rv, made);
         return rv;
     case 2:
         return C_DestroyObject(session(), object());
     case 3:
-        return C_GetObjectSize(session(), object(), odd() ? NULL : &size);
+        return C_GetObjectSize(session(), object(), rarely() ? NULL : &size);
     case 4:
         t = any_attrs(true, 2);
         return C_GetAttributeValue(session(), object(), t.p, t.n);
     case 5:
-        t = odd() ? any_attrs(false, 2) : MAKING(of_change);
+        t = rarely() ? any_attrs(false, 2) : TEMPLATE_FROM(change_template);
         return C_SetAttributeValue(session(), object(), t.p, t.n);
     default:
         return call_find(which - 6);
@@ -235,8 +241,8 @@ static const CK_MECHANISM derivations[] = {{CKM_ECDH1_DERIVE, &ecdh, sizeof(ecdh
 
 static CK_RV call_key(unsigned which)
 {
-    CK_OBJECT_HANDLE *made = keep_object(), *made_too = keep_object(),
-                     by = odd() ? object() : wrapping;
+    CK_OBJECT_HANDLE *made = new_object_slot(), *made_too = new_object_slot(),
+                     by = rarely() ? object() : wrapping;
     CK_MECHANISM_TYPE wrap = take() & 1 ? CKM_AES_KEY_WRAP : CKM_AES_KEY_WRAP_KWP;
     CK_MECHANISM *mech;
     struct attrs t;
@@ -247,40 +253,43 @@ static CK_RV call_key(unsigned which)
 
     switch (which) {
     case 0:
-        mech = mostly((CK_MECHANISM){CKM_AES_KEY_GEN, NULL, 0});
-        t = MAKING(of_made);
+        mech = mechanism_or_any((CK_MECHANISM){CKM_AES_KEY_GEN, NULL, 0});
+        t = TEMPLATE_FROM(generate_template);
         rv = C_GenerateKey(session(), mech, t.p, t.n, made);
         break;
     case 1:
-        mech = mostly((CK_MECHANISM){CKM_EC_KEY_PAIR_GEN, NULL, 0});
-        t = MAKING(of_pair);
-        u = MAKING(of_private);
+        mech = mechanism_or_any((CK_MECHANISM){CKM_EC_KEY_PAIR_GEN, NULL, 0});
+        t = TEMPLATE_FROM(public_template);
+        u = TEMPLATE_FROM(private_template);
         rv = C_GenerateKeyPair(session(), mech, t.p, t.n, u.p, u.n, made, made_too);
-        check_made(rv, made_too);
+        check_created(rv, made_too);
         break;
     case 2:
-        mech = mostly((CK_MECHANISM){wrap, NULL, 0});
+        mech = mechanism_or_any((CK_MECHANISM){wrap, NULL, 0});
         o = output(NULL);
         rv = C_WrapKey(session(), mech, by, object(), o.p, len_of(&o));
         check_out(rv, &o);
-        if (rv == CKR_OK && o.p != NULL && o.len <= sizeof(wrapped))
-            memcpy(wrapped, o.p, wrapped_len = o.len);
+        if (rv == CKR_OK && o.p != NULL && o.len <= sizeof(wrapped)) {
+            wrapped_len = o.len;
+            memcpy(wrapped, o.p, wrapped_len);
+        }
 
         return rv;
     case 3:
-        mech = mostly((CK_MECHANISM){wrap, NULL, 0});
-        a = odd() ? data(true) : (struct in){wrapped, wrapped_len};
-        t = MAKING(of_unwrapped);
+        mech = mechanism_or_any((CK_MECHANISM){wrap, NULL, 0});
+        a = rarely() ? data(true) : (struct in){wrapped, wrapped_len};
+        t = TEMPLATE_FROM(unwrap_template);
         rv = C_UnwrapKey(session(), mech, by, a.p, a.len, t.p, t.n, made);
         break;
     default:
-        mech = mostly(derivations[take_below(COUNT(derivations))]);
-        t = MAKING(of_derived);
-        by = mech != NULL && mech->mechanism == CKM_ECDH1_DERIVE ? kept[EC_PRIVATE] : kept[SECRET];
-        rv = C_DeriveKey(session(), mech, odd() ? object() : by, t.p, t.n, made);
+        mech = mechanism_or_any(derivations[take_below(COUNT(derivations))]);
+        t = TEMPLATE_FROM(derive_template);
+        by = mech != NULL && mech->mechanism == CKM_ECDH1_DERIVE ? permanent[EC_PRIVATE]
+                                                                 : permanent[SECRET];
+        rv = C_DeriveKey(session(), mech, rarely() ? object() : by, t.p, t.n, made);
     }
 
-    check_made(rv, made);
+    check_created(rv, made);
     return rv;
 }
 
@@ -291,14 +300,14 @@ static CK_RV call_begin(unsigned which)
         C_VerifyInit,  C_SignRecoverInit, C_VerifyRecoverInit};
     static const char letters[] = "EDSVSVG";
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
-    CK_MECHANISM *mech = fitting(letters[which], &key);
+    CK_MECHANISM *mech = suitable_mechanism(letters[which], &key);
 
     return which < COUNT(inits) ? inits[which](session(), mech, key)
                                 : C_DigestInit(session(), mech);
 }
 
-/* Input and output at once; then output; then input; then the rest. call_operation knows the order.
- */
+/* `which` selects a function with input and output (0-11), with output only (12-16), with input
+ * only (17-19), or another one (20-23). call_operation() depends on these numbers. */
 static CK_RV call_use(unsigned which)
 {
     static CK_RV (*const whole[12])(CK_SESSION_HANDLE, CK_BYTE *, CK_ULONG, CK_BYTE *,
@@ -345,7 +354,7 @@ static CK_RV call_use(unsigned which)
     }
 }
 
-/* One operation: begun, some parts, its end. */
+/* Runs one operation: initialisation, some updates, then a single-part or final call. */
 static CK_RV call_operation(unsigned which)
 {
     static const struct {
@@ -362,9 +371,9 @@ static CK_RV call_operation(unsigned which)
     return call_use(take() & 1 ? operations[which].whole : operations[which].last);
 }
 
-static CK_RV call_later_with(unsigned which)
+static CK_RV call_v3_with_key(unsigned which)
 {
-    return call_later(which, wrapping);
+    return call_v3(which, wrapping);
 }
 
 static const struct group {
@@ -372,9 +381,9 @@ static const struct group {
     unsigned n;
 } groups[] = {{call_general, 22}, {call_object, 10},  {call_key, 5},
               {call_begin, 7},    {call_use, 24},     {call_operation, 5},
-              {call_message, 20}, {call_messages, 4}, {call_later_with, 16}};
+              {call_message, 20}, {call_messages, 4}, {call_v3_with_key, 16}};
 
-/* What comes of them, for whoever changes the draws: SURFACE_STATS=1 prints it. */
+/* Failures and successes of each call, for tuning the weights. FUZZ_API_STATS=1 prints them. */
 static unsigned counts[COUNT(groups)][24][2];
 
 static void call(void)
@@ -396,9 +405,9 @@ static void print_counts(void)
                     counts[g][i][0]);
 }
 
-/* --- a run --- */
+/* --- running one input --- */
 
-static CK_OBJECT_HANDLE find_kept(CK_OBJECT_CLASS class, CK_KEY_TYPE type)
+static CK_OBJECT_HANDLE find_permanent(CK_OBJECT_CLASS class, CK_KEY_TYPE type)
 {
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
                         {CKA_KEY_TYPE, &type, sizeof(type)},
@@ -412,7 +421,7 @@ static CK_OBJECT_HANDLE find_kept(CK_OBJECT_CLASS class, CK_KEY_TYPE type)
     return found;
 }
 
-/* What earlier runs left on the token; the kept keys cannot be destroyed. */
+/* Destroys the objects that earlier inputs created. The permanent keys are not destroyable. */
 static void clear_token(void)
 {
     CK_OBJECT_HANDLE found[64];
@@ -436,66 +445,67 @@ static CK_RV open_all(void)
     return rv == CKR_OK ? C_Login(sessions[0], CKU_USER, text(USER_PIN), strlen(USER_PIN)) : rv;
 }
 
-/* Sessions, the user logged in, the kept keys; without lies, so that a run begins in order. */
+/* Opens the sessions, logs in and finds the permanent keys. Replies are not tampered with here,
+ * so that every input starts from a valid state. */
 static void begin(void)
 {
     static unsigned runs;
     CK_ATTRIBUTE t[] = {
         {CKA_VALUE_LEN, &key_len, sizeof(key_len)}, {CKA_WRAP, &yes, 1}, {CKA_UNWRAP, &yes, 1}};
 
-    surface_tamper *tampers = surface_tampers;
+    api_tamper_fn *tamper = api_tamper;
 
-    surface_tampers = NULL;
-    if (open_all() != CKR_OK) { /* what lies have left behind goes with C_Finalize at the latest */
-        assert(tampers != NULL && C_Finalize(NULL) == CKR_OK && C_Initialize(NULL) == CKR_OK);
+    api_tamper = NULL;
+    if (open_all() != CKR_OK) { /* C_Finalize must clear any state left by tampered replies */
+        assert(tamper != NULL && C_Finalize(NULL) == CKR_OK && C_Initialize(NULL) == CKR_OK);
         assert(open_all() == CKR_OK);
     }
 
-    kept[AES] = find_kept(CKO_SECRET_KEY, CKK_AES);
-    kept[SECRET] = find_kept(CKO_SECRET_KEY, CKK_GENERIC_SECRET);
-    kept[EC_PUBLIC] = find_kept(CKO_PUBLIC_KEY, CKK_EC);
-    kept[EC_PRIVATE] = find_kept(CKO_PRIVATE_KEY, CKK_EC);
-    kept[RSA_PUBLIC] = find_kept(CKO_PUBLIC_KEY, CKK_RSA);
-    kept[RSA_PRIVATE] = find_kept(CKO_PRIVATE_KEY, CKK_RSA);
+    permanent[AES] = find_permanent(CKO_SECRET_KEY, CKK_AES);
+    permanent[SECRET] = find_permanent(CKO_SECRET_KEY, CKK_GENERIC_SECRET);
+    permanent[EC_PUBLIC] = find_permanent(CKO_PUBLIC_KEY, CKK_EC);
+    permanent[EC_PRIVATE] = find_permanent(CKO_PRIVATE_KEY, CKK_EC);
+    permanent[RSA_PUBLIC] = find_permanent(CKO_PUBLIC_KEY, CKK_RSA);
+    permanent[RSA_PRIVATE] = find_permanent(CKO_PRIVATE_KEY, CKK_RSA);
     if (runs++ % 8 == 7)
         clear_token();
 
     memset(objects, 0, sizeof(objects));
     for (size_t i = 0; i < OBJECTS / 2; i++)
-        objects[i] = kept[i % KEPT];
+        objects[i] = permanent[i % N_PERMANENT];
     assert(C_GenerateKey(sessions[0], &(CK_MECHANISM){CKM_AES_KEY_GEN, NULL, 0}, t, 3, &wrapping) ==
            CKR_OK);
-    surface_tampers = tampers;
+    api_tamper = tamper;
 }
 
-static void tidy(void)
+static void clean_up(void)
 {
-    surface_tamper *tampers = surface_tampers;
+    api_tamper_fn *tamper = api_tamper;
 
-    surface_tampers = NULL;
+    api_tamper = NULL;
     if (!is_initialized)
         assert(C_Initialize(NULL) == CKR_OK);
     is_initialized = true;
     (void)C_CloseAllSessions(slot);
-    surface_tampers = tampers;
+    api_tamper = tamper;
 }
 
-void surface_run(const uint8_t *data_, size_t len)
+void api_run(const uint8_t *data_, size_t len)
 {
     args_begin(data_, len);
     begin();
-    the_session = take_below(SESSIONS);
+    main_session = take_below(SESSIONS);
 
     for (unsigned i = 0; i < CALLS_MAX && args_left(); i++)
         call();
-    tidy();
+    clean_up();
 }
 
 /* --- the token --- */
 
 static void at_exit(void)
 {
-    if (getenv("SURFACE_STATS") != NULL)
+    if (getenv("FUZZ_API_STATS") != NULL)
         print_counts();
     (void)C_Finalize(NULL);
     (void)fixture_teardown(NULL);
@@ -507,21 +517,34 @@ static void make_keys(CK_SESSION_HANDLE s)
     CK_ULONG len = 32;
     CK_OBJECT_HANDLE one;
     CK_OBJECT_HANDLE two;
-    CK_MECHANISM ec = {CKM_EC_KEY_PAIR_GEN, NULL, 0}, rsa = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0},
-                 aes = {CKM_AES_KEY_GEN, NULL, 0}, generic = {CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
-    CK_ATTRIBUTE label = {CKA_LABEL, "kept", 4}, token = {CKA_TOKEN, &yes, 1},
-                 sign = {CKA_SIGN, &yes, 1}, verify = {CKA_VERIFY, &yes, 1},
-                 encrypt = {CKA_ENCRYPT, &yes, 1}, decrypt = {CKA_DECRYPT, &yes, 1},
-                 stays = {CKA_DESTROYABLE, &no, 1}, fixed = {CKA_MODIFIABLE, &no, 1},
-                 size = {CKA_VALUE_LEN, &len, sizeof(len)};
-    CK_ATTRIBUTE ec_public[] = {label, token,  stays,
+    CK_MECHANISM ec = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM rsa = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM aes = {CKM_AES_KEY_GEN, NULL, 0};
+    CK_MECHANISM generic = {CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
+    CK_ATTRIBUTE label = {CKA_LABEL, "kept", 4};
+    CK_ATTRIBUTE token = {CKA_TOKEN, &yes, 1};
+    CK_ATTRIBUTE sign = {CKA_SIGN, &yes, 1};
+    CK_ATTRIBUTE verify = {CKA_VERIFY, &yes, 1};
+    CK_ATTRIBUTE encrypt = {CKA_ENCRYPT, &yes, 1};
+    CK_ATTRIBUTE decrypt = {CKA_DECRYPT, &yes, 1};
+    CK_ATTRIBUTE undestroyable = {CKA_DESTROYABLE, &no, 1};
+    CK_ATTRIBUTE fixed = {CKA_MODIFIABLE, &no, 1};
+    CK_ATTRIBUTE size = {CKA_VALUE_LEN, &len, sizeof(len)};
+    CK_ATTRIBUTE ec_public[] = {label, token,  undestroyable,
                                 fixed, verify, {CKA_EC_PARAMS, p256, sizeof(p256)}};
-    CK_ATTRIBUTE rsa_public[] = {
-        label, token, stays, fixed, verify, encrypt, {CKA_MODULUS_BITS, &bits, sizeof(bits)}};
-    CK_ATTRIBUTE ec_private[] = {label, token, stays, fixed, sign, {CKA_DERIVE, &yes, 1}},
-                 rsa_private[] = {label, token, stays, fixed, sign, decrypt};
-    CK_ATTRIBUTE cipher[] = {label, token, stays, fixed, encrypt, decrypt, sign, verify, size},
-                 mac[] = {label, token, stays, fixed, sign, verify, {CKA_DERIVE, &yes, 1}, size};
+    CK_ATTRIBUTE rsa_public[] = {label,
+                                 token,
+                                 undestroyable,
+                                 fixed,
+                                 verify,
+                                 encrypt,
+                                 {CKA_MODULUS_BITS, &bits, sizeof(bits)}};
+    CK_ATTRIBUTE ec_private[] = {label, token, undestroyable, fixed, sign, {CKA_DERIVE, &yes, 1}};
+    CK_ATTRIBUTE rsa_private[] = {label, token, undestroyable, fixed, sign, decrypt};
+    CK_ATTRIBUTE cipher[] = {label,   token, undestroyable, fixed, encrypt,
+                             decrypt, sign,  verify,        size};
+    CK_ATTRIBUTE mac[] = {label, token,  undestroyable,         fixed,
+                          sign,  verify, {CKA_DERIVE, &yes, 1}, size};
     CK_RV rv = CKR_FUNCTION_FAILED;
     CK_BYTE der[67];
     CK_ATTRIBUTE read = {CKA_EC_POINT, der, sizeof(der)};
@@ -537,7 +560,7 @@ static void make_keys(CK_SESSION_HANDLE s)
     memcpy(point, der + 2, sizeof(point));
 }
 
-void surface_start(void)
+void api_start(void)
 {
     CK_UTF8CHAR label[32];
     CK_SLOT_ID slots[4];
@@ -565,9 +588,9 @@ void surface_start(void)
     assert(C_CloseSession(s) == CKR_OK);
 }
 
-/* What bytes mean depends on the draws before them, so the seeds are simply different. libFuzzer
- * lengthens them as needed. */
-void surface_seeds(void (*add)(const void *data, size_t len))
+/* The seeds are pseudo-random bytes, because the meaning of a byte depends on all choices before
+ * it. libFuzzer extends them as needed. */
+void api_seeds(void (*add)(const void *data, size_t len))
 {
     static uint8_t seed[1024];
     uint32_t x = 12345;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A program of any C_* calls, read from bytes: each call draws its arguments from them, good ones
- * and hostile ones. What is behind the module is the harness's: an honest server in this process
- * (fuzz_module), or one that lies (fuzz_hostile).
+ * Interprets a fuzz input as a sequence of C_* calls with valid and invalid arguments. The
+ * module talks to an in-process server, whose replies are either unchanged (fuzz_module) or
+ * tampered with (fuzz_hostile).
  */
 #ifndef KM_TESTS_FUZZ_API_CALLS_H
 #define KM_TESTS_FUZZ_API_CALLS_H
@@ -12,15 +12,15 @@
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"
 
-/* Starts the server with a token, and the module; makes keys. Once. */
-void surface_start(void);
-/* Runs the calls that `data` means, checks what must hold after each, and tidies up. */
-void surface_run(const uint8_t *data, size_t len);
-/* Programs that make sense, to start from. */
-void surface_seeds(void (*add)(const void *data, size_t len));
+/* Starts the server and the module, and creates a token and keys. Later calls do nothing. */
+void api_start(void);
+/* Makes the calls that `data` encodes, checks each result and closes all sessions. */
+void api_run(const uint8_t *data, size_t len);
+/* Passes the seed inputs to `add`. */
+void api_seeds(void (*add)(const void *data, size_t len));
 
-/* What a harness does to a packed reply: changes it in place or hands out another one (malloc). */
-typedef void surface_tamper(uint8_t **packed, size_t *len);
-extern surface_tamper *surface_tampers;
+/* A hook that modifies a packed reply in place, or frees it and substitutes a malloc'ed one. */
+typedef void api_tamper_fn(uint8_t **packed, size_t *len);
+extern api_tamper_fn *api_tamper;
 
 #endif

@@ -1,24 +1,32 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Calls of the functions that came with 3.0 and 3.2.
+ * Calls of the functions added in PKCS#11 3.0 and 3.2.
  */
 #include "tests/fuzz/api_args.h"
 
 static CK_GCM_MESSAGE_PARAMS gcm;
-static CK_BYTE iv[16], tag[16];
+static CK_BYTE iv[16];
+static CK_BYTE tag[16];
 
-/* The parameter of one message: as it should be for AES-GCM, none, or of another length. */
+/* Returns a per-message parameter, which is usually valid for AES-GCM. */
 static struct in message_parameter(void)
 {
-    gcm = (CK_GCM_MESSAGE_PARAMS){iv, 12, odd() ? take_ulong() : 0, take_below(5), tag, 128};
-    if (odd())
+    gcm = (CK_GCM_MESSAGE_PARAMS){iv, 12, rarely() ? take_ulong() : 0, take_below(5), tag, 128};
+    if (rarely())
         gcm.pTag = NULL;
-    if (odd())
+    if (rarely())
         gcm.ulIvLen = take_ulong() % (sizeof(iv) + 1);
-    if (odd())
+    if (rarely())
         return data(false);
 
-    return (struct in){(CK_BYTE *)&gcm, odd() ? take_below(sizeof(gcm)) : sizeof(gcm)};
+    return (struct in){(CK_BYTE *)&gcm, rarely() ? take_below(sizeof(gcm)) : sizeof(gcm)};
+}
+
+static CK_FLAGS message_flags(void)
+{
+    if (take() & 1)
+        return CKF_END_OF_MESSAGE;
+    return rarely() ? take_ulong() : 0;
 }
 
 static CK_RV encrypt_message(unsigned which)
@@ -27,9 +35,9 @@ static CK_RV encrypt_message(unsigned which)
     struct in aad = data(true);
     struct in a = data(false);
     struct out o = output(&a);
-    CK_FLAGS flags = take() & 1 ? CKF_END_OF_MESSAGE : odd() ? take_ulong() : 0;
-    CK_OBJECT_HANDLE key = odd() ? object() : kept[AES];
-    CK_MECHANISM *mech = mostly((CK_MECHANISM){CKM_AES_GCM, NULL, 0});
+    CK_FLAGS flags = message_flags();
+    CK_OBJECT_HANDLE key = rarely() ? object() : permanent[AES];
+    CK_MECHANISM *mech = mechanism_or_any((CK_MECHANISM){CKM_AES_GCM, NULL, 0});
     CK_RV rv;
 
     switch (which) {
@@ -65,11 +73,11 @@ static CK_RV encrypt_message(unsigned which)
 
 static CK_RV sign_message(unsigned which)
 {
-    struct in p = odd() ? data(false) : (struct in){NULL, 0};
+    struct in p = rarely() ? data(false) : (struct in){NULL, 0};
     struct in a = data(false);
     struct in b = data(true);
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
-    CK_MECHANISM *mech = fitting(which < 5 ? 'S' : 'V', &key);
+    CK_MECHANISM *mech = suitable_mechanism(which < 5 ? 'S' : 'V', &key);
     struct out o = output(&a);
     CK_RV rv;
 
@@ -108,7 +116,8 @@ CK_RV call_message(unsigned which)
     return which < 10 ? encrypt_message(which) : sign_message(which - 10);
 }
 
-/* Begun, some messages, whole or in parts, its end. */
+/* Initialises the operation, processes some single-part or multi-part messages, and may finish
+ * it. */
 CK_RV call_messages(unsigned which)
 {
     unsigned first = 5 * which;
@@ -122,7 +131,7 @@ CK_RV call_messages(unsigned which)
 static CK_RV verify_signature(unsigned which)
 {
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
-    CK_MECHANISM *mech = fitting('V', &key);
+    CK_MECHANISM *mech = suitable_mechanism('V', &key);
     struct in a = data(false);
     struct in b = data(true);
 
@@ -142,14 +151,14 @@ static CK_RV wrap_authenticated(unsigned which, CK_OBJECT_HANDLE by)
 {
     static CK_BYTE wrapped[128];
     static CK_ULONG wrapped_len;
-    CK_GCM_WRAP_PARAMS p = {iv, 12, 0, odd() ? take_below(5) : CKG_NO_GENERATE, NULL, 0, 128};
-    CK_MECHANISM *mech =
-        mostly((CK_MECHANISM){CKM_AES_GCM, &p, odd() ? take_below(sizeof(p)) : sizeof(p)});
-    struct in aad = odd() ? data(true) : (struct in){iv, 16},
-              a = odd() ? data(true) : (struct in){wrapped, wrapped_len};
+    CK_GCM_WRAP_PARAMS p = {iv, 12, 0, rarely() ? take_below(5) : CKG_NO_GENERATE, NULL, 0, 128};
+    CK_MECHANISM *mech = mechanism_or_any(
+        (CK_MECHANISM){CKM_AES_GCM, &p, rarely() ? take_below(sizeof(p)) : sizeof(p)});
+    struct in aad = rarely() ? data(true) : (struct in){iv, 16};
+    struct in a = rarely() ? data(true) : (struct in){wrapped, wrapped_len};
     struct attrs t = any_attrs(false, 1);
     struct out o = output(NULL);
-    CK_OBJECT_HANDLE *made = keep_object();
+    CK_OBJECT_HANDLE *made = new_object_slot();
     CK_RV rv;
 
     if (which == 1)
@@ -158,12 +167,14 @@ static CK_RV wrap_authenticated(unsigned which, CK_OBJECT_HANDLE by)
 
     rv = C_WrapKeyAuthenticated(session(), mech, by, object(), aad.p, aad.len, o.p, len_of(&o));
     check_out(rv, &o);
-    if (rv == CKR_OK && o.p != NULL && o.len <= sizeof(wrapped))
-        memcpy(wrapped, o.p, wrapped_len = o.len);
+    if (rv == CKR_OK && o.p != NULL && o.len <= sizeof(wrapped)) {
+        wrapped_len = o.len;
+        memcpy(wrapped, o.p, wrapped_len);
+    }
     return rv;
 }
 
-CK_RV call_later(unsigned which, CK_OBJECT_HANDLE wrapping)
+CK_RV call_v3(unsigned which, CK_OBJECT_HANDLE wrapping)
 {
     static CK_INTERFACE interfaces[8];
     static CK_INTERFACE *found;
@@ -178,41 +189,41 @@ CK_RV call_later(unsigned which, CK_OBJECT_HANDLE wrapping)
     if (which < 4)
         return verify_signature(which);
     if (which < 6)
-        return wrap_authenticated(which - 4, odd() ? object() : wrapping);
+        return wrap_authenticated(which - 4, rarely() ? object() : wrapping);
 
     switch (which) {
     case 6:
         return C_GetInterfaceList(take() & 1 ? NULL : interfaces, len_of(&o));
     case 7:
-        return C_GetInterface(take() & 1 ? NULL : (CK_UTF8CHAR *)(uintptr_t)"PKCS 11",
-                              take() & 1 ? NULL : &version, odd() ? NULL : &found,
-                              odd() ? take_ulong() : 0);
+        return C_GetInterface(take() & 1 ? NULL : (CK_UTF8CHAR *)(uintptr_t) "PKCS 11",
+                              take() & 1 ? NULL : &version, rarely() ? NULL : &found,
+                              rarely() ? take_ulong() : 0);
     case 8:
-        return C_LoginUser(session(), CKU_USER, odd() ? a.p : iv, odd() ? a.len : 0,
-                           odd() ? iv : NULL, odd() ? 4 : 0);
+        return C_LoginUser(session(), CKU_USER, rarely() ? a.p : iv, rarely() ? a.len : 0,
+                           rarely() ? iv : NULL, rarely() ? 4 : 0);
     case 9:
         return C_SessionCancel(session(), take_ulong());
     case 10:
-        return C_GetSessionValidationFlags(session(), take_below(3), odd() ? NULL : &flags);
+        return C_GetSessionValidationFlags(session(), take_below(3), rarely() ? NULL : &flags);
     case 11:
-        return C_AsyncComplete(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
+        return C_AsyncComplete(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign",
                                &async);
     case 12:
-        return C_AsyncGetID(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
+        return C_AsyncGetID(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign",
                             len_of(&o));
     case 13:
-        return C_AsyncJoin(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
+        return C_AsyncJoin(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign",
                            take_ulong(), a.p, a.len);
     case 14:
         o = output(NULL);
         t = any_attrs(false, 1);
         rv = C_EncapsulateKey(session(), any_mechanism(), object(), t.p, t.n, o.p, len_of(&o),
-                              keep_object());
+                              new_object_slot());
         check_out(rv, &o);
         return rv;
     default:
         t = any_attrs(false, 1);
         return C_DecapsulateKey(session(), any_mechanism(), object(), t.p, t.n, a.p, a.len,
-                                keep_object());
+                                new_object_slot());
     }
 }

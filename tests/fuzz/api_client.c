@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The courier's interface without a network: requests go to the service of server_kit.c and come
- * back packed, as they would over a connection, so that a harness can lay hands on them.
+ * Replaces the cluster client with one that needs no network. Requests go to the service in
+ * tests/loop/server_fixture.c. Replies come back packed, so that a harness can tamper with them.
  */
 #include "tests/fuzz/api_calls.h"
 
@@ -13,15 +13,15 @@ struct km_client {
     int unused;
 };
 static struct km_client client;
-static struct km_identity who;
-surface_tamper *surface_tampers;
+static struct km_identity identity;
+api_tamper_fn *api_tamper;
 
 enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
                                 struct km_error *error)
 {
     (void)path, (void)error;
     memset(ret, 0, sizeof(*ret));
-    ret->log = (char *)(uintptr_t)"none";
+    ret->log = (char *)(uintptr_t) "none";
     return KM_OK;
 }
 
@@ -34,8 +34,8 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
                           struct km_error *error)
 {
     (void)conf, (void)error;
-    if (who.name[0] == '\0')
-        assert(km_identity_parse("spiffe://loop/client/app", &who) == KM_OK);
+    if (identity.name[0] == '\0')
+        assert(km_identity_parse("spiffe://loop/client/app", &identity) == KM_OK);
     *ret = &client;
     return KM_OK;
 }
@@ -60,7 +60,7 @@ enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_r
 
     (void)c, (void)is_retryable;
     request->version = KM_WIRE_VERSION;
-    request->program = (char *)(uintptr_t)"fuzz";
+    request->program = (char *)(uintptr_t) "fuzz";
     len = kmw__request__get_packed_size(request);
     if (len > KM_MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
@@ -68,11 +68,11 @@ enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_r
     packed = malloc(len + 1);
     assert(packed != NULL);
     kmw__request__pack(request, packed);
-    fixture_call(&who, packed, len, &reply, &reply_len);
+    fixture_call(&identity, packed, len, &reply, &reply_len);
     free(packed);
     assert(reply != NULL);
-    if (surface_tampers != NULL)
-        surface_tampers(&reply, &reply_len);
+    if (api_tamper != NULL)
+        api_tamper(&reply, &reply_len);
 
     *ret = kmw__reply__unpack(NULL, reply_len, reply);
     free(reply);
@@ -81,7 +81,7 @@ enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_r
     if ((*ret)->verdict == KMW__REPLY__VERDICT__ANSWER)
         return KM_OK;
 
-    kmw__reply__free_unpacked(*ret, NULL); /* the courier keeps these to itself */
+    kmw__reply__free_unpacked(*ret, NULL); /* the real client returns only final answers */
     *ret = NULL;
     return KM_ERR_TIMEOUT;
 }

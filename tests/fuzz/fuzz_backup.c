@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What `keymoot restore` reads. Each input is tried as a backup file and as the text of a share.
- * Only the genuine file may decrypt. The snapshot inside a backup is covered by fuzz_store.
+ * Fuzzes the input of `keymoot restore`. Each input is tried as a backup file and as the text of
+ * a share. Only the genuine file may decrypt. The snapshot inside a backup is covered by
+ * fuzz_store.
  */
 #define _GNU_SOURCE /* memfd_create */
 #include "tests/fuzz/fuzz.h"
@@ -40,7 +41,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     ProtobufCBinaryData certificate = {0};
     Kmw__BackupShare share = KMW__BACKUP_SHARE__INIT;
     Kmw__BackupShare *shares[] = {&share, &share};
-    Kmw__BackupHeader head = KMW__BACKUP_HEADER__INIT;
+    Kmw__BackupHeader header = KMW__BACKUP_HEADER__INIT;
     char text[KM_SHARE_TEXT_SIZE];
 
     assert(km_log_open("fuzz_backup", "none", KM_LOG_ERROR) == KM_OK);
@@ -49,16 +50,16 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
     share.number = 1;
     share.custodian = "custodian.crt";
-    head.version = KM_BACKUP_VERSION;
-    head.cluster = "fuzz";
-    head.quorum = 2;
-    head.shares = shares;
-    head.n_shares = ARRAY_LEN(shares);
-    head.certificates = &certificate;
-    head.n_certificates = 1;
+    header.version = KM_BACKUP_VERSION;
+    header.cluster = "fuzz";
+    header.quorum = 2;
+    header.shares = shares;
+    header.n_shares = ARRAY_LEN(shares);
+    header.certificates = &certificate;
+    header.n_certificates = 1;
 
     EVP_PKEY *signer = new_signer(&certificate);
-    assert(km_backup_encode(&head, &payload, &key, signer, &genuine) == KM_OK);
+    assert(km_backup_encode(&header, &payload, &key, signer, &genuine) == KM_OK);
     EVP_PKEY_free(signer);
     OPENSSL_free(certificate.data);
     add(genuine.data, genuine.len);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The channel before anybody is authenticated: what a stranger's frames do to a server, and a false
- * server's to a client. The input is a byte (which end) and frames, each after its length in two
- * bytes. Without a private key of this cluster no handshake may ever be done.
+ * Fuzzes the TLS handshake of a channel, on the server and on the client side. The first byte of
+ * the input selects the side. The rest is a sequence of frames, each preceded by a 16-bit
+ * length. The input has no private key of the cluster, so the handshake must never complete.
  */
 #include "tests/fuzz/fuzz.h"
 
@@ -14,9 +14,10 @@
 #define FRAMES_MAX 8
 
 static struct pki pki;
-static struct km_tls *server_tls, *client_tls;
+static struct km_tls *server_tls;
+static struct km_tls *client_tls;
 
-static void make_world(void)
+static void init_credentials(void)
 {
     if (server_tls != NULL)
         return;
@@ -26,7 +27,7 @@ static void make_world(void)
     pki_issue(&pki, "app", "spiffe://c1/client/app", 10);
     server_tls = pki_tls(&pki, "a", &pki, true);
     client_tls = pki_tls(&pki, "app", &pki, false);
-    pki_fini(&pki); /* the files; what was read stays */
+    pki_fini(&pki); /* removes the files; the loaded credentials stay valid */
 }
 
 static size_t put_frame(uint8_t *out, size_t at, const uint8_t *frame, size_t len)
@@ -37,7 +38,7 @@ static size_t put_frame(uint8_t *out, size_t at, const uint8_t *frame, size_t le
     return at + 2 + len;
 }
 
-/* A genuine handshake, as each of the two ends hears it. */
+/* The seeds are the prefixes of a genuine handshake, as received by each side. */
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     static uint8_t to_server[65536];
@@ -53,7 +54,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     bool is_client_done = false;
     bool is_server_done = false;
 
-    make_world();
+    init_credentials();
     to_server[0] = 0;
     to_client[0] = 1;
     assert(km_channel_new(client_tls, "a", NULL, &client) == KM_OK &&
@@ -78,7 +79,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
-    make_world();
+    init_credentials();
     if (len == 0)
         return 0;
 

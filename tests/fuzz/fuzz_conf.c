@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Configuration files: any bytes either are read, or refused with a message that names the file,
- * leaving nothing behind.
+ * Fuzzes the configuration parser. An input must either be accepted, or be rejected with a
+ * message that names the file and without leaving allocated values.
  */
 #include "config.h"
 
@@ -16,7 +16,8 @@
 #include <unistd.h>
 
 struct target {
-    char *text, *path;
+    char *text;
+    char *path;
     unsigned number;
     bool is_on;
     int choice;
@@ -108,9 +109,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                t.number <= 99);
         assert(error.reason[0] == '\0');
         km_conf_fini(rows, &t);
-    } else
+    } else {
         assert(strncmp(error.reason, path, strlen(path)) == 0 &&
                strchr(error.reason, '\n') == NULL);
+    }
 
     assert(t.text == NULL && t.path == NULL);
     return 0;

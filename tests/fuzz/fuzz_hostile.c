@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The module as the client of a server that lies inside the authenticated channel: answers are real
- * ones with bytes changed, with other attributes, lengths, counts and codes, or older answers to
- * other questions. Nothing crashes or leaks, and no success is one that wrote too much or handed
- * out no handle (surface.c looks at each).
+ * Fuzzes the module with a malicious, authenticated server. Genuine replies get flipped bits or
+ * altered attributes, lengths, counts and return values, or are replaced by earlier replies. The
+ * module must not crash or leak, and a successful call must not overrun a buffer or return an
+ * invalid handle (checked in api_calls.c).
  */
 #include "tests/fuzz/api_calls.h"
 
@@ -28,15 +28,15 @@ static size_t below(size_t n)
     return n == 0 ? 0 : (size_t)((state * 0x2545f4914f6cdd1dULL) >> 33) % n;
 }
 
-static uint64_t odd_number(void)
+static uint64_t boundary_number(void)
 {
-    static const uint64_t odd[] = {
+    static const uint64_t values[] = {
         0, 1, 2, 255, 256, 65536, 0x7fffffff, 0x80000000, 0xffffffff, UINT64_MAX / 2, UINT64_MAX};
 
-    return odd[below(sizeof(odd) / sizeof(odd[0]))];
+    return values[below(sizeof(values) / sizeof(values[0]))];
 }
 
-static void odd_bytes(ProtobufCBinaryData *b)
+static void resize_bytes(ProtobufCBinaryData *b)
 {
     static const size_t lens[] = {0, 1, 7, 8, 9, 15, 16, 17, 64, 300, 70000};
     size_t len = lens[below(sizeof(lens) / sizeof(lens[0]))];
@@ -55,15 +55,15 @@ static void change_object(Kmw__Object *object)
 
     switch (below(8)) {
     case 0:
-        odd_bytes(&object->id);
+        resize_bytes(&object->id);
         break;
     case 1:
-        odd_bytes(&object->sealed);
+        resize_bytes(&object->sealed);
         break;
     case 2:
-        object->version = odd_number();
+        object->version = boundary_number();
         break;
-    case 3: /* one attribute less */
+    case 3: /* remove an attribute */
         if (object->n_attrs == 0)
             break;
 
@@ -73,11 +73,11 @@ static void change_object(Kmw__Object *object)
     case 4:
         if (object->n_attrs > 0)
             object->attrs[at]->type =
-                below(2) ? odd_number() : object->attrs[below(object->n_attrs)]->type;
+                below(2) ? boundary_number() : object->attrs[below(object->n_attrs)]->type;
         break;
-    default: /* another class, key type, length, truth */
+    default: /* change a value, such as the class, key type, a length or a boolean */
         if (object->n_attrs > 0)
-            odd_bytes(&object->attrs[at]->value);
+            resize_bytes(&object->attrs[at]->value);
     }
 }
 
@@ -88,10 +88,10 @@ static void change_reply(Kmw__Reply *reply)
 
     switch (below(8)) {
     case 0:
-        reply->rv = below(2) ? CKR_OK : odd_number();
+        reply->rv = below(2) ? CKR_OK : boundary_number();
         break;
     case 1:
-        reply->token_version = odd_number();
+        reply->token_version = boundary_number();
         break;
     case 2:
         reply->verdict = (Kmw__Reply__Verdict)below(5);
@@ -100,24 +100,29 @@ static void change_reply(Kmw__Reply *reply)
         if (objects != NULL)
             objects->more = !objects->more;
         break;
-    case 4: /* one object less */
+    case 4: /* remove an object */
         if (objects != NULL && objects->n_objects > 0)
             kmw__object__free_unpacked(objects->objects[--objects->n_objects], NULL);
         break;
     default:
-        if (objects != NULL && objects->n_objects > 0)
+        if (objects != NULL && objects->n_objects > 0) {
             change_object(objects->objects[below(objects->n_objects)]);
-        else if (reply->result_case == KMW__REPLY__RESULT_USE)
-            odd_bytes(&reply->use->data);
-        else if (reply->result_case == KMW__REPLY__RESULT_LOGIN)
-            below(2) ? odd_bytes(&reply->login->ticket)
-                     : (void)(reply->login->expires_ms = odd_number());
-        else if (reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST &&
-                 reply->token_list->n_tokens > 0)
-            below(2) ? odd_bytes(&reply->token_list->tokens[0]->id)
-                     : (void)(reply->token_list->tokens[0]->slot = odd_number());
-        else if (reply->result_case == KMW__REPLY__RESULT_CLIENT_REGISTER)
-            reply->client_register->window = (uint32_t)odd_number();
+        } else if (reply->result_case == KMW__REPLY__RESULT_USE) {
+            resize_bytes(&reply->use->data);
+        } else if (reply->result_case == KMW__REPLY__RESULT_LOGIN) {
+            if (below(2))
+                resize_bytes(&reply->login->ticket);
+            else
+                reply->login->expires_ms = boundary_number();
+        } else if (reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST &&
+                   reply->token_list->n_tokens > 0) {
+            if (below(2))
+                resize_bytes(&reply->token_list->tokens[0]->id);
+            else
+                reply->token_list->tokens[0]->slot = boundary_number();
+        } else if (reply->result_case == KMW__REPLY__RESULT_CLIENT_REGISTER) {
+            reply->client_register->window = (uint32_t)boundary_number();
+        }
     }
 }
 
@@ -127,13 +132,14 @@ static void tamper(uint8_t **packed, size_t *len)
     size_t kind = below(16);
     Kmw__Reply *reply;
 
-    if (kind < 8) /* most are honest, so that something comes of the calls */
+    if (kind < 8) /* leave half of the replies intact, so that calls make progress */
         return;
-    if (kind == 8 && old[at].packed != NULL) { /* an answer to another question */
+    if (kind == 8 && old[at].packed != NULL) { /* replay an earlier reply */
         free(*packed);
         *packed = malloc(old[at].len + 1);
         assert(*packed != NULL);
-        memcpy(*packed, old[at].packed, *len = old[at].len);
+        *len = old[at].len;
+        memcpy(*packed, old[at].packed, *len);
         return;
     }
 
@@ -141,7 +147,8 @@ static void tamper(uint8_t **packed, size_t *len)
         free(old[at].packed);
         old[at].packed = malloc(*len + 1);
         assert(old[at].packed != NULL);
-        memcpy(old[at].packed, *packed, old[at].len = *len);
+        old[at].len = *len;
+        memcpy(old[at].packed, *packed, *len);
         return;
     }
 
@@ -165,10 +172,10 @@ static void tamper(uint8_t **packed, size_t *len)
 
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
-    surface_seeds(add);
+    api_seeds(add);
 }
 
-static void forget_old(void)
+static void free_old_replies(void)
 {
     for (size_t i = 0; i < OLD_MAX; i++)
         free(old[i].packed);
@@ -176,16 +183,17 @@ static void forget_old(void)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
-    if (surface_tampers == NULL) {
-        surface_start();
-        atexit(forget_old);
+    if (api_tamper == NULL) {
+        api_start();
+        atexit(free_old_replies);
     }
 
-    state = 0x9e3779b97f4a7c15ULL; /* of the input alone, so that a run comes back */
+    /* Seed the generator from the input alone, so that a run is reproducible. */
+    state = 0x9e3779b97f4a7c15ULL;
     for (size_t i = 0; i < len; i++)
         state = (state ^ data[i]) * 0x100000001b3ULL;
     state |= 1;
-    surface_tampers = tamper;
-    surface_run(data, len);
+    api_tamper = tamper;
+    api_run(data, len);
     return 0;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What comes from outside about HSMs: the ceremony's files, carried by hand, and seals, which lie
- * on disks. No change of a signed file is believed.
+ * Fuzzes the HSM data that is read from outside: the signed files of a key ceremony, and sealed
+ * key records. A signed file with a modified body must be rejected.
  */
 #include "tests/fuzz/fuzz.h"
 
@@ -15,7 +15,7 @@
 
 static const char purpose[] = "keymoot hsm request v1";
 static struct km_tls *self;
-static ProtobufCBinaryData genuine; /* the body of the one file that was signed */
+static ProtobufCBinaryData genuine; /* the body of the only file that was signed */
 
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
@@ -30,7 +30,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     pki_init(&pki);
     pki_issue(&pki, "a", "spiffe://c1/server/a", 10);
     self = pki_tls(&pki, "a", &pki, true);
-    pki_fini(&pki); /* the files; what was read stays */
+    pki_fini(&pki); /* removes the files; the loaded credentials stay valid */
     key.modulus = (ProtobufCBinaryData){sizeof(modulus), modulus};
     key.exponent = (ProtobufCBinaryData){3, modulus};
     key.oaep_hash = 0x250;
@@ -53,11 +53,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     Kml__Object object = KML__OBJECT__INIT;
     struct km_error error = {0};
     ProtobufCBinaryData body = {0, NULL};
-    struct km_identity who;
+    struct km_identity identity;
 
     object.seal = file;
     (void)km_hsm_set_of(&object);
-    if (km_signed_read(self, purpose, &file, &who, &body, &error) == KM_OK) {
+    if (km_signed_read(self, purpose, &file, &identity, &body, &error) == KM_OK) {
         assert(body.len == genuine.len && memcmp(body.data, genuine.data, body.len) == 0);
         free(body.data);
     } else {

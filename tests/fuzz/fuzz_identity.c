@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Identities: as a URI, and in a certificate of which an attacker chose every byte. What is
- * accepted spells back to the same bytes.
+ * Fuzzes identity parsing. Each input is tried as a URI and as a DER certificate. An accepted
+ * identity must format back to the same URI.
  */
 #include "tests/fuzz/fuzz.h"
 

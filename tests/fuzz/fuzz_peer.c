@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The decoders for messages between servers: envelope, Raft messages, notes, configurations and
- * snapshot transfer. An input is a sequence of messages, each preceded by a 16-bit length. A Raft
- * message that decodes must survive being encoded and decoded again.
+ * The decoders for messages between servers: envelope, Raft messages, control messages,
+ * configurations and snapshot transfer. An input is a sequence of messages, each preceded by a
+ * 16-bit length. A Raft message that decodes must survive being encoded and decoded again.
  */
 #include "tests/fuzz/fuzz.h"
 
@@ -68,32 +68,32 @@ static void decode_raft(const uint8_t *data, size_t len)
 static void receive(struct km_peer_order *order, struct km_snapshot_receiver *transfer,
                     const uint8_t *data, size_t len)
 {
-    struct km_peer_header head;
-    struct km_peer_control note;
+    struct km_peer_header header;
+    struct km_peer_control control;
     struct km_peer_control answer;
 
-    if (km_peer_header_decode(data, len, &head) ||
-        !km_peer_order_accept(order, &head, head.stamp_us, 1000))
+    if (km_peer_header_decode(data, len, &header) ||
+        !km_peer_order_accept(order, &header, header.stamp_us, 1000))
         return;
 
-    assert(head.kind >= KM_PEER_RAFT && head.kind <= KM_PEER_LAST);
+    assert(header.kind >= KM_PEER_RAFT && header.kind <= KM_PEER_LAST);
     data += KM_PEER_HEADER_LEN;
     len -= KM_PEER_HEADER_LEN;
 
-    if (head.kind == KM_PEER_RAFT) {
+    if (header.kind == KM_PEER_RAFT) {
         decode_raft(data, len);
         return;
     }
 
-    if (km_peer_control_decode(data, len, &note))
+    if (km_peer_control_decode(data, len, &control))
         return;
 
-    assert(km_err_text(note.err));
+    assert(km_err_text(control.err));
 
-    if (head.kind == KM_PEER_MEMBERS)
-        decode_configuration(note.bytes, note.len);
-    if (head.kind == KM_PEER_CHUNK && note.code <= TRANSFER_MAX &&
-        km_snapshot_receiver_add(transfer, 2, &note, &answer)) {
+    if (header.kind == KM_PEER_MEMBERS)
+        decode_configuration(control.bytes, control.len);
+    if (header.kind == KM_PEER_CHUNK && control.code <= TRANSFER_MAX &&
+        km_snapshot_receiver_add(transfer, 2, &control, &answer)) {
         decode_raft(transfer->data, transfer->len);
         km_snapshot_receiver_reset(transfer);
     }
@@ -138,10 +138,10 @@ static size_t append(size_t at, enum km_peer_kind kind, uint8_t *message, size_t
     return at + 2 + len;
 }
 
-static size_t append_note(size_t at, enum km_peer_kind kind, struct km_peer_control note)
+static size_t append_control(size_t at, enum km_peer_kind kind, struct km_peer_control control)
 {
     size_t len;
-    uint8_t *message = km_peer_control_encode(&note, &len);
+    uint8_t *message = km_peer_control_encode(&control, &len);
 
     return append(at, kind, message, len);
 }
@@ -154,7 +154,7 @@ static size_t write_transfer(const struct raft_message *snapshot)
     struct km_peer_control first = {.id = 1, .code = len, .bytes = data, .len = 8};
     struct km_peer_control second = {
         .id = 1, .code = len, .index = 8, .bytes = data + 8, .len = len - 8};
-    size_t end = append_note(append_note(0, KM_PEER_CHUNK, first), KM_PEER_CHUNK, second);
+    size_t end = append_control(append_control(0, KM_PEER_CHUNK, first), KM_PEER_CHUNK, second);
 
     free(data);
     return end;
@@ -198,9 +198,9 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     }
 
     add(seed, write_transfer(&messages[0]));
-    add(seed, append_note(0, KM_PEER_READ, (struct km_peer_control){.id = 1}));
-    add(seed, append_note(0, KM_PEER_MEMBERS,
-                          (struct km_peer_control){.bytes = packed.base, .len = packed.len}));
+    add(seed, append_control(0, KM_PEER_READ, (struct km_peer_control){.id = 1}));
+    add(seed, append_control(0, KM_PEER_MEMBERS,
+                             (struct km_peer_control){.bytes = packed.base, .len = packed.len}));
 
     raft_free(packed.base);
     raft_configuration_close(&members);

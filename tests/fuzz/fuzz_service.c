@@ -141,10 +141,10 @@ static uint64_t fingerprint(ProtobufCBinaryData blob)
     if (!object)
         return 0;
 
-    uint64_t head = km_attr_get_u64(SHA256(object->metadata.data, object->metadata.len, hash));
+    uint64_t metadata = km_attr_get_u64(SHA256(object->metadata.data, object->metadata.len, hash));
     uint64_t seal = km_attr_get_u64(SHA256(object->seal.data, object->seal.len, hash));
     kml__object__free_unpacked(object, NULL);
-    return head - seal;
+    return metadata - seal;
 }
 
 static bool was_issued(ProtobufCBinaryData blob)

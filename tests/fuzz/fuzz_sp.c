@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A stranger's bytes on the module's socket, before any TLS: the greeting and frames of SP. The
- * first byte says in which state the connection is; the rest is what the other end sends before it
+ * Fuzzes the client side of the SP protocol below TLS: the greeting and the framing. The first
+ * byte of the input selects the connection state. The rest is what the peer sends before it
  * closes.
  */
 #include "tests/fuzz/fuzz.h"
@@ -24,10 +24,10 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     seed[0] = 0;
     memcpy(seed + 1, km_sp_greeting_rep, KM_SP_GREETING_LEN);
     add(seed, 1 + KM_SP_GREETING_LEN);
-    memset(seed + 1, 0xff, 8); /* as long as can be */
+    memset(seed + 1, 0xff, 8); /* the maximum frame length */
     seed[0] = 1;
     add(seed, 20);
-    memset(seed + 1, 0, 8); /* nothing in it */
+    memset(seed + 1, 0, 8); /* an empty frame */
     add(seed, 9);
 }
 
@@ -55,7 +55,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                              km_now_ms() + 1000, &reply, &reply_len, &is_sent);
     if (err == KM_OK && reply != NULL) {
         assert(reply_len <= REPLY_MAX && is_sent);
-        for (size_t i = 0; i < reply_len; i++) /* all of it can be read */
+        for (size_t i = 0; i < reply_len; i++) /* lets ASan check every byte */
             assert(reply[i] <= 255);
     }
 

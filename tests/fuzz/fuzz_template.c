@@ -19,7 +19,7 @@
 static const uint8_t *input;
 static size_t input_len;
 
-/* The next choice; 0 once the input is used up. */
+/* Returns the next choice, or 0 once the input is exhausted. */
 static uint32_t next(uint32_t below)
 {
     uint32_t value = 0;
@@ -38,16 +38,20 @@ static size_t likely_ulong(CK_ATTRIBUTE_TYPE type, uint8_t *to)
     static const CK_ULONG types[] = {CKK_RSA, CKK_EC, CKK_AES, CKK_GENERIC_SECRET, 99},
                           sizes[] = {16, 32, 2048, 4096, 20};
 
-    km_attr_put_u64(to, type == CKA_CLASS      ? next(6)
-                        : type == CKA_KEY_TYPE ? types[next(5)]
-                                               : sizes[next(5)]);
+    if (type == CKA_CLASS)
+        km_attr_put_u64(to, next(6));
+    else if (type == CKA_KEY_TYPE)
+        km_attr_put_u64(to, types[next(5)]);
+    else
+        km_attr_put_u64(to, sizes[next(5)]);
     return 8;
 }
 
-/* Values that are mostly of the right form, so that the rules behind the form are reached. */
+/* Writes a value that is usually well-formed, so that the checks after parsing are reached.
+ * Returns its length. */
 static size_t value_for(CK_ATTRIBUTE_TYPE type, uint8_t *to)
 {
-    if (next(12) == 0) { /* nonsense */
+    if (next(12) == 0) { /* arbitrary bytes */
         size_t len = next(40);
         for (size_t i = 0; i < len; i++)
             to[i] = (uint8_t)next(256);
@@ -82,11 +86,17 @@ static size_t value_for(CK_ATTRIBUTE_TYPE type, uint8_t *to)
     }
 
     memset(to, (int)next(256), 300);
-    to[0] = type == CKA_EC_POINT ? 4 : to[0];
-    return type == CKA_EC_POINT          ? 65
-           : type == CKA_MODULUS         ? 256
-           : type == CKA_PUBLIC_EXPONENT ? 3
-                                         : next(300);
+    switch (type) {
+    case CKA_EC_POINT:
+        to[0] = 4;
+        return 65;
+    case CKA_MODULUS:
+        return 256;
+    case CKA_PUBLIC_EXPONENT:
+        return 3;
+    default:
+        return next(300);
+    }
 }
 
 static CK_ATTRIBUTE_TYPE some_type(void)
@@ -112,15 +122,19 @@ static Kmw__Attr *attr_new(CK_ATTRIBUTE_TYPE type)
     return attr;
 }
 
-/* Some attributes, and often those that a class needs. */
+/* Returns a template with random attributes, which often includes the required ones. */
 static Kmw__Template *template_new(bool is_creation)
 {
     static const CK_ATTRIBUTE_TYPE needed[] = {CKA_CLASS,     CKA_KEY_TYPE,  CKA_VALUE,
                                                CKA_EC_PARAMS, CKA_VALUE_LEN, CKA_MODULUS_BITS};
     Kmw__Template *t = malloc(sizeof(*t));
-    size_t n = next(1 + next(is_creation ? 8 : 4)), n_needed = is_creation ? 2 + next(3)
-                                                               : next(2)   ? 4 + next(3)
-                                                                           : 0;
+    size_t n = next(1 + next(is_creation ? 8 : 4));
+    size_t n_needed = 0;
+
+    if (is_creation)
+        n_needed = 2 + next(3);
+    else if (next(2))
+        n_needed = 4 + next(3);
 
     kmw__template__init(t);
     t->attrs = calloc(n + 8, sizeof(t->attrs[0]));
@@ -133,7 +147,7 @@ static Kmw__Template *template_new(bool is_creation)
     return t;
 }
 
-static void check_promises(const Kml__Metadata *metadata)
+static void check_invariants(const Kml__Metadata *metadata)
 {
     bool has_secret = metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY;
 
@@ -163,7 +177,7 @@ static void check_promises(const Kml__Metadata *metadata)
     assert(!km_metadata_bool(metadata, CKA_TRUSTED, false));
 }
 
-/* No one-way attribute went the wrong way. */
+/* Checks that no sticky or read-only attribute changed in a forbidden direction. */
 static void check_narrower(const Kml__Metadata *old, const Kml__Metadata *new)
 {
     for (size_t i = 0; i < old->n_attrs; i++) {
@@ -186,7 +200,7 @@ static void change(const Kml__Metadata *metadata, bool is_copy)
                        : km_template_set(metadata, t, false, &changed, &error);
 
     if (rv == CKR_OK) {
-        check_promises(changed);
+        check_invariants(changed);
         check_narrower(metadata, changed);
         if (is_copy && !metadata->is_session && changed->is_session &&
             (metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY))
@@ -220,7 +234,7 @@ static bool one_round(void)
         return false;
     }
 
-    check_promises(metadata);
+    check_invariants(metadata);
     assert(n == 0 || metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY);
 
     for (int i = 0; i < 4; i++)

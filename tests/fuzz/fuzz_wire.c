@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests and replies as protobuf-c reads them: whatever is accepted packs, and what that reads to
- * packs to the same bytes.
+ * Fuzzes the protobuf-c decoding of requests and replies. An accepted message must encode, and
+ * decoding and encoding that result must give the same bytes.
  */
 #include "tests/fuzz/fuzz.h"
 
@@ -107,8 +107,8 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     add("", 0);
 }
 
-/* Not to the first bytes: unknown fields move behind known ones, and numbers have more than one
- * spelling. */
+/* The encoding may differ from the input, because unknown fields move to the end and a varint
+ * has several encodings. */
 static void check(const ProtobufCMessageDescriptor *kind, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *first = protobuf_c_message_unpack(kind, NULL, len, data);
@@ -122,8 +122,8 @@ static void check(const ProtobufCMessageDescriptor *kind, const uint8_t *data, s
     assert(packed != NULL && again != NULL && protobuf_c_message_pack(first, packed) == packed_len);
     ProtobufCMessage *second = protobuf_c_message_unpack(kind, NULL, packed_len, packed);
 
-    /* protobuf-c reads an unknown field numbered 0 if its tag is spelled in five bytes, and refuses
-     * the one byte that it packs it to. */
+    /* protobuf-c accepts an unknown field number 0 with a five-byte tag, but rejects the
+     * one-byte tag that it encodes it with. */
     if (second != NULL) {
         assert(protobuf_c_message_get_packed_size(second) == packed_len);
         assert(protobuf_c_message_pack(second, again) == packed_len &&

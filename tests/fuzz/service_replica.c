@@ -191,8 +191,8 @@ static void disk_append(struct km_disk *disk, raft_index first, const struct raf
     schedule(done, arg);
 }
 
-static void disk_save_peer_watermarks(struct km_disk *disk, const struct km_peer_watermark *claims,
-                                      size_t n)
+static void disk_save_peer_watermarks(struct km_disk *disk,
+                                      const struct km_peer_watermark *watermarks, size_t n)
 {
 }
 

@@ -133,8 +133,8 @@ static void add_step(Kmf__Step *step)
 }
 
 /* Sends a request and appends it to the current seed. */
-__attribute__((format(printf, 3, 4))) static void ask(struct sender sender, unsigned flags,
-                                                      const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void send_request(struct sender sender, unsigned flags,
+                                                               const char *format, ...)
 {
     char operation[TEXT_MAX];
     char text[2 * TEXT_MAX];
@@ -173,14 +173,14 @@ __attribute__((format(printf, 3, 4))) static void ask(struct sender sender, unsi
 /* --- the initial state --- */
 
 /* Gives a permanent name to the value of the variable `recent`. */
-static void keep(const char *name, const char *recent)
+static void name_variable(const char *name, const char *recent)
 {
     assert(n_refused == 0);
     variable_define(name, *variable_get(scratch_copy(recent, strlen(recent))));
 }
 
 /* Gives a permanent name to an attribute of the first object in the last reply. */
-static void keep_attribute(const char *name, CK_ATTRIBUTE_TYPE type)
+static void name_attribute(const char *name, CK_ATTRIBUTE_TYPE type)
 {
     assert(n_refused == 0);
     const Kmw__Object *object = last_reply->objects->objects[0];
@@ -191,21 +191,21 @@ static void keep_attribute(const char *name, CK_ATTRIBUTE_TYPE type)
 static void create_tokens(void)
 {
     for (unsigned identity = 0; identity <= KMF__STEP__IDENTITY__OFFICER; identity++)
-        ask((struct sender){identity, ""}, PLAIN, "client_register { }");
+        send_request((struct sender){identity, ""}, PLAIN, "client_register { }");
 
-    ask(client, CHANGE, "token_init { slot: 1 so_pin: 'so-secret' label: 'main' }");
-    keep("$token.main", "$token.0");
-    ask(grantee, CHANGE, "token_init { slot: 2 so_pin: 'so-secret' label: 'other' }");
-    keep("$token.other", "$token.0");
+    send_request(client, CHANGE, "token_init { slot: 1 so_pin: 'so-secret' label: 'main' }");
+    name_variable("$token.main", "$token.0");
+    send_request(grantee, CHANGE, "token_init { slot: 2 so_pin: 'so-secret' label: 'other' }");
+    name_variable("$token.other", "$token.0");
 
-    ask(no_login, PLAIN, "login { user_type: CKU_SO pin: 'so-secret' attempt: 16 }");
-    keep("$ticket.so", "$ticket.0");
-    ask(so, CHANGE, "pin_init { pin: 'user-secret' }");
-    ask(no_login, PLAIN, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
-    keep("$ticket.user", "$ticket.0");
-    ask(grantee, PLAIN,
-        "token: $token.main login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
-    keep("$ticket.grantee", "$ticket.0");
+    send_request(no_login, PLAIN, "login { user_type: CKU_SO pin: 'so-secret' attempt: 16 }");
+    name_variable("$ticket.so", "$ticket.0");
+    send_request(so, CHANGE, "pin_init { pin: 'user-secret' }");
+    send_request(no_login, PLAIN, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+    name_variable("$ticket.user", "$ticket.0");
+    send_request(grantee, PLAIN,
+                 "token: $token.main login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+    name_variable("$ticket.grantee", "$ticket.0");
 }
 
 /* Most keys are session objects, because each input pays for restoring the token objects. */
@@ -235,22 +235,23 @@ static void create_objects(void)
     for (size_t i = 0; i < ARRAY_LEN(objects); i++) {
         bool is_stored = !strncmp(objects[i].name, "$id.", 4);
 
-        ask(user, is_stored ? CHANGE : PLAIN, "object_create { template { CKA_TOKEN: %d %s } }",
-            is_stored, objects[i].template);
-        keep(objects[i].name, is_stored ? "$id.0" : "$blob.0");
+        send_request(user, is_stored ? CHANGE : PLAIN,
+                     "object_create { template { CKA_TOKEN: %d %s } }", is_stored,
+                     objects[i].template);
+        name_variable(objects[i].name, is_stored ? "$id.0" : "$blob.0");
     }
 
-    ask(user, PLAIN, "object_copy { source { id: $id.aes } template { CKA_TOKEN: 0 } }");
-    keep("$blob.copy", "$blob.0");
+    send_request(user, PLAIN, "object_copy { source { id: $id.aes } template { CKA_TOKEN: 0 } }");
+    name_variable("$blob.copy", "$blob.0");
 
-    ask(user, CHANGE,
-        "key_generate { mechanism { type: CKM_AES_KEY_GEN } template { CKA_TOKEN: 1 "
-        "CKA_VALUE_LEN: 32 CKA_ENCRYPT: 0 CKA_DECRYPT: 0 CKA_WRAP: 1 CKA_UNWRAP: 1 } }");
-    keep("$id.kek", "$id.0");
-    ask(user, PLAIN,
-        "key_wrap { wrapping_key { id: $id.kek } key { id: $id.extractable } "
-        "mechanism { type: CKM_AES_KEY_WRAP_KWP } }");
-    keep("$data.wrapped", "$data.0");
+    send_request(user, CHANGE,
+                 "key_generate { mechanism { type: CKM_AES_KEY_GEN } template { CKA_TOKEN: 1 "
+                 "CKA_VALUE_LEN: 32 CKA_ENCRYPT: 0 CKA_DECRYPT: 0 CKA_WRAP: 1 CKA_UNWRAP: 1 } }");
+    name_variable("$id.kek", "$id.0");
+    send_request(user, PLAIN,
+                 "key_wrap { wrapping_key { id: $id.kek } key { id: $id.extractable } "
+                 "mechanism { type: CKM_AES_KEY_WRAP_KWP } }");
+    name_variable("$data.wrapped", "$data.0");
 
     variable_define("$data.large",
                     (ProtobufCBinaryData){KM_ATTR_VALUE_MAX, scratch_alloc(KM_ATTR_VALUE_MAX)});
@@ -264,68 +265,73 @@ static void generate_pair(unsigned flags, const char *mechanism, const char *pub
 {
     bool is_stored = flags & CHANGE;
 
-    ask(user, flags,
-        "key_pair_generate { mechanism { type: %s } "
-        "public_template { CKA_TOKEN: %d %s } private_template { CKA_TOKEN: %d %s } }",
-        mechanism, is_stored, public, is_stored, private);
+    send_request(user, flags,
+                 "key_pair_generate { mechanism { type: %s } "
+                 "public_template { CKA_TOKEN: %d %s } private_template { CKA_TOKEN: %d %s } }",
+                 mechanism, is_stored, public, is_stored, private);
 }
 
 static void create_pairs(void)
 {
     generate_pair(CHANGE, "CKM_EC_KEY_PAIR_GEN", P256, READABLE "CKA_DERIVE: 1");
-    keep("$id.ec", "$id.0");
-    keep("$id.ec_public", "$id.1");
-    keep_attribute("$data.ec_point", CKA_EC_POINT);
+    name_variable("$id.ec", "$id.0");
+    name_variable("$id.ec_public", "$id.1");
+    name_attribute("$data.ec_point", CKA_EC_POINT);
 
     generate_pair(CHANGE, "CKM_RSA_PKCS_KEY_PAIR_GEN",
                   "CKA_MODULUS_BITS: 2048 CKA_ENCRYPT: 1 CKA_VERIFY: 1 CKA_WRAP: 1",
                   READABLE "CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_UNWRAP: 1 CKA_SIGN_RECOVER: 1");
-    keep("$id.rsa", "$id.0");
-    keep("$id.rsa_public", "$id.1");
+    name_variable("$id.rsa", "$id.0");
+    name_variable("$id.rsa_public", "$id.1");
 
-    ask(user, PLAIN, "object_get { key { id: $id.rsa } with_secrets: 1 }");
-    keep_attribute("$data.rsa_n", CKA_MODULUS);
-    keep_attribute("$data.rsa_d", CKA_PRIVATE_EXPONENT);
-    keep_attribute("$data.rsa_p", CKA_PRIME_1);
-    keep_attribute("$data.rsa_q", CKA_PRIME_2);
+    send_request(user, PLAIN, "object_get { key { id: $id.rsa } with_secrets: 1 }");
+    name_attribute("$data.rsa_n", CKA_MODULUS);
+    name_attribute("$data.rsa_d", CKA_PRIVATE_EXPONENT);
+    name_attribute("$data.rsa_p", CKA_PRIME_1);
+    name_attribute("$data.rsa_q", CKA_PRIME_2);
 
     generate_pair(CHANGE, "CKM_RSA_PKCS_KEY_PAIR_GEN",
                   "CKA_MODULUS_BITS: 2048 CKA_PUBLIC_EXPONENT: <010001> CKA_WRAP: 1",
                   "CKA_SIGN: 0 CKA_DECRYPT: 0 CKA_UNWRAP: 1");
-    keep("$id.rsa_kek", "$id.0");
-    keep("$id.rsa_kek_public", "$id.1");
+    name_variable("$id.rsa_kek", "$id.0");
+    name_variable("$id.rsa_kek_public", "$id.1");
 }
 
 /* --- operations --- */
 
 static void seed_tokens(void)
 {
-    ask(client, LAST, "program: 'fuzz' uid: 1000 min_index: 1 timeout_ms: 100 token_list { }");
-    ask(client, LAST, "client_register { }");
-    ask(client, LAST, "random { len: 16 }");
-    ask(client, LAST, "progress { id: 1 }");
-    ask(client, LAST, "server_list { }");
-    ask(user, LAST, "ticket_renew { }");
-    ask(so, CHANGE | LAST, "pin_init { pin: 'new-secret' }");
-    ask(client, CHANGE | LAST, "token_init { slot: 1 so_pin: 'so-secret' label: 'renamed' }");
+    send_request(client, LAST,
+                 "program: 'fuzz' uid: 1000 min_index: 1 timeout_ms: 100 token_list { }");
+    send_request(client, LAST, "client_register { }");
+    send_request(client, LAST, "random { len: 16 }");
+    send_request(client, LAST, "progress { id: 1 }");
+    send_request(client, LAST, "server_list { }");
+    send_request(user, LAST, "ticket_renew { }");
+    send_request(so, CHANGE | LAST, "pin_init { pin: 'new-secret' }");
+    send_request(client, CHANGE | LAST,
+                 "token_init { slot: 1 so_pin: 'so-secret' label: 'renamed' }");
 
-    ask(no_login, MAY_FAIL,
-        "login { user_type: CKU_USER pin: 'mistyped' attempt: 'first attempt id' }");
-    ask(client, PLAIN, "token_list { }");
-    ask(no_login, LAST, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+    send_request(no_login, MAY_FAIL,
+                 "login { user_type: CKU_USER pin: 'mistyped' attempt: 'first attempt id' }");
+    send_request(client, PLAIN, "token_list { }");
+    send_request(no_login, LAST, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
 
     for (int i = 0; i < STEPS_MAX - 1; i++)
-        ask(no_login, MAY_FAIL, "login { user_type: CKU_USER pin: 'mistyped' attempt: '%016d' }",
-            i);
-    ask(client, LAST, "token_list { }");
+        send_request(no_login, MAY_FAIL,
+                     "login { user_type: CKU_USER pin: 'mistyped' attempt: '%016d' }", i);
+    send_request(client, LAST, "token_list { }");
 
-    ask(user, CHANGE,
+    send_request(
+        user, CHANGE,
         "pin_set { user_type: CKU_USER old_pin: 'user-secret' new_pin: 'new-secret' attempt: 16 }");
-    ask(no_login, LAST, "ticket: $ticket.0 ticket_renew { }");
+    send_request(no_login, LAST, "ticket: $ticket.0 ticket_renew { }");
 
-    ask(client, CHANGE, "token_init { slot: 3 so_pin: 'so-secret' label: 'new' }");
-    ask(client, PLAIN, "token: $token.0 login { user_type: CKU_SO pin: 'so-secret' attempt: 16 }");
-    ask(client, CHANGE | LAST, "token: $token.0 ticket: $ticket.0 pin_init { pin: 'user-secret' }");
+    send_request(client, CHANGE, "token_init { slot: 3 so_pin: 'so-secret' label: 'new' }");
+    send_request(client, PLAIN,
+                 "token: $token.0 login { user_type: CKU_SO pin: 'so-secret' attempt: 16 }");
+    send_request(client, CHANGE | LAST,
+                 "token: $token.0 ticket: $ticket.0 pin_init { pin: 'user-secret' }");
 }
 
 static void seed_objects(void)
@@ -344,55 +350,66 @@ static void seed_objects(void)
         "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_EC_EDWARDS " ED25519 READABLE "CKA_VALUE: 32",
     };
 
-    ask(user, LAST, "object_get { key { id: $id.aes } with_secrets: 1 }");
-    ask(user, LAST, "object_get { key { sealed: $blob.copy } with_secrets: 1 }");
-    ask(user, CHANGE | LAST, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
-    ask(user, CHANGE | LAST, "object_set { key { id: $id.data } template { CKA_VALUE: 4 } }");
-    ask(user, LAST, "object_set { key { sealed: $blob.generic } template { CKA_SENSITIVE: 1 } }");
-    ask(no_login, CHANGE | LAST,
-        "object_copy { source { sealed: $blob.aes } template { CKA_TOKEN: 1 } }");
-    ask(user, CHANGE | LAST, "object_copy { source { id: $id.data } template { CKA_PRIVATE: 1 } }");
-    ask(user, LAST, "object_copy { source { sealed: $blob.copy } template { CKA_LABEL: 'copy' } }");
-    ask(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
+    send_request(user, LAST, "object_get { key { id: $id.aes } with_secrets: 1 }");
+    send_request(user, LAST, "object_get { key { sealed: $blob.copy } with_secrets: 1 }");
+    send_request(user, CHANGE | LAST,
+                 "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
+    send_request(user, CHANGE | LAST,
+                 "object_set { key { id: $id.data } template { CKA_VALUE: 4 } }");
+    send_request(user, LAST,
+                 "object_set { key { sealed: $blob.generic } template { CKA_SENSITIVE: 1 } }");
+    send_request(no_login, CHANGE | LAST,
+                 "object_copy { source { sealed: $blob.aes } template { CKA_TOKEN: 1 } }");
+    send_request(user, CHANGE | LAST,
+                 "object_copy { source { id: $id.data } template { CKA_PRIVATE: 1 } }");
+    send_request(user, LAST,
+                 "object_copy { source { sealed: $blob.copy } template { CKA_LABEL: 'copy' } }");
+    send_request(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
 
-    ask(user, PLAIN, "object_find { template { CKA_CLASS: CKO_SECRET_KEY } max: 2 }");
-    ask(user, LAST, "object_find { template { } after: $id.0 max: 2 }");
-    ask(grantee, LAST,
+    send_request(user, PLAIN, "object_find { template { CKA_CLASS: CKO_SECRET_KEY } max: 2 }");
+    send_request(user, LAST, "object_find { template { } after: $id.0 max: 2 }");
+    send_request(
+        grantee, LAST,
         "token: $token.main ticket: $ticket.grantee object_find { template { CKA_ID: 'aes' } max: "
         "8 }");
 
-    ask(user, CHANGE,
+    send_request(
+        user, CHANGE,
         "object_create { template { CKA_TOKEN: 1 CKA_CLASS: CKO_DATA CKA_PRIVATE: 1 CKA_VALUE: 8 } "
         "}");
-    ask(user, LAST, "object_find { template { CKA_VALUE: 8 } max: 8 }");
+    send_request(user, LAST, "object_find { template { CKA_VALUE: 8 } max: 8 }");
 
-    ask(user, CHANGE | LAST,
-        "key_pair_generate { mechanism { type: CKM_EC_KEY_PAIR_GEN } "
-        "public_template { CKA_TOKEN: 0 " P256 "} private_template { CKA_TOKEN: 1 } }");
+    send_request(user, CHANGE | LAST,
+                 "key_pair_generate { mechanism { type: CKM_EC_KEY_PAIR_GEN } "
+                 "public_template { CKA_TOKEN: 0 " P256 "} private_template { CKA_TOKEN: 1 } }");
 
     for (size_t i = 0; i < ARRAY_LEN(templates); i++) {
-        ask(user, CHANGE, "object_create { template { CKA_TOKEN: 1 %s } }", templates[i]);
-        ask(user, CHANGE, "object_set { key { id: $id.0 } template { CKA_LABEL: 'renamed' } }");
-        ask(user, CHANGE, "object_copy { source { id: $id.0 } template { CKA_LABEL: 'copy' } }");
-        ask(user, PLAIN, "object_get { key { id: $id.0 } with_secrets: 1 }");
-        ask(user, CHANGE | LAST, "object_destroy { id: $id.1 }");
+        send_request(user, CHANGE, "object_create { template { CKA_TOKEN: 1 %s } }", templates[i]);
+        send_request(user, CHANGE,
+                     "object_set { key { id: $id.0 } template { CKA_LABEL: 'renamed' } }");
+        send_request(user, CHANGE,
+                     "object_copy { source { id: $id.0 } template { CKA_LABEL: 'copy' } }");
+        send_request(user, PLAIN, "object_get { key { id: $id.0 } with_secrets: 1 }");
+        send_request(user, CHANGE | LAST, "object_destroy { id: $id.1 }");
     }
 
-    ask(user, LAST,
+    send_request(
+        user, LAST,
         "object_create { template { CKA_CLASS: CKO_PRIVATE_KEY " RSA_PUBLIC
         "CKA_PRIVATE_EXPONENT: $data.rsa_d CKA_PRIME_1: $data.rsa_p CKA_PRIME_2: $data.rsa_q } }");
 }
 
 static void wrap(unsigned flags, const char *with, const char *key, const char *mechanism)
 {
-    ask(user, flags, "key_wrap { wrapping_key { %s } key { %s } mechanism { type: %s } }", with,
-        key, mechanism);
+    send_request(user, flags, "key_wrap { wrapping_key { %s } key { %s } mechanism { type: %s } }",
+                 with, key, mechanism);
 }
 
 /* Unwraps the result of the last wrap. */
 static void unwrap(unsigned flags, const char *with, const char *mechanism, const char *template)
 {
-    ask(user, flags,
+    send_request(
+        user, flags,
         "key_unwrap { unwrapping_key { %s } mechanism { type: %s } wrapped: $data.0 template { %s "
         "} }",
         with, mechanism, template);
@@ -400,15 +417,16 @@ static void unwrap(unsigned flags, const char *with, const char *mechanism, cons
 
 static void derive(unsigned flags, const char *base, const char *mechanism, const char *template)
 {
-    ask(user, flags, "key_derive { base_key { %s } mechanism { type: %s } templates { %s } }", base,
-        mechanism, template);
+    send_request(user, flags,
+                 "key_derive { base_key { %s } mechanism { type: %s } templates { %s } }", base,
+                 mechanism, template);
 }
 
 static void use(unsigned flags, const char *operation, const char *key, const char *mechanism,
                 const char *data)
 {
-    ask(user, flags, "use { operation: %s key { %s } mechanism { type: %s } data: %s }", operation,
-        key, mechanism, data);
+    send_request(user, flags, "use { operation: %s key { %s } mechanism { type: %s } data: %s }",
+                 operation, key, mechanism, data);
 }
 
 static void seed_uses(void)
@@ -421,10 +439,10 @@ static void seed_uses(void)
     generate_pair(CHANGE, "CKM_EC_KEY_PAIR_GEN", P256, "CKA_ALWAYS_AUTHENTICATE: 1");
     use(LAST, "SIGN", "id: $id.0", "CKM_ECDSA", "32 context_pin: 'user-secret' attempt: 16");
 
-    ask(client, LAST,
-        "batch { messages { version: %d %s "
-        "use { key { id: $id.aes } mechanism { type: CKM_AES_CMAC } data: 16 } } }",
-        KM_WIRE_VERSION, user.envelope);
+    send_request(client, LAST,
+                 "batch { messages { version: %d %s "
+                 "use { key { id: $id.aes } mechanism { type: CKM_AES_CMAC } data: 16 } } }",
+                 KM_WIRE_VERSION, user.envelope);
 }
 
 /* Changes that commit in the middle of another request. */
@@ -441,15 +459,16 @@ static void seed_races(void)
     };
 
     for (size_t i = 0; i < ARRAY_LEN(changes); i++) {
-        ask(*changes[i].sender, CHANGE | STALLED, "%s", changes[i].request);
+        send_request(*changes[i].sender, CHANGE | STALLED, "%s", changes[i].request);
         use(MAY_FAIL | LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
-        ask(*changes[i].sender, CHANGE | STALLED, "%s", changes[i].request);
+        send_request(*changes[i].sender, CHANGE | STALLED, "%s", changes[i].request);
         use(MAY_FAIL | LAST, "SIGN", "sealed: $blob.copy", "CKM_AES_CMAC", "16");
     }
 
-    ask(user, CHANGE | STALLED, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
-    ask(user, CHANGE | MAY_FAIL | LAST,
-        "object_set { key { id: $id.aes } template { CKA_LABEL: 'new' } }");
+    send_request(user, CHANGE | STALLED,
+                 "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
+    send_request(user, CHANGE | MAY_FAIL | LAST,
+                 "object_set { key { id: $id.aes } template { CKA_LABEL: 'new' } }");
 }
 
 static void seed_restrictions(void)
@@ -463,17 +482,17 @@ static void seed_restrictions(void)
     };
 
     for (size_t i = 0; i < ARRAY_LEN(restrictions); i++) {
-        ask(user, CHANGE,
-            "object_create { template { " AES "CKA_TOKEN: 1 CKA_VALUE: 16 "
-            "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 %s } }",
-            restrictions[i]);
+        send_request(user, CHANGE,
+                     "object_create { template { " AES "CKA_TOKEN: 1 CKA_VALUE: 16 "
+                     "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 %s } }",
+                     restrictions[i]);
         use(PLAIN, "ENCRYPT", "id: $id.0", "CKM_AES_ECB", "16");
         wrap(MAY_FAIL, "id: $id.kek", "id: $id.0", "CKM_AES_KEY_WRAP");
-        ask(user, CHANGE | MAY_FAIL,
-            "object_copy { source { id: $id.0 } template { CKA_END_DATE: '20350101' } }");
-        ask(user, CHANGE | MAY_FAIL,
-            "object_set { key { id: $id.0 } template { CKA_EXTRACTABLE: 0 } }");
-        ask(user, CHANGE | MAY_FAIL | LAST, "object_destroy { id: $id.0 }");
+        send_request(user, CHANGE | MAY_FAIL,
+                     "object_copy { source { id: $id.0 } template { CKA_END_DATE: '20350101' } }");
+        send_request(user, CHANGE | MAY_FAIL,
+                     "object_set { key { id: $id.0 } template { CKA_EXTRACTABLE: 0 } }");
+        send_request(user, CHANGE | MAY_FAIL | LAST, "object_destroy { id: $id.0 }");
     }
 }
 
@@ -485,21 +504,22 @@ static void seed_markers(void)
     const char *read_result = "object_get { key { sealed: $blob.0 } with_secrets: 1 }";
 
     for (size_t i = 0; i < ARRAY_LEN(keys); i++) {
-        ask(user, MAY_FAIL | LAST, "object_get { key { %s } with_secrets: 1 }", keys[i]);
+        send_request(user, MAY_FAIL | LAST, "object_get { key { %s } with_secrets: 1 }", keys[i]);
 
         wrap(MAY_FAIL, "id: $id.aes", keys[i], "CKM_AES_KEY_WRAP");
         use(MAY_FAIL | LAST, "DECRYPT", "id: $id.aes", "CKM_AES_KEY_WRAP", "$data.0");
 
         wrap(MAY_FAIL, "id: $id.kek", keys[i], "CKM_AES_KEY_WRAP");
         unwrap(MAY_FAIL, "id: $id.kek", "CKM_AES_KEY_WRAP", AES READABLE);
-        ask(user, MAY_FAIL | LAST, "%s", read_result);
+        send_request(user, MAY_FAIL | LAST, "%s", read_result);
 
         derive(MAY_FAIL, keys[i], "CKM_CONCATENATE_BASE_AND_DATA shared_data: 1", GENERIC READABLE);
-        ask(user, MAY_FAIL | LAST, "%s", read_result);
+        send_request(user, MAY_FAIL | LAST, "%s", read_result);
 
-        ask(user, MAY_FAIL, "object_copy { source { %s } template { CKA_TOKEN: 0 " READABLE "} }",
-            keys[i]);
-        ask(user, MAY_FAIL | LAST, "%s", read_result);
+        send_request(user, MAY_FAIL,
+                     "object_copy { source { %s } template { CKA_TOKEN: 0 " READABLE "} }",
+                     keys[i]);
+        send_request(user, MAY_FAIL | LAST, "%s", read_result);
     }
 }
 
@@ -508,11 +528,11 @@ static void seed_wrapping(void)
     const char *kwp = "CKM_AES_KEY_WRAP_KWP";
     const char *oaep = "CKM_RSA_PKCS_OAEP hash: CKM_SHA256 mgf: CKG_MGF1_SHA256";
 
-    ask(user, CHANGE,
-        "key_unwrap { unwrapping_key { id: $id.kek } mechanism { type: %s } "
-        "wrapped: $data.wrapped template { CKA_TOKEN: 1 " AES "} }",
-        kwp);
-    ask(user, LAST, "object_get { key { id: $id.0 } with_secrets: 1 }");
+    send_request(user, CHANGE,
+                 "key_unwrap { unwrapping_key { id: $id.kek } mechanism { type: %s } "
+                 "wrapped: $data.wrapped template { CKA_TOKEN: 1 " AES "} }",
+                 kwp);
+    send_request(user, LAST, "object_get { key { id: $id.0 } with_secrets: 1 }");
 
     wrap(LAST, "id: $id.kek", "id: $id.extractable",
          "CKM_AES_GCM iv: 12 tag_bits: 128 generate_iv: 1");
@@ -525,18 +545,19 @@ static void seed_wrapping(void)
     wrap(PLAIN, "id: $id.aes", "id: $id.rsa", kwp);
     unwrap(LAST, "id: $id.aes", kwp, "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_RSA");
 
-    ask(user, PLAIN,
-        "object_create { template { " GENERIC
-        "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 CKA_VALUE: 14 } }");
+    send_request(user, PLAIN,
+                 "object_create { template { " GENERIC
+                 "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 CKA_VALUE: 14 } }");
     wrap(PLAIN, "id: $id.rsa_kek_public", "sealed: $blob.0", oaep);
     unwrap(LAST, "id: $id.rsa_kek", oaep, GENERIC "CKA_SENSITIVE: 1");
 
-    ask(so, CHANGE,
-        "object_create { template { CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC
-        "CKA_TOKEN: 1 CKA_WRAP: 1 CKA_TRUSTED: 1 } }");
+    send_request(so, CHANGE,
+                 "object_create { template { CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC
+                 "CKA_TOKEN: 1 CKA_WRAP: 1 CKA_TRUSTED: 1 } }");
     wrap(LAST, "id: $id.0", "id: $id.extractable", oaep);
 
-    ask(user, PLAIN,
+    send_request(
+        user, PLAIN,
         "key_generate { mechanism { type: CKM_AES_KEY_GEN } template { CKA_VALUE_LEN: 32 "
         "CKA_SENSITIVE: 1 CKA_ENCRYPT: 0 CKA_DECRYPT: 0 CKA_WRAP: 1 CKA_UNWRAP: 1 "
         "CKA_WRAP_TEMPLATE { CKA_KEY_TYPE: CKK_AES } CKA_UNWRAP_TEMPLATE { CKA_SIGN: 0 } } }");
@@ -554,71 +575,75 @@ static void seed_derivation(void)
         "CKM_HKDF_DERIVE hash: CKM_SHA256 extracts: 1 kdf: CKF_HKDF_SALT_KEY other { id: $id.aes }",
         GENERIC);
 
-    ask(user, PLAIN,
-        "object_create { template { " GENERIC "CKA_VALUE: 20 CKA_SENSITIVE: 1 CKA_DERIVE: 1 "
-        "CKA_DERIVE_TEMPLATE { CKA_SENSITIVE: 1 CKA_VALUE_LEN: 32 } } }");
+    send_request(user, PLAIN,
+                 "object_create { template { " GENERIC
+                 "CKA_VALUE: 20 CKA_SENSITIVE: 1 CKA_DERIVE: 1 "
+                 "CKA_DERIVE_TEMPLATE { CKA_SENSITIVE: 1 CKA_VALUE_LEN: 32 } } }");
     derive(LAST, "sealed: $blob.0", "CKM_SHA256_KEY_DERIVATION", AES);
 
-    ask(user, LAST,
-        "key_derive { base_key { id: $id.unextractable } mechanism { type: "
-        "CKM_SP800_108_COUNTER_KDF "
-        "kdf: CKM_AES_CMAC parts { type: CK_SP800_108_ITERATION_VARIABLE bits: 8 } } "
-        "templates { " AES "CKA_VALUE_LEN: 16 } templates { " GENERIC "CKA_VALUE_LEN: 32 } }");
+    send_request(user, LAST,
+                 "key_derive { base_key { id: $id.unextractable } mechanism { type: "
+                 "CKM_SP800_108_COUNTER_KDF "
+                 "kdf: CKM_AES_CMAC parts { type: CK_SP800_108_ITERATION_VARIABLE bits: 8 } } "
+                 "templates { " AES "CKA_VALUE_LEN: 16 } templates { " GENERIC
+                 "CKA_VALUE_LEN: 32 } }");
 
     /* ML-KEM needs OpenSSL 3.5. */
     generate_pair(CHANGE | MAY_FAIL, "CKM_ML_KEM_KEY_PAIR_GEN", "CKA_PARAMETER_SET: CKP_ML_KEM_512",
                   "");
-    ask(user, MAY_FAIL,
-        "key_encapsulate { public_key { id: $id.1 } mechanism { type: CKM_ML_KEM } "
-        "template { " GENERIC "} }");
-    ask(user, MAY_FAIL | LAST,
-        "key_decapsulate { private_key { id: $id.1 } mechanism { type: CKM_ML_KEM } "
-        "ciphertext: $data.0 template { " GENERIC "} }");
+    send_request(user, MAY_FAIL,
+                 "key_encapsulate { public_key { id: $id.1 } mechanism { type: CKM_ML_KEM } "
+                 "template { " GENERIC "} }");
+    send_request(user, MAY_FAIL | LAST,
+                 "key_decapsulate { private_key { id: $id.1 } mechanism { type: CKM_ML_KEM } "
+                 "ciphertext: $data.0 template { " GENERIC "} }");
 }
 
 static void seed_administration(void)
 {
-    ask(admin, LAST, "cluster_status { }");
-    ask(admin, LAST, "backup { }");
-    ask(admin, LAST, "backup_done { index: 1 key_sets: 1 }");
-    ask(admin, LAST, "cluster_auto_promote { voters: 3 after_s: 600 }");
-    ask(admin, LAST, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
-    ask(officer, LAST, "key_list { template { CKA_TOKEN: 1 } }");
+    send_request(admin, LAST, "cluster_status { }");
+    send_request(admin, LAST, "backup { }");
+    send_request(admin, LAST, "backup_done { index: 1 key_sets: 1 }");
+    send_request(admin, LAST, "cluster_auto_promote { voters: 3 after_s: 600 }");
+    send_request(admin, LAST, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
+    send_request(officer, LAST, "key_list { template { CKA_TOKEN: 1 } }");
 
-    ask(admin, LAST, "master_key_status { reads_files: 1 }");
-    ask(admin, MAY_FAIL | LAST, "master_key_change { step: SWITCH check: '0123456789abcdef' }");
+    send_request(admin, LAST, "master_key_status { reads_files: 1 }");
+    send_request(admin, MAY_FAIL | LAST,
+                 "master_key_change { step: SWITCH check: '0123456789abcdef' }");
 
     /* There is no HSM, and the new server never answers. */
-    ask(admin, MAY_FAIL, "hsm_survey { }");
-    ask(admin, MAY_FAIL, "hsm_reset { }");
-    ask(admin, MAY_FAIL | LAST, "hsm_retire { }");
-    ask(peer, MAY_FAIL | LAST, "hsm_check { object: $blob.aes }");
-    ask(peer, MAY_FAIL, "hsm_list { }");
-    ask(peer, MAY_FAIL, "token: $token.main hsm_adopt { object { handle: 1 cka_label: 'key' } }");
-    ask(peer, MAY_FAIL | LAST, "hsm_remove { object { handle: 1 cka_label: 'key' } }");
-    ask(admin, MAY_FAIL,
-        "cluster_add { server { id: 2 name: 'b' zone: 'b' role: 'standby' "
-        "address: '127.0.0.1:3' peer_address: '127.0.0.1:4' } }");
-    ask(admin, MAY_FAIL, "cluster_assign { id: 2 role: 'voter' }");
-    ask(admin, MAY_FAIL | LAST, "cluster_remove { id: 2 }");
+    send_request(admin, MAY_FAIL, "hsm_survey { }");
+    send_request(admin, MAY_FAIL, "hsm_reset { }");
+    send_request(admin, MAY_FAIL | LAST, "hsm_retire { }");
+    send_request(peer, MAY_FAIL | LAST, "hsm_check { object: $blob.aes }");
+    send_request(peer, MAY_FAIL, "hsm_list { }");
+    send_request(peer, MAY_FAIL,
+                 "token: $token.main hsm_adopt { object { handle: 1 cka_label: 'key' } }");
+    send_request(peer, MAY_FAIL | LAST, "hsm_remove { object { handle: 1 cka_label: 'key' } }");
+    send_request(admin, MAY_FAIL,
+                 "cluster_add { server { id: 2 name: 'b' zone: 'b' role: 'standby' "
+                 "address: '127.0.0.1:3' peer_address: '127.0.0.1:4' } }");
+    send_request(admin, MAY_FAIL, "cluster_assign { id: 2 role: 'voter' }");
+    send_request(admin, MAY_FAIL | LAST, "cluster_remove { id: 2 }");
 
-    ask(officer, CHANGE, "key_state { ids: $id.aes state: KEY_SUSPENDED }");
+    send_request(officer, CHANGE, "key_state { ids: $id.aes state: KEY_SUSPENDED }");
     use(MAY_FAIL, "SIGN", "sealed: $blob.copy", "CKM_AES_CMAC", "16");
-    ask(officer, CHANGE | LAST, "key_state { ids: $id.aes state: KEY_ACTIVE }");
+    send_request(officer, CHANGE | LAST, "key_state { ids: $id.aes state: KEY_ACTIVE }");
 
-    ask(officer, CHANGE,
-        "key_state { ids: $id.aes ids: $id.ec state: KEY_DEACTIVATED may_process: 1 }");
+    send_request(officer, CHANGE,
+                 "key_state { ids: $id.aes ids: $id.ec state: KEY_DEACTIVATED may_process: 1 }");
     use(PLAIN, "DECRYPT", "id: $id.aes", "CKM_AES_ECB", "16");
-    ask(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
+    send_request(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
 
-    ask(officer, PLAIN, "key_list { template { CKA_ID: 'aes' } }");
-    ask(officer, CHANGE | LAST, "key_state { fingerprint: $data.0 state: KEY_SUSPENDED }");
+    send_request(officer, PLAIN, "key_list { template { CKA_ID: 'aes' } }");
+    send_request(officer, CHANGE | LAST, "key_state { fingerprint: $data.0 state: KEY_SUSPENDED }");
 
-    ask(officer, CHANGE, "token_set { is_strict: 1 }");
+    send_request(officer, CHANGE, "token_set { is_strict: 1 }");
     use(LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
-    ask(officer, CHANGE, "token_set { grace_ms: 5000 }");
+    send_request(officer, CHANGE, "token_set { grace_ms: 5000 }");
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
-    ask(officer, CHANGE | LAST, "token_set { }");
+    send_request(officer, CHANGE | LAST, "token_set { }");
 }
 
 /* --- mechanisms --- */
@@ -712,7 +737,8 @@ static void seed_mechanism(const struct km_mech *mech)
     snprintf(mechanism, sizeof(mechanism), "%lu %s", mech->type, parameters_of(mech));
 
     if (mech->flags & CKF_GENERATE)
-        ask(user, LAST,
+        send_request(
+            user, LAST,
             "key_generate { mechanism { type: %s } template { CKA_KEY_TYPE: %lu CKA_VALUE_LEN: 32 "
             "} }",
             mechanism, mech->key_type);
@@ -737,14 +763,15 @@ static void seed_mechanism(const struct km_mech *mech)
     if (mech->flags & CKF_WRAP) {
         wrap(PLAIN, family->public, "id: $id.aes", mechanism);
         unwrap(mech->scheme == KM_MS_PKCS1 ? MAY_FAIL : PLAIN, family->private, mechanism, AES);
-        ask(user, MAY_FAIL | LAST, "object_get { key { sealed: $blob.0 } with_secrets: 1 }");
+        send_request(user, MAY_FAIL | LAST,
+                     "object_get { key { sealed: $blob.0 } with_secrets: 1 }");
     }
 
     if (mech->type == CKM_HKDF_DATA) {
         derive(LAST, family->private, mechanism, "CKA_CLASS: CKO_DATA CKA_VALUE_LEN: 16");
     } else if (mech->flags & CKF_DERIVE) {
         derive(PLAIN, family->private, mechanism, GENERIC READABLE "CKA_VALUE_LEN: 16");
-        ask(user, LAST, "object_get { key { sealed: $blob.0 } with_secrets: 1 }");
+        send_request(user, LAST, "object_get { key { sealed: $blob.0 } with_secrets: 1 }");
     }
 }
 
