@@ -469,7 +469,7 @@ class Rotation(MasterKeyTest):
         report = json.loads(load.communicate(timeout=TIMEOUT_S)[0])
         self.assertEqual((load.returncode, report["errors"]), (0, 0), progress.read_text())
 
-        explain = [BUILD / "tests/cluster/check_history", *directory.glob("history.*")]
-        verdict = subprocess.run(explain, capture_output=True, text=True)
+        checker = [BUILD / "tests/cluster/check_history", *directory.glob("history.*")]
+        verdict = subprocess.run(checker, capture_output=True, text=True)
         self.assertEqual(verdict.returncode, 0, verdict.stdout)
         self.app.use_everything()

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Puts many key pairs on a token of a server that is not running: one is made by the real back end,
- * and each of them is that one sealed anew under a metadata of its own; all go through the real
- * store, and the whole is written as the server's snapshot. For tests of what a token with a
- * hundred thousand keys costs. fill SERVER.CONF TOKEN-LABEL PAIRS Pair i has the label "key i" and
- * as CKA_ID the number in four bytes, most significant first.
+ * Adds many key pairs to a token of a stopped server, for measuring large tokens.
+ *
+ * Usage: fill SERVER.CONF TOKEN-LABEL PAIRS
+ *
+ * The built-in back end generates one pair. Worker threads reseal copies of it with new metadata
+ * and apply them to a store, which is then written as the server's snapshot. Pair i has the
+ * label "key i", and i as a big-endian 32-bit CKA_ID.
  */
 #include "common/pkcs11/attr.h"
 #include "server/config/conf.h"
@@ -30,7 +32,7 @@ static struct km_store *store;
 static struct km_token token;
 static uint64_t store_index;
 
-static void need(bool is_good, const char *what)
+static void require(bool is_good, const char *what)
 {
     if (is_good)
         return;
@@ -49,28 +51,29 @@ static Kml__Metadata *make_metadata(CK_OBJECT_CLASS class)
                             {CKA_EC_PARAMS, p256, sizeof(p256)}};
     Kml__Attr **secrets = NULL;
     Kml__Metadata *metadata = NULL;
-    struct km_error refusal = {0};
+    struct km_error error = {0};
     size_t n = 0;
     Kmw__Template *t = NULL;
     CK_RV rv = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &t);
 
-    need(t != NULL, "no template");
+    require(t != NULL, "cannot convert the template");
     rv = km_template_new(t, KM_PHASE_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false,
-                         &metadata, &secrets, &n, &refusal);
-    need(rv == CKR_OK, refusal.reason);
+                         &metadata, &secrets, &n, &error);
+    require(rv == CKR_OK, error.reason);
     kmw__template__free_unpacked(t, NULL);
-    need(km_metadata_bytes(&metadata->token, token.id, KM_ID_LEN) == KM_OK &&
-             km_metadata_string(&metadata->owner, token.owner) == KM_OK,
-         "out of memory");
+    require(km_metadata_bytes(&metadata->token, token.id, KM_ID_LEN) == KM_OK &&
+                km_metadata_string(&metadata->owner, token.owner) == KM_OK,
+            "out of memory");
     metadata->token_instance = token.instance;
     metadata->created_ms = km_store_time_ms(store);
     return metadata;
 }
 
-static Kml__Metadata *first_public, *first_private;
+static Kml__Metadata *first_public;
+static Kml__Metadata *first_private;
 static Kml__Object first_objects[2];
 
-static void make_first(void)
+static void generate_first_pair(void)
 {
     struct km_error error = {0};
 
@@ -79,12 +82,13 @@ static void make_first(void)
 
     for (int i = 0; i < 2; i++)
         kml__object__init(&first_objects[i]);
-    need(backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), first_public, first_private,
-                                &first_objects[0], &first_objects[1], &error) == KM_BE_OK,
-         "the back end makes no key");
+    require(backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), first_public,
+                                   first_private, &first_objects[0], &first_objects[1],
+                                   &error) == KM_BE_OK,
+            "cannot generate a key pair");
 }
 
-static Kml__Metadata *another(const Kml__Metadata *first, unsigned number)
+static Kml__Metadata *copy_metadata(const Kml__Metadata *first, unsigned number)
 {
     CK_BYTE id[4] = {(CK_BYTE)(number >> 24), (CK_BYTE)(number >> 16), (CK_BYTE)(number >> 8),
                      (CK_BYTE)number};
@@ -92,15 +96,15 @@ static Kml__Metadata *another(const Kml__Metadata *first, unsigned number)
     char label[32];
     int len = snprintf(label, sizeof(label), "key %u", number);
 
-    need(km_metadata_dup(first, &metadata) == KM_OK &&
-             km_metadata_set_random_id(metadata) == KM_OK &&
-             km_metadata_put(metadata, CKA_LABEL, label, (size_t)len) == KM_OK &&
-             km_metadata_put(metadata, CKA_ID, id, sizeof(id)) == KM_OK,
-         "out of memory");
+    require(km_metadata_dup(first, &metadata) == KM_OK &&
+                km_metadata_set_random_id(metadata) == KM_OK &&
+                km_metadata_put(metadata, CKA_LABEL, label, (size_t)len) == KM_OK &&
+                km_metadata_put(metadata, CKA_ID, id, sizeof(id)) == KM_OK,
+            "out of memory");
     return metadata;
 }
 
-/* Pairs first .. first + n - 1 as one packed command. */
+/* Returns a packed command that creates `n` pairs, numbered from `first`. The caller frees it. */
 static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
 {
     struct km_error error = {0};
@@ -111,17 +115,17 @@ static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
     uint8_t *packed;
 
     for (unsigned i = 0; i < n; i++) {
-        Kml__Metadata *public = another(first_public, first + i),
-                      *private = another(first_private, first + i);
+        Kml__Metadata *public = copy_metadata(first_public, first + i);
+        Kml__Metadata *private = copy_metadata(first_private, first + i);
         for (unsigned k = 0; k < 2; k++) {
             list[2 * i + k] = &objects[2 * i + k];
             kml__object__init(list[2 * i + k]);
         }
 
-        need(km_metadata_pack(public, &objects[2 * i].metadata) == KM_OK, "out of memory");
-        need(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1], &error) ==
-                 KM_BE_OK,
-             "the back end does not seal");
+        require(km_metadata_pack(public, &objects[2 * i].metadata) == KM_OK, "out of memory");
+        require(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1],
+                                     &error) == KM_BE_OK,
+                "cannot reseal a private key");
         kml__metadata__free_unpacked(public, NULL);
         kml__metadata__free_unpacked(private, NULL);
     }
@@ -134,7 +138,7 @@ static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
     command.object_create = &body;
     *ret_len = kml__command__get_packed_size(&command);
     packed = malloc(*ret_len);
-    need(packed != NULL, "out of memory");
+    require(packed != NULL, "out of memory");
     kml__command__pack(&command, packed);
 
     for (unsigned i = 0; i < 2 * n; i++) {
@@ -149,14 +153,15 @@ static void apply(const uint8_t *data, size_t len)
 {
     Kml__Result *result = NULL;
 
-    need(km_store_apply(store, ++store_index, data, len, &result) == KM_OK,
-         "the store does not take the command");
-    need(result->rv == CKR_OK, result->reason);
+    require(km_store_apply(store, ++store_index, data, len, &result) == KM_OK,
+            "cannot apply the command to the store");
+    require(result->rv == CKR_OK, result->reason);
     kml__result__free_unpacked(result, NULL);
 }
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static unsigned next, pairs;
+static unsigned next;
+static unsigned pairs;
 
 static void *work(void *arg)
 {
@@ -189,24 +194,24 @@ static void find_token(const char *label)
     struct km_token *tokens = NULL;
     size_t n = 0;
 
-    need(km_store_tokens(store, &tokens, &n) == KM_OK, "out of memory");
+    require(km_store_tokens(store, &tokens, &n) == KM_OK, "out of memory");
     for (size_t i = 0; i < n; i++)
         if (strcmp(tokens[i].label, label) == 0)
             token = tokens[i];
 
     free(tokens);
-    need(token.instance != 0, "there is no such token");
+    require(token.instance != 0, "no token has this label");
 }
 
-/* What the disk holds into the store, and the configuration that holds at its end. */
+/* Loads the snapshot and log into the store, and returns the latest Raft configuration. */
 static void replay(const struct km_disk_state *state, struct raft_configuration *ret,
                    raft_index *ret_index)
 {
     raft_configuration_init(ret);
     if (state->snapshot != NULL) {
-        need(km_store_restore(store, state->snapshot->bufs[0].base, state->snapshot->bufs[0].len) ==
-                 KM_OK,
-             "the snapshot cannot be restored");
+        require(km_store_restore(store, state->snapshot->bufs[0].base,
+                                 state->snapshot->bufs[0].len) == KM_OK,
+                "the snapshot cannot be restored");
         *ret = state->snapshot->configuration;
         *ret_index = state->snapshot->configuration_index;
     }
@@ -218,12 +223,12 @@ static void replay(const struct km_disk_state *state, struct raft_configuration 
         if (state->snapshot != NULL && at <= state->snapshot->index)
             continue;
         if (entry->type == RAFT_CHANGE) {
-            need(raft_configuration_decode(&entry->buf, ret) == 0,
-                 "the configuration cannot be read");
+            require(raft_configuration_decode(&entry->buf, ret) == 0,
+                    "the configuration cannot be read");
             *ret_index = at;
         } else if (entry->type == RAFT_COMMAND) {
-            need(km_store_apply(store, at, entry->buf.base, entry->buf.len, &result) == KM_OK,
-                 "an entry cannot be applied");
+            require(km_store_apply(store, at, entry->buf.base, entry->buf.len, &result) == KM_OK,
+                    "an entry cannot be applied");
             kml__result__free_unpacked(result, NULL);
         }
 
@@ -231,7 +236,7 @@ static void replay(const struct km_disk_state *state, struct raft_configuration 
     }
 }
 
-static void set(void *arg)
+static void set_flag(void *arg)
 {
     *(bool *)arg = true;
 }
@@ -256,9 +261,9 @@ static void write_snapshot(struct km_disk *disk, uv_loop_t *loop, raft_term term
     uint8_t *data;
     size_t len;
 
-    need(km_store_snapshot(store, &data, &len) == KM_OK, "out of memory");
+    require(km_store_snapshot(store, &data, &len) == KM_OK, "out of memory");
     buf = (struct raft_buffer){.base = data, .len = len};
-    disk->ops->snapshot_put(disk, 0, &snapshot, set, &is_put);
+    disk->ops->snapshot_put(disk, 0, &snapshot, set_flag, &is_put);
     wait_for(&is_put, loop);
     printf("{\"snapshot_bytes\":%zu,\"objects\":%llu}\n", len,
            (unsigned long long)token.objects + 2ull * pairs);
@@ -279,29 +284,30 @@ int main(int argc, char **argv)
     pthread_t threads[THREADS];
     bool is_closed = false;
 
-    need(argc == 4, "fill SERVER.CONF TOKEN-LABEL PAIRS");
-    need(km_server_conf_read(argv[1], &conf, &error) == KM_OK, error.reason);
-    need(km_master_key_read(conf.master_key, conf.cluster, &master, &error) == KM_OK, error.reason);
-    need(km_builtin_open(&master, &backend) == KM_OK, "the back end does not open");
+    require(argc == 4, "usage: fill SERVER.CONF TOKEN-LABEL PAIRS");
+    require(km_server_conf_read(argv[1], &conf, &error) == KM_OK, error.reason);
+    require(km_master_key_read(conf.master_key, conf.cluster, &master, &error) == KM_OK,
+            error.reason);
+    require(km_builtin_open(&master, &backend) == KM_OK, "cannot open the back end");
     store = km_store_new();
-    need(store != NULL, "out of memory");
+    require(store != NULL, "out of memory");
     snprintf(dir, sizeof(dir), "%s/raft", conf.data_dir);
-    need(km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, loop, &disk, &error) ==
-             KM_OK,
-         error.reason);
-    need(disk->ops->load(disk, &state, &error) == KM_OK, error.reason);
+    require(km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, loop, &disk, &error) ==
+                KM_OK,
+            error.reason);
+    require(disk->ops->load(disk, &state, &error) == KM_OK, error.reason);
     replay(&state, &configuration, &configuration_index);
     find_token(argv[2]);
     pairs = (unsigned)strtoul(argv[3], NULL, 10);
-    make_first();
+    generate_first_pair();
 
     for (int i = 0; i < THREADS; i++)
-        need(pthread_create(&threads[i], NULL, work, NULL) == 0, "no thread");
+        require(pthread_create(&threads[i], NULL, work, NULL) == 0, "cannot create a thread");
 
     for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
     write_snapshot(disk, loop, state.term, &configuration, configuration_index);
-    disk->ops->close(disk, set, &is_closed);
+    disk->ops->close(disk, set_flag, &is_closed);
     wait_for(&is_closed, loop);
     return 0;
 }

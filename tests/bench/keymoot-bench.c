@@ -1,11 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot-bench: a PKCS#11 load generator for any module. Threads call one operation for a given
- * time, each on its own session; the program prints latency, throughput, CPU time, errors and the
- * longest stall as one line of JSON, so that scripts can put two modules beside each other. It
- * knows nothing of keymoot.
- *
- * Errors are counted by CK_RV, never hidden; a thread goes on after an error, as a server would.
+ * A load generator for any PKCS#11 module. Each thread repeats one operation on its own session
+ * for a given time. The program prints latency, throughput, CPU time, errors and the longest
+ * call as one line of JSON. Errors are counted by CK_RV and do not stop a thread.
  */
 #include "common/pkcs11/cryptoki.h"
 
@@ -26,9 +23,16 @@
 enum { THREADS_MAX = 256, SAMPLES_MAX = 1 << 20, RVS_MAX = 8, GCM_LEN = 16384 };
 
 static struct {
-    const char *module, *token, *pin, *op, *name, *acked, *verify;
+    const char *module;
+    const char *token;
+    const char *pin;
+    const char *op;
+    const char *name;
+    const char *acked;
+    const char *verify;
     unsigned threads;
-    double seconds, warm_up;
+    double seconds;
+    double warm_up;
     bool setup;
 } opt = {.op = "ecdsa", .threads = 1, .seconds = 3};
 
@@ -36,7 +40,7 @@ static CK_FUNCTION_LIST *p11;
 static CK_SLOT_ID slot;
 static atomic_bool stop;
 static atomic_uint_fast64_t total_calls;
-static uint64_t start_ns; /* what began earlier is warm-up and not measured */
+static uint64_t start_ns; /* calls that start earlier are warm-up and are not measured */
 
 struct op;
 struct worker {
@@ -44,9 +48,10 @@ struct worker {
     const struct op *op;
     CK_SESSION_HANDLE session;
     CK_OBJECT_HANDLE key;
-    uint32_t *samples; /* ns / 10 */
+    uint32_t *samples; /* latencies in units of 10 ns */
     size_t n_samples;  /* calls that were measured; the last SAMPLES_MAX are kept */
-    uint64_t calls, errors;
+    uint64_t calls;
+    uint64_t errors;
     uint64_t longest_ns;
     CK_RV rvs[RVS_MAX];
     uint64_t rv_counts[RVS_MAX];
@@ -105,7 +110,7 @@ static CK_RV run_gcm(struct worker *w)
     return rv == CKR_OK ? p11->C_Encrypt(w->session, plain, sizeof(plain), w->buffer, &out) : rv;
 }
 
-/* The same by a session key that the program could read as well. */
+/* Like run_gcm(), but with an extractable, non-sensitive session key. */
 static CK_RV run_bulk(struct worker *w)
 {
     CK_BBOOL yes = CK_TRUE;
@@ -122,7 +127,7 @@ static CK_RV run_bulk(struct worker *w)
     return rv == CKR_OK ? run_gcm(w) : rv;
 }
 
-/* A change: makes and destroys an AES key on the token. */
+/* Generates and destroys an AES token key. */
 static CK_RV run_change(struct worker *w)
 {
     CK_BBOOL yes = CK_TRUE;
@@ -136,10 +141,10 @@ static CK_RV run_change(struct worker *w)
     return rv == CKR_OK ? p11->C_DestroyObject(w->session, key) : rv;
 }
 
-/* A change that stays: makes an AES key with a label of its own and, once it is acknowledged,
- * writes the label to
- * --acked. */
 static FILE *acked;
+
+/* Generates an AES token key with a unique label, and appends the label and the call's result to
+ * the --acked file. */
 static CK_RV run_create(struct worker *w)
 {
     char label[64];
@@ -160,13 +165,13 @@ static CK_RV run_create(struct worker *w)
     return rv;
 }
 
-/* Counts the keys that stand under each label of --verify: exactly one where the call was
- * acknowledged, one or none where it was not. */
+/* Checks each label in the --verify file. There must be exactly one key if the call was
+ * acknowledged, and at most one otherwise. */
 static int verify(CK_SESSION_HANDLE session)
 {
     FILE *in = fopen(opt.verify, "r");
     char label[64];
-    CK_RV answered;
+    CK_RV result;
     unsigned long n_acked = 0;
     unsigned long lost = 0;
     unsigned long doubled = 0;
@@ -176,7 +181,7 @@ static int verify(CK_SESSION_HANDLE session)
         return 1;
     }
 
-    while (fscanf(in, "%63s %lx", label, &answered) == 2) {
+    while (fscanf(in, "%63s %lx", label, &result) == 2) {
         CK_ATTRIBUTE t = {CKA_LABEL, label, strlen(label)};
         CK_OBJECT_HANDLE found[4];
         CK_ULONG n = 0;
@@ -185,8 +190,8 @@ static int verify(CK_SESSION_HANDLE session)
             die("C_FindObjects", rv);
 
         p11->C_FindObjectsFinal(session);
-        n_acked += answered == CKR_OK;
-        lost += answered == CKR_OK && n == 0;
+        n_acked += result == CKR_OK;
+        lost += result == CKR_OK && n == 0;
         doubled += n > 1;
     }
 
@@ -208,7 +213,7 @@ static CK_RV run_random(struct worker *w)
     return p11->C_GenerateRandom(w->session, w->buffer, 32);
 }
 
-/* C_Initialize + login + find, as a short-lived process pays it. One thread only. */
+/* Initialises, logs in and finds a key, as a short-lived process does. Single-threaded only. */
 static CK_RV run_start(struct worker *w)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
@@ -226,7 +231,7 @@ static CK_RV run_start(struct worker *w)
 static const struct op {
     const char *name;
     CK_RV (*run)(struct worker *w);
-    const char *key; /* label of the key it works with; NULL: none */
+    const char *key; /* label of the key that the operation uses, or NULL */
     CK_OBJECT_CLASS class;
     bool is_rw;
 } ops[] = {
@@ -286,10 +291,12 @@ static CK_RV find_key(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class, const ch
 
     rv = p11->C_FindObjects(session, ret, 1, &n);
     p11->C_FindObjectsFinal(session);
-    return rv != CKR_OK ? rv : n == 1 ? CKR_OK : CKR_KEY_HANDLE_INVALID;
+    if (rv != CKR_OK)
+        return rv;
+    return n == 1 ? CKR_OK : CKR_KEY_HANDLE_INVALID;
 }
 
-/* Makes the keys that the operations use, where they are missing. */
+/* Generates the keys that the operations use, unless they exist. */
 static void make_keys(void)
 {
     CK_SESSION_HANDLE s;
@@ -302,8 +309,9 @@ static void make_keys(void)
     CK_BYTE id_ec[] = {0xbe, 1};
     CK_BYTE id_rsa[] = {0xbe, 2};
     CK_BYTE id_aes[] = {0xbe, 3};
-    CK_MECHANISM ec = {CKM_EC_KEY_PAIR_GEN, NULL, 0}, rsa = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0},
-                 aes = {CKM_AES_KEY_GEN, NULL, 0};
+    CK_MECHANISM ec = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM rsa = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM aes = {CKM_AES_KEY_GEN, NULL, 0};
     CK_RV rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &s);
 
     if (rv != CKR_OK)
@@ -449,7 +457,7 @@ static const struct op *find_op(const char *name)
         if (!strcmp(ops[i].name, name))
             return &ops[i];
 
-    fprintf(stderr, "keymoot-bench: unknown operation '%s'; there are: ", name);
+    fprintf(stderr, "keymoot-bench: unknown operation '%s'; choose one of: ", name);
     for (size_t i = 0; i < sizeof(ops) / sizeof(ops[0]); i++)
         fprintf(stderr, "%s%s", i ? ", " : "", ops[i].name);
     fputc('\n', stderr);
@@ -458,32 +466,26 @@ static const struct op *find_op(const char *name)
 
 static void usage(FILE *out)
 {
-    fputs(
-        "usage: keymoot-bench --module FILE --token LABEL --pin PIN [--op NAME] [--threads N] "
-        "[--seconds S]\n"
-        "                     [--warm-up S] [--name TEXT] [--setup] [--acked FILE] [--verify "
-        "FILE]\n"
-        "Calls one operation of a PKCS#11 module from N threads and prints latency, throughput and "
-        "errors as JSON.\n"
-        "  --op NAME     ecdsa, rsa, gcm, bulk, change, create, find, random, start (default "
-        "ecdsa)\n"
-        "  --warm-up S   seconds before those that are measured (default 0)\n"
-        "  --acked FILE  keep: the label of each key and what its call answered\n"
-        "  --verify FILE checks the keys of such a file: none lost, none twice; and ends\n"
-        "  --setup       makes the keys bench-ecdsa, bench-rsa and bench-aes on the token where "
-        "missing, and ends\n"
-        "  --name TEXT   what the result is called\n"
-        "While it runs, a line 'progress CALLS' goes to standard error each 100 ms. SIGTERM ends "
-        "it sooner.\n",
-        out);
+    fputs("usage: keymoot-bench --module FILE --token LABEL --pin PIN [OPTION...]\n"
+          "Repeats a PKCS#11 operation and prints latency, throughput and errors as JSON.\n"
+          "  --op NAME      ecdsa (default), rsa, gcm, bulk, change, create, find, random, start\n"
+          "  --threads N    number of threads (default 1)\n"
+          "  --seconds S    duration of the measurement (default 3)\n"
+          "  --warm-up S    seconds to run before measuring (default 0)\n"
+          "  --name TEXT    name of the result in the output\n"
+          "  --acked FILE   with --op create, record each key's label and result in FILE\n"
+          "  --verify FILE  check that no key in FILE was lost or duplicated, and exit\n"
+          "  --setup        create the keys bench-ecdsa, bench-rsa and bench-aes, and exit\n"
+          "Prints 'progress CALLS' to standard error every 100 ms. SIGTERM ends the run early.\n",
+          out);
 }
 
-static volatile sig_atomic_t is_enough;
+static volatile sig_atomic_t is_terminated;
 
 static void on_term(int signal)
 {
     (void)signal;
-    is_enough = 1;
+    is_terminated = 1;
 }
 
 int main(int argc, char **argv)
@@ -614,7 +616,7 @@ int main(int argc, char **argv)
               NULL);
 
     double cpu = cpu_s();
-    while (!is_enough && now_ns() < start_ns + (uint64_t)(opt.seconds * 1e9)) {
+    while (!is_terminated && now_ns() < start_ns + (uint64_t)(opt.seconds * 1e9)) {
         nanosleep(&(struct timespec){0, 100000000}, NULL);
         fprintf(stderr, "progress %" PRIu64 "\n", (uint64_t)atomic_load(&total_calls));
     }

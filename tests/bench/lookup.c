@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What finding one key among many costs a program: time, and messages to servers, which are counted
- * by standing between the module and the C library. lookup MODULE TOKEN PIN PAIRS      (the pairs
- * are those of tests/bench/fill) Prints one line of JSON; ends with 1 when a search costs more than
- * one round trip or does not find its key.
+ * Measures the time and the number of messages needed to find one key among many.
+ *
+ * Usage: lookup MODULE TOKEN PIN PAIRS
+ *
+ * The key pairs are those created by tests/bench/fill. Prints one line of JSON. Exits with
+ * status 1 if a search takes more than one round trip or gives the wrong result.
  */
 #define _GNU_SOURCE
 #include "common/pkcs11/cryptoki.h"
@@ -25,14 +27,14 @@ static CK_FUNCTION_LIST *F;
 static CK_SESSION_HANDLE session;
 static unsigned messages;
 
-/* The module's own calls end here, since a program's symbols come before the C library's. */
+/* Counts the module's messages. This definition takes precedence over the C library's. */
 ssize_t sendmsg(int fd, const struct msghdr *msg, int flags)
 {
     messages++;
     return syscall(SYS_sendmsg, fd, msg, flags);
 }
 
-static void need(CK_RV rv, const char *what)
+static void require(CK_RV rv, const char *what)
 {
     if (rv == CKR_OK)
         return;
@@ -61,9 +63,9 @@ static CK_ULONG find(CK_ATTRIBUTE *template, CK_ULONG n)
     CK_OBJECT_HANDLE found[4];
     CK_ULONG count = 0;
 
-    need(F->C_FindObjectsInit(session, template, n), "C_FindObjectsInit");
-    need(F->C_FindObjects(session, found, 4, &count), "C_FindObjects");
-    need(F->C_FindObjectsFinal(session), "C_FindObjectsFinal");
+    require(F->C_FindObjectsInit(session, template, n), "C_FindObjectsInit");
+    require(F->C_FindObjects(session, found, 4, &count), "C_FindObjects");
+    require(F->C_FindObjectsFinal(session), "C_FindObjectsFinal");
     return count;
 }
 
@@ -87,18 +89,18 @@ static void start(const char *token, const char *pin)
     CK_ULONG n = 64;
     CK_TOKEN_INFO info;
 
-    need(F->C_Initialize(NULL), "C_Initialize");
-    need(F->C_GetSlotList(CK_TRUE, slots, &n), "C_GetSlotList");
+    require(F->C_Initialize(NULL), "C_Initialize");
+    require(F->C_GetSlotList(CK_TRUE, slots, &n), "C_GetSlotList");
 
     for (CK_ULONG i = 0; i < n && session == 0; i++) {
-        need(F->C_GetTokenInfo(slots[i], &info), "C_GetTokenInfo");
+        require(F->C_GetTokenInfo(slots[i], &info), "C_GetTokenInfo");
         if (strncmp((char *)info.label, token, strlen(token)) == 0)
-            need(F->C_OpenSession(slots[i], CKF_SERIAL_SESSION, NULL, NULL, &session),
-                 "C_OpenSession");
+            require(F->C_OpenSession(slots[i], CKF_SERIAL_SESSION, NULL, NULL, &session),
+                    "C_OpenSession");
     }
 
-    need(session != 0 ? CKR_OK : CKR_TOKEN_NOT_PRESENT, token);
-    need(F->C_Login(session, CKU_USER, (CK_UTF8CHAR *)pin, strlen(pin)), "C_Login");
+    require(session != 0 ? CKR_OK : CKR_TOKEN_NOT_PRESENT, token);
+    require(F->C_Login(session, CKU_USER, (CK_UTF8CHAR *)pin, strlen(pin)), "C_Login");
 }
 
 int main(int argc, char **argv)
@@ -112,32 +114,32 @@ int main(int argc, char **argv)
     void *library = argc == 5 ? dlopen(argv[1], RTLD_NOW | RTLD_LOCAL) : NULL;
     double begun;
 
-    need(library != NULL ? CKR_OK : CKR_ARGUMENTS_BAD, "lookup MODULE TOKEN PIN PAIRS");
+    require(library != NULL ? CKR_OK : CKR_ARGUMENTS_BAD, "usage: lookup MODULE TOKEN PIN PAIRS");
     *(void **)&get = dlsym(library, "C_GetFunctionList");
-    need(get(&F), "C_GetFunctionList");
+    require(get(&F), "C_GetFunctionList");
     srand(1);
 
     for (int i = 0; i < STARTS; i++) {
         session = 0;
         begun = now_ms();
         start(argv[2], argv[3]);
-        need(find_number((unsigned)rand() % pairs, true, true) == 1 ? CKR_OK
-                                                                    : CKR_OBJECT_HANDLE_INVALID,
-             "a key by label");
+        require(find_number((unsigned)rand() % pairs, true, true) == 1 ? CKR_OK
+                                                                       : CKR_OBJECT_HANDLE_INVALID,
+                "a key by label");
         starts[i] = now_ms() - begun;
         if (i + 1 < STARTS)
-            need(F->C_Finalize(NULL), "C_Finalize");
+            require(F->C_Finalize(NULL), "C_Finalize");
     }
 
     for (int i = 0; i < ROUNDS; i++) {
         for (int kind = 0; kind < 4; kind++) {
-            unsigned number = kind == 3 ? pairs + (unsigned)i : (unsigned)rand() % pairs,
-                     before = messages;
+            unsigned number = kind == 3 ? pairs + (unsigned)i : (unsigned)rand() % pairs;
+            unsigned before = messages;
             begun = now_ms();
-            need(find_number(number, kind == 1, kind == 2) == (kind == 3 ? 0 : 1)
-                     ? CKR_OK
-                     : CKR_OBJECT_HANDLE_INVALID,
-                 names[kind]);
+            require(find_number(number, kind == 1, kind == 2) == (kind == 3 ? 0 : 1)
+                        ? CKR_OK
+                        : CKR_OBJECT_HANDLE_INVALID,
+                    names[kind]);
             finds[kind][i] = now_ms() - begun;
             worst = messages - before > worst ? messages - before : worst;
         }

@@ -1,12 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * fault_injector.so, preloaded into one keymootd: a host whose disk or clock fails when it is told
- * to. The file $FAULT_INJECTOR_FILE (4 KiB, mapped) says what, and hears how often that happened.
- * Up to four lines "GENERATION CALL EFFECT EVERY FILE", for instance "7 sync error:5 1 raft.db".
- * CALL: sync, write, read, open (of files whose path has FILE in it), wall, boot (clocks). EFFECT:
- * error:ERRNO, delay:MS, short:BYTES (a write that stops there), shift:MS, drift:PERMILLE. EVERY
- * n-th such call is hit. The count stands as text at byte 2048. The first line's generation tells
- * that the file has changed.
+ * A library that is preloaded into keymootd to inject disk and clock faults. It is controlled
+ * through the 4 KiB file $FAULT_INJECTOR_FILE, which it maps. The file has up to four lines:
+ *
+ *   GENERATION CALL EFFECT EVERY FILE        for example "7 sync error:5 1 raft.db"
+ *
+ *   GENERATION  the file is parsed again when this number changes in the first line
+ *   CALL        sync, write, read or open; or a clock, wall or boot
+ *   EFFECT      error:ERRNO, delay:MS, short:BYTES (short write), shift:MS or drift:PERMILLE
+ *   EVERY       the fault affects every EVERY-th matching call
+ *   FILE        optional; only paths that contain this text match
+ *
+ * The number of injected faults is written as text at offset 2048. The wrappers run on any
+ * thread.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -26,19 +32,21 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { MAP_LEN = 4096, COUNT_AT = 2048, FAULTS_MAX = 4 };
+enum { MAP_LEN = 4096, COUNT_OFFSET = 2048, FAULTS_MAX = 4 };
 
 static struct fault {
-    char call[8], effect[8], file[64];
+    char call[8];
+    char effect[8];
+    char file[64];
     long number;
     unsigned every;
     atomic_uint n;
 } faults[FAULTS_MAX];
 static atomic_int n_faults;
 static char *map;
-static atomic_uint bites;
+static atomic_uint n_injected;
 static atomic_long generation;
-static pthread_mutex_t reading = PTHREAD_MUTEX_INITIALIZER;
+static pthread_mutex_t reload_lock = PTHREAD_MUTEX_INITIALIZER;
 
 #define REAL(type, name, args) static type(*real_##name) args
 REAL(int, fsync, (int));
@@ -50,13 +58,21 @@ REAL(ssize_t, pread64, (int, void *, size_t, off64_t));
 REAL(int, open64, (const char *, int, ...));
 REAL(int, clock_gettime, (clockid_t, struct timespec *));
 
-/* Also before `start`: other libraries' constructors read the clock. */
+/* May run before start(), because the constructors of other libraries read the clock. */
 static void find_real(void)
 {
 #define FIND(name) *(void **)&real_##name = dlsym(RTLD_NEXT, #name)
-    if (!real_clock_gettime)
-        FIND(fsync), FIND(fdatasync), FIND(write), FIND(writev), FIND(pwrite64), FIND(pread64),
-            FIND(open64), FIND(clock_gettime);
+    if (real_clock_gettime)
+        return;
+
+    FIND(fsync);
+    FIND(fdatasync);
+    FIND(write);
+    FIND(writev);
+    FIND(pwrite64);
+    FIND(pread64);
+    FIND(open64);
+    FIND(clock_gettime);
 }
 
 __attribute__((constructor)) static void start(void)
@@ -67,7 +83,7 @@ __attribute__((constructor)) static void start(void)
     void *at = fd < 0 ? MAP_FAILED : mmap(NULL, MAP_LEN, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 
     if (at == MAP_FAILED) {
-        fputs("fault_injector: FAULT_INJECTOR_FILE names no file of 4096 bytes\n", stderr);
+        fputs("fault_injector: FAULT_INJECTOR_FILE must name a 4096-byte file\n", stderr);
         _exit(1);
     }
 
@@ -75,11 +91,11 @@ __attribute__((constructor)) static void start(void)
     map = at;
 }
 
-static void read_again(long now)
+static void reload_faults(long now)
 {
-    char text[COUNT_AT];
+    char text[COUNT_OFFSET];
 
-    pthread_mutex_lock(&reading);
+    pthread_mutex_lock(&reload_lock);
     if (atomic_load(&generation) != now) {
         int n = 0;
         long ignored;
@@ -99,11 +115,11 @@ static void read_again(long now)
         atomic_store(&generation, now);
     }
 
-    pthread_mutex_unlock(&reading);
+    pthread_mutex_unlock(&reload_lock);
 }
 
-/* The fault that hits this call now, or NULL. `fd` -1: no file, `path` says. */
-static const struct fault *hit(const char *call, int fd, const char *path)
+/* Returns the fault to inject into this call, or NULL. If `fd` is -1, `path` is matched instead. */
+static const struct fault *match_fault(const char *call, int fd, const char *path)
 {
     find_real();
     char name[PATH_MAX] = "";
@@ -113,7 +129,7 @@ static const struct fault *hit(const char *call, int fd, const char *path)
 
     long now = atol(map);
     if (now != atomic_load(&generation))
-        read_again(now);
+        reload_faults(now);
 
     for (int i = 0; i < atomic_load(&n_faults); i++) {
         struct fault *f = &faults[i];
@@ -130,15 +146,15 @@ static const struct fault *hit(const char *call, int fd, const char *path)
         if (atomic_fetch_add(&f->n, 1) % f->every)
             continue;
 
-        snprintf(map + COUNT_AT, 32, "%u\n", atomic_fetch_add(&bites, 1) + 1);
+        snprintf(map + COUNT_OFFSET, 32, "%u\n", atomic_fetch_add(&n_injected, 1) + 1);
         return f;
     }
 
     return NULL;
 }
 
-/* Whether the call goes on; if not, errno is set. */
-static bool goes_on(const struct fault *f)
+/* Applies a delay or error fault. Returns false, with errno set, if the call must fail. */
+static bool apply_fault(const struct fault *f)
 {
     if (!f)
         return true;
@@ -150,45 +166,54 @@ static bool goes_on(const struct fault *f)
     errno = (int)f->number;
     return false;
 }
-static size_t cut(const struct fault *f, size_t len)
+
+static size_t write_length(const struct fault *f, size_t len)
 {
     return f && !strcmp(f->effect, "short") && (size_t)f->number < len ? (size_t)f->number : len;
 }
 
 int fsync(int fd)
 {
-    return goes_on(hit("sync", fd, NULL)) ? real_fsync(fd) : -1;
+    return apply_fault(match_fault("sync", fd, NULL)) ? real_fsync(fd) : -1;
 }
+
 int fdatasync(int fd)
 {
-    return goes_on(hit("sync", fd, NULL)) ? real_fdatasync(fd) : -1;
+    return apply_fault(match_fault("sync", fd, NULL)) ? real_fdatasync(fd) : -1;
 }
+
 ssize_t write(int fd, const void *data, size_t len)
 {
-    const struct fault *f = hit("write", fd, NULL);
-    return goes_on(f) ? real_write(fd, data, cut(f, len)) : -1;
+    const struct fault *f = match_fault("write", fd, NULL);
+    return apply_fault(f) ? real_write(fd, data, write_length(f, len)) : -1;
 }
+
 ssize_t writev(int fd, const struct iovec *parts, int n)
 {
-    return goes_on(hit("write", fd, NULL)) ? real_writev(fd, parts, n) : -1;
+    return apply_fault(match_fault("write", fd, NULL)) ? real_writev(fd, parts, n) : -1;
 }
+
 ssize_t pwrite64(int fd, const void *data, size_t len, off64_t at)
 {
-    const struct fault *f = hit("write", fd, NULL);
-    return goes_on(f) ? real_pwrite64(fd, data, cut(f, len), at) : -1;
+    const struct fault *f = match_fault("write", fd, NULL);
+    return apply_fault(f) ? real_pwrite64(fd, data, write_length(f, len), at) : -1;
 }
+
 ssize_t pwrite(int fd, const void *data, size_t len, off_t at)
 {
     return pwrite64(fd, data, len, at);
 }
+
 ssize_t pread64(int fd, void *data, size_t len, off64_t at)
 {
-    return goes_on(hit("read", fd, NULL)) ? real_pread64(fd, data, len, at) : -1;
+    return apply_fault(match_fault("read", fd, NULL)) ? real_pread64(fd, data, len, at) : -1;
 }
+
 ssize_t pread(int fd, void *data, size_t len, off_t at)
 {
     return pread64(fd, data, len, at);
 }
+
 int open64(const char *path, int flags, ...)
 {
     va_list args;
@@ -196,8 +221,9 @@ int open64(const char *path, int flags, ...)
 
     mode_t mode = flags & (O_CREAT | O_TMPFILE) ? va_arg(args, mode_t) : 0;
     va_end(args);
-    return goes_on(hit("open", -1, path)) ? real_open64(path, flags, mode) : -1;
+    return apply_fault(match_fault("open", -1, path)) ? real_open64(path, flags, mode) : -1;
 }
+
 int open(const char *path, int flags, ...)
 {
     va_list args;
@@ -215,8 +241,10 @@ int clock_gettime(clockid_t clock, struct timespec *ret)
     find_real();
     int rc = real_clock_gettime(clock, ret);
     bool is_wall = clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE;
-    const struct fault *f = rc ? NULL : hit(is_wall ? "wall" : "boot", -1, "");
+    if (rc)
+        return rc;
 
+    const struct fault *f = match_fault(is_wall ? "wall" : "boot", -1, "");
     if (!f)
         return rc;
 
@@ -233,6 +261,7 @@ int clock_gettime(clockid_t clock, struct timespec *ret)
     ret->tv_nsec = ns % 1000000000LL;
     return 0;
 }
+
 int gettimeofday(struct timeval *restrict ret, void *restrict zone)
 {
     struct timespec ts;
@@ -243,6 +272,7 @@ int gettimeofday(struct timeval *restrict ret, void *restrict zone)
     ret->tv_usec = ts.tv_nsec / 1000;
     return 0;
 }
+
 time_t time(time_t *ret)
 {
     struct timespec ts;

@@ -102,7 +102,7 @@ host_off() {
     cluster_start "$c" "$1"
 }
 
-# wire SETTING...: puts a faulty link (wire.c) between the victim and the switch.
+# wire SETTING...: puts a faulty link (link_emulator.c) between the victim and the switch.
 wire_on() {
     local victim=$1
     shift

@@ -1,21 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A history: what programs asked of a cluster and what they heard, a line "OBJECT VERB START END
- * VALUE HEARD" for each call. Times are in ns of one clock; HEARD is ok, no (refused, not done) or
- * lost (nobody knows). load.c writes it, explain.c judges it.
+ * The format of a history, which load.c writes and check_history.c checks. Each call is one
+ * line:
+ *
+ *   OBJECT VERB START END VALUE OUTCOME
+ *
+ * START and END are nanoseconds on a common clock. OUTCOME is ok, refused (the call had no
+ * effect) or unknown.
  */
 #ifndef KM_TESTS_HISTORY_H
 #define KM_TESTS_HISTORY_H
 
-/* verb, what VALUE is */
-#define HISTORY_VERBS(X)                                           \
-    X(create)    /* a key is generated under a label of its own */ \
-    X(destroy)   /* it is destroyed */                             \
-    X(count)     /* VALUE objects were found under the label */    \
-    X(use)       /* the key is used */                             \
-    X(write)     /* VALUE is written to a data object */           \
-    X(read)      /* VALUE was read from it */                      \
-    X(wrong_pin) /* a wrong PIN; VALUE 0: incorrect, 1: locked */  \
+/* The verbs and the meaning of their VALUE. */
+#define HISTORY_VERBS(X)                                             \
+    X(create)    /* a key is generated with a unique label */        \
+    X(destroy)   /* the key is destroyed */                          \
+    X(count)     /* VALUE objects were found with the key's label */ \
+    X(use)       /* the key is used */                               \
+    X(write)     /* VALUE is written to a data object */             \
+    X(read)      /* VALUE was read from a data object */             \
+    X(wrong_pin) /* a wrong PIN; VALUE 0: incorrect, 1: locked */    \
     X(reset_pin) /* the SO sets a new PIN */
 enum verb {
 #define HISTORY_ENUM(name) VERB_##name,
@@ -23,8 +27,8 @@ enum verb {
 #undef HISTORY_ENUM
         N_VERBS
 };
-enum heard { HEARD_ok, HEARD_no, HEARD_lost, N_HEARD };
+enum outcome { OUTCOME_OK, OUTCOME_REFUSED, OUTCOME_UNKNOWN, N_OUTCOMES };
 
-#define PIN_TRIES 10 /* wrong ones, then it is locked */
+#define PIN_TRIES 10 /* wrong attempts that lock a PIN */
 
 #endif

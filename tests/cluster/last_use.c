@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * last_use MODULE TOKEN PIN LABEL THREADS: signs with the P-256 key LABEL until SIGTERM and says,
- * in a line of JSON, when the last call that succeeded had begun (microseconds of CLOCK_MONOTONIC,
- * which all processes share). So whoever revoked the key can compare: nothing that began later may
- * have succeeded. last_use now: that clock.
+ * Measures when a key was last used successfully, for tests of revocation.
+ *
+ *   last_use MODULE TOKEN PIN LABEL THREADS
+ *   last_use now
+ *
+ * The first form signs with the P-256 key LABEL until SIGTERM. It then prints a line of JSON
+ * with the start time of the last successful call, in microseconds of CLOCK_MONOTONIC. The
+ * second form prints the current value of that clock.
  *
  * A thread prints "thread NUMBER CK_RV" to standard error whenever its result changes.
  */
@@ -24,13 +28,17 @@ enum { THREADS_MAX = 64 };
 
 static CK_FUNCTION_LIST *p11;
 static CK_SLOT_ID slot;
-static const char *pin, *label;
-static atomic_bool is_over;
+static const char *pin;
+static const char *label;
+static atomic_bool is_terminated;
 
-static struct tally {
-    uint64_t ok, errors, last_ok_us, longest_us;
+static struct counters {
+    uint64_t ok;
+    uint64_t errors;
+    uint64_t last_ok_us;
+    uint64_t longest_us;
     CK_RV last_rv;
-} tallies[THREADS_MAX];
+} thread_counters[THREADS_MAX];
 
 static uint64_t now_us(void)
 {
@@ -42,7 +50,7 @@ static uint64_t now_us(void)
 static void on_term(int signal)
 {
     (void)signal;
-    is_over = true;
+    is_terminated = true;
 }
 
 static CK_RV sign(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key)
@@ -56,9 +64,9 @@ static CK_RV sign(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key)
     return rv != CKR_OK ? rv : p11->C_Sign(session, digest, sizeof(digest), signature, &len);
 }
 
-static void *use(void *arg)
+static void *sign_thread(void *arg)
 {
-    struct tally *tally = arg;
+    struct counters *counters = arg;
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
                         {CKA_LABEL, (void *)(uintptr_t)label, strlen(label)}};
@@ -79,22 +87,22 @@ static void *use(void *arg)
     }
 
     CK_RV previous_rv = CKR_CANCEL;
-    while (!is_over) {
+    while (!is_terminated) {
         uint64_t began = now_us();
         rv = sign(session, key);
         uint64_t took = now_us() - began;
-        if (took > tally->longest_us)
-            tally->longest_us = took;
+        if (took > counters->longest_us)
+            counters->longest_us = took;
         if (rv != previous_rv)
-            fprintf(stderr, "thread %td 0x%lx\n", tally - tallies, rv);
+            fprintf(stderr, "thread %td 0x%lx\n", counters - thread_counters, rv);
 
         previous_rv = rv;
         if (rv == CKR_OK) {
-            tally->ok++;
-            tally->last_ok_us = began;
+            counters->ok++;
+            counters->last_ok_us = began;
         } else {
-            tally->errors++;
-            tally->last_rv = rv;
+            counters->errors++;
+            counters->last_rv = rv;
             nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
         }
     }
@@ -126,7 +134,7 @@ static void find_slot(const char *token)
 
 int main(int argc, char **argv)
 {
-    struct tally sum = {0};
+    struct counters sum = {0};
     pthread_t threads[THREADS_MAX];
 
     if (argc == 2 && strcmp(argv[1], "now") == 0) {
@@ -155,17 +163,19 @@ int main(int argc, char **argv)
     find_slot(argv[2]);
 
     for (int i = 0; i < n_threads; i++)
-        pthread_create(&threads[i], NULL, use, &tallies[i]);
+        pthread_create(&threads[i], NULL, sign_thread, &thread_counters[i]);
 
     for (int i = 0; i < n_threads; i++) {
         pthread_join(threads[i], NULL);
-        sum.ok += tallies[i].ok;
-        sum.errors += tallies[i].errors;
-        sum.last_ok_us =
-            tallies[i].last_ok_us > sum.last_ok_us ? tallies[i].last_ok_us : sum.last_ok_us;
-        sum.longest_us =
-            tallies[i].longest_us > sum.longest_us ? tallies[i].longest_us : sum.longest_us;
-        sum.last_rv = tallies[i].last_rv != 0 ? tallies[i].last_rv : sum.last_rv;
+        sum.ok += thread_counters[i].ok;
+        sum.errors += thread_counters[i].errors;
+        sum.last_ok_us = thread_counters[i].last_ok_us > sum.last_ok_us
+                             ? thread_counters[i].last_ok_us
+                             : sum.last_ok_us;
+        sum.longest_us = thread_counters[i].longest_us > sum.longest_us
+                             ? thread_counters[i].longest_us
+                             : sum.longest_us;
+        sum.last_rv = thread_counters[i].last_rv != 0 ? thread_counters[i].last_rv : sum.last_rv;
     }
 
     printf("{\"ok\":%" PRIu64 ",\"errors\":%" PRIu64

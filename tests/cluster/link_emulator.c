@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * wire INTERFACE INTERFACE [delay=MS] [jitter=MS] [duplicate=PERCENT] [corrupt=PERCENT]: a bad
- * cable between two interfaces, both ways. Jitter changes the order of packets. Each second it
- * prints how many packets it harmed. Senders must write whole checksums (ethtool -K ... tx off).
- * One thread; packets wait in a heap by the time they are due.
+ * Emulates a faulty link by forwarding packets between two interfaces in both directions.
+ *
+ *   link_emulator INTERFACE INTERFACE [delay=MS] [jitter=MS] [duplicate=PERCENT] [corrupt=PERCENT]
+ *
+ * Jitter reorders packets. The number of affected packets is printed twice a second. Checksum
+ * offload must be off at the senders (ethtool -K ... tx off). The program is single-threaded and
+ * queues packets in a heap ordered by delivery time.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -25,7 +28,8 @@
 enum {
     WAITING_MAX = 65536,
     PACKET_MAX = 2048,
-    HEADERS = 14 + 20 /* what is not harmed: it would be lost on the way */
+    /* The Ethernet and IP headers are never corrupted, because the packet would not arrive. */
+    HEADERS = 14 + 20
 };
 
 struct packet {
@@ -36,8 +40,11 @@ struct packet {
 };
 static struct packet *heap[WAITING_MAX];
 static unsigned n_waiting;
-static unsigned delay_ms, jitter_ms, duplicate, corrupt;
-static unsigned long harmed;
+static unsigned delay_ms;
+static unsigned jitter_ms;
+static unsigned duplicate;
+static unsigned corrupt;
+static unsigned long n_affected;
 
 static uint64_t now_us(void)
 {
@@ -98,24 +105,24 @@ static int open_interface(const char *name)
     return fd;
 }
 
-static void take(int from, int to)
+static void receive(int from, int to)
 {
     uint8_t data[PACKET_MAX];
-    struct sockaddr_ll who;
-    socklen_t who_len = sizeof(who);
-    ssize_t n = recvfrom(from, data, sizeof(data), 0, (struct sockaddr *)&who, &who_len);
+    struct sockaddr_ll sender;
+    socklen_t sender_len = sizeof(sender);
+    ssize_t n = recvfrom(from, data, sizeof(data), 0, (struct sockaddr *)&sender, &sender_len);
 
-    if (n <= 0 || who.sll_pkttype == PACKET_OUTGOING)
+    if (n <= 0 || sender.sll_pkttype == PACKET_OUTGOING)
         return;
 
-    bool is_corrupt = n > HEADERS && (unsigned)rand() % 100 < corrupt,
-         is_double = (unsigned)rand() % 100 < duplicate;
+    bool is_corrupt = n > HEADERS && (unsigned)rand() % 100 < corrupt;
+    bool is_duplicate = (unsigned)rand() % 100 < duplicate;
     if (is_corrupt)
         data[HEADERS + rand() % (n - HEADERS)] ^= (uint8_t)(1 << rand() % 8);
 
-    for (int i = 0; i <= is_double; i++)
+    for (int i = 0; i <= is_duplicate; i++)
         push(data, (unsigned)n, to);
-    harmed += is_corrupt || is_double || delay_ms || jitter_ms;
+    n_affected += is_corrupt || is_duplicate || delay_ms || jitter_ms;
 }
 
 int main(int argc, char **argv)
@@ -141,19 +148,19 @@ int main(int argc, char **argv)
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     struct pollfd ends[2] = {{open_interface(argv[1]), POLLIN, 0},
                              {open_interface(argv[2]), POLLIN, 0}};
-    for (uint64_t said_us = now_us();;) {
+    for (uint64_t reported_us = now_us();;) {
         uint64_t now = now_us();
-        for (; n_waiting > 0 && heap[0]->due_us <= now;) {
+        while (n_waiting > 0 && heap[0]->due_us <= now) {
             struct packet *p = pop();
             if (send(p->to, p->data, p->len, 0) < 0)
-                perror("wire: send");
+                perror("link_emulator: send");
             free(p);
         }
 
-        if (now - said_us > 500000) {
-            printf("%lu\n", harmed);
+        if (now - reported_us > 500000) {
+            printf("%lu\n", n_affected);
             fflush(stdout);
-            said_us = now;
+            reported_us = now;
         }
 
         uint64_t wait_us = n_waiting > 0 ? heap[0]->due_us - now : 200000;
@@ -161,6 +168,6 @@ int main(int argc, char **argv)
         if (ppoll(ends, 2, &wait, NULL) > 0)
             for (int i = 0; i < 2; i++)
                 if (ends[i].revents & POLLIN)
-                    take(ends[i].fd, ends[1 - i].fd);
+                    receive(ends[i].fd, ends[1 - i].fd);
     }
 }

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * load: programs under a cluster that is in trouble. One process for each --conf, each with threads
- * that sign, write and read data objects, make, use, find and destroy keys and guess PINs, all on
- * the same objects. Every call and answer goes to the history (history.h), which explain.c judges;
- * a line of JSON says what the programs noticed. It runs until SIGTERM; then a last look at every
- * object finds what was lost or done twice.
+ * The workload for fault tests. It starts one process per --conf. Their threads sign, read and
+ * write data objects, create, use, find and destroy keys, and try wrong PINs, all on shared
+ * objects. Every call is recorded in a history (history.h) for check_history.c, and totals are
+ * printed as a line of JSON. After SIGTERM, a final pass reads every object, so that lost or
+ * duplicated changes appear in the history.
  */
 #include "cli/load.h"
 #include "tests/cluster/history.h"
@@ -26,22 +26,27 @@ enum {
     PROCESSES_MAX = 8,
     SIGNERS = 5, /* threads in each process */
     WRITERS = 2,
-    KEEPERS = 2,
-    DATA = 6,        /* data objects */
-    KEYS = 12,       /* keys at a time; each place has one key after the other */
-    LAST_LOOKS = 6,  /* at a key that is gone, before the next one takes its place */
-    CALM_MS = 60000, /* the last look waits so long for the cluster */
+    KEY_WORKERS = 2,
+    DATA = 6,                    /* data objects */
+    KEYS = 12,                   /* key slots; each holds a succession of keys */
+    ACCESSES_AFTER_DESTROY = 6,  /* accesses to a destroyed key before its slot is reused */
+    RECOVERY_TIMEOUT_MS = 60000, /* how long the final pass waits for the cluster */
 };
 #define PIN_TOKEN "pins"
 #define STABLE_KEY "bench-ecdsa" /* keymoot-bench --setup */
 
 static struct {
-    const char *module, *token, *pin, *so_pin, *history;
+    const char *module;
+    const char *token;
+    const char *pin;
+    const char *so_pin;
+    const char *history;
     const char *confs[PROCESSES_MAX];
-    unsigned n_confs, pause_us;
+    unsigned n_confs;
+    unsigned pause_us;
 } opt = {.pause_us = 4000};
 
-/* What an operator would call these calls, for the JSON line. */
+/* Categories of calls in the JSON output. */
 #define GROUPS(X) X(uses) X(changes) X(reads) X(logins)
 enum group {
 #define GROUP_ENUM(name) GROUP_##name,
@@ -55,30 +60,39 @@ static const enum group group_of[N_VERBS] = {
     [VERB_wrong_pin] = GROUP_logins, [VERB_reset_pin] = GROUP_logins,
 };
 
-enum phase { PHASE_FREE, PHASE_MADE_NOW, PHASE_THERE, PHASE_GOING, PHASE_GONE };
+enum phase { PHASE_FREE, PHASE_CREATING, PHASE_EXISTS, PHASE_DESTROYING, PHASE_DESTROYED };
 
 /* Shared by the processes. */
 static struct shared {
     atomic_bool stop;
-    atomic_uint_fast64_t calls, errors, written;
+    atomic_uint_fast64_t calls;
+    atomic_uint_fast64_t errors;
+    atomic_uint_fast64_t written;
     struct {
-        atomic_uint_fast64_t calls, errors, longest_ns;
+        atomic_uint_fast64_t calls;
+        atomic_uint_fast64_t errors;
+        atomic_uint_fast64_t longest_ns;
     } groups[N_GROUPS];
     struct {
-        atomic_uint generation, phase, looks;
+        atomic_uint generation;
+        atomic_uint phase;
+        atomic_uint accesses;
     } keys[KEYS];
-    atomic_uint guessing, is_resetting;
+    atomic_uint guessing;
+    atomic_uint is_resetting;
 } *shared;
 
 static CK_FUNCTION_LIST *p11;
-static CK_SLOT_ID slot, pin_slot;
+static CK_SLOT_ID slot;
+static CK_SLOT_ID pin_slot;
 static CK_BBOOL yes = CK_TRUE;
 
 struct worker {
     pthread_t thread;
     struct load_log log;
     CK_SESSION_HANDLE session;
-    CK_OBJECT_HANDLE data[DATA], keys[KEYS];
+    CK_OBJECT_HANDLE data[DATA];
+    CK_OBJECT_HANDLE keys[KEYS];
     unsigned generations[KEYS];
     uint64_t random;
 };
@@ -89,32 +103,32 @@ static void die(const char *what, CK_RV rv)
     exit(1);
 }
 
-static unsigned dice(struct worker *w, unsigned sides)
+static unsigned random_below(struct worker *w, unsigned limit)
 {
     w->random ^= w->random << 13;
     w->random ^= w->random >> 7;
     w->random ^= w->random << 17;
-    return (unsigned)(w->random >> 33) % sides;
+    return (unsigned)(w->random >> 33) % limit;
 }
 
-/* --- what was heard --- */
+/* --- recording calls --- */
 
-static enum heard heard(CK_RV rv)
+static enum outcome outcome_of(CK_RV rv)
 {
     switch (rv) {
     case CKR_OK:
-        return HEARD_ok;
+        return OUTCOME_OK;
     case CKR_KEY_HANDLE_INVALID: /* there is no such object */
     case CKR_OBJECT_HANDLE_INVALID:
-        return HEARD_no;
+        return OUTCOME_REFUSED;
     default:
-        return HEARD_lost;
+        return OUTCOME_UNKNOWN;
     }
 }
 
-/* Notes a call that began at `start_ns` and has just returned `rv`. */
-static void note(struct worker *w, enum verb verb, uint64_t object, uint64_t start_ns,
-                 uint64_t value, CK_RV rv)
+/* Records a call that began at `start_ns` and has just returned `rv`. */
+static void record_call(struct worker *w, enum verb verb, uint64_t object, uint64_t start_ns,
+                        uint64_t value, CK_RV rv)
 {
     load_record(
         &w->log,
@@ -129,7 +143,7 @@ static void note(struct worker *w, enum verb verb, uint64_t object, uint64_t sta
         ;
     atomic_fetch_add(&shared->groups[group].calls, 1);
     atomic_fetch_add(&shared->calls, 1);
-    if (heard(rv) != HEARD_lost)
+    if (outcome_of(rv) != OUTCOME_UNKNOWN)
         return;
 
     atomic_fetch_add(&shared->groups[group].errors, 1);
@@ -141,10 +155,11 @@ static void note(struct worker *w, enum verb verb, uint64_t object, uint64_t sta
 
 /* --- keys --- */
 
-static uint64_t key_of(unsigned place, unsigned generation)
+static uint64_t key_of(unsigned key_slot, unsigned generation)
 {
-    return (uint64_t)generation * KEYS + place + 1;
+    return (uint64_t)generation * KEYS + key_slot + 1;
 }
+
 static void key_label(uint64_t key, char ret[32])
 {
     snprintf(ret, 32, "k%ld-%" PRIu64, (long)getppid(), key);
@@ -161,10 +176,10 @@ static void sign(struct worker *w, CK_OBJECT_HANDLE key)
 
     if (rv == CKR_OK)
         rv = p11->C_Sign(w->session, digest, sizeof(digest), signature, &len);
-    note(w, VERB_use, 0, start, 0, rv);
+    record_call(w, VERB_use, 0, start, 0, rv);
 }
 
-static void use_key(struct worker *w, unsigned place)
+static void use_key(struct worker *w, unsigned key_slot)
 {
     CK_BYTE in[16] = {0};
     CK_BYTE out[16];
@@ -172,11 +187,11 @@ static void use_key(struct worker *w, unsigned place)
     CK_ULONG len = sizeof(out);
     CK_MECHANISM mech = {CKM_AES_CBC, iv, sizeof(iv)};
     uint64_t start = load_now_ns();
-    CK_RV rv = p11->C_EncryptInit(w->session, &mech, w->keys[place]);
+    CK_RV rv = p11->C_EncryptInit(w->session, &mech, w->keys[key_slot]);
 
     if (rv == CKR_OK)
         rv = p11->C_Encrypt(w->session, in, sizeof(in), out, &len);
-    note(w, VERB_use, key_of(place, w->generations[place]), start, 0, rv);
+    record_call(w, VERB_use, key_of(key_slot, w->generations[key_slot]), start, 0, rv);
 }
 
 static CK_ULONG count_key(struct worker *w, uint64_t key, CK_OBJECT_HANDLE *ret)
@@ -187,14 +202,14 @@ static CK_ULONG count_key(struct worker *w, uint64_t key, CK_OBJECT_HANDLE *ret)
     key_label(key, label);
     uint64_t start = load_now_ns();
     CK_RV rv = load_find(p11, w->session, label, ret, &n);
-    note(w, VERB_count, key, start, n, rv);
+    record_call(w, VERB_count, key, start, n, rv);
     return rv == CKR_OK ? n : 0;
 }
 
-static void make_key(struct worker *w, unsigned place, unsigned generation)
+static void make_key(struct worker *w, unsigned key_slot, unsigned generation)
 {
     char label[32];
-    uint64_t key = key_of(place, generation);
+    uint64_t key = key_of(key_slot, generation);
 
     key_label(key, label);
     CK_ULONG len = 32;
@@ -205,56 +220,60 @@ static void make_key(struct worker *w, unsigned place, unsigned generation)
                         {CKA_ENCRYPT, &yes, 1},
                         {CKA_LABEL, label, strlen(label)}};
     uint64_t start = load_now_ns();
-    CK_RV rv = p11->C_GenerateKey(w->session, &mech, t, 5, &w->keys[place]);
+    CK_RV rv = p11->C_GenerateKey(w->session, &mech, t, 5, &w->keys[key_slot]);
 
-    note(w, VERB_create, key, start, 0, rv);
-    w->generations[place] = generation;
+    record_call(w, VERB_create, key, start, 0, rv);
+    w->generations[key_slot] = generation;
     if (rv != CKR_OK)
-        w->keys[place] = 0;
+        w->keys[key_slot] = 0;
 }
 
-/* One step in the life of a key that other threads and processes know, too. */
-static void keep(struct worker *w)
+/* Performs one step in the life cycle of a random key. All threads and processes share the keys. */
+static void step_key(struct worker *w)
 {
-    unsigned place = dice(w, KEYS), generation = atomic_load(&shared->keys[place].generation),
-             expected = atomic_load(&shared->keys[place].phase);
+    unsigned key_slot = random_below(w, KEYS);
+    unsigned generation = atomic_load(&shared->keys[key_slot].generation);
+    unsigned expected = atomic_load(&shared->keys[key_slot].phase);
     if (expected == PHASE_FREE) {
-        if (!atomic_compare_exchange_strong(&shared->keys[place].phase, &expected, PHASE_MADE_NOW))
+        if (!atomic_compare_exchange_strong(&shared->keys[key_slot].phase, &expected,
+                                            PHASE_CREATING))
             return;
 
-        make_key(w, place, generation);
-        atomic_store(&shared->keys[place].phase, PHASE_THERE);
+        make_key(w, key_slot, generation);
+        atomic_store(&shared->keys[key_slot].phase, PHASE_EXISTS);
         return;
     }
 
-    bool is_known = w->keys[place] && w->generations[place] == generation;
-    if (expected == PHASE_THERE && !is_known) {
-        w->keys[place] = 0;
-        w->generations[place] = generation;
-        count_key(w, key_of(place, generation), &w->keys[place]);
+    bool is_known = w->keys[key_slot] && w->generations[key_slot] == generation;
+    if (expected == PHASE_EXISTS && !is_known) {
+        w->keys[key_slot] = 0;
+        w->generations[key_slot] = generation;
+        count_key(w, key_of(key_slot, generation), &w->keys[key_slot]);
         return;
     }
 
-    if (expected == PHASE_THERE && dice(w, 20) == 0 &&
-        atomic_compare_exchange_strong(&shared->keys[place].phase, &expected, PHASE_GOING)) {
+    if (expected == PHASE_EXISTS && random_below(w, 20) == 0 &&
+        atomic_compare_exchange_strong(&shared->keys[key_slot].phase, &expected,
+                                       PHASE_DESTROYING)) {
         uint64_t start = load_now_ns();
-        CK_RV rv = p11->C_DestroyObject(w->session, w->keys[place]);
-        note(w, VERB_destroy, key_of(place, generation), start, 0, rv);
-        atomic_store(&shared->keys[place].phase, PHASE_GONE);
+        CK_RV rv = p11->C_DestroyObject(w->session, w->keys[key_slot]);
+        record_call(w, VERB_destroy, key_of(key_slot, generation), start, 0, rv);
+        atomic_store(&shared->keys[key_slot].phase, PHASE_DESTROYED);
         return;
     }
 
-    if (is_known && dice(w, 5)) {
-        use_key(w, place);
+    if (is_known && random_below(w, 5)) {
+        use_key(w, key_slot);
     } else {
         CK_OBJECT_HANDLE any;
-        count_key(w, key_of(place, generation), &any);
+        count_key(w, key_of(key_slot, generation), &any);
     }
 
-    if (expected == PHASE_GONE && atomic_fetch_add(&shared->keys[place].looks, 1) == LAST_LOOKS) {
-        atomic_store(&shared->keys[place].looks, 0);
-        atomic_fetch_add(&shared->keys[place].generation, 1);
-        atomic_store(&shared->keys[place].phase, PHASE_FREE);
+    if (expected == PHASE_DESTROYED &&
+        atomic_fetch_add(&shared->keys[key_slot].accesses, 1) == ACCESSES_AFTER_DESTROY) {
+        atomic_store(&shared->keys[key_slot].accesses, 0);
+        atomic_fetch_add(&shared->keys[key_slot].generation, 1);
+        atomic_store(&shared->keys[key_slot].phase, PHASE_FREE);
     }
 }
 
@@ -267,7 +286,7 @@ static void read_data(struct worker *w, unsigned i)
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_GetAttributeValue(w->session, w->data[i], &t, 1);
 
-    note(w, VERB_read, i, start, value, rv);
+    record_call(w, VERB_read, i, start, value, rv);
 }
 
 static void write_data(struct worker *w, unsigned i)
@@ -277,10 +296,10 @@ static void write_data(struct worker *w, unsigned i)
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_SetAttributeValue(w->session, w->data[i], &t, 1);
 
-    note(w, VERB_write, i, start, value, rv);
+    record_call(w, VERB_write, i, start, value, rv);
 }
 
-/* --- PINs: guessed until they are locked, then set anew by the SO --- */
+/* --- PINs: wrong attempts until the PIN locks, then a reset by the SO --- */
 
 static void set_pin(struct worker *w, CK_SESSION_HANDLE session)
 {
@@ -292,11 +311,12 @@ static void set_pin(struct worker *w, CK_SESSION_HANDLE session)
         p11->C_Logout(session);
     }
 
-    note(w, VERB_reset_pin, 0, start, 0, rv);
+    record_call(w, VERB_reset_pin, 0, start, 0, rv);
 }
 
-/* No guess is under way while the PIN is set: which PIN it was counted at, nobody could say. What
- * is left of it at servers counts nowhere any more. */
+/* Tries a wrong PIN. Attempts never overlap a reset, because the checker could not tell which
+ * PIN they were counted against. An attempt that is still pending at a server is not counted
+ * after the reset. */
 static void guess(struct worker *w, CK_SESSION_HANDLE session)
 {
     char pin[32];
@@ -307,17 +327,17 @@ static void guess(struct worker *w, CK_SESSION_HANDLE session)
         return;
     }
 
-    snprintf(pin, sizeof(pin), "wrong-%u", dice(w, 1000000));
+    snprintf(pin, sizeof(pin), "wrong-%u", random_below(w, 1000000));
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_Login(session, CKU_USER, (CK_BYTE *)pin, strlen(pin));
     bool is_locked = rv == CKR_PIN_LOCKED;
 
-    note(w, VERB_wrong_pin, 0, start, is_locked,
-         is_locked || rv == CKR_PIN_INCORRECT ? CKR_OK : rv);
+    record_call(w, VERB_wrong_pin, 0, start, is_locked,
+                is_locked || rv == CKR_PIN_INCORRECT ? CKR_OK : rv);
     atomic_fetch_sub(&shared->guessing, 1);
 
-    unsigned nobody = 0;
-    if (is_locked && atomic_compare_exchange_strong(&shared->is_resetting, &nobody, 1)) {
+    unsigned expected = 0;
+    if (is_locked && atomic_compare_exchange_strong(&shared->is_resetting, &expected, 1)) {
         while (atomic_load(&shared->guessing) > 0)
             usleep(1000);
 
@@ -346,7 +366,7 @@ static void open_session(struct worker *w)
     }
 }
 
-static void *sign_on(void *arg)
+static void *sign_thread(void *arg)
 {
     struct worker *w = arg;
     CK_OBJECT_HANDLE found[2];
@@ -367,19 +387,22 @@ static void *sign_on(void *arg)
         sign(w, key);
     return NULL;
 }
-static void *write_on(void *arg)
+
+static void *data_thread(void *arg)
 {
     for (struct worker *w = arg; !atomic_load(&shared->stop); usleep(opt.pause_us))
-        (dice(w, 2) ? write_data : read_data)(w, dice(w, DATA));
+        (random_below(w, 2) ? write_data : read_data)(w, random_below(w, DATA));
     return NULL;
 }
-static void *keep_on(void *arg)
+
+static void *key_thread(void *arg)
 {
     for (struct worker *w = arg; !atomic_load(&shared->stop); usleep(opt.pause_us))
-        keep(w);
+        step_key(w);
     return NULL;
 }
-static void *guess_on(void *arg)
+
+static void *pin_thread(void *arg)
 {
     struct worker *w = arg;
     CK_SESSION_HANDLE session;
@@ -417,7 +440,7 @@ static void start_module(const char *conf)
         die("C_Login", rv);
 }
 
-/* The threads' calls as history. */
+/* Writes the calls of `n` workers to this process's history file. */
 static void write_history(unsigned process, const struct worker *workers, unsigned n)
 {
     static const char *const verbs[] = {
@@ -426,7 +449,7 @@ static void write_history(unsigned process, const struct worker *workers, unsign
 #undef HISTORY_NAME
     };
 
-    static const char *const answers[] = {"ok", "refused", "unknown"};
+    static const char *const outcomes[] = {"ok", "refused", "unknown"};
     static const char *const kinds[] = {
         [VERB_create] = "key",    [VERB_destroy] = "key",   [VERB_count] = "key",
         [VERB_use] = "key",       [VERB_write] = "data",    [VERB_read] = "data",
@@ -441,7 +464,7 @@ static void write_history(unsigned process, const struct worker *workers, unsign
             const struct load_call *c = &workers[i].log.calls[j];
             fprintf(out, "%s-%" PRIu64 " %s %" PRIu64 " %" PRIu64 " %" PRIu64 " %s\n",
                     kinds[c->kind], c->object, verbs[c->kind], c->start_ns, c->end_ns, c->value,
-                    answers[heard(c->rv)]);
+                    outcomes[outcome_of(c->rv)]);
         }
 
     if (!out || fclose(out) != 0) {
@@ -452,9 +475,9 @@ static void write_history(unsigned process, const struct worker *workers, unsign
 
 static int run_process(unsigned process)
 {
-    static void *(*const jobs[])(void *) = {sign_on, write_on, keep_on, guess_on};
-    static const unsigned numbers[] = {SIGNERS, WRITERS, KEEPERS, 1};
-    static struct worker workers[SIGNERS + WRITERS + KEEPERS + 1];
+    static void *(*const jobs[])(void *) = {sign_thread, data_thread, key_thread, pin_thread};
+    static const unsigned numbers[] = {SIGNERS, WRITERS, KEY_WORKERS, 1};
+    static struct worker workers[SIGNERS + WRITERS + KEY_WORKERS + 1];
     unsigned n = 0;
 
     start_module(opt.confs[process]);
@@ -472,37 +495,37 @@ static int run_process(unsigned process)
     return 0;
 }
 
-/* After the load, when the cluster is whole again: what is really there. */
-static int last_look(unsigned process)
+/* Reads the final state of every object after the load has ended and the cluster has recovered. */
+static int final_pass(unsigned process)
 {
     (void)process;
     static struct worker w;
     start_module(opt.confs[0]);
     open_session(&w);
 
-    uint64_t until = load_now_ns() + CALM_MS * (uint64_t)1000000;
+    uint64_t until = load_now_ns() + RECOVERY_TIMEOUT_MS * (uint64_t)1000000;
     for (unsigned i = 0; i < DATA; i++)
         do
             read_data(&w, i);
         while (w.log.calls[w.log.n - 1].rv != CKR_OK && load_now_ns() < until);
 
-    for (unsigned place = 0; place < KEYS; place++)
-        for (unsigned g = 0; g <= atomic_load(&shared->keys[place].generation); g++) {
+    for (unsigned key_slot = 0; key_slot < KEYS; key_slot++)
+        for (unsigned g = 0; g <= atomic_load(&shared->keys[key_slot].generation); g++) {
             CK_OBJECT_HANDLE key = 0;
-            if (count_key(&w, key_of(place, g), &key) == 1 &&
-                g == atomic_load(&shared->keys[place].generation))
+            if (count_key(&w, key_of(key_slot, g), &key) == 1 &&
+                g == atomic_load(&shared->keys[key_slot].generation))
                 p11->C_DestroyObject(w.session, key);
         }
 
     for (size_t i = 0; i < w.log.n; i++)
-        if (w.log.calls[i].kind == VERB_count && heard(w.log.calls[i].rv) == HEARD_lost)
-            die("the last look at the keys", w.log.calls[i].rv);
+        if (w.log.calls[i].kind == VERB_count && outcome_of(w.log.calls[i].rv) == OUTCOME_UNKNOWN)
+            die("the final pass over the keys", w.log.calls[i].rv);
     write_history(opt.n_confs, &w, 1);
     return 0;
 }
 
-/* The token with the PIN that is guessed, and the data objects: made where missing, and as a
- * history begins. */
+/* Creates the token for the PIN attempts and the data objects, or resets them to the initial
+ * state that the checker assumes. */
 static int set_up(unsigned process)
 {
     (void)process;
@@ -552,7 +575,7 @@ static int set_up(unsigned process)
         else if (rv == CKR_OK)
             rv = p11->C_CreateObject(session, t, 4, &object);
         if (rv != CKR_OK)
-            die("making the data objects", rv);
+            die("creating the data objects", rv);
     }
 
     return 0;
@@ -569,6 +592,7 @@ static pid_t start(int (*job)(unsigned), unsigned process)
 
     return pid;
 }
+
 static bool wait_for(unsigned n)
 {
     bool ok = true;
@@ -667,6 +691,6 @@ int main(int argc, char **argv)
     ok = wait_for(opt.n_confs);
     report();
     fflush(stdout);
-    start(last_look, 0);
+    start(final_pass, 0);
     return !wait_for(1) || !ok;
 }

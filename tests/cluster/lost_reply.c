@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * lost_reply MODULE CUT_FILE...: for every change that a program can make, loses the server's reply
- * exactly after the commit (relay.c watches CUT_FILE) and checks that the call succeeds all the
- * same and that the change was made once. One relay stands before each server, each with its own
- * file, so the cut hits whichever server is asked.
+ * Checks that each kind of change succeeds and takes effect exactly once when its reply is lost
+ * after the commit.
+ *
+ * Usage: lost_reply MODULE CUT_FILE...
+ *
+ * Each server is behind a relay (relay.c) with its own CUT_FILE. All files are created before a
+ * call, so the reply is dropped whichever server sends it.
  */
 #include "common/pkcs11/cryptoki.h"
 
@@ -18,7 +21,8 @@
 static CK_FUNCTION_LIST *p11;
 static char **cut_files;
 static int n_cut_files;
-static int checks, failures;
+static int checks;
+static int failures;
 static CK_BBOOL yes = CK_TRUE;
 
 static void arm(void)
@@ -27,8 +31,9 @@ static void arm(void)
         close(open(cut_files[i], O_CREAT | O_WRONLY, 0600));
 }
 
-/* Exactly one of the files must be gone: the reply of this very call was lost. */
-static bool bit(void)
+/* Removes the cut files. Returns true if a relay had already removed one, and so dropped a
+ * reply. */
+static bool disarm(void)
 {
     int left = 0;
     for (int i = 0; i < n_cut_files; i++)
@@ -38,7 +43,7 @@ static bool bit(void)
 
 static void check(const char *what, CK_RV rv, bool once)
 {
-    bool was_cut = bit();
+    bool was_cut = disarm();
 
     checks++;
     if (rv == CKR_OK && once && was_cut) {
@@ -118,8 +123,7 @@ int main(int argc, char **argv)
     CK_SESSION_HANDLE s;
     CK_RV rv;
 
-    /* A first token without a cut, so that the process is registered for changes and its
-     * connections are warm. */
+    /* Create one token undisturbed, so that the client is connected and registered for changes. */
     memset(label, ' ', sizeof(label));
     memcpy(label, "warm", 4);
     if ((rv = p11->C_InitToken(find_token("", true), so_pin, 8, label)) != CKR_OK) {

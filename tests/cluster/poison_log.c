@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Appends three entries to the log of a stopped server: an object with an unknown field, bytes that
- * are no command, and a valid command that creates the token "later" in slot 2. Prints the index of
- * the first. Usage: poison_log SERVER.CONF
+ * Appends three entries to the log of a stopped server: an object with an unknown field, a
+ * malformed command, and a valid command that creates the token "later" in slot 2. Prints the
+ * index of the first entry.
+ *
+ * Usage: poison_log SERVER.CONF
  */
 #include "server/config/conf.h"
 #include "server/disk/disk_sqlite.h"

@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * relay LISTEN_PORT TARGET_PORT CUT_FILE: a TCP relay on loopback that loses replies. While
- * CUT_FILE exists, the next whole nng message from the server is not forwarded: the file is removed
- * and both sides of that connection are closed. The request has reached the server and was answered
- * by then, so this is the cut "after commit, before the reply". One thread, poll.
+ * A single-threaded TCP relay on loopback that drops replies on demand.
+ *
+ * Usage: relay LISTEN_PORT TARGET_PORT CUT_FILE
+ *
+ * If CUT_FILE exists when the server sends data after its greeting, the relay removes the file
+ * and closes both sides of the connection instead of forwarding the data. The server has
+ * processed the request by then, so only the reply is lost.
  */
 #include <arpa/inet.h>
 #include <poll.h>
@@ -19,7 +22,8 @@
 enum { PAIRS_MAX = 128, GREETING = 8 };
 
 static struct pair {
-    int client, server;
+    int client;
+    int server;
     uint64_t passed; /* bytes from the server so far; the first 8 are nng's greeting */
 } pairs[PAIRS_MAX];
 static unsigned n_pairs;
@@ -38,7 +42,7 @@ static int dial(uint16_t port)
     return fd;
 }
 
-/* Forwards what is there; false when the pair is over. */
+/* Forwards the available data. Returns false if the pair must be closed. */
 static bool forward(struct pair *p, bool from_server, const char *cut_file)
 {
     uint8_t buf[65536];

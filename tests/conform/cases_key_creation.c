@@ -44,11 +44,13 @@ static CK_ULONG change(CK_ATTRIBUTE *template, CK_ULONG n, CK_ATTRIBUTE attr)
 }
 
 /* The template of an AES key that is neither private nor sensitive. */
-#define SECRET_KEY                                                              \
-    {                                                                           \
-        {CKA_CLASS, &secret_class, sizeof(secret_class)},                       \
-            {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)}, {CKA_PRIVATE, &no, 1}, \
-            {CKA_SENSITIVE, &no, 1}, {CKA_ENCRYPT, &yes, 1},                    \
+#define SECRET_KEY                                        \
+    {                                                     \
+        {CKA_CLASS, &secret_class, sizeof(secret_class)}, \
+        {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},      \
+        {CKA_PRIVATE, &no, 1},                            \
+        {CKA_SENSITIVE, &no, 1},                          \
+        {CKA_ENCRYPT, &yes, 1},                           \
     }
 
 /* --- adapters for the functions that create keys --- */

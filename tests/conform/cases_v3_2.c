@@ -255,11 +255,12 @@ CASE(C_UnwrapKeyAuthenticated, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
 
 /* --- C_EncapsulateKey, C_DecapsulateKey --- */
 
-#define DERIVED                                                                     \
-    {                                                                               \
-        {CKA_CLASS, &secret_class, sizeof(secret_class)},                           \
-            {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},                            \
-            {CKA_VALUE_LEN, &value_len, sizeof(value_len)}, {CKA_ENCRYPT, &yes, 1}, \
+#define DERIVED                                           \
+    {                                                     \
+        {CKA_CLASS, &secret_class, sizeof(secret_class)}, \
+        {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},      \
+        {CKA_VALUE_LEN, &value_len, sizeof(value_len)},   \
+        {CKA_ENCRYPT, &yes, 1},                           \
     }
 CASE(C_EncapsulateKey, CKR_OK, "ML-KEM: both sides obtain the same key")
 {

@@ -195,7 +195,7 @@ CK_RV call_v3(unsigned which, CK_OBJECT_HANDLE wrapping)
     case 6:
         return C_GetInterfaceList(take() & 1 ? NULL : interfaces, len_of(&o));
     case 7:
-        return C_GetInterface(take() & 1 ? NULL : (CK_UTF8CHAR *)(uintptr_t) "PKCS 11",
+        return C_GetInterface(take() & 1 ? NULL : (CK_UTF8CHAR *)(uintptr_t)"PKCS 11",
                               take() & 1 ? NULL : &version, rarely() ? NULL : &found,
                               rarely() ? take_ulong() : 0);
     case 8:
@@ -206,13 +206,13 @@ CK_RV call_v3(unsigned which, CK_OBJECT_HANDLE wrapping)
     case 10:
         return C_GetSessionValidationFlags(session(), take_below(3), rarely() ? NULL : &flags);
     case 11:
-        return C_AsyncComplete(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign",
+        return C_AsyncComplete(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
                                &async);
     case 12:
-        return C_AsyncGetID(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign",
+        return C_AsyncGetID(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
                             len_of(&o));
     case 13:
-        return C_AsyncJoin(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign",
+        return C_AsyncJoin(session(), rarely() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
                            take_ulong(), a.p, a.len);
     case 14:
         o = output(NULL);

@@ -21,7 +21,7 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
 {
     (void)path, (void)error;
     memset(ret, 0, sizeof(*ret));
-    ret->log = (char *)(uintptr_t) "none";
+    ret->log = (char *)(uintptr_t)"none";
     return KM_OK;
 }
 
@@ -60,7 +60,7 @@ enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_r
 
     (void)c, (void)is_retryable;
     request->version = KM_WIRE_VERSION;
-    request->program = (char *)(uintptr_t) "fuzz";
+    request->program = (char *)(uintptr_t)"fuzz";
     len = kmw__request__get_packed_size(request);
     if (len > KM_MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
