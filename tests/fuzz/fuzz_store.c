@@ -123,10 +123,10 @@ static const char *const commands[] = {
     "feature_level { level: 4 }",
     "token_init { " TOKEN "}",
     "pin_change { token: 16 user_type: CKU_USER verifier: 32 expect_instance: 1 }",
-    "object_create { objects { head { id: " KEY_ID IN_TOKEN "version: 1 " KEY "} seal: 32 } }",
-    "object_create { objects { head { id: 16 " IN_TOKEN "version: 1 " KEY
+    "object_create { objects { metadata { id: " KEY_ID IN_TOKEN "version: 1 " KEY "} seal: 32 } }",
+    "object_create { objects { metadata { id: 16 " IN_TOKEN "version: 1 " KEY
     "} seal: 32 } source: " KEY_ID "}",
-    "object_replace { object { head { id: 16 " IN_TOKEN "version: 2 " KEY
+    "object_replace { object { metadata { id: 16 " IN_TOKEN "version: 2 " KEY
     "} seal: 32 } expect_version: 1 }",
     "key_state { token: 16 ids: " KEY_ID "status { state: COMPROMISED } }",
     "object_destroy { token: 16 id: " KEY_ID "}",

@@ -306,14 +306,14 @@ static enum km_flow execute_assign(struct km_call *call)
 
 const struct km_op km_op_cluster_assign = {.parse = parse_assign, .execute = execute_assign};
 
-static enum km_flow parse_keep(struct km_call *call)
+static enum km_flow parse_auto_promote(struct km_call *call)
 {
     km_call_audit_number(call, "voters", call->in->cluster_auto_promote->voters);
     km_call_audit_number(call, "timeout_s", call->in->cluster_auto_promote->after_s);
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow execute_keep(struct km_call *call)
+static enum km_flow execute_auto_promote(struct km_call *call)
 {
     Kml__AutoPromote body = KML__AUTO_PROMOTE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -325,7 +325,8 @@ static enum km_flow execute_keep(struct km_call *call)
     return run_command(call, &command);
 }
 
-const struct km_op km_op_cluster_keep = {.parse = parse_keep, .execute = execute_keep};
+const struct km_op km_op_cluster_auto_promote = {.parse = parse_auto_promote,
+                                                 .execute = execute_auto_promote};
 
 static enum km_flow parse_backup_done(struct km_call *call)
 {
