@@ -280,6 +280,18 @@ static int run(unsigned n_channels)
     return is_ok ? EXIT_SUCCESS : EXIT_FAILURE;
 }
 
+/* The supervisor's thread blocks all signals and this process inherits that, but a vendor library
+ * may depend on them. SIGTERM and SIGHUP are left alone, because they are meant for the server. */
+static void unblock_signals(void)
+{
+    sigset_t signals;
+
+    sigfillset(&signals);
+    sigdelset(&signals, SIGTERM);
+    sigdelset(&signals, SIGHUP);
+    sigprocmask(SIG_UNBLOCK, &signals, NULL);
+}
+
 int km_hsm_child(char **argv)
 {
     unsigned long n;
@@ -294,6 +306,7 @@ int km_hsm_child(char **argv)
         return 2;
     }
 
+    unblock_signals();
     signal(SIGPIPE, SIG_IGN);
     signal(SIGINT, SIG_IGN); /* ^C at a terminal is for the parent */
     return run((unsigned)n);
