@@ -162,7 +162,7 @@ CASE(C_EncryptInit, CKR_MECHANISM_PARAM_INVALID, "GCM with a tag of 40 bits")
                             secret_key(s, MAY_ENCRYPT));
 }
 
-CASE(C_Encrypt, CKR_OK, "GCM with a tag of 32 bits round trip")
+CASE(C_Encrypt, CKR_OK, "GCM round trip with a 32-bit tag")
 {
     CK_GCM_PARAMS params = gcm_params;
     CK_MECHANISM mech = {CKM_AES_GCM, &params, sizeof(params)};
