@@ -210,6 +210,12 @@ static bool handle_hello(struct inbound *conn, const struct km_pipe_header *head
     }
 
     enum km_hello_verdict verdict = km_peers_check_hello(peers, conn->name, &conn->hello);
+
+    /* The listener opens before the replica has loaded the members. Until then, close without a
+     * verdict; the other server connects again. */
+    if (verdict == KM_HELLO_NOT_MEMBER && !peers->members)
+        return false;
+
     if (verdict != KM_HELLO_ACCEPTED)
         report_refusal(peers, conn, verdict);
     if (!acknowledge(conn, header, verdict) || verdict != KM_HELLO_ACCEPTED)

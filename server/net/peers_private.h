@@ -64,7 +64,7 @@ struct peers {
     size_t queued_bytes;
     struct inbound *inbound;
     pthread_cond_t all_closed;
-    struct member *members;
+    struct member *members; /* NULL until the first call of set_members */
     size_t n_members;
 };
 
