@@ -15,7 +15,8 @@
 #include <string.h>
 
 /* Parses a line of [servers]: name = zone host:port */
-static const char *each_server(void *target, const char *name, const char *value)
+static enum km_err each_server(void *target, const char *name, const char *value,
+                               struct km_error *error)
 {
     struct km_client_conf *conf = target;
     struct km_client_server *server = &conf->servers[conf->n_servers];
@@ -23,34 +24,36 @@ static const char *each_server(void *target, const char *name, const char *value
     const char *address = value + zone_len + strspn(value + zone_len, " \t");
 
     if (conf->n_servers == KM_SERVERS_MAX)
-        return "at most 32 servers";
+        return km_conf_expected(error, "at most 32 servers");
     if (!km_is_name(name))
-        return "a server's name: " KM_NAME_SYNTAX;
+        return km_conf_expected(error, "a server's name: " KM_NAME_SYNTAX);
 
     snprintf(server->zone, sizeof(server->zone), "%.*s", (int)zone_len, value);
     if (zone_len > KM_NAME_MAX || !km_is_name(server->zone))
-        return "<zone> <host>:<port>, the zone " KM_NAME_SYNTAX;
+        return km_conf_expected(error, "<zone> <host>:<port>, the zone " KM_NAME_SYNTAX);
     if (!km_is_address(address))
-        return "<zone> <host>:<port>";
+        return km_conf_expected(error, "<zone> <host>:<port>");
 
     snprintf(server->name, sizeof(server->name), "%s", name);
     snprintf(server->address, sizeof(server->address), "%s", address);
     conf->n_servers++;
-    return NULL;
+    return KM_OK;
 }
 
 /* Parses a line of [revoked]: fingerprint = name */
-static const char *each_revoked(void *target, const char *fingerprint, const char *name)
+static enum km_err each_revoked(void *target, const char *fingerprint, const char *name,
+                                struct km_error *error)
 {
     uint8_t key[KM_TLS_KEY_LEN];
 
     (void)target; /* revocations apply to the whole process */
     if (strlen(fingerprint) != 2 * sizeof(key) || !km_hex_decode(fingerprint, key, sizeof(key)) ||
         !km_is_name(name))
-        return "<64 hexadecimal digits> = <server name>, as printed by `keymoot cluster remove`";
+        return km_conf_expected(
+            error,
+            "<64 hexadecimal digits> = <server name>, as printed by `keymoot cluster remove`");
 
-    return km_revoke(name, (ProtobufCBinaryData){sizeof(key), key}) == KM_OK ? NULL
-                                                                             : "enough memory";
+    return km_revoke(name, (ProtobufCBinaryData){sizeof(key), key});
 }
 
 #define AT(field) offsetof(struct km_client_conf, field)

@@ -575,7 +575,8 @@ static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t
     while (err == KM_OK) {
         err = km_channel_handshake(conn->channel, in, in_len, &out, &out_len, &is_done);
         if (err != KM_OK) {
-            km_failures_add(failures, conn->server, err, "%s", km_channel_reason(conn->channel));
+            km_failures_add(failures, conn->server, err, "%s",
+                            km_channel_error(conn->channel)->reason);
 
             /* Send the alert, so that the server can log the cause. Its reply is irrelevant. */
             if (out_len > 0)

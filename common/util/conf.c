@@ -46,26 +46,45 @@ static const char default_section[] = "default";
 
 /* --- errors --- */
 
-static enum km_err fail(struct reader *r, unsigned line, const char *section, const char *key,
-                        const char *found, const char *expected)
+enum km_err km_conf_expected(struct km_error *error, const char *what)
+{
+    return km_fail(error, KM_ERR_CONF, "expected %s", what);
+}
+
+/* Prefixes the reason with the location and the offending text. Returns KM_ERR_CONF. */
+static enum km_err locate(struct reader *r, unsigned line, const char *section, const char *key,
+                          const char *found)
 {
     char shown[FOUND_MAX + 4];
 
     snprintf(shown, sizeof(shown), "%.*s%s", FOUND_MAX, found,
              strlen(found) > FOUND_MAX ? "..." : "");
     km_sanitize_text(shown);
-    km_error_set(r->error, "%s:%u: [%s]%s%s: found %s, expected %s", r->path, line, section,
-                 key[0] != '\0' ? " " : "", key, shown, expected);
+    km_error_set(r->error, "%s:%u: [%s]%s%s: found %s, %s", r->path, line, section,
+                 key[0] != '\0' ? " " : "", key, shown, r->error->reason);
     return KM_ERR_CONF;
+}
+
+static enum km_err fail(struct reader *r, unsigned line, const char *section, const char *key,
+                        const char *found, const char *expected)
+{
+    km_conf_expected(r->error, expected);
+    return locate(r, line, section, key, found);
+}
+
+static enum km_err locate_value(struct reader *r, const struct entry *e, const char *value)
+{
+    char found[FOUND_MAX + 16];
+    snprintf(found, sizeof(found), "\"%.*s\"%s", FOUND_MAX - 8, value,
+             strlen(value) > FOUND_MAX - 8 ? "..." : "");
+    return locate(r, e->line, e->section, e->name, value[0] != '\0' ? found : "nothing");
 }
 
 static enum km_err fail_value(struct reader *r, const struct entry *e, const char *value,
                               const char *expected)
 {
-    char found[FOUND_MAX + 16];
-    snprintf(found, sizeof(found), "\"%.*s\"%s", FOUND_MAX - 8, value,
-             strlen(value) > FOUND_MAX - 8 ? "..." : "");
-    return fail(r, e->line, e->section, e->name, value[0] != '\0' ? found : "nothing", expected);
+    km_conf_expected(r->error, expected);
+    return locate_value(r, e, value);
 }
 
 /* Appends `word` to a comma-separated list, truncating it at `len` bytes. */
@@ -395,8 +414,8 @@ static enum km_err set_value(struct reader *r, const struct km_conf_row *row, co
         *(int *)field = choice_parse(value, row->choices, expected, sizeof(expected));
         return *(int *)field >= 0 ? KM_OK : fail_value(r, e, value, expected);
     case KM_CONF_SECTION: {
-        const char *wanted = row->each(r->target, e->name, value);
-        return !wanted ? KM_OK : fail_value(r, e, value, wanted);
+        enum km_err err = row->each(r->target, e->name, value, r->error);
+        return err == KM_ERR_CONF ? locate_value(r, e, value) : err;
     }
     }
 
@@ -538,10 +557,11 @@ static void clear(const struct km_conf_row *rows, void *target)
 static enum km_err read_file(const char *path, const struct km_conf_row *rows, bool ignores_unknown,
                              void *target, struct km_error *error)
 {
+    struct km_error unused = {0};
     struct reader r = {.path = path,
                        .rows = rows,
                        .target = target,
-                       .error = error,
+                       .error = error ? error : &unused,
                        .ignores_unknown = ignores_unknown};
     enum km_err err;
 

@@ -29,10 +29,14 @@ struct km_conf_row {
     unsigned min, max;   /* KM_CONF_UINT */
     const char *choices; /* KM_CONF_CHOICE */
     const char *init;    /* the default, parsed like a value; NULL leaves the field zero */
-    /* KM_CONF_SECTION: called for each name = value. Returns NULL on success, or a static
-     * description of what was expected, which becomes part of the error. */
-    const char *(*each)(void *target, const char *name, const char *value);
+    /* KM_CONF_SECTION: called for each name = value. Errors: KM_ERR_CONF (from km_conf_expected),
+     * KM_ERR_NOMEM. */
+    enum km_err (*each)(void *target, const char *name, const char *value, struct km_error *error);
 };
+
+/* Rejects a value: sets the reason to "expected " followed by `what`, and returns KM_ERR_CONF.
+ * km_conf_read adds the location and the value. */
+enum km_err km_conf_expected(struct km_error *error, const char *what);
 
 /* Reads `path` into `target` using `rows`, which ends with a row whose section is NULL. Unknown
  * sections, unknown keys and duplicate keys are errors. On failure `target` holds nothing to

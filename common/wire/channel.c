@@ -30,8 +30,8 @@ static const uint8_t magic[] = {'K', 'M', 'T', KM_FRAME_VERSION};
 static enum km_err refuse(struct km_channel *channel, enum km_err err, const char *reason)
 {
     channel->state = KM_CH_FAILED;
-    snprintf(channel->reason, sizeof(channel->reason), "%s%s%s", channel->claimed_uri,
-             channel->claimed_uri[0] != '\0' ? ": " : "", reason);
+    km_error_set(&channel->error, "%s%s%s", channel->claimed_uri,
+                 channel->claimed_uri[0] != '\0' ? ": " : "", reason);
     return err;
 }
 
@@ -43,10 +43,10 @@ static enum km_err refuse_tls(struct km_channel *channel, const char *what)
     const char *text = code != 0 ? ERR_reason_error_string(code) : NULL;
 
     channel->state = KM_CH_FAILED;
-    if (channel->reason[0] == '\0')
-        snprintf(channel->reason, sizeof(channel->reason), "%s%s%s: %s", channel->claimed_uri,
-                 channel->claimed_uri[0] != '\0' ? ": " : "", what,
-                 text ? text : "closed by the peer");
+    if (channel->error.reason[0] == '\0')
+        km_error_set(&channel->error, "%s%s%s: %s", channel->claimed_uri,
+                     channel->claimed_uri[0] != '\0' ? ": " : "", what,
+                     text ? text : "closed by the peer");
     ERR_clear_error();
     return err;
 }
@@ -415,9 +415,9 @@ const struct km_identity *km_channel_peer(const struct km_channel *channel)
     return channel->state == KM_CH_OPEN ? &channel->peer : NULL;
 }
 
-const char *km_channel_reason(const struct km_channel *channel)
+const struct km_error *km_channel_error(const struct km_channel *channel)
 {
-    return channel->reason[0] != '\0' ? channel->reason : channel->claimed_uri;
+    return &channel->error;
 }
 
 SSL_SESSION *km_channel_take_session(struct km_channel *channel)

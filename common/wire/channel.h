@@ -72,7 +72,7 @@ void km_channel_keep_buffers(struct km_channel *channel);
  * after a failure it is an alert to send before closing. `*ret_done` is set when both sides are
  * authenticated: on a server together with its last frame, and on a client when that frame has
  * arrived. Errors: KM_ERR_TLS, KM_ERR_IDENTITY, KM_ERR_PROTO, KM_ERR_VERSION, KM_ERR_NOMEM; see
- * km_channel_reason. */
+ * km_channel_error. */
 enum km_err km_channel_handshake(struct km_channel *channel, const uint8_t *in, size_t in_len,
                                  const uint8_t **ret_frame, size_t *ret_len,
                                  bool *ret_done) KM_CHECKED;
@@ -93,8 +93,8 @@ enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, si
 const struct km_identity *km_channel_peer(const struct km_channel *channel);
 
 /* Returns why the channel failed, prefixed with the identity that the peer claimed if that is
- * known. Before a failure it returns only that identity, or "". */
-const char *km_channel_reason(const struct km_channel *channel);
+ * known. A failure is final, so the channel keeps it. The reason is "" before a failure. */
+const struct km_error *km_channel_error(const struct km_channel *channel);
 
 /* On a client, returns the latest session ticket, or NULL. The caller frees it with
  * SSL_SESSION_free. */

@@ -121,9 +121,9 @@ static int verify_cb(int is_ok, X509_STORE_CTX *store)
         memcpy(channel->claimed_uri, claimed.uri, sizeof(channel->claimed_uri));
     if (!is_ok) {
         int code = X509_STORE_CTX_get_error(store);
-        snprintf(channel->reason, sizeof(channel->reason), "certificate of %s: %s",
-                 channel->claimed_uri[0] != '\0' ? channel->claimed_uri : "an unknown identity",
-                 X509_verify_cert_error_string(code));
+        km_error_set(&channel->error, "certificate of %s: %s",
+                     channel->claimed_uri[0] != '\0' ? channel->claimed_uri : "an unknown identity",
+                     X509_verify_cert_error_string(code));
         return 0;
     }
 

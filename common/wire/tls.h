@@ -9,8 +9,6 @@
 
 #include <stdatomic.h>
 
-#define KM_REASON_MAX 384
-
 struct km_tls {
     atomic_int refs;
     SSL_CTX *ctx;
@@ -42,12 +40,12 @@ struct km_channel {
     struct km_identity peer;
     char expect[KM_NAME_MAX + 1];      /* on a client, the expected name of the server */
     char claimed_uri[KM_IDENTITY_MAX]; /* the peer's URI, possibly unverified; only for messages */
-    char reason[KM_REASON_MAX];
+    struct km_error error;             /* why the channel failed */
 };
 
 /* Checks the identity in the peer's certificate and stores it in channel->peer. It runs during
  * certificate verification and again after the handshake, because a resumed session skips
- * verification. Errors: KM_ERR_IDENTITY, with channel->reason set. */
+ * verification. Errors: KM_ERR_IDENTITY, with channel->error set. */
 enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert);
 
 #endif

@@ -5,6 +5,7 @@
  */
 #include "server/backend/hsm_conf.h"
 
+#include "common/util/conf.h"
 #include "common/pkcs11/cryptoki.h"
 
 #include <stdlib.h>
@@ -44,34 +45,35 @@ const char *const *km_hsm_presets(void)
     return names;
 }
 
-static const char *set_bool(bool *target, const char *value)
+static enum km_err set_bool(bool *target, const char *value, struct km_error *error)
 {
     if (strcmp(value, "yes") != 0 && strcmp(value, "no") != 0)
-        return "yes or no";
+        return km_conf_expected(error, "yes or no");
     *target = strcmp(value, "yes") == 0;
-    return NULL;
+    return KM_OK;
 }
 
-const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value)
+enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value,
+                             struct km_error *error)
 {
     char *end;
     unsigned long number;
 
     if (strcmp(name, "value_len") == 0)
-        return set_bool(&quirks->wants_value_len, value);
+        return set_bool(&quirks->wants_value_len, value, error);
     if (strcmp(name, "unwrap_template") == 0)
-        return set_bool(&quirks->has_unwrap_template, value);
+        return set_bool(&quirks->has_unwrap_template, value, error);
     if (strcmp(name, "trusted") == 0)
-        return set_bool(&quirks->has_trusted, value);
+        return set_bool(&quirks->has_trusted, value, error);
     if (strcmp(name, "encrypts_private") == 0)
-        return set_bool(&quirks->encrypts_private, value);
+        return set_bool(&quirks->encrypts_private, value, error);
     if (strcmp(name, "clones_by_export") == 0)
-        return set_bool(&quirks->clones_by_export, value);
+        return set_bool(&quirks->clones_by_export, value, error);
 
     if (strcmp(name, "software") == 0)
-        return set_bool(&quirks->is_software, value);
+        return set_bool(&quirks->is_software, value, error);
     if (strcmp(name, "tpm") == 0)
-        return set_bool(&quirks->is_tpm, value);
+        return set_bool(&quirks->is_tpm, value, error);
     if (strcmp(name, "mac") == 0) {
         if (strcmp(value, "generic") == 0)
             quirks->mac = KM_HSM_MAC_GENERIC;
@@ -80,35 +82,36 @@ const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
         else if (strcmp(value, "rsa") == 0)
             quirks->mac = KM_HSM_MAC_RSA;
         else
-            return "generic, typed or rsa";
-        return NULL;
+            return km_conf_expected(error, "generic, typed or rsa");
+        return KM_OK;
     }
 
     if (strcmp(name, "mode") == 0) {
         if (strcmp(value, "wrap") != 0 && strcmp(value, "native") != 0)
-            return "wrap or native";
+            return km_conf_expected(error, "wrap or native");
 
         quirks->mode = strcmp(value, "wrap") == 0 ? KM_HSM_WRAP : KM_HSM_NATIVE;
-        return NULL;
+        return KM_OK;
     }
 
     if (strcmp(name, "oaep_hash") == 0) {
         if (strcmp(value, "sha1") != 0 && strcmp(value, "sha256") != 0)
-            return "sha1 or sha256";
+            return km_conf_expected(error, "sha1 or sha256");
 
         quirks->oaep_hash = strcmp(value, "sha1") == 0 ? CKM_SHA_1 : CKM_SHA256;
-        return NULL;
+        return KM_OK;
     }
 
     if (strcmp(name, "wrap_mechanism") == 0) {
         number = strtoul(value, &end, 0);
         if (number == 0 || *end != '\0')
-            return "the number of a mechanism, such as 0x210b";
+            return km_conf_expected(error, "the number of a mechanism, such as 0x210b");
 
         quirks->wrap_mechanism = number;
-        return NULL;
+        return KM_OK;
     }
 
-    return "mode, wrap_mechanism, oaep_hash, value_len, unwrap_template, trusted, "
-           "encrypts_private, mac, clones_by_export, software or tpm";
+    return km_conf_expected(error,
+                            "mode, wrap_mechanism, oaep_hash, value_len, unwrap_template, trusted, "
+                            "encrypts_private, mac, clones_by_export, software or tpm");
 }

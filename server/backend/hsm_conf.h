@@ -74,7 +74,8 @@ enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret) KM_CHECKE
 /* Returns the names of all presets, terminated by NULL; static storage. */
 const char *const *km_hsm_presets(void);
 
-/* Sets one quirk by name. Returns NULL, or static text that describes the expected input. */
-const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value);
+/* Sets one quirk by name. Errors: KM_ERR_CONF, with what was expected as the reason. */
+enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value,
+                             struct km_error *error) KM_CHECKED;
 
 #endif

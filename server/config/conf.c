@@ -17,7 +17,8 @@
 #define MEMBER_FORM "<name> <zone> <client host:port> <peer host:port>"
 
 /* Parses a line of [members]: id = name zone host:port host:port */
-static const char *each_member(void *target, const char *name, const char *value)
+static enum km_err each_member(void *target, const char *name, const char *value,
+                               struct km_error *error)
 {
     struct km_server_conf *conf = target;
     struct km_member member = {.role = RAFT_VOTER};
@@ -25,47 +26,52 @@ static const char *each_member(void *target, const char *name, const char *value
     char excess;
 
     if (conf->n_members == KM_SERVERS_MAX)
-        return "at most 32 servers";
+        return km_conf_expected(error, "at most 32 servers");
 
     member.id = strtoull(name, &end, 10);
     if (member.id == 0 || *end || strspn(name, "0123456789") != strlen(name))
-        return "a server id of 1 or more";
+        return km_conf_expected(error, "a server id of 1 or more");
     if (sscanf(value, "%64s %64s %255s %255s %c", member.name, member.zone, member.address,
                member.peer_address, &excess) != 4)
-        return MEMBER_FORM;
+        return km_conf_expected(error, MEMBER_FORM);
     if (!km_is_name(member.name) || !km_is_name(member.zone) || !km_is_address(member.address) ||
         !km_is_address(member.peer_address))
-        return MEMBER_FORM;
+        return km_conf_expected(error, MEMBER_FORM);
 
     size_t at = 0;
     while (at < conf->n_members && conf->members[at].id < member.id)
         at++;
     if (at < conf->n_members && conf->members[at].id == member.id)
-        return "each id once";
+        return km_conf_expected(error, "each id once");
 
     memmove(&conf->members[at + 1], &conf->members[at], (conf->n_members++ - at) * sizeof(member));
     conf->members[at] = member;
-    return NULL;
+    return KM_OK;
 }
 
-static const char *each_access(void *target, const char *name, const char *value)
+static enum km_err each_access(void *target, const char *name, const char *value,
+                               struct km_error *error)
 {
-    return km_access_add(((struct km_server_conf *)target)->access, name, value);
+    return km_access_add(((struct km_server_conf *)target)->access, name, value, error);
 }
 
-static const char *each_key_separation(void *target, const char *name, const char *value)
+static enum km_err each_key_separation(void *target, const char *name, const char *value,
+                                       struct km_error *error)
 {
-    return km_token_setting_add(((struct km_server_conf *)target)->key_separation, name, value);
+    return km_token_setting_add(((struct km_server_conf *)target)->key_separation, name, value,
+                                error);
 }
 
-static const char *each_placement(void *target, const char *name, const char *value)
+static enum km_err each_placement(void *target, const char *name, const char *value,
+                                  struct km_error *error)
 {
-    return km_token_setting_add(((struct km_server_conf *)target)->placement, name, value);
+    return km_token_setting_add(((struct km_server_conf *)target)->placement, name, value, error);
 }
 
-static const char *each_hsm(void *target, const char *name, const char *value)
+static enum km_err each_hsm(void *target, const char *name, const char *value,
+                            struct km_error *error)
 {
-    return km_conf_hsm_add(&((struct km_server_conf *)target)->hsm, name, value);
+    return km_conf_hsm_add(&((struct km_server_conf *)target)->hsm, name, value, error);
 }
 
 #define AT(field) offsetof(struct km_server_conf, field)

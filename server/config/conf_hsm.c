@@ -6,6 +6,8 @@
  */
 #include "server/config/conf_hsm.h"
 
+#include "common/util/conf.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,29 +15,30 @@
 #define ENVIRONMENT "env."
 #define MIN_HSMS_DEFAULT 2
 
-static const char *keep(char **place, const char *value, const char *expected)
+static enum km_err keep(char **place, const char *value, const char *expected,
+                        struct km_error *error)
 {
     if (value[0] == '\0')
-        return expected;
+        return km_conf_expected(error, expected);
     *place = strdup(value);
-    return *place ? NULL : "more memory";
+    return *place ? KM_OK : KM_ERR_NOMEM;
 }
 
-static const char *number(unsigned *place, const char *value, unsigned min, unsigned max,
-                          const char *expected)
+static enum km_err number(unsigned *place, const char *value, unsigned min, unsigned max,
+                          const char *expected, struct km_error *error)
 {
     char *end;
     unsigned long n = strtoul(value, &end, 10);
 
     if (value[0] < '0' || value[0] > '9' || *end || n < min || n > max)
-        return expected;
+        return km_conf_expected(error, expected);
 
     *place = (unsigned)n;
-    return NULL;
+    return KM_OK;
 }
 
 /* Appends "name=value" to a NULL-terminated list. */
-static const char *append(char **list, const char *name, const char *value)
+static enum km_err append(char **list, const char *name, const char *value, struct km_error *error)
 {
     size_t n = 0;
     size_t len = strlen(name) + strlen(value) + 2;
@@ -43,59 +46,71 @@ static const char *append(char **list, const char *name, const char *value)
     while (list[n])
         n++;
     if (n == KM_HSM_SETTINGS_MAX)
-        return "at most 16 such lines";
+        return km_conf_expected(error, "at most 16 such lines");
 
     list[n] = malloc(len);
     if (!list[n])
-        return "more memory";
+        return KM_ERR_NOMEM;
 
     snprintf(list[n], len, "%s=%s", name, value);
-    return NULL;
+    return KM_OK;
 }
 
-const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const char *value)
+enum km_err km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const char *value,
+                            struct km_error *error)
 {
     struct km_hsm_quirks scratch = {0};
 
     hsm->is_there = true;
-    if (!strcmp(name, "library"))
-        return value[0] == '/' ? keep(&hsm->library, value, NULL)
-                               : "the absolute path of the HSM's PKCS#11 library";
+    if (!strcmp(name, "library")) {
+        if (value[0] != '/')
+            return km_conf_expected(error, "the absolute path of the HSM's PKCS#11 library");
+        return keep(&hsm->library, value, NULL, error);
+    }
+
     if (!strcmp(name, "token"))
-        return keep(&hsm->token, value, "the token's label, or serial:NUMBER");
-    if (!strcmp(name, "pin"))
-        return strncmp(value, "file:/", 6) && strncmp(value, "credential:", 11)
-                   ? "file:/path or credential:NAME, where the user PIN is read from"
-                   : keep(&hsm->pin, value, NULL);
+        return keep(&hsm->token, value, "the token's label, or serial:NUMBER", error);
+    if (!strcmp(name, "pin")) {
+        if (strncmp(value, "file:/", 6) && strncmp(value, "credential:", 11))
+            return km_conf_expected(
+                error, "file:/path or credential:NAME, where the user PIN is read from");
+        return keep(&hsm->pin, value, NULL, error);
+    }
+
     if (!strcmp(name, "preset"))
-        return keep(&hsm->preset, value, "the HSM's family");
+        return keep(&hsm->preset, value, "the HSM's family", error);
     if (!strcmp(name, "cache"))
-        return number(&hsm->conf.cache, value, 16, 1000000, "a number of keys from 16 to 1000000");
+        return number(&hsm->conf.cache, value, 16, 1000000, "a number of keys from 16 to 1000000",
+                      error);
 
     if (!strcmp(name, "sessions"))
-        return number(&hsm->conf.sessions, value, 1, KM_HSM_SESSIONS_MAX, "a number from 1 to 256");
+        return number(&hsm->conf.sessions, value, 1, KM_HSM_SESSIONS_MAX, "a number from 1 to 256",
+                      error);
     if (!strcmp(name, "generate_timeout_s"))
         return number(&hsm->conf.generate_timeout_s, value, 1, 1500,
-                      "a number of seconds from 1 to 1500");
+                      "a number of seconds from 1 to 1500", error);
     if (!strcmp(name, "min_hsms"))
         return number(&hsm->min_hsms, value, 1, 32,
-                      "a number of HSMs from 1 to 32, including this one");
+                      "a number of HSMs from 1 to 32, including this one", error);
     if (!strcmp(name, "unsupported")) {
         hsm->falls_back_to_builtin = !strcmp(value, "builtin");
-        return hsm->falls_back_to_builtin || !strcmp(value, "refuse") ? NULL : "refuse or builtin";
+        if (hsm->falls_back_to_builtin || !strcmp(value, "refuse"))
+            return KM_OK;
+        return km_conf_expected(error, "refuse or builtin");
     }
 
     if (!strcmp(name, "sandbox")) {
         hsm->conf.is_sandbox_optional = !strcmp(value, "optional");
-        return hsm->conf.is_sandbox_optional || !strcmp(value, "required") ? NULL
-                                                                           : "required or optional";
+        if (hsm->conf.is_sandbox_optional || !strcmp(value, "required"))
+            return KM_OK;
+        return km_conf_expected(error, "required or optional");
     }
 
     if (!strncmp(name, ENVIRONMENT, strlen(ENVIRONMENT)))
-        return append(hsm->environment, name + strlen(ENVIRONMENT), value);
+        return append(hsm->environment, name + strlen(ENVIRONMENT), value, error);
 
-    const char *expected = km_hsm_quirk_set(&scratch, name, value);
-    return expected ? expected : append(hsm->quirks, name, value);
+    enum km_err err = km_hsm_quirk_set(&scratch, name, value, error);
+    return err != KM_OK ? err : append(hsm->quirks, name, value, error);
 }
 
 static bool find_preset(struct km_conf_hsm *hsm, struct km_error *error)
@@ -138,10 +153,10 @@ bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_e
     for (char **quirk = hsm->quirks; *quirk; quirk++) {
         char *value = strchr(*quirk, '=');
         *value = '\0';
-        const char *expected = km_hsm_quirk_set(&hsm->conf.quirks, *quirk, value + 1);
+        enum km_err err = km_hsm_quirk_set(&hsm->conf.quirks, *quirk, value + 1, error);
         *value = '=';
-        if (expected) {
-            km_error_set(error, "hsm: %s: expected %s", *quirk, expected);
+        if (err != KM_OK) {
+            km_error_set(error, "hsm: %s: %s", *quirk, error->reason);
             return false;
         }
     }

@@ -24,9 +24,9 @@ struct km_conf_hsm {
     char *read_only[KM_HSM_SETTINGS_MAX + 1];
 };
 
-/* Parses one line of the section. Returns NULL, or static text that describes the expected
- * value. */
-const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const char *value);
+/* Parses one line of the section. Errors: as for km_conf_row.each. */
+enum km_err km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const char *value,
+                            struct km_error *error) KM_CHECKED;
 /* Validates the whole section and fills hsm->conf. `cluster` is borrowed. Returns false and sets
  * `error` if the section is invalid. */
 bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_error *error);

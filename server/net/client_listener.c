@@ -317,13 +317,13 @@ static void refuse_handshake(struct connection *conn, const struct km_pipe_heade
     struct km_client_listener *listener = conn->owner;
 
     if (err == KM_ERR_PROTO || err == KM_ERR_VERSION) {
-        refuse_malformed(conn, km_channel_reason(conn->channel));
+        refuse_malformed(conn, km_channel_error(conn->channel)->reason);
         return;
     }
 
     atomic_fetch_add(&listener->refused_tls, 1);
     km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s: %s", conn->address,
-                   km_channel_reason(conn->channel));
+                   km_channel_error(conn->channel)->reason);
     if (len == 0) {
         close_connection(conn);
         return;
@@ -498,7 +498,7 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
     }
 
     if (km_channel_open(conn->channel, body, body_len, &data, &len, &has_more) != KM_OK)
-        refuse_malformed(conn, km_channel_reason(conn->channel));
+        refuse_malformed(conn, km_channel_error(conn->channel)->reason);
     else if (conn->reply_data && (len > 0 || has_more))
         refuse_malformed(conn, "new request before the previous reply was read");
     else if (conn->reply_data)

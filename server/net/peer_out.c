@@ -331,7 +331,7 @@ static bool on_reply(void *arg, const uint8_t *in, size_t in_len)
     }
 
     if (km_channel_handshake(peer->channel, in, in_len, &frame, &len, &is_done) != KM_OK) {
-        report_error(peer, km_channel_reason(peer->channel));
+        report_error(peer, km_channel_error(peer->channel)->reason);
         return false;
     }
 

@@ -6,6 +6,7 @@
  */
 #include "server/policy/access.h"
 
+#include "common/util/conf.h"
 #include "common/util/sanitize.h"
 #include "server/store/store.h"
 
@@ -62,33 +63,36 @@ static size_t label_len_after(const char *prefix, const char *word, size_t len)
     return len - prefix_len;
 }
 
-/* Adds the grant for one list item. Returns NULL, or a description of what was expected. */
-static const char *add_word(struct km_access *access, const char *name, const char *word,
-                            size_t len)
+/* Adds the grant for one list item. */
+static enum km_err add_word(struct km_access *access, const char *name, const char *word,
+                            size_t len, struct km_error *error)
 {
     bool is_create = !strncmp(word, "create", strlen("create"));
     size_t label_len = label_len_after(is_create ? "create:" : "token:", word, len);
 
     if (label_len == 0 && !(is_create && len == strlen("create")))
-        return "a comma-separated list of create, create:LABEL, token:LABEL (1 to 32 bytes) and "
-               "token:*";
+        return km_conf_expected(
+            error,
+            "a comma-separated list of create, create:LABEL, token:LABEL (1 to 32 bytes) and "
+            "token:*");
 
     struct grant *grant = calloc(1, sizeof(*grant));
     if (!grant)
-        return "more memory";
+        return KM_ERR_NOMEM;
 
     strcpy(grant->name, name);
     grant->may_create = is_create;
     memcpy(grant->label, word + len - label_len, label_len);
     grant->next = access->grants;
     access->grants = grant;
-    return NULL;
+    return KM_OK;
 }
 
-const char *km_access_add(struct km_access *access, const char *name, const char *value)
+enum km_err km_access_add(struct km_access *access, const char *name, const char *value,
+                          struct km_error *error)
 {
     if (!is_name(name))
-        return "a client's name of 1 to 64 [a-z0-9.-_], or *";
+        return km_conf_expected(error, "a client's name of 1 to 64 [a-z0-9.-_], or *");
 
     for (const char *p = value;; p++) {
         p += strspn(p, " \t");
@@ -97,13 +101,13 @@ const char *km_access_add(struct km_access *access, const char *name, const char
         while (trimmed > 0 && (p[trimmed - 1] == ' ' || p[trimmed - 1] == '\t'))
             trimmed--;
 
-        const char *expected = add_word(access, name, p, trimmed);
-        if (expected)
-            return expected;
+        enum km_err err = add_word(access, name, p, trimmed, error);
+        if (err != KM_OK)
+            return err;
 
         p += len;
         if (!*p)
-            return NULL;
+            return KM_OK;
     }
 }
 

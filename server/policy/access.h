@@ -22,8 +22,9 @@ void km_access_free(struct km_access *access);
 
 /* Adds one line of [access]. `name` is a client's name or "*" (every client). `value` is a
  * comma-separated list of "create", "create:LABEL" and "token:LABEL" ("token:*": every token).
- * Like km_conf_row.each, returns NULL or a static description of what was expected. */
-const char *km_access_add(struct km_access *access, const char *name, const char *value);
+ * Errors: as for km_conf_row.each. */
+enum km_err km_access_add(struct km_access *access, const char *name, const char *value,
+                          struct km_error *error) KM_CHECKED;
 
 /* True if `identity` may initialize a token in the free slot. Only clients can. */
 bool km_access_may_create(const struct km_access *access, const struct km_identity *identity);

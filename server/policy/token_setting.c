@@ -5,6 +5,8 @@
  */
 #include "server/policy/token_setting.h"
 
+#include "common/util/conf.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -47,31 +49,31 @@ void km_token_setting_free(struct km_token_setting *setting)
     free(setting);
 }
 
-const char *km_token_setting_add(struct km_token_setting *setting, const char *label,
-                                 const char *word)
+enum km_err km_token_setting_add(struct km_token_setting *setting, const char *label,
+                                 const char *word, struct km_error *error)
 {
     int value = 0;
 
     while (setting->words[value] && strcmp(setting->words[value], word))
         value++;
     if (!setting->words[value])
-        return setting->expected;
+        return km_conf_expected(error, setting->expected);
     if (strlen(label) > LABEL_MAX)
-        return "a token's label of at most 32 bytes, or default";
+        return km_conf_expected(error, "a token's label of at most 32 bytes, or default");
     if (!strcmp(label, "default")) {
         setting->default_value = value;
-        return NULL;
+        return KM_OK;
     }
 
     struct entry *entry = calloc(1, sizeof(*entry));
     if (!entry)
-        return "more memory";
+        return KM_ERR_NOMEM;
 
     strcpy(entry->label, label);
     entry->value = value;
     entry->next = setting->entries;
     setting->entries = entry;
-    return NULL;
+    return KM_OK;
 }
 
 int km_token_setting_get(const struct km_token_setting *setting, const char *label)

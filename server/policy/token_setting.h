@@ -7,6 +7,8 @@
 #ifndef KM_POLICY_TOKEN_SETTING_H
 #define KM_POLICY_TOKEN_SETTING_H
 
+#include "common/util/error.h"
+
 struct km_token_setting;
 
 /* Returns a setting in which every token has `default_value`, or NULL if out of memory. `words`
@@ -18,10 +20,9 @@ struct km_token_setting *km_token_setting_new(const char *const *words, const ch
 /* Frees the setting. Accepts NULL. */
 void km_token_setting_free(struct km_token_setting *setting);
 
-/* Adds the line `label = word`. Like km_conf_row.each, returns NULL or a static description of
- * what was expected. */
-const char *km_token_setting_add(struct km_token_setting *setting, const char *label,
-                                 const char *word);
+/* Adds the line `label = word`. Errors: as for km_conf_row.each. */
+enum km_err km_token_setting_add(struct km_token_setting *setting, const char *label,
+                                 const char *word, struct km_error *error) KM_CHECKED;
 
 /* Returns the value for the token `label`. */
 int km_token_setting_get(const struct km_token_setting *setting, const char *label);

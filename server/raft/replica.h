@@ -110,9 +110,8 @@ bool km_replica_is_leader(const struct km_replica *replica);
  * clocks do. */
 uint64_t km_replica_time_ms(const struct km_replica *replica);
 
-/* [any] Returns a static message if the local clock is too far from km_replica_time_ms, and NULL
- * otherwise. */
-const char *km_replica_clock_fault(const struct km_replica *replica);
+/* [any] Returns false, with a reason, if the local clock is too far from km_replica_time_ms. */
+bool km_replica_check_clock(const struct km_replica *replica, struct km_error *error);
 
 /* Reports the outcome of a request. On success, `index` is its log index. `result` is NULL
  * unless a command succeeded, and is valid during the call. It runs on the event loop, or on the

@@ -108,10 +108,12 @@ uint64_t km_replica_time_ms(const struct km_replica *replica)
     return km_replica_now_us(replica) / 1000 + atomic_load(&replica->clock_offset_ms);
 }
 
-const char *km_replica_clock_fault(const struct km_replica *replica)
+bool km_replica_check_clock(const struct km_replica *replica, struct km_error *error)
 {
     if (!atomic_load(&replica->is_clock_wrong))
-        return NULL;
-    return "this server's clock differs from the cluster's by a minute or more; correct the system "
-           "time";
+        return true;
+
+    km_error_set(error, "this server's clock differs from the cluster's by a minute or more; "
+                        "correct the system time");
+    return false;
 }

@@ -25,16 +25,20 @@ bool km_service_is_operational(struct km_service *service, struct km_error *erro
 {
     if (!km_master_keys_update(service->master_keys, error))
         return false;
+    if (!km_replica_check_clock(service->replica, error))
+        return false;
 
-    const char *fault = km_replica_clock_fault(service->replica);
-    if (!fault && !km_audit_is_ok(service->audit))
-        fault = "this server cannot write its audit log";
-    if (!fault && !service->is_backend_up)
-        fault = "this server's back end is unavailable";
+    if (!km_audit_is_ok(service->audit)) {
+        km_error_set(error, "this server cannot write its audit log");
+        return false;
+    }
 
-    if (fault)
-        km_error_set(error, "%s", fault);
-    return !fault;
+    if (!service->is_backend_up) {
+        km_error_set(error, "this server's back end is unavailable");
+        return false;
+    }
+
+    return true;
 }
 
 bool km_service_is_healthy(struct km_service *service, struct km_error *error)

@@ -179,9 +179,8 @@ static enum km_flow check_health(struct km_call *call)
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
     }
 
-    const char *fault = km_replica_clock_fault(call->service->replica);
-    if (fault)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, fault);
+    if (!km_replica_check_clock(call->service->replica, &call->error))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
 
     return KM_FLOW_CONTINUE;
 }

@@ -103,7 +103,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         at += frame_len;
     }
 
-    assert(err == KM_OK || km_channel_reason(channel)[0] != '\0');
+    assert(err == KM_OK || km_channel_error(channel)->reason[0] != '\0');
     assert(km_channel_peer(channel) == NULL);
     km_channel_free(channel);
     return 0;

@@ -24,12 +24,12 @@ struct target {
     unsigned servers;
 };
 
-static const char *each(void *target, const char *name, const char *value)
+static enum km_err each(void *target, const char *name, const char *value, struct km_error *error)
 {
     struct target *t = target;
     assert(name[0] != '\0' && value != NULL);
     t->servers++;
-    return strchr(value, ':') != NULL ? NULL : "HOST:PORT";
+    return strchr(value, ':') != NULL ? KM_OK : km_conf_expected(error, "HOST:PORT");
 }
 
 static const struct km_conf_row rows[] = {

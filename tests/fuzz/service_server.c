@@ -202,14 +202,14 @@ static enum km_backend_result failing_mac(struct km_backend *backend, const char
 static void configure(const Kmf__Script *script)
 {
     server.access = km_access_new();
-    assert(!km_access_add(server.access, "owner", "create"));
-    assert(!km_access_add(server.access, "grantee", "create, token:main"));
+    assert(km_access_add(server.access, "owner", "create", NULL) == KM_OK);
+    assert(km_access_add(server.access, "grantee", "create, token:main", NULL) == KM_OK);
 
     server.key_separation = km_separation_setting_new();
     if (script->separation == KMF__SCRIPT__SEPARATION__STRICT)
-        assert(!km_token_setting_add(server.key_separation, "default", "strict"));
+        assert(km_token_setting_add(server.key_separation, "default", "strict", NULL) == KM_OK);
     if (script->separation == KMF__SCRIPT__SEPARATION__OFF)
-        assert(!km_token_setting_add(server.key_separation, "default", "off"));
+        assert(km_token_setting_add(server.key_separation, "default", "off", NULL) == KM_OK);
 }
 
 void server_start(const Kmf__Script *script)

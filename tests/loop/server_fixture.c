@@ -173,10 +173,11 @@ int fixture_setup(void **state)
     snprintf(dir, sizeof(dir), "%s/audit", fixture_dir);
     assert_int_equal(km_audit_open(dir, 1, KM_AUDIT_BATCHED, &fixture.audit, &error), KM_OK);
     fixture.access = km_access_new();
-    assert_null(km_access_add(fixture.access, "app", "create"));
-    assert_null(
-        km_access_add(fixture.access, "friend", "token:shared, token:attempts, token:tickets"));
-    assert_null(km_access_add(fixture.access, "holder", "create:reserved"));
+    assert_int_equal(km_access_add(fixture.access, "app", "create", NULL), KM_OK);
+    assert_int_equal(km_access_add(fixture.access, "friend",
+                                   "token:shared, token:attempts, token:tickets", NULL),
+                     KM_OK);
+    assert_int_equal(km_access_add(fixture.access, "holder", "create:reserved", NULL), KM_OK);
     assert_int_equal(km_service_new(&conf, fixture_store, fixture.replica, fixture.backend,
                                     fixture.audit, fixture.access, &fixture_service),
                      KM_OK);

@@ -23,8 +23,8 @@ static void grants_apply_only_to_the_named_client(void **state)
     struct km_identity app = identity_of("spiffe://c/client/app");
     struct km_identity web = identity_of("spiffe://c/client/web");
     struct km_identity ops = identity_of("spiffe://c/operator/app");
-    assert_null(km_access_add(access, "app", "create , token:one"));
-    assert_null(km_access_add(access, "*", "token:two words"));
+    assert_int_equal(km_access_add(access, "app", "create , token:one", NULL), KM_OK);
+    assert_int_equal(km_access_add(access, "*", "token:two words", NULL), KM_OK);
     assert_true(km_access_may_create(access, &app));
     assert_false(km_access_may_create(access, &web));
     assert_false(km_access_may_create(access, &ops)); /* the same name in another role */
@@ -33,7 +33,7 @@ static void grants_apply_only_to_the_named_client(void **state)
     assert_true(km_access_may_see(access, &web, "two words", "x"));
     assert_true(km_access_may_see(access, &web, "three", web.uri)); /* the owner needs no grant */
     assert_false(km_access_may_see(access, &ops, "one", "x"));
-    assert_null(km_access_add(access, "web", "token:*"));
+    assert_int_equal(km_access_add(access, "web", "token:*", NULL), KM_OK);
     assert_true(km_access_may_see(access, &web, "one", "x"));
     km_access_free(access);
 }
@@ -42,12 +42,13 @@ static void invalid_grants_are_refused(void **state)
 {
     (void)state;
     struct km_access *access = km_access_new();
-    assert_non_null(km_access_add(access, "App", "create"));
-    assert_non_null(km_access_add(access, "", "create"));
-    assert_non_null(km_access_add(access, "app", "crate"));
-    assert_non_null(km_access_add(access, "app", "token:"));
-    assert_non_null(km_access_add(access, "app", "create,"));
-    assert_non_null(km_access_add(access, "app", "token:123456789012345678901234567890123"));
+    assert_int_equal(km_access_add(access, "App", "create", NULL), KM_ERR_CONF);
+    assert_int_equal(km_access_add(access, "", "create", NULL), KM_ERR_CONF);
+    assert_int_equal(km_access_add(access, "app", "crate", NULL), KM_ERR_CONF);
+    assert_int_equal(km_access_add(access, "app", "token:", NULL), KM_ERR_CONF);
+    assert_int_equal(km_access_add(access, "app", "create,", NULL), KM_ERR_CONF);
+    assert_int_equal(km_access_add(access, "app", "token:123456789012345678901234567890123", NULL),
+                     KM_ERR_CONF);
     km_access_free(access);
 }
 
@@ -57,13 +58,14 @@ static void a_token_has_its_own_separation_mode_or_the_default(void **state)
     struct km_token_setting *key_separation = km_separation_setting_new();
     assert_int_equal(km_separation_mode_of(NULL, "one"), KM_SEPARATION_LINEAGE);
     assert_int_equal(km_separation_mode_of(key_separation, "one"), KM_SEPARATION_LINEAGE);
-    assert_null(km_token_setting_add(key_separation, "one", "off"));
-    assert_null(km_token_setting_add(key_separation, "default", "strict"));
+    assert_int_equal(km_token_setting_add(key_separation, "one", "off", NULL), KM_OK);
+    assert_int_equal(km_token_setting_add(key_separation, "default", "strict", NULL), KM_OK);
     assert_int_equal(km_separation_mode_of(key_separation, "one"), KM_SEPARATION_OFF);
     assert_int_equal(km_separation_mode_of(key_separation, "two"), KM_SEPARATION_STRICT);
-    assert_non_null(km_token_setting_add(key_separation, "one", "none"));
-    assert_non_null(
-        km_token_setting_add(key_separation, "123456789012345678901234567890123", "off"));
+    assert_int_equal(km_token_setting_add(key_separation, "one", "none", NULL), KM_ERR_CONF);
+    assert_int_equal(
+        km_token_setting_add(key_separation, "123456789012345678901234567890123", "off", NULL),
+        KM_ERR_CONF);
     km_token_setting_free(key_separation);
     km_token_setting_free(NULL);
 }

@@ -175,8 +175,8 @@ static void a_resumed_session_keeps_both_identities(void **state)
 /* Asserts that both ends failed, and that the refusing end's reason contains `why`. */
 static void expect_refusal(struct pair pair, bool is_by_server, const char *why)
 {
-    const char *reason = km_channel_reason(is_by_server ? pair.server : pair.client);
-    const char *told = km_channel_reason(is_by_server ? pair.client : pair.server);
+    const char *reason = km_channel_error(is_by_server ? pair.server : pair.client)->reason;
+    const char *told = km_channel_error(is_by_server ? pair.client : pair.server)->reason;
 
     print_message("   refused: %s; told: %s\n", reason, told);
     assert_int_not_equal(pair.client_err, KM_OK);
@@ -372,7 +372,7 @@ static void a_modified_frame_is_refused(void **state)
 
         assert_int_not_equal(km_channel_open(pair.server, copy, len, &data, &data_len, &more),
                              KM_OK);
-        assert_int_not_equal(km_channel_reason(pair.server)[0], '\0');
+        assert_int_not_equal(km_channel_error(pair.server)->reason[0], '\0');
         free(copy);
         pair_free(&pair);
     }

@@ -22,16 +22,17 @@ struct sample {
     char servers[256];
 };
 
-static const char *add_server(void *target, const char *name, const char *value)
+static enum km_err add_server(void *target, const char *name, const char *value,
+                              struct km_error *error)
 {
     struct sample *s = target;
 
     if (strchr(value, ':') == NULL)
-        return "HOST:PORT";
+        return km_conf_expected(error, "HOST:PORT");
 
     size_t used = strlen(s->servers);
     snprintf(s->servers + used, sizeof(s->servers) - used, "%s=%s;", name, value);
-    return NULL;
+    return KM_OK;
 }
 
 static const struct km_conf_row rows[] = {

@@ -30,10 +30,12 @@ static enum km_err err_of_fault(enum km_fault fault)
 
 enum km_err km_ceremony_rv(CK_RV rv, const char *action, struct km_error *error)
 {
+    char rv_text[KM_FAULT_TEXT_SIZE];
+
     if (rv == CKR_OK)
         return KM_OK;
     return km_fail(error, err_of_fault(km_fault_of(rv)), "%s: the HSM returned %s", action,
-                   km_fault_text(rv));
+                   km_fault_text(rv, rv_text));
 }
 
 enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_library *ret,

@@ -408,6 +408,8 @@ static CK_RV describe(const struct km_hsm_object *object, const Kmh__Request *re
 enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request,
                                        struct km_p11_reply *ret, struct km_error *error)
 {
+    char rv_text[KM_FAULT_TEXT_SIZE];
+
     static const struct {
         CK_RV rv;
         const char *reason;
@@ -436,7 +438,7 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
         if (rv == refusals[i].rv)
             return km_p11_refuse(rv, refusals[i].reason, error);
 
-    km_error_set(error, "cannot read the object: %s", km_fault_text(rv));
+    km_error_set(error, "cannot read the object: %s", km_fault_text(rv, rv_text));
     return km_p11_map_error(p11, rv, "reading the object", KM_BE_DENIED, error);
 }
 

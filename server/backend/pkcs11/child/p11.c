@@ -124,6 +124,7 @@ CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv)
 enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
                                         enum km_backend_result if_healthy, struct km_error *error)
 {
+    char rv_text[KM_FAULT_TEXT_SIZE];
     enum km_backend_result result;
 
     if (rv == KM_CKR_RECORD_FAILED) {
@@ -169,7 +170,7 @@ enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char
     }
 
     error->rv = rv;
-    km_error_set(error, "%s: the HSM returned %s", action, km_fault_text(rv));
+    km_error_set(error, "%s: the HSM returned %s", action, km_fault_text(rv, rv_text));
     return result;
 }
 

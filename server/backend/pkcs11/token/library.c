@@ -32,16 +32,14 @@ enum km_fault km_fault_of(CK_RV rv)
     return KM_FAULT_INPUT;
 }
 
-const char *km_fault_text(CK_RV rv)
+const char *km_fault_text(CK_RV rv, char ret[KM_FAULT_TEXT_SIZE])
 {
-    static _Thread_local char text[32];
-
     for (size_t i = 0; i < sizeof(faults) / sizeof(faults[0]); i++)
         if (faults[i].rv == rv)
             return faults[i].name;
 
-    snprintf(text, sizeof(text), "CKR 0x%lx", rv);
-    return text;
+    snprintf(ret, KM_FAULT_TEXT_SIZE, "CKR 0x%lx", rv);
+    return ret;
 }
 
 /* --- opening --- */
@@ -68,13 +66,15 @@ static bool is_wanted(const CK_TOKEN_INFO *info, const char *token)
 
 static enum km_err find_slot(struct km_library *library, struct km_error *error)
 {
+    char rv_text[KM_FAULT_TEXT_SIZE];
     CK_SLOT_ID slots[SLOTS_MAX];
     CK_ULONG n = SLOTS_MAX;
     CK_RV rv = library->f->C_GetSlotList(CK_TRUE, slots, &n);
     int n_found = 0;
 
     if (rv != CKR_OK)
-        return km_fail(error, KM_ERR_IO, "cannot list the HSM's tokens: %s", km_fault_text(rv));
+        return km_fail(error, KM_ERR_IO, "cannot list the HSM's tokens: %s",
+                       km_fault_text(rv, rv_text));
 
     for (CK_ULONG i = 0; i < n; i++) {
         CK_TOKEN_INFO info;
@@ -97,6 +97,7 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
 enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
                             struct km_library *ret, struct km_error *error)
 {
+    char rv_text[KM_FAULT_TEXT_SIZE];
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
 
     memset(ret, 0, sizeof(*ret));
@@ -107,7 +108,7 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *fu
     CK_RV rv = ret->f->C_Initialize(&args);
     if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
         return km_fail(error, KM_ERR_IO, "cannot initialize the HSM's library: %s",
-                       km_fault_text(rv));
+                       km_fault_text(rv, rv_text));
     ret->is_initialized = true;
 
     enum km_err err = find_slot(ret, error);
@@ -141,6 +142,8 @@ enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *e
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
                              struct km_error *error)
 {
+    char rv_text[KM_FAULT_TEXT_SIZE];
+
     static const struct {
         CK_FLAGS locked;
         CK_FLAGS last;
@@ -176,9 +179,9 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
         return KM_OK;
     if (km_fault_of(rv) == KM_FAULT_PIN)
         return km_fail(error, KM_ERR_DENIED, "the HSM rejected the %s from %s: %s", pin_name,
-                       source, km_fault_text(rv));
+                       source, km_fault_text(rv, rv_text));
 
-    return km_fail(error, KM_ERR_IO, "cannot log in to the HSM: %s", km_fault_text(rv));
+    return km_fail(error, KM_ERR_IO, "cannot log in to the HSM: %s", km_fault_text(rv, rv_text));
 }
 
 /* --- sessions --- */

@@ -36,8 +36,11 @@ enum km_fault {
 /* Returns the class of a library's return value. */
 enum km_fault km_fault_of(CK_RV rv);
 
-/* Returns the name of `rv` if fault.def lists it, else its number in a thread-local buffer. */
-const char *km_fault_text(CK_RV rv);
+#define KM_FAULT_TEXT_SIZE 32
+
+/* Returns the name of `rv` if fault.def lists it. Otherwise formats its number in `ret` and returns
+ * that. */
+const char *km_fault_text(CK_RV rv, char ret[KM_FAULT_TEXT_SIZE]);
 
 struct km_session_pool {
     CK_SESSION_HANDLE idle[KM_SESSIONS_MAX];
