@@ -218,8 +218,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
         km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         break;
     case KMW__REPLY__VERDICT__RETRY_OTHER:
-        km_failures_add(&call->failures, server, KM_ERR_NOT_FRESH, "unavailable: %s",
-                        reply->reason);
+        km_failures_add(&call->failures, server, KM_ERR_NO_LEASE, "unavailable: %s", reply->reason);
         call->needs_hsm |= reply->lacks_hsm;
         if (reply->lacks_key) {
             call->without_key |= 1u << server;

@@ -393,7 +393,7 @@ CK_RV km_mech_check_param(const struct km_mech *mech, CK_FLAGS function,
     return CKR_OK;
 }
 
-/* --- the Use message --- */
+/* --- CryptoRequest --- */
 
 /* Ciphers whose messages a client may split into parts, chained by their IVs. */
 static const bool has_parts[KM_MS_COUNT] = {
@@ -401,20 +401,20 @@ static const bool has_parts[KM_MS_COUNT] = {
     [KM_MS_OFB] = true, [KM_MS_CFB8] = true, [KM_MS_CFB128] = true,  [KM_MS_CHACHA20] = true,
 };
 
-CK_FLAGS km_mech_use_function(Kmw__Use__Operation operation)
+CK_FLAGS km_mech_use_function(Kmw__CryptoRequest__Operation operation)
 {
     static const CK_FLAGS functions[] = {
-        [KMW__USE__OPERATION__SIGN] = CKF_SIGN,
-        [KMW__USE__OPERATION__VERIFY] = CKF_VERIFY,
-        [KMW__USE__OPERATION__ENCRYPT] = CKF_ENCRYPT,
-        [KMW__USE__OPERATION__DECRYPT] = CKF_DECRYPT,
-        [KMW__USE__OPERATION__SIGN_RECOVER] = CKF_SIGN_RECOVER,
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN] = CKF_SIGN,
+        [KMW__CRYPTO_REQUEST__OPERATION__VERIFY] = CKF_VERIFY,
+        [KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT] = CKF_ENCRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__DECRYPT] = CKF_DECRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER] = CKF_SIGN_RECOVER,
     };
 
     return (size_t)operation < sizeof(functions) / sizeof(functions[0]) ? functions[operation] : 0;
 }
 
-static bool check_use_fields(const struct check *check, const Kmw__Use *use)
+static bool check_use_fields(const struct check *check, const Kmw__CryptoRequest *use)
 {
     if (check->function == 0)
         return refuse(check, "unknown operation %d", (int)use->operation);
@@ -428,7 +428,7 @@ static bool check_use_fields(const struct check *check, const Kmw__Use *use)
     return true;
 }
 
-static bool check_data_len(const struct check *check, const Kmw__Use *use)
+static bool check_data_len(const struct check *check, const Kmw__CryptoRequest *use)
 {
     size_t slow_max = KM_SLOW_CIPHER_MAX + (check->function == CKF_DECRYPT ? KM_BLOCK : 0);
     size_t digest_len = 0;
@@ -442,7 +442,8 @@ static bool check_data_len(const struct check *check, const Kmw__Use *use)
     return true;
 }
 
-CK_RV km_mech_check_use(const struct km_mech *mech, const Kmw__Use *use, struct km_error *error)
+CK_RV km_mech_check_use(const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                        struct km_error *error)
 {
     const struct check check = {mech, km_mech_use_function(use->operation), error};
 

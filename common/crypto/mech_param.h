@@ -29,7 +29,8 @@ CK_RV km_mech_check_param(const struct km_mech *mech, CK_FLAGS function,
 /* Checks the fields of `use` other than its key, mechanism and PIN. Errors: CKR_ARGUMENTS_BAD (a
  * field that the operation or mechanism does not define), CKR_SIGNATURE_LEN_RANGE,
  * CKR_DATA_LEN_RANGE, CKR_ENCRYPTED_DATA_LEN_RANGE. */
-CK_RV km_mech_check_use(const struct km_mech *mech, const Kmw__Use *use, struct km_error *error);
+CK_RV km_mech_check_use(const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                        struct km_error *error);
 
 /* Bounds the CPU work of generating or deriving `output_len` bytes, the total of all requested
  * keys (0: not specified). `param` must have passed km_mech_check_param.
@@ -38,6 +39,6 @@ CK_RV km_mech_check_work(const struct km_mech *mech, const Kmw__Mechanism *param
                          struct km_error *error);
 
 /* The function (CKF_SIGN, ...) that `operation` performs, or 0 for an unknown operation. */
-CK_FLAGS km_mech_use_function(Kmw__Use__Operation operation);
+CK_FLAGS km_mech_use_function(Kmw__CryptoRequest__Operation operation);
 
 #endif

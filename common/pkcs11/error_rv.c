@@ -24,7 +24,7 @@ CK_RV km_err_rv(enum km_err err)
     case KM_ERR_TLS:
     case KM_ERR_IDENTITY:
     case KM_ERR_NOT_LEADER:
-    case KM_ERR_NOT_FRESH:
+    case KM_ERR_NO_LEASE:
     case KM_ERR_UNDECIDED:
     case KM_ERR_CORRUPT:
     case KM_ERR_CLOSED:

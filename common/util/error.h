@@ -21,7 +21,7 @@
     X(NOT_FOUND, "not found")                                   \
     X(EXISTS, "exists already")                                 \
     X(NOT_LEADER, "no leader known")                            \
-    X(NOT_FRESH, "this server may be out of date")              \
+    X(NO_LEASE, "this server may be out of date")               \
     X(BUSY, "over a limit, try again")                          \
     X(UNDECIDED, "proposed, outcome unknown")                   \
     X(CORRUPT, "stored data is damaged")                        \

@@ -409,15 +409,15 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
                     size_t len, bool is_digest, bool is_part, const uint8_t *signature,
                     size_t signature_len, Kmw__Reply **ret)
 {
-    static const Kmw__Use__Operation operations[KM_OPERATIONS] = {
-        [KM_OP_ENCRYPT] = KMW__USE__OPERATION__ENCRYPT,
-        [KM_OP_DECRYPT] = KMW__USE__OPERATION__DECRYPT,
-        [KM_OP_SIGN] = KMW__USE__OPERATION__SIGN,
-        [KM_OP_VERIFY] = KMW__USE__OPERATION__VERIFY,
-        [KM_OP_SIGN_RECOVER] = KMW__USE__OPERATION__SIGN_RECOVER,
+    static const Kmw__CryptoRequest__Operation operations[KM_OPERATIONS] = {
+        [KM_OP_ENCRYPT] = KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
+        [KM_OP_DECRYPT] = KMW__CRYPTO_REQUEST__OPERATION__DECRYPT,
+        [KM_OP_SIGN] = KMW__CRYPTO_REQUEST__OPERATION__SIGN,
+        [KM_OP_VERIFY] = KMW__CRYPTO_REQUEST__OPERATION__VERIFY,
+        [KM_OP_SIGN_RECOVER] = KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER,
     };
     Kmw__Key key = km_remote_key(op->key);
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     uint8_t attempt[KM_ATTEMPT_LEN];
     CK_RV rv;

@@ -214,17 +214,17 @@ static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_
         .check_value = value_of(object, CKA_CHECK_VALUE),
         .public_key_info = value_of(object, CKA_PUBLIC_KEY_INFO),
     };
-    struct km_cert_derived facts;
-    CK_RV rv = km_cert_check(km_local_context(), &cert, &facts, NULL);
+    struct km_cert_derived derived;
+    CK_RV rv = km_cert_check(km_local_context(), &cert, &derived, NULL);
 
     KM_TRY(rv);
-    if (facts.check_value_len > 0)
-        rv = put_object(object, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
-    if (rv == CKR_OK && facts.public_key_info)
-        rv = put_object(object, CKA_PUBLIC_KEY_INFO, facts.public_key_info,
-                        facts.public_key_info_len);
+    if (derived.check_value_len > 0)
+        rv = put_object(object, CKA_CHECK_VALUE, derived.check_value, derived.check_value_len);
+    if (rv == CKR_OK && derived.public_key_info)
+        rv = put_object(object, CKA_PUBLIC_KEY_INFO, derived.public_key_info,
+                        derived.public_key_info_len);
 
-    free(facts.public_key_info);
+    free(derived.public_key_info);
     return rv;
 }
 

@@ -60,10 +60,10 @@ enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpos
 
 /* OpenSSL has optimized code for P-256 and Ed25519. Other curves are slower than RSA-2048. */
 enum km_cost_class km_mech_cost_class(const struct km_mech *mech, const Kml__Metadata *metadata,
-                                      const Kmw__Use *use)
+                                      const Kmw__CryptoRequest *use)
 {
-    bool is_private = use->operation != KMW__USE__OPERATION__VERIFY &&
-                      use->operation != KMW__USE__OPERATION__ENCRYPT;
+    bool is_private = use->operation != KMW__CRYPTO_REQUEST__OPERATION__VERIFY &&
+                      use->operation != KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
     const struct km_param_set *param_set =
         km_key_type_is_asymmetric(mech->key_type) ? km_metadata_param_set(metadata) : NULL;
     size_t len = use->data.len + use->mechanism->aad.len + use->mechanism->label.len;

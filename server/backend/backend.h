@@ -4,8 +4,8 @@
  * server handles sealed records (kml.Object). There are two implementations, builtin/ (OpenSSL) and
  * pkcs11/ (an HSM), and a router that chooses between them.
  *
- * Mechanism parameters and Use messages must have passed the checks of common/crypto/mech_param.h,
- * and the caller must have authorized the operation.
+ * Mechanism parameters and CryptoRequests must have passed the checks of
+ * common/crypto/mech_param.h, and the caller must have authorized the operation.
  *
  * A function that takes `error` stores the CK_RV of a failure in it, and a reason if it has details
  * to add. `error` must not be NULL.
@@ -94,8 +94,8 @@ struct km_backend_ops {
     /* Signs, verifies, encrypts or decrypts. The caller wipes and frees `*ret`; verification has no
      * output. A wrong signature is KM_BE_ARG with CKR_SIGNATURE_INVALID. */
     enum km_backend_result (*use)(struct km_backend *backend, const Kml__Object *object,
-                                  const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                                  size_t *ret_len, struct km_error *error);
+                                  const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                                  uint8_t **ret, size_t *ret_len, struct km_error *error);
 
     /* Derives `n` objects, one for each element of `metadata`, into the array `ret`. A data object
      * (CKM_HKDF_DATA) has its value in the metadata and no seal, unless it is a private token
@@ -187,6 +187,6 @@ enum km_cost_class {
 
 /* Classifies `use` with the key that `metadata` describes. */
 enum km_cost_class km_mech_cost_class(const struct km_mech *mech, const Kml__Metadata *metadata,
-                                      const Kmw__Use *use);
+                                      const Kmw__CryptoRequest *use);
 
 #endif

@@ -128,7 +128,7 @@ static bool router_mechanism_info(struct km_backend *backend, const struct km_me
 }
 
 static enum km_backend_result router_use(struct km_backend *backend, const Kml__Object *object,
-                                         const struct km_mech *mech, const Kmw__Use *use,
+                                         const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                          uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct router *r = as_router(backend);

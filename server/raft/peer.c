@@ -24,7 +24,7 @@ void km_peer_header_encode(const struct km_peer_header *header, uint8_t *ret)
     km_put_uint(&w, header->feature_level, 4);
     km_put_uint(&w, header->election_ms, 4);
     km_put_uint(&w, header->heartbeat_ms, 4);
-    km_put_uint(&w, header->epoch, 8);
+    km_put_uint(&w, header->incarnation, 8);
     km_put_uint(&w, header->sequence, 8);
     km_put_uint(&w, header->stamp_us, 8);
     km_put_uint(&w, header->utc_ms, 8);
@@ -35,7 +35,7 @@ void km_peer_header_encode(const struct km_peer_header *header, uint8_t *ret)
     km_put_uint(&w, header->grant_commit, 8);
     km_put_uint(&w, header->grant_echo_us, 8);
     km_put_uint(&w, header->grant_us, 8);
-    km_put_uint(&w, header->grant_epoch, 8);
+    km_put_uint(&w, header->grant_incarnation, 8);
     assert(w.len == KM_PEER_HEADER_LEN);
 }
 
@@ -59,7 +59,7 @@ enum km_err km_peer_header_decode(const uint8_t *data, size_t len, struct km_pee
     header.feature_level = (uint32_t)km_get_uint(&r, 4);
     header.election_ms = (uint32_t)km_get_uint(&r, 4);
     header.heartbeat_ms = (uint32_t)km_get_uint(&r, 4);
-    header.epoch = km_get_uint(&r, 8);
+    header.incarnation = km_get_uint(&r, 8);
     header.sequence = km_get_uint(&r, 8);
     header.stamp_us = km_get_uint(&r, 8);
     header.utc_ms = km_get_uint(&r, 8);
@@ -70,7 +70,7 @@ enum km_err km_peer_header_decode(const uint8_t *data, size_t len, struct km_pee
     header.grant_commit = km_get_uint(&r, 8);
     header.grant_echo_us = km_get_uint(&r, 8);
     header.grant_us = km_get_uint(&r, 8);
-    header.grant_epoch = km_get_uint(&r, 8);
+    header.grant_incarnation = km_get_uint(&r, 8);
     if (r.is_bad || kind < KM_PEER_RAFT || kind > KM_PEER_LAST)
         return KM_ERR_PROTO;
 
@@ -79,9 +79,9 @@ enum km_err km_peer_header_decode(const uint8_t *data, size_t len, struct km_pee
     return KM_OK;
 }
 
-uint64_t km_peer_order_epoch(const struct km_peer_order *order)
+uint64_t km_peer_order_incarnation(const struct km_peer_order *order)
 {
-    return order->incarnations[order->current].epoch;
+    return order->incarnations[order->current].incarnation;
 }
 
 bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_header *header,
@@ -90,11 +90,11 @@ bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head
     unsigned at = order->current;
     unsigned oldest = (order->current + 1) % KM_PEER_INCARNATIONS_MAX;
 
-    if (header->epoch == 0)
+    if (header->incarnation == 0)
         return false;
 
     for (unsigned i = 0; i < KM_PEER_INCARNATIONS_MAX; i++) {
-        if (order->incarnations[i].epoch == header->epoch)
+        if (order->incarnations[i].incarnation == header->incarnation)
             at = i;
         if (i != order->current &&
             order->incarnations[i].heard_us < order->incarnations[oldest].heard_us)
@@ -102,7 +102,8 @@ bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head
     }
 
     /* An unknown incarnation takes the least recently used slot. */
-    if (order->incarnations[at].epoch != header->epoch && order->incarnations[at].epoch != 0) {
+    if (order->incarnations[at].incarnation != header->incarnation &&
+        order->incarnations[at].incarnation != 0) {
         at = oldest;
         if (now_us < order->incarnations[order->current].heard_us + silence_us)
             return false;
@@ -115,7 +116,7 @@ bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head
     if (header->sequence <= order->incarnations[at].sequence)
         return false;
 
-    order->incarnations[at].epoch = header->epoch;
+    order->incarnations[at].incarnation = header->incarnation;
     order->incarnations[at].sequence = header->sequence;
     order->incarnations[at].heard_us = now_us;
     order->current = at;

@@ -54,8 +54,8 @@ enum km_peer_kind {
     KM_PEER_CHUNK,
     KM_PEER_CHUNK_REPLY,
 
-    /* The sender's watermark (replica_watermark.c). id: its epoch; err: KM_ERR_FULL if its disk is
-     * full. Reply: KM_ERR_CORRUPT and the recorded watermark, if that is newer. */
+    /* The sender's watermark (replica_watermark.c). id: its incarnation; err: KM_ERR_FULL if its
+     * disk is full. Reply: KM_ERR_CORRUPT and the recorded watermark, if that is newer. */
     KM_PEER_WATERMARK,
     KM_PEER_WATERMARK_REPLY,
 
@@ -71,7 +71,7 @@ struct km_peer_header {
     /* Must equal the receiver's settings, because lease durations derive from them. */
     uint32_t election_ms;
     uint32_t heartbeat_ms;
-    uint64_t epoch;         /* random; identifies one incarnation (process) of the sender */
+    uint64_t incarnation;   /* random; identifies one run of the sender's process */
     uint64_t sequence;      /* increases with each message */
     uint64_t stamp_us;      /* when the message was sent */
     uint64_t utc_ms;        /* the sender's time of day */
@@ -91,7 +91,7 @@ struct km_peer_header {
     uint64_t grant_us; /* the duration of the grant */
 
     /* The incarnation of the receiver that made grant_echo_us. A reboot resets the clock. */
-    uint64_t grant_epoch;
+    uint64_t grant_incarnation;
 };
 
 /* Writes the KM_PEER_HEADER_LEN bytes of `header` to `ret`. */
@@ -110,7 +110,7 @@ enum km_err km_peer_header_decode(const uint8_t *data, size_t len,
  * permanently. */
 struct km_peer_order {
     struct {
-        uint64_t epoch, sequence, heard_us;
+        uint64_t incarnation, sequence, heard_us;
     } incarnations[KM_PEER_INCARNATIONS_MAX];
     unsigned current;
 };
@@ -120,8 +120,8 @@ struct km_peer_order {
 bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_header *header,
                           uint64_t now_us, uint64_t silence_us);
 
-/* Returns the epoch of the peer's current incarnation, or 0 if nothing was received yet. */
-uint64_t km_peer_order_epoch(const struct km_peer_order *order);
+/* Returns the peer's current incarnation, or 0 if nothing was received yet. */
+uint64_t km_peer_order_incarnation(const struct km_peer_order *order);
 
 /* The body of a control message. See enum km_peer_kind for the meaning of the fields. */
 struct km_peer_control {

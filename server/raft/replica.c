@@ -354,7 +354,7 @@ void km_replica_advance(struct km_replica *replica)
 
     drain_completed(replica);
     observe_raft(replica);
-    km_keys_refresh(replica);
+    km_member_keys_refresh(replica);
     if (raft_last_applied(replica->raft) != atomic_load(&replica->applied)) {
         atomic_store(&replica->applied, raft_last_applied(replica->raft));
         km_lease_on_applied(&replica->lease, raft_last_applied(replica->raft));
@@ -362,7 +362,7 @@ void km_replica_advance(struct km_replica *replica)
 
     take_inbox(replica);
     start_barrier(replica);
-    km_keys_run(replica);
+    km_member_keys_run(replica);
     km_proposals_run(replica);
     km_reads_run(replica);
     km_changes_run(replica);
@@ -547,11 +547,11 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     STAILQ_INIT(&replica->inbox);
 
     do {
-        replica->epoch = platform->random(platform);
-    } while (replica->epoch == 0);
+        replica->incarnation = platform->random(platform);
+    } while (replica->incarnation == 0);
 
     /* Start at a random id, so that replies to an earlier incarnation match no request. */
-    replica->next_id = replica->epoch;
+    replica->next_id = replica->incarnation;
     km_lease_init(&replica->lease, conf->id, replica->conf.election_ms,
                   conf->skip_boot_wait ? 0 : km_replica_now_us(replica));
     replica->boot_end_us =
@@ -565,7 +565,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     /* These servers must accept our watermark before libraft starts. */
     replica->learned_index = km_io_configuration(&state, &replica->learned);
-    km_keys_init(replica, &state);
+    km_member_keys_init(replica, &state);
     err = km_io_new(platform, disk, &state, &io_events, replica, &replica->io);
     if (err != KM_OK)
         goto out;

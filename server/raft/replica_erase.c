@@ -4,20 +4,22 @@
  * and in the log up to km_store_obsolete_index, so erasure is a new snapshot that drops those
  * entries, followed by a scrub of the database. Each server does this by itself, whatever its role.
  *
- * An index is noted at the end of one period and erased at the end of the next. The entries of the
- * last period thus stay, and a follower that lags a little needs no snapshot. After a start the age
- * of the entries is unknown, so they are erased as soon as the server has caught up. Loop thread.
+ * At the end of each period, the obsolete index is recorded, and the index recorded a period
+ * earlier is erased. The entries of
+ * the last period thus stay, and a follower that lags a little needs no snapshot. After a start the
+ * age of the entries is unknown, so they are erased as soon as the server has caught up. Loop
+ * thread.
  */
 #include "server/raft/replica_private.h"
 
-static void on_tick_applied(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+static void on_noop_applied(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
 {
     struct km_erasure *erasure = arg;
 
     (void)err;
     (void)index;
     (void)result;
-    erasure->is_tick_pending = false;
+    erasure->is_noop_pending = false;
 }
 
 static void advance_period(struct km_replica *replica)
@@ -28,15 +30,15 @@ static void advance_period(struct km_replica *replica)
 
     if (!erasure->has_caught_up && km_replica_has_lease(replica)) {
         erasure->has_caught_up = true;
-        erasure->noted = obsolete;
+        erasure->next_due = obsolete;
         erasure->period_end_us = now_us;
     }
 
     if (now_us < erasure->period_end_us)
         return;
 
-    erasure->due = erasure->noted;
-    erasure->noted = obsolete;
+    erasure->due = erasure->next_due;
+    erasure->next_due = obsolete;
     erasure->period_end_us = now_us + 1000 * (uint64_t)replica->conf.erase_period_ms;
 }
 
@@ -70,10 +72,10 @@ void km_erasure_tick(struct km_replica *replica)
 
     /* libraft takes no second snapshot at the same index, so an idle log needs another entry. */
     bool is_idle = raft_last_applied(replica->raft) == km_raft_snapshot_index(replica->raft);
-    if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_tick_pending &&
+    if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_noop_pending &&
         km_replica_has_lease(replica)) {
-        erasure->is_tick_pending = true;
-        km_replica_propose_lease_wait(replica, NULL, on_tick_applied, erasure);
+        erasure->is_noop_pending = true;
+        km_replica_propose_lease_wait(replica, NULL, on_noop_applied, erasure);
     }
 }
 

@@ -28,26 +28,26 @@ static bool get_keys(struct km_replica *replica, uint64_t id, struct km_link_key
     return replica->link->ops->get_keys && replica->link->ops->get_keys(replica->link, id, ret);
 }
 
-const uint8_t *km_keys_member_key(const struct km_replica *replica, uint64_t id)
+const uint8_t *km_member_keys_get(const struct km_replica *replica, uint64_t id)
 {
     const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, id);
 
     return record && record->member_key.len == KM_MEMBER_KEY_LEN ? record->member_key.data : NULL;
 }
 
-bool km_keys_is_removed(const struct km_replica *replica, uint64_t id)
+bool km_member_keys_is_removed(const struct km_replica *replica, uint64_t id)
 {
     const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, id);
 
     return record && record->is_removed;
 }
 
-void km_keys_tls_key(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS_KEY_LEN])
+void km_member_keys_get_tls(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS_KEY_LEN])
 {
     const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, id);
     struct km_link_keys keys = {0};
 
-    if (!get_keys(replica, id, &keys) && km_keys_member_key(replica, id) &&
+    if (!get_keys(replica, id, &keys) && km_member_keys_get(replica, id) &&
         record->tls_keys.len >= KM_TLS_KEY_LEN)
         memcpy(keys.tls_key, record->tls_keys.data, KM_TLS_KEY_LEN);
     memcpy(ret, keys.tls_key, KM_TLS_KEY_LEN);
@@ -64,7 +64,7 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
     pthread_mutex_lock(&replica->lock);
     kml__cluster_state__free_unpacked(replica->keys.cluster, NULL);
     replica->keys.cluster = cluster;
-    km_keys_tls_key(replica, replica->conf.id, replica->keys.own_tls_key);
+    km_member_keys_get_tls(replica, replica->conf.id, replica->keys.own_tls_key);
     pthread_mutex_unlock(&replica->lock);
 
     for (size_t i = 0; i < cluster->n_servers; i++) {
@@ -91,7 +91,7 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
         replica->link->ops->set_history(replica->link, &history);
 }
 
-void km_keys_init(struct km_replica *replica, const struct km_disk_state *state)
+void km_member_keys_init(struct km_replica *replica, const struct km_disk_state *state)
 {
     ProtobufCBinaryData *commands =
         km_io_check_alloc(calloc(state->n_entries + 1, sizeof(*commands)));
@@ -122,7 +122,7 @@ void km_keys_init(struct km_replica *replica, const struct km_disk_state *state)
     free(commands);
 }
 
-void km_keys_refresh(struct km_replica *replica)
+void km_member_keys_refresh(struct km_replica *replica)
 {
     uint64_t version = km_store_cluster_version(replica->store);
     struct km_link_keys own;
@@ -139,7 +139,7 @@ void km_keys_refresh(struct km_replica *replica)
     install(replica, km_store_cluster(replica->store));
     km_replica_link_members(replica);
 
-    const uint8_t *bound = km_keys_member_key(replica, replica->conf.id);
+    const uint8_t *bound = km_member_keys_get(replica, replica->conf.id);
     if (bound && get_keys(replica, replica->conf.id, &own) &&
         memcmp(bound, own.member_key, KM_MEMBER_KEY_LEN) != 0)
         km_replica_fatal(
@@ -233,7 +233,7 @@ static bool submit_next(struct km_replica *replica)
     return false;
 }
 
-void km_keys_run(struct km_replica *replica)
+void km_member_keys_run(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);
 

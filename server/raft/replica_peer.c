@@ -100,7 +100,8 @@ static bool is_learned_obsolete(const struct km_replica *replica)
     if (replica->learned_index == 0)
         return false;
     return km_raft_committed_configuration_index(replica->raft) >= replica->learned_index ||
-           km_replica_has_lease(replica) || km_keys_is_removed(replica, replica->learned_from);
+           km_replica_has_lease(replica) ||
+           km_member_keys_is_removed(replica, replica->learned_from);
 }
 
 static void add_peers(struct km_replica *replica, const struct raft_configuration *configuration)
@@ -183,7 +184,7 @@ static void update_link(struct km_replica *replica)
             members[n] = replica->conf.peers[i];
             linked[n] =
                 (struct km_link_member){members[n].id, members[n].name, members[n].peer_address,
-                                        km_keys_member_key(replica, members[n].id)};
+                                        km_member_keys_get(replica, members[n].id)};
             n++;
         }
 
@@ -192,7 +193,7 @@ static void update_link(struct km_replica *replica)
             km_member_unpack(replica->peers[i].address, &members[n]) == KM_OK) {
             linked[n] = (struct km_link_member){replica->peers[i].id, members[n].name,
                                                 members[n].peer_address,
-                                                km_keys_member_key(replica, replica->peers[i].id)};
+                                                km_member_keys_get(replica, replica->peers[i].id)};
             n++;
         }
 
@@ -256,7 +257,7 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
         .feature_level = KM_FEATURE_LEVEL,
         .election_ms = replica->conf.election_ms,
         .heartbeat_ms = replica->conf.heartbeat_ms,
-        .epoch = replica->epoch,
+        .incarnation = replica->incarnation,
         .stamp_us = now_us,
         .utc_ms = replica->platform->utc_ms(replica->platform),
         .term = raft_current_term(replica->raft),
@@ -281,7 +282,7 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
 
     if (km_lease_grant(&replica->lease, id, now_us, &header.grant_echo_us, &header.grant_us)) {
         header.grant_commit = raft_commit_index(replica->raft);
-        header.grant_epoch = km_peer_order_epoch(&peer->order);
+        header.grant_incarnation = km_peer_order_incarnation(&peer->order);
     }
 
     km_peer_header_encode(&header, data);
@@ -431,14 +432,14 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     struct km_replica_peer *peer = km_replica_peer(replica, id, true);
     struct km_peer_header header;
     uint64_t now_us = km_replica_now_us(replica);
-    uint64_t epoch;
+    uint64_t incarnation;
     enum km_err err;
 
     /* While the disk is full, drop all messages: they might require a write. */
     if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id ||
         km_disk_is_full())
         return;
-    if (peer->removal_notice_until_us != 0 || km_keys_is_removed(replica, id))
+    if (peer->removal_notice_until_us != 0 || km_member_keys_is_removed(replica, id))
         return;
 
     err = km_peer_header_decode(data, len, &header);
@@ -461,11 +462,11 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         return;
     }
 
-    epoch = km_peer_order_epoch(&peer->order);
+    incarnation = km_peer_order_incarnation(&peer->order);
     if (!km_peer_order_accept(&peer->order, &header, now_us,
                               500 * (uint64_t)replica->conf.election_ms))
         return;
-    if (header.epoch != epoch) {
+    if (header.incarnation != incarnation) {
         km_lease_on_member_restart(&replica->lease, id);
         km_io_on_peer_restart(replica->io, id);
     }
@@ -484,7 +485,8 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         return;
     }
 
-    if (header.kind == KM_PEER_RAFT && !km_watermarks_detach(replica, id, header.epoch, data, &len))
+    if (header.kind == KM_PEER_RAFT &&
+        !km_watermarks_detach(replica, id, header.incarnation, data, &len))
         return;
 
     if (header.kind == KM_PEER_RAFT || header.kind == KM_PEER_CHUNK) {
@@ -507,7 +509,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     km_replica_advance(replica);
 
     /* Accept a grant only from the current leader, and only for this incarnation. */
-    if (header.grant_echo_us != 0 && header.grant_epoch == replica->epoch &&
+    if (header.grant_echo_us != 0 && header.grant_incarnation == replica->incarnation &&
         km_replica_leader(replica) == id)
         km_lease_on_grant(&replica->lease, header.term, header.grant_commit, header.grant_echo_us,
                           header.grant_us, raft_last_applied(replica->raft),

@@ -170,14 +170,14 @@ STAILQ_HEAD(km_inbox, km_inbox_item);
 
 /* See replica_erase.c. Each index stands for all entries up to it. */
 struct km_erasure {
-    uint64_t noted;      /* obsolete when the current period began */
+    uint64_t next_due;   /* obsolete when the current period began */
     uint64_t due;        /* to be erased now */
     uint64_t compacting; /* dropped by the latest local snapshot, once that is written */
     uint64_t compacted;  /* dropped from the log */
     uint64_t scrubbed;   /* passed to the disk's scrub */
     uint64_t period_end_us;
     bool has_caught_up;
-    bool is_tick_pending;
+    bool is_noop_pending;
 };
 
 struct km_replica {
@@ -213,7 +213,7 @@ struct km_replica {
     _Atomic uint64_t applied;
     _Atomic uint64_t members_index;
     _Atomic bool is_leader; /* and a barrier of its term has been applied */
-    uint64_t epoch;         /* random; identifies this incarnation */
+    uint64_t incarnation;   /* random; identifies this run of the process */
 
     /* The sequence number of the last message sent. It is shared by all peers, because a new
      * server may have received messages meant for the server whose name and address it took
@@ -358,22 +358,22 @@ extern const struct km_link_events km_replica_closed_link_events;
 /* --- replica_keys.c --- */
 /* Reads the history and the keys from the disk, so that peers can be verified before the log is
  * applied. */
-void km_keys_init(struct km_replica *replica, const struct km_disk_state *state);
+void km_member_keys_init(struct km_replica *replica, const struct km_disk_state *state);
 
 /* Passes changes in the store on to the link. */
-void km_keys_refresh(struct km_replica *replica);
+void km_member_keys_refresh(struct km_replica *replica);
 
 /* Leader: submits the next missing key binding or revocation. */
-void km_keys_run(struct km_replica *replica);
+void km_member_keys_run(struct km_replica *replica);
 
 /* Returns the key that `id` is bound to, or NULL. It is valid until the next refresh. */
-const uint8_t *km_keys_member_key(const struct km_replica *replica, uint64_t id);
+const uint8_t *km_member_keys_get(const struct km_replica *replica, uint64_t id);
 
 /* Gets the fingerprint of the current TLS key of `id`, or zeros if it is unknown. */
-void km_keys_tls_key(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS_KEY_LEN]);
+void km_member_keys_get_tls(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS_KEY_LEN]);
 
 /* Returns true if `id` was removed in this history. */
-bool km_keys_is_removed(const struct km_replica *replica, uint64_t id);
+bool km_member_keys_is_removed(const struct km_replica *replica, uint64_t id);
 
 /* --- replica_status.c --- */
 
@@ -424,7 +424,7 @@ uint8_t *km_watermarks_attach(struct km_replica *replica, uint8_t *data, size_t 
 /* Checks the watermark at the end of a Raft message and subtracts it from `*len`. Returns false
  * if the message must be dropped: the watermark is missing, or older than the recorded one, in
  * which case the sender is notified. */
-bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
+bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t incarnation,
                           const uint8_t *data, size_t *len);
 
 /* Handle KM_PEER_WATERMARK and its reply. A negative reply stops this server. */

@@ -86,11 +86,11 @@ void km_replica_publish(struct km_replica *replica)
             member->feature_level = peer->feature_level;
         }
 
-        km_keys_tls_key(replica, member->id, member->tls_key);
+        km_member_keys_get_tls(replica, member->id, member->tls_key);
         status.n_members++;
     }
 
-    km_keys_tls_key(replica, replica->conf.id, replica->keys.own_tls_key);
+    km_member_keys_get_tls(replica, replica->conf.id, replica->keys.own_tls_key);
     replica->status = status;
     pthread_mutex_unlock(&replica->lock);
 }

@@ -46,13 +46,16 @@ static bool is_older(const struct km_peer_watermark *announced,
 }
 
 static void send_watermark(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
-                           uint64_t epoch, enum km_err err,
+                           uint64_t incarnation, enum km_err err,
                            const struct km_peer_watermark *watermark)
 {
     uint8_t bytes[16];
     struct km_writer w = {bytes, 0};
-    struct km_peer_control control = {
-        .id = epoch, .err = err, .index = watermark->last, .bytes = bytes, .len = sizeof(bytes)};
+    struct km_peer_control control = {.id = incarnation,
+                                      .err = err,
+                                      .index = watermark->last,
+                                      .bytes = bytes,
+                                      .len = sizeof(bytes)};
 
     km_put_uint(&w, watermark->term, 8);
     km_put_uint(&w, watermark->vote, 8);
@@ -86,14 +89,14 @@ static struct km_peer_watermark *add(struct km_replica *replica, uint64_t id)
 }
 
 /* Records a peer's watermark. If it is older than the recorded one, notifies the peer's
- * incarnation `epoch` and returns false. */
-static bool record_watermark(struct km_replica *replica, uint64_t epoch,
+ * `incarnation` and returns false. */
+static bool record_watermark(struct km_replica *replica, uint64_t incarnation,
                              const struct km_peer_watermark *watermark)
 {
     struct km_peer_watermark *known = find(replica, watermark->id);
 
     if (known && is_older(watermark, known) && !KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS)) {
-        send_watermark(replica, watermark->id, KM_PEER_WATERMARK_REPLY, epoch, KM_ERR_CORRUPT,
+        send_watermark(replica, watermark->id, KM_PEER_WATERMARK_REPLY, incarnation, KM_ERR_CORRUPT,
                        known);
         return false;
     }
@@ -124,7 +127,7 @@ uint8_t *km_watermarks_attach(struct km_replica *replica, uint8_t *data, size_t 
     return w.data;
 }
 
-bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
+bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t incarnation,
                           const uint8_t *data, size_t *len)
 {
     struct km_peer_watermark watermark = {.id = from};
@@ -139,7 +142,7 @@ bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t ep
     watermark.vote = km_get_uint(&r, 8);
     watermark.last = km_get_uint(&r, 8);
     return KM_MUTANT(KM_MUTANT_SLOW_PEER_WATERMARKS) ||
-           record_watermark(replica, epoch, &watermark);
+           record_watermark(replica, incarnation, &watermark);
 }
 
 void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
@@ -163,7 +166,7 @@ void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
     struct km_peer_watermark own = km_io_watermark(replica->io);
     char reason[400];
 
-    if (control->id != replica->epoch) /* the reply is for an earlier incarnation */
+    if (control->id != replica->incarnation) /* the reply is for an earlier incarnation */
         return;
     if (peer)
         peer->has_replied = true;
@@ -183,7 +186,7 @@ void km_watermarks_announce(struct km_replica *replica, uint64_t id)
 {
     struct km_peer_watermark own = km_io_watermark(replica->io);
 
-    send_watermark(replica, id, KM_PEER_WATERMARK, replica->epoch,
+    send_watermark(replica, id, KM_PEER_WATERMARK, replica->incarnation,
                    km_disk_is_full() ? KM_ERR_FULL : KM_OK, &own);
 }
 

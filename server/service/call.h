@@ -32,7 +32,7 @@ enum km_key_role { KM_KEY_MAIN, KM_KEY_OTHER, KM_KEY_TARGET, KM_KEY_ROLES };
 
 /* An object whose origin has been verified; see resolve.c. Valid as long as the call. */
 struct km_resolved_object {
-    struct km_policy_object facts;
+    struct km_policy_object policy_object;
     const struct km_object *stored; /* NULL: a session object */
     Kml__Object record;             /* the form that back ends take */
 };

@@ -58,7 +58,7 @@ static void add_named_keys(struct record *record, const struct km_call *call)
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
         if (call->keys[role])
-            add_object(record, roles[role], &call->keys[role]->facts.metadata->id, changes);
+            add_object(record, roles[role], &call->keys[role]->policy_object.metadata->id, changes);
         else if (call->named[role].key)
             add_object(record, roles[role], &call->named[role].key->id, NULL);
     }

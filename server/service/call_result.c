@@ -73,7 +73,7 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
                           "the cluster's feature level is too low for this request; run `keymoot "
                           "cluster upgrade`");
     case KM_ERR_NOT_LEADER:
-    case KM_ERR_NOT_FRESH:
+    case KM_ERR_NO_LEASE:
     case KM_ERR_CLOSED:
     case KM_ERR_TIMEOUT:
     case KM_ERR_NOMEM: /* another server may have enough */

@@ -78,7 +78,7 @@ static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
     if (!source || !metadata->is_session)
         return KM_FLOW_CONTINUE;
 
-    const Kml__Metadata *parent = source->facts.metadata;
+    const Kml__Metadata *parent = source->policy_object.metadata;
     if (source->stored)
         err = add_ancestor(metadata, &parent->id, parent->revised);
 
@@ -171,7 +171,8 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
 static enum km_flow impose(struct km_call *call, const struct km_resolved_object *key,
                            CK_ATTRIBUTE_TYPE type, Kmw__Template *merged)
 {
-    const ProtobufCBinaryData *packed = key ? km_metadata_value(key->facts.metadata, type) : NULL;
+    const ProtobufCBinaryData *packed =
+        key ? km_metadata_value(key->policy_object.metadata, type) : NULL;
     if (!packed || packed->len == 0)
         return KM_FLOW_CONTINUE;
 
@@ -209,13 +210,13 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
 {
     enum km_separation_mode mode =
         km_separation_mode_of(call->service->conf.key_separation, call->token.label);
-    const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->facts.metadata;
+    const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->policy_object.metadata;
     const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
 
     if (call->action != KM_ACTION_UNWRAP)
-        return check_memory(call,
-                            km_lineage_inherit(mode, source, other ? other->facts.metadata : NULL,
-                                               call->mech, metadata));
+        return check_memory(call, km_lineage_inherit(mode, source,
+                                                     other ? other->policy_object.metadata : NULL,
+                                                     call->mech, metadata));
 
     /* Where the policy requires a sensitive key, that is the default. */
     if (km_lineage_unwraps_sensitive(mode, source) &&
@@ -266,7 +267,7 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
     Kml__Metadata *metadata = NULL;
     struct km_error error = {0};
 
-    CK_RV rv = change(call->keys[KM_KEY_MAIN]->facts.metadata, or_empty(template),
+    CK_RV rv = change(call->keys[KM_KEY_MAIN]->policy_object.metadata, or_empty(template),
                       km_call_is_so(call), &metadata, &error);
 
     if (rv != CKR_OK)
@@ -328,7 +329,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
     if (call->action == KM_ACTION_OBJECT_COPY && source->stored)
-        body.source = source->facts.metadata->id;
+        body.source = source->policy_object.metadata->id;
 
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;

@@ -272,17 +272,17 @@ static enum km_flow resolve(struct km_call *call)
 
 static const struct km_policy_object *facts_of(const struct km_resolved_object *object)
 {
-    return object ? &object->facts : NULL;
+    return object ? &object->policy_object : NULL;
 }
 
-/* CKA_ALWAYS_AUTHENTICATE (PKCS#11 v3.2 5.6.8). Only a Use request can carry the PIN. */
+/* CKA_ALWAYS_AUTHENTICATE (PKCS#11 v3.2 5.6.8). Only a CryptoRequest can carry the PIN. */
 static enum km_flow verify_context_pin(struct km_call *call)
 {
     if (call->row->op != KMW__REQUEST__OP_USE || call->in->use->context_pin.len == 0)
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
                           "the key has CKA_ALWAYS_AUTHENTICATE and requires the PIN for each use");
 
-    const Kmw__Use *use = call->in->use;
+    const Kmw__CryptoRequest *use = call->in->use;
     return km_pin_verify(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
 }
 

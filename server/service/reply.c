@@ -92,14 +92,14 @@ enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *
 
 static enum km_flow reply_if_visible(struct km_call *call, const struct km_resolved_object *object)
 {
-    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &object->facts))
+    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &object->policy_object))
         return km_call_rv(
             call, CKR_USER_NOT_LOGGED_IN,
             "the change was made, but the login has ended; log in and find the object");
 
     if (object->stored)
-        return km_reply_object(call, &object->facts, NULL);
-    return km_reply_session_object(call, object->facts.metadata, &object->record);
+        return km_reply_object(call, &object->policy_object, NULL);
+    return km_reply_session_object(call, object->policy_object.metadata, &object->record);
 }
 
 enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
@@ -109,11 +109,11 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
 
     if (has_session_half)
         KM_STEP(km_call_decode_object(call, &result->session_half, &session_half.record,
-                                      &session_half.facts.metadata));
+                                      &session_half.policy_object.metadata));
     KM_STEP(km_reply_objects(call, result->n_ids + 1));
 
     /* The public key comes first. */
-    if (has_session_half && session_half.facts.metadata->class_ == CKO_PUBLIC_KEY)
+    if (has_session_half && session_half.policy_object.metadata->class_ == CKO_PUBLIC_KEY)
         KM_STEP(reply_if_visible(call, &session_half));
 
     for (size_t i = 0; i < result->n_ids; i++) {
@@ -129,19 +129,19 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
         KM_STEP(reply_if_visible(call, &object));
     }
 
-    if (has_session_half && session_half.facts.metadata->class_ == CKO_PRIVATE_KEY)
+    if (has_session_half && session_half.policy_object.metadata->class_ == CKO_PRIVATE_KEY)
         KM_STEP(reply_if_visible(call, &session_half));
     return km_call_rv(call, CKR_OK, NULL);
 }
 
 enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
 {
-    Kmw__UseReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__CryptoReply *out = km_call_alloc(call, 1, sizeof(*out));
 
     if (!km_call_own(call, data, len) || !out)
         return km_call_err(call, KM_ERR_NOMEM, "building the reply");
 
-    kmw__use_reply__init(out);
+    kmw__crypto_reply__init(out);
     out->data = (ProtobufCBinaryData){len, data};
     call->out.result_case = KMW__REPLY__RESULT_USE;
     call->out.use = out;

@@ -116,7 +116,7 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     if (!shared || !km_call_own_shared_metadata(call, shared))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
-    ret->facts =
+    ret->policy_object =
         (struct km_policy_object){km_shared_metadata(shared), object->state, object->may_process};
     ret->stored = object;
     ret->record = km_object_record(object);
@@ -124,7 +124,7 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     /* Revoking many copies takes several log entries, but the first entry disables them all. */
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
         !km_store_fingerprint_is_active(call->service->store, object->token, object->fingerprint))
-        ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
+        ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
     return KM_FLOW_CONTINUE;
 }
 
@@ -153,7 +153,8 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
     if (object) {
         KM_STEP(km_resolve_stored(call, object, ret));
 
-        struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &ret->facts};
+        struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE,
+                                            .key = &ret->policy_object};
         struct km_decision decision = km_call_decide(call, &request);
         if (decision.rv == CKR_OK)
             return KM_FLOW_CONTINUE;
@@ -234,7 +235,7 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
 static enum km_flow check_session(struct km_call *call, struct km_resolved_object *object,
                                   CK_RV invalid)
 {
-    const Kml__Metadata *metadata = object->facts.metadata;
+    const Kml__Metadata *metadata = object->policy_object.metadata;
     const char *fault = session_fault(call, metadata);
 
     if (fault)
@@ -254,13 +255,13 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
                               "a key that the session object was made from has been destroyed");
 
         KM_STEP(km_resolve_stored(call, stored, &ancestor));
-        if (ancestor.facts.metadata->revised != metadata->ancestors_revised[i])
+        if (ancestor.policy_object.metadata->revised != metadata->ancestors_revised[i])
             return km_call_rv(call, invalid,
                               "a key that the session object was made from has been changed");
-        is_active &= ancestor.facts.state == KML__KEY_STATUS__STATE__ACTIVE;
+        is_active &= ancestor.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE;
     }
 
-    object->facts.state =
+    object->policy_object.state =
         is_active ? KML__KEY_STATUS__STATE__ACTIVE : KML__KEY_STATUS__STATE__SUSPENDED;
     return KM_FLOW_CONTINUE;
 }
@@ -282,7 +283,7 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
     if (err)
         return km_call_err(call, err, "verifying the session object");
 
-    KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->facts.metadata));
+    KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->policy_object.metadata));
     KM_STEP(check_key_set(call, &ret->record, invalid));
     return check_session(call, ret, invalid);
 }
@@ -313,8 +314,8 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
     struct km_fingerprint fingerprint =
         km_fingerprint_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
     if (!km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint))
-        ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
-    ret->facts.metadata = metadata;
+        ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    ret->policy_object.metadata = metadata;
     return KM_FLOW_CONTINUE;
 }
 
@@ -372,7 +373,7 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
     struct km_resolved_object now = *key;
 
     if (key->stored) {
-        const struct km_object *stored = find_in_token(call, &key->facts.metadata->id);
+        const struct km_object *stored = find_in_token(call, &key->policy_object.metadata->id);
         if (!stored)
             return km_call_rv(call, invalid, "the key was destroyed during the request");
         KM_STEP(km_resolve_stored(call, stored, &now));
@@ -380,8 +381,9 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
         KM_STEP(check_session(call, &now, invalid));
     }
 
-    if (now.facts.metadata->version != key->facts.metadata->version ||
-        now.facts.state != key->facts.state || now.facts.may_process != key->facts.may_process)
+    if (now.policy_object.metadata->version != key->policy_object.metadata->version ||
+        now.policy_object.state != key->policy_object.state ||
+        now.policy_object.may_process != key->policy_object.may_process)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the key was changed, suspended or revoked during the request");
     return KM_FLOW_CONTINUE;

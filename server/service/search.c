@@ -85,16 +85,16 @@ static bool is_match(struct km_call *call, const struct query *query,
                      const struct km_object *object, const Kml__Metadata *metadata,
                      struct km_arena *scratch)
 {
-    const struct km_policy_object facts = {metadata, object->state, object->may_process};
+    const struct km_policy_object policy_object = {metadata, object->state, object->may_process};
 
-    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &facts))
+    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &policy_object))
         return false;
     if (!query->value)
         return true;
     if (object->class != CKO_DATA || object->seal_len == 0)
         return km_attr_is(km_metadata_find(metadata, CKA_VALUE), query->value);
 
-    return km_call_may(call, KM_ACTION_OBJECT_EXPORT, &facts) &&
+    return km_call_may(call, KM_ACTION_OBJECT_EXPORT, &policy_object) &&
            has_sealed_value(call, object, query->value, scratch);
 }
 

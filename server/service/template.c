@@ -371,20 +371,21 @@ static CK_RV complete_certificate(struct builder *builder)
         .check_value = km_metadata_value(metadata, CKA_CHECK_VALUE),
         .public_key_info = km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO),
     };
-    struct km_cert_derived facts;
-    CK_RV rv = km_cert_check(NULL, &cert, &facts, builder->error);
+    struct km_cert_derived derived;
+    CK_RV rv = km_cert_check(NULL, &cert, &derived, builder->error);
     enum km_err err = KM_OK;
 
     if (rv != CKR_OK)
         return rv;
 
-    if (facts.check_value_len > 0)
-        err = km_metadata_put(metadata, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
-    if (err == KM_OK && facts.public_key_info)
-        err = km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, facts.public_key_info,
-                              facts.public_key_info_len);
+    if (derived.check_value_len > 0)
+        err = km_metadata_put(metadata, CKA_CHECK_VALUE, derived.check_value,
+                              derived.check_value_len);
+    if (err == KM_OK && derived.public_key_info)
+        err = km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, derived.public_key_info,
+                              derived.public_key_info_len);
 
-    free(facts.public_key_info);
+    free(derived.public_key_info);
     return err == KM_OK ? CKR_OK : no_memory(builder->error);
 }
 

@@ -96,9 +96,9 @@ static bool check_adoption(const struct km_state *state, const struct creation *
                            struct km_outcome *ret)
 {
     for (size_t i = 0; i < creation->n; i++) {
-        struct km_key_claim claim;
+        struct km_key_location location;
 
-        if (km_key_claim_find(state, creation->records[i]->object.fingerprint, &claim))
+        if (km_state_locate_key(state, creation->records[i]->object.fingerprint, &location))
             return km_refuse(ret, CKR_FUNCTION_REJECTED,
                              "the key was adopted, imported or revoked concurrently");
     }

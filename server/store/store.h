@@ -339,7 +339,7 @@ bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token[
                                     struct km_fingerprint fingerprint);
 
 /* A token that contains a given key, or has suspended or revoked it. */
-struct km_key_claim {
+struct km_key_location {
     struct km_token token;
     bool is_revoked;       /* revoked or suspended; the object may no longer exist */
     uint8_t id[KM_ID_LEN]; /* of the private or secret key, unless `is_revoked` */
@@ -348,8 +348,8 @@ struct km_key_claim {
 /* Searches all tokens for this fingerprint, preferring a token that has revoked it. Active
  * public keys do not count, since any client can import them. Returns false if there is no such
  * token. */
-bool km_store_key_claim(struct km_store *store, struct km_fingerprint fingerprint,
-                        struct km_key_claim *ret);
+bool km_store_locate_key(struct km_store *store, struct km_fingerprint fingerprint,
+                         struct km_key_location *ret);
 
 /* Looks up the cached result of request `number` in client session `session`. The caller frees
  * it with kml__result__free_unpacked(*ret, NULL). Errors:

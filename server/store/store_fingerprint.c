@@ -127,15 +127,15 @@ const struct km_object *km_store_next_copy(struct km_store *store,
     return &record->object;
 }
 
-bool km_key_claim_find(const struct km_state *state, struct km_fingerprint fingerprint,
-                       struct km_key_claim *ret)
+bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fingerprint,
+                         struct km_key_location *ret)
 {
     bool is_found = false;
 
     for (const struct km_token_state *token = km_token_next(state, NULL); token;
          token = km_token_next(state, token)) {
         if (km_fingerprint_status(token, fingerprint).state != KML__KEY_STATUS__STATE__ACTIVE) {
-            *ret = (struct km_key_claim){.token = token->token, .is_revoked = true};
+            *ret = (struct km_key_location){.token = token->token, .is_revoked = true};
             return true;
         }
 
@@ -144,7 +144,7 @@ bool km_key_claim_find(const struct km_state *state, struct km_fingerprint finge
             record = next_with_fingerprint(token, fingerprint, record);
 
         if (record && !is_found) {
-            *ret = (struct km_key_claim){.token = token->token};
+            *ret = (struct km_key_location){.token = token->token};
             memcpy(ret->id, record->object.id, KM_ID_LEN);
             is_found = true;
         }
@@ -153,11 +153,11 @@ bool km_key_claim_find(const struct km_state *state, struct km_fingerprint finge
     return is_found;
 }
 
-bool km_store_key_claim(struct km_store *store, struct km_fingerprint fingerprint,
-                        struct km_key_claim *ret)
+bool km_store_locate_key(struct km_store *store, struct km_fingerprint fingerprint,
+                         struct km_key_location *ret)
 {
     pthread_rwlock_rdlock(&store->lock);
-    bool is_found = km_key_claim_find(store->state, fingerprint, ret);
+    bool is_found = km_state_locate_key(store->state, fingerprint, ret);
     pthread_rwlock_unlock(&store->lock);
     return is_found;
 }

@@ -363,9 +363,9 @@ void km_fingerprint_index_remove(struct km_token_state *token, struct km_record 
 Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
                                      struct km_fingerprint fingerprint);
 
-/* km_store_key_claim for a caller that holds the lock. */
-bool km_key_claim_find(const struct km_state *state, struct km_fingerprint fingerprint,
-                       struct km_key_claim *ret);
+/* km_store_locate_key for a caller that holds the lock. */
+bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fingerprint,
+                         struct km_key_location *ret);
 
 /* --- store_tombstone.c --- */
 

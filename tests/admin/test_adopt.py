@@ -228,7 +228,7 @@ class Adopt(ClusterTest):
         ec = private_key(at_b, b"ec")
         aes = made(at_b.find(LABEL=b"aes"))
         for operation, key, name in ("SIGN", ec, "ECDSA"), ("ENCRYPT", aes, "AES_ECB"):
-            use = wire.Use(operation=operation, mechanism=mechanism(name), data=bytes(32))
+            use = wire.CryptoRequest(operation=operation, mechanism=mechanism(name), data=bytes(32))
             use.key.id = key.id
             wait_until(
                 lambda: at_b.call_once(use=use).lacks_key, "server b reports the key missing"

@@ -129,7 +129,8 @@ static uint8_t seed[4096];
 static size_t append(size_t at, enum km_peer_kind kind, uint8_t *message, size_t len)
 {
     km_peer_header_encode(
-        &(struct km_peer_header){.kind = kind, .epoch = 1, .sequence = at + 1, .stamp_us = 5000},
+        &(struct km_peer_header){
+            .kind = kind, .incarnation = 1, .sequence = at + 1, .stamp_us = 5000},
         message);
     seed[at] = (uint8_t)(len >> 8);
     seed[at + 1] = (uint8_t)len;

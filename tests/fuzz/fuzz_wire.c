@@ -30,7 +30,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     Kmw__Template template = KMW__TEMPLATE__INIT;
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__Key key = KMW__KEY__INIT;
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     Kmw__ObjectFind find = KMW__OBJECT_FIND__INIT;
     Kmw__KeyPairGenerate generate = KMW__KEY_PAIR_GENERATE__INIT;
     Kmw__Login login = KMW__LOGIN__INIT;

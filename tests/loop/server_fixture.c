@@ -531,8 +531,8 @@ Kmw__Request *req_sign(const ProtobufCBinaryData *id, CK_MECHANISM_TYPE mechanis
 {
     static uint8_t digest[32] = {1, 2, 3};
 
-    REQUEST(USE, use, Kmw__Use, KMW__USE__INIT);
-    body.operation = KMW__USE__OPERATION__SIGN;
+    REQUEST(USE, use, Kmw__CryptoRequest, KMW__CRYPTO_REQUEST__INIT);
+    body.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
     body.key = key_of(id, NULL);
     body.mechanism = mechanism_of(mechanism);
     body.data = (ProtobufCBinaryData){sizeof(digest), digest};
@@ -540,12 +540,12 @@ Kmw__Request *req_sign(const ProtobufCBinaryData *id, CK_MECHANISM_TYPE mechanis
     return &request;
 }
 
-Kmw__Request *req_crypt(Kmw__Use__Operation operation, const ProtobufCBinaryData *id,
+Kmw__Request *req_crypt(Kmw__CryptoRequest__Operation operation, const ProtobufCBinaryData *id,
                         const ProtobufCBinaryData *sealed)
 {
     static uint8_t block[32];
 
-    REQUEST(USE, use, Kmw__Use, KMW__USE__INIT);
+    REQUEST(USE, use, Kmw__CryptoRequest, KMW__CRYPTO_REQUEST__INIT);
     body.operation = operation;
     body.key = key_of(id, sealed);
     body.mechanism = mechanism_of(CKM_AES_CBC_PAD);

@@ -111,7 +111,7 @@ Kmw__Request *req_destroy(const ProtobufCBinaryData *id);
 Kmw__Request *req_find(Kmw__Template *t);
 Kmw__Request *req_sign(const ProtobufCBinaryData *id, CK_MECHANISM_TYPE mechanism,
                        const char *context_pin);
-Kmw__Request *req_crypt(Kmw__Use__Operation operation, const ProtobufCBinaryData *id,
+Kmw__Request *req_crypt(Kmw__CryptoRequest__Operation operation, const ProtobufCBinaryData *id,
                         const ProtobufCBinaryData *sealed);
 Kmw__Request *req_token_init(uint64_t slot, const char *so_pin, const char *label);
 Kmw__Request *req_token_list(void);

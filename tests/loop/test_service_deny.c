@@ -149,7 +149,7 @@ static Kmw__Request *make_valid(Kmw__Request *request)
     case KMW__REQUEST__OP_KEY_GENERATE:
         return req_generate(CKM_AES_KEY_GEN, template);
     case KMW__REQUEST__OP_USE:
-        return req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL);
+        return req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &key.id, NULL);
 
     case KMW__REQUEST__OP_MASTER_KEY_CHANGE:
         request->master_key_change->check = key.id; /* any 16 bytes */
@@ -286,9 +286,10 @@ static void expect_all_denied(void)
     assert_int_equal(token_version(), version);
 
     mode = DENY_NOTHING;
-    EXPECT_RV(&app,
-              req_crypt(KMW__USE__OPERATION__ENCRYPT, &created->objects->objects[0]->id, NULL),
-              false, CKR_OK);
+    EXPECT_RV(
+        &app,
+        req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &created->objects->objects[0]->id, NULL),
+        false, CKR_OK);
 }
 
 static void under_deny_all_no_operation_uses_a_key_or_changes_an_object(void **state)
@@ -341,10 +342,10 @@ static void a_result_is_withheld_if_its_key_is_suspended_after_the_decision(void
 
     (void)state;
 
-    expect_withheld(req_crypt(KMW__USE__OPERATION__ENCRYPT, id, NULL));
+    expect_withheld(req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, id, NULL));
 
     /* A padding error is a result too. */
-    expect_withheld(req_crypt(KMW__USE__OPERATION__DECRYPT, id, NULL));
+    expect_withheld(req_crypt(KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, id, NULL));
     expect_withheld(req_get(id, NULL, true /* with_secrets */));
     expect_withheld(req_copy(id, NULL, t_new()));
 

@@ -265,26 +265,27 @@ static void session_keys_work_for_one_login_of_one_identity(void **state)
     (void)state;
     struct saved key;
     make_aes(&key, false, true);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+              CKR_OK);
 
     struct caller thief = friend;
-    EXPECT_RV(&thief, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+    EXPECT_RV(&thief, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &key.sealed), false,
               CKR_KEY_HANDLE_INVALID);
 
     struct caller again = app;
     assert_int_equal(login(&again, CKU_USER, USER_PIN), CKR_OK);
-    EXPECT_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+    EXPECT_RV(&again, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &key.sealed), false,
               CKR_KEY_HANDLE_INVALID);
     logout(&again);
-    EXPECT_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+    EXPECT_RV(&again, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &key.sealed), false,
               CKR_KEY_HANDLE_INVALID);
 
     unsigned accepted = 0;
     for (size_t i = 0; i < key.sealed.len; i++) {
         key.sealed.data[i] ^= 4;
-        accepted +=
-            rv_of(send_request(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed),
-                               false)) == CKR_OK;
+        accepted += rv_of(send_request(
+                        &app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &key.sealed),
+                        false)) == CKR_OK;
         key.sealed.data[i] ^= 4;
     }
 
@@ -310,12 +311,14 @@ static void destroying_a_key_invalidates_its_session_copies(void **state)
     EXPECT_RV(&app, req_copy(&sensitive.id, NULL, to_session), false, CKR_ACTION_PROHIBITED);
     make_aes(&key, true, true);
     save_and_free(&copy, send_request(&app, req_copy(&key.id, NULL, to_session), false), 0);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+              CKR_OK);
     save_and_free(&on_token, send_request(&app, req_copy(NULL, &copy.sealed, to_token), true), 0);
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
               CKR_KEY_HANDLE_INVALID);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &on_token.id, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &on_token.id, NULL), false,
+              CKR_OK);
 }
 
 static bool shows_value(const ProtobufCBinaryData *id)
@@ -452,7 +455,8 @@ static void a_replaced_or_destroyed_key_is_evicted(void **state)
     (void)state;
     struct saved key;
     make_aes(&key, true, false);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &key.id, NULL), false,
+              CKR_OK);
     wait_for_evictions(atomic_load(&fixture_n_evicted));
 
     int before = atomic_load(&fixture_n_evicted);
@@ -462,7 +466,8 @@ static void a_replaced_or_destroyed_key_is_evicted(void **state)
 
     /* The wipe job evicts the old version, and so does the request that referenced it. */
     wait_for_evictions(before + 2);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &key.id, NULL), false,
+              CKR_OK);
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
     wait_for_evictions(before + 4);
 }

@@ -133,21 +133,21 @@ static void a_revoked_key_decrypts_only_with_may_process_and_cannot_be_resumed(v
     struct saved key;
     make_aes(&key, false);
 
-    Kmw__Reply *made =
-        send_request(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false);
+    Kmw__Reply *made = send_request(
+        &app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &key.id, NULL), false);
     assert_int_equal(made->rv, CKR_OK);
 
-    Kmw__Request *decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
+    Kmw__Request *decrypt = req_crypt(KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
     EXPECT_RV(&app, decrypt, false, CKR_OK);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_DEACTIVATED, true), 1);
-    decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
+    decrypt = req_crypt(KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
     EXPECT_RV(&app, decrypt, false, CKR_OK);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false,
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &key.id, NULL), false,
               CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_COMPROMISED, false), 1);
-    decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
+    decrypt = req_crypt(KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
     EXPECT_RV(&app, decrypt, false, CKR_KEY_FUNCTION_NOT_PERMITTED);
     EXPECT_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true,
@@ -169,15 +169,17 @@ static void a_session_copy_is_suspended_and_resumed_with_its_key(void **state)
     t_bool(t, CKA_TOKEN, false);
     save(&copy, send_request(&app, req_copy(&key.id, NULL, t), false), 0);
     assert_true(copy.sealed.len > 0);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+              CKR_OK);
     set_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, true);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
               CKR_KEY_FUNCTION_NOT_PERMITTED);
 
     /* Reading the value would be equivalent to using the key. */
     EXPECT_RV(&app, req_get(&key.id, NULL, true), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
     set_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+              CKR_OK);
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
@@ -188,7 +190,7 @@ static void applications_cannot_change_states_and_officers_cannot_use_keys(void 
     make_aes(&key, false);
     EXPECT_RV(&app, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
               CKR_FUNCTION_REJECTED);
-    EXPECT_RV(&officer, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false,
+    EXPECT_RV(&officer, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &key.id, NULL), false,
               CKR_FUNCTION_REJECTED);
     EXPECT_RV(&officer, req_state(&key, (Kmw__KeyState)9, false), true, CKR_DEVICE_ERROR);
     key.id_bytes[3] ^= 1;
@@ -226,7 +228,8 @@ static void a_retried_state_change_is_not_applied_again(void **state)
     assert_int_equal(rv_of(send_bytes(&officer, second, kmw__request__pack(request, second))),
                      CKR_OK);
     assert_int_equal(rv_of(send_bytes(&officer, first, len)), CKR_OK);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &key.id, NULL), false,
+              CKR_OK);
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
@@ -362,10 +365,11 @@ static void make_wrapping_key(struct saved *ret)
     save(ret, send_request(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
 }
 
-#define MAY_ENCRYPT(key, rv)                                                                 \
-    EXPECT_RV(&app,                                                                          \
-              req_crypt(KMW__USE__OPERATION__ENCRYPT, (key)->sealed.len ? NULL : &(key)->id, \
-                        (key)->sealed.len ? &(key)->sealed : NULL),                          \
+#define MAY_ENCRYPT(key, rv)                                        \
+    EXPECT_RV(&app,                                                 \
+              req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,    \
+                        (key)->sealed.len ? NULL : &(key)->id,      \
+                        (key)->sealed.len ? &(key)->sealed : NULL), \
               false, rv)
 
 static void suspending_a_secret_key_suspends_every_copy(void **state)
@@ -528,7 +532,8 @@ static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(voi
 
     make_aes(&key, false /* is_open */);
     save(&copy, send_request(&app, req_copy(&key.id, NULL, t_new()), true), 0);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false, CKR_OK);
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &copy.id, NULL), false,
+              CKR_OK);
 
     /* Only the first of the revocation's log entries. */
     status.state = KML__KEY_STATUS__STATE__COMPROMISED;
@@ -542,7 +547,7 @@ static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(voi
     kml__result__free_unpacked(result, NULL);
 
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    EXPECT_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false,
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &copy.id, NULL), false,
               CKR_KEY_FUNCTION_NOT_PERMITTED);
 }
 

@@ -96,7 +96,7 @@ class Batches(ClusterTest):
     def setUp(self):
         self.user = self.start_cluster().new_token()
         _, key = self.user.generate_ec()
-        self.use = wire.Use(key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32))
+        self.use = wire.CryptoRequest(key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32))
         self.valid = self.encode(use=self.use)
 
         # A batch is served only from keys that are already loaded.
@@ -134,7 +134,7 @@ class HsmBatches(ClusterTest):
         _, key = user.generate_ec()
         self.assertGreater(self.assert_ok(user.sign(key)).concurrency, 0)
 
-        use = wire.Use(key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32))
+        use = wire.CryptoRequest(key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32))
         valid = user.request(use=use).SerializeToString()
         batch = self.assert_ok(user.call(batch={"messages": [valid] * 7 + [b"\xff"]})).batch
 

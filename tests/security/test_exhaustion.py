@@ -41,7 +41,7 @@ class Exhaustion(ClusterTest):
 
         # Take the tag from an empty ObjectFind, and the length prefix from a bytes field.
         tag = wire.Request(object_find={}).SerializeToString()[:-1]
-        length_and_body = wire.UseReply(data=body).SerializeToString()[1:]
+        length_and_body = wire.CryptoReply(data=body).SerializeToString()[1:]
 
         with self.assert_memory_is_bounded():
             self.attacker.channel.send(header + tag + length_and_body)

@@ -289,11 +289,11 @@ static void on_reply(void *arg)
         trace("%s: server %llu returns %s", name_of(client),
               (unsigned long long)a->incarnation->node->id, km_err_text(a->err));
         if (a->err != KM_ERR_UNDECIDED && a->err != KM_ERR_NOT_LEADER && a->err != KM_ERR_CLOSED &&
-            a->err != KM_ERR_BUSY && a->err != KM_ERR_TIMEOUT && a->err != KM_ERR_NOT_FRESH &&
+            a->err != KM_ERR_BUSY && a->err != KM_ERR_TIMEOUT && a->err != KM_ERR_NO_LEASE &&
             a->err != KM_ERR_FULL && (a->err != KM_ERR_VERSION || client->kind != OP_SET))
             fail("%s: server %llu returns %s", name_of(client),
                  (unsigned long long)a->incarnation->node->id, km_err_text(a->err));
-        if (a->err == KM_ERR_NOT_FRESH)
+        if (a->err == KM_ERR_NO_LEASE)
             sim.redirects++;
         retry(client, rnd_between(1 * MS, 30 * MS));
     } else {

@@ -189,7 +189,7 @@ static void on_confirmed(void *arg, enum km_err err, uint64_t index, const Kml__
     (void)index;
     (void)result;
     if (err != KM_OK || !look_up(a) || a->version != version) {
-        send_reply(a, err != KM_OK ? err : KM_ERR_NOT_FRESH);
+        send_reply(a, err != KM_OK ? err : KM_ERR_NO_LEASE);
         return;
     }
 
@@ -214,7 +214,7 @@ static void end_use(void *arg)
 
     if (!sim.mutant.no_recheck &&
         (!may_use(a->incarnation) || !look_up(a) || a->version != version)) {
-        send_reply(a, KM_ERR_NOT_FRESH);
+        send_reply(a, KM_ERR_NO_LEASE);
         return;
     }
 
@@ -235,7 +235,7 @@ static void on_use_read(void *arg, enum km_err err, uint64_t index, const Kml__R
     (void)index;
     (void)result;
     if (err != KM_OK || !may_use(a->incarnation)) {
-        send_reply(a, err != KM_OK ? err : KM_ERR_NOT_FRESH);
+        send_reply(a, err != KM_OK ? err : KM_ERR_NO_LEASE);
     } else if (look_up(a)) {
         begin_use(a);
     } else {
@@ -247,7 +247,7 @@ static void on_use_read(void *arg, enum km_err err, uint64_t index, const Kml__R
 static void serve_use(struct attempt *a)
 {
     if (!may_use(a->incarnation))
-        send_reply(a, KM_ERR_NOT_FRESH);
+        send_reply(a, KM_ERR_NO_LEASE);
     else if (look_up(a))
         begin_use(a);
     else

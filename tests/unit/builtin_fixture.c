@@ -96,7 +96,7 @@ CK_RV import(Kmw__Template *t, Kml__Object *ret)
 CK_RV use_key(const Kml__Object *object, struct call *c)
 {
     struct km_error error = {0};
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     enum km_backend_result result;
     CK_RV rv;
 

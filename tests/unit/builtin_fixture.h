@@ -18,7 +18,7 @@ extern struct km_backend *backend;
 /* The inputs and the output of use_key. */
 struct call {
     CK_MECHANISM_TYPE type;
-    Kmw__Use__Operation op;
+    Kmw__CryptoRequest__Operation op;
     Kmw__Mechanism mechanism;
     ProtobufCBinaryData data;
     ProtobufCBinaryData signature;
@@ -30,10 +30,10 @@ struct call {
 
 #define BYTES(p, n) ((ProtobufCBinaryData){n, (uint8_t *)(p)})
 #define TEXT(s) BYTES(s, sizeof(s) - 1)
-#define SIGN KMW__USE__OPERATION__SIGN
-#define VERIFY KMW__USE__OPERATION__VERIFY
-#define ENCRYPT KMW__USE__OPERATION__ENCRYPT
-#define DECRYPT KMW__USE__OPERATION__DECRYPT
+#define SIGN KMW__CRYPTO_REQUEST__OPERATION__SIGN
+#define VERIFY KMW__CRYPTO_REQUEST__OPERATION__VERIFY
+#define ENCRYPT KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT
+#define DECRYPT KMW__CRYPTO_REQUEST__OPERATION__DECRYPT
 
 /* Opens a built-in back end whose master key is `byte` repeated 32 times. */
 struct km_backend *open_with(uint8_t byte);

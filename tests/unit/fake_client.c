@@ -154,11 +154,11 @@ static size_t sign(const uint8_t *hash, size_t len, uint8_t *out)
     return 64;
 }
 
-static CK_RV use(const Kmw__Use *u, Kmw__UseReply *r)
+static CK_RV use(const Kmw__CryptoRequest *u, Kmw__CryptoReply *r)
 {
     uint8_t hash[EVP_MAX_MD_SIZE];
     unsigned hash_len = 0;
-    bool encrypt = u->operation == KMW__USE__OPERATION__ENCRYPT;
+    bool encrypt = u->operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
 
     if (u->data.len > fake.use_len_max)
         fake.use_len_max = u->data.len;
@@ -304,7 +304,7 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
 
         p->result_case = KMW__REPLY__RESULT_USE;
         p->use = calloc(1, sizeof(*p->use));
-        kmw__use_reply__init(p->use);
+        kmw__crypto_reply__init(p->use);
         return use(q->use, p->use);
     default:
         return CKR_FUNCTION_NOT_SUPPORTED;

@@ -29,7 +29,7 @@ struct fake {
     uint64_t token_version;
     uint64_t session; /* the valid client registration */
     Kmw__Change last_change;
-    size_t use_len_max; /* the largest data field seen in a Use request */
+    size_t use_len_max; /* the largest data field seen in a CryptoRequest */
     unsigned n_offers;  /* the number of entries in `offers`; 0 reports no mechanisms */
     Kmw__MechanismInfo offers[4];
     unsigned n_tokens; /* the number of tokens listed, starting at FAKE_SLOT */

@@ -42,7 +42,7 @@ enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *k
                                 CK_MECHANISM_TYPE type, struct km_error *error)
 {
     static Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     uint8_t *out = NULL;
     size_t len = 0;
     enum km_backend_result result;

@@ -105,7 +105,7 @@ static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t le
     Kmw__Request *in = kmw__request__unpack(NULL, len, data);
     Kmw__Reply out = KMW__REPLY__INIT;
     Kmw__RandomReply random = KMW__RANDOM_REPLY__INIT;
-    Kmw__UseReply use = KMW__USE_REPLY__INIT;
+    Kmw__CryptoReply use = KMW__CRYPTO_REPLY__INIT;
     Kmw__Batch batch = KMW__BATCH__INIT;
     uint8_t *bytes = NULL;
 
@@ -317,7 +317,7 @@ enum km_err net_random(struct km_client *client, size_t len)
 enum km_err net_echo(struct km_client *client, size_t len)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     Kmw__Reply *reply = NULL;
     uint8_t *bytes = malloc(len);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Client listeners and clients in one process. The server answers a Random request with that many
- * bytes, and a Use request with the data that it received. All functions assert on failure.
+ * bytes, and a CryptoRequest with the data that it received. All functions assert on failure.
  */
 #ifndef KM_TESTS_UNIT_NET_FIXTURE_H
 #define KM_TESTS_UNIT_NET_FIXTURE_H

@@ -222,10 +222,11 @@ static struct km_error derive(const struct km_derivation *derivation, CK_ULONG l
 /* --- both back ends --- */
 
 /* Skips km_mech_check_use, so that the empty signature reaches the HSM. */
-static void use_with_every_length(const struct km_mech *mech, Kmw__Use__Operation operation)
+static void use_with_every_length(const struct km_mech *mech,
+                                  Kmw__CryptoRequest__Operation operation)
 {
     Kmw__Mechanism param = param_for(mech);
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     bool is_public = operation == VERIFY || operation == ENCRYPT;
 
     if (km_mech_check_param(mech, km_mech_use_function(operation), &param, NULL) != CKR_OK)
@@ -259,7 +260,7 @@ static void data_of_any_length_is_harmless(void **state)
     (void)state;
 
     for (size_t i = 0; i < n; i++)
-        for (Kmw__Use__Operation operation = SIGN; operation <= DECRYPT; operation++)
+        for (Kmw__CryptoRequest__Operation operation = SIGN; operation <= DECRYPT; operation++)
             use_with_every_length(&mechs[i], operation);
 }
 

@@ -167,10 +167,11 @@ static void one_key_signs_on_many_threads(void **state)
 }
 
 static enum km_cost_class cost_of(CK_MECHANISM_TYPE type, const Kml__Metadata *metadata,
-                                  Kmw__Use__Operation operation, size_t data_len, size_t aad_len)
+                                  Kmw__CryptoRequest__Operation operation, size_t data_len,
+                                  size_t aad_len)
 {
     Kmw__Mechanism param = {.aad.len = aad_len};
-    Kmw__Use use = {.operation = operation, .mechanism = &param, .data.len = data_len};
+    Kmw__CryptoRequest use = {.operation = operation, .mechanism = &param, .data.len = data_len};
 
     return km_mech_cost_class(km_mech(type), metadata, &use);
 }

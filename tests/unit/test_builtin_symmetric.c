@@ -88,7 +88,7 @@ static void parameters_from_a_hostile_client_are_refused(void **state)
     static const struct {
         CK_MECHANISM_TYPE type;
         CK_KEY_TYPE key_type;
-        Kmw__Use__Operation op;
+        Kmw__CryptoRequest__Operation op;
         size_t iv_len;
         size_t data_len;
         unsigned tag_bits;

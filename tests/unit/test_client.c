@@ -394,7 +394,7 @@ static void use_hsm_key(struct km_client *client, uint8_t first_byte)
 {
     uint8_t id[16] = {first_byte};
     Kmw__Key key = KMW__KEY__INIT;
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 

@@ -293,7 +293,7 @@ static void headers_and_control_messages_round_trip_unless_truncated(void **stat
                                     .feature_level = 12,
                                     .election_ms = 300,
                                     .heartbeat_ms = 30,
-                                    .epoch = 1,
+                                    .incarnation = 1,
                                     .sequence = 2,
                                     .stamp_us = 3,
                                     .utc_ms = 4,
@@ -303,7 +303,7 @@ static void headers_and_control_messages_round_trip_unless_truncated(void **stat
                                     .grant_commit = 8,
                                     .grant_echo_us = 9,
                                     .grant_us = 10,
-                                    .grant_epoch = 11};
+                                    .grant_incarnation = 11};
     struct km_peer_header back;
     struct km_peer_control control = {.id = 1,
                                       .err = KM_ERR_BUSY,
@@ -320,7 +320,7 @@ static void headers_and_control_messages_round_trip_unless_truncated(void **stat
     memset(&back, 0, sizeof(back));
     km_peer_header_encode(&header, bytes);
     assert_int_equal(km_peer_header_decode(bytes, sizeof(bytes), &back), KM_OK);
-    assert_int_equal(back.grant_epoch, 11);
+    assert_int_equal(back.grant_incarnation, 11);
     assert_int_equal(back.term, 5);
     assert_int_equal(back.feature_level, 12);
     assert_int_equal(back.kind, KM_PEER_PROPOSE);
@@ -343,10 +343,10 @@ static void headers_and_control_messages_round_trip_unless_truncated(void **stat
     free(data);
 }
 
-static bool accept_one(struct km_peer_order *order, uint64_t epoch, uint64_t sequence,
+static bool accept_one(struct km_peer_order *order, uint64_t incarnation, uint64_t sequence,
                        uint64_t now_us)
 {
-    struct km_peer_header header = {.epoch = epoch, .sequence = sequence};
+    struct km_peer_header header = {.incarnation = incarnation, .sequence = sequence};
 
     return km_peer_order_accept(order, &header, now_us, 150000 /* silence */);
 }
@@ -371,7 +371,7 @@ static void a_new_incarnation_takes_over_once_the_old_one_is_silent(void **state
     assert_true(accept_one(&order, 7, 5, 1000));
     assert_false(accept_one(&order, 8, 1, 100000));
     assert_true(accept_one(&order, 8, 1, 151000));
-    assert_int_equal(km_peer_order_epoch(&order), 8);
+    assert_int_equal(km_peer_order_incarnation(&order), 8);
     assert_false(accept_one(&order, 7, 6, 152000)); /* delayed, from the earlier incarnation */
 }
 
@@ -389,8 +389,9 @@ static void a_delayed_message_does_not_lock_out_the_current_incarnation(void **s
     assert_true(accept_one(&order, 8, 7, 600000));
     assert_false(accept_one(&order, 7, 901, 900000)); /* a duplicate is still dropped */
 
-    for (uint64_t epoch = 20; epoch < 30; epoch++) /* more incarnations than slots */
-        assert_true(accept_one(&order, epoch, 1, epoch * 1000000));
+    for (uint64_t incarnation = 20; incarnation < 30;
+         incarnation++) /* more incarnations than slots */
+        assert_true(accept_one(&order, incarnation, 1, incarnation * 1000000));
 }
 
 int main(void)

@@ -127,11 +127,11 @@ static void work_is_bounded_and_recommended_counts_fit(void **state)
 
 static void a_use_has_only_the_fields_of_its_operation(void **state)
 {
-#define USE(name, ...) {.operation = KMW__USE__OPERATION__##name, __VA_ARGS__}
+#define USE(name, ...) {.operation = KMW__CRYPTO_REQUEST__OPERATION__##name, __VA_ARGS__}
     static const struct {
         CK_RV rv;
         CK_MECHANISM_TYPE type;
-        Kmw__Use use;
+        Kmw__CryptoRequest use;
     } rows[] = {
         {CKR_SIGNATURE_LEN_RANGE, CKM_SHA256_HMAC, USE(VERIFY, .signature.len = 0)},
         {CKR_ARGUMENTS_BAD, CKM_SHA256_HMAC, USE(SIGN, .signature.len = 32)},

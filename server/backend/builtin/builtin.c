@@ -290,10 +290,10 @@ static enum km_backend_result builtin_reveal(struct km_backend *backend, const K
     return result_from_err(err);
 }
 
-static km_use_fn *use_fn(const struct km_mech *mech, Kmw__Use__Operation operation)
+static km_use_fn *use_fn(const struct km_mech *mech, Kmw__CryptoRequest__Operation operation)
 {
-    bool is_cipher =
-        operation == KMW__USE__OPERATION__ENCRYPT || operation == KMW__USE__OPERATION__DECRYPT;
+    bool is_cipher = operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT ||
+                     operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
 
     switch (mech->scheme) {
     case KM_MS_NONE:
@@ -314,8 +314,8 @@ static km_use_fn *use_fn(const struct km_mech *mech, Kmw__Use__Operation operati
 }
 
 CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *key,
-                            const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                            size_t *ret_len)
+                            const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                            uint8_t **ret, size_t *ret_len)
 {
     km_use_fn *fn = use_fn(mech, use->operation);
 
@@ -324,15 +324,15 @@ CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *ke
 }
 
 static enum km_backend_result builtin_use(struct km_backend *backend, const Kml__Object *object,
-                                          const struct km_mech *mech, const Kmw__Use *use,
+                                          const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                           uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct builtin *b = as_builtin(backend);
     struct km_loaded_key *key = NULL;
     uint8_t *out = NULL;
     size_t out_len = 0;
-    bool needs_private = use->operation == KMW__USE__OPERATION__SIGN ||
-                         use->operation == KMW__USE__OPERATION__DECRYPT;
+    bool needs_private = use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ||
+                         use->operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
     enum km_err err;
     CK_RV rv;
 

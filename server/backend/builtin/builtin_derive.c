@@ -172,17 +172,18 @@ static bool pads_with_zeros(const struct km_mech *mech)
 
 static CK_RV run_cipher(struct km_backend *backend, struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__Mechanism *param,
-                        Kmw__Use__Operation operation, const uint8_t *data, size_t len,
+                        Kmw__CryptoRequest__Operation operation, const uint8_t *data, size_t len,
                         uint8_t **ret, size_t *ret_len)
 {
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     Kmw__Mechanism adjusted = *param;
 
     /* The application cannot know the encoded length of a private key, so data_len is ignored. */
     if (mech->scheme == KM_MS_CCM)
-        adjusted.data_len = operation == KMW__USE__OPERATION__ENCRYPT || len < param->tag_bits / 8
-                                ? len
-                                : len - param->tag_bits / 8;
+        adjusted.data_len =
+            operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT || len < param->tag_bits / 8
+                ? len
+                : len - param->tag_bits / 8;
     use.operation = operation;
     use.mechanism = &adjusted;
     use.data = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)data};
@@ -222,11 +223,12 @@ static CK_RV wrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *with
 
     if (rv == CKR_OK)
         rv = run_cipher(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param,
-                        KMW__USE__OPERATION__ENCRYPT, temporary->raw.data, temporary->len, &head,
-                        &head_len);
+                        KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, temporary->raw.data,
+                        temporary->len, &head, &head_len);
     if (rv == CKR_OK)
         rv = run_cipher(backend, temporary, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
-                        KMW__USE__OPERATION__ENCRYPT, bytes->data, bytes->len, &tail, &tail_len);
+                        KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, bytes->data, bytes->len, &tail,
+                        &tail_len);
     if (rv == CKR_OK) {
         both = malloc(head_len + tail_len);
         rv = both ? CKR_OK : CKR_HOST_MEMORY;
@@ -261,8 +263,8 @@ static CK_RV wrap_with_new_iv(struct km_backend *backend, struct km_loaded_key *
         return CKR_FUNCTION_FAILED;
 
     with_iv.iv = (ProtobufCBinaryData){iv_len, iv};
-    rv = run_cipher(backend, with, mech, &with_iv, KMW__USE__OPERATION__ENCRYPT, bytes->data,
-                    bytes->len, &text, &len);
+    rv = run_cipher(backend, with, mech, &with_iv, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
+                    bytes->data, bytes->len, &text, &len);
     if (rv != CKR_OK)
         return rv;
 
@@ -302,8 +304,8 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct
     else if (rv == CKR_OK && param->generate_iv)
         rv = wrap_with_new_iv(backend, with, mech, param, &bytes, ret, ret_len);
     else if (rv == CKR_OK)
-        rv = run_cipher(backend, with, mech, param, KMW__USE__OPERATION__ENCRYPT, bytes.data,
-                        bytes.len, ret, ret_len);
+        rv = run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
+                        bytes.data, bytes.len, ret, ret_len);
 
     km_secret_free(&bytes);
     return rv;
@@ -352,8 +354,8 @@ static CK_RV decrypt(struct km_backend *backend, struct km_loaded_key *with,
 {
     uint8_t *text = NULL;
     size_t text_len = 0;
-    CK_RV rv = run_cipher(backend, with, mech, param, KMW__USE__OPERATION__DECRYPT, data, len,
-                          &text, &text_len);
+    CK_RV rv = run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, data,
+                          len, &text, &text_len);
 
     return rv == CKR_OK ? move_to_secret(text, text_len, ret) : rv;
 }

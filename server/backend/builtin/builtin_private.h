@@ -23,8 +23,8 @@ enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__M
 
 /* Performs `use` with a loaded key. The caller wipes and frees `*ret`. Errors: see km_use_fn. */
 CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *key,
-                            const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                            size_t *ret_len);
+                            const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                            uint8_t **ret, size_t *ret_len);
 
 /* The functions of struct km_backend_ops that are in builtin_derive.c. */
 enum km_backend_result km_builtin_derive(struct km_backend *backend,

@@ -5,8 +5,8 @@
 #include "server/backend/builtin/crypto.h"
 
 CK_RV km_use_input(const struct km_algorithms *crypto, const struct km_mech *mech,
-                   const Kmw__Use *use, uint8_t buffer[EVP_MAX_MD_SIZE], const uint8_t **ret_data,
-                   size_t *ret_len)
+                   const Kmw__CryptoRequest *use, uint8_t buffer[EVP_MAX_MD_SIZE],
+                   const uint8_t **ret_data, size_t *ret_len)
 {
     unsigned len = 0;
 

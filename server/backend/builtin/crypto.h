@@ -22,8 +22,8 @@
  * client has not done so. `*ret_data` points into `use` or `buffer`. Errors:
  * CKR_FUNCTION_FAILED. */
 CK_RV km_use_input(const struct km_algorithms *crypto, const struct km_mech *mech,
-                   const Kmw__Use *use, uint8_t buffer[EVP_MAX_MD_SIZE], const uint8_t **ret_data,
-                   size_t *ret_len);
+                   const Kmw__CryptoRequest *use, uint8_t buffer[EVP_MAX_MD_SIZE],
+                   const uint8_t **ret_data, size_t *ret_len);
 
 #define KM_DIGEST_INFO_MAX 19 /* bytes */
 
@@ -34,7 +34,7 @@ size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MA
 /* Performs `use`. The caller frees `*ret`; verification has no output. Errors: those of C_Sign,
  * C_Verify, C_Encrypt and C_Decrypt. */
 typedef CK_RV km_use_fn(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                        const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
+                        const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
                         size_t *ret_len);
 km_use_fn km_rsa_use;
 km_use_fn km_ec_use;      /* ECDSA */

@@ -8,7 +8,8 @@
 #include <stdlib.h>
 
 CK_RV km_cipher_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                    const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+                    const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
+                    size_t *ret_len)
 {
     struct km_symmetric_job job = {.algorithms = &crypto->symmetric,
                                    .mech = mech,
@@ -17,12 +18,13 @@ CK_RV km_cipher_use(const struct km_algorithms *crypto, struct km_loaded_key *ke
                                    .key_len = key->raw.len,
                                    .in = use->data.data,
                                    .len = use->data.len,
-                                   .is_encrypt = use->operation == KMW__USE__OPERATION__ENCRYPT,
+                                   .is_encrypt =
+                                       use->operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
                                    .is_part = use->is_part};
     size_t out_size = job.len + KM_SYMMETRIC_GROWTH;
     CK_RV rv;
 
-    if (!job.is_encrypt && use->operation != KMW__USE__OPERATION__DECRYPT)
+    if (!job.is_encrypt && use->operation != KMW__CRYPTO_REQUEST__OPERATION__DECRYPT)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     job.out = malloc(out_size);

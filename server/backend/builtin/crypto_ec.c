@@ -58,7 +58,8 @@ static CK_RV verify(struct km_loaded_key *key, const uint8_t *data, size_t len,
 }
 
 CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+                const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
+                size_t *ret_len)
 {
     static const uint8_t empty[1];
     uint8_t digest[EVP_MAX_MD_SIZE];
@@ -75,9 +76,9 @@ CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
      */
     if (len > key->len)
         len = key->len;
-    if (use->operation == KMW__USE__OPERATION__SIGN)
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)
         rv = sign(key, data, len, ret, ret_len);
-    else if (use->operation == KMW__USE__OPERATION__VERIFY)
+    else if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
         rv = verify(key, data, len, &use->signature);
     else
         rv = CKR_KEY_FUNCTION_NOT_PERMITTED;

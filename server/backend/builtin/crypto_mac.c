@@ -25,7 +25,7 @@ static CK_RV compute(EVP_MAC_CTX *template, const struct km_loaded_key *key,
 
 /* GMAC is the GCM tag of an empty plaintext whose associated data is the message (SP 800-38D 3). */
 static CK_RV gmac(const struct km_algorithms *crypto, const struct km_loaded_key *key,
-                  const Kmw__Use *use, uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
+                  const Kmw__CryptoRequest *use, uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
     Kmw__Mechanism m = *use->mechanism;
     struct km_symmetric_job job = {.algorithms = &crypto->symmetric,
@@ -44,7 +44,7 @@ static CK_RV gmac(const struct km_algorithms *crypto, const struct km_loaded_key
 }
 
 static CK_RV compute_any(const struct km_algorithms *crypto, const struct km_loaded_key *key,
-                         const struct km_mech *mech, const Kmw__Use *use,
+                         const struct km_mech *mech, const Kmw__CryptoRequest *use,
                          uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
     int hash = km_algorithms_hash_index_by_name(mech->md);
@@ -73,20 +73,21 @@ static CK_RV compare(const uint8_t *mac, size_t len, const ProtobufCBinaryData *
 }
 
 CK_RV km_mac_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                 const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+                 const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
+                 size_t *ret_len)
 {
     uint8_t mac[EVP_MAX_MD_SIZE];
     size_t len = 0;
     CK_RV rv;
 
-    if (use->operation != KMW__USE__OPERATION__SIGN &&
-        use->operation != KMW__USE__OPERATION__VERIFY)
+    if (use->operation != KMW__CRYPTO_REQUEST__OPERATION__SIGN &&
+        use->operation != KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     rv = compute_any(crypto, key, mech, use, mac, &len);
     if (mech->param == KM_MP_MAC_LEN)
         len = use->mechanism->mac_len;
-    if (rv == CKR_OK && use->operation == KMW__USE__OPERATION__VERIFY) {
+    if (rv == CKR_OK && use->operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY) {
         rv = compare(mac, len, &use->signature);
     } else if (rv == CKR_OK) {
         *ret = malloc(len);

@@ -8,7 +8,7 @@
 #include "common/crypto/signature.h"
 
 CK_RV km_message_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                     const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
+                     const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
                      size_t *ret_len)
 {
     uint8_t digest[EVP_MAX_MD_SIZE];
@@ -18,10 +18,10 @@ CK_RV km_message_use(const struct km_algorithms *crypto, struct km_loaded_key *k
 
     if (rv != CKR_OK)
         return rv;
-    if (use->operation == KMW__USE__OPERATION__SIGN)
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)
         return km_signature_sign(key->pkey, key->param_set, mech, use->mechanism, data, len, ret,
                                  ret_len);
-    if (use->operation == KMW__USE__OPERATION__VERIFY)
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
         return km_signature_verify(NULL, key->pkey, key->param_set, mech, use->mechanism, data, len,
                                    use->signature.data, use->signature.len);
 

@@ -41,7 +41,7 @@ size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MA
 
 /* The parameters of an operation. An idle context is reused only if all of them are equal. */
 struct settings {
-    Kmw__Use__Operation op;
+    Kmw__CryptoRequest__Operation op;
     enum km_mech_scheme scheme;
     int mgf;  /* PSS and OAEP: an index in km_algorithms.md */
     int hash; /* likewise */
@@ -63,7 +63,7 @@ static int mgf_hash(CK_RSA_PKCS_MGF_TYPE mgf)
 }
 
 static CK_RV read_settings(const struct km_loaded_key *key, const struct km_mech *mech,
-                           const Kmw__Use *use, struct settings *s)
+                           const Kmw__CryptoRequest *use, struct settings *s)
 {
     const Kmw__Mechanism *m = use->mechanism;
     size_t digest_len = 0;
@@ -85,16 +85,16 @@ static CK_RV read_settings(const struct km_loaded_key *key, const struct km_mech
     return CKR_OK;
 }
 
-static bool init_operation(EVP_PKEY_CTX *ctx, Kmw__Use__Operation op)
+static bool init_operation(EVP_PKEY_CTX *ctx, Kmw__CryptoRequest__Operation op)
 {
     switch (op) {
-    case KMW__USE__OPERATION__SIGN:
+    case KMW__CRYPTO_REQUEST__OPERATION__SIGN:
         return EVP_PKEY_sign_init(ctx) == 1;
-    case KMW__USE__OPERATION__VERIFY:
+    case KMW__CRYPTO_REQUEST__OPERATION__VERIFY:
         return EVP_PKEY_verify_init(ctx) == 1;
-    case KMW__USE__OPERATION__ENCRYPT:
+    case KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT:
         return EVP_PKEY_encrypt_init(ctx) == 1;
-    case KMW__USE__OPERATION__DECRYPT:
+    case KMW__CRYPTO_REQUEST__OPERATION__DECRYPT:
         return EVP_PKEY_decrypt_init(ctx) == 1;
     default:
         return false;
@@ -153,7 +153,7 @@ static bool was_too_large(void)
 /* Returns the bytes to sign or verify, which point into `use` or `info`. For PKCS#1 v1.5 with a
  * hash they are the DigestInfo. */
 static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_loaded_key *key,
-                            const struct km_mech *mech, const Kmw__Use *use,
+                            const struct km_mech *mech, const Kmw__CryptoRequest *use,
                             const struct settings *s, uint8_t info[MODULUS_MAX],
                             const uint8_t **ret, size_t *ret_len)
 {
@@ -193,8 +193,8 @@ static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_
 }
 
 static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                  const struct km_mech *mech, const Kmw__Use *use, const struct settings *s,
-                  uint8_t **ret, size_t *ret_len)
+                  const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                  const struct settings *s, uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t empty[1];
     uint8_t info[MODULUS_MAX];
@@ -223,7 +223,8 @@ static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
 }
 
 static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                    const struct km_mech *mech, const Kmw__Use *use, const struct settings *s)
+                    const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                    const struct settings *s)
 {
     static const uint8_t empty[1];
     uint8_t info[MODULUS_MAX];
@@ -261,8 +262,8 @@ static size_t plaintext_max(const struct km_loaded_key *key, const struct settin
 }
 
 static CK_RV encrypt_or_decrypt(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                                const Kmw__Use *use, const struct settings *s, uint8_t **ret,
-                                size_t *ret_len)
+                                const Kmw__CryptoRequest *use, const struct settings *s,
+                                uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t empty[1];
     const ProtobufCBinaryData *data = &use->data;
@@ -270,7 +271,7 @@ static CK_RV encrypt_or_decrypt(const struct km_algorithms *crypto, struct km_lo
     const uint8_t *in = data->data ? data->data : empty;
     uint8_t number[MODULUS_MAX];
     size_t in_len = data->len;
-    bool is_encrypt = s->op == KMW__USE__OPERATION__ENCRYPT;
+    bool is_encrypt = s->op == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
     bool has_label = s->scheme == KM_MS_OAEP && label->len > 0;
     size_t out_len = key->len;
     uint8_t *out = NULL;
@@ -331,7 +332,8 @@ out:
 }
 
 CK_RV km_rsa_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
-                 const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+                 const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
+                 size_t *ret_len)
 {
     struct settings s;
     CK_RV rv = read_settings(key, mech, use, &s);
@@ -340,10 +342,10 @@ CK_RV km_rsa_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
         return rv;
 
     switch (use->operation) {
-    case KMW__USE__OPERATION__SIGN:
+    case KMW__CRYPTO_REQUEST__OPERATION__SIGN:
         rv = sign(crypto, key, mech, use, &s, ret, ret_len);
         break;
-    case KMW__USE__OPERATION__VERIFY:
+    case KMW__CRYPTO_REQUEST__OPERATION__VERIFY:
         rv = verify(crypto, key, mech, use, &s);
         break;
     default:

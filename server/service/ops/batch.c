@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Batches: several Use requests in one message. Each member is a separate call with its own
+ * Batches: several CryptoRequests in one message. Each member is a separate call with its own
  * checks, audit record and result. The receiving thread runs quick members in order. Members
  * with HSM keys go to the HSM pool, and the thread that finishes the last one sends the reply.
  *

@@ -16,14 +16,14 @@
 static enum km_flow use_key(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
-    Kmw__Use use = *call->in->use;
+    Kmw__CryptoRequest use = *call->in->use;
     uint8_t *data = NULL;
     size_t len = 0;
     struct km_error error = {0};
 
     /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
-    if (use.operation == KMW__USE__OPERATION__SIGN_RECOVER)
-        use.operation = KMW__USE__OPERATION__SIGN;
+    if (use.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
+        use.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
 
     enum km_backend_result result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record,
                                                       call->mech, &use, &data, &len, &error);
@@ -49,13 +49,13 @@ static bool is_batchable(const struct km_call *call, enum km_cost_class cost)
 static enum km_flow parse_use(struct km_call *call)
 {
     static const enum km_action actions[] = {
-        [KMW__USE__OPERATION__SIGN] = KM_ACTION_SIGN,
-        [KMW__USE__OPERATION__VERIFY] = KM_ACTION_VERIFY,
-        [KMW__USE__OPERATION__ENCRYPT] = KM_ACTION_ENCRYPT,
-        [KMW__USE__OPERATION__DECRYPT] = KM_ACTION_DECRYPT,
-        [KMW__USE__OPERATION__SIGN_RECOVER] = KM_ACTION_SIGN_RECOVER,
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN] = KM_ACTION_SIGN,
+        [KMW__CRYPTO_REQUEST__OPERATION__VERIFY] = KM_ACTION_VERIFY,
+        [KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT] = KM_ACTION_ENCRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__DECRYPT] = KM_ACTION_DECRYPT,
+        [KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER] = KM_ACTION_SIGN_RECOVER,
     };
-    const Kmw__Use *use = call->in->use;
+    const Kmw__CryptoRequest *use = call->in->use;
 
     if ((unsigned)use->operation >= sizeof(actions) / sizeof(actions[0]))
         return km_call_rv(call, CKR_MECHANISM_INVALID, "unknown cryptographic operation");
@@ -68,9 +68,9 @@ static enum km_flow parse_use(struct km_call *call)
 
 static enum km_flow execute_use(struct km_call *call)
 {
-    const Kmw__Use *use = call->in->use;
+    const Kmw__CryptoRequest *use = call->in->use;
     const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
-    enum km_cost_class cost = km_mech_cost_class(call->mech, key->facts.metadata, use);
+    enum km_cost_class cost = km_mech_cost_class(call->mech, key->policy_object.metadata, use);
     bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call);
 
     if (is_batchable(call, cost))

@@ -195,20 +195,21 @@ static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_AT
 static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__HsmAdoptReply *out)
 {
     struct km_error error = {0};
-    struct km_key_claim claim;
+    struct km_key_location location;
 
-    if (!km_store_key_claim(call->service->store, km_fingerprint_from(out->fingerprint), &claim))
+    if (!km_store_locate_key(call->service->store, km_fingerprint_from(out->fingerprint),
+                             &location))
         return KM_FLOW_CONTINUE;
 
-    if (claim.is_revoked || memcmp(claim.token.id, call->token.id, KM_ID_LEN) != 0 ||
-        !has_adopted_record(call, claim.id)) {
+    if (location.is_revoked || memcmp(location.token.id, call->token.id, KM_ID_LEN) != 0 ||
+        !has_adopted_record(call, location.id)) {
         km_fail_rv(&error, CKR_ACTION_PROHIBITED, "the key %s token '%s'",
-                   claim.is_revoked ? "is suspended or revoked in" : "already belongs to",
-                   claim.token.label);
+                   location.is_revoked ? "is suspended or revoked in" : "already belongs to",
+                   location.token.label);
         return km_call_fail(call, &error);
     }
 
-    const struct km_object *stored = km_store_object(call->service->store, claim.id);
+    const struct km_object *stored = km_store_object(call->service->store, location.id);
     if (!stored)
         return KM_FLOW_CONTINUE;
     if (!km_call_own_object(call, stored))

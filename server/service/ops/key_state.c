@@ -43,7 +43,7 @@ static ProtobufCBinaryData fingerprint_of(const struct km_object *key)
 static enum km_flow put_key(struct km_call *call, const struct km_resolved_object *key)
 {
     const struct km_object *object = key->stored;
-    const Kml__Metadata *metadata = key->facts.metadata;
+    const Kml__Metadata *metadata = key->policy_object.metadata;
     Kmw__KeyListReply *out = call->out.key_list;
 
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
@@ -83,7 +83,7 @@ static enum km_flow reply_page(struct km_call *call, const struct km_page *page)
     kmw__key_list_reply__init(out);
     out->keys = keys;
     if (page->has_more)
-        out->next = page->objects[page->n_objects - 1].facts.metadata->id;
+        out->next = page->objects[page->n_objects - 1].policy_object.metadata->id;
 
     call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
     call->out.key_list = out;
@@ -255,7 +255,7 @@ static enum km_flow name_one_copy(struct km_call *call, struct km_fingerprint fi
 
     KM_STEP(km_resolve_stored(call, stored, &key));
 
-    body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.facts.metadata->id;
+    body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.policy_object.metadata->id;
     body->n_ids = 1;
     return KM_FLOW_CONTINUE;
 }

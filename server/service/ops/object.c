@@ -125,7 +125,7 @@ static enum km_flow execute_destroy(struct km_call *call)
     Kml__Command command = KML__COMMAND__INIT;
 
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
-    body.id = call->listed[0].facts.metadata->id;
+    body.id = call->listed[0].policy_object.metadata->id;
     command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
     command.object_destroy = &body;
     return km_change_commit(call, &command);
@@ -146,7 +146,7 @@ static enum km_flow parse_get(struct km_call *call)
 static enum km_flow prepare_get(struct km_call *call)
 {
     if (call->in->object_get->with_secrets &&
-        !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->facts.metadata))
+        !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->policy_object.metadata))
         call->action = KM_ACTION_OBJECT_EXPORT;
     return KM_FLOW_CONTINUE;
 }
@@ -170,7 +170,7 @@ static enum km_flow execute_get(struct km_call *call)
     }
 
     KM_STEP(km_reply_objects(call, 1));
-    KM_STEP(km_reply_object(call, &object->facts, secrets));
+    KM_STEP(km_reply_object(call, &object->policy_object, secrets));
     return km_call_rv(call, CKR_OK, NULL);
 }
 
@@ -188,7 +188,7 @@ static enum km_flow execute_find(struct km_call *call)
 
     KM_STEP(km_reply_objects(call, page.n_objects));
     for (size_t i = 0; i < page.n_objects; i++)
-        KM_STEP(km_reply_object(call, &page.objects[i].facts, NULL));
+        KM_STEP(km_reply_object(call, &page.objects[i].policy_object, NULL));
     call->out.objects->more = page.has_more;
     return km_call_rv(call, CKR_OK, NULL);
 }

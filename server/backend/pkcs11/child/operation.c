@@ -121,16 +121,16 @@ CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km
 
 /* Computes the HSM's input: the message, its hash, or the hash in a DigestInfo. */
 static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded_key *key,
-                        const struct km_mech *mech, const Kmw__Use *use, uint8_t buffer[INFO_MAX],
-                        const uint8_t **ret, size_t *ret_len)
+                        const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                        uint8_t buffer[INFO_MAX], const uint8_t **ret, size_t *ret_len)
 {
     uint8_t digest[EVP_MAX_MD_SIZE];
     CK_RV rv;
 
     *ret = use->data.data;
     *ret_len = use->data.len;
-    if (use->operation != KMW__USE__OPERATION__SIGN &&
-        use->operation != KMW__USE__OPERATION__VERIFY)
+    if (use->operation != KMW__CRYPTO_REQUEST__OPERATION__SIGN &&
+        use->operation != KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
         return CKR_OK;
 
     rv = km_use_input(&p11->crypto, mech, use, digest, ret, ret_len);
@@ -162,27 +162,27 @@ static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded_key *ke
 }
 
 static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                 struct km_p11_mechanism *translated, const Kmw__Use *use, const uint8_t *data,
-                 size_t len, uint8_t *out, CK_ULONG *out_len)
+                 struct km_p11_mechanism *translated, const Kmw__CryptoRequest *use,
+                 const uint8_t *data, size_t len, uint8_t *out, CK_ULONG *out_len)
 {
     const CK_FUNCTION_LIST *f = p11->library.f;
     CK_BYTE *in = (CK_BYTE *)(uintptr_t)data;
     CK_RV rv;
 
     switch (use->operation) {
-    case KMW__USE__OPERATION__SIGN:
+    case KMW__CRYPTO_REQUEST__OPERATION__SIGN:
         rv = f->C_SignInit(session, &translated->mechanism, key);
         return rv == CKR_OK ? f->C_Sign(session, in, len, out, out_len)
                             : km_p11_detect_full_tpm(p11, rv);
-    case KMW__USE__OPERATION__VERIFY:
+    case KMW__CRYPTO_REQUEST__OPERATION__VERIFY:
         rv = f->C_VerifyInit(session, &translated->mechanism, key);
         *out_len = 0;
         return rv == CKR_OK ? f->C_Verify(session, in, len, use->signature.data, use->signature.len)
                             : rv;
-    case KMW__USE__OPERATION__ENCRYPT:
+    case KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT:
         rv = f->C_EncryptInit(session, &translated->mechanism, key);
         return rv == CKR_OK ? f->C_Encrypt(session, in, len, out, out_len) : rv;
-    case KMW__USE__OPERATION__DECRYPT:
+    case KMW__CRYPTO_REQUEST__OPERATION__DECRYPT:
         rv = f->C_DecryptInit(session, &translated->mechanism, key);
         return rv == CKR_OK ? f->C_Decrypt(session, in, len, out, out_len)
                             : km_p11_detect_full_tpm(p11, rv);
@@ -192,7 +192,7 @@ static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
 }
 
 static CK_RV apply(struct km_p11 *p11, const struct km_loaded_key *key, const struct km_mech *mech,
-                   const Kmw__Use *use, ProtobufCBinaryData *ret)
+                   const Kmw__CryptoRequest *use, ProtobufCBinaryData *ret)
 {
     static const uint8_t nothing[1];
     uint8_t buffer[INFO_MAX];
@@ -210,7 +210,7 @@ static CK_RV apply(struct km_p11 *p11, const struct km_loaded_key *key, const st
     if (rv != CKR_OK)
         return rv;
 
-    out_len = OUT_EXTRA + (use->operation == KMW__USE__OPERATION__SIGN ? 0 : len);
+    out_len = OUT_EXTRA + (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ? 0 : len);
     out = malloc(out_len);
     rv = out ? km_operation_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
@@ -227,11 +227,12 @@ static CK_RV apply(struct km_p11 *p11, const struct km_loaded_key *key, const st
 }
 
 /* A general error from a healthy HSM means that the input was invalid. */
-static CK_RV invalid_input_rv(Kmw__Use__Operation operation)
+static CK_RV invalid_input_rv(Kmw__CryptoRequest__Operation operation)
 {
-    if (operation == KMW__USE__OPERATION__DECRYPT)
+    if (operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT)
         return CKR_ENCRYPTED_DATA_INVALID;
-    return operation == KMW__USE__OPERATION__VERIFY ? CKR_SIGNATURE_INVALID : CKR_DATA_LEN_RANGE;
+    return operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY ? CKR_SIGNATURE_INVALID
+                                                               : CKR_DATA_LEN_RANGE;
 }
 
 enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Request *request,

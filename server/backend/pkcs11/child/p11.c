@@ -305,15 +305,15 @@ static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
 }
 
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
-                     const Kmw__Use *signed_use, const ProtobufCBinaryData *signature)
+                     const Kmw__CryptoRequest *signed_use, const ProtobufCBinaryData *signature)
 {
     struct km_loaded_key *public = km_loaded_key_new(CKO_PUBLIC_KEY, metadata->key_type);
-    Kmw__Use use = *signed_use;
+    Kmw__CryptoRequest use = *signed_use;
     uint8_t *nothing = NULL;
     size_t len = 0;
     CK_RV rv = CKR_HOST_MEMORY;
 
-    use.operation = KMW__USE__OPERATION__VERIFY;
+    use.operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
     use.signature = *signature;
     if (public && km_pubkey_load(metadata, &public->pkey) == CKR_OK) {
         public->param_set = km_metadata_param_set(metadata);
@@ -345,7 +345,7 @@ enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *reques
         metadata && !km_hsm_is_adopted(request->object) ? signing_mech(metadata) : NULL;
     struct km_loaded_key *key = NULL;
     enum km_backend_result result;
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     uint8_t nonce[NONCE_LEN];
 
     error->rv = CKR_ARGUMENTS_BAD;

@@ -238,7 +238,7 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__M
 
 /* True if the public key in `metadata` verifies `signature` over the data of `signed_use`. */
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
-                     const Kmw__Use *signed_use, const ProtobufCBinaryData *signature);
+                     const Kmw__CryptoRequest *signed_use, const ProtobufCBinaryData *signature);
 
 /* True if keymoot wraps keys in an HSM with this mechanism, provided that the HSM supports it. */
 bool km_p11_can_wrap_with(const struct km_mech *mech);

@@ -164,7 +164,7 @@ static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_
                           uint8_t *challenge)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    Kmw__Use use = KMW__USE__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     struct response response;
 
     CK_RV rv = respond(p11, metadata, key, challenge, &response);

@@ -119,8 +119,9 @@ static void describe_temporary(struct km_attrs *attrs, bool wraps)
 }
 
 static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                          struct km_p11_mechanism *oaep, CK_ULONG bits, CK_OBJECT_HANDLE with,
-                          CK_OBJECT_HANDLE key, uint8_t *ret, CK_ULONG *ret_len)
+                          struct km_p11_mechanism *oaep, CK_ULONG bits,
+                          CK_OBJECT_HANDLE wrapping_key, CK_OBJECT_HANDLE key, uint8_t *ret,
+                          CK_ULONG *ret_len)
 {
     CK_FUNCTION_LIST *f = p11->library.f;
     CK_MECHANISM generate = {CKM_AES_KEY_GEN, NULL, 0};
@@ -136,7 +137,7 @@ static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     rv = f->C_GenerateKey(session, &generate, attrs.list, attrs.n, &temporary);
     if (rv == CKR_OK)
-        rv = f->C_WrapKey(session, &oaep->mechanism, with, temporary, ret, &head_len);
+        rv = f->C_WrapKey(session, &oaep->mechanism, wrapping_key, temporary, ret, &head_len);
     if (rv == CKR_OK) {
         tail_len = *ret_len - head_len;
         rv = f->C_WrapKey(session, &kwp, temporary, key, ret + head_len, &tail_len);
@@ -149,7 +150,7 @@ static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
 }
 
 static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech,
-                  const Kmw__Mechanism *param, CK_OBJECT_HANDLE with, CK_OBJECT_HANDLE key,
+                  const Kmw__Mechanism *param, CK_OBJECT_HANDLE wrapping_key, CK_OBJECT_HANDLE key,
                   ProtobufCBinaryData *ret)
 {
     CK_ULONG len = WRAPPED_MAX;
@@ -159,9 +160,11 @@ static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
                    : CKR_HOST_MEMORY;
 
     if (rv == CKR_OK)
-        rv = mech->scheme == KM_MS_RSA_AES_WRAP
-                 ? wrap_rsa_aes(p11, session, &translated, param->bits, with, key, out, &len)
-                 : p11->library.f->C_WrapKey(session, &translated.mechanism, with, key, out, &len);
+        rv =
+            mech->scheme == KM_MS_RSA_AES_WRAP
+                ? wrap_rsa_aes(p11, session, &translated, param->bits, wrapping_key, key, out, &len)
+                : p11->library.f->C_WrapKey(session, &translated.mechanism, wrapping_key, key, out,
+                                            &len);
     if (rv == CKR_OK)
         *ret = (ProtobufCBinaryData){len, out};
     else
@@ -173,7 +176,7 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
                                    struct km_p11_reply *ret, struct km_error *error)
 {
     const struct km_mech *mech = km_mech(request->mechanism);
-    struct operand with = {KM_NO_OBJECT, NULL};
+    struct operand wrapping_key = {KM_NO_OBJECT, NULL};
     struct operand key = {KM_NO_OBJECT, NULL};
     enum km_backend_result result = KM_BE_OK;
     CK_SESSION_HANDLE session;
@@ -191,17 +194,18 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
     if (rv != CKR_OK)
         return km_p11_map_error(p11, rv, "wrapping a key", KM_BE_UNAVAILABLE, error);
     if (request->object->seal.len > 0)
-        result = load(p11, request->object, &with, error);
+        result = load(p11, request->object, &wrapping_key, error);
     else
-        rv = import_public(p11, session, request->object, &with);
+        rv = import_public(p11, session, request->object, &wrapping_key);
     if (result == KM_BE_OK && rv == CKR_OK && request->other)
         result = load(p11, request->other, &key, error);
     else if (result == KM_BE_OK && rv == CKR_OK)
         rv = import_builtin(p11, session, request, &key);
     if (result == KM_BE_OK && rv == CKR_OK)
-        rv = wrap(p11, session, mech, request->param, with.handle, key.handle, &ret->message.data);
+        rv = wrap(p11, session, mech, request->param, wrapping_key.handle, key.handle,
+                  &ret->message.data);
 
-    release(p11, session, &with);
+    release(p11, session, &wrapping_key);
     release(p11, session, &key);
     km_library_session_release(&p11->library, session, rv);
     return result == KM_BE_OK ? km_p11_map_error(p11, rv, "wrapping a key", KM_BE_ARG, error)
@@ -319,7 +323,7 @@ static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
 }
 
 static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                            struct km_p11_mechanism *oaep, const struct km_loaded_key *with,
+                            struct km_p11_mechanism *oaep, const struct km_loaded_key *wrapping_key,
                             const ProtobufCBinaryData *wrapped, struct km_attrs *attrs,
                             CK_OBJECT_HANDLE *ret)
 {
@@ -330,11 +334,11 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
     CK_RV rv;
 
     describe_temporary(&temporary_attrs, false);
-    rv = f->C_UnwrapKey(session, &oaep->mechanism, with->handle, wrapped->data, with->len,
-                        temporary_attrs.list, temporary_attrs.n, &temporary);
+    rv = f->C_UnwrapKey(session, &oaep->mechanism, wrapping_key->handle, wrapped->data,
+                        wrapping_key->len, temporary_attrs.list, temporary_attrs.n, &temporary);
     if (rv == CKR_OK)
-        rv = f->C_UnwrapKey(session, &kwp, temporary, wrapped->data + with->len,
-                            wrapped->len - with->len, attrs->list, attrs->n, ret);
+        rv = f->C_UnwrapKey(session, &kwp, temporary, wrapped->data + wrapping_key->len,
+                            wrapped->len - wrapping_key->len, attrs->list, attrs->n, ret);
     if (temporary != KM_NO_OBJECT)
         f->C_DestroyObject(session, temporary);
     return rv;
@@ -343,13 +347,13 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
 /* The arguments of an application's C_UnwrapKey. */
 struct unwrapping {
     const struct km_mech *mech;
-    const struct km_loaded_key *with;
+    const struct km_loaded_key *wrapping_key;
     Kmh__Request *request;
 };
 
 static CK_RV check_wrapped_len(const struct unwrapping *u, struct km_error *error)
 {
-    size_t rsa_len = u->mech->scheme == KM_MS_RSA_AES_WRAP ? u->with->len : 0;
+    size_t rsa_len = u->mech->scheme == KM_MS_RSA_AES_WRAP ? u->wrapping_key->len : 0;
 
     if (u->request->data.len > rsa_len && u->request->data.len <= rsa_len + UNWRAP_MAX)
         return CKR_OK;
@@ -365,7 +369,7 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
 {
     const ProtobufCBinaryData *wrapped = &u->request->data;
     struct km_attrs attrs = {.n = 0};
-    struct km_key_template_storage text;
+    struct km_key_template_storage storage;
     struct km_p11_mechanism translated;
     CK_RV rv = km_p11_translate_mechanism(p11->library.conf, u->mech, u->request->param, false,
                                           &translated);
@@ -376,10 +380,10 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
         return rv;
 
     km_key_template(p11->library.conf, u->request->metadata,
-                    disposition == KM_DISPOSITION_KEEP /* token */, disposition, &text, &attrs);
+                    disposition == KM_DISPOSITION_KEEP /* token */, disposition, &storage, &attrs);
     rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
-             ? unwrap_rsa_aes(p11, session, &translated, u->with, wrapped, &attrs, ret)
-             : p11->library.f->C_UnwrapKey(session, &translated.mechanism, u->with->handle,
+             ? unwrap_rsa_aes(p11, session, &translated, u->wrapping_key, wrapped, &attrs, ret)
+             : p11->library.f->C_UnwrapKey(session, &translated.mechanism, u->wrapping_key->handle,
                                            wrapped->data, wrapped->len, attrs.list, attrs.n, ret);
     return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11) ? CKR_WRAPPED_KEY_INVALID
                                                                            : rv;
@@ -399,7 +403,7 @@ static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session,
     if (u->mech->scheme == KM_MS_KW || (u->mech->scheme == KM_MS_KWP && is_aes))
         return u->request->data.len - SEMIBLOCK;
     if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
-        return u->request->data.len - u->with->len - SEMIBLOCK;
+        return u->request->data.len - u->wrapping_key->len - SEMIBLOCK;
 
     return km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
 }
@@ -474,7 +478,7 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
     const struct km_mech *mech = km_mech(request->mechanism);
-    struct km_loaded_key *with = NULL;
+    struct km_loaded_key *wrapping_key = NULL;
     CK_SESSION_HANDLE session;
     enum km_backend_result result;
     CK_RV rv;
@@ -486,16 +490,16 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
     if (!km_p11_is_readable(request->metadata) && !km_p11_can_store(p11, request->metadata, error))
         return KM_BE_UNSUPPORTED;
 
-    result = km_p11_load(p11, request->object, &with, error);
+    result = km_p11_load(p11, request->object, &wrapping_key, error);
     if (result != KM_BE_OK)
         return result;
 
     rv = km_library_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
-        rv = unwrap(p11, session, &(struct unwrapping){mech, with, request}, ret, error);
+        rv = unwrap(p11, session, &(struct unwrapping){mech, wrapping_key, request}, ret, error);
         km_library_session_release(&p11->library, session, rv);
     }
 
-    km_loaded_key_release(with);
+    km_loaded_key_release(wrapping_key);
     return km_p11_map_error(p11, rv, "unwrapping a key", KM_BE_ARG, error);
 }

@@ -248,7 +248,7 @@ static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech 
 }
 
 static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Object *object,
-                                      const struct km_mech *mech, const Kmw__Use *use,
+                                      const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                       uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct hsm *h = of(backend);
@@ -260,7 +260,7 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
     request.op = KMH__REQUEST__OP__USE;
     request.mechanism = mech->type;
     request.object = (Kml__Object *)(uintptr_t)object;
-    request.use = (Kmw__Use *)(uintptr_t)use;
+    request.use = (Kmw__CryptoRequest *)(uintptr_t)use;
 
     Kmh__Reply *reply =
         admit(h, NULL, error) ? km_supervisor_request(h->supervisor, &request, error) : NULL;

@@ -130,7 +130,7 @@ static void reap_child(struct km_supervisor *supervisor)
 static void stop_child(struct km_supervisor *supervisor)
 {
     pthread_mutex_lock(&supervisor->lock);
-    supervisor->generation++;
+    supervisor->incarnation++;
     supervisor->status.is_busy = false;
 
     while (supervisor->n_idle > 0)

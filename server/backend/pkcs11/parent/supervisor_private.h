@@ -52,7 +52,7 @@ struct km_supervisor {
     size_t n_idle;
     int busy[BUSY_MAX]; /* borrowed descriptors; closed only under the lock */
     size_t n_busy;
-    unsigned generation;     /* counts child processes; channels of older ones are closed */
+    unsigned incarnation;    /* counts child processes; channels of older ones are closed */
     struct km_error failure; /* why the process must be replaced; empty if it need not */
     bool is_stopping;
     bool is_interrupted;

@@ -34,16 +34,16 @@ static bool has_idle_channel(const struct km_supervisor *supervisor)
 }
 
 static void take_idle(struct km_supervisor *supervisor, struct km_ipc_channel *ret,
-                      unsigned *ret_generation)
+                      unsigned *ret_incarnation)
 {
     *ret = supervisor->idle[--supervisor->n_idle];
     supervisor->busy[supervisor->n_busy++] = ret->fd;
-    *ret_generation = supervisor->generation;
+    *ret_incarnation = supervisor->incarnation;
 }
 
 /* Borrows a channel, waiting up to WAIT_MS if all are in use. Sets `error` on failure. */
 static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel *ret,
-                         unsigned *ret_generation, struct km_error *error)
+                         unsigned *ret_incarnation, struct km_error *error)
 {
     struct timespec until = km_clock_after(CLOCK_MONOTONIC, WAIT_MS);
     bool is_taken;
@@ -54,7 +54,7 @@ static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel
         rc = pthread_cond_timedwait(&supervisor->free, &supervisor->lock, &until);
     is_taken = has_idle_channel(supervisor);
     if (is_taken)
-        take_idle(supervisor, ret, ret_generation);
+        take_idle(supervisor, ret, ret_incarnation);
     else if (supervisor->status.is_busy)
         km_error_set(error, BUSY_REASON);
     else if (supervisor->status.state == KM_HSM_UP)
@@ -67,10 +67,10 @@ static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel
 }
 
 /* Asks the supervisor thread to replace the process. Requires the lock. */
-static void report_failure(struct km_supervisor *supervisor, unsigned generation,
+static void report_failure(struct km_supervisor *supervisor, unsigned incarnation,
                            const struct km_error *error)
 {
-    if (generation != supervisor->generation || supervisor->failure.reason[0] != '\0')
+    if (incarnation != supervisor->incarnation || supervisor->failure.reason[0] != '\0')
         return;
 
     km_error_set(&supervisor->failure, "%s",
@@ -90,18 +90,18 @@ static void remove_busy(struct km_supervisor *supervisor, int fd)
 
 /* Returns a borrowed channel. One that cannot be reused causes a restart of its process. */
 static void return_channel(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
-                           unsigned generation, bool is_reusable, const struct km_error *error)
+                           unsigned incarnation, bool is_reusable, const struct km_error *error)
 {
     bool is_kept;
 
     pthread_mutex_lock(&supervisor->lock);
     remove_busy(supervisor, channel->fd);
-    is_kept = is_reusable && generation == supervisor->generation;
+    is_kept = is_reusable && incarnation == supervisor->incarnation;
     if (is_kept) {
         supervisor->idle[supervisor->n_idle++] = *channel;
         pthread_cond_signal(&supervisor->free);
     } else {
-        report_failure(supervisor, generation, error);
+        report_failure(supervisor, incarnation, error);
         km_ipc_fini(channel);
     }
     pthread_mutex_unlock(&supervisor->lock);
@@ -147,11 +147,11 @@ static void explain(enum km_err err, const Kmh__Reply *reply, struct km_error *e
 /* --- requests that a key generation blocks --- */
 
 static void abandon(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
-                    unsigned generation, unsigned timeout_ms)
+                    unsigned incarnation, unsigned timeout_ms)
 {
     pthread_mutex_lock(&supervisor->lock);
     remove_busy(supervisor, channel->fd);
-    if (generation == supervisor->generation)
+    if (incarnation == supervisor->incarnation)
         supervisor->abandoned[supervisor->n_abandoned++] =
             (struct abandoned_request){*channel, km_now_ms(), timeout_ms};
     else
@@ -195,7 +195,7 @@ void km_supervisor_recover_abandoned(struct km_supervisor *supervisor)
         enum km_err err = km_supervisor_receive(&channel, SLICE_MS, &reply);
 
         explain(err, reply, &error);
-        return_channel(supervisor, &channel, supervisor->generation, err == KM_OK, &error);
+        return_channel(supervisor, &channel, supervisor->incarnation, err == KM_OK, &error);
         km_supervisor_release(reply);
     }
 }
@@ -236,14 +236,14 @@ static void defer_removal(struct km_supervisor *supervisor, const Kmh__Request *
 
 /* Takes a deferred removal and a channel for it, without waiting. NULL if either is missing. */
 static Kmh__Request *take_deferred(struct km_supervisor *supervisor, struct km_ipc_channel *ret,
-                                   unsigned *ret_generation)
+                                   unsigned *ret_incarnation)
 {
     Kmh__Request *request = NULL;
 
     pthread_mutex_lock(&supervisor->lock);
     if (supervisor->n_deferred > 0 && has_idle_channel(supervisor)) {
         request = supervisor->deferred[--supervisor->n_deferred];
-        take_idle(supervisor, ret, ret_generation);
+        take_idle(supervisor, ret, ret_incarnation);
     }
     pthread_mutex_unlock(&supervisor->lock);
     return request;
@@ -257,9 +257,9 @@ void km_supervisor_send_deferred(struct km_supervisor *supervisor)
         struct km_error error = {0};
         Kmh__Reply *reply = NULL;
         struct km_ipc_channel channel;
-        unsigned generation;
+        unsigned incarnation;
 
-        Kmh__Request *request = take_deferred(supervisor, &channel, &generation);
+        Kmh__Request *request = take_deferred(supervisor, &channel, &incarnation);
         if (!request)
             return;
 
@@ -268,12 +268,12 @@ void km_supervisor_send_deferred(struct km_supervisor *supervisor)
 
         /* Waiting longer would delay the health checks. */
         if (err == KM_ERR_TIMEOUT) {
-            abandon(supervisor, &channel, generation, LONG_REQUEST_MS);
+            abandon(supervisor, &channel, incarnation, LONG_REQUEST_MS);
             return;
         }
 
         explain(err, reply, &error);
-        return_channel(supervisor, &channel, generation,
+        return_channel(supervisor, &channel, incarnation,
                        err == KM_OK && reply->result != KM_BE_UNAVAILABLE, &error);
         km_supervisor_release(reply);
     }
@@ -347,11 +347,11 @@ Kmh__Reply *km_supervisor_request(struct km_supervisor *supervisor, const Kmh__R
 {
     Kmh__Reply *reply = NULL;
     struct km_ipc_channel channel;
-    unsigned generation;
+    unsigned incarnation;
     enum km_err err;
 
     error->reason[0] = '\0';
-    if (!take_channel(supervisor, &channel, &generation, error)) {
+    if (!take_channel(supervisor, &channel, &incarnation, error)) {
         defer_removal(supervisor, request, error);
         return NULL;
     }
@@ -362,14 +362,14 @@ Kmh__Reply *km_supervisor_request(struct km_supervisor *supervisor, const Kmh__R
         err = exchange(supervisor, &channel, request, timeout_of(request), &reply);
     if (err == KM_ERR_BUSY) {
         explain(err, NULL, error);
-        abandon(supervisor, &channel, generation, timeout_of(request));
+        abandon(supervisor, &channel, incarnation, timeout_of(request));
         return NULL;
     }
 
     explain(err, reply, error);
     if (reply)
         km_supervisor_take_status(supervisor, reply->status);
-    return_channel(supervisor, &channel, generation,
+    return_channel(supervisor, &channel, incarnation,
                    err == KM_OK && reply->result != KM_BE_UNAVAILABLE, error);
     return reply;
 }
