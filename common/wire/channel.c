@@ -165,7 +165,7 @@ static enum km_err begin_frame(struct km_channel *channel, enum kind kind)
     if (io->out_cap == 0) {
         io->out = malloc(1024);
         if (!io->out)
-            return KM_ERR_NOMEM;
+            return refuse(channel, KM_ERR_NOMEM, km_err_text(KM_ERR_NOMEM));
         io->out_cap = 1024;
     }
 
@@ -308,7 +308,7 @@ static enum km_err reserve_plain(struct km_channel *channel, size_t size)
 
     uint8_t *plain = malloc(size);
     if (!plain)
-        return KM_ERR_NOMEM;
+        return refuse(channel, KM_ERR_NOMEM, km_err_text(KM_ERR_NOMEM));
 
     free(channel->plain); /* wiped already */
     channel->plain = plain;
