@@ -110,7 +110,7 @@ enum cli_exit cli_cluster_auto_promote(const struct cli_command *self, int argc,
         code = cluster_call(client, &request, &reply);
 
     if (code == CLI_OK && voters > 0)
-        printf("automatic promotion is on: target of %u voters, each replaced after %u s down\n",
+        printf("automatic promotion is on: target of %u voters, each replaced if down for %u s\n",
                voters, after_s);
     else if (code == CLI_OK)
         printf("automatic promotion is off\n");

@@ -234,7 +234,7 @@ static void print_text(const Kmw__ClusterStatusReply *status, struct cli_table *
     print_backup(status);
     print_history(status);
     if (status->auto_promote_voters > 0)
-        printf("automatic promotion: target of %u voters, each replaced after %u s down\n",
+        printf("automatic promotion: target of %u voters, each replaced if down for %u s\n",
                status->auto_promote_voters, status->auto_promote_after_s);
 
     printf("reported by server %s (%s)\n\n", name_of(status, status->answered_by),

@@ -49,9 +49,9 @@ static const struct hsm_command {
      .example = "--config /etc/keymoot/server.conf b.request"},
     {.name = "discard",
      .is_destructive = true,
-     .text = "Use this on an HSM that ran its own init or rotate, or has duplicate labels. Keys "
-             "that the cluster uses are kept. The cluster must be running. Afterwards, run "
-             "`keymoot hsm join`.",
+     .text = "Use this on an HSM on which `hsm init` or `hsm rotate` was run separately, or that "
+             "has duplicate labels. Keys that the cluster uses are kept. The cluster must be "
+             "running. Afterwards, run `keymoot hsm join`.",
      .example = "--config /etc/keymoot/server.conf --dry-run"},
     {.name = "status",
      .text = "The server must be running.",

@@ -251,7 +251,8 @@ static enum cli_exit reset(const struct command *command)
 enum cli_exit cli_hsm_reset(const struct cli_command *self, int argc, char **argv)
 {
     return run(self, argc, argv,
-               "Use this to start again with new HSMs or another mode. It changes no HSM, and is "
-               "refused while any stored key needs a key set. It requires an operator certificate.",
+               "Use this to start again with new HSMs or another HSM mode (wrap or native). It "
+               "changes no HSM, and is refused while any stored key needs a key set. It "
+               "requires an operator certificate.",
                reset);
 }

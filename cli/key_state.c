@@ -17,7 +17,10 @@
 #define STATE_TEXT                                                                              \
     "All objects on the token with the same key material are affected and listed: both halves " \
     "of a key pair, and any copies. Session keys derived from the key stop working too. The "   \
-    "command returns once no server uses the key.\n" ROLE_TEXT
+    "command returns once no server uses the key.\n"                                            \
+    "With --process, the key can still process data that it protected earlier (NIST SP "        \
+    "800-57): it can verify, decrypt and unwrap, but not sign, encrypt, wrap or "               \
+    "derive.\n" ROLE_TEXT
 
 struct options {
     struct key_selector selector;
@@ -251,7 +254,7 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
     CLI_JSON_OPTION(&opt.is_json)
 #define PROCESS_OPTION \
     {"process", KM_OPT_FLAG, &opt.may_process, NULL, \
-     .help = "still allow verify, decrypt and unwrap"}
+     .help = "still allow old data to be verified, decrypted and unwrapped"}
 /* clang-format on */
 
 enum cli_exit cli_key_suspend(const struct cli_command *self, int argc, char **argv)

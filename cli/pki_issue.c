@@ -149,7 +149,7 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
         options,
         "Use the role server for keymootd and client for an application. An operator administers "
         "the cluster, an officer manages key states and token settings, and a custodian holds a "
-        "share of each backup's key.",
+        "share of each backup's key. The role auditor is reserved and has no permissions yet.",
         "--dir pki --role client --name web-1 --days 90",
     };
     struct km_error error = {0};

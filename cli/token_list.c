@@ -82,7 +82,13 @@ enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **ar
         CLI_JSON_OPTION(&is_json),
         {0},
     };
-    const struct cli_usage usage = {options, NULL, "--config client.conf"};
+    const struct cli_usage usage = {
+        options,
+        "INSTANCE increases each time the token is initialized (C_InitToken). DEGRADED is what a "
+        "server without a quorum does with the token's keys: refuse them, or use them for a "
+        "limited time. `keymoot token set` changes CONSISTENCY and DEGRADED.",
+        "--config client.conf",
+    };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
     if (code != CLI_PROCEED)

@@ -194,7 +194,7 @@ static enum km_err load_tls(const struct km_server_conf *conf, struct km_tls **r
 
     self = *km_tls_self(server);
     if (self.role != KM_ROLE_SERVER || strcmp(self.name, conf->name)) {
-        km_error_set(error, "%s: is the certificate of %s, expected spiffe://%s/server/%s",
+        km_error_set(error, "%s is the certificate of %s, expected spiffe://%s/server/%s",
                      conf->certificate, self.uri, conf->cluster, conf->name);
         err = KM_ERR_IDENTITY;
         goto out;

@@ -13,7 +13,7 @@
 #include <stddef.h>
 
 /* What km_is_name accepts, for error messages. */
-#define KM_NAME_SYNTAX "1 to 64 of a-z 0-9 . - _, not starting with -"
+#define KM_NAME_SYNTAX "1 to 64 characters from a-z 0-9 . - _, not starting with -"
 
 /* True for a valid name of a cluster, zone or identity (KM_NAME_SYNTAX; not "." or ".."). A name
  * needs no quoting in a shell and cannot be taken for an option. */

@@ -179,7 +179,8 @@ enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_waterm
         km_error_set(error, "mark: cannot read: %s", strerror(errno));
         err = KM_ERR_IO;
     } else if (slots.has_newer_format) {
-        km_error_set(error, "mark: written by a newer keymoot; install that release");
+        km_error_set(error, "mark: the watermark file was written by a newer keymoot; install that "
+                            "release");
         err = KM_ERR_VERSION;
     } else if (slots.n_readable == 0) {
         km_error_set(error, "mark: checksum differs in both slots: the file is damaged; rebuild "

@@ -92,7 +92,8 @@ enum km_err km_access_add(struct km_access *access, const char *name, const char
                           struct km_error *error)
 {
     if (!is_name(name))
-        return km_conf_expected(error, "a client's name of 1 to 64 [a-z0-9.-_], or *");
+        return km_conf_expected(error,
+                                "a client's name of 1 to 64 characters from a-z 0-9 . - _, or *");
 
     for (const char *p = value;; p++) {
         p += strspn(p, " \t");

@@ -75,6 +75,7 @@ static struct km_decision check_role(const struct km_policy_request *request)
     if ((actions[request->action].roles & SELF) && request->is_self)
         return KM_ALLOW;
 
+    /* The pipeline prefixes the reason with the operation and the role. */
     return KM_DENY(CKR_FUNCTION_REJECTED, "role", "SECURITY.md lists what each role may do");
 }
 

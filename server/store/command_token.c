@@ -373,7 +373,8 @@ bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, str
     if (has_audit_head(state, i, body->server) && body->sequence <= state->audit_heads[i].sequence)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "audit head is not newer than the last one");
     if (!km_audit_head_put(state, body->server, body->sequence, body->hash.data))
-        return km_refuse(ret, CKR_DEVICE_MEMORY, "too many servers with audit heads");
+        return km_refuse(ret, CKR_DEVICE_MEMORY,
+                         "cannot record the audit log's latest hash: too many servers have one");
 
     return true;
 }
