@@ -133,6 +133,11 @@ wait_until() {
     done
 }
 
+# audit_has DATA_DIR CONDITION: succeeds if a record in the audit log satisfies the jq CONDITION.
+audit_has() {
+    jq -es "any($2)" "$1"/audit/*.jsonl >/dev/null
+}
+
 is_listening() { prints . ss -Hltn "sport = $1"; }
 count_descriptors() { find "/proc/$1/fd" -mindepth 1 | wc -l; }
 

@@ -53,7 +53,8 @@ skipping_keeps_earlier_and_later_entries() {
     p11_user --sign --mechanism ECDSA-SHA256 --id 01 --input-file "$output" \
         --output-file "$scratch/sig"
     p11 --list-slots | grep 'label.*later'
-    grep -q "skipped entries: 2, from index $bad to $((bad + 1))" "$c"/a/data/audit/*.jsonl
+    local text="skipped entries: 2, from index $bad to $((bad + 1))"
+    audit_has "$c/a/data" ".reason | strings | contains(\"$text\")"
 }
 
 new_cluster 1 $((test_port + 31))

@@ -72,7 +72,7 @@ a_cluster_is_restored_from_its_backup() {
     done
     start_all_servers
     signs
-    wait_until grep -q '"op":"cluster.restore"' "$c"/a/data/audit/*.jsonl
+    wait_until audit_has "$c/a/data" '.op == "cluster.restore"'
     p11_user --keypairgen --key-type EC:prime256v1 --label new-key --id 02 >/dev/null 2>&1 ||
         fail "key generation failed"
 }
@@ -92,7 +92,7 @@ one_survivor_is_recovered() {
     signs
     p11_user --list-objects --type privkey 2>/dev/null | contains new-key ||
         fail "the newer key is lost"
-    wait_until grep -q '"op":"cluster.recover"' "$c"/c/data/audit/*.jsonl
+    wait_until audit_has "$c/c/data" '.op == "cluster.recover"'
     sed -i 's/^id = 1$/id = 11/; s/^1 = /11 = /' "$c/a/server.conf"
     "$keymoot" cluster init --join --config "$c/a/server.conf" >/dev/null
     cluster_start "$c" a
