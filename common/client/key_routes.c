@@ -2,6 +2,9 @@
  *
  * A set-associative cache without locks. Entries only change the order in which servers are asked,
  * so one that racing writers have mixed up costs a round trip and is then corrected.
+ *
+ * It is not a uthash table, which would need a lock and allocation. This one has a fixed size and
+ * remains usable after a fork at any moment.
  */
 #include "common/client/key_routes.h"
 

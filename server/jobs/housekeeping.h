@@ -33,7 +33,8 @@ unsigned km_job_wipe_keys(void *housekeeping);
 /* Checks that the back end works, and takes the server out of service while it does not. */
 unsigned km_job_probe_backend(void *housekeeping);
 
-/* Commits the newest hash of this server's audit log to the replicated log. */
+/* Commits this server's audit head to the replicated log. The audit head is the sequence number
+ * and hash of the newest record in its hash-chained audit log. */
 unsigned km_job_commit_audit_head(void *housekeeping);
 
 /* On the leader, advances the cluster's time while the log is idle, so that client sessions and

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * The job that manages the master key: it chooses the key of a new cluster, reseals the records
+ * after a rotation, and retires old keys.
+ *
  * Each step follows from the store alone and is checked by the state machine, so any server can
  * continue after any interruption. Runs on its own job thread.
  */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Accepts connections and exchanges SP messages on them, using nng's streams.
+ * Accepts connections using nng's streams, and exchanges messages on them in nng's wire format,
+ * the Scalability Protocols (SP).
  *
  * nng's task threads are shared by the whole process, so its callbacks only assemble messages. A
  * complete message goes to the listener's own I/O threads, and a busy client port therefore cannot

@@ -31,7 +31,10 @@ struct km_policy {
 struct km_policy_object {
     const Kml__Metadata *metadata;
     Kml__KeyStatus__State state; /* session objects: active only while their source keys are */
-    bool may_process;            /* may verify, decrypt and unwrap although not active */
+
+    /* Set by `key suspend --process` and `key revoke --process`. The key is not active, but may
+     * still "process" old data in the sense of NIST SP 800-57: verify, decrypt and unwrap. */
+    bool may_process;
 };
 
 /* The inputs of a decision. All pointers are borrowed, and NULL if the action has no such input. */

@@ -70,7 +70,8 @@ void km_erasure_tick(struct km_replica *replica)
     advance_period(replica);
     scrub_if_due(replica);
 
-    /* libraft takes no second snapshot at the same index, so an idle log needs another entry. */
+    /* libraft takes no second snapshot at the same index, so an idle log needs another entry.
+     * Propose a command that changes no object. */
     bool is_idle = raft_last_applied(replica->raft) == km_raft_snapshot_index(replica->raft);
     if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_noop_pending &&
         km_replica_has_lease(replica)) {

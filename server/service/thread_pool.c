@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * Runs tasks on a fixed set of threads, without letting one identity occupy them all. Applications,
+ * administrators and servers are separate classes, each with its own number of threads. An
+ * identity's share is at most as many threads as are still free in its class, so about half.
+ *
  * Each identity with waiting or running tasks has a queue. A free thread serves the identity that
  * has the fewest tasks running, and identities with equally many take turns. There are as many
  * threads as all classes together may use, so a task within its share always finds one. One lock

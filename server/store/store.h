@@ -25,6 +25,9 @@
 #ifndef KM_FEATURE_LEVEL
 #define KM_FEATURE_LEVEL 4
 #endif
+
+/* No release used level 3. It is kept so that the rolling-upgrade test has a level to upgrade
+ * from. */
 #define KM_FEATURE_LEVEL_MIN 3    /* the level of an empty store; older data is refused */
 #define KM_FEATURE_LEVEL_QUOTAS 4 /* adds quotas, unique token labels and tombstones */
 

@@ -120,7 +120,7 @@ static unsigned timeout_of(const Kmh__Request *request)
     if (op == KMH__REQUEST__OP__LIST || op == KMH__REQUEST__OP__DESCRIBE)
         return LONG_REQUEST_MS;
 
-    /* These may sign with such a key, or make dozens of PKCS#11 calls. */
+    /* These may sign with a slow, client-supplied RSA key, or make dozens of PKCS#11 calls. */
     if (op == KMH__REQUEST__OP__REWRAP || op == KMH__REQUEST__OP__RESEAL ||
         op == KMH__REQUEST__OP__RETIRE)
         return LONG_REQUEST_MS;
