@@ -152,7 +152,7 @@ static enum cli_exit fetch_snapshot(struct job *job)
     return code;
 }
 
-/* Identifies the tokens' versions and the options, so that a repeated command recognises its own
+/* Identifies the tokens' versions and the options, so that a repeated command recognizes its own
  * file. */
 static enum km_err compute_content_id(struct job *job)
 {

@@ -238,7 +238,7 @@ static int init(const struct km_server_conf *conf, bool is_join)
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
 
-    printf("%s: %sinitialised for server %u (%s)", conf->data_dir, is_repeat ? "already " : "",
+    printf("%s: %sinitialized for server %u (%s)", conf->data_dir, is_repeat ? "already " : "",
            conf->id, conf->name);
     if (is_join)
         printf("; start it, then run `keymoot cluster add`\n");

@@ -27,7 +27,7 @@ CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication,
 
     KM_ENTER();
 
-    /* Notify is never called: no function can be cancelled and no token is removable. */
+    /* Notify is never called: no function can be canceled and no token is removable. */
     (void)pApplication;
     (void)Notify;
     KM_REQUIRE(phSession, CKR_ARGUMENTS_BAD);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Initialization and finalization of the module, and its behaviour across fork().
+ * Initialization and finalization of the module, and its behavior across fork().
  *
  * A forked child continues with the sessions, objects and logins that it inherited
  * (CKF_INTERFACE_FORK_SAFE). Before its first call proceeds, the locks are reinitialized,

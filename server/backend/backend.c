@@ -20,13 +20,13 @@
 static _Thread_local bool (*cancel_check)(const void *arg);
 static _Thread_local const void *cancel_arg;
 
-void km_backend_set_cancel_check(bool (*is_cancelled)(const void *arg), const void *arg)
+void km_backend_set_cancel_check(bool (*is_canceled)(const void *arg), const void *arg)
 {
-    cancel_check = is_cancelled;
+    cancel_check = is_canceled;
     cancel_arg = arg;
 }
 
-bool km_backend_is_cancelled(void)
+bool km_backend_is_canceled(void)
 {
     return cancel_check && cancel_check(cancel_arg);
 }

@@ -164,11 +164,11 @@ enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpos
                                   const uint8_t mac[32]) KM_CHECKED;
 
 /* Makes the calling thread's RSA key generations in the built-in back end fail once
- * `is_cancelled(arg)` returns true. NULL removes the check. */
-void km_backend_set_cancel_check(bool (*is_cancelled)(const void *arg), const void *arg);
+ * `is_canceled(arg)` returns true. NULL removes the check. */
+void km_backend_set_cancel_check(bool (*is_canceled)(const void *arg), const void *arg);
 
 /* Returns the result of the calling thread's check, or false if it has none. */
-bool km_backend_is_cancelled(void);
+bool km_backend_is_canceled(void);
 
 /* True if `mech` decrypts ciphertexts that an attacker has altered. Its failures must then not
  * distinguish bad padding from a bad key (Bleichenbacher, CRYPTO 1998; Vaudenay, EUROCRYPT 2002).

@@ -316,7 +316,7 @@ static void *storage_main(void *arg)
     return NULL;
 }
 
-/* --- loop thread --- */
+/* --- event loop thread --- */
 
 static void on_closed(uv_handle_t *handle)
 {

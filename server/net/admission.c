@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Admission control. A flood of connections must not lock out legitimate clients. At a limit, the
- * oldest idle connection is therefore evicted in favour of the new one; a legitimate client starts
+ * oldest idle connection is therefore evicted in favor of the new one; a legitimate client starts
  * its handshake at once and is not idle.
  *
  * Every unauthenticated entry is in the watched list. One lock protects everything; any thread.

@@ -33,7 +33,7 @@ struct km_admission_entry {
 
 struct km_admission {
     pthread_mutex_t lock;
-    pthread_cond_t empty;               /* signalled when the last entry is removed */
+    pthread_cond_t empty;               /* signaled when the last entry is removed */
     struct km_admission_entry *entries; /* by id */
     struct km_admission_entry *watched; /* the entries that have a deadline, oldest first */
     unsigned n_unauthenticated;

@@ -40,7 +40,7 @@ struct km_dialer {
     nng_aio *send_aio;
     nng_aio *receive_aio;
 
-    /* Used only on the loop's thread. */
+    /* Used only on the event loop thread. */
     const struct km_dialer_events *events;
     void *arg;
     uv_async_t wakeup;

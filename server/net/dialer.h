@@ -2,7 +2,7 @@
  *
  * One outgoing connection on a raw nng REQ socket, with its events delivered on a libuv loop. nng
  * retries until the connection is established; a connection that is lost is not reopened. All
- * functions and events run on the loop's thread, and no event runs inside a call.
+ * functions and events run on the event loop thread, and no event runs inside a call.
  */
 #ifndef KM_NET_DIALER_H
 #define KM_NET_DIALER_H

@@ -44,7 +44,7 @@ struct queued_message {
     uint8_t data[];
 };
 
-/* A host name lookup. It cannot be cancelled, so it may outlive its peer. */
+/* A host name lookup. It cannot be canceled, so it may outlive its peer. */
 struct lookup {
     uv_getaddrinfo_t request;
     struct outbound *peer; /* NULL if the peer has been removed */

@@ -22,7 +22,7 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
  * thread. Errors: KM_ERR_CRYPTO, in which case nothing has changed. */
 enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls,
                              struct km_tls *client_tls) KM_CHECKED;
-/* Closes all connections and frees the link, then calls `cb`. Loop thread. */
+/* Closes all connections and frees the link, then calls `cb`. Event loop thread. */
 void km_peers_close(struct km_link *link, void (*cb)(void *arg), void *arg);
 
 #endif

@@ -57,7 +57,7 @@ struct peers {
 
     pthread_mutex_t lock; /* protects the fields below */
     bool is_closing;
-    struct km_hello hello; /* this server's; written on the loop thread */
+    struct km_hello hello; /* this server's; written on the event loop thread */
     struct km_tls *server_tls;
     struct peer_event *events_head;
     struct peer_event **events_tail;
@@ -73,25 +73,25 @@ struct peers {
 bool km_peers_post(struct peers *peers, int kind, uint64_t id, const uint8_t *data, size_t len);
 
 /* These call the corresponding km_link_events handler, unless the link is closing. Call them on the
- * loop's thread, and never from inside a km_link_ops function. */
+ * event loop thread, and never from inside a km_link_ops function. */
 void km_peers_notify_state(struct peers *peers, uint64_t id, bool is_up);
 void km_peers_notify_error(struct peers *peers, uint64_t id, const char *reason);
 void km_peers_notify_mismatch(struct peers *peers, uint64_t id, const char *reason,
                               bool is_excluded);
 
 /* Decides whether to accept a verified hello from the server with the certificate name `name`.
- * Requires peers->lock, except on the loop's thread. */
+ * Requires peers->lock, except on the event loop thread. */
 enum km_hello_verdict km_peers_check_hello(const struct peers *peers, const char *name,
                                            const struct km_hello *hello);
 
 /* Raises on_superseded and returns true if `hello`, from the certificate `name`, proves that this
- * member was recovered from this server's history. Loop thread. */
+ * member was recovered from this server's history. Event loop thread. */
 bool km_peers_check_superseded(struct peers *peers, const char *name, const struct km_hello *hello);
 
-/* Releases a reference. The last one frees `peers` and calls on_close. Loop thread. */
+/* Releases a reference. The last one frees `peers` and calls on_close. Event loop thread. */
 void km_peers_unref(struct peers *peers);
 
-/* --- peer_out.c; loop thread */
+/* --- peer_out.c; event loop thread */
 
 /* Maintains connections to these members, except for this server, and closes all others. */
 void km_outbound_set_members(struct peers *peers, const struct km_link_member *members, size_t n);
@@ -105,7 +105,7 @@ void km_outbound_reconnect(struct peers *peers);
 /* Sends pings, and closes connections that are unresponsive or too old. Call it periodically. */
 void km_outbound_tick(struct peers *peers);
 
-/* --- peer_in.c; loop thread */
+/* --- peer_in.c; event loop thread */
 
 /* Starts listening on `address`. Errors: those of km_listener_open. */
 enum km_err km_inbound_open(struct peers *peers, const char *address,

@@ -6,8 +6,8 @@
  * wins: that is the clock that did not jump, and both sides choose the same.
  *
  * Clocks are kept as offsets from this machine's CLOCK_BOOTTIME, so a jump of the local time of day
- * affects no decision. Leases do not depend on any of this. The loop thread writes; any thread
- * reads.
+ * affects no decision. Leases do not depend on any of this. The event loop thread writes; any
+ * thread reads.
  */
 #include "server/raft/replica_private.h"
 

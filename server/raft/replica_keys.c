@@ -5,7 +5,7 @@
  * Every server passes the history, the bindings and the revocations to its link. The leader records
  * the keys that members have proved, and revokes those of servers that have left the committed
  * configuration. It works from the state alone, so the next leader completes whatever was
- * interrupted. Loop thread.
+ * interrupted. Event loop thread.
  */
 #include "server/raft/replica_private.h"
 

@@ -7,7 +7,7 @@
  * Nothing else has to change at the same moment. The durability watermark outside the data
  * directory names the old log's random instance id and does not apply to the new log. The audit
  * record is kept in the file `origin` inside the new log until the server's first start. That
- * file also lets a repeated command recognise its own result.
+ * file also lets a repeated command recognize its own result.
  */
 #include "server/recovery/data_dir.h"
 

@@ -25,7 +25,7 @@
 struct km_progress {
     pthread_mutex_t lock; /* protects all fields, and each call's `polled_ms` */
     LIST_HEAD(, km_call) calls;
-    bool is_cancelled;
+    bool is_canceled;
 };
 
 struct km_progress *km_progress_new(void)
@@ -50,7 +50,7 @@ void km_progress_cancel_all(struct km_progress *progress)
         return;
 
     pthread_mutex_lock(&progress->lock);
-    progress->is_cancelled = true;
+    progress->is_canceled = true;
     pthread_mutex_unlock(&progress->lock);
 }
 
@@ -92,7 +92,7 @@ static int64_t client_timeout_ms(const struct km_call *call)
 /* The caller holds the lock. */
 static bool has_expired(const struct km_call *call, int64_t now)
 {
-    return call->service->progress->is_cancelled || now - call->received_ms > KM_PROGRESS_MAX_MS ||
+    return call->service->progress->is_canceled || now - call->received_ms > KM_PROGRESS_MAX_MS ||
            now - call->polled_ms > MIN(client_timeout_ms(call), SILENCE_MAX_MS);
 }
 

@@ -25,7 +25,7 @@ void km_progress_track(struct km_call *call);
 void km_progress_untrack(struct km_call *call);
 
 /* True if the result is no longer wanted: the client has stopped waiting, or a tracked call has
- * reached KM_PROGRESS_MAX_MS or was cancelled. Once true, it stays true. */
+ * reached KM_PROGRESS_MAX_MS or was canceled. Once true, it stays true. */
 bool km_call_is_abandoned(const struct km_call *call);
 
 /* True if the call may continue to wait in a queue. Renews the deadline of a tracked call. */

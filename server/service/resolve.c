@@ -194,7 +194,7 @@ static const char *session_fault(const struct km_call *call, const Kml__Metadata
 {
     if (memcmp(metadata->token.data, call->token.id, KM_ID_LEN) != 0 ||
         metadata->token_instance != call->token.instance)
-        return "the session object belongs to another token, or to one that was initialised again";
+        return "the session object belongs to another token, or to one that was initialized again";
     if (metadata->session_history.len != KM_HISTORY_LEN ||
         memcmp(metadata->session_history.data, call->token.history, KM_HISTORY_LEN) != 0)
         return "the cluster was restored after the session object was made";

@@ -134,7 +134,7 @@ void km_service_on_request(void *arg, struct km_client_request *request,
 
     km_progress_track(call);
 
-    /* A network thread serves connections in turn, which favours the identity that has the most.
+    /* A network thread serves connections in turn, which favors the identity that has the most.
      * Once it falls behind, it therefore leaves even quick requests to the executor. */
     if (km_client_listener_is_backlogged(request))
         km_call_submit(call, KM_CONTEXT_NETWORK);

@@ -166,7 +166,7 @@ static enum km_err make_plan(const struct km_server_conf *conf, struct plan *pla
         return km_fail(
             error, KM_ERR_NET,
             "cannot read the cluster's key sets: server %s must be a member of a running cluster. "
-            "For a spare HSM, initialise a new token instead",
+            "For a spare HSM, initialize a new token instead",
             conf->name);
     if (km_keyset_list_conflicts(&only_mode, &plan->cluster.listed, error))
         return KM_ERR_CONF;

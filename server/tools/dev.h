@@ -27,7 +27,7 @@ enum km_err km_dev_create_certificates(const char *dir, struct km_error *error) 
 
 struct km_service;
 /* Initializes the free slot as token "dev" for client "app". Blocks, so it must not run on the
- * event loop's thread. Errors: KM_ERR_DENIED. */
+ * event loop thread. Errors: KM_ERR_DENIED. */
 enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, const char *pin,
                                 struct km_error *error) KM_CHECKED;
 

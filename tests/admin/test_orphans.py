@@ -93,7 +93,7 @@ class Orphans(ClusterTest):
     def test_removal_needs_age_and_confirmation(self):
         orphan = self.make_orphan()
         self.hsm.create_secret(bytes(16), ID=bytes(16))
-        self.hsm.create_secret(bytes(16), ID=b"keymoot:neighbour:transport")
+        self.hsm.create_secret(bytes(16), ID=b"keymoot:neighbor:transport")
         ids = set(self.hsm.read("ID"))
 
         self.assertIn("kept: recent", self.orphans("--remove", "--yes").stdout)

@@ -213,7 +213,7 @@ static CK_RV run_random(struct worker *w)
     return p11->C_GenerateRandom(w->session, w->buffer, 32);
 }
 
-/* Initialises, logs in and finds a key, as a short-lived process does. Single-threaded only. */
+/* Initializes, logs in and finds a key, as a short-lived process does. Single-threaded only. */
 static CK_RV run_start(struct worker *w)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
@@ -274,7 +274,7 @@ static void find_slot(void)
         }
     }
 
-    fprintf(stderr, "keymoot-bench: no token labelled '%s' in %s\n", opt.token, opt.module);
+    fprintf(stderr, "keymoot-bench: no token labeled '%s' in %s\n", opt.token, opt.module);
     exit(1);
 }
 

@@ -72,7 +72,7 @@ adding_a_server_can_be_repeated() {
     "$keymoot" pki issue --dir "$c/pki" --role server --name d >/dev/null
     cluster_server_conf "$c" 3 4 "$port"
     "$keymoot" cluster init --join --config "$c/d/server.conf" >/dev/null
-    "$keymoot" cluster init --join --config "$c/d/server.conf" | contains "already initialised"
+    "$keymoot" cluster init --join --config "$c/d/server.conf" | contains "already initialized"
     echo 4 >"$c/size"
     cluster_start "$c" d
 

@@ -389,7 +389,7 @@ static void print_call(const char *mark, const struct call *c, uint64_t zero)
            outcome_names[c->outcome]);
 }
 
-/* Prints the call that could not be placed, and its neighbours. */
+/* Prints the call that could not be placed, and its neighbors. */
 static void print_around(const struct call *history, size_t n, const struct call *stuck)
 {
     size_t at = 0;

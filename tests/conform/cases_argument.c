@@ -34,7 +34,7 @@ static CK_MECHANISM raw = {CKM_RSA_X_509, NULL, 0};
         return call;                                              \
     }
 
-/* --- initialising message-based operations --- */
+/* --- initializing message-based operations --- */
 
 #define MESSAGE_INIT_CASES(name, mech, key, other_mech, wrong_key, no_use)                     \
     CASE_AS(name##_ok, C_##name##Init, CKR_OK, CKR_OK, "a key that permits the operation")     \

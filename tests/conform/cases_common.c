@@ -103,7 +103,7 @@ CASE_OR(C_GetFunctionStatus, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVAL
 }
 
 CASE_OR(C_GetFunctionStatus, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL,
-        "the library is not initialised")
+        "the library is not initialized")
 {
     MUST(F->C_Finalize(NULL));
     return F->C_GetFunctionStatus(1);
@@ -120,7 +120,7 @@ CASE_OR(C_CancelFunction, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVALID,
 }
 
 CASE_OR(C_CancelFunction, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL,
-        "the library is not initialised")
+        "the library is not initialized")
 {
     MUST(F->C_Finalize(NULL));
     return F->C_CancelFunction(1);

@@ -24,7 +24,7 @@ static void open_and_close_session(void)
 
 #define EVERY_IN(list, function, args)                                                             \
     CASE_AS(function##_init, function, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_CRYPTOKI_NOT_INITIALIZED, \
-            "the library is not initialised")                                                      \
+            "the library is not initialized")                                                      \
     {                                                                                              \
         s = 1;                                                                                     \
         slot = test_slot;                                                                          \

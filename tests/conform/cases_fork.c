@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Behaviour after fork(). The child either calls C_Initialize or, where v2.40 5.4 permits,
+ * Behavior after fork(). The child either calls C_Initialize or, where v2.40 5.4 permits,
  * continues with the inherited state. The parent must not be affected.
  */
 #include "tests/conform/conform.h"

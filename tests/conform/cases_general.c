@@ -236,7 +236,7 @@ CASE(C_GetSlotInfo, CKR_ARGUMENTS_BAD, "NULL")
     return F->C_GetSlotInfo(test_slot, NULL);
 }
 
-CASE(C_GetTokenInfo, CKR_OK, "padded; initialised, with a user PIN; consistent PIN length limits")
+CASE(C_GetTokenInfo, CKR_OK, "padded; initialized, with a user PIN; consistent PIN length limits")
 {
     CK_TOKEN_INFO info;
     CK_RV rv;

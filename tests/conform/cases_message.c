@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Features added in PKCS#11 3.0: message-based operations, C_LoginUser, C_SessionCancel, and
- * cancelling an operation with a NULL mechanism (v3.2 5.6, 5.9, 5.11, 5.14, 5.16).
+ * canceling an operation with a NULL mechanism (v3.2 5.6, 5.9, 5.11, 5.14, 5.16).
  */
 #include "tests/conform/keys.h"
 
@@ -614,7 +614,7 @@ CASE(C_SessionCancel, CKR_OK, "nothing is active")
     return F30->C_SessionCancel(open_ro(), CKF_ENCRYPT | CKF_SIGN);
 }
 
-CASE(C_SessionCancel, CKR_OK, "no flags; nothing is cancelled")
+CASE(C_SessionCancel, CKR_OK, "no flags; nothing is canceled")
 {
     CK_SESSION_HANDLE s = open_ro();
     CK_RV rv;

@@ -756,7 +756,7 @@ static CK_ULONG count(CK_SESSION_HANDLE s, const char *label)
     return all;
 }
 
-static CK_OBJECT_HANDLE labelled(CK_SESSION_HANDLE s, const char *label, CK_BBOOL is_private)
+static CK_OBJECT_HANDLE labeled(CK_SESSION_HANDLE s, const char *label, CK_BBOOL is_private)
 {
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &data_class, sizeof(data_class)},
                                {CKA_LABEL, (void *)label, strlen(label)},
@@ -772,7 +772,7 @@ CASE(C_FindObjects, CKR_OK, "five objects, two at a time, then none")
     CK_SESSION_HANDLE s = open_user();
 
     for (int i = 0; i < 5; i++)
-        (void)labelled(s, "conform five", CK_FALSE);
+        (void)labeled(s, "conform five", CK_FALSE);
     CHECK(count(s, "conform five") == 5);
     return CKR_OK;
 }
@@ -781,8 +781,8 @@ CASE(C_FindObjects, CKR_OK, "private objects are found only while the user is lo
 {
     CK_SESSION_HANDLE s = open_user();
 
-    (void)labelled(s, "conform seen", CK_TRUE);
-    (void)labelled(s, "conform seen", CK_FALSE);
+    (void)labeled(s, "conform seen", CK_TRUE);
+    (void)labeled(s, "conform seen", CK_FALSE);
     CHECK(count(s, "conform seen") == 2);
     MUST(F->C_Logout(s));
     CHECK(count(s, "conform seen") == 1);
@@ -793,7 +793,7 @@ CASE(C_FindObjects, CKR_OK, "session objects are found from another session of t
 {
     CK_SESSION_HANDLE s = open_user();
 
-    (void)labelled(s, "conform shared", CK_TRUE);
+    (void)labeled(s, "conform shared", CK_TRUE);
     CHECK(count(open_ro(), "conform shared") == 1);
     return CKR_OK;
 }

@@ -65,7 +65,7 @@ CASE(C_OpenSession, CKR_ARGUMENTS_BAD, "phSession is NULL")
     return F->C_OpenSession(test_slot, CKF_SERIAL_SESSION, NULL, NULL, NULL);
 }
 
-CASE(C_OpenSession, CKR_TOKEN_NOT_RECOGNIZED, "a token that is not initialised")
+CASE(C_OpenSession, CKR_TOKEN_NOT_RECOGNIZED, "a token that is not initialized")
 {
     CK_SESSION_HANDLE s;
 
@@ -317,7 +317,7 @@ static CK_UTF8CHAR *scratch_label(void)
     return label;
 }
 
-CASE(C_InitToken, CKR_OK, "reinitialising erases the objects and user PIN, and sets the label")
+CASE(C_InitToken, CKR_OK, "reinitializing erases the objects and user PIN, and sets the label")
 {
     CK_SLOT_ID slot = scratch_slot();
     CK_SESSION_HANDLE s = open_at(slot, CKF_RW_SESSION);
@@ -345,7 +345,7 @@ CASE(C_InitToken, CKR_OK, "reinitialising erases the objects and user PIN, and s
     return rv;
 }
 
-CASE(C_InitToken, CKR_PIN_INCORRECT, "reinitialising with a wrong SO PIN")
+CASE(C_InitToken, CKR_PIN_INCORRECT, "reinitializing with a wrong SO PIN")
 {
     return F->C_InitToken(scratch_slot(), TEXT("not this one"), scratch_label());
 }

@@ -9,7 +9,7 @@
  *         return F->C_CloseSession(open_ro());
  *     }
  *
- * The body starts with an initialised library and no open session, need not clean up, and
+ * The body starts with an initialized library and no open session, need not clean up, and
  * returns the result of the call under test. Cases run in a child process, so a crash or hang in
  * the module fails only one case.
  */
@@ -95,10 +95,10 @@ CK_STATE state_of(CK_SESSION_HANDLE s);
 
 #define SCRATCH_PIN "conform user"
 #define SCRATCH_SO_PIN "conform so pin"
-/* Returns the slot of a freshly initialised token that the case may lock or erase. Its PINs are
+/* Returns the slot of a freshly initialized token that the case may lock or erase. Its PINs are
  * SCRATCH_PIN and SCRATCH_SO_PIN, and no session is open. The first call takes a free slot. */
 CK_SLOT_ID scratch_slot(void);
-/* Returns a slot with an uninitialised token, or skips the case. */
+/* Returns a slot with an uninitialized token, or skips the case. */
 CK_SLOT_ID free_slot(void);
 /* Opens a session on `slot` with CKF_SERIAL_SESSION and the flags in `more`. */
 CK_SESSION_HANDLE open_at(CK_SLOT_ID slot, CK_FLAGS more);
@@ -121,13 +121,13 @@ struct subject {
     const char *user_pin;
     const char *so_pin;
 };
-/* Loads and initialises the module and finds the slot. Prints a message and exits on failure. */
+/* Loads and initializes the module and finds the slot. Prints a message and exits on failure. */
 void fixture_open(const struct subject *subject);
 /* Destroys the test keys and unloads the module. */
 void fixture_close(void);
 /* Runs one case without cleaning up. */
 void fixture_try(const struct test_case *test, struct result *ret);
-/* Runs one case, then reinitialises the library if necessary and closes all sessions. */
+/* Runs one case, then reinitializes the library if necessary and closes all sessions. */
 void fixture_run(const struct test_case *test, struct result *ret);
 
 /* Prints the return values in returns.def that have neither a test case nor an exemption, and

@@ -41,7 +41,7 @@ void case_fail(const char *what, CK_RV rv)
     longjmp(case_end, 1);
 }
 
-/* Restores the initial state: the library is initialised and no session is open. */
+/* Restores the initial state: the library is initialized and no session is open. */
 static void reset_library(void)
 {
     CK_SLOT_ID slots[SLOTS_MAX];
@@ -247,7 +247,7 @@ CK_SLOT_ID free_slot(void)
             !(info.flags & CKF_TOKEN_INITIALIZED))
             return slots[i - 1];
 
-    case_skip("no slot with an uninitialised token");
+    case_skip("no slot with an uninitialized token");
 }
 
 CK_SLOT_ID scratch_slot(void)

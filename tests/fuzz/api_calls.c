@@ -354,7 +354,7 @@ static CK_RV call_use(unsigned which)
     }
 }
 
-/* Runs one operation: initialisation, some updates, then a single-part or final call. */
+/* Runs one operation: initialization, some updates, then a single-part or final call. */
 static CK_RV call_operation(unsigned which)
 {
     static const struct {

@@ -116,7 +116,7 @@ CK_RV call_message(unsigned which)
     return which < 10 ? encrypt_message(which) : sign_message(which - 10);
 }
 
-/* Initialises the operation, processes some single-part or multi-part messages, and may finish
+/* Initializes the operation, processes some single-part or multi-part messages, and may finish
  * it. */
 CK_RV call_messages(unsigned which)
 {

@@ -15,7 +15,7 @@
 /* --- defined by each harness --- */
 
 /* Passes well-formed (and nearly well-formed) inputs to `add`, which borrows them. Called once,
- * before any input is run, so it may also initialise the harness. */
+ * before any input is run, so it may also initialize the harness. */
 void fuzz_seeds(void (*add)(const void *data, size_t len));
 
 /* Runs one input, which may be any bytes. Returns 0, or aborts if a check fails. */

@@ -148,7 +148,7 @@ struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8
     return &blobs[n_blobs++];
 }
 
-/* --- recognising the target key --- */
+/* --- recognizing the target key --- */
 
 static const EVP_CIPHER *aes_ecb(size_t key_len)
 {

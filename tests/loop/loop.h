@@ -28,10 +28,10 @@ extern CK_SLOT_ID loop_slot;
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 #define BYTES(text) (CK_BYTE *)(text), strlen(text)
 
-/* cmocka group setup: loads and initialises the module, and finds the slot of $KEYMOOT_TOKEN. */
+/* cmocka group setup: loads and initializes the module, and finds the slot of $KEYMOOT_TOKEN. */
 int loop_setup(void **state);
 
-/* cmocka group teardown: finalises and unloads the module. */
+/* cmocka group teardown: finalizes and unloads the module. */
 int loop_teardown(void **state);
 
 /* Opens a session. `extra_flags` is added to CKF_SERIAL_SESSION. */

@@ -76,7 +76,7 @@ static const struct km_link_ops no_link_ops = {
     .listen = no_listen, .set_members = no_members, .send = no_send};
 static struct km_link no_link = {&no_link_ops};
 
-/* --- the loop thread --- */
+/* --- the event loop thread --- */
 
 static void on_fatal(void *arg, const char *why)
 {

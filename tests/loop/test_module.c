@@ -91,7 +91,7 @@ static CK_TOKEN_INFO info_of(CK_SLOT_ID slot)
     return info;
 }
 
-static void a_token_is_initialised_given_pins_and_reinitialised(void **state)
+static void a_token_is_initialized_given_pins_and_reinitialized(void **state)
 {
     CK_UTF8CHAR label[33];
     CK_UTF8CHAR serial[16];
@@ -406,7 +406,7 @@ int main(void)
         cmocka_unit_test_teardown(get_info_reports_the_library_and_calls_require_initialize,
                                   end_session),
         cmocka_unit_test_teardown(slots_and_mechanisms_are_listed, end_session),
-        cmocka_unit_test_teardown(a_token_is_initialised_given_pins_and_reinitialised, end_session),
+        cmocka_unit_test_teardown(a_token_is_initialized_given_pins_and_reinitialized, end_session),
         cmocka_unit_test_teardown(objects_are_created_read_changed_copied_and_destroyed,
                                   end_session),
         cmocka_unit_test_teardown(private_objects_need_a_login, end_session),

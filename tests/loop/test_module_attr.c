@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Checks every attribute of every kind of object against attr_rules.def: its default, and its
- * behaviour on creation, generation, modification and copying, for token and session objects.
+ * behavior on creation, generation, modification and copying, for token and session objects.
  * Also checks that every row of attr.def has a rule.
  */
 #include "tests/loop/loop.h"

@@ -209,7 +209,7 @@ static void a_derived_session_key_is_invalidated_with_its_base_key(void **state)
     OK(C_Encrypt(s, text, 64, text, &n));
     OK(C_SetAttributeValue(s, base, &rename, 1));
     n = 64;
-    OK(C_EncryptInit(s, &cbc, key)); /* relabelling the base key has no effect */
+    OK(C_EncryptInit(s, &cbc, key)); /* relabeling the base key has no effect */
     OK(C_Encrypt(s, text, 64, text, &n));
     OK(C_SetAttributeValue(s, base, &narrow, 1));
     n = 64;

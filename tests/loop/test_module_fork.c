@@ -141,7 +141,7 @@ static CK_RV second_generation(void)
     return rv == CKR_OK ? sign_with_session(s, private) : rv;
 }
 
-static void a_child_may_continue_reinitialise_or_finalise(void **state)
+static void a_child_may_continue_reinitialize_or_finalize(void **state)
 {
     (void)state;
     assert_int_equal(in_child(use_inherited_session), CKR_OK);
@@ -300,7 +300,7 @@ static void *use_then_outlive_module(void *arg)
     return NULL;
 }
 
-/* Runs in a child, so that the parent's module remains initialised. */
+/* Runs in a child, so that the parent's module remains initialized. */
 static CK_RV load_and_unload(void)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **);
@@ -348,7 +348,7 @@ static void repeated_loading_leaks_no_descriptors_or_threads(void **state)
     assert_int_equal(in_child(load_and_unload), CKR_OK);
 }
 
-static CK_RV reinitialise_repeatedly(void)
+static CK_RV reinitialize_repeatedly(void)
 {
     CK_RV rv = CKR_OK;
 
@@ -361,20 +361,20 @@ static CK_RV reinitialise_repeatedly(void)
     return rv == CKR_OK ? log_in_and_sign() : rv;
 }
 
-static void repeated_initialisation_works(void **state)
+static void repeated_initialization_works(void **state)
 {
     (void)state;
-    assert_int_equal(in_child(reinitialise_repeatedly), CKR_OK);
+    assert_int_equal(in_child(reinitialize_repeatedly), CKR_OK);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_child_may_continue_reinitialise_or_finalise),
+        cmocka_unit_test(a_child_may_continue_reinitialize_or_finalize),
         cmocka_unit_test(each_process_has_its_own_operation),
         cmocka_unit_test(children_of_a_busy_parent_work),
         cmocka_unit_test(repeated_loading_leaks_no_descriptors_or_threads),
-        cmocka_unit_test(repeated_initialisation_works),
+        cmocka_unit_test(repeated_initialization_works),
     };
 
     return cmocka_run_group_tests(tests, setup, teardown);

@@ -65,7 +65,7 @@ class Tokens(ClusterTest):
         self.assert_refused(other.init_token("new", slot), "SLOT_ID_INVALID")
         self.assert_ok(self.rival.init_token("new", slot))
 
-    def test_reinitialising_a_token_needs_access_and_the_so_pin(self):
+    def test_reinitializing_a_token_needs_access_and_the_so_pin(self):
         slot = self.owner.token.slot
 
         self.assert_refused(self.rival.init_token("new", slot), "SLOT_ID_INVALID")

@@ -26,7 +26,7 @@ class Logins(ClusterTest):
         self.assert_ok(self.user.as_so().call(pin_init={"pin": USER_PIN}))
         self.assert_refused(self.user.call(ticket_renew={}), "USER_NOT_LOGGED_IN")
 
-    def test_a_ticket_ends_when_the_token_is_reinitialised(self):
+    def test_a_ticket_ends_when_the_token_is_reinitialized(self):
         self.assert_ok(self.user.call(ticket_renew={}))
         self.assert_ok(self.user.init_token("shared", self.user.token.slot))
         self.assert_refused(self.user.call(ticket_renew={}), "USER_NOT_LOGGED_IN")

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Implements the fake token (see fake_client.h). Each request and reply is serialised and parsed
+ * Implements the fake token (see fake_client.h). Each request and reply is serialized and parsed
  * again, so that the receiver owns its memory as it would with a real server. One mutex
- * serialises the calls of all threads.
+ * serializes the calls of all threads.
  */
 #include "tests/unit/fake_client.h"
 

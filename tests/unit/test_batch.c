@@ -130,7 +130,7 @@ static void *echo_forever(void *arg)
     return NULL;
 }
 
-static void a_cancelled_thread_does_not_block_others(void **state)
+static void a_canceled_thread_does_not_block_others(void **state)
 {
     (void)state;
     struct echoer echoers[N_THREADS];
@@ -185,7 +185,7 @@ int main(void)
         cmocka_unit_test(concurrent_requests_are_batched_and_get_their_own_replies),
         cmocka_unit_test(a_request_that_fails_in_a_batch_is_retried_individually),
         cmocka_unit_test(batched_requests_survive_a_server_failure),
-        cmocka_unit_test(a_cancelled_thread_does_not_block_others),
+        cmocka_unit_test(a_canceled_thread_does_not_block_others),
         cmocka_unit_test(a_child_starts_with_an_empty_batch_queue),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tests of the module's session and object handles, login state and initialisation, against the
+ * Tests of the module's session and object handles, login state and initialization, against the
  * fake token of fake_client.h.
  */
 #include "tests/unit/fake_client.h"

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Tests of the requests that the module sends, against the fake token of fake_client.h: login
- * ticket renewal, sequence numbers of writes, attribute caching, and behaviour after fork().
+ * ticket renewal, sequence numbers of writes, attribute caching, and behavior after fork().
  */
 #include "tests/unit/fake_client.h"
 #include "tests/unit/wait.h"
@@ -305,7 +305,7 @@ static CK_RV use_inherited_session(void)
                                                                           : CKR_GENERAL_ERROR;
 }
 
-static CK_RV initialises(void)
+static CK_RV initializes(void)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
     CK_RV rv = C_Initialize(&args);
@@ -319,7 +319,7 @@ static CK_RV initialises(void)
     return sign(fake_find(session, CKO_PRIVATE_KEY));
 }
 
-static CK_RV finalises(void)
+static CK_RV finalizes(void)
 {
     CK_RV rv = C_Finalize(NULL);
 
@@ -335,20 +335,20 @@ static CK_RV finalises(void)
 
 static CK_RV forks_again(void)
 {
-    if (in_child(use_inherited_session) != 0 || in_child(initialises) != 0)
+    if (in_child(use_inherited_session) != 0 || in_child(initializes) != 0)
         return CKR_GENERAL_ERROR;
     return sign(inherited);
 }
 
-static void a_child_may_continue_reinitialise_or_finalise(void **state)
+static void a_child_may_continue_reinitialize_or_finalize(void **state)
 {
     (void)state;
     inherited = fake_find(session, CKO_PRIVATE_KEY);
     /* This write makes the parent register. */
     assert_int_equal(C_DestroyObject(session, fake_find(session, CKO_PUBLIC_KEY)), CKR_OK);
     assert_int_equal(in_child(use_inherited_session), 0);
-    assert_int_equal(in_child(initialises), 0);
-    assert_int_equal(in_child(finalises), 0);
+    assert_int_equal(in_child(initializes), 0);
+    assert_int_equal(in_child(finalizes), 0);
     assert_int_equal(in_child(forks_again), 0);
     assert_int_equal(sign(inherited), CKR_OK);
     assert_int_equal(state_of(session), CKS_RW_USER_FUNCTIONS);
@@ -429,7 +429,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(output_buffers_may_overlap_the_template, setup, teardown),
         cmocka_unit_test_setup_teardown(valid_attributes_are_returned_despite_invalid_ones, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(a_child_may_continue_reinitialise_or_finalise, setup,
+        cmocka_unit_test_setup_teardown(a_child_may_continue_reinitialize_or_finalize, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(a_child_of_a_busy_parent_does_not_hang, setup, teardown),
     };

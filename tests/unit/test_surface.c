@@ -131,7 +131,7 @@ static void login_user_requires_an_empty_user_name(void **state)
 }
 
 /* An Init call with a NULL mechanism cancels an operation, and so does C_SessionCancel. */
-static void operations_are_cancelled(void **state)
+static void operations_are_canceled(void **state)
 {
     uint8_t out[64];
     CK_ULONG n = sizeof(out);
@@ -586,7 +586,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(unsupported_functions_return_the_standard_errors, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(login_user_requires_an_empty_user_name, setup, teardown),
-        cmocka_unit_test_setup_teardown(operations_are_cancelled, setup, teardown),
+        cmocka_unit_test_setup_teardown(operations_are_canceled, setup, teardown),
         cmocka_unit_test_setup_teardown(a_saved_digest_resumes_in_another_session, setup, teardown),
         cmocka_unit_test_setup_teardown(a_damaged_state_is_refused, setup, teardown),
         cmocka_unit_test_setup_teardown(some_states_cannot_be_saved, setup, teardown),

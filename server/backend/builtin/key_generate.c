@@ -26,7 +26,7 @@
 static int should_continue(EVP_PKEY_CTX *ctx)
 {
     (void)ctx;
-    return !km_backend_is_cancelled();
+    return !km_backend_is_canceled();
 }
 
 static EVP_PKEY *generate_rsa(const Kml__Metadata *metadata)

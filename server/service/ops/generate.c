@@ -10,7 +10,7 @@
 #include "server/service/operations.h"
 #include "server/service/progress.h"
 
-static bool is_cancelled(const void *call)
+static bool is_canceled(const void *call)
 {
     return km_call_is_abandoned(call);
 }
@@ -40,13 +40,13 @@ static enum km_flow generate_and_publish(struct km_call *call)
     KM_STEP(km_change_replay(call)); /* an earlier attempt may have been ahead in the queue */
 
     int64_t start_ms = km_now_ms();
-    km_backend_set_cancel_check(is_cancelled, call);
+    km_backend_set_cancel_check(is_canceled, call);
 
     enum km_backend_result result = call_backend(call, records, &error);
     km_backend_set_cancel_check(NULL, NULL);
 
     if (result != KM_BE_OK && km_call_is_abandoned(call))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the key generation was cancelled");
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the key generation was canceled");
 
     KM_STEP(km_call_take_records(call, result, records, &error));
     km_keygen_record(call, km_now_ms() - start_ms);

@@ -157,8 +157,8 @@ static enum km_flow prepare_state(struct km_call *call)
 }
 
 /* Sets body->ids, stored in `id_bytes`, to the next copies that lack body->status. Applying the
- * command copies and hashes each of them on the Raft thread, so their size is bounded as well as
- * their number. */
+ * command copies and hashes each of them on the event loop thread, so their size is bounded as well
+ * as their number. */
 static void select_copies(struct km_call *call, struct km_fingerprint fingerprint,
                           struct km_copy_cursor *cursor,
                           uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN], Kml__KeyState *body)

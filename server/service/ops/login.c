@@ -101,7 +101,7 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
     if (!km_store_token(call->service->store, call->token.id, &call->token) ||
         call->token.instance != instance)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the token was initialised during the request");
+                               "the token was initialized during the request");
     if (user_type == CKU_USER && !call->token.has_user_pin)
         return km_call_rv(call, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN yet");
 
