@@ -2,7 +2,7 @@
  *
  * Outbound connections: one for each other member, reopened for as long as it is a member.
  * Queued messages are sent as a length-prefixed stream, one frame at a time. A queue is limited
- * in bytes and is discarded when its connection ends. Everything here runs on the event loop's
+ * in bytes and is discarded when its connection ends. Everything here runs on the event loop
  * thread.
  */
 #include "server/net/peers_private.h"

@@ -96,7 +96,9 @@ class Batches(ClusterTest):
     def setUp(self):
         self.user = self.start_cluster().new_token()
         _, key = self.user.generate_ec()
-        self.use = wire.CryptoRequest(key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32))
+        self.use = wire.CryptoRequest(
+            key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32)
+        )
         self.valid = self.encode(use=self.use)
 
         # A batch is served only from keys that are already loaded.
