@@ -36,6 +36,12 @@
 #define THREADS_MAX 32
 #define BACKLOG_PER_THREAD 32 /* waiting pipes at which the listener counts as backlogged */
 
+/* Pipes that wait for an I/O thread, oldest first. */
+struct ready_queue {
+    struct km_pipe *head;
+    struct km_pipe *tail;
+};
+
 struct km_listener {
     struct km_listener_conf conf; /* without its strings */
     struct km_pipe_events events;
@@ -52,8 +58,8 @@ struct km_listener {
     bool is_accept_done;
     bool is_stopping; /* ends the acceptor thread */
     pthread_cond_t pipe_ready;
-    struct km_pipe *ready_head;
-    struct km_pipe **ready_tail;
+    struct ready_queue ready;
+    struct ready_queue ready_first; /* prioritized pipes */
     unsigned n_ready;
     bool is_closing; /* ends the I/O threads */
 };
@@ -76,6 +82,7 @@ struct km_pipe {
     struct km_pipe_header header;
     const char *violation;
     bool is_backlogged;
+    bool is_prioritized;
 
     pthread_mutex_t lock; /* protects the fields below */
     enum { IDLE, IN_PROGRESS, SENDING } state;
@@ -283,11 +290,16 @@ static const char *parse_input(struct km_pipe *pipe)
 static void enqueue_ready(struct km_pipe *pipe)
 {
     struct km_listener *listener = pipe->listener;
+    struct ready_queue *queue = pipe->is_prioritized ? &listener->ready_first : &listener->ready;
 
     pthread_mutex_lock(&listener->lock);
     pipe->next_ready = NULL;
-    *listener->ready_tail = pipe;
-    listener->ready_tail = &pipe->next_ready;
+    if (queue->head)
+        queue->tail->next_ready = pipe;
+    else
+        queue->head = pipe;
+    queue->tail = pipe;
+
     listener->n_ready++;
     pthread_cond_signal(&listener->pipe_ready);
     pthread_mutex_unlock(&listener->lock);
@@ -352,21 +364,25 @@ static void on_read(void *arg)
 static struct km_pipe *dequeue_ready(struct km_listener *listener)
 {
     pthread_mutex_lock(&listener->lock);
-    while (!listener->ready_head && !listener->is_closing)
+    while (listener->n_ready == 0 && !listener->is_closing)
         pthread_cond_wait(&listener->pipe_ready, &listener->lock);
 
-    struct km_pipe *pipe = listener->ready_head;
+    struct ready_queue *queue =
+        listener->ready_first.head ? &listener->ready_first : &listener->ready;
+    struct km_pipe *pipe = queue->head;
     if (pipe) {
-        listener->ready_head = pipe->next_ready;
-        if (!listener->ready_head)
-            listener->ready_tail = &listener->ready_head;
-
+        queue->head = pipe->next_ready;
         listener->n_ready--;
         pipe->is_backlogged = listener->n_ready >= BACKLOG_PER_THREAD * listener->conf.n_threads;
     }
 
     pthread_mutex_unlock(&listener->lock);
     return pipe;
+}
+
+void km_pipe_prioritize(struct km_pipe *pipe)
+{
+    pipe->is_prioritized = true;
 }
 
 bool km_pipe_is_backlogged(const struct km_pipe *pipe)
@@ -614,7 +630,6 @@ enum km_err km_listener_open(const struct km_listener_conf *conf,
     listener->conf.thread_name = NULL;
     listener->events = *events;
     listener->arg = arg;
-    listener->ready_tail = &listener->ready_head;
     pthread_mutex_init(&listener->lock, NULL);
     pthread_cond_init(&listener->acceptor_wakeup, NULL);
     pthread_cond_init(&listener->pipe_ready, NULL);

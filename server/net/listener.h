@@ -83,6 +83,10 @@ void km_listener_close(struct km_listener *listener);
 void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, const uint8_t *frame,
                   size_t len);
 
+/* From now on, the pipe's messages are handled before those of ordinary pipes. Call it only during
+ * on_message. */
+void km_pipe_prioritize(struct km_pipe *pipe);
+
 /* Whether many other pipes are waiting for an I/O thread. Valid only during on_message. */
 bool km_pipe_is_backlogged(const struct km_pipe *pipe);
 
