@@ -508,14 +508,7 @@ enum km_err km_server_reload(struct km_server *server, struct km_error *error)
     if (err)
         return err;
 
-    err = km_peers_set_tls(server->link, server_tls, client_tls);
-    if (err) {
-        km_error_set(error, "cannot sign the new certificate's key with the member key");
-        km_tls_unref(server_tls);
-        km_tls_unref(client_tls);
-        return err;
-    }
-
+    km_peers_set_tls(server->link, server_tls, client_tls);
     km_client_listener_set_tls(server->listener, server_tls);
     km_tls_unref(server->server_tls);
     km_tls_unref(server->client_tls);

@@ -410,6 +410,15 @@ enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, si
     return KM_OK;
 }
 
+bool km_channel_binding(const struct km_channel *channel, uint8_t ret[KM_CHANNEL_BINDING_LEN])
+{
+    static const char label[] = "EXPORTER-Channel-Binding";
+
+    return channel->state == KM_CH_OPEN &&
+           SSL_export_keying_material(channel->ssl, ret, KM_CHANNEL_BINDING_LEN, label,
+                                      strlen(label), NULL, 0, 0) == 1;
+}
+
 const struct km_identity *km_channel_peer(const struct km_channel *channel)
 {
     return channel->state == KM_CH_OPEN ? &channel->peer : NULL;

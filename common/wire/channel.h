@@ -92,6 +92,13 @@ enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, si
  * `channel`. */
 const struct km_identity *km_channel_peer(const struct km_channel *channel);
 
+#define KM_CHANNEL_BINDING_LEN 32
+
+/* Writes a value that both ends of this connection share, and no other connection has (RFC 9266).
+ * Returns false if the handshake is not complete. */
+bool km_channel_binding(const struct km_channel *channel,
+                        uint8_t ret[KM_CHANNEL_BINDING_LEN]) KM_CHECKED;
+
 /* Returns why the channel failed, prefixed with the identity that the peer claimed if that is
  * known. A failure is final, so the channel keeps it. The reason is "" before a failure. */
 const struct km_error *km_channel_error(const struct km_channel *channel);

@@ -16,10 +16,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define HELLO_VERSION 2
+#define HELLO_VERSION 3
 #define SEED_LEN 32 /* an Ed25519 private key, RFC 8032 5.1.5 */
 #define CONTEXT "keymoot member"
-#define SIGNED_LEN (sizeof(CONTEXT) + 8 + KM_TLS_KEY_LEN)
+#define BODY_LEN (KM_HELLO_LEN - KM_HELLO_SIGNATURE_LEN)
+#define SIGNED_LEN (sizeof(CONTEXT) + KM_CHANNEL_BINDING_LEN + BODY_LEN)
 
 static enum km_err create_key(const char *path, struct km_error *error)
 {
@@ -60,56 +61,28 @@ enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, struct km_
     return KM_OK;
 }
 
-static void encode_signed(const struct km_hello *hello, uint8_t ret[SIGNED_LEN])
+/* Writes the data that the signature of the hello `body` covers. */
+static bool encode_signed(const uint8_t body[BODY_LEN], const struct km_channel *channel,
+                          uint8_t ret[SIGNED_LEN])
 {
+    uint8_t binding[KM_CHANNEL_BINDING_LEN];
     struct km_writer w = {ret, 0};
+
+    if (!km_channel_binding(channel, binding))
+        return false;
 
     km_put(&w, CONTEXT, sizeof(CONTEXT));
-    km_put_uint(&w, hello->id, 8);
-    km_put(&w, hello->keys.tls_key, KM_TLS_KEY_LEN);
+    km_put(&w, binding, sizeof(binding));
+    km_put(&w, body, BODY_LEN);
+    return true;
 }
 
-enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key,
-                          const struct km_identity *self)
-{
-    uint8_t data[SIGNED_LEN];
-    size_t key_len = KM_MEMBER_KEY_LEN;
-    size_t signature_len = KM_HELLO_SIGNATURE_LEN;
-    EVP_MD_CTX *md = EVP_MD_CTX_new();
-
-    memcpy(hello->keys.tls_key, self->tls_key, KM_TLS_KEY_LEN);
-    encode_signed(hello, data);
-
-    bool is_signed =
-        md && EVP_PKEY_get_raw_public_key(member_key, hello->keys.member_key, &key_len) == 1 &&
-        EVP_DigestSignInit(md, NULL, NULL, NULL, member_key) == 1 &&
-        EVP_DigestSign(md, hello->signature, &signature_len, data, sizeof(data)) == 1;
-
-    EVP_MD_CTX_free(md);
-    return is_signed ? KM_OK : KM_ERR_CRYPTO;
-}
-
-bool km_hello_verify(const struct km_hello *hello)
-{
-    uint8_t data[SIGNED_LEN];
-    EVP_PKEY *key = EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, hello->keys.member_key,
-                                                KM_MEMBER_KEY_LEN);
-    EVP_MD_CTX *md = EVP_MD_CTX_new();
-
-    encode_signed(hello, data);
-    bool is_valid =
-        key && md && EVP_DigestVerifyInit(md, NULL, NULL, NULL, key) == 1 &&
-        EVP_DigestVerify(md, hello->signature, KM_HELLO_SIGNATURE_LEN, data, sizeof(data)) == 1;
-
-    EVP_MD_CTX_free(md);
-    EVP_PKEY_free(key);
-    ERR_clear_error();
-    return is_valid;
-}
-
-void km_hello_encode(const struct km_hello *hello, uint8_t ret[KM_HELLO_LEN])
+bool km_hello_encode(const struct km_hello *hello, EVP_PKEY *member_key,
+                     const struct km_channel *channel, uint8_t ret[KM_HELLO_LEN])
 {
     struct km_writer w = {ret, 0};
+    uint8_t data[SIGNED_LEN];
+    size_t signature_len = KM_HELLO_SIGNATURE_LEN;
 
     km_put_uint(&w, HELLO_VERSION, 1);
     km_put_uint(&w, hello->id, 8);
@@ -117,7 +90,33 @@ void km_hello_encode(const struct km_hello *hello, uint8_t ret[KM_HELLO_LEN])
     km_put(&w, hello->history.origin, KM_HISTORY_LEN);
     km_put(&w, hello->history.id, KM_HISTORY_LEN);
     km_put(&w, hello->keys.member_key, KM_MEMBER_KEY_LEN);
-    km_put(&w, hello->signature, KM_HELLO_SIGNATURE_LEN);
+
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+    bool is_signed = md && encode_signed(ret, channel, data) &&
+                     EVP_DigestSignInit(md, NULL, NULL, NULL, member_key) == 1 &&
+                     EVP_DigestSign(md, ret + BODY_LEN, &signature_len, data, sizeof(data)) == 1;
+
+    EVP_MD_CTX_free(md);
+    return is_signed;
+}
+
+static bool verify(const uint8_t hello[KM_HELLO_LEN], const uint8_t member_key[KM_MEMBER_KEY_LEN],
+                   const struct km_channel *channel)
+{
+    uint8_t data[SIGNED_LEN];
+    EVP_PKEY *key =
+        EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, member_key, KM_MEMBER_KEY_LEN);
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+
+    bool is_valid =
+        key && md && encode_signed(hello, channel, data) &&
+        EVP_DigestVerifyInit(md, NULL, NULL, NULL, key) == 1 &&
+        EVP_DigestVerify(md, hello + BODY_LEN, KM_HELLO_SIGNATURE_LEN, data, sizeof(data)) == 1;
+
+    EVP_MD_CTX_free(md);
+    EVP_PKEY_free(key);
+    ERR_clear_error();
+    return is_valid;
 }
 
 static void get_bytes(struct km_reader *r, uint8_t *ret, size_t len)
@@ -128,7 +127,7 @@ static void get_bytes(struct km_reader *r, uint8_t *ret, size_t len)
         memcpy(ret, bytes, len);
 }
 
-bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender,
+bool km_hello_decode(const uint8_t *data, size_t len, const struct km_channel *channel,
                      struct km_hello *ret)
 {
     struct km_reader r = {data, len, false};
@@ -141,9 +140,8 @@ bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *
     get_bytes(&r, ret->history.origin, KM_HISTORY_LEN);
     get_bytes(&r, ret->history.id, KM_HISTORY_LEN);
     get_bytes(&r, ret->keys.member_key, KM_MEMBER_KEY_LEN);
-    get_bytes(&r, ret->signature, KM_HELLO_SIGNATURE_LEN);
-    memcpy(ret->keys.tls_key, sender->tls_key, KM_TLS_KEY_LEN);
-    return !r.is_bad;
+    memcpy(ret->keys.tls_key, km_channel_peer(channel)->tls_key, KM_TLS_KEY_LEN);
+    return !r.is_bad && verify(data, ret->keys.member_key, channel);
 }
 
 static bool differ(const uint8_t a[KM_HISTORY_LEN], const uint8_t b[KM_HISTORY_LEN])

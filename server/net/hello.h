@@ -2,14 +2,15 @@
  *
  * The hello that servers exchange before any other message (PROTOCOL.md, "Between servers").
  *
- * Each data directory has a member key, to which the cluster binds the server's id. In the hello,
- * the member key signs the key of the server's certificate. A renewed certificate is therefore
- * accepted without a quorum, even by servers that were down at the time; a certificate alone is
- * not. Any thread.
+ * Each data directory has a member key, to which the cluster binds the server's id. The member key
+ * signs the hello together with the TLS channel binding, so a hello cannot be changed or replayed.
+ * A renewed certificate is therefore accepted without a quorum, even by servers that were down at
+ * the time; a certificate alone is not. Any thread.
  */
 #ifndef KM_NET_HELLO_H
 #define KM_NET_HELLO_H
 
+#include "common/wire/channel.h"
 #include "server/raft/link.h"
 
 #define KM_HELLO_SIGNATURE_LEN 64
@@ -29,7 +30,6 @@ struct km_hello {
     enum km_hello_verdict verdict; /* in a reply: the decision on the received hello */
     struct km_link_history history;
     struct km_link_keys keys; /* tls_key is not sent; it comes from the handshake */
-    uint8_t signature[KM_HELLO_SIGNATURE_LEN];
 };
 
 /* Reads `directory`/member.key, creating it first if it is missing. The caller frees `*ret` with
@@ -38,19 +38,15 @@ struct km_hello {
 enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret,
                                struct km_error *error) KM_CHECKED;
 
-/* Sets the keys and the signature of `hello`, whose id must be set. Errors: KM_ERR_CRYPTO. */
-enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key,
-                          const struct km_identity *self) KM_CHECKED;
+/* Writes the wire form of `hello`, signed with `member_key` for use on the open `channel` only.
+ * Returns false if OpenSSL fails. */
+bool km_hello_encode(const struct km_hello *hello, EVP_PKEY *member_key,
+                     const struct km_channel *channel, uint8_t ret[KM_HELLO_LEN]) KM_CHECKED;
 
-/* True if the member key in `hello` has signed its id and TLS key. */
-bool km_hello_verify(const struct km_hello *hello);
-
-/* Writes the wire form. */
-void km_hello_encode(const struct km_hello *hello, uint8_t ret[KM_HELLO_LEN]);
-
-/* Decodes a hello from `sender`, without verifying it. Returns false if it is malformed. */
-bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender,
-                     struct km_hello *ret);
+/* Decodes a hello that arrived on `channel`. Returns false if it is malformed, or if the member key
+ * in it has not signed it for this channel. */
+bool km_hello_decode(const uint8_t *data, size_t len, const struct km_channel *channel,
+                     struct km_hello *ret) KM_CHECKED;
 
 /* True if `newer` was created by `keymoot recover` from the history `older`. */
 bool km_hello_supersedes(const struct km_link_history *newer, const struct km_link_history *older);

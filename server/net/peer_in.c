@@ -164,9 +164,9 @@ static bool acknowledge(struct inbound *conn, const struct km_pipe_header *heade
     size_t len;
 
     hello.verdict = verdict;
-    km_hello_encode(&hello, bytes);
-    if (km_channel_seal(conn->channel, bytes, sizeof(bytes), false /* has_more */, &frame, &len) !=
-        KM_OK)
+    if (!km_hello_encode(&hello, conn->owner->member_key, conn->channel, bytes) ||
+        km_channel_seal(conn->channel, bytes, sizeof(bytes), false /* has_more */, &frame, &len) !=
+            KM_OK)
         return false;
 
     km_pipe_send(conn->pipe, header, frame, len);
@@ -201,8 +201,7 @@ static bool handle_hello(struct inbound *conn, const struct km_pipe_header *head
 {
     struct peers *peers = conn->owner;
 
-    if (!km_hello_decode(data, len, km_channel_peer(conn->channel), &conn->hello) ||
-        !km_hello_verify(&conn->hello)) {
+    if (!km_hello_decode(data, len, conn->channel, &conn->hello)) {
         km_log_limited(&peers->limiter, KM_LOG_WARN,
                        "peer listener: %s: hello with an unknown format or a bad signature",
                        conn->name);
@@ -230,6 +229,7 @@ static bool handle_hello(struct inbound *conn, const struct km_pipe_header *head
     }
 
     conn->is_member = true;
+    km_pipe_prioritize(conn->pipe); /* anyone can keep the I/O thread busy with handshakes */
     return true;
 }
 

@@ -248,9 +248,9 @@ static bool send_hello(struct outbound *peer)
 {
     uint8_t hello[KM_HELLO_LEN];
 
-    km_hello_encode(&peer->owner->hello, hello);
     drop_queue(peer);
-    return enqueue(peer, hello, sizeof(hello)) == KM_OK && send_next(peer);
+    return km_hello_encode(&peer->owner->hello, peer->owner->member_key, peer->channel, hello) &&
+           enqueue(peer, hello, sizeof(hello)) == KM_OK && send_next(peer);
 }
 
 /* --- replies. These functions return false if the connection must be closed. */
@@ -262,8 +262,7 @@ static bool check_hello(struct outbound *peer, const uint8_t *data, size_t len)
     struct km_hello hello;
     char reason[KM_LINK_REASON_MAX];
 
-    if (!km_hello_decode(data, len, km_channel_peer(peer->channel), &hello) ||
-        (peer->state == AWAITING_HELLO && !km_hello_verify(&hello))) {
+    if (!km_hello_decode(data, len, peer->channel, &hello)) {
         report_error(peer, "its hello has an unknown format or a bad signature");
         return false;
     }

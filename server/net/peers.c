@@ -82,8 +82,7 @@ bool km_peers_check_superseded(struct peers *peers, const char *name, const stru
 
     /* A certificate alone must not be enough to stop a server. */
     if (!member || !member->is_bound || km_is_revoked(name, hello->keys.tls_key) ||
-        memcmp(member->member_key, hello->keys.member_key, KM_MEMBER_KEY_LEN) != 0 ||
-        !km_hello_verify(hello))
+        memcmp(member->member_key, hello->keys.member_key, KM_MEMBER_KEY_LEN) != 0)
         return false;
 
     if (peers->events && !peers->is_closing && peers->events->on_superseded)
@@ -248,10 +247,14 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     pthread_cond_init(&peers->all_closed, NULL);
     km_log_limiter_init(&peers->limiter);
 
+    struct km_link_keys *keys = &peers->hello.keys;
+    size_t key_len = sizeof(keys->member_key);
+
     peers->hello.id = self_id;
-    if (km_hello_sign(&peers->hello, member_key, km_tls_self(client_tls)) != KM_OK ||
+    memcpy(keys->tls_key, km_tls_self(client_tls)->tls_key, KM_TLS_KEY_LEN);
+    if (EVP_PKEY_get_raw_public_key(member_key, keys->member_key, &key_len) != 1 ||
         !EVP_PKEY_up_ref(member_key)) {
-        km_error_set(error, "peers: cannot sign with the member key");
+        km_error_set(error, "peers: cannot use the member key");
         fini(peers);
         return KM_ERR_CRYPTO;
     }
@@ -280,26 +283,21 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     return KM_OK;
 }
 
-enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls,
-                             struct km_tls *client_tls)
+void km_peers_set_tls(struct km_link *link, struct km_tls *server_tls, struct km_tls *client_tls)
 {
     struct peers *peers = (struct peers *)link;
-    struct km_hello hello = peers->hello;
-    enum km_err err = km_hello_sign(&hello, peers->member_key, km_tls_self(client_tls));
+    const uint8_t *tls_key = km_tls_self(client_tls)->tls_key;
 
-    if (err)
-        return err;
-    if (memcmp(hello.keys.tls_key, peers->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0)
+    if (memcmp(tls_key, peers->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0)
         km_outbound_reconnect(peers);
 
     pthread_mutex_lock(&peers->lock);
-    peers->hello = hello;
+    memcpy(peers->hello.keys.tls_key, tls_key, KM_TLS_KEY_LEN);
     km_tls_unref(peers->server_tls);
     peers->server_tls = km_tls_ref(server_tls);
     pthread_mutex_unlock(&peers->lock);
     km_tls_unref(peers->client_tls);
     peers->client_tls = km_tls_ref(client_tls);
-    return KM_OK;
 }
 
 void km_peers_unref(struct peers *peers)

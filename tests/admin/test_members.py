@@ -53,32 +53,48 @@ class MembersTest(ClusterTest):
 
 
 class Servers(MembersTest):
+    def test_a_hello_cannot_be_replayed_or_changed(self):
+        # Anyone with c's TLS key can obtain a hello from c.
+        stolen = Peer(self.cluster, self.c, "c", 3, os.urandom(32))
+        self.stop_c()
+        self.assertEqual(Peer(self.cluster, self.a, "c", 3, os.urandom(32)).verdict, "OTHER_KEY")
+
+        def connect(alter):
+            return Peer(self.cluster, self.a, "c", 3, member_key(self.c), alter)
+
+        genuine = connect(lambda hello: hello)
+        self.assertEqual(genuine.verdict, "ACCEPTED")
+        self.assertRaises(ConnectionError, connect, lambda _: stolen.reply)
+        self.assertRaises(ConnectionError, connect, lambda _: genuine.sent)
+
+        # An origin that equals the cluster's history id would claim a recovery.
+        history = stolen.reply[26:42]
+        self.assertRaises(ConnectionError, connect, lambda hello: hello[:10] + history + hello[26:])
+
     def test_a_removed_server_is_refused_at_both_ports(self):
         cluster = self.cluster
         seed = member_key(self.c)
         self.stop_c()
-        leader = cluster.leader()
         key = self.user.generate_aes()
 
-        # A certificate alone is not enough, and neither is a copied hello.
-        self.assertEqual(Peer(cluster, leader, "c", 3, os.urandom(32)).verdict, "OTHER_KEY")
-        self.assertRaises(ConnectionError, Peer, cluster, leader, "c", 3, seed, signed_name="b")
-
-        # As a member, it is obeyed.
+        # As a member, it is obeyed by whichever server leads.
         client = cluster.connect("server/c")
         client.list_tokens()
-        peer = Peer(cluster, leader, "c", 3, seed)
+        peers = [Peer(cluster, server, "c", 3, seed) for server in (self.a, self.b)]
         destroy = log.Command(version=1, object_destroy={"token": self.user.token.id, "id": key.id})
 
         def announce_and_destroy():
-            peer.send_note(Peer.MEMBERS, configuration(3, 9), index=2**62)
-            peer.send_note(Peer.PROPOSE, destroy.SerializeToString())
+            for peer in peers:
+                peer.send_note(Peer.MEMBERS, configuration(3, 9), index=2**62)
+                peer.send_note(Peer.PROPOSE, destroy.SerializeToString())
             return not is_ok(self.user.encrypt(key))
 
         wait_until(announce_and_destroy, "the member's proposal is applied")
         cluster.run(*REMOVE_C, "--yes")
 
-        peer.wait_until_closed()
+        for peer in peers:
+            peer.wait_until_closed()
+        leader = cluster.leader()
         self.assert_not_a_member(client)
         self.assertEqual(Peer(cluster, leader, "c", 3, seed).verdict, "REVOKED")
         reissue(cluster, self.c)
