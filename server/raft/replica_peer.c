@@ -600,8 +600,8 @@ static void on_superseded(void *arg, uint64_t id)
     char message[256];
 
     snprintf(message, sizeof(message),
-             "`keymoot recover` on server %llu has replaced this cluster's history; join that "
-             "server with a new id and an empty data directory",
+             "`keymoot recover` on server %llu has replaced this cluster's history; keep "
+             "this data directory, which may have newer keys (docs/backup.md)",
              (unsigned long long)id);
     replica->is_superseded = true;
     km_replica_fatal(replica, message);

@@ -231,9 +231,10 @@ enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
 
     if (km_file_exists(join(dir->log, SUPERSEDED_NAME, path)))
         return km_fail(&dir->error, KM_ERR_CONF,
-                       "%s: another server was recovered from this cluster's history; join it "
-                       "with a new id and an empty data directory. If that recovery was a "
-                       "mistake, keep the recovered server stopped and remove %s",
+                       "%s: another server was recovered from this cluster's history. This "
+                       "directory may have newer keys; check with `keymoot recover --dry-run` "
+                       "before you empty it and join with a new id. To abandon the recovery, keep "
+                       "the recovered server stopped and remove %s",
                        dir->conf->data_dir, path);
 
     if (has_log(dir))

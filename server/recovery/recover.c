@@ -28,6 +28,7 @@
 struct recovery {
     const struct km_server_conf *conf;
     const struct km_confirm_options *options;
+    bool ignore_running;
     struct km_data_dir dir;
     struct km_disk_state disk;
     struct raft_configuration members; /* storage for old_members */
@@ -192,31 +193,31 @@ static bool is_running(const char *address)
     return err == KM_OK;
 }
 
-/* A running majority may have changes that this server lacks, and does not need a recovery. */
-static enum km_err check_majority_is_down(struct recovery *recovery)
+/* A running server may have changes that this one lacks, and the recovery would stop it. */
+static enum km_err check_others_are_stopped(struct recovery *recovery)
 {
     const struct raft_configuration *members = old_members(recovery);
+    bool is_allowed = recovery->ignore_running || recovery->options->dry_run;
     struct km_member member;
-    unsigned n_voters = 0;
-    unsigned n_running = 0;
 
     for (unsigned i = 0; i < members->n; i++) {
         const struct raft_server *server = &members->servers[i];
 
-        if (server->role != RAFT_VOTER)
+        if (server->id == recovery->conf->id ||
+            km_member_unpack(server->address, &member) != KM_OK || !is_running(member.peer_address))
             continue;
 
-        n_voters++;
-        if (server->id != recovery->conf->id && km_member_unpack(server->address, &member) == KM_OK)
-            n_running += is_running(member.peer_address);
+        if (!is_allowed)
+            return KM_LOG_FAILURE(KM_ERR_BUSY,
+                                  "cannot recover server %s: server %s answers at %s and may have "
+                                  "newer keys; start this server normally, or stop that one and "
+                                  "compare the two with --dry-run (see also --ignore-running)",
+                                  recovery->conf->name, member.name, member.peer_address);
+
+        km_log(KM_LOG_WARN, "server %s answers at %s and may have newer keys", member.name,
+               member.peer_address);
     }
 
-    if (2 * n_running > n_voters)
-        return KM_LOG_FAILURE(KM_ERR_BUSY,
-                              "cannot recover server %s: %u of the %u voters are running and have "
-                              "a quorum; start this server normally, or stop them first if their "
-                              "data is to be abandoned",
-                              recovery->conf->name, n_running, n_voters);
     return KM_OK;
 }
 
@@ -287,7 +288,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
     enum km_err err = replay(recovery);
 
     if (!err)
-        err = check_majority_is_down(recovery);
+        err = check_others_are_stopped(recovery);
     if (!err)
         err = km_contents_describe(recovery->store, summary);
     if (err)
@@ -360,9 +361,13 @@ static enum km_err run(struct recovery *recovery)
     return KM_OK;
 }
 
-enum km_err km_recover(const struct km_server_conf *conf, const struct km_confirm_options *options)
+enum km_err km_recover(const struct km_server_conf *conf, const struct km_confirm_options *options,
+                       bool ignore_running)
 {
-    struct recovery recovery = {.conf = conf, .options = options, .store = km_store_new()};
+    struct recovery recovery = {.conf = conf,
+                                .options = options,
+                                .ignore_running = ignore_running,
+                                .store = km_store_new()};
 
     if (!recovery.store)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");

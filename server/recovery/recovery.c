@@ -20,6 +20,7 @@ struct arguments {
     const char *config;
     struct km_restore_options restore;
     struct km_confirm_options confirm;
+    bool ignore_running;
 };
 
 bool km_recovery_is_command(const char *argument)
@@ -38,6 +39,7 @@ static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km
         {"master-key", KM_OPT_TEXT, &ret->restore.master_key, .placeholder = "FILE"},
         {"allow-unusable-keys", KM_OPT_FLAG, .target = &ret->restore.allow_unusable_keys},
         {"header-only", KM_OPT_FLAG, .target = &ret->restore.header_only},
+        {"ignore-running", KM_OPT_FLAG, .target = &ret->ignore_running},
         {"yes", KM_OPT_FLAG, .target = &ret->confirm.yes},
         {"dry-run", KM_OPT_FLAG, .target = &ret->confirm.dry_run},
         {0},
@@ -52,7 +54,7 @@ static enum km_err run(const char *command, const struct km_server_conf *conf,
     const struct km_restore_options *options = &arguments->restore;
 
     if (strcmp(command, "--recover") == 0 && conf)
-        return km_recover(conf, &arguments->confirm);
+        return km_recover(conf, &arguments->confirm, arguments->ignore_running);
     if (strcmp(command, "--verify") == 0 && options->from && !options->allow_unusable_keys)
         return km_verify_backup(conf, options);
     if (strcmp(command, "--restore") == 0 && conf && options->from && !options->header_only &&

@@ -37,8 +37,9 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
                              const struct km_restore_options *options) KM_CHECKED;
 
 /* Makes the stopped server of `conf` the only member of its cluster, with everything that is in its
- * log. Errors: KM_ERR_DENIED if the operator declines, and those of data_dir.h. */
-enum km_err km_recover(const struct km_server_conf *conf,
-                       const struct km_confirm_options *options) KM_CHECKED;
+ * log. Errors: KM_ERR_BUSY if another member is running, unless `ignore_running` is set;
+ * KM_ERR_DENIED if the operator declines; and those of data_dir.h. */
+enum km_err km_recover(const struct km_server_conf *conf, const struct km_confirm_options *options,
+                       bool ignore_running) KM_CHECKED;
 
 #endif

@@ -87,6 +87,7 @@ class History(ClusterTest):
         b.start()
         self.assertEqual(b.process.wait(TIMEOUT_S), os.EX_CONFIG)
         self.assertIn("another server was recovered", b.log())
+        self.assertIn("tokens: 1,", cluster.run("recover", "--dry-run", config=b.config))
 
         # The recovery can be abandoned.
         for server in b, c:
@@ -107,18 +108,30 @@ class History(ClusterTest):
         wait_until(lambda: "different history" in b.log(), "b refuses a")
         cluster.connect(token=user.token, server=b).login().generate_aes()
 
-    def test_recover_refuses_while_the_others_have_a_quorum(self):
+    def test_recover_refuses_while_another_member_runs(self):
         cluster = self.start_cluster(3)
-        c = cluster.servers[2]
-        user = cluster.new_token(server=c)
+        a, b, c = cluster.servers
+        user = cluster.new_token(server=b)
         c.stop()
+        key = user.generate_aes()
+        a.stop()
 
         process = cluster.keymoot("recover", "--yes", config=c.config)
         self.assertEqual(process.returncode, 1, process.stdout)
-        self.assertIn("2 of the 3 voters are running", process.stderr)
+        self.assertRegex(process.stderr, "server b answers at .* and may have newer keys")
+
+        process = cluster.keymoot("recover", "--dry-run", config=c.config)
+        self.assertEqual(process.returncode, 0, process.stderr)
+        self.assertIn("server b answers", process.stderr)
 
         c.start()
-        cluster.connect(token=user.token, server=c).login().generate_aes()
+        self.assert_ok(cluster.connect(token=user.token, server=c).login().encrypt(key))
+
+        c.stop()
+        self.assertIn(
+            "recovered as server 3",
+            cluster.run("recover", "--yes", "--ignore-running", config=c.config),
+        )
 
     @slow
     def test_init_restore_and_recover_each_begin_a_history_and_a_restart_does_not(self):
