@@ -33,7 +33,7 @@ enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason)
 
 enum km_flow km_call_fail(struct km_call *call, const struct km_error *error)
 {
-    return km_call_rv(call, error->rv, error->reason);
+    return km_call_rv(call, error->rv != CKR_OK ? error->rv : CKR_GENERAL_ERROR, error->reason);
 }
 
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason)
@@ -156,7 +156,8 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
         if (rv == CKR_SIGNATURE_INVALID)
             return km_call_rv(call, rv, NULL);
 
-        return km_call_rv(call, rv, reason_or(error, refusal_reason(rv)));
+        return km_call_rv(call, rv != CKR_OK ? rv : CKR_GENERAL_ERROR,
+                          reason_or(error, refusal_reason(rv)));
     case KM_BE_UNSUPPORTED:
         return km_call_rv(
             call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
