@@ -65,6 +65,7 @@ enum phase { PHASE_FREE, PHASE_CREATING, PHASE_EXISTS, PHASE_DESTROYING, PHASE_D
 /* Shared by the processes. */
 static struct shared {
     atomic_bool stop;
+    atomic_uint n_started; /* processes whose threads all run */
     atomic_uint_fast64_t calls;
     atomic_uint_fast64_t errors;
     atomic_uint_fast64_t written;
@@ -489,6 +490,7 @@ static int run_process(unsigned process)
                 die("pthread_create", CKR_HOST_MEMORY);
         }
 
+    atomic_fetch_add(&shared->n_started, 1);
     for (unsigned i = 0; i < n; i++)
         pthread_join(workers[i].thread, NULL);
     write_history(process, workers, n);
@@ -684,9 +686,11 @@ int main(int argc, char **argv)
     for (unsigned i = 0; i < opt.n_confs; i++)
         start(run_process, i);
 
+    /* Tests inject a fault once there is progress, and the set-up does not tolerate one. */
     const struct timespec tick = {0, 100 * 1000 * 1000};
     while (sigtimedwait(&stop, NULL, &tick) < 0)
-        fprintf(stderr, "progress %" PRIuFAST64 "\n", atomic_load(&shared->calls));
+        if (atomic_load(&shared->n_started) == opt.n_confs)
+            fprintf(stderr, "progress %" PRIuFAST64 "\n", atomic_load(&shared->calls));
     atomic_store(&shared->stop, true);
     ok = wait_for(opt.n_confs);
     report();
