@@ -242,7 +242,10 @@ disk_on() {
         cluster_kill "$c" "$1" KILL
         ;;
     abort) mount -o remount,abort "$data" ;;
-    fill) dd if=/dev/zero of="$data/filler" bs=64k 2>/dev/null || true ;;
+    fill) # the server notices only when it has used up the free space inside its files
+        dd if=/dev/zero of="$data/filler" bs=64k 2>/dev/null || true
+        wait_until grep -q "no space left on the disk" "$c/$1/log" || true
+        ;;
     esac
 }
 disk_seen() {
