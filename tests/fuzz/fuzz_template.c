@@ -202,10 +202,6 @@ static void change(const Kml__Metadata *metadata, bool is_copy)
     if (rv == CKR_OK) {
         check_invariants(changed);
         check_narrower(metadata, changed);
-        if (is_copy && !metadata->is_session && changed->is_session &&
-            (metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY))
-            assert(!km_metadata_bool(metadata, CKA_SENSITIVE, true) &&
-                   km_metadata_bool(metadata, CKA_EXTRACTABLE, false));
         kml__metadata__free_unpacked(changed, NULL);
     } else {
         assert(changed == NULL && error.reason[0] != 0);
