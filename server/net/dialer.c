@@ -251,6 +251,7 @@ static void finish_closing(struct km_dialer *dialer)
 static void start_sending(struct km_dialer *dialer, nng_msg *request)
 {
     dialer->is_sending = true;
+    km_nng_ignore_leak(request);
     nng_aio_set_msg(dialer->send_aio, request);
     nng_send_aio(dialer->socket, dialer->send_aio);
 }

@@ -16,6 +16,13 @@
 #include <string.h>
 #include <unistd.h>
 
+#if defined(__SANITIZE_ADDRESS__) && NNG_MAJOR_VERSION == 1 && NNG_MINOR_VERSION < 6
+#include <sanitizer/lsan_interface.h>
+#define IGNORE_LEAK(pointer) __lsan_ignore_object(pointer)
+#else
+#define IGNORE_LEAK(pointer) (void)(pointer)
+#endif
+
 int km_nng_init(void)
 {
     sigset_t old;
@@ -179,4 +186,9 @@ bool km_nng_prepare_close(nng_pipe pipe)
     }
 
     return true;
+}
+
+void km_nng_ignore_leak(nng_msg *message)
+{
+    IGNORE_LEAK(message);
 }

@@ -36,4 +36,9 @@ void km_nng_prevent_reconnect(nng_dialer dialer);
  * time in proportion to the number of open descriptors. */
 bool km_nng_prepare_close(nng_pipe pipe);
 
+/* nng 1.5 can lose a message that it has accepted if the connection closes during the send. This
+ * tells LeakSanitizer not to report `message`. It does nothing with later releases or without the
+ * sanitizer. */
+void km_nng_ignore_leak(nng_msg *message);
+
 #endif
