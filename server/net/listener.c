@@ -27,6 +27,7 @@
 #include <string.h>
 #include <sys/param.h>
 #include <unistd.h>
+#include <utlist.h>
 
 /* Bytes of input buffer that a pipe keeps. Most requests and a TLS ClientHello fit. */
 #define SMALL_BUFFER 2048u
@@ -35,12 +36,6 @@
 #define THREADS_MIN 4
 #define THREADS_MAX 32
 #define BACKLOG_PER_THREAD 32 /* waiting pipes at which the listener counts as backlogged */
-
-/* Pipes that wait for an I/O thread, oldest first. */
-struct ready_queue {
-    struct km_pipe *head;
-    struct km_pipe *tail;
-};
 
 struct km_listener {
     struct km_listener_conf conf; /* without its strings */
@@ -58,8 +53,8 @@ struct km_listener {
     bool is_accept_done;
     bool is_stopping; /* ends the acceptor thread */
     pthread_cond_t pipe_ready;
-    struct ready_queue ready;
-    struct ready_queue ready_first; /* prioritized pipes */
+    struct km_pipe *ready;       /* pipes that wait for an I/O thread, oldest first */
+    struct km_pipe *ready_first; /* the same for prioritized pipes */
     unsigned n_ready;
     bool is_closing; /* ends the I/O threads */
 };
@@ -73,7 +68,8 @@ struct km_pipe {
 
     /* The input; see the diagram above. */
     struct km_listener *listener; /* valid until on_end */
-    struct km_pipe *next_ready;
+    struct km_pipe *prev;         /* in a ready queue */
+    struct km_pipe *next;
     uint8_t *in;
     size_t in_len;
     size_t in_cap;
@@ -290,16 +286,10 @@ static const char *parse_input(struct km_pipe *pipe)
 static void enqueue_ready(struct km_pipe *pipe)
 {
     struct km_listener *listener = pipe->listener;
-    struct ready_queue *queue = pipe->is_prioritized ? &listener->ready_first : &listener->ready;
+    struct km_pipe **queue = pipe->is_prioritized ? &listener->ready_first : &listener->ready;
 
     pthread_mutex_lock(&listener->lock);
-    pipe->next_ready = NULL;
-    if (queue->head)
-        queue->tail->next_ready = pipe;
-    else
-        queue->head = pipe;
-    queue->tail = pipe;
-
+    DL_APPEND(*queue, pipe);
     listener->n_ready++;
     pthread_cond_signal(&listener->pipe_ready);
     pthread_mutex_unlock(&listener->lock);
@@ -367,11 +357,10 @@ static struct km_pipe *dequeue_ready(struct km_listener *listener)
     while (listener->n_ready == 0 && !listener->is_closing)
         pthread_cond_wait(&listener->pipe_ready, &listener->lock);
 
-    struct ready_queue *queue =
-        listener->ready_first.head ? &listener->ready_first : &listener->ready;
-    struct km_pipe *pipe = queue->head;
+    struct km_pipe **queue = listener->ready_first ? &listener->ready_first : &listener->ready;
+    struct km_pipe *pipe = *queue;
     if (pipe) {
-        queue->head = pipe->next_ready;
+        DL_DELETE(*queue, pipe);
         listener->n_ready--;
         pipe->is_backlogged = listener->n_ready >= BACKLOG_PER_THREAD * listener->conf.n_threads;
     }
