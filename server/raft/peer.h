@@ -29,8 +29,9 @@ enum km_peer_kind {
     KM_PEER_READ,
     KM_PEER_READ_REPLY,
 
-    /* Forwards a command. bytes: a packed kml.Command; code: 1 to wait for older grants even if
-     * it revokes nothing. Reply: index, and a packed kml.Result in bytes. */
+    /* Forwards a command. bytes: a packed kml.Command; code: 1 to delay the reply until the
+     * leases granted before the command have ended, as is always done for a revocation.
+     * Reply: index, and a packed kml.Result in bytes. */
     KM_PEER_PROPOSE,
     KM_PEER_PROPOSE_REPLY,
 
