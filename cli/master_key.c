@@ -197,16 +197,9 @@ static struct cli_table *member_table(const struct survey *survey, bool is_json)
 
 static void print_old_keys(const Kmw__MasterKeyStatusReply *state)
 {
-    for (size_t i = 0; i < state->n_old_keys; i++) {
-        time_t expiry = (time_t)(state->old_keys[i]->expires_ms / 1000);
-        char date[64] = "?";
-        struct tm tm;
-
-        if (gmtime_r(&expiry, &tm))
-            strftime(date, sizeof(date), "%Y-%m-%d %H:%M UTC", &tm);
-        printf("Old key:    %s, accepted for logins and session objects until %s\n",
-               format_check(state->old_keys[i]->check).text, date);
-    }
+    for (size_t i = 0; i < state->n_old_keys; i++)
+        printf("Old key:    %s, accepted for logins and session objects until it is retired\n",
+               format_check(state->old_keys[i]->check).text);
 }
 
 static void print_status(const struct survey *survey, bool is_json)
@@ -408,7 +401,8 @@ static enum cli_exit rotate(const struct survey *survey, unsigned stall_s)
     if (code == CLI_OK)
         puts("All records are sealed under the new key.\n"
              "Take a backup now, and keep a copy of the old key: earlier backups still need it.\n"
-             "Then, on each server, move the new key file over the old one.");
+             "Then, on each server, move the new key file over the old one.\n"
+             "If the old key was disclosed, also run `keymoot master-key retire`.");
     return code;
 }
 
@@ -476,8 +470,7 @@ enum cli_exit cli_master_key_retire(const struct cli_command *self, int argc, ch
     const struct cli_usage usage = {
         options,
         "This ends the logins and destroys the session keys that were issued under old master "
-        "keys. Use it if an old key was disclosed. Otherwise the servers retire an old key about a "
-        "week after the rotation, without any effect on applications.",
+        "keys. Use it if an old key was disclosed. The servers never retire a key by themselves.",
         "--config operator.conf --dry-run",
     };
 

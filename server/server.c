@@ -385,7 +385,6 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .keygen_threads = keygen_threads(conf, cores),
         .queue_max = conf->queue_max,
         .request_timeout_ms = conf->request_timeout_ms,
-        .login_max_age_ms = conf->login_max_age_min * 60000,
         .key_separation = conf->key_separation,
         .placement = conf->placement,
         .min_hsms = conf->hsm.min_hsms,

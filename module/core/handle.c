@@ -170,7 +170,7 @@ static bool is_private_session_object(const struct km_object_entry *object, cons
     return object->session != 0 && object->token == token && object->is_private;
 }
 
-void km_login_expired(struct km_token_entry *token)
+void km_login_ended(struct km_token_entry *token)
 {
     km_login_drop(token);
     km_object_entry_drop_if(is_private_session_object, token);

@@ -76,7 +76,7 @@ void km_object_entry_each_session_object(const struct km_token_entry *token,
 
 /* Logs out because a server refused the ticket, and drops the private session objects, whose seals
  * are bound to that login. Handles of token objects stay valid. */
-void km_login_expired(struct km_token_entry *token);
+void km_login_ended(struct km_token_entry *token);
 
 /* --- searches; these need the session's lock instead of the module lock --- */
 

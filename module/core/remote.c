@@ -72,8 +72,11 @@ Kmw__Key km_remote_key(const struct km_cached_object *cached)
 
 /* Chooses the log level for a server's error. Errors that are routine in PKCS#11 are only
  * informational. */
-static enum km_log_level level_of(CK_RV rv, bool is_change)
+static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, bool is_change)
 {
+    if (reply->has_login_ended)
+        return KM_LOG_WARN;
+
     switch (rv) {
     /* For a change, this means an expired registration, which is renewed. Otherwise the
      * certificate has the wrong role. */
@@ -112,6 +115,22 @@ static void note_version(struct km_token_entry *token, Kmw__Reply *reply)
     km_module_unlock();
 }
 
+/* The caller holds the module lock. */
+static bool has_current_ticket(const struct km_token_entry *token, const Kmw__Request *request)
+{
+    return request->ticket.len > 0 && request->ticket.len == token->login.ticket_len &&
+           memcmp(request->ticket.data, token->login.ticket, request->ticket.len) == 0;
+}
+
+/* Logs out, unless the login is newer than the one that `request` was sent with. */
+static void note_login_ended(struct km_token_entry *token, const Kmw__Request *request)
+{
+    km_module_lock();
+    if (has_current_ticket(token, request))
+        km_login_ended(token);
+    km_module_unlock();
+}
+
 /* Replaces values that a server must not pass to the application: those outside the standard,
  * and CKR_BUFFER_TOO_SMALL, which would refer to the application's own buffers. */
 static CK_RV sanitize_rv(CK_RV rv)
@@ -132,9 +151,13 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
         return km_err_rv(err); /* the client has logged the cause */
 
     note_version(token, reply);
+    if (token && reply->has_login_ended)
+        note_login_ended(token, request);
+
     rv = sanitize_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
-        km_log(level_of(rv, request->change != NULL), "refused with 0x%lx: %s", rv, reply->reason);
+        km_log(level_of(reply, rv, request->change != NULL), "refused with 0x%lx: %s", rv,
+               reply->reason);
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
         km_log(KM_LOG_ERROR, "unexpected reply from a server: result type %d instead of %d",
                (int)reply->result_case, (int)expected);
@@ -148,100 +171,43 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
     return rv;
 }
 
-/* --- tickets --- */
-
-/* Copies the token's ticket, so that no lock is held during the request. `*ret_user` is
- * KM_USER_NONE if there is no login. `*ret_is_old` is set if half of the ticket's lifetime has
- * passed. */
-static CK_RV copy_ticket(struct km_token_entry *token, struct km_buffer *ret,
-                         CK_USER_TYPE *ret_user, bool *ret_is_old)
-{
-    CK_RV rv;
-
-    km_module_lock();
-    *ret_user = token->login.user;
-    *ret_is_old = token->login.user != KM_USER_NONE &&
-                  km_boot_ms() > token->login.issued_ms +
-                                     (token->login.expires_ms - token->login.issued_ms) / 2;
-    rv = km_buffer_add(ret, token->login.ticket, token->login.ticket_len, SIZE_MAX);
-    km_module_unlock();
-    return rv;
-}
-
-static bool is_ticket(const struct km_token_entry *token, const struct km_buffer *ticket)
-{
-    return token->login.user != KM_USER_NONE && token->login.ticket_len == ticket->len &&
-           memcmp(token->login.ticket, ticket->data, ticket->len) == 0;
-}
-
-/* Renews `ticket`. CKR_USER_NOT_LOGGED_IN means that the server refused it; the login is then
- * dropped, unless another thread has replaced the ticket. */
-static CK_RV renew(struct km_token_entry *token, CK_USER_TYPE user, const struct km_buffer *ticket)
-{
-    Kmw__TicketRenew op = KMW__TICKET_RENEW__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
-
-    request.op_case = KMW__REQUEST__OP_TICKET_RENEW;
-    request.ticket_renew = &op;
-    request.token = km_bytes(token->id, KM_ID_LEN);
-    request.ticket = km_bytes(ticket->data, ticket->len);
-    rv = send_request(token, &request, KMW__REPLY__RESULT_LOGIN, &reply);
-    km_module_lock();
-    if (is_ticket(token, ticket)) {
-        if (rv == CKR_OK)
-            rv = km_login_set(token, user, reply->login);
-        else if (rv == CKR_USER_NOT_LOGGED_IN)
-            km_login_expired(token);
-    } else if (rv == CKR_USER_NOT_LOGGED_IN && token->login.user == user) {
-        rv = CKR_OK; /* another thread has obtained a new ticket */
-    }
-
-    km_module_unlock();
-    km_reply_free(reply);
-    return rv;
-}
-
-/* Sends `request` with the login's ticket. If the server refuses the ticket but renews it, the
- * request is sent once more. */
-static CK_RV send_logged_in(struct km_token_entry *token, Kmw__Request *request,
-                            Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
+/* Sends `request` with the login's ticket, if there is one. The ticket is copied, so that no lock
+ * is held during the request. `*ret_is_replaced` is set if the login has another ticket by now. */
+static CK_RV send_with_ticket(struct km_token_entry *token, Kmw__Request *request,
+                              Kmw__Reply__ResultCase expected, Kmw__Reply **ret,
+                              bool *ret_is_replaced)
 {
     struct km_buffer ticket = {0};
-    CK_USER_TYPE user = KM_USER_NONE;
-    bool is_old = false;
-    CK_RV rv = copy_ticket(token, &ticket, &user, &is_old);
+    CK_RV rv;
 
-    if (rv == CKR_OK && is_old && renew(token, user, &ticket) == CKR_OK) {
-        km_buffer_free(&ticket);
-        rv = copy_ticket(token, &ticket, &user, &is_old);
+    km_module_lock();
+    CK_USER_TYPE user = token->login.user;
+    rv = km_buffer_add(&ticket, token->login.ticket, token->login.ticket_len, SIZE_MAX);
+    km_module_unlock();
+
+    request->ticket = km_bytes(ticket.data, ticket.len);
+    if (rv == CKR_OK)
+        rv = send_request(token, request, expected, ret);
+
+    if (rv == CKR_USER_NOT_LOGGED_IN && user != KM_USER_NONE) {
+        km_module_lock();
+        *ret_is_replaced = token->login.user == user && !has_current_ticket(token, request);
+        km_module_unlock();
     }
 
-    if (rv != CKR_OK)
-        goto out;
-
-    request->ticket = km_bytes(ticket.data, ticket.len);
-    rv = send_request(token, request, expected, ret);
-    if (rv != CKR_USER_NOT_LOGGED_IN || user == KM_USER_NONE)
-        goto out;
-
-    /* Either the ticket is no longer valid, or this user may not perform the operation. */
-    if (renew(token, user, &ticket) != CKR_OK)
-        goto out;
-
-    km_buffer_free(&ticket);
-    rv = copy_ticket(token, &ticket, &user, &is_old);
-    if (rv != CKR_OK)
-        goto out;
-
-    request->ticket = km_bytes(ticket.data, ticket.len);
-    rv = send_request(token, request, expected, ret);
-
-out:
     request->ticket = km_bytes(NULL, 0);
     km_buffer_free(&ticket);
     return rv;
+}
+
+/* Repeats a request that was refused because another thread's C_SetPIN replaced the ticket. */
+static CK_RV send_logged_in(struct km_token_entry *token, Kmw__Request *request,
+                            Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
+{
+    bool is_replaced = false;
+    CK_RV rv = send_with_ticket(token, request, expected, ret, &is_replaced);
+
+    return is_replaced ? send_with_ticket(token, request, expected, ret, &is_replaced) : rv;
 }
 
 /* --- changes --- */

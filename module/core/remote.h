@@ -29,9 +29,8 @@ enum km_remote_kind {
  * NULL unless `kind` is KM_REMOTE_READ. The reply must have the result type `expected`; NOT_SET
  * accepts any. On success the caller frees `*ret` with km_reply_free.
  *
- * A ticket is renewed after half of its lifetime. If a server refuses to renew it, the token is
- * logged out. Returns the server's CK_RV, or km_err_rv of the client's error if no server
- * replied. */
+ * If a server reports that the login has ended, the token is logged out. Returns the server's
+ * CK_RV, or km_err_rv of the client's error if no server replied. */
 CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum km_remote_kind kind,
                      Kmw__Reply__ResultCase expected, Kmw__Reply **ret);
 

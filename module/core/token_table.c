@@ -34,8 +34,6 @@ CK_RV km_login_set(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__L
         .user = user,
         .ticket = ticket,
         .ticket_len = reply->ticket.len,
-        .issued_ms = km_boot_ms(),
-        .expires_ms = km_boot_ms() + (int64_t)reply->expires_ms,
     };
     return CKR_OK;
 }

@@ -22,8 +22,6 @@ struct km_login_state {
     CK_USER_TYPE user; /* CKU_SO, CKU_USER or KM_USER_NONE */
     uint8_t *ticket;
     size_t ticket_len;
-    int64_t issued_ms;  /* km_boot_ms */
-    int64_t expires_ms; /* km_boot_ms */
 };
 
 /* The mechanisms that a back end supports; see supported_mechanisms.h. */

@@ -9,11 +9,11 @@
 #include <assert.h>
 #include <string.h>
 
-#define TICKET_VERSION 1
+#define TICKET_VERSION 2
 #define MAC_LEN 32
 
-/* Version, token, six numbers, history id and the length of the identity. */
-#define TICKET_HEADER_LEN (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN + 1)
+/* Version, token, five numbers, history id and the length of the identity. */
+#define TICKET_HEADER_LEN (1 + KM_ID_LEN + 5 * 8 + KM_HISTORY_LEN + 1)
 
 static uint8_t *put_u64(uint8_t *at, uint64_t value)
 {
@@ -88,7 +88,6 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
     at = put_u64(at, ticket->generation);
     at = put_u64(at, ticket->user_type);
     at = put_u64(at, ticket->issued_ms);
-    at = put_u64(at, ticket->expires_ms);
     at = put_u64(at, ticket->epoch);
     memcpy(at, ticket->history, KM_HISTORY_LEN);
     at += KM_HISTORY_LEN;
@@ -125,7 +124,6 @@ enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size
     ret->generation = get_u64(&at);
     ret->user_type = get_u64(&at);
     ret->issued_ms = get_u64(&at);
-    ret->expires_ms = get_u64(&at);
     ret->epoch = get_u64(&at);
     memcpy(ret->history, at, KM_HISTORY_LEN);
     at += KM_HISTORY_LEN;
@@ -140,8 +138,7 @@ static bool reject(struct km_error *error, const char *reason)
 }
 
 bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *token,
-                        const char *identity, uint64_t utc_ms, bool *ret_is_ahead,
-                        struct km_error *error)
+                        const char *identity, bool *ret_is_ahead, struct km_error *error)
 {
     uint64_t generation =
         ticket->user_type == CKU_SO ? token->so_generation : token->user_generation;
@@ -167,10 +164,6 @@ bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *t
     /* A restored state may have lost a PIN change. */
     if (memcmp(ticket->history, token->history, KM_HISTORY_LEN) != 0)
         return reject(error, "the cluster was restored after the login");
-    if (ticket->issued_ms > utc_ms + KM_POSTDATED_MAX_MS)
-        return reject(error, "the cluster's time was set back after the login");
-    if (utc_ms >= ticket->expires_ms)
-        return reject(error, "the login has expired");
 
     return true;
 }

@@ -3,7 +3,8 @@
  * PIN verifiers and login tickets. A verifier is an HMAC of the PIN under a key that only back
  * ends hold, so neither the log nor a snapshot allows offline guessing. A ticket proves that a
  * client presented the PIN. Servers do not store tickets. They check a ticket against the store
- * on every use, so it becomes invalid when the PIN changes or the token is reinitialized.
+ * on every use, so it becomes invalid when the PIN changes or the token is reinitialized. It
+ * does not expire.
  *
  * All functions may run on any thread.
  */
@@ -21,11 +22,6 @@
 #define KM_PIN_LEN_MAX 255
 #define KM_TICKET_MAX 512 /* maximum size of an encoded ticket, in bytes */
 #define KM_ATTEMPT_LEN 16
-
-/* How far in the future a ticket or session object may be dated. Setting the cluster time back
- * by less than this keeps logins valid. After a larger correction, anything issued under the
- * wrong time is refused. */
-#define KM_POSTDATED_MAX_MS (15 * 60 * 1000)
 
 /* The values that a PIN verifier is bound to. */
 struct km_pin_binding {
@@ -53,9 +49,8 @@ struct km_ticket {
     uint64_t instance;
     uint64_t generation;
     uint64_t user_type;
-    uint64_t issued_ms;  /* UTC */
-    uint64_t expires_ms; /* UTC */
-    uint64_t epoch;      /* random id of the login; unchanged by renewal, new after a PIN change */
+    uint64_t issued_ms; /* UTC */
+    uint64_t epoch;     /* random id of the login */
     uint8_t history[KM_HISTORY_LEN];
     char identity[224];
 };
@@ -70,11 +65,10 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
 enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len,
                            struct km_ticket *ret) KM_CHECKED;
 
-/* Returns true if `ticket` is a valid login of `identity` to `token` at the cluster time `utc_ms`.
+/* Returns true if `ticket` is a valid login of `identity` to `token`.
  * Otherwise sets `error`. `*ret_is_ahead` is true if the ticket refers to a newer token instance or
  * PIN than `token` has, which means that this server's store is behind. */
 bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *token,
-                        const char *identity, uint64_t utc_ms, bool *ret_is_ahead,
-                        struct km_error *error);
+                        const char *identity, bool *ret_is_ahead, struct km_error *error);
 
 #endif

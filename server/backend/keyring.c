@@ -251,7 +251,7 @@ static enum km_err seal_key(const struct km_algorithms *crypto, const struct km_
 }
 
 /* Moves the current key's check value to a new first entry of the old keys. */
-static enum km_err prepend_old_key(Kml__MasterKeyState *state, uint64_t expires_ms)
+static enum km_err prepend_old_key(Kml__MasterKeyState *state)
 {
     Kml__OldMasterKey **list = realloc(state->old_keys, (state->n_old_keys + 1) * sizeof(*list));
     if (!list)
@@ -264,7 +264,6 @@ static enum km_err prepend_old_key(Kml__MasterKeyState *state, uint64_t expires_
         return KM_ERR_NOMEM;
 
     kml__old_master_key__init(old);
-    old->expires_ms = expires_ms;
     old->check = state->check;
     state->check = (ProtobufCBinaryData){0, NULL};
 
@@ -297,7 +296,7 @@ static enum km_err seal_keys(const struct km_algorithms *crypto, const struct ke
 }
 
 enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next,
-                                    uint64_t expires_ms, Kml__MasterKeyState *state)
+                                    Kml__MasterKeyState *state)
 {
     struct keys before = {0};
     struct keys after = {0};
@@ -307,7 +306,7 @@ enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_
     pthread_rwlock_unlock(&keyring->lock);
 
     if (!err)
-        err = prepend_old_key(state, expires_ms);
+        err = prepend_old_key(state);
     if (!err)
         err = seal_keys(keyring->crypto, &before, next, state);
 

@@ -44,11 +44,11 @@ enum km_err km_keyring_load(struct km_keyring *keyring, const struct km_secret *
 void km_keyring_check(struct km_keyring *keyring, uint8_t ret[KM_MASTER_CHECK_LEN]);
 
 /* Edits `state`, an unpacked message, so that `next` is its master key and the present one is an
- * old key that expires at `expires_ms`. The result is opened and compared. The keyring does not
+ * old key. The result is opened and compared. The keyring does not
  * change. Errors, after which `state` can only be freed: KM_ERR_TOO_LARGE (KM_OLD_MASTER_KEYS_MAX),
  * and those of km_keyring_load. */
 enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next,
-                                    uint64_t expires_ms, Kml__MasterKeyState *state) KM_CHECKED;
+                                    Kml__MasterKeyState *state) KM_CHECKED;
 
 /* Calls km_seal (seal.h) with the current master key. */
 enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,

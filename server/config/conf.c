@@ -156,7 +156,6 @@ static const struct km_conf_row rows[] = {
     NUMBER(blocking_workers, 4, 1024, "64"),
     NUMBER(queue_max, 16, 1000000, "4096"),
     NUMBER(request_timeout_ms, 100, 60000, "5000"),
-    NUMBER(login_max_age_min, 1, 14400, "720"),
     {.section = "default",
      .key = "sha1_signatures",
      .kind = KM_CONF_BOOL,

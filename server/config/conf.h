@@ -36,7 +36,6 @@ struct km_server_conf {
     unsigned blocking_workers;
     unsigned queue_max;
     unsigned request_timeout_ms;
-    unsigned login_max_age_min;
     unsigned erase_within_s;
     bool sha1_signatures; /* see km_mech_allow_sha1_signatures */
     unsigned connections_max;

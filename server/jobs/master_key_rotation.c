@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The job that manages the master key: it chooses the key of a new cluster, reseals the records
- * after a rotation, and retires old keys.
+ * The job that manages the master key: it chooses the key of a new cluster, and reseals the
+ * records after a rotation.
  *
  * Each step follows from the store alone and is checked by the state machine, so any server can
  * continue after any interruption. Runs on its own job thread.
@@ -216,13 +216,13 @@ static bool should_reseal(const struct km_job_env *env, struct km_master_key_rot
     return rotation->has_taken_over;
 }
 
-static bool update_state(const struct km_job_env *env, const char *operation,
-                         Kml__MasterKeyState *state)
+static bool finish_rotation(const struct km_job_env *env, Kml__MasterKeyState *state)
 {
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    const struct km_audit_event event = {.operation = operation};
+    const struct km_audit_event event = {.operation = "master-key.finish"};
 
+    state->is_resealing = false;
     body.state = state;
     command.body_case = KML__COMMAND__BODY_MASTER_KEY_UPDATE;
     command.master_key_update = &body;
@@ -244,8 +244,7 @@ static unsigned continue_rotation(const struct km_job_env *env,
     if (km_count_outdated_seals(env->store, state, &count) || count > 0)
         return IDLE_MS;
 
-    state->is_resealing = false;
-    if (update_state(env, "master-key.finish", state))
+    if (finish_rotation(env, state))
         km_log(KM_LOG_INFO,
                "master key rotation finished: all records are sealed under the new key");
     return IDLE_MS;
@@ -276,8 +275,6 @@ static unsigned run_with_lease(const struct km_job_env *env,
 
     rotation->next_count_ms = 0;
     rotation->has_taken_over = false;
-    if (km_master_key_state_retire(cluster->master_key, km_store_time_ms(env->store)) > 0)
-        update_state(env, "master-key.retire", cluster->master_key);
     return IDLE_MS;
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Periodic work on the master key: choosing it in a new cluster, reporting a wrong one, resealing
- * the records after a rotation, and retiring old keys when they expire.
+ * Periodic work on the master key: choosing it in a new cluster, reporting a wrong one, and
+ * resealing the records after a rotation.
  */
 #ifndef KM_JOBS_MASTER_KEY_ROTATION_H
 #define KM_JOBS_MASTER_KEY_ROTATION_H

@@ -112,8 +112,6 @@ static struct km_decision check_login(const struct km_policy_request *request)
     if (request->action == KM_ACTION_PIN_INIT && request->login != KM_LOGIN_SO)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login",
                        "setting the user PIN requires an SO login");
-    if (request->action == KM_ACTION_LOGIN_RENEW && request->login == KM_LOGIN_NONE)
-        return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "there is no login to renew");
 
     bool needs_user =
         is_private(request->key) || is_private(request->other) || is_private(request->target);

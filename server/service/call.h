@@ -16,7 +16,6 @@
 /* The most objects that one request creates: the keys of an SP 800-108 derivation. */
 #define KM_DRAFTS_MAX 16
 #define KM_CALL_ARGS_MAX 8
-#define KM_SESSION_OBJECT_AGE_MS (7ull * 24 * 3600 * 1000)
 #define KM_CALL_WAIT_MIN_MS 1000
 
 /* What the thread that runs a call may do. Each context also allows what the earlier ones do. */

@@ -36,6 +36,12 @@ enum km_flow km_call_fail(struct km_call *call, const struct km_error *error)
     return km_call_rv(call, error->rv != CKR_OK ? error->rv : CKR_GENERAL_ERROR, error->reason);
 }
 
+enum km_flow km_call_login_ended(struct km_call *call, const char *reason)
+{
+    call->out.has_login_ended = true;
+    return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, reason);
+}
+
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason)
 {
     return set_result(call, verdict,

@@ -19,6 +19,9 @@ enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason);
 /* Replies with error->rv and error->reason. */
 enum km_flow km_call_fail(struct km_call *call, const struct km_error *error);
 
+/* Replies with CKR_USER_NOT_LOGGED_IN, and tells the client that its ticket is no longer valid. */
+enum km_flow km_call_login_ended(struct km_call *call, const char *reason);
+
 /* Replies without a result, so that the client retries on this server or another. */
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason);
 

@@ -128,8 +128,6 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
 
     if (metadata->is_session) {
         metadata->login_epoch = metadata->is_private ? call->ticket.epoch : 0;
-        metadata->expires_ms =
-            km_replica_time_ms(call->service->replica) + KM_SESSION_OBJECT_AGE_MS;
         KM_STEP(check_memory(call, km_metadata_bytes(&metadata->session_history,
                                                      call->token.history, KM_HISTORY_LEN)));
     }

@@ -225,30 +225,21 @@ bool km_master_keys_update(struct km_master_keys *keys, struct km_error *error)
 /* --- preparing a new state --- */
 
 enum km_err km_master_keys_rotate_state(struct km_master_keys *keys, ProtobufCBinaryData check,
-                                        uint64_t expires_ms, Kml__MasterKeyState *state)
+                                        Kml__MasterKeyState *state)
 {
     pthread_mutex_lock(&keys->lock);
     const struct km_secret *next = find_secret(keys, check);
-    enum km_err err =
-        next ? km_keyring_rotate_state(keys->keyring, next, expires_ms, state) : KM_ERR_NOT_FOUND;
+    enum km_err err = next ? km_keyring_rotate_state(keys->keyring, next, state) : KM_ERR_NOT_FOUND;
     pthread_mutex_unlock(&keys->lock);
     return err;
 }
 
-unsigned km_master_key_state_retire(Kml__MasterKeyState *state, uint64_t time_ms)
+void km_master_key_state_retire(Kml__MasterKeyState *state)
 {
-    unsigned n = 0;
-
     for (size_t i = 0; i < state->n_old_keys; i++) {
         Kml__OldMasterKey *old = state->old_keys[i];
 
-        if (old->sealed.len == 0 || old->expires_ms > time_ms)
-            continue;
-
         free(old->sealed.data);
         old->sealed = (ProtobufCBinaryData){0, NULL};
-        n++;
     }
-
-    return n;
 }

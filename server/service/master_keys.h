@@ -56,10 +56,10 @@ void km_master_keys_files(struct km_master_keys *keys, struct km_key_file ret[KM
 /* km_keyring_rotate_state with the key from the file whose check value is `check`. Errors: those of
  * that function, and KM_ERR_NOT_FOUND. */
 enum km_err km_master_keys_rotate_state(struct km_master_keys *keys, ProtobufCBinaryData check,
-                                        uint64_t expires_ms, Kml__MasterKeyState *state) KM_CHECKED;
+                                        Kml__MasterKeyState *state) KM_CHECKED;
 
-/* Drops the old keys that expire by `time_ms` from `state`, an unpacked message, and returns their
- * number. Their check values stay, so that they cannot become the master key again. */
-unsigned km_master_key_state_retire(Kml__MasterKeyState *state, uint64_t time_ms);
+/* Drops the old keys from `state`, an unpacked message. Their check values stay, so that they
+ * cannot become the master key again. */
+void km_master_key_state_retire(Kml__MasterKeyState *state);
 
 #endif

@@ -257,7 +257,7 @@ static enum km_flow resolve(struct km_call *call)
     if (call->row->kind == KM_KIND_CHANGE)
         KM_STEP(km_change_replay(call));
     if (login_error.reason[0] != '\0')
-        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, login_error.reason);
+        return km_call_login_ended(call, login_error.reason);
 
     KM_STEP(km_resolve_keys(call));
     if (call->row->kind != KM_KIND_LOCAL)

@@ -59,8 +59,8 @@ enum km_flow km_resolve_token(struct km_call *call)
 
 static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, struct km_error *error)
 {
-    return km_ticket_is_valid(&call->ticket, &call->token, call->identity->uri,
-                              km_replica_time_ms(call->service->replica), ret_is_ahead, error);
+    return km_ticket_is_valid(&call->ticket, &call->token, call->identity->uri, ret_is_ahead,
+                              error);
 }
 
 enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
@@ -97,7 +97,7 @@ enum km_flow km_recheck_login(struct km_call *call)
     if (!km_store_token(call->service->store, call->token.id, &call->token))
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
     if (call->has_ticket && !is_ticket_valid(call, &is_ahead, NULL))
-        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "the login ended during the request");
+        return km_call_login_ended(call, "the login ended during the request");
 
     return KM_FLOW_CONTINUE;
 }
@@ -203,12 +203,6 @@ static const char *session_fault(const struct km_call *call, const Kml__Metadata
     if (metadata->is_private &&
         (!km_call_is_user(call) || metadata->login_epoch != call->ticket.epoch))
         return "the session object belongs to another login";
-
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
-    if (metadata->expires_ms > now_ms + KM_SESSION_OBJECT_AGE_MS + KM_POSTDATED_MAX_MS)
-        return "the cluster's time was set back after the session object was made";
-    if (now_ms >= metadata->expires_ms)
-        return "the session object has expired";
 
     return NULL;
 }

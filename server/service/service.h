@@ -31,7 +31,6 @@ struct km_service_conf {
     unsigned keygen_threads;   /* threads for slow key generation; 0: as many as `workers` */
     unsigned queue_max;        /* queued and running requests, before the reply is BUSY */
     unsigned request_timeout_ms;
-    unsigned login_max_age_ms; /* lifetime of a login ticket */
 
     const struct km_token_setting
         *key_separation; /* key separation mode of each token; NULL: the default */

@@ -37,7 +37,7 @@ enum km_template_phase {
  * apply to KM_PHASE_GENERATE and KM_PHASE_DERIVE; the other phases take the class from the
  * template. The back end adds the attributes that follow from the key, except for an imported
  * public key, whose attributes are added here. The caller sets token, token_instance, owner,
- * created_ms and backend, and for a session object also login_epoch, expires_ms and ancestors.
+ * created_ms and backend, and for a session object also login_epoch and ancestors.
  *
  * Errors: CKR_TEMPLATE_INCOMPLETE, CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_TYPE_INVALID,
  * CKR_ATTRIBUTE_VALUE_INVALID, CKR_ATTRIBUTE_READ_ONLY, CKR_CURVE_NOT_SUPPORTED,

@@ -107,7 +107,7 @@ CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, 
 
     /* A token object does not depend on a login or on the keys that it came from. */
     if (!metadata->is_session) {
-        metadata->login_epoch = metadata->expires_ms = 0;
+        metadata->login_epoch = 0;
         free(metadata->session_history.data);
         metadata->session_history = (ProtobufCBinaryData){0, NULL};
         for (size_t i = 0; i < metadata->n_ancestors; i++)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A wrong clock takes one server out of service, and neither ends nor prolongs a login."""
+"""A wrong clock takes one server out of service, and ends no login."""
 
 import time
 
@@ -35,7 +35,7 @@ class OneWrongClock(ClockTest):
         client = self.user_at(server)
 
         def is_out_of_service():
-            reply = client.call_once(ticket_renew={})
+            reply = client.call_once(object_find={})
             self.assertIn(outcome(reply), ("OK", "RETRY_OTHER", "BUSY"), reply.reason)
             return "clock" in reply.reason
 
@@ -81,22 +81,17 @@ class OneWrongClock(ClockTest):
 
 
 class TimeRanAhead(ClockTest):
-    def test_a_correction_ends_what_was_issued_in_the_future(self):
+    def test_logins_and_session_keys_last_whatever_the_time(self):
         self.start(1, 30 * DAY)
-        session_key = self.user.generate_aes(TOKEN=False, PRIVATE=False)
+        session_key = self.user.generate_aes(TOKEN=False)
 
-        self.clocks[self.user.server].set_offset(0)
-        self.cluster.restart()
-        self.user = self.user.clone()
-        self.assert_refused(self.user.encrypt(self.key), "USER_NOT_LOGGED_IN", "set back")
-
-        self.user.login()
-        self.assert_refused(self.user.encrypt(session_key), "KEY_HANDLE_INVALID", "set back")
-        self.assertEqual(self.log_time_offset(), 0)
-
-        self.clocks[self.user.server].set_offset(13 * HOUR)
-        self.cluster.restart()
-        self.assert_refused(self.user.clone().encrypt(self.key), "USER_NOT_LOGGED_IN", "expired")
+        for days in (0, 300):
+            self.clocks[self.user.server].set_offset(days * DAY)
+            self.cluster.restart()
+            self.user = self.user.clone()
+            self.assert_ok(self.user.encrypt(self.key))
+            self.assert_ok(self.user.encrypt(session_key))
+            self.assertEqual(self.log_time_offset(), days * 24)
 
     def test_logins_and_session_keys_end_with_their_history(self):
         self.start(1, 30 * DAY)

@@ -117,7 +117,7 @@ class WrongKey(MasterKeyTest):
         user = self.app.connect(c)
         for _ in range(11):  # one more than locks a PIN
             self.assert_refused(user.exchange(user.login_request(USER_PIN)), "RETRY_OTHER")
-        for operation in ("ticket_renew", "object_find", "object_create"):
+        for operation in ("object_find", "object_create"):
             self.assert_refused(user.call_once(change=None, **{operation: {}}), "RETRY_OTHER")
 
         def health_names_the_cause():
@@ -254,28 +254,19 @@ class Rotation(MasterKeyTest):
         self.assert_rotate_fails("was the master key before")
 
     @slow
-    def test_an_old_key_is_retired_after_a_week(self):
+    def test_an_idle_login_lasts_long_after_a_rotation(self):
         (server,) = self.configure(1)
         clock = Clock(server)
         self.cluster.start()
-        user = self.cluster.new_token()
-        key = user.generate_aes()
-        session_key = user.generate_aes(TOKEN=False, PRIVATE=False)
+        app = Application(self.cluster)
         master_key.rotate(self.cluster)
 
-        def advance_to(days):
-            clock.set_offset(days * DAY)
-            self.cluster.restart()  # a running server adopts the time only at its next tick
-            client = self.cluster.connect(token=user.token).login()
-            client.generate_aes()  # a change moves the cluster's time on
-            return client
+        clock.set_offset(300 * DAY)
+        self.cluster.restart()  # a running server adopts the time only at its next tick
+        master_key.rotate(self.cluster)
 
-        advance_to(6)
-        self.assert_ok(advance_to(6).encrypt(session_key))
-
-        client = advance_to(8)
-        wait_until(lambda: master_key.status(self.cluster)["old_keys"] == 0, "the key is retired")
-        self.assert_ok(client.encrypt(key))
+        app.use_everything()
+        self.assertEqual(master_key.status(self.cluster)["old_keys"], 2)
 
     @slow
     def test_keys_in_an_hsm_are_left_alone(self):

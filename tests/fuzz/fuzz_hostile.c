@@ -110,10 +110,7 @@ static void change_reply(Kmw__Reply *reply)
         } else if (reply->result_case == KMW__REPLY__RESULT_USE) {
             resize_bytes(&reply->use->data);
         } else if (reply->result_case == KMW__REPLY__RESULT_LOGIN) {
-            if (below(2))
-                resize_bytes(&reply->login->ticket);
-            else
-                reply->login->expires_ms = boundary_number();
+            resize_bytes(&reply->login->ticket);
         } else if (reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST &&
                    reply->token_list->n_tokens > 0) {
             if (below(2))

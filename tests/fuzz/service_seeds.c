@@ -307,7 +307,6 @@ static void seed_tokens(void)
     send_request(client, LAST, "random { len: 16 }");
     send_request(client, LAST, "progress { id: 1 }");
     send_request(client, LAST, "server_list { }");
-    send_request(user, LAST, "ticket_renew { }");
     send_request(so, CHANGE | LAST, "pin_init { pin: 'new-secret' }");
     send_request(client, CHANGE | LAST,
                  "token_init { slot: 1 so_pin: 'so-secret' label: 'renamed' }");
@@ -325,7 +324,7 @@ static void seed_tokens(void)
     send_request(
         user, CHANGE,
         "pin_set { user_type: CKU_USER old_pin: 'user-secret' new_pin: 'new-secret' attempt: 16 }");
-    send_request(no_login, LAST, "ticket: $ticket.0 ticket_renew { }");
+    send_request(no_login, LAST, "ticket: $ticket.0 object_find { }");
 
     send_request(client, CHANGE, "token_init { slot: 3 so_pin: 'so-secret' label: 'new' }");
     send_request(client, PLAIN,

@@ -248,7 +248,6 @@ void server_start(const Kmf__Script *script)
         .blocking_workers = 1,
         .queue_max = 64,
         .request_timeout_ms = 5000,
-        .login_max_age_ms = 3600 * 1000,
         .key_separation = server.key_separation,
     };
     server.uses_threads = script->uses_threads;

@@ -152,8 +152,7 @@ int fixture_setup(void **state)
                                          .workers = 2,
                                          .blocking_workers = 4,
                                          .queue_max = 64,
-                                         .request_timeout_ms = 60000,
-                                         .login_max_age_ms = 3600000};
+                                         .request_timeout_ms = 60000};
 
     (void)state;
     strcpy(fixture_dir, "/tmp/keymoot-loop.XXXXXX");
@@ -345,8 +344,7 @@ CK_RV login_attempt(struct caller *caller, uint64_t user_type, const char *pin, 
 
     Kmw__Reply *reply = send_request(caller, &request, false);
     if (reply->rv == CKR_OK) {
-        assert_true(reply->login->expires_ms > 0 &&
-                    reply->login->ticket.len <= sizeof(caller->ticket));
+        assert_true(reply->login->ticket.len <= sizeof(caller->ticket));
         caller->ticket_len = reply->login->ticket.len;
         memcpy(caller->ticket, reply->login->ticket.data, caller->ticket_len);
     }

@@ -261,20 +261,6 @@ static void a_ticket_is_valid_for_one_identity_and_one_token(void **state)
     memcpy(wrong_token.token, other, 16);
     EXPECT_RV(&wrong_token, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
     EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
-
-    Kmw__Request renew = KMW__REQUEST__INIT;
-    Kmw__TicketRenew body = KMW__TICKET_RENEW__INIT;
-    renew.op_case = KMW__REQUEST__OP_TICKET_RENEW;
-    renew.ticket_renew = &body;
-
-    Kmw__Reply *reply = send_request(&app, &renew, false);
-    assert_int_equal(reply->rv, CKR_OK);
-    app.ticket_len = reply->login->ticket.len;
-    memcpy(app.ticket, reply->login->ticket.data, app.ticket_len);
-    kmw__reply__free_unpacked(reply, NULL);
-    EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
-    logout(&app);
-    EXPECT_RV(&app, &renew, false, CKR_USER_NOT_LOGGED_IN);
 }
 
 static void changing_the_pin_keeps_the_callers_login(void **state)

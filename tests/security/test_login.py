@@ -14,22 +14,22 @@ class Logins(ClusterTest):
         self.other = self.cluster.connect("client/other", self.user.token)
 
     def test_every_byte_of_a_ticket_is_authenticated(self):
-        self.assert_ok(self.user.call(ticket_renew={}))
+        self.assert_ok(self.user.call(object_find={}))
 
         for ticket in single_bit_errors(self.user.ticket):
-            self.assert_refused(
-                self.user.call(ticket_renew={}, ticket=ticket), "USER_NOT_LOGGED_IN"
-            )
+            reply = self.user.call(object_find={}, ticket=ticket)
+            self.assert_refused(reply, "USER_NOT_LOGGED_IN")
+            self.assertTrue(reply.has_login_ended)
 
     def test_a_ticket_ends_with_a_new_pin(self):
-        self.assert_ok(self.user.call(ticket_renew={}))
+        self.assert_ok(self.user.call(object_find={}))
         self.assert_ok(self.user.as_so().call(pin_init={"pin": USER_PIN}))
-        self.assert_refused(self.user.call(ticket_renew={}), "USER_NOT_LOGGED_IN")
+        self.assert_refused(self.user.call(object_find={}), "USER_NOT_LOGGED_IN")
 
     def test_a_ticket_ends_when_the_token_is_reinitialized(self):
-        self.assert_ok(self.user.call(ticket_renew={}))
+        self.assert_ok(self.user.call(object_find={}))
         self.assert_ok(self.user.init_token("shared", self.user.token.slot))
-        self.assert_refused(self.user.call(ticket_renew={}), "USER_NOT_LOGGED_IN")
+        self.assert_refused(self.user.call(object_find={}), "USER_NOT_LOGGED_IN")
 
     def test_only_the_so_resets_the_user_pin(self):
         for client in (self.user, self.other):
@@ -58,14 +58,14 @@ class Logins(ClusterTest):
 
                 # A client that lost the first reply gets its new ticket from a retry.
                 ticket = self.assert_ok(attacker.submit(request)).login.ticket
-                self.assert_ok(attacker.call(ticket_renew={}, ticket=ticket))
+                self.assert_ok(attacker.call(object_find={}, ticket=ticket))
 
                 self.assert_ok(self.user.call(pin_set=body | {"new_pin": b"secret"}, ticket=None))
 
                 for presented in (attacker.ticket, ticket):
                     request.ticket = presented
-                    replayed = attacker.submit(request).login.ticket
-                    reply = attacker.call(ticket_renew={}, ticket=replayed)
+                    replayed = attacker.submit(request).login.ticket or presented
+                    reply = attacker.call(object_find={}, ticket=replayed)
                     self.assert_refused(reply, "USER_NOT_LOGGED_IN")
 
     def test_a_replayed_change_shows_no_private_object_without_a_login(self):

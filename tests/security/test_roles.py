@@ -8,7 +8,7 @@ from fixture import SO_PIN, USER_PIN, ClusterTest, ck, outcome, wire
 # Deliberately not read from the server's table: widening that table must fail a test.
 PERMITTED = {
     "client": """token_list server_list client_register token_init pin_init pin_set login
-        ticket_renew object_create object_copy object_destroy object_set object_get object_find
+        object_create object_copy object_destroy object_set object_get object_find
         key_generate key_pair_generate key_derive key_wrap key_unwrap key_encapsulate
         key_decapsulate use batch progress random""",
     "operator": """token_list server_list client_register key_list key_state token_set

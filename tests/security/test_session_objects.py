@@ -18,7 +18,7 @@ def forgeries_of(obj):
     """Blobs that differ from a genuine session object in one respect, by description."""
     genuine = log.Object.FromString(obj.sealed)
     altered = log.Metadata.FromString(genuine.metadata)
-    altered.expires_ms += 1
+    altered.created_ms += 1
 
     # The first byte of a seal selects the back end.
     garbage = genuine.seal[:1] + os.urandom(len(genuine.seal) - 1)

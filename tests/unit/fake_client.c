@@ -218,7 +218,6 @@ static Kmw__LoginReply *new_ticket(void)
     l->ticket.data = malloc(8);
     l->ticket.len = 8;
     memcpy(l->ticket.data, &fake.ticket, 8);
-    l->expires_ms = fake.expires_ms;
     return l;
 }
 
@@ -229,8 +228,11 @@ static bool has_ticket(const Kmw__Request *q)
 
 static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
 {
-    if (q->ticket.len > 0 && !has_ticket(q) && q->op_case != KMW__REQUEST__OP_TICKET_RENEW)
+    if (q->ticket.len > 0 && !has_ticket(q)) {
+        p->has_login_ended = true;
         return CKR_USER_NOT_LOGGED_IN;
+    }
+
     if (q->change != NULL) {
         if (q->change->session != fake.session)
             return CKR_FUNCTION_REJECTED;
@@ -271,13 +273,6 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
         if (q->login->pin.len != strlen(FAKE_PIN) ||
             memcmp(q->login->pin.data, FAKE_PIN, q->login->pin.len) != 0)
             return CKR_PIN_INCORRECT;
-
-        p->result_case = KMW__REPLY__RESULT_LOGIN;
-        p->login = new_ticket();
-        return CKR_OK;
-    case KMW__REQUEST__OP_TICKET_RENEW:
-        if (!fake.is_renewable)
-            return CKR_USER_NOT_LOGGED_IN;
 
         p->result_case = KMW__REPLY__RESULT_LOGIN;
         p->login = new_ticket();
@@ -415,9 +410,7 @@ void fake_start(void)
 {
     size_t len = 0;
 
-    fake = (struct fake){.expires_ms = 3600000,
-                         .is_renewable = true,
-                         .token_version = fake.token_version + 1, /* never decreases */
+    fake = (struct fake){.token_version = fake.token_version + 1, /* never decreases */
                          .ticket = 100,
                          .n_tokens = 1,
                          .session = fake.session};

@@ -23,9 +23,7 @@ struct fake {
     enum km_err failure; /* if set, the next call fails with this error */
     CK_RV refusal;       /* if set, the next reply has this return value */
     bool is_down;        /* every call fails with KM_ERR_TIMEOUT */
-    uint64_t ticket;     /* the valid ticket; each login or renewal increments it */
-    uint64_t expires_ms;
-    bool is_renewable;
+    uint64_t ticket;     /* the valid ticket; each login increments it */
     uint64_t token_version;
     uint64_t session; /* the valid client registration */
     Kmw__Change last_change;

@@ -72,7 +72,6 @@ static void a_ticket_round_trips_and_is_validated(void **state)
                                .generation = 3,
                                .user_type = CKU_USER,
                                .issued_ms = 5,
-                               .expires_ms = 1000,
                                .epoch = 77,
                                .identity = "spiffe://c/client/app"};
     struct km_ticket back;
@@ -96,19 +95,17 @@ static void a_ticket_round_trips_and_is_validated(void **state)
 
     for (size_t i = 0; i < len; i++)
         assert_int_equal(km_ticket_open(backend, data, i, &back), KM_ERR_DENIED);
-    assert_true(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
-    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 1000, &is_ahead, NULL));
-    assert_false(
-        km_ticket_is_valid(&ticket, &now, "spiffe://c/client/other", 999, &is_ahead, NULL));
+    assert_true(km_ticket_is_valid(&ticket, &now, ticket.identity, &is_ahead, NULL));
+    assert_false(km_ticket_is_valid(&ticket, &now, "spiffe://c/client/other", &is_ahead, NULL));
     now.history[0] = 1; /* the cluster was restored */
-    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
+    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, &is_ahead, NULL));
     now.history[0] = 0;
-    assert_true(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
+    assert_true(km_ticket_is_valid(&ticket, &now, ticket.identity, &is_ahead, NULL));
     now.user_generation = 4;
-    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
+    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, &is_ahead, NULL));
     assert_false(is_ahead);
     now.user_generation = 2;
-    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, 999, &is_ahead, NULL));
+    assert_false(km_ticket_is_valid(&ticket, &now, ticket.identity, &is_ahead, NULL));
     assert_true(is_ahead);
 }
 

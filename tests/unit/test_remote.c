@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Tests of the requests that the module sends, against the fake token of fake_client.h: login
- * ticket renewal, sequence numbers of writes, attribute caching, and behavior after fork().
+ * the end of a login, sequence numbers of writes, attribute caching, and behavior after fork().
  */
 #include "tests/unit/fake_client.h"
 #include "tests/unit/wait.h"
@@ -51,26 +51,6 @@ static CK_STATE state_of(CK_SESSION_HANDLE s)
     return info.state;
 }
 
-static void a_ticket_is_renewed_after_half_of_its_lifetime(void **state)
-{
-    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
-
-    (void)state;
-
-    assert_int_equal(sign(key), CKR_OK);
-    assert_int_equal(fake.calls[KMW__REQUEST__OP_TICKET_RENEW], 0);
-    fake.expires_ms = 0; /* the next ticket needs renewal immediately */
-    assert_int_equal(C_Logout(session), CKR_OK);
-    fake_login(session);
-    fake.expires_ms = 3600000; /* the lifetime of the renewed ticket */
-    usleep(2000);
-    key = fake_find(session, CKO_PRIVATE_KEY);
-    assert_int_equal(sign(key), CKR_OK);
-    assert_int_equal(fake.calls[KMW__REQUEST__OP_TICKET_RENEW], 1);
-    assert_int_equal(sign(key), CKR_OK);
-    assert_int_equal(fake.calls[KMW__REQUEST__OP_TICKET_RENEW], 1);
-}
-
 static void an_invalid_ticket_logs_out_but_keeps_handles(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
@@ -78,7 +58,6 @@ static void an_invalid_ticket_logs_out_but_keeps_handles(void **state)
     (void)state;
 
     fake.ticket++; /* as after a change of the PIN */
-    fake.is_renewable = false;
     assert_int_equal(sign(key), CKR_USER_NOT_LOGGED_IN);
     assert_int_equal(state_of(session), CKS_RW_PUBLIC_SESSION);
     assert_int_equal(sign(key), CKR_USER_NOT_LOGGED_IN);
@@ -86,14 +65,14 @@ static void an_invalid_ticket_logs_out_but_keeps_handles(void **state)
     assert_int_equal(sign(key), CKR_OK);
 }
 
-static void a_refusal_with_a_renewable_ticket_does_not_log_out(void **state)
+static void a_refusal_with_a_valid_ticket_does_not_log_out(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY);
 
     (void)state;
 
     fake.refusal = CKR_USER_NOT_LOGGED_IN;
-    assert_int_equal(sign(key), CKR_OK); /* retried with a renewed ticket */
+    assert_int_equal(sign(key), CKR_USER_NOT_LOGGED_IN);
     assert_int_equal(state_of(session), CKS_RW_USER_FUNCTIONS);
 }
 
@@ -411,11 +390,9 @@ static void a_child_of_a_busy_parent_does_not_hang(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(a_ticket_is_renewed_after_half_of_its_lifetime, setup,
-                                        teardown),
         cmocka_unit_test_setup_teardown(an_invalid_ticket_logs_out_but_keeps_handles, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(a_refusal_with_a_renewable_ticket_does_not_log_out, setup,
+        cmocka_unit_test_setup_teardown(a_refusal_with_a_valid_ticket_does_not_log_out, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(sessions_and_handles_survive_an_outage, setup, teardown),
         cmocka_unit_test_setup_teardown(changes_are_numbered_and_acknowledged, setup, teardown),

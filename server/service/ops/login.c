@@ -184,14 +184,15 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
 
 /* --- tickets --- */
 
-/* Replies with a ticket for `user_type`. `epoch` identifies the login; 0 starts a new one. */
-static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint64_t epoch)
+/* Replies with the ticket of a new login as `user_type`. */
+static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type)
 {
-    while (epoch == 0) /* 0 stands for no login */
-        if (RAND_bytes((unsigned char *)&epoch, sizeof(epoch)) != 1)
+    struct km_ticket ticket = {0};
+
+    while (ticket.epoch == 0) /* 0 stands for no login */
+        if (RAND_bytes((unsigned char *)&ticket.epoch, sizeof(ticket.epoch)) != 1)
             return km_call_err(call, KM_ERR_CRYPTO, "issuing the ticket");
 
-    struct km_ticket ticket = {0};
     size_t len = 0;
     Kmw__LoginReply *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t *data = km_call_alloc(call, KM_TICKET_MAX, 1);
@@ -205,8 +206,6 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
     ticket.generation = pin_id.generation;
     ticket.user_type = user_type;
     ticket.issued_ms = km_replica_time_ms(call->service->replica);
-    ticket.expires_ms = ticket.issued_ms + call->service->conf.login_max_age_ms;
-    ticket.epoch = epoch;
     memcpy(ticket.history, call->token.history, KM_HISTORY_LEN);
     strcpy(ticket.identity, call->identity->uri);
 
@@ -216,7 +215,6 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
 
     kmw__login_reply__init(out);
     out->ticket = (ProtobufCBinaryData){len, data};
-    out->expires_ms = call->service->conf.login_max_age_ms;
     call->out.result_case = KMW__REPLY__RESULT_LOGIN;
     call->out.login = out;
     return km_call_rv(call, CKR_OK, NULL);
@@ -241,17 +239,10 @@ static enum km_flow execute_login(struct km_call *call)
     const Kmw__Login *in = call->in->login;
 
     KM_STEP(km_pin_verify(call, in->user_type, &in->pin, &in->attempt, in->generation));
-    return reply_ticket(call, in->user_type, 0);
+    return reply_ticket(call, in->user_type);
 }
 
 const struct km_op km_op_login = {.parse = parse_login, .execute = execute_login};
-
-static enum km_flow execute_renew(struct km_call *call)
-{
-    return reply_ticket(call, call->ticket.user_type, call->ticket.epoch);
-}
-
-const struct km_op km_op_ticket_renew = {.execute = execute_renew};
 
 /* --- PINs --- */
 
@@ -327,11 +318,10 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
     next.generation++;
     if (next.user_type != call->in->pin_set->user_type ||
         !km_store_token(call->service->store, call->token.id, &call->token) ||
-        !km_ticket_is_valid(&next, &call->token, call->identity->uri,
-                            km_replica_time_ms(call->service->replica), &is_ahead, NULL))
+        !km_ticket_is_valid(&next, &call->token, call->identity->uri, &is_ahead, NULL))
         return km_call_done(call);
 
-    return reply_ticket(call, next.user_type, 0);
+    return reply_ticket(call, next.user_type);
 }
 
 const struct km_op km_op_pin_set = {

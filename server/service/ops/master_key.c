@@ -10,7 +10,6 @@
 #include "server/service/record_counts.h"
 
 #define MEMBERS_MAX 32
-#define CLOCK_MARGIN_MS (3600 * 1000)
 
 /* Returns a copy of the master key state that the call owns, or NULL if out of memory. */
 static Kml__MasterKeyState *copy_state(struct km_call *call)
@@ -66,7 +65,6 @@ static void add_old_keys(struct status *status, const Kml__MasterKeyState *state
 
         kmw__old_master_key__init(message);
         message->check = state->old_keys[i]->check;
-        message->expires_ms = state->old_keys[i]->expires_ms;
         status->old_key_list[n++] = message;
     }
 
@@ -215,16 +213,6 @@ static enum km_flow prepare_key(struct km_call *call, ProtobufCBinaryData check)
     return commit(call, &command);
 }
 
-/* Returns the time by which every ticket and session object issued so far has expired. */
-static uint64_t old_key_expiry_ms(const struct km_service *service)
-{
-    uint64_t lifetime_ms = KM_SESSION_OBJECT_AGE_MS;
-
-    if (lifetime_ms < service->conf.login_max_age_ms)
-        lifetime_ms = service->conf.login_max_age_ms;
-    return km_replica_time_ms(service->replica) + lifetime_ms + CLOCK_MARGIN_MS;
-}
-
 static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
                                ProtobufCBinaryData check)
 {
@@ -236,8 +224,7 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
     /* The report may be old, and the cluster must never depend on a key that is only in memory. */
     KM_STEP(sync_key_file(call, check));
 
-    enum km_err err =
-        km_master_keys_rotate_state(service->master_keys, check, old_key_expiry_ms(service), state);
+    enum km_err err = km_master_keys_rotate_state(service->master_keys, check, state);
     switch (err) {
     case KM_OK:
         return commit_state(call, state);
@@ -265,7 +252,7 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "the master key has changed; repeat the command");
 
-        km_master_key_state_retire(state, UINT64_MAX);
+        km_master_key_state_retire(state);
         return commit_state(call, state);
     }
 
