@@ -83,6 +83,15 @@ const char *km_attr_name(CK_ATTRIBUTE_TYPE type)
     return NULL;
 }
 
+size_t km_attr_default(const struct km_attr_row *row, uint8_t ret[8])
+{
+    km_attr_put_u64(ret, (uint64_t)row->init);
+    if (row->kind == KM_ATTR_BOOL)
+        return 1;
+
+    return row->kind == KM_ATTR_ULONG ? 8 : 0;
+}
+
 uint64_t km_attr_get_u64(const uint8_t *p)
 {
     uint64_t v = 0;

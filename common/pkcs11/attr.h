@@ -68,8 +68,8 @@ struct km_attr_row {
     CK_KEY_TYPE key_type; /* or KM_KEY_TYPE_ANY; for certificates, the CKC_* type */
     unsigned flags;       /* enum km_attr_flag */
 
-    /* The default value: 0 or 1 for a boolean, and 0 (empty) for other kinds. -1 if there is none
-     * or it is computed. */
+    /* The default value of a boolean or CK_ULONG, and 0 (empty) for other kinds. -1 if there is
+     * none or it is computed. */
     int init;
 };
 #define KM_KEY_TYPE_ANY (~0UL)
@@ -87,6 +87,9 @@ const char *km_attr_name(CK_ATTRIBUTE_TYPE type);
 
 /* Returns the whole table, which has `*ret_n` rows. */
 const struct km_attr_row *km_attr_rows(size_t *ret_n);
+
+/* Writes the default of a row that has one to `ret`, in wire form, and returns its length. */
+size_t km_attr_default(const struct km_attr_row *row, uint8_t ret[8]);
 
 /* True if the untrusted `value` is well-formed for the attribute's kind: the right length, a
  * boolean of 0 or 1, a valid date. Nested templates are not examined. */

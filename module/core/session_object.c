@@ -139,7 +139,7 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
 /* Adds the default values, and checks that the required attributes are present. */
 static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
 {
-    static const uint8_t zeros[8];
+    uint8_t value[8];
     const struct km_attr_row *rows;
     size_t n;
 
@@ -151,12 +151,8 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
             continue;
 
         KM_REQUIRE(!(row->flags & KM_AF_REQUIRED), CKR_TEMPLATE_INCOMPLETE);
-        if (row->init < 0)
-            continue;
-        if (row->kind == KM_ATTR_BOOL)
-            KM_TRY(put_object(object, row->type, &(uint8_t){row->init == 1}, 1));
-        else
-            KM_TRY(put_object(object, row->type, zeros, row->kind == KM_ATTR_ULONG ? 8 : 0));
+        if (row->init >= 0)
+            KM_TRY(put_object(object, row->type, value, km_attr_default(row, value)));
     }
 
     return CKR_OK;

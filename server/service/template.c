@@ -169,7 +169,6 @@ static CK_RV take_attr(struct builder *builder, const Kmw__Attr *attr)
  * (policy/separation.c). */
 static CK_RV add_defaults(struct builder *builder)
 {
-    static const uint8_t zeros[8];
     bool is_wrapping = km_metadata_bool(builder->metadata, CKA_WRAP, false) ||
                        km_metadata_bool(builder->metadata, CKA_UNWRAP, false);
     const struct km_attr_row *rows;
@@ -178,8 +177,7 @@ static CK_RV add_defaults(struct builder *builder)
     rows = km_attr_rows(&n);
     for (size_t i = 0; i < n; i++) {
         const struct km_attr_row *row = &rows[i];
-        uint8_t is_true = row->init == 1;
-        enum km_err err = KM_OK;
+        uint8_t value[8];
 
         if (km_attr_row(row->type, builder->metadata->class_, builder->metadata->key_type) != row)
             continue;
@@ -190,18 +188,15 @@ static CK_RV add_defaults(struct builder *builder)
                                       "is missing");
         if (row->init < 0)
             continue;
+
+        size_t len = km_attr_default(row, value);
         if (builder->phase == KM_PHASE_UNWRAP &&
             row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
-            is_true = 1;
+            value[0] = CK_TRUE;
         if (is_wrapping &&
             (km_lineage_usage_of_attr(row->type) & ~(KM_USAGE_WRAP | KM_USAGE_UNWRAP)) != 0)
-            is_true = 0;
-        if (row->kind == KM_ATTR_BOOL)
-            err = km_metadata_put(builder->metadata, row->type, &is_true, 1);
-        else
-            err = km_metadata_put(builder->metadata, row->type, zeros,
-                                  row->kind == KM_ATTR_ULONG ? 8 : 0);
-        if (err != KM_OK)
+            value[0] = CK_FALSE;
+        if (km_metadata_put(builder->metadata, row->type, value, len) != KM_OK)
             return no_memory(builder->error);
     }
 

@@ -341,9 +341,8 @@ static void try_default(CK_OBJECT_HANDLE h)
         return;
 
     rv = F->C_GetAttributeValue(s, h, &get, 1);
-    if (current_rule->init == 'A' || current_rule->init == 'H') {
-        expect(rv, current_rule->init == 'A' ? CKR_ATTRIBUTE_TYPE_INVALID : CKR_ATTRIBUTE_SENSITIVE,
-               "default");
+    if (current_rule->init == 'H') {
+        expect(rv, CKR_ATTRIBUTE_SENSITIVE, "default");
         assert_true(get.ulValueLen == CK_UNAVAILABLE_INFORMATION);
         return;
     }
@@ -356,6 +355,8 @@ static void try_default(CK_OBJECT_HANDLE h)
         return;
     }
 
+    if (current_rule->init == 'S')
+        assert_memory_equal(buffer, &(CK_ULONG){CKM_SHA_1}, sizeof(CK_ULONG));
     if (current_rule->init == 'C' && get.ulValueLen == 0)
         fail_msg("%s of a %s is empty", current_rule->name, kinds[current_kind].name);
 

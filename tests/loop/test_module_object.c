@@ -468,7 +468,7 @@ static void many_attributes_are_read_in_one_call(void **state)
         get[i] = (CK_ATTRIBUTE){CKA_VENDOR_DEFINED | i, values[i], sizeof(values[i])};
     get[50].type = CKA_LABEL;
     get[51].type = CKA_VALUE;
-    get[52].type = CKA_WRAP_TEMPLATE;
+    get[52].type = CKA_MODULUS;
 
     rv = F->C_GetAttributeValue(s, h, get, 107);
     assert_true(rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_ATTRIBUTE_SENSITIVE);
