@@ -220,7 +220,7 @@ static bool check_ecdh(const struct check *check, const Kmw__Mechanism *param)
     if (param->kdf == CKD_NULL && param->shared_data.len > 0)
         return refuse(check, "shared_data is not defined with CKD_NULL; omit it");
     if (param->kdf != CKD_NULL && !km_kdf_hash(KM_MS_ECDH, param->kdf))
-        return refuse(check, "kdf must be CKD_NULL or one of CKD_SHA*_KDF");
+        return refuse(check, "kdf must be CKD_NULL, CKD_SHA*_KDF or CKD_SHA*_KDF_SP800");
 
     return true;
 }

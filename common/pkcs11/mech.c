@@ -84,36 +84,41 @@ const struct km_hash *km_hash_by_name(const char *md)
 
 /* How derivation mechanisms identify each hash; 0: the standard defines no identifier. */
 static const struct {
-    CK_ULONG ecdh;
+    CK_ULONG x963;
+    CK_ULONG one_step;
     CK_ULONG hmac;
     CK_ULONG derivation;
     CK_ULONG pbkdf2;
 } kdf_ids[KM_HASHES] = {
-    [KM_HASH_CKM_SHA_1] = {CKD_SHA1_KDF, CKM_SHA_1_HMAC, CKM_SHA1_KEY_DERIVATION,
-                           CKP_PKCS5_PBKD2_HMAC_SHA1},
-    [KM_HASH_CKM_SHA224] = {CKD_SHA224_KDF, CKM_SHA224_HMAC, CKM_SHA224_KEY_DERIVATION,
-                            CKP_PKCS5_PBKD2_HMAC_SHA224},
-    [KM_HASH_CKM_SHA256] = {CKD_SHA256_KDF, CKM_SHA256_HMAC, CKM_SHA256_KEY_DERIVATION,
-                            CKP_PKCS5_PBKD2_HMAC_SHA256},
-    [KM_HASH_CKM_SHA384] = {CKD_SHA384_KDF, CKM_SHA384_HMAC, CKM_SHA384_KEY_DERIVATION,
-                            CKP_PKCS5_PBKD2_HMAC_SHA384},
-    [KM_HASH_CKM_SHA512] = {CKD_SHA512_KDF, CKM_SHA512_HMAC, CKM_SHA512_KEY_DERIVATION,
-                            CKP_PKCS5_PBKD2_HMAC_SHA512},
-    [KM_HASH_CKM_SHA512_224] = {0, CKM_SHA512_224_HMAC, CKM_SHA512_224_KEY_DERIVATION,
+    [KM_HASH_CKM_SHA_1] = {CKD_SHA1_KDF, CKD_SHA1_KDF_SP800, CKM_SHA_1_HMAC,
+                           CKM_SHA1_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA1},
+    [KM_HASH_CKM_SHA224] = {CKD_SHA224_KDF, CKD_SHA224_KDF_SP800, CKM_SHA224_HMAC,
+                            CKM_SHA224_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA224},
+    [KM_HASH_CKM_SHA256] = {CKD_SHA256_KDF, CKD_SHA256_KDF_SP800, CKM_SHA256_HMAC,
+                            CKM_SHA256_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA256},
+    [KM_HASH_CKM_SHA384] = {CKD_SHA384_KDF, CKD_SHA384_KDF_SP800, CKM_SHA384_HMAC,
+                            CKM_SHA384_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA384},
+    [KM_HASH_CKM_SHA512] = {CKD_SHA512_KDF, CKD_SHA512_KDF_SP800, CKM_SHA512_HMAC,
+                            CKM_SHA512_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA512},
+    [KM_HASH_CKM_SHA512_224] = {0, 0, CKM_SHA512_224_HMAC, CKM_SHA512_224_KEY_DERIVATION,
                                 CKP_PKCS5_PBKD2_HMAC_SHA512_224},
-    [KM_HASH_CKM_SHA512_256] = {0, CKM_SHA512_256_HMAC, CKM_SHA512_256_KEY_DERIVATION,
+    [KM_HASH_CKM_SHA512_256] = {0, 0, CKM_SHA512_256_HMAC, CKM_SHA512_256_KEY_DERIVATION,
                                 CKP_PKCS5_PBKD2_HMAC_SHA512_256},
-    [KM_HASH_CKM_SHA3_224] = {CKD_SHA3_224_KDF, CKM_SHA3_224_HMAC, CKM_SHA3_224_KEY_DERIVATION, 0},
-    [KM_HASH_CKM_SHA3_256] = {CKD_SHA3_256_KDF, CKM_SHA3_256_HMAC, CKM_SHA3_256_KEY_DERIVATION, 0},
-    [KM_HASH_CKM_SHA3_384] = {CKD_SHA3_384_KDF, CKM_SHA3_384_HMAC, CKM_SHA3_384_KEY_DERIVATION, 0},
-    [KM_HASH_CKM_SHA3_512] = {CKD_SHA3_512_KDF, CKM_SHA3_512_HMAC, CKM_SHA3_512_KEY_DERIVATION, 0},
+    [KM_HASH_CKM_SHA3_224] = {CKD_SHA3_224_KDF, CKD_SHA3_224_KDF_SP800, CKM_SHA3_224_HMAC,
+                              CKM_SHA3_224_KEY_DERIVATION, 0},
+    [KM_HASH_CKM_SHA3_256] = {CKD_SHA3_256_KDF, CKD_SHA3_256_KDF_SP800, CKM_SHA3_256_HMAC,
+                              CKM_SHA3_256_KEY_DERIVATION, 0},
+    [KM_HASH_CKM_SHA3_384] = {CKD_SHA3_384_KDF, CKD_SHA3_384_KDF_SP800, CKM_SHA3_384_HMAC,
+                              CKM_SHA3_384_KEY_DERIVATION, 0},
+    [KM_HASH_CKM_SHA3_512] = {CKD_SHA3_512_KDF, CKD_SHA3_512_KDF_SP800, CKM_SHA3_512_HMAC,
+                              CKM_SHA3_512_KEY_DERIVATION, 0},
 };
 
 static CK_ULONG kdf_id(enum km_mech_scheme scheme, size_t hash)
 {
     switch (scheme) {
     case KM_MS_ECDH:
-        return kdf_ids[hash].ecdh;
+        return kdf_ids[hash].x963;
     case KM_MS_HKDF:
         return km_hashes[hash].digest;
     case KM_MS_HASH:
@@ -128,9 +133,16 @@ static CK_ULONG kdf_id(enum km_mech_scheme scheme, size_t hash)
 const struct km_hash *km_kdf_hash(enum km_mech_scheme scheme, CK_ULONG id)
 {
     for (size_t i = 0; i < KM_HASHES && id != 0; i++)
-        if (kdf_id(scheme, i) == id)
+        if (kdf_id(scheme, i) == id || (scheme == KM_MS_ECDH && kdf_ids[i].one_step == id))
             return &km_hashes[i];
     return NULL;
+}
+
+bool km_kdf_is_one_step(CK_EC_KDF_TYPE kdf)
+{
+    const struct km_hash *hash = km_kdf_hash(KM_MS_ECDH, kdf);
+
+    return hash && kdf_ids[hash - km_hashes].one_step == kdf;
 }
 
 bool km_mech_is_slow_cipher(const struct km_mech *mech)

@@ -144,10 +144,13 @@ extern const struct km_hash km_hashes[KM_HASHES];
 /* Returns the hash that OpenSSL calls `md`, or NULL. */
 const struct km_hash *km_hash_by_name(const char *md);
 
-/* Returns the hash that `id` selects in a derivation of `scheme`, or NULL. `id` is a CKD_*_KDF
- * (ECDH), a digest mechanism (HKDF), a CKM_*_KEY_DERIVATION (HASH), a CKP_* (PBKDF2) or a
- * CKM_*_HMAC. */
+/* Returns the hash that `id` selects in a derivation of `scheme`, or NULL. `id` is a CKD_*_KDF or
+ * CKD_*_KDF_SP800 (ECDH), a digest mechanism (HKDF), a CKM_*_KEY_DERIVATION (HASH), a CKP_*
+ * (PBKDF2) or a CKM_*_HMAC. */
 const struct km_hash *km_kdf_hash(enum km_mech_scheme scheme, CK_ULONG id);
+
+/* True for CKD_*_KDF_SP800, which select the one-step KDF of SP 800-56A instead of ANSI X9.63. */
+bool km_kdf_is_one_step(CK_EC_KDF_TYPE kdf);
 
 /* True if the cipher needs a dozen or more AES operations per block: CFB8 and key wrap. */
 bool km_mech_is_slow_cipher(const struct km_mech *mech);

@@ -63,6 +63,8 @@ static bool applies(const struct vector *v)
     if (current.file->run == kat_gmac)
         return tag != NULL && strlen(tag) == 32 && aad != NULL && aad[0] != '\0' && text != NULL &&
                text[0] == '\0';
+    if (current.file->run == kat_ecdh && kat_has(v, "DKM")) /* others alter an arbitrary field */
+        return kat_text(v, "Result")[0] == 'P';
 
     return true;
 }

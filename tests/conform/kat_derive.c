@@ -131,6 +131,27 @@ static CK_OBJECT_HANDLE private_key(CK_KEY_TYPE type, CK_ATTRIBUTE params, struc
     return key;
 }
 
+/* `section` names the curve and the hash: "EC - SHA256". */
+static void check_one_step_kdf(const struct vector *v, const char *section, CK_MECHANISM *mech,
+                               CK_OBJECT_HANDLE base)
+{
+    CK_ECDH1_DERIVE_PARAMS *params = mech->pParameter;
+    struct bytes other_info = kat_bytes(v, "OI");
+    struct bytes want = kat_bytes(v, "DKM");
+    CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
+
+    params->kdf = CKD_SHA256_KDF_SP800;
+    if (strstr(section, "SHA384"))
+        params->kdf = CKD_SHA384_KDF_SP800;
+    if (strstr(section, "SHA512"))
+        params->kdf = CKD_SHA512_KDF_SP800;
+    params->pSharedData = other_info.p;
+    params->ulSharedDataLen = other_info.n;
+
+    MUST(derive(mech, base, want.n, &key));
+    check_secret(v, key, want);
+}
+
 /* NIST's files name our key IUT and the peer's CAVS. The RFC's file names them A and B. */
 void kat_ecdh(const struct vector *v, const struct kat_file *file)
 {
@@ -168,6 +189,11 @@ void kat_ecdh(const struct vector *v, const struct kat_file *file)
     base =
         private_key(CKK_EC, (CK_ATTRIBUTE){CKA_EC_PARAMS, (void *)curves[c].oid, curves[c].oid_len},
                     (struct bytes){value, len});
+
+    if (kat_has(v, "DKM")) {
+        check_one_step_kdf(v, curve, &mech, base);
+        return;
+    }
 
     CK_RV rv = derive(&mech, base, len, &key);
     if (result != NULL && result[0] == 'F') { /* the point is invalid or Z is wrong */

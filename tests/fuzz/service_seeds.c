@@ -569,6 +569,8 @@ static void seed_derivation(void)
     derive(CHANGE | LAST, "id: $id.unextractable", "CKM_SHA256_KEY_DERIVATION",
            AES "CKA_TOKEN: 1 CKA_VALUE_LEN: 32");
     derive(LAST, "sealed: $blob.x25519", "CKM_ECDH1_DERIVE kdf: CKD_NULL public_data: 32", GENERIC);
+    derive(LAST, "sealed: $blob.x25519",
+           "CKM_ECDH1_DERIVE kdf: CKD_SHA256_KDF_SP800 shared_data: 4 public_data: 32", GENERIC);
     derive(
         LAST, "sealed: $blob.generic",
         "CKM_HKDF_DERIVE hash: CKM_SHA256 extracts: 1 kdf: CKF_HKDF_SALT_KEY other { id: $id.aes }",

@@ -114,18 +114,44 @@ static void x963(const char *md, const CK_BYTE *z, size_t z_len, const char *inf
     EVP_KDF_free(kdf);
 }
 
+/* SP 800-56C 4.1, option 1. `out` has room for a whole hash beyond `len`. */
+static void one_step(const char *md, const CK_BYTE *z, size_t z_len, const char *info, CK_BYTE *out,
+                     size_t len)
+{
+    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    CK_BYTE counter[4] = {0};
+    unsigned n = 0;
+
+    for (size_t done = 0; done < len; done += n) {
+        counter[3]++;
+        assert_true(EVP_DigestInit(ctx, EVP_get_digestbyname(md)) &&
+                    EVP_DigestUpdate(ctx, counter, sizeof(counter)) &&
+                    EVP_DigestUpdate(ctx, z, z_len) && EVP_DigestUpdate(ctx, info, strlen(info)) &&
+                    EVP_DigestFinal(ctx, out + done, &n));
+    }
+
+    EVP_MD_CTX_free(ctx);
+}
+
 static void ecdh_agrees_with_openssl(void **state)
 {
     static const char *const curves[] = {"P-256", "P-384", "P-521"};
 
     static const struct {
-        CK_EC_KDF_TYPE kdf;
+        CK_EC_KDF_TYPE x963;
+        CK_EC_KDF_TYPE one_step;
         const char *md;
-    } kdfs[] = {{CKD_SHA1_KDF, "SHA1"},         {CKD_SHA224_KDF, "SHA224"},
-                {CKD_SHA256_KDF, "SHA256"},     {CKD_SHA384_KDF, "SHA384"},
-                {CKD_SHA512_KDF, "SHA512"},     {CKD_SHA3_224_KDF, "SHA3-224"},
-                {CKD_SHA3_256_KDF, "SHA3-256"}, {CKD_SHA3_384_KDF, "SHA3-384"},
-                {CKD_SHA3_512_KDF, "SHA3-512"}};
+    } kdfs[] = {
+        {CKD_SHA1_KDF, CKD_SHA1_KDF_SP800, "SHA1"},
+        {CKD_SHA224_KDF, CKD_SHA224_KDF_SP800, "SHA224"},
+        {CKD_SHA256_KDF, CKD_SHA256_KDF_SP800, "SHA256"},
+        {CKD_SHA384_KDF, CKD_SHA384_KDF_SP800, "SHA384"},
+        {CKD_SHA512_KDF, CKD_SHA512_KDF_SP800, "SHA512"},
+        {CKD_SHA3_224_KDF, CKD_SHA3_224_KDF_SP800, "SHA3-224"},
+        {CKD_SHA3_256_KDF, CKD_SHA3_256_KDF_SP800, "SHA3-256"},
+        {CKD_SHA3_384_KDF, CKD_SHA3_384_KDF_SP800, "SHA3-384"},
+        {CKD_SHA3_512_KDF, CKD_SHA3_512_KDF_SP800, "SHA3-512"},
+    };
 
     (void)state;
 
@@ -159,9 +185,14 @@ static void ecdh_agrees_with_openssl(void **state)
         assert_int_equal(derive(CKM_ECDH1_DERIVE, &p, sizeof(p), key, 0, &secret), CKR_OK);
         assert_value(secret, z, z_len);
         for (size_t k = 0; k < COUNT(kdfs); k++) {
-            p = (CK_ECDH1_DERIVE_PARAMS){kdfs[k].kdf, 6, (CK_BYTE *)"shared", point_len, point};
+            p = (CK_ECDH1_DERIVE_PARAMS){kdfs[k].x963, 6, (CK_BYTE *)"shared", point_len, point};
             assert_int_equal(derive(CKM_ECDH1_DERIVE, &p, sizeof(p), key, 100, &secret), CKR_OK);
             x963(kdfs[k].md, z, z_len, "shared", expected, 100);
+            assert_value(secret, expected, 100);
+
+            p.kdf = kdfs[k].one_step;
+            assert_int_equal(derive(CKM_ECDH1_DERIVE, &p, sizeof(p), key, 100, &secret), CKR_OK);
+            one_step(kdfs[k].md, z, z_len, "shared", expected, 100);
             assert_value(secret, expected, 100);
         }
 

@@ -97,7 +97,7 @@ out:
 CK_RV km_ecdh_finish(const struct km_secret *z, const Kmw__Mechanism *param, struct km_secret *ret)
 {
     if (param->kdf != CKD_NULL)
-        return km_kdf_x963(km_kdf_hash(KM_MS_ECDH, param->kdf)->md, z, &param->shared_data, ret);
+        return km_kdf_ecdh(param, z, ret);
     if (ret->len > z->len)
         return CKR_KEY_SIZE_RANGE;
 

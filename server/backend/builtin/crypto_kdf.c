@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key derivation functions: X9.63, HKDF (RFC 5869), PBKDF2, and the three modes of SP 800-108. SP
- * 800-108 is implemented here because PKCS#11 lets the application order the counter, length and
- * data fields, which OpenSSL's KBKDF does not. No state; any thread.
+ * Key derivation functions: X9.63, SP 800-56A, HKDF (RFC 5869), PBKDF2, and the three modes of SP
+ * 800-108. SP 800-108 is implemented here because PKCS#11 lets the application order the counter,
+ * length and data fields, which OpenSSL's KBKDF does not. No state; any thread.
  */
 #include "server/backend/builtin/derive_wrap.h"
 
@@ -38,14 +38,16 @@ static OSSL_PARAM text_param(const char *name, const char *value)
     return OSSL_PARAM_construct_utf8_string(name, (char *)(uintptr_t)value, 0);
 }
 
-CK_RV km_kdf_x963(const char *md, const struct km_secret *z, const ProtobufCBinaryData *shared,
-                  struct km_secret *ret)
+/* X9.63 hashes Z || counter || data, and the one-step KDF counter || Z || data. */
+CK_RV km_kdf_ecdh(const Kmw__Mechanism *param, const struct km_secret *z, struct km_secret *ret)
 {
     OSSL_PARAM params[] = {
-        text_param(OSSL_KDF_PARAM_DIGEST, md), bytes_param(OSSL_KDF_PARAM_SECRET, z->data, z->len),
-        bytes_param(OSSL_KDF_PARAM_INFO, shared->data, shared->len), OSSL_PARAM_construct_end()};
+        text_param(OSSL_KDF_PARAM_DIGEST, km_kdf_hash(KM_MS_ECDH, param->kdf)->md),
+        bytes_param(OSSL_KDF_PARAM_SECRET, z->data, z->len),
+        bytes_param(OSSL_KDF_PARAM_INFO, param->shared_data.data, param->shared_data.len),
+        OSSL_PARAM_construct_end()};
 
-    return run("X963KDF", params, ret);
+    return run(km_kdf_is_one_step(param->kdf) ? "SSKDF" : "X963KDF", params, ret);
 }
 
 static int hkdf_mode(const Kmw__Mechanism *param)

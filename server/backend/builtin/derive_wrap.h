@@ -27,9 +27,9 @@ CK_RV km_ecdh_finish(const struct km_secret *z, const Kmw__Mechanism *param, str
 
 /* Each KDF fills `ret`, which the caller has allocated, or fails with CKR_FUNCTION_FAILED. */
 
-/* ANSI X9.63. `md` is OpenSSL's name of the hash. */
-CK_RV km_kdf_x963(const char *md, const struct km_secret *z, const ProtobufCBinaryData *shared,
-                  struct km_secret *ret);
+/* ANSI X9.63, or the one-step KDF of SP 800-56A 5.8.1.1 (now SP 800-56C 4.1) with the shared data
+ * as OtherInfo, as `param` selects (PKCS#11 v3.2 6.3). */
+CK_RV km_kdf_ecdh(const Kmw__Mechanism *param, const struct km_secret *z, struct km_secret *ret);
 
 /* HKDF (RFC 5869): extract, expand or both, as `param` selects. */
 CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key,
