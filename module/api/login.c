@@ -63,12 +63,6 @@ static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const C
     rv = km_login_send(token, user, &request, &op.generation, KM_REMOTE_NO_TICKET,
                        KMW__REPLY__RESULT_LOGIN, ret);
     *ret_generation = op.generation;
-    if (rv == CKR_PIN_INCORRECT || rv == CKR_PIN_LOCKED) {
-        km_module_lock();
-        km_token_table.listed_ms = INT64_MIN; /* the token's PIN flags have changed */
-        km_module_unlock();
-    }
-
     return rv;
 }
 

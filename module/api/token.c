@@ -47,7 +47,6 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     km_reply_free(reply);
     km_module_lock();
     km_object_entry_drop_if(belongs_to_token, token);
-    km_token_table.listed_ms = INT64_MIN;
     km_module_unlock();
     return CKR_OK;
 }
@@ -68,9 +67,6 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
                           &reply));
     km_reply_free(reply);
-    km_module_lock();
-    km_token_table.listed_ms = INT64_MIN; /* the token's flags have changed */
-    km_module_unlock();
     return CKR_OK;
 }
 

@@ -17,6 +17,7 @@
 #include "common/util/log.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
+#include "module/core/token_list.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -328,11 +329,10 @@ static CK_RV send_change(struct km_token_entry *token, Kmw__Request *request,
     return rv == CKR_FUNCTION_REJECTED ? CKR_DEVICE_ERROR : rv;
 }
 
-CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum km_remote_kind kind,
-                     Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
+static CK_RV send_by_kind(struct km_token_entry *token, Kmw__Request *request,
+                          enum km_remote_kind kind, Kmw__Reply__ResultCase expected,
+                          Kmw__Reply **ret)
 {
-    if (token)
-        request->token = km_bytes(token->id, KM_ID_LEN);
     switch (kind) {
     case KM_REMOTE_CHANGE:
         return send_change(token, request, expected, ret);
@@ -343,6 +343,50 @@ CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum k
     }
 
     return send_request(token, request, expected, ret);
+}
+
+/* Every PIN attempt may change the token's flags. The usual login, a correct PIN after no wrong
+ * one, changes nothing and must not cost another request for the list of tokens. */
+static bool may_change_flags(const struct km_token_entry *token, const Kmw__Request *request,
+                             CK_RV rv)
+{
+    const CK_FLAGS after_wrong_pin =
+        CKF_USER_PIN_COUNT_LOW | CKF_USER_PIN_LOCKED | CKF_SO_PIN_COUNT_LOW | CKF_SO_PIN_LOCKED;
+
+    switch (request->op_case) {
+    case KMW__REQUEST__OP_TOKEN_INIT:
+    case KMW__REQUEST__OP_PIN_INIT:
+    case KMW__REQUEST__OP_PIN_SET:
+        return true;
+    case KMW__REQUEST__OP_LOGIN:
+        break;
+    case KMW__REQUEST__OP_USE:
+        if (request->use->context_pin.len == 0)
+            return false;
+        break;
+    default:
+        return false;
+    }
+
+    if (rv != CKR_OK)
+        return true;
+
+    km_module_lock();
+    bool had_wrong_pin = token->info && (token->info->flags & after_wrong_pin);
+    km_module_unlock();
+    return had_wrong_pin;
+}
+
+CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum km_remote_kind kind,
+                     Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
+{
+    if (token)
+        request->token = km_bytes(token->id, KM_ID_LEN);
+
+    CK_RV rv = send_by_kind(token, request, kind, expected, ret);
+    if (may_change_flags(token, request, rv))
+        km_tokens_invalidate();
+    return rv;
 }
 
 /* --- requests that several C_ functions use --- */

@@ -54,6 +54,15 @@ CK_RV km_tokens_refresh(int64_t age_ms)
     return rv;
 }
 
+void km_tokens_invalidate(void)
+{
+    km_fork_barrier_lock(&listing);
+    km_module_lock();
+    km_token_table.listed_ms = INT64_MIN;
+    km_module_unlock();
+    pthread_mutex_unlock(&listing);
+}
+
 CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_entry **ret)
 {
     struct km_token_entry *token;

@@ -12,6 +12,10 @@
  * km_remote_call. */
 CK_RV km_tokens_refresh(int64_t age_ms);
 
+/* Makes the next km_tokens_refresh fetch the list. Waits for a fetch that is in progress, because
+ * its result may be out of date already. */
+void km_tokens_invalidate(void);
+
 /* Returns the token in `slot`, fetching the list first if the slot is unknown. Errors:
  * CKR_SLOT_ID_INVALID, or as km_tokens_refresh. */
 CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_entry **ret);

@@ -91,6 +91,38 @@ static CK_TOKEN_INFO info_of(CK_SLOT_ID slot)
     return info;
 }
 
+static CK_FLAGS low_pin_counts(void)
+{
+    return info_of(loop_slot).flags & (CKF_USER_PIN_COUNT_LOW | CKF_SO_PIN_COUNT_LOW);
+}
+
+static void the_pin_flags_follow_every_attempt_at_once(void **state)
+{
+    CK_SESSION_HANDLE s = loop_open(CKF_RW_SESSION);
+    CK_TOKEN_INFO info = info_of(loop_slot);
+    const char *so_pin = getenv("KEYMOOT_SO_PIN");
+
+    (void)state;
+
+    RV(C_Login(s, CKU_USER, BYTES("not the PIN")), CKR_PIN_INCORRECT);
+    assert_int_equal(low_pin_counts(), CKF_USER_PIN_COUNT_LOW);
+    OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
+    assert_int_equal(low_pin_counts(), 0);
+
+    RV(C_SetPIN(s, BYTES("not the PIN"), loop_pin(), loop_pin_len()), CKR_PIN_INCORRECT);
+    assert_int_equal(low_pin_counts(), CKF_USER_PIN_COUNT_LOW);
+    OK(C_SetPIN(s, loop_pin(), loop_pin_len(), loop_pin(), loop_pin_len()));
+    assert_int_equal(low_pin_counts(), 0);
+    OK(C_CloseAllSessions(loop_slot));
+
+    if (!so_pin)
+        skip();
+    RV(C_InitToken(loop_slot, BYTES("not the PIN"), info.label), CKR_PIN_INCORRECT);
+    assert_int_equal(low_pin_counts(), CKF_SO_PIN_COUNT_LOW);
+    OK(C_Login(loop_open(CKF_RW_SESSION), CKU_SO, BYTES(so_pin)));
+    assert_int_equal(low_pin_counts(), 0);
+}
+
 static void a_token_is_initialized_given_pins_and_reinitialized(void **state)
 {
     CK_UTF8CHAR label[33];
@@ -407,6 +439,7 @@ int main(void)
                                   end_session),
         cmocka_unit_test_teardown(slots_and_mechanisms_are_listed, end_session),
         cmocka_unit_test_teardown(a_token_is_initialized_given_pins_and_reinitialized, end_session),
+        cmocka_unit_test_teardown(the_pin_flags_follow_every_attempt_at_once, end_session),
         cmocka_unit_test_teardown(objects_are_created_read_changed_copied_and_destroyed,
                                   end_session),
         cmocka_unit_test_teardown(private_objects_need_a_login, end_session),
