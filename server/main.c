@@ -324,8 +324,7 @@ int main(int argc, char **argv)
         return EXIT_CONF;
     }
 
-    if (daemon.conf.sha1_signatures)
-        km_mech_allow_sha1_signatures();
+    km_mech_allow_sha1_signatures(daemon.conf.sha1_signatures);
 
     int code = EXIT_SUCCESS;
     if (args.check)

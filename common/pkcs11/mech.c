@@ -27,11 +27,16 @@ const struct km_hash km_hashes[KM_HASHES] = {
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
-void km_mech_allow_sha1_signatures(void)
+void km_mech_allow_sha1_signatures(bool is_allowed)
 {
     for (size_t i = 0; i < COUNT(table); i++)
         if ((table[i].flags & CKF_VERIFY) && table[i].digest == CKM_SHA_1)
-            table[i].flags |= CKF_SIGN;
+            table[i].flags = is_allowed ? table[i].flags | CKF_SIGN : table[i].flags & ~CKF_SIGN;
+}
+
+bool km_mech_allows_sha1_signatures(void)
+{
+    return km_mech(CKM_SHA1_RSA_PKCS)->flags & CKF_SIGN;
 }
 
 const struct km_mech *km_mech(CK_MECHANISM_TYPE type)

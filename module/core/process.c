@@ -131,8 +131,7 @@ static CK_RV prepare(void)
     err = km_client_conf_read(path, &conf, &error);
     if (err != KM_OK)
         goto out;
-    if (conf.sha1_signatures)
-        km_mech_allow_sha1_signatures();
+    km_mech_allow_sha1_signatures(conf.sha1_signatures);
 
     err = km_log_open(LOG_NAME, conf.log ? conf.log : "stderr", conf.log_level);
     if (err == KM_OK)

@@ -94,10 +94,13 @@ static void sha1_signs_only_when_allowed(void **state)
     (void)state;
 
     assert_int_equal(km_mech(CKM_ECDSA_SHA1)->flags & (CKF_SIGN | CKF_VERIFY), CKF_VERIFY);
-    km_mech_allow_sha1_signatures();
+    km_mech_allow_sha1_signatures(true);
     assert_true(km_mech(CKM_ECDSA_SHA1)->flags & km_mech(CKM_SHA1_RSA_PKCS)->flags &
                 km_mech(CKM_SHA1_RSA_PKCS_PSS)->flags & CKF_SIGN);
     assert_false(km_mech(CKM_SHA_1)->flags & CKF_SIGN);
+
+    km_mech_allow_sha1_signatures(false);
+    assert_int_equal(km_mech(CKM_ECDSA_SHA1)->flags & (CKF_SIGN | CKF_VERIFY), CKF_VERIFY);
 }
 
 int main(void)
