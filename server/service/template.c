@@ -20,8 +20,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define GENERATED_BITS_STEP 8 /* a modulus is a whole number of bytes */
-
 struct builder {
     Kml__Metadata *metadata;
     Kml__Attr **secrets;
@@ -295,9 +293,12 @@ static CK_RV check_rsa_request(struct builder *builder, const struct km_mech *me
     if (bits == 0)
         return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
                                   "is missing");
-    if (bits < mech->min || bits > mech->max || bits % GENERATED_BITS_STEP != 0)
-        return km_template_refuse(builder->error, CKR_KEY_SIZE_RANGE, CKA_MODULUS_BITS,
-                                  "is not a supported key size");
+
+    /* FIPS 186-5 5.1. For an odd size, OpenSSL would generate a key that is one bit shorter. */
+    if (bits < mech->min || bits > mech->max || bits % 2 != 0)
+        return km_fail_rv(builder->error, CKR_KEY_SIZE_RANGE,
+                          "CKA_MODULUS_BITS is %lu; choose an even number from %lu to %lu", bits,
+                          mech->min, mech->max);
     if (!exponent || exponent->value.len == 0)
         return km_metadata_put(builder->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK
                    ? CKR_OK

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The setting sha1_signatures and unusual RSA key sizes, with both back ends."""
 
-from fixture import ClusterTest, ck, mechanism, slow
+from fixture import ClusterTest, attribute, ck, mechanism, slow
 
 PSS_SHA1 = {"hash": ck.CKM_SHA_1, "mgf": ck.CKG_MGF1_SHA1, "salt_len": 20}
 
@@ -42,3 +42,22 @@ class Signatures(ClusterTest):
         listed = self.listed_for_signing(self.start_cluster(hsm=True).new_token(), hsm=True)
         self.assertIn(ck.CKM_ECDSA_SHA256, listed)
         self.assertNotIn(ck.CKM_ECDSA_SHA1, listed)
+
+    def check_rsa_sizes(self, hsm):
+        user = self.start_cluster(hsm=hsm).new_token()
+        pss = mechanism("SHA256_RSA_PKCS_PSS", hash=ck.CKM_SHA256, mgf=ck.CKG_MGF1_SHA256)
+
+        pair = user.generate_rsa({"MODULUS_BITS": 2052})
+        self.assertEqual(int.from_bytes(attribute(pair[1], "MODULUS"), "big").bit_length(), 2052)
+        self.assert_signs(user, pair, mechanism("SHA256_RSA_PKCS"), b"text")
+        self.assert_signs(user, pair, pss, b"text")
+
+        reply = user.generate_pair("RSA_PKCS_KEY_PAIR_GEN", {"MODULUS_BITS": 2051}, {})
+        self.assert_refused(reply, "KEY_SIZE_RANGE", "an even number from 2048 to 4096")
+
+    def test_an_rsa_key_need_not_have_whole_bytes(self):
+        self.check_rsa_sizes(hsm=False)
+
+    @slow
+    def test_an_rsa_key_in_an_hsm_need_not_have_whole_bytes(self):
+        self.check_rsa_sizes(hsm=True)

@@ -77,8 +77,10 @@ static CK_RV read_settings(const struct km_loaded_key *key, const struct km_mech
     if (mech->scheme == KM_MS_OAEP)
         return CKR_OK;
 
+    /* The encoded message has one bit less than the modulus (RFC 8017 8.1.1). */
+    size_t encoded_len = ((size_t)EVP_PKEY_get_bits(key->pkey) + 6) / 8;
     km_mech_md(m->hash, &digest_len);
-    if (m->salt_len > key->len || digest_len + m->salt_len + 2 > key->len)
+    if (m->salt_len > encoded_len || digest_len + m->salt_len + 2 > encoded_len)
         return CKR_MECHANISM_PARAM_INVALID;
 
     s->salt_len = m->salt_len;
