@@ -2,13 +2,16 @@
 """An HSM that takes long to generate a key delivers exactly one, and disturbs no other application.
 
 The applications use the real module with its default timeouts. A generation lasts for as long as
-the file SERVER/hsm/hold exists.
+the file SERVER/hsm/hold exists. The built-in back end is made slow by pausing its server.
 """
 
+import re
 import subprocess
 import time
+from pathlib import Path
 
 from fixture import BUILD, USER_PIN, ClusterTest, require_ok, scripted_hsm, slow, wait_until
+from fixture import mechanism, template
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
 
@@ -169,6 +172,31 @@ class Generation(SlowHsmTest):
         self.assert_succeeds(first)
         self.assert_succeeds(second)
         self.assert_totals(started=2, on_token=2)
+
+
+class BuiltinGeneration(ClusterTest):
+    @slow
+    def test_a_key_that_outlasts_the_request_timeout_is_delivered(self):
+        cluster = self.start_cluster(request_timeout_ms=1000)
+        (server,) = cluster.servers
+        user = cluster.new_token()
+
+        def is_generating():
+            threads = Path(f"/proc/{server.process.pid}/task").glob("*/stat")
+            return any(re.search(r"\(km-keygen.*\) R", path.read_text()) for path in threads)
+
+        body = {
+            "mechanism": mechanism("RSA_PKCS_KEY_PAIR_GEN"),
+            "public_template": template(TOKEN=True, MODULUS_BITS=4096),
+            "private_template": template(TOKEN=True),
+        }
+        user.send(user.request(key_pair_generate=body, progress_id=1, timeout_ms=TIMEOUT_S * 1000))
+        wait_until(is_generating, "the server generates the key")
+        with server.paused():
+            time.sleep(2)
+
+        self.assert_ok(user.receive())
+        self.assertEqual(len(self.assert_ok(user.find()).objects.objects), 2)
 
 
 class Faults(SlowHsmTest):
