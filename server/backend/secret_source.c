@@ -8,6 +8,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 
+#include <openssl/crypto.h>
 #include <openssl/err.h>
 #include <openssl/evp.h>
 
@@ -31,12 +32,6 @@
 #define SCRYPT_R 8
 #define SCRYPT_P 1
 #define SCRYPT_MEMORY_MAX (UINT64_C(128) << 20)
-
-struct source {
-    const char *prefix;
-    enum km_err (*read)(const char *rest, const char *cluster, struct km_secret *ret,
-                        struct km_error *error);
-};
 
 /* Reads a file that has none of the `forbidden` permission bits, without its final newline. */
 static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret,
@@ -124,13 +119,6 @@ static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret
     return err;
 }
 
-static enum km_err read_file(const char *path, const char *cluster, struct km_secret *ret,
-                             struct km_error *error)
-{
-    (void)cluster;
-    return read_hex(path, OTHERS, ret, error);
-}
-
 static enum km_err credential_path(const char *name, char path[PATH_MAX], struct km_error *error)
 {
     const char *directory = getenv("CREDENTIALS_DIRECTORY");
@@ -147,13 +135,11 @@ static enum km_err credential_path(const char *name, char path[PATH_MAX], struct
     return KM_OK;
 }
 
-static enum km_err read_credential(const char *name, const char *cluster, struct km_secret *ret,
-                                   struct km_error *error)
+static enum km_err read_credential(const char *name, struct km_secret *ret, struct km_error *error)
 {
     char path[PATH_MAX];
     enum km_err err = credential_path(name, path, error);
 
-    (void)cluster;
     if (err != KM_OK)
         return err;
 
@@ -162,17 +148,57 @@ static enum km_err read_credential(const char *name, const char *cluster, struct
 }
 
 /* The salt is derived from the cluster's name, because all servers must compute the same key. */
-static enum km_err read_passphrase(const char *path, const char *cluster, struct km_secret *ret,
+static enum km_err run_scrypt(const struct km_secret *phrase, const char *cluster,
+                              struct km_secret *ret, struct km_error *error)
+{
+    char salt[512];
+    int salt_len = snprintf(salt, sizeof(salt), "keymoot master key v1 %s", cluster);
+
+    if (salt_len < 0 || (size_t)salt_len >= sizeof(salt))
+        return km_fail(error, KM_ERR_CONF, "the cluster's name is too long");
+    if (EVP_PBE_scrypt((const char *)phrase->data, phrase->len, (const unsigned char *)salt,
+                       (size_t)salt_len, SCRYPT_N, SCRYPT_R, SCRYPT_P, SCRYPT_MEMORY_MAX, ret->data,
+                       KEY_LEN) == 1)
+        return KM_OK;
+
+    ERR_clear_error();
+    return km_fail(error, KM_ERR_CRYPTO, "scrypt failed (it needs 64 MiB of memory)");
+}
+
+static bool mac_passphrase(const struct km_secret *key, const struct km_secret *phrase,
+                           uint8_t ret[32])
+{
+    return EVP_Q_mac(NULL, "HMAC", NULL, "SHA256", NULL, key->data, key->len, phrase->data,
+                     phrase->len, ret, 32, NULL) != NULL;
+}
+
+/* Fills `ret`, which the caller has allocated. */
+static enum km_err derive_key(const struct km_secret *phrase, const char *cluster,
+                              struct km_known_master_key *known, struct km_secret *ret,
+                              struct km_error *error)
+{
+    uint8_t mac[sizeof(known->passphrase_mac)];
+
+    if (known->key && known->key->len == KEY_LEN && mac_passphrase(known->key, phrase, mac) &&
+        CRYPTO_memcmp(mac, known->passphrase_mac, sizeof(mac)) == 0) {
+        memcpy(ret->data, known->key->data, KEY_LEN);
+        return KM_OK;
+    }
+
+    enum km_err err = run_scrypt(phrase, cluster, ret, error);
+    if (err == KM_OK && !mac_passphrase(ret, phrase, known->passphrase_mac))
+        return km_fail(error, KM_ERR_CRYPTO, "HMAC-SHA-256 failed");
+    return err;
+}
+
+static enum km_err read_passphrase(const char *path, const char *cluster,
+                                   struct km_known_master_key *known, struct km_secret *ret,
                                    struct km_error *error)
 {
     struct km_secret phrase = KM_SECRET_EMPTY;
     struct km_secret key = KM_SECRET_EMPTY;
-    char salt[512];
-    int salt_len = snprintf(salt, sizeof(salt), "keymoot master key v1 %s", cluster);
     enum km_err err = read_private(path, OTHERS, &phrase, error);
 
-    if (err == KM_OK && (salt_len < 0 || (size_t)salt_len >= sizeof(salt)))
-        err = km_fail(error, KM_ERR_CONF, "the cluster's name is too long");
     if (err == KM_OK && phrase.len < PASSPHRASE_MIN)
         err = km_fail(error, KM_ERR_CONF, "%s: the passphrase is shorter than %d bytes", path,
                       PASSPHRASE_MIN);
@@ -182,16 +208,11 @@ static enum km_err read_passphrase(const char *path, const char *cluster, struct
             km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
     }
 
-    if (err == KM_OK &&
-        EVP_PBE_scrypt((const char *)phrase.data, phrase.len, (const unsigned char *)salt,
-                       (size_t)salt_len, SCRYPT_N, SCRYPT_R, SCRYPT_P, SCRYPT_MEMORY_MAX, key.data,
-                       KEY_LEN) != 1) {
-        ERR_clear_error();
-        err = km_fail(error, KM_ERR_CRYPTO, "%s: scrypt failed (it needs 64 MiB of memory)", path);
-    }
-
+    if (err == KM_OK)
+        err = derive_key(&phrase, cluster, known, &key, error);
     if (err == KM_OK)
         *ret = km_secret_take(&key);
+
     km_secret_free(&phrase);
     km_secret_free(&key);
     return err;
@@ -295,17 +316,19 @@ enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_err
 enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
                                struct km_error *error)
 {
-    static const struct source sources[] = {
-        {"file:", read_file},
-        {"credential:", read_credential},
-        {"passphrase-file:", read_passphrase},
-    };
+    return km_master_key_reread(source, cluster, &(struct km_known_master_key){0}, ret, error);
+}
 
-    for (size_t i = 0; i < sizeof(sources) / sizeof(sources[0]); i++) {
-        size_t n = strlen(sources[i].prefix);
-        if (strncmp(source, sources[i].prefix, n) == 0)
-            return sources[i].read(source + n, cluster, ret, error);
-    }
+enum km_err km_master_key_reread(const char *source, const char *cluster,
+                                 struct km_known_master_key *known, struct km_secret *ret,
+                                 struct km_error *error)
+{
+    if (strncmp(source, "file:", 5) == 0)
+        return read_hex(source + 5, OTHERS, ret, error);
+    if (strncmp(source, "credential:", 11) == 0)
+        return read_credential(source + 11, ret, error);
+    if (strncmp(source, "passphrase-file:", 16) == 0)
+        return read_passphrase(source + 16, cluster, known, ret, error);
 
     return km_fail(
         error, KM_ERR_CONF,

@@ -10,6 +10,7 @@
 #include "common/util/secret.h"
 
 #include <stdbool.h>
+#include <stdint.h>
 
 /* Reads the master key into `ret`, which the caller frees. `source` is one of:
  *
@@ -20,6 +21,19 @@
  * Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
                                struct km_error *error) KM_CHECKED;
+
+/* The result of reading a source before. Initialize it with {0}. */
+struct km_known_master_key {
+    const struct km_secret *key; /* borrowed; NULL or empty if there was none */
+    uint8_t passphrase_mac[32];  /* under `key`, so it is useless without the key */
+};
+
+/* Like km_master_key_read, for a source that is read repeatedly. If it still holds the passphrase
+ * of `known`, the key is copied and scrypt does not run. On success, updates the MAC in `known`;
+ * the caller must pass the new key with it next time. */
+enum km_err km_master_key_reread(const char *source, const char *cluster,
+                                 struct km_known_master_key *known, struct km_secret *ret,
+                                 struct km_error *error) KM_CHECKED;
 
 /* Reads an HSM's PIN into `ret`, which the caller frees. `source` is "file:PATH", "credential:NAME"
  * or "terminal:PROMPT". Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */

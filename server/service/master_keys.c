@@ -23,8 +23,12 @@ struct km_master_keys {
     struct km_keyring *keyring;
     const char *cluster;
 
-    pthread_mutex_t read_lock; /* one reader of files at a time: a passphrase costs 64 MiB */
-    pthread_mutex_t lock;      /* protects all below; never held during I/O */
+    /* One reader of files at a time: a passphrase costs 64 MiB. Protects `known`, and only its
+     * holder changes `secrets`. */
+    pthread_mutex_t read_lock;
+    struct km_known_master_key known[KM_KEY_FILES];
+
+    pthread_mutex_t lock; /* protects all below; never held during I/O */
     struct km_key_file files[KM_KEY_FILES];
     struct km_secret secrets[KM_KEY_FILES];
     bool has_read_files;
@@ -47,8 +51,10 @@ struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyr
     keys->cluster = cluster;
     keys->version = NO_VERSION;
 
-    for (size_t i = 0; i < KM_KEY_FILES; i++)
+    for (size_t i = 0; i < KM_KEY_FILES; i++) {
         keys->files[i].source = sources[i] ? sources[i] : "";
+        keys->known[i].key = &keys->secrets[i];
+    }
 
     pthread_mutex_init(&keys->read_lock, NULL);
     pthread_mutex_init(&keys->lock, NULL);
@@ -89,11 +95,13 @@ static uint64_t file_stamp(const char *source)
     return changed_ns + st.st_ino + (uint64_t)st.st_size;
 }
 
-static struct km_key_file read_file(const char *source, const char *cluster, struct km_secret *ret)
+static struct km_key_file read_file(const char *source, const char *cluster,
+                                    struct km_known_master_key *known, struct km_secret *ret)
 {
     struct km_key_file file = {.source = source, .stamp = file_stamp(source)};
 
-    if (!is_missing(source) && km_master_key_read(source, cluster, ret, &file.error) == KM_OK)
+    if (!is_missing(source) &&
+        km_master_key_reread(source, cluster, known, ret, &file.error) == KM_OK)
         file.has_key = km_master_key_check(ret, file.check) == KM_OK;
     return file;
 }
@@ -107,7 +115,7 @@ void km_master_keys_read_files(struct km_master_keys *keys)
     pthread_mutex_lock(&keys->read_lock);
 
     for (size_t i = KM_KEY_FILES; i-- > 0;)
-        files[i] = read_file(keys->files[i].source, keys->cluster, &secrets[i]);
+        files[i] = read_file(keys->files[i].source, keys->cluster, &keys->known[i], &secrets[i]);
 
     pthread_mutex_lock(&keys->lock);
     for (size_t i = 0; i < KM_KEY_FILES; i++) {

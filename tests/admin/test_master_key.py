@@ -162,6 +162,24 @@ class WrongKey(MasterKeyTest):
         self.app.use_everything(c)
 
     @slow
+    def test_an_unchanged_passphrase_is_not_derived_again(self):
+        (server,) = self.start(1, key="first passphrase", kind="passphrase-file")
+        operator = self.cluster.operator()
+
+        def cpu_ticks_of_rereading():
+            before = server.cpu_ticks()
+            self.assert_ok(operator.call(master_key_status={"reads_files": True}))
+            return server.cpu_ticks() - before
+
+        cpu_ticks_of_rereading()
+        unchanged = cpu_ticks_of_rereading()
+
+        before = server.cpu_ticks()
+        master_key.install_next([server], "second passphrase")
+        cpu_ticks_of_rereading()
+        self.assertLess(unchanged, (server.cpu_ticks() - before) / 4)
+
+    @slow
     def test_passphrases_are_checked_and_rotated(self):
         (server,) = self.start(1, key="first passphrase", kind="passphrase-file")
         master_key.install_next([server], "second passphrase")
