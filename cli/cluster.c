@@ -14,9 +14,11 @@
 #include <time.h>
 
 #define DEFAULT_CONFIG "/etc/keymoot/client.conf"
-#define SINGLE_SERVER_TIMEOUT_MS 1000
 #define POLL_INTERVAL_NS (200 * 1000 * 1000)
 #define LAG_POLLS_MAX 10 /* polls until a successful change must show in the status */
+
+#define ROUND_TRIP_MS 300 /* assumed until a status is known */
+#define ROUND_TRIP_MAX_MS 2000    /* a status that reports more is not believed */
 
 #define CHECK_SERVERS "check that the servers are running at the addresses under [servers]"
 
@@ -58,6 +60,9 @@ static const struct {
 /* How authoritative a status is. The leader hears from all servers. A server without a valid lease
  * may have been removed long ago. */
 enum status_rank { RANK_NO_LEASE, RANK_FOLLOWER, RANK_LEADER };
+
+/* The longest round trip between servers in the last status. */
+static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
 
 static const char *find_config(const char *config)
 {
@@ -238,6 +243,25 @@ enum cli_exit cluster_find_token(struct km_client *client, const char *label,
     return CLI_REFUSED;
 }
 
+static void remember_round_trips(const Kmw__ClusterStatusReply *status)
+{
+    longest_round_trip_ms = 0;
+
+    for (size_t i = 0; i < status->n_servers; i++) {
+        unsigned round_trip_ms = status->servers[i]->round_trip_us / 1000;
+
+        if (round_trip_ms > longest_round_trip_ms && round_trip_ms <= ROUND_TRIP_MAX_MS)
+            longest_round_trip_ms = round_trip_ms;
+    }
+}
+
+/* Returns the timeout for one request to one server, which may be in another region. It allows for
+ * connecting and for lost packets, but a server that is down does not delay the command for long. */
+static unsigned single_server_timeout_ms(void)
+{
+    return 1000 + 12 * longest_round_trip_ms;
+}
+
 enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -256,6 +280,7 @@ enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, str
         return CLI_FAILED;
     }
 
+    remember_round_trips(reply->cluster_status);
     *ret = reply;
     return CLI_OK;
 }
@@ -287,7 +312,7 @@ open_single_server(const char *config, const struct km_client_server *server, un
 /* Fetches the status from `server` only. Returns NULL if it does not reply. */
 static Kmw__Reply *fetch_single_status(const char *config, const struct km_client_server *server)
 {
-    struct km_client *client = open_single_server(config, server, SINGLE_SERVER_TIMEOUT_MS);
+    struct km_client *client = open_single_server(config, server, single_server_timeout_ms());
     Kmw__Reply *reply = NULL;
 
     if (!client || cluster_try_status(client, &reply, NULL) != CLI_OK)
@@ -332,7 +357,7 @@ enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *ser
                                       struct km_error *error)
 {
     struct km_client_server entry = address_of(server);
-    unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : SINGLE_SERVER_TIMEOUT_MS;
+    unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : single_server_timeout_ms();
     struct km_client *client = open_single_server(config, &entry, timeout_ms);
 
     if (!client) {

@@ -56,7 +56,8 @@ enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw_
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error);
 
-/* As cluster_try_call, but asks only `server`. The timeout is request->timeout_ms, or a second. */
+/* As cluster_try_call, but asks only `server`. The timeout is request->timeout_ms, or a second
+ * plus a few round trips. */
 enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *server,
                                       Kmw__Request *request, Kmw__Reply **ret,
                                       struct km_error *error);
@@ -80,7 +81,7 @@ enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret,
                                  struct km_error *error);
 
 /* Fetches the status from `server` itself, for facts that only it knows, such as its HSM's state.
- * Returns NULL if the server does not reply within a second or two. */
+ * Returns NULL if the server does not reply within a second plus a few round trips. */
 Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *server);
 
 /* Fetches the status from a server in `config` that is not called `name`, if possible from one with

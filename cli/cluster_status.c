@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot cluster status: prints the leader's view of the cluster, and what each server reports
- * about its own health and HSM. Main thread.
+ * about its own health, HSM and round trips. Main thread.
  */
 #include "cli/cluster.h"
 
@@ -15,41 +15,79 @@
 #include <string.h>
 
 static const struct cli_column columns[] = {
-    {"ID", "id"},           {"NAME", "name"},       {"ZONE", "zone"},
-    {"ROLE", "role"},       {"LEADER", "leader"},   {"UP", "up"},
-    {"SERVING", "serving"}, {"APPLIED", "applied"}, {"LEVEL", "feature_level"},
-    {"HSM", "hsm"},         {"ADDRESS", "address"}, {"PEER ADDRESS", "peer_address"},
-    {NULL, "problem"},      {NULL, "warning"},      {0},
+    {"ID", "id"},
+    {"NAME", "name"},
+    {"ZONE", "zone"},
+    {"ROLE", "role"},
+    {"LEADER", "leader"},
+    {"UP", "up"},
+    {"SERVING", "serving"},
+    {"LAG", "lag"},
+    {"LEVEL", "feature_level"},
+    {"HSM", "hsm"},
+    {"ADDRESS", "address"},
+    {NULL, "peer_address"},
+    {NULL, "applied"},
+    {NULL, "problem"},
+    {NULL, "warning"},
+    {0},
 };
+
+/* The status of the cluster, and what each of its servers reports about itself. */
+struct report {
+    const Kmw__ClusterStatusReply *status;
+    Kmw__Reply **replies; /* in the order of status->servers; NULL if the server did not answer */
+};
+
+static const Kmw__ClusterStatusReply *own_status(const struct report *report, size_t i)
+{
+    return report->replies[i] ? report->replies[i]->cluster_status : NULL;
+}
 
 static const char *absence_reason(const Kmw__Server *server)
 {
     return server->problem[0] != '\0' ? server->problem : "no contact";
 }
 
-static void add_hsm(struct cli_table *table, const char *name, const Kmw__HsmStatus *hsm,
-                    FILE *reasons)
+/* Returns why server `i` does not serve, or an empty string. */
+static const char *problem_of(const struct report *report, size_t i)
 {
-    if (!hsm) {
-        cli_table_cell(table, "none");
-    } else if (hsm->reason[0] == '\0') {
-        cli_table_cell(table, "%s", hsm->state);
-    } else if (reasons) {
-        cli_table_cell(table, "%s", hsm->state);
-        fprintf(reasons, "HSM of %s: %s: %s\n", name, hsm->state, hsm->reason);
-    } else {
-        cli_table_cell(table, "%s: %s", hsm->state, hsm->reason);
-    }
-}
-
-/* `own` is the status that `server` itself reported, or NULL if it did not answer. */
-static void add_row(struct cli_table *table, const Kmw__Server *server,
-                    const Kmw__ClusterStatusReply *own, FILE *reasons)
-{
-    const char *problem = own ? own->problem : "no answer at its client address";
+    const Kmw__Server *server = report->status->servers[i];
+    const Kmw__ClusterStatusReply *own = own_status(report, i);
 
     if (!server->is_up)
-        problem = absence_reason(server);
+        return absence_reason(server);
+    return own ? own->problem : "no answer at its client address";
+}
+
+static void add_hsm(struct cli_table *table, const Kmw__ClusterStatusReply *own, bool is_json)
+{
+    if (!own)
+        cli_table_cell(table, "?");
+    else if (!own->hsm)
+        cli_table_cell(table, "none");
+    else if (is_json && own->hsm->reason[0] != '\0')
+        cli_table_cell(table, "%s: %s", own->hsm->state, own->hsm->reason);
+    else
+        cli_table_cell(table, "%s", own->hsm->state);
+}
+
+static void add_lag(struct cli_table *table, const Kmw__ClusterStatusReply *status,
+                    const Kmw__Server *server)
+{
+    if (!server->is_up && server->applied == 0) /* it has not reported an index */
+        cli_table_cell(table, "%s", "");
+    else if (server->applied < status->commit_index)
+        cli_table_number(table, (json_int_t)(status->commit_index - server->applied));
+    else
+        cli_table_number(table, 0);
+}
+
+static void add_row(struct cli_table *table, const struct report *report, size_t i, bool is_json)
+{
+    const Kmw__Server *server = report->status->servers[i];
+    const Kmw__ClusterStatusReply *own = own_status(report, i);
+    const char *problem = problem_of(report, i);
 
     cli_table_number(table, server->id);
     cli_table_cell(table, "%s", server->name);
@@ -58,39 +96,95 @@ static void add_row(struct cli_table *table, const Kmw__Server *server,
     cli_table_bool(table, server->is_leader);
     cli_table_bool(table, server->is_up);
     cli_table_bool(table, problem[0] == '\0');
-    cli_table_number(table, server->applied);
+    add_lag(table, report->status, server);
     cli_table_number(table, server->feature_level);
-    if (own)
-        add_hsm(table, server->name, own->hsm, reasons);
-    else
-        cli_table_cell(table, "?");
-
+    add_hsm(table, own, is_json);
     cli_table_cell(table, "%s", server->address);
+
     cli_table_cell(table, "%s", server->peer_address);
-
-    const char *warning = own ? own->master_key_warning : "";
+    cli_table_number(table, server->applied);
     cli_table_cell(table, "%s", problem);
-    cli_table_cell(table, "%s", warning);
-
-    if (reasons && server->is_up && problem[0] != '\0')
-        fprintf(reasons, "not serving: %s: %s\n", server->name, problem);
-    if (reasons && warning[0] != '\0')
-        fprintf(reasons, "warning: %s: %s\n", server->name, warning);
+    cli_table_cell(table, "%s", own ? own->master_key_warning : "");
 }
 
-/* Asks each server about itself. Explanations would make the table too wide, so they go to
- * `reasons`; for JSON, `reasons` is NULL and they go into the table. */
-static void fill(struct cli_table *table, const char *config, const Kmw__ClusterStatusReply *status,
-                 FILE *reasons)
+/* Prints the explanations that would make the table too wide. Returns true if there was one. */
+static bool print_reasons(const struct report *report, size_t i)
 {
-    for (size_t i = 0; i < status->n_servers; i++) {
-        const Kmw__Server *server = status->servers[i];
-        Kmw__Reply *reply = server->is_up ? cluster_fetch_server_status(config, server) : NULL;
+    const Kmw__Server *server = report->status->servers[i];
+    const Kmw__ClusterStatusReply *own = own_status(report, i);
+    const char *problem = problem_of(report, i);
+    int len = 0;
 
-        add_row(table, server, reply ? reply->cluster_status : NULL, reasons);
-        kmw__reply__free_unpacked(reply, NULL);
-    }
+    if (server->is_up && problem[0] != '\0')
+        len += printf("not serving: %s: %s\n", server->name, problem);
+    if (own && own->hsm && !strstr(problem, own->hsm->reason))
+        len += printf("HSM of %s: %s: %s\n", server->name, own->hsm->state, own->hsm->reason);
+    if (own && own->master_key_warning[0] != '\0')
+        len += printf("warning: %s: %s\n", server->name, own->master_key_warning);
+
+    return len > 0;
 }
+
+/* --- round trips --- */
+
+/* Returns the round trip that server `from` has measured to server `to`, or 0. */
+static double round_trip_ms(const struct report *report, size_t from, size_t to)
+{
+    const Kmw__ClusterStatusReply *own = own_status(report, from);
+    const Kmw__Server *peer = own ? cluster_find(own, report->status->servers[to]->id) : NULL;
+
+    return peer ? peer->round_trip_us / 1000.0 : 0;
+}
+
+/* Returns an object that maps the names of the other servers to their round trips from `from`. */
+static json_t *round_trips_json(const struct report *report, size_t from)
+{
+    json_t *object = json_object();
+
+    for (size_t to = 0; to < report->status->n_servers; to++) {
+        double ms = round_trip_ms(report, from, to);
+
+        if (ms > 0)
+            json_object_set_new(object, report->status->servers[to]->name, json_real(ms));
+    }
+
+    return object;
+}
+
+static void print_round_trips(const struct report *report)
+{
+    size_t n = report->status->n_servers;
+
+    if (n < 2)
+        return;
+
+    struct cli_column *headings = calloc(n + 2, sizeof(*headings));
+    cli_check_allocation(headings != NULL);
+    headings[0] = (struct cli_column){"ROUND TRIP (ms)", ""};
+    for (size_t i = 0; i < n; i++)
+        headings[i + 1] = (struct cli_column){report->status->servers[i]->name, ""};
+
+    struct cli_table *table = cli_table_new("", headings, false /* is_json */);
+    for (size_t from = 0; from < n; from++) {
+        cli_table_cell(table, "from %s", report->status->servers[from]->name);
+
+        for (size_t to = 0; to < n; to++) {
+            double ms = round_trip_ms(report, from, to);
+
+            if (ms > 0)
+                cli_table_cell(table, "%.*f", ms < 10 ? 1 : 0, ms);
+            else
+                cli_table_cell(table, from == to ? "-" : "?");
+        }
+    }
+
+    printf("\n");
+    cli_table_print(table);
+    cli_table_free(table);
+    free(headings);
+}
+
+/* --- the whole report --- */
 
 static uint64_t backup_age_s(const Kmw__ClusterStatusReply *status)
 {
@@ -158,14 +252,19 @@ static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
     }
 }
 
-static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *table)
+static void print_json(const struct report *report, struct cli_table *table)
 {
+    const Kmw__ClusterStatusReply *status = report->status;
     char digest[KM_HEX_SIZE(32)];
     char history[KM_HEX_SIZE(16)];
     json_t *leader = status->leader != 0 ? json_integer((json_int_t)status->leader) : json_null();
 
     km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest));
     km_hex_encode(status->history.data, status->history.len, history, sizeof(history));
+
+    for (size_t i = 0; i < status->n_servers; i++)
+        json_object_set_new(json_array_get(cli_table_get_json(table), i), "round_trips_ms",
+                            round_trips_json(report, i));
 
     /* clang-format off */
     cli_json_print(json_pack(
@@ -225,9 +324,11 @@ static void print_missing(const Kmw__ClusterStatusReply *status)
         printf("\n");
 }
 
-static void print_text(const Kmw__ClusterStatusReply *status, struct cli_table *table,
-                       const char *reasons)
+static void print_text(const struct report *report, struct cli_table *table)
 {
+    const Kmw__ClusterStatusReply *status = report->status;
+    bool has_reasons = false;
+
     printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n",
            status->cluster, name_of(status, status->leader), status->term, status->commit_index,
            status->feature_level);
@@ -242,14 +343,42 @@ static void print_text(const Kmw__ClusterStatusReply *status, struct cli_table *
                                : "NO VALID LEASE: may be out of date, serves no keys");
     print_missing(status);
     print_unfinished_removals(status);
-    if (reasons[0] != '\0')
-        printf("%s\n", reasons);
+
+    for (size_t i = 0; i < status->n_servers; i++)
+        has_reasons |= print_reasons(report, i);
+    if (has_reasons)
+        printf("\n");
 
     cli_table_print(table);
+    print_round_trips(report);
     if (cluster_common_level(status) > status->feature_level)
         printf(
             "\nall servers support feature level %u; run `keymoot cluster upgrade` to enable it\n",
             cluster_common_level(status));
+}
+
+/* Asks each server about itself, and prints the result. */
+static void print_report(const char *config, const Kmw__ClusterStatusReply *status, bool is_json)
+{
+    struct report report = {status, calloc(status->n_servers + 1, sizeof(*report.replies))};
+    struct cli_table *table = cli_table_new("servers", columns, is_json);
+
+    cli_check_allocation(report.replies != NULL);
+    for (size_t i = 0; i < status->n_servers; i++) {
+        if (status->servers[i]->is_up)
+            report.replies[i] = cluster_fetch_server_status(config, status->servers[i]);
+        add_row(table, &report, i, is_json);
+    }
+
+    if (is_json)
+        print_json(&report, table);
+    else
+        print_text(&report, table);
+
+    for (size_t i = 0; i < status->n_servers; i++)
+        kmw__reply__free_unpacked(report.replies[i], NULL);
+    free(report.replies);
+    cli_table_free(table);
 }
 
 enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char **argv)
@@ -268,8 +397,8 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
         "The report comes from the leader if it is reachable. The command requires an operator "
         "certificate.\n"
         "UP: the reporting server is in contact with this one. SERVING: it accepts key "
-        "operations. APPLIED: its last applied log index. LEVEL: the highest feature level that "
-        "it supports.",
+        "operations. LAG: the committed log entries that it has not applied. LEVEL: the highest "
+        "feature level that it supports. ROUND TRIP: the shortest of the last few seconds.",
         "--config operator.conf",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
@@ -283,26 +412,9 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
     code = cluster_open(config, timeout_s, &client);
     if (code == CLI_OK)
         code = cluster_fetch_status(client, config, &reply);
-    if (code != CLI_OK)
-        goto out;
+    if (code == CLI_OK)
+        print_report(config, reply->cluster_status, is_json);
 
-    struct cli_table *table = cli_table_new("servers", columns, is_json);
-    char *reasons = NULL;
-    size_t reasons_len = 0;
-    FILE *stream = is_json ? NULL : open_memstream(&reasons, &reasons_len);
-
-    fill(table, config, reply->cluster_status, stream);
-    if (stream)
-        fclose(stream);
-    if (is_json)
-        print_json(reply->cluster_status, table);
-    else
-        print_text(reply->cluster_status, table, reasons ? reasons : "");
-
-    free(reasons);
-    cli_table_free(table);
-
-out:
     kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     return code;

@@ -87,6 +87,14 @@ static void put_cluster(const struct km_metrics *metrics, FILE *out)
     for (size_t i = 0; i < status.n_members; i++)
         fprintf(out, "keymoot_member_up{member=\"%s\",zone=\"%s\"} %d\n", members[i].name,
                 members[i].zone, members[i].is_up);
+
+    begin(out, "member_round_trip_seconds", "gauge",
+          "Shortest recent round trip to the cluster member");
+
+    for (size_t i = 0; i < status.n_members; i++)
+        if (members[i].round_trip_us != 0)
+            fprintf(out, "keymoot_member_round_trip_seconds{member=\"%s\",zone=\"%s\"} %.6f\n",
+                    members[i].name, members[i].zone, members[i].round_trip_us / 1e6);
     free(members);
 }
 

@@ -56,7 +56,7 @@ struct km_audit {
     int64_t refusals_ms;        /* when `refusals` was last flushed */
     struct km_audit_chain head; /* the last durable record */
 
-    atomic_bool is_failed;
+    atomic_int write_errno; /* why the last write failed, or 0 */
     atomic_llong since_ms; /* when the oldest record that is not durable was queued, or 0 */
 
     /* Used only by the writer thread. */
@@ -209,15 +209,16 @@ static bool commit_batch(struct km_audit *audit, struct km_audit_chain *chain)
         *chain = audit->head;
         size_t len = chain_batch(audit, chain);
         if (len > 0 && write_batch(audit, len, first)) {
-            if (atomic_exchange(&audit->is_failed, false))
+            if (atomic_exchange(&audit->write_errno, 0) != 0)
                 km_log(KM_LOG_WARN, "audit: %s can be written again", audit->dir);
             return true;
         }
 
-        if (!atomic_exchange(&audit->is_failed, true))
+        int cause = len > 0 ? errno : ENOMEM;
+        if (atomic_exchange(&audit->write_errno, cause != 0 ? cause : EIO) == 0)
             km_log(KM_LOG_ERROR,
                    "audit: cannot write %s: %s; this server refuses key use until it can",
-                   audit->dir, len > 0 ? strerror(errno) : "out of memory");
+                   audit->dir, strerror(audit->write_errno));
         usleep(RETRY_MS * 1000);
         pthread_mutex_lock(&audit->lock);
         bool is_closing = audit->is_closing;
@@ -447,10 +448,17 @@ bool km_audit_is_synchronous(const struct km_audit *audit)
     return audit->class == KM_AUDIT_EACH;
 }
 
-bool km_audit_is_ok(const struct km_audit *audit)
+bool km_audit_is_ok(const struct km_audit *audit, struct km_error *error)
 {
     int64_t since = audit->since_ms;
-    return !audit->is_failed && (since == 0 || km_now_ms() < since + KM_AUDIT_STUCK_MS);
+    int cause = audit->write_errno;
+
+    if (cause == 0 && (since == 0 || km_now_ms() < since + KM_AUDIT_STUCK_MS))
+        return true;
+
+    km_error_set(error, "this server cannot write its audit log: %s",
+                 cause != 0 ? strerror(cause) : "the disk does not respond");
+    return false;
 }
 
 static bool is_refusal(const struct km_audit_event *event)
@@ -463,7 +471,7 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     enum km_err err = KM_OK;
     char json[KM_AUDIT_BODY_MAX];
 
-    if (!km_audit_is_ok(audit))
+    if (!km_audit_is_ok(audit, NULL))
         return KM_ERR_IO;
 
     /* Format the event before taking the lock, which all threads contend for. */
@@ -490,7 +498,7 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
         goto out;
 
     audit->awaited = position;
-    while (audit->durable < position && km_now_ms() < until && !audit->is_failed)
+    while (audit->durable < position && km_now_ms() < until && audit->write_errno == 0)
         wait_until(audit, &audit->is_durable, until);
     if (audit->durable < position)
         err = KM_ERR_IO;

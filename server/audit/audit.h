@@ -93,8 +93,8 @@ void km_audit_close(struct km_audit *audit);
 bool km_audit_is_synchronous(const struct km_audit *audit);
 
 /* Returns false within 2 s after the log became unwritable. The server must then refuse to use
- * keys. Lock-free. */
-bool km_audit_is_ok(const struct km_audit *audit);
+ * keys. `error`, which may be NULL, gets the cause. Lock-free. */
+bool km_audit_is_ok(const struct km_audit *audit, struct km_error *error);
 
 /* Queues one record, and waits until it is durable if event->wait requires that. A refusal is an
  * event whose rv is not CKR_OK or whose outcome is not "answer". Refusals of one kind beyond

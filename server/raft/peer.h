@@ -56,7 +56,8 @@ enum km_peer_kind {
     KM_PEER_CHUNK_REPLY,
 
     /* The sender's watermark (replica_watermark.c). id: its incarnation; err: KM_ERR_FULL if its
-     * disk is full. Reply: KM_ERR_CORRUPT and the recorded watermark, if that is newer. */
+     * disk is full; code: the low bits of its clock. Reply: the same code, or KM_ERR_CORRUPT and
+     * the recorded watermark if that is newer. */
     KM_PEER_WATERMARK,
     KM_PEER_WATERMARK_REPLY,
 

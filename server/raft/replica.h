@@ -66,6 +66,7 @@ struct km_member {
     bool is_leader;
     bool is_up;
     uint64_t applied;
+    uint32_t round_trip_us;               /* from this server; 0 if it is down or not measured */
     uint32_t feature_level;               /* the highest that it supports; 0 if unknown */
     char down_reason[KM_LINK_REASON_MAX]; /* empty if it is up or the reason is unknown */
     uint8_t tls_key[KM_TLS_KEY_LEN];      /* the fingerprint of its TLS key; zero if unknown */
@@ -190,12 +191,16 @@ enum km_err km_replica_remove(struct km_replica *replica, uint64_t id,
 
 /* [any] Returns true if this server has no lease and currently reaches no majority of the
  * voters. Writes the names of the unreachable voters, such as "b, c", to the `len` bytes at
- * `ret`. */
+ * `ret`; `len` may be 0. */
 bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len);
+
+/* [any] Writes to `error`, which may be NULL, why this server has no lease. */
+void km_replica_explain_no_lease(struct km_replica *replica, struct km_error *error);
 
 struct km_replica_status {
     uint64_t term, commit_index, applied, leader;
     bool has_lease;
+    bool is_started; /* it takes part in Raft */
     size_t n_members;
 };
 

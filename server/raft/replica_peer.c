@@ -435,9 +435,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     uint64_t incarnation;
     enum km_err err;
 
-    /* While the disk is full, drop all messages: they might require a write. */
-    if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id ||
-        km_disk_is_full())
+    if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id)
         return;
     if (peer->removal_notice_until_us != 0 || km_member_keys_is_removed(replica, id))
         return;
@@ -476,8 +474,9 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     peer->applied = header.applied;
     peer->feature_level = header.feature_level;
 
-    /* Before libraft has started, accept only watermarks and configurations. */
-    if (!replica->is_started) {
+    /* Before libraft has started, and while the disk is full, accept only watermarks and
+     * configurations. Other messages might require a write. */
+    if (!replica->is_started || km_disk_is_full()) {
         if (header.kind == KM_PEER_WATERMARK || header.kind == KM_PEER_WATERMARK_REPLY ||
             header.kind == KM_PEER_MEMBERS)
             on_control(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,

@@ -40,6 +40,7 @@
 #define KM_REPLICA_WAIT_MS 5000           /* timeout for finding a leader and getting its reply */
 #define KM_REPLICA_REMOVAL_NOTICE_MS 2000 /* how long a removed member is sent removal notices */
 #define KM_REPLICA_INFLIGHT 256           /* unacknowledged entries per follower */
+#define KM_REPLICA_ROUND_TRIPS 8          /* measurements kept for each peer */
 #define KM_REPLICA_INSTALL_MS 2000        /* before libraft retries an InstallSnapshot */
 
 /* Commands are refused unless a majority has this much free disk space. */
@@ -151,6 +152,10 @@ struct km_replica_peer {
 
     bool has_replied;  /* to our watermark */
     bool has_no_space; /* it reported that its disk is full */
+
+    /* The times that its last replies to our watermark took, as a ring. */
+    uint32_t round_trips_us[KM_REPLICA_ROUND_TRIPS];
+    size_t n_round_trips;
 };
 
 /* The result of an applied command. Kept until the callbacks of the current event have run. */
@@ -406,6 +411,8 @@ uint64_t km_erasure_begin_snapshot(struct km_replica *replica, uint64_t trailing
 void km_erasure_on_compacted(struct km_replica *replica, uint64_t index);
 
 /* --- replica_watermark.c --- */
+
+#define KM_WATERMARK_INTERVAL_US 1000000 /* between announcements, which all members exchange */
 
 /* Announces this server's watermark when that is due, and saves the peers' watermarks. */
 void km_watermarks_tick(struct km_replica *replica);

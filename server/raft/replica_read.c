@@ -128,8 +128,8 @@ static bool needs_round(const struct km_replica *replica)
     return false;
 }
 
-/* Leader: starts a round if a read needs one, or restarts a round that has taken a heartbeat
- * interval. */
+/* Leader: starts a round if a read needs one, or restarts a round that has taken half an election
+ * timeout. A restart discards the replies on their way, so it must wait longer than a round trip. */
 static void run_round(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
@@ -142,7 +142,7 @@ static void run_round(struct km_replica *replica, uint64_t now_us)
 
     if (!km_replica_is_ready(replica) ||
         (replica->round != 0 &&
-         now_us < replica->round_us + 1000 * (uint64_t)replica->conf.heartbeat_ms) ||
+         now_us < replica->round_us + 500 * (uint64_t)replica->conf.election_ms) ||
         !needs_round(replica))
         return;
 

@@ -7,12 +7,16 @@
 
 #include "common/util/log.h"
 #include "common/wire/revocation.h"
+#include "server/disk/disk_full.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define QUORUM_LOSS_LOG_DELAY_US 1000000 /* a quorum loss is logged after this long */
+#define SILENCE_MAX_US (3 * KM_WATERMARK_INTERVAL_US) /* between two servers that do not lead */
+
+#define DISK_FULL "its disk is full; it resumes automatically when space is freed"
 
 bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer,
                           uint64_t within_us)
@@ -26,20 +30,47 @@ static void describe_down_peer(const struct km_replica_peer *peer, uint64_t now_
                                char ret[KM_LINK_REASON_MAX])
 {
     if (peer->is_up && peer->has_no_space)
-        snprintf(ret, KM_LINK_REASON_MAX,
-                 "its disk is full; it resumes automatically when space is freed");
+        snprintf(ret, KM_LINK_REASON_MAX, DISK_FULL);
     else if (peer->mismatch[0] != 0 && !peer->is_up)
         snprintf(ret, KM_LINK_REASON_MAX, "%s", peer->mismatch);
     else if (peer->down_reason[0] != 0 || !peer->is_up)
         snprintf(ret, KM_LINK_REASON_MAX, "%s", peer->down_reason);
     else if (peer->heard_us != 0)
         snprintf(ret, KM_LINK_REASON_MAX,
-                 "connected, but silent for %llu s; the process may be hung",
+                 "connected, but silent for %llu s; the process is hung or the network is down",
                  (unsigned long long)((now_us - peer->heard_us) / 1000000));
     else
         snprintf(ret, KM_LINK_REASON_MAX,
                  "connected, but it does not connect back; check the addresses in its [members] "
                  "section");
+}
+
+/* A connection is not enough: the network may have dropped it silently, or it may lead to a new
+ * server with a lost member's name and address. A leader gets replies to its heartbeats, whereas
+ * the other members exchange only watermarks. */
+static bool is_peer_up(const struct km_replica *replica, const struct km_replica_peer *peer)
+{
+    bool sends_heartbeats = replica->seen_state == RAFT_LEADER && !km_disk_is_full();
+
+    if (peer->has_no_space)
+        return false;
+    if (km_replica_has_heard(replica, peer, (uint64_t)replica->conf.election_ms * 1000))
+        return true;
+
+    return !sends_heartbeats && peer->is_up && km_replica_has_heard(replica, peer, SILENCE_MAX_US);
+}
+
+/* Returns the shortest recent measurement, because the others include retransmissions and pauses of
+ * either process. Returns 0 if there is none. */
+static uint32_t round_trip_us(const struct km_replica_peer *peer)
+{
+    uint32_t shortest_us = peer->round_trips_us[0];
+
+    for (size_t i = 1; i < peer->n_round_trips && i < KM_REPLICA_ROUND_TRIPS; i++)
+        if (peer->round_trips_us[i] < shortest_us)
+            shortest_us = peer->round_trips_us[i];
+
+    return shortest_us;
 }
 
 void km_replica_publish(struct km_replica *replica)
@@ -49,11 +80,11 @@ void km_replica_publish(struct km_replica *replica)
         .commit_index = raft_commit_index(replica->raft),
         .applied = raft_last_applied(replica->raft),
         .leader = km_replica_leader(replica),
+        .is_started = replica->is_started,
     };
     const struct raft_configuration *configuration =
         replica->is_started ? km_raft_configuration(replica->raft) : &replica->learned;
     uint64_t now_us = km_replica_now_us(replica);
-    uint64_t recent_us = (uint64_t)replica->conf.election_ms * 1000;
 
     pthread_mutex_lock(&replica->lock);
     for (unsigned i = 0; i < configuration->n && status.n_members < KM_REPLICA_MEMBERS_MAX; i++) {
@@ -69,11 +100,7 @@ void km_replica_publish(struct km_replica *replica)
         member->role = configuration->servers[i].role;
         member->is_leader = member->id == status.leader;
 
-        /* The leader expects regular messages from each member. For it, a connection is not
-         * enough: that may lead to a new server with a lost member's name and address. */
-        member->is_up = is_self || (peer && !peer->has_no_space &&
-                                    ((peer->is_up && status.leader != replica->conf.id) ||
-                                     km_replica_has_heard(replica, peer, recent_us)));
+        member->is_up = is_self || (peer && is_peer_up(replica, peer));
         member->down_reason[0] = 0;
         if (!member->is_up && peer)
             describe_down_peer(peer, now_us, member->down_reason);
@@ -83,6 +110,7 @@ void km_replica_publish(struct km_replica *replica)
             member->feature_level = KM_FEATURE_LEVEL;
         } else if (peer) {
             member->applied = peer->applied;
+            member->round_trip_us = member->is_up ? round_trip_us(peer) : 0;
             member->feature_level = peer->feature_level;
         }
 
@@ -175,7 +203,8 @@ bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len
     size_t n_up = 0;
     size_t at = 0;
 
-    ret[0] = 0;
+    if (len > 0)
+        ret[0] = 0;
     pthread_mutex_lock(&replica->lock);
 
     for (size_t i = 0; i < replica->status.n_members; i++) {
@@ -192,6 +221,60 @@ bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len
 
     pthread_mutex_unlock(&replica->lock);
     return n_voters > 0 && 2 * n_up <= n_voters && !km_replica_has_lease(replica);
+}
+
+/* The caller holds the lock. Returns NULL if `id` is not a member. */
+static const struct km_member *published_member(const struct km_replica *replica, uint64_t id)
+{
+    for (size_t i = 0; i < replica->status.n_members; i++)
+        if (replica->status_members[i].id == id)
+            return &replica->status_members[i];
+
+    return NULL;
+}
+
+/* For a server that reaches a majority. The caller holds the lock. */
+static void describe_missing_lease(const struct km_replica *replica, struct km_error *error)
+{
+    const struct km_member *self = published_member(replica, replica->conf.id);
+    const struct km_member *leader = published_member(replica, replica->status.leader);
+
+    if (!replica->status.is_started)
+        km_error_set(error, "it is starting");
+    else if (!self && replica->status.leader == 0)
+        km_error_set(error, "it is not a member yet; run `keymoot cluster add`");
+    else if (!self || self->role == RAFT_SPARE)
+        km_error_set(error, "it is joining the cluster");
+    else if (!leader)
+        km_error_set(error, "no leader is elected, or the leader cannot reach this server");
+    else if (leader == self)
+        km_error_set(error, "it is the leader, and waits for a majority to confirm that");
+    else if (!leader->is_up)
+        km_error_set(error, "it has no contact with the leader, %s", leader->name);
+    else if (leader->applied > self->applied)
+        km_error_set(error, "it is catching up, %llu entries behind the leader",
+                     (unsigned long long)(leader->applied - self->applied));
+    else
+        km_error_set(error, "it waits for a grant from the leader, %s (round trip %u ms)",
+                     leader->name, leader->round_trip_us / 1000);
+}
+
+void km_replica_explain_no_lease(struct km_replica *replica, struct km_error *error)
+{
+    struct km_error cause = {0};
+    char missing[120];
+
+    if (km_disk_is_full()) {
+        km_error_set(&cause, DISK_FULL);
+    } else if (km_replica_lacks_majority(replica, missing, sizeof(missing))) {
+        km_error_set(&cause, "the majority of the servers is lost: missing %s", missing);
+    } else {
+        pthread_mutex_lock(&replica->lock);
+        describe_missing_lease(replica, &cause);
+        pthread_mutex_unlock(&replica->lock);
+    }
+
+    km_error_set(error, "this server has no lease: %s", cause.reason);
 }
 
 void km_replica_log_quorum_change(struct km_replica *replica)

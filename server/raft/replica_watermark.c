@@ -12,7 +12,9 @@
  *
  * Watermarks are also announced and saved to disk once a second. A restored copy escapes this
  * check only if all servers that know better are down, or were killed before they saved the
- * watermark. The local watermark (server/disk/watermark.h) detects most of those cases. Runs on
+ * watermark. The local watermark (server/disk/watermark.h) detects most of those cases.
+ *
+ * The announcements and their replies also measure the round trips between all members. Runs on
  * the event loop.
  */
 #include "server/raft/replica_private.h"
@@ -25,7 +27,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define ANNOUNCE_INTERVAL_US 1000000
 #define WATERMARK_LEN 24 /* bytes appended to a Raft message */
 
 static struct km_peer_watermark *find(struct km_replica *replica, uint64_t id)
@@ -46,13 +47,14 @@ static bool is_older(const struct km_peer_watermark *announced,
 }
 
 static void send_watermark(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
-                           uint64_t incarnation, enum km_err err,
+                           uint64_t incarnation, uint32_t stamp_us, enum km_err err,
                            const struct km_peer_watermark *watermark)
 {
     uint8_t bytes[16];
     struct km_writer w = {bytes, 0};
     struct km_peer_control control = {.id = incarnation,
                                       .err = err,
+                                      .code = stamp_us,
                                       .index = watermark->last,
                                       .bytes = bytes,
                                       .len = sizeof(bytes)};
@@ -96,7 +98,7 @@ static bool record_watermark(struct km_replica *replica, uint64_t incarnation,
     struct km_peer_watermark *known = find(replica, watermark->id);
 
     if (known && is_older(watermark, known) && !KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS)) {
-        send_watermark(replica, watermark->id, KM_PEER_WATERMARK_REPLY, incarnation, KM_ERR_CORRUPT,
+        send_watermark(replica, watermark->id, KM_PEER_WATERMARK_REPLY, incarnation, 0, KM_ERR_CORRUPT,
                        known);
         return false;
     }
@@ -155,7 +157,7 @@ void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
         peer->has_no_space = control->err == KM_ERR_FULL;
 
     if (record_watermark(replica, control->id, &watermark))
-        send_watermark(replica, from, KM_PEER_WATERMARK_REPLY, control->id, KM_OK, &watermark);
+        send_watermark(replica, from, KM_PEER_WATERMARK_REPLY, control->id, control->code, KM_OK, &watermark);
 }
 
 void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
@@ -171,8 +173,12 @@ void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
     if (peer)
         peer->has_replied = true;
 
-    if (control->err == KM_OK)
+    if (control->err == KM_OK) {
+        if (peer)
+            peer->round_trips_us[peer->n_round_trips++ % KM_REPLICA_ROUND_TRIPS] =
+                (uint32_t)km_replica_now_us(replica) - control->code;
         return;
+    }
 
     snprintf(reason, sizeof(reason),
              "this server's data directory is older than server %llu has seen it (now term %llu, "
@@ -186,7 +192,7 @@ void km_watermarks_announce(struct km_replica *replica, uint64_t id)
 {
     struct km_peer_watermark own = km_io_watermark(replica->io);
 
-    send_watermark(replica, id, KM_PEER_WATERMARK, replica->incarnation,
+    send_watermark(replica, id, KM_PEER_WATERMARK, replica->incarnation, (uint32_t)km_replica_now_us(replica),
                    km_disk_is_full() ? KM_ERR_FULL : KM_OK, &own);
 }
 
@@ -195,7 +201,7 @@ void km_watermarks_tick(struct km_replica *replica)
     uint64_t now_us = km_replica_now_us(replica);
 
     /* Before libraft has started, announce on every tick to each peer that has not replied. */
-    if (replica->is_started && now_us < replica->watermark_sent_us + ANNOUNCE_INTERVAL_US)
+    if (replica->is_started && now_us < replica->watermark_sent_us + KM_WATERMARK_INTERVAL_US)
         return;
 
     replica->watermark_sent_us = now_us;

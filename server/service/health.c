@@ -6,20 +6,9 @@
 #include "server/service/health.h"
 
 #include "common/util/log.h"
+#include "server/backend/hsm.h"
+#include "server/backend/router.h"
 #include "server/service/service_private.h"
-
-bool km_service_lacks_majority(struct km_service *service, struct km_error *error)
-{
-    char missing[120];
-    bool is_lost = km_replica_lacks_majority(service->replica, missing, sizeof(missing));
-
-    if (is_lost)
-        km_error_set(error, "the majority of the servers is lost: missing %s", missing);
-    else
-        km_error_set(error, "this server may be out of date");
-
-    return is_lost;
-}
 
 bool km_service_is_operational(struct km_service *service, struct km_error *error)
 {
@@ -27,11 +16,8 @@ bool km_service_is_operational(struct km_service *service, struct km_error *erro
         return false;
     if (!km_replica_check_clock(service->replica, error))
         return false;
-
-    if (!km_audit_is_ok(service->audit)) {
-        km_error_set(error, "this server cannot write its audit log");
+    if (!km_audit_is_ok(service->audit, error))
         return false;
-    }
 
     if (!service->is_backend_up) {
         km_error_set(error, "this server's back end is unavailable");
@@ -41,13 +27,31 @@ bool km_service_is_operational(struct km_service *service, struct km_error *erro
     return true;
 }
 
+static bool is_hsm_up(struct km_backend *hsm, struct km_error *error)
+{
+    struct km_hsm_status status;
+
+    km_hsm_status(hsm, &status);
+    if (status.state == KM_HSM_UP)
+        return true;
+
+    km_error_set(error, "this server serves only keys outside HSMs: its HSM is %s%s%s",
+                 km_hsm_state_name(status.state), status.reason[0] != '\0' ? ": " : "",
+                 status.reason);
+    return false;
+}
+
 bool km_service_is_healthy(struct km_service *service, struct km_error *error)
 {
-    if (km_replica_has_lease(service->replica))
-        return km_service_is_operational(service, error);
+    struct km_backend *hsm = km_router_hsm(service->backend);
 
-    (void)km_service_lacks_majority(service, error);
-    return false;
+    /* The lease comes first: the other checks compare with a state that may be out of date. */
+    if (!km_replica_has_lease(service->replica)) {
+        km_replica_explain_no_lease(service->replica, error);
+        return false;
+    }
+
+    return km_service_is_operational(service, error) && (!hsm || is_hsm_up(hsm, error));
 }
 
 void km_service_set_backend_up(struct km_service *service, bool is_up)

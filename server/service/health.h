@@ -11,17 +11,13 @@
 
 struct km_service;
 
-/* True if applications can use keys on this server now. Otherwise `error`, which may be NULL, gets
- * the reason. */
+/* True if applications can use all keys on this server now. Otherwise `error`, which may be NULL,
+ * gets the reason. This is what /health and `keymoot cluster status` report. */
 bool km_service_is_healthy(struct km_service *service, struct km_error *error);
 
-/* As km_service_is_healthy, but ignores the lease: checks only the master key, the clock, the audit
- * log and the back end. */
+/* As km_service_is_healthy, but ignores the lease and the HSM: checks only the master key, the
+ * clock, the audit log and the built-in back end. */
 bool km_service_is_operational(struct km_service *service, struct km_error *error);
-
-/* Explains in `error` why this server has no lease. Returns true if the reason is that it cannot
- * reach a majority of the voters. */
-bool km_service_lacks_majority(struct km_service *service, struct km_error *error);
 
 /* Records the result of probing the back end, and logs it if it has changed. */
 void km_service_set_backend_up(struct km_service *service, bool is_up);

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The output of `keymoot cluster status` for servers that are out of service."""
+"""The output of `keymoot cluster status`: round trips, lag, and why a server does not serve."""
 
-from fixture import ClusterTest, wait_until
+from fixture import ClusterTest, slow, wait_until
 
 
 class Status(ClusterTest):
@@ -16,3 +16,51 @@ class Status(ClusterTest):
         self.assertTrue(cluster.member_status(a)["up"])
         self.assertFalse(cluster.member_status(a)["serving"])
         self.assertIn("not serving: a: ", cluster.run("cluster", "status"))
+
+    def test_every_server_reports_its_round_trips_and_a_lost_one_lags(self):
+        cluster = self.start_cluster(3)
+        leader = cluster.leader()
+        follower, lost = (server for server in cluster.servers if server is not leader)
+
+        def measured_by_follower():
+            return set(cluster.member_status(follower)["round_trips_ms"])
+
+        wait_until(lambda: measured_by_follower() == {leader.name, lost.name}, "both are measured")
+        text = cluster.run("cluster", "status")
+        self.assertRegex(text, r"ROUND TRIP \(ms\) +a +b +c *\nfrom a +- ")
+        self.assertLessEqual(max(len(line) for line in text.splitlines()), 100)
+
+        lost.kill()
+        cluster.new_token(server=leader)
+
+        wait_until(lambda: measured_by_follower() == {leader.name}, "the lost server is left out")
+        self.assertGreater(cluster.member_status(lost)["lag"], 0)
+
+    @slow
+    def test_a_follower_notices_peers_that_are_connected_but_silent(self):
+        cluster = self.start_cluster(3)
+        leader = cluster.leader()
+        follower, other = (server for server in cluster.servers if server is not leader)
+        operator = cluster.operator(server=follower)
+
+        def problem():
+            return operator.call(cluster_status={}).cluster_status.problem
+
+        with leader.paused(), other.paused():
+            wait_until(lambda: "majority of the servers is lost" in problem(), "it says why")
+
+    @slow
+    def test_a_server_whose_hsm_is_not_in_use_says_so(self):
+        cluster = self.start_cluster(hsm=True)
+        (server,) = cluster.servers
+        wait_until(lambda: cluster.member_status(server)["serving"], "the server serves")
+
+        server.stop()
+        (server.directory / "hsm" / "pin").write_text("wrong-pin\n")
+        cluster.start()
+
+        wait_until(
+            lambda: "its HSM is stopped" in (cluster.member_status(server)["problem"] or ""),
+            "the status names the HSM",
+        )
+        self.assertFalse(cluster.member_status(server)["serving"])

@@ -234,7 +234,7 @@ void fixture_call(const struct km_identity *identity, const uint8_t *data, size_
 
         Kmw__Reply *reply = kmw__reply__unpack(NULL, *ret_len, *ret);
         assert_non_null(reply);
-        bool had_lease = strstr(reply->reason, "may be out of date") == NULL;
+        bool had_lease = strstr(reply->reason, "has no lease") == NULL;
         kmw__reply__free_unpacked(reply, NULL);
         if (had_lease)
             return;

@@ -173,12 +173,12 @@ static void an_unwritable_log_is_out_of_service_until_it_recovers(void **state)
     tiny.rlim_max = old.rlim_max;
     assert_int_equal(setrlimit(RLIMIT_FSIZE, &tiny), 0);
     put(audit, 10, 0);
-    WAIT_UNTIL(!km_audit_is_ok(audit));
+    WAIT_UNTIL(!km_audit_is_ok(audit, NULL));
 
     const struct km_audit_event event = {.operation = "use.sign", .outcome = "answer"};
     assert_int_equal(km_audit_write(audit, &event), KM_ERR_IO);
     assert_int_equal(setrlimit(RLIMIT_FSIZE, &old), 0);
-    WAIT_UNTIL(km_audit_is_ok(audit));
+    WAIT_UNTIL(km_audit_is_ok(audit, NULL));
     put(audit, 1, 0);
     km_audit_close(audit);
     assert_int_equal(verified(), 11);

@@ -39,6 +39,7 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->is_leader = member->is_leader;
     server->is_up = member->is_up;
     server->applied = member->applied;
+    server->round_trip_us = member->round_trip_us;
     server->feature_level = member->feature_level;
     server->problem = member->down_reason;
 }
