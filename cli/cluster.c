@@ -17,8 +17,8 @@
 #define POLL_INTERVAL_NS (200 * 1000 * 1000)
 #define LAG_POLLS_MAX 10 /* polls until a successful change must show in the status */
 
-#define ROUND_TRIP_MS 300 /* assumed until a status is known */
-#define ROUND_TRIP_MAX_MS 2000    /* a status that reports more is not believed */
+#define ROUND_TRIP_MS 300      /* assumed until a status is known */
+#define ROUND_TRIP_MAX_MS 2000 /* a status that reports more is not believed */
 
 #define CHECK_SERVERS "check that the servers are running at the addresses under [servers]"
 
@@ -256,7 +256,8 @@ static void remember_round_trips(const Kmw__ClusterStatusReply *status)
 }
 
 /* Returns the timeout for one request to one server, which may be in another region. It allows for
- * connecting and for lost packets, but a server that is down does not delay the command for long. */
+ * connecting and for lost packets, but a server that is down does not delay the command for long.
+ */
 static unsigned single_server_timeout_ms(void)
 {
     return 1000 + 12 * longest_round_trip_ms;

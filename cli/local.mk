@@ -18,6 +18,7 @@ keymoot_SOURCES = \
 	cli/cluster_remove.c \
 	cli/cluster_role.c \
 	cli/cluster_status.c \
+	cli/cluster_transfer.c \
 	cli/cluster_upgrade.c \
 	cli/commands.def \
 	cli/custodian.c \

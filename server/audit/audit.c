@@ -57,7 +57,7 @@ struct km_audit {
     struct km_audit_chain head; /* the last durable record */
 
     atomic_int write_errno; /* why the last write failed, or 0 */
-    atomic_llong since_ms; /* when the oldest record that is not durable was queued, or 0 */
+    atomic_llong since_ms;  /* when the oldest record that is not durable was queued, or 0 */
 
     /* Used only by the writer thread. */
     struct buffer batch; /* the records being written */

@@ -35,8 +35,8 @@ enum km_peer_kind {
     KM_PEER_PROPOSE,
     KM_PEER_PROPOSE_REPLY,
 
-    /* Forwards a membership change. code: enum km_member_operation; index: the member's id;
-     * bytes: its packed address. */
+    /* Forwards a membership change or a transfer. code: enum km_member_operation; index: the
+     * member's id; bytes: its packed address. */
     KM_PEER_CHANGE,
     KM_PEER_CHANGE_REPLY,
 

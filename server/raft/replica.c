@@ -670,12 +670,7 @@ static void advance_shutdown(struct km_replica *replica)
         return;
     if (replica->phase == KM_HANDING_OVER && raft_state(replica->raft) == RAFT_LEADER &&
         now_us < replica->phase_end_us) {
-        struct km_proposal *proposal;
-        bool is_busy = raft_last_applied(replica->raft) < raft_last_index(replica->raft);
-
-        TAILQ_FOREACH (proposal, &replica->proposals, link)
-            is_busy = is_busy || proposal->state == KM_PROPOSAL_LEASE_WAIT;
-        if (is_busy)
+        if (!km_proposals_are_drained(replica))
             return;
 
         km_lease_drop(&replica->lease);

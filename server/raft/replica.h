@@ -189,6 +189,13 @@ enum km_err km_replica_assign(struct km_replica *replica, uint64_t id, int role,
 enum km_err km_replica_remove(struct km_replica *replica, uint64_t id,
                               unsigned deadline_ms) KM_CHECKED;
 
+/* [worker] Makes the voter `id` the leader. Proposals wait while it catches up, for at most an
+ * election timeout; after that the leader stays and the result is KM_ERR_TIMEOUT. Errors: as for
+ * km_replica_add, KM_ERR_ARG (it is not a voter), KM_ERR_NET (the leader has no contact with it).
+ */
+enum km_err km_replica_transfer(struct km_replica *replica, uint64_t id,
+                                unsigned deadline_ms) KM_CHECKED;
+
 /* [any] Returns true if this server has no lease and currently reaches no majority of the
  * voters. Writes the names of the unreachable voters, such as "b, c", to the `len` bytes at
  * `ret`; `len` may be 0. */

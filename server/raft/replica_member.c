@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Membership changes: add (as spare, then standby, then voter), promote, demote and remove. A
- * follower forwards them to the leader, which runs one at a time.
+ * Membership changes: add (as spare, then standby, then voter), promote, demote and remove; and
+ * transfers of leadership. A follower forwards them to the leader, which runs one at a time.
  *
  * Each step is derived from the current configuration, so repeating an interrupted addition
  * resumes it. Runs on the event loop, except for km_member_change and its wrappers.
@@ -126,34 +126,73 @@ static bool has_other_voter(const struct km_replica *replica)
     return false;
 }
 
-/* Transfers leadership so that the next leader can remove or demote this server (bug P in
- * io_private.h). If the transfer fails, step down anyway: the lease is gone for the rest of this
- * term. */
-static void transfer_before_leaving(struct km_member_change *change, uint64_t now_us)
+/* Transfers leadership to `id`, or to any voter if that is 0. The change continues with the next
+ * leader: if it was forwarded, it fails with KM_ERR_NOT_LEADER and its sender retries. */
+static void start_transfer(struct km_member_change *change, uint64_t id)
 {
     struct km_replica *replica = change->replica;
     struct raft *raft = replica->raft;
 
-    if (!has_other_voter(replica)) {
-        finish(change, KM_ERR_DENIED);
+    change->stage = KM_STAGE_WAITING;
+    if (km_raft_has_transfer_request(raft))
         return;
-    }
 
-    change->retry_us = now_us + RETRY_US;
-    if (replica->leaving_term != raft_current_term(raft)) {
-        if (km_raft_has_transfer_request(raft))
-            return;
-
-        km_lease_drop(&replica->lease);
-        replica->leaving.data = replica;
-        replica->leaving_term = raft_current_term(raft);
-        if (raft_transfer(raft, &replica->leaving, 0, on_leadership_transferred) != 0) {
-            km_io_step_down(replica->io);
-            finish(change, KM_ERR_NOT_LEADER);
-        }
-    } else if (raft_transferee(raft) == 0) {
+    km_lease_drop(&replica->lease);
+    replica->leaving.data = replica;
+    replica->leaving_term = raft_current_term(raft);
+    if (raft_transfer(raft, &replica->leaving, id, on_leadership_transferred) != 0)
         km_io_step_down(replica->io);
+}
+
+static bool is_transferring(struct km_replica *replica)
+{
+    return raft_state(replica->raft) == RAFT_LEADER &&
+           replica->leaving_term == raft_current_term(replica->raft);
+}
+
+/* Begins KM_MEMBER_LEAD. `server` is the next leader, or NULL if it is not a member. */
+static void start_draining(struct km_member_change *change, const struct raft_server *server,
+                           uint64_t now_us)
+{
+    struct km_replica *replica = change->replica;
+    const struct km_replica_peer *peer = km_replica_peer(replica, change->id, false);
+
+    if (!server) {
+        finish(change, KM_ERR_NOT_FOUND);
+    } else if (server->role != RAFT_VOTER) {
+        finish(change, KM_ERR_ARG);
+    } else if (change->id == replica->conf.id) {
+        finish(change, KM_OK);
+    } else if (!peer || !km_replica_is_peer_up(replica, peer)) {
+        finish(change, KM_ERR_NET);
+    } else {
+        change->stage = KM_STAGE_DRAINING;
+        change->drain_end_us = now_us + 1000 * (uint64_t)replica->conf.election_ms;
     }
+}
+
+/* The transfer starts only once the next leader has the whole log. Until then the leader keeps its
+ * lease, so giving up costs no election. */
+static void run_draining(struct km_member_change *change, uint64_t now_us)
+{
+    struct km_replica *replica = change->replica;
+    raft_index matched = 0;
+
+    if (raft_state(replica->raft) != RAFT_LEADER || replica->phase != KM_RUNNING)
+        change->stage = KM_STAGE_WAITING;
+    else if (now_us >= change->drain_end_us || now_us >= change->deadline_us)
+        finish(change, KM_ERR_TIMEOUT);
+    else if (km_proposals_are_drained(replica) &&
+             raft_match_index(replica->raft, change->id, &matched) == 0 &&
+             matched == raft_last_index(replica->raft))
+        start_transfer(change, change->id);
+}
+
+bool km_changes_is_draining(const struct km_replica *replica)
+{
+    const struct km_member_change *change = TAILQ_FIRST(&replica->changes);
+
+    return change && change->stage == KM_STAGE_DRAINING;
 }
 
 static bool is_addition(enum km_member_operation operation)
@@ -180,11 +219,18 @@ static void run_next_step(struct km_member_change *change, uint64_t now_us)
         return;
     }
 
+    if (change->operation == KM_MEMBER_LEAD) {
+        start_draining(change, server, now_us);
+        return;
+    }
+
+    /* The next leader removes or demotes this server (bug P in io_private.h). */
     if ((change->operation == KM_MEMBER_REMOVE || change->operation == KM_MEMBER_DEMOTE) &&
         change->id == replica->conf.id && server && !KM_MUTANT(KM_MUTANT_BUG_P)) {
-        /* A forwarded change then fails with KM_ERR_NOT_LEADER, and its sender retries at the
-         * next leader. */
-        transfer_before_leaving(change, now_us);
+        if (has_other_voter(replica))
+            start_transfer(change, 0 /* any voter */);
+        else
+            finish(change, KM_ERR_DENIED);
         return;
     }
 
@@ -254,7 +300,7 @@ void km_changes_on_request(struct km_replica *replica, uint64_t from,
         goto refuse;
 
     refusal.err = KM_ERR_ARG;
-    if (control->code < KM_MEMBER_ADD || control->code > KM_MEMBER_DEMOTE ||
+    if (control->code < KM_MEMBER_ADD || control->code > KM_MEMBER_LEAD ||
         control->len >= KM_MEMBER_PACKED_MAX || control->index == 0)
         goto refuse;
 
@@ -320,6 +366,13 @@ static void forward(struct km_member_change *change, uint64_t leader)
     km_replica_send_control(replica, leader, KM_PEER_CHANGE, &control);
 }
 
+static void forward_again(struct km_member_change *change)
+{
+    change->stage = KM_STAGE_WAITING;
+    change->term = 0;
+    change->retry_us = km_replica_now_us(change->replica) + RETRY_US;
+}
+
 void km_changes_on_reply(struct km_replica *replica, uint64_t from,
                          const struct km_peer_control *control)
 {
@@ -328,14 +381,11 @@ void km_changes_on_reply(struct km_replica *replica, uint64_t from,
     if (!change || change->stage != KM_STAGE_FORWARDED || change->forward_id != control->id ||
         change->leader != from)
         return;
-    if (control->err == KM_ERR_NOT_LEADER) {
-        change->stage = KM_STAGE_WAITING;
-        change->term = 0;
-        change->retry_us = km_replica_now_us(replica) + RETRY_US;
-        return;
-    }
 
-    finish(change, control->err);
+    if (control->err == KM_ERR_NOT_LEADER)
+        forward_again(change);
+    else
+        finish(change, control->err);
 }
 
 /* --- on every server --- */
@@ -347,6 +397,12 @@ void km_changes_run(struct km_replica *replica)
     uint64_t leader = km_replica_leader(replica);
     bool is_leader = raft_state(replica->raft) == RAFT_LEADER;
 
+    /* If a transfer has failed, step down anyway: the lease is gone for the rest of this term. */
+    if (is_transferring(replica) && raft_transferee(replica->raft) == 0) {
+        km_io_step_down(replica->io);
+        return;
+    }
+
     send_removal_notices(replica, now_us);
     if (!change)
         return;
@@ -357,10 +413,10 @@ void km_changes_run(struct km_replica *replica)
             finish(change, change->term != 0 ? KM_ERR_TIMEOUT : KM_ERR_NOT_LEADER);
         else if (change->term != 0 && !is_leader)
             finish(change, KM_ERR_UNDECIDED);
-        else if (now_us < change->retry_us || replica->phase != KM_RUNNING)
+        else if (now_us < change->retry_us || replica->phase != KM_RUNNING ||
+                 is_transferring(replica))
             break;
-        else if (is_leader && (km_replica_is_ready(replica) ||
-                               replica->leaving_term == raft_current_term(replica->raft)))
+        else if (is_leader && km_replica_is_ready(replica))
             run_next_step(change, now_us);
         else if (leader != 0 && leader != replica->conf.id && change->requester == 0)
             forward(change, leader);
@@ -368,9 +424,16 @@ void km_changes_run(struct km_replica *replica)
             finish(change, KM_ERR_NOT_LEADER);
         break;
     case KM_STAGE_FORWARDED:
-        if (now_us >= change->deadline_us || leader != change->leader ||
-            raft_current_term(replica->raft) != change->term)
+        if (now_us < change->deadline_us && leader == change->leader &&
+            raft_current_term(replica->raft) == change->term)
+            break;
+        else if (change->operation == KM_MEMBER_LEAD) /* the next leader reports the outcome */
+            forward_again(change);
+        else
             finish(change, KM_ERR_UNDECIDED);
+        break;
+    case KM_STAGE_DRAINING:
+        run_draining(change, now_us);
         break;
     case KM_STAGE_CHANGING:
         break; /* libraft calls on_changed, at the latest when leadership is lost */

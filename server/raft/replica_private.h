@@ -6,7 +6,7 @@
  *   replica_peer.c       the list of peers; sending and receiving messages
  *   replica_propose.c    commands
  *   replica_read.c       linearizable reads
- *   replica_member.c     membership changes
+ *   replica_member.c     membership changes and transfers of leadership
  *   replica_wait.c       blocking wrappers for worker threads
  *   replica_keys.c       members' keys and the history id
  *   replica_status.c     status for operators
@@ -95,12 +95,14 @@ enum km_member_operation {
     KM_MEMBER_REMOVE,
     KM_MEMBER_ADD_STANDBY,
     KM_MEMBER_PROMOTE,
-    KM_MEMBER_DEMOTE
+    KM_MEMBER_DEMOTE,
+    KM_MEMBER_LEAD /* transfers leadership to the member */
 };
 
 enum km_member_stage {
     KM_STAGE_WAITING,
     KM_STAGE_FORWARDED,
+    KM_STAGE_DRAINING, /* new proposals wait, so that the next leader can catch up */
     KM_STAGE_CHANGING,
     KM_STAGE_LEASE_WAIT
 };
@@ -114,6 +116,7 @@ struct km_member_change {
     uint64_t id;
     char address[KM_MEMBER_PACKED_MAX];
     uint64_t deadline_us;
+    uint64_t drain_end_us;
     uint64_t retry_us;
     km_propose_cb cb;
     void *arg;
@@ -287,7 +290,7 @@ struct km_replica {
     struct km_member_changes changes;
     bool is_changing; /* libraft is processing a membership change */
 
-    /* The term in which this leader transferred leadership so that it can be removed or demoted. */
+    /* The term in which this leader began a transfer of leadership for a change. */
     raft_term leaving_term;
     struct raft_transfer leaving;
 
@@ -386,6 +389,9 @@ bool km_member_keys_is_removed(const struct km_replica *replica, uint64_t id);
 bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer,
                           uint64_t within_us);
 
+/* Returns true if `peer` answers and has disk space. */
+bool km_replica_is_peer_up(const struct km_replica *replica, const struct km_replica_peer *peer);
+
 /* Updates the data that km_replica_status returns. */
 void km_replica_publish(struct km_replica *replica);
 
@@ -447,6 +453,9 @@ void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal);
 
 /* Advances all pending proposals and completes those that are done or have timed out. */
 void km_proposals_run(struct km_replica *replica);
+
+/* Leader: returns true if the whole log is applied and no revocation waits for older grants. */
+bool km_proposals_are_drained(struct km_replica *replica);
 
 /* Submits a new cluster's first command, which sets the feature level to that of this release. */
 void km_proposals_set_initial_level(struct km_replica *replica);
@@ -515,6 +524,9 @@ void km_changes_add(struct km_replica *replica, struct km_member_change *change)
 
 /* Advances the pending change and sends removal notices. */
 void km_changes_run(struct km_replica *replica);
+
+/* Returns true while proposals must wait for a transfer of leadership. */
+bool km_changes_is_draining(const struct km_replica *replica);
 
 /* Fails the pending change unless libraft holds it. Called at shutdown. */
 void km_changes_fail(struct km_replica *replica);

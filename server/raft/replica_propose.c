@@ -436,7 +436,8 @@ static void run(struct km_proposal *proposal, uint64_t now_us)
                                           !km_replica_is_member(replica, proposal->requester))))
             finish(proposal, KM_ERR_NOT_LEADER);
         else if (now_us >= proposal->retry_us && raft_state(replica->raft) == RAFT_LEADER &&
-                 km_replica_is_ready(replica) && replica->phase == KM_RUNNING)
+                 km_replica_is_ready(replica) && replica->phase == KM_RUNNING &&
+                 !km_changes_is_draining(replica))
             propose(proposal);
         else if (now_us >= proposal->retry_us && leader != 0 && leader != replica->conf.id)
             forward(proposal, leader);
@@ -479,6 +480,17 @@ void km_proposals_run(struct km_replica *replica)
         next = TAILQ_NEXT(proposal, link);
         run(proposal, now_us);
     }
+}
+
+bool km_proposals_are_drained(struct km_replica *replica)
+{
+    const struct km_proposal *proposal;
+
+    TAILQ_FOREACH (proposal, &replica->proposals, link)
+        if (proposal->state == KM_PROPOSAL_LEASE_WAIT)
+            return false;
+
+    return raft_last_applied(replica->raft) >= raft_last_index(replica->raft);
 }
 
 void km_proposals_fail(struct km_replica *replica)

@@ -129,7 +129,8 @@ static bool needs_round(const struct km_replica *replica)
 }
 
 /* Leader: starts a round if a read needs one, or restarts a round that has taken half an election
- * timeout. A restart discards the replies on their way, so it must wait longer than a round trip. */
+ * timeout. A restart discards the replies on their way, so it must wait longer than a round trip.
+ */
 static void run_round(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);

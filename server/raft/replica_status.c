@@ -13,7 +13,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define QUORUM_LOSS_LOG_DELAY_US 1000000 /* a quorum loss is logged after this long */
+#define QUORUM_LOSS_LOG_DELAY_US 1000000              /* a quorum loss is logged after this long */
 #define SILENCE_MAX_US (3 * KM_WATERMARK_INTERVAL_US) /* between two servers that do not lead */
 
 #define DISK_FULL "its disk is full; it resumes automatically when space is freed"
@@ -48,7 +48,7 @@ static void describe_down_peer(const struct km_replica_peer *peer, uint64_t now_
 /* A connection is not enough: the network may have dropped it silently, or it may lead to a new
  * server with a lost member's name and address. A leader gets replies to its heartbeats, whereas
  * the other members exchange only watermarks. */
-static bool is_peer_up(const struct km_replica *replica, const struct km_replica_peer *peer)
+bool km_replica_is_peer_up(const struct km_replica *replica, const struct km_replica_peer *peer)
 {
     bool sends_heartbeats = replica->seen_state == RAFT_LEADER && !km_disk_is_full();
 
@@ -100,7 +100,7 @@ void km_replica_publish(struct km_replica *replica)
         member->role = configuration->servers[i].role;
         member->is_leader = member->id == status.leader;
 
-        member->is_up = is_self || (peer && is_peer_up(replica, peer));
+        member->is_up = is_self || (peer && km_replica_is_peer_up(replica, peer));
         member->down_reason[0] = 0;
         if (!member->is_up && peer)
             describe_down_peer(peer, now_us, member->down_reason);

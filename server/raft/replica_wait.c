@@ -213,3 +213,8 @@ enum km_err km_replica_remove(struct km_replica *replica, uint64_t id, unsigned 
 {
     return change_member(replica, KM_MEMBER_REMOVE, id, deadline_ms);
 }
+
+enum km_err km_replica_transfer(struct km_replica *replica, uint64_t id, unsigned deadline_ms)
+{
+    return change_member(replica, KM_MEMBER_LEAD, id, deadline_ms);
+}

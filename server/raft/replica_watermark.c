@@ -98,8 +98,8 @@ static bool record_watermark(struct km_replica *replica, uint64_t incarnation,
     struct km_peer_watermark *known = find(replica, watermark->id);
 
     if (known && is_older(watermark, known) && !KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS)) {
-        send_watermark(replica, watermark->id, KM_PEER_WATERMARK_REPLY, incarnation, 0, KM_ERR_CORRUPT,
-                       known);
+        send_watermark(replica, watermark->id, KM_PEER_WATERMARK_REPLY, incarnation, 0,
+                       KM_ERR_CORRUPT, known);
         return false;
     }
 
@@ -157,7 +157,8 @@ void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
         peer->has_no_space = control->err == KM_ERR_FULL;
 
     if (record_watermark(replica, control->id, &watermark))
-        send_watermark(replica, from, KM_PEER_WATERMARK_REPLY, control->id, control->code, KM_OK, &watermark);
+        send_watermark(replica, from, KM_PEER_WATERMARK_REPLY, control->id, control->code, KM_OK,
+                       &watermark);
 }
 
 void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
@@ -192,8 +193,9 @@ void km_watermarks_announce(struct km_replica *replica, uint64_t id)
 {
     struct km_peer_watermark own = km_io_watermark(replica->io);
 
-    send_watermark(replica, id, KM_PEER_WATERMARK, replica->incarnation, (uint32_t)km_replica_now_us(replica),
-                   km_disk_is_full() ? KM_ERR_FULL : KM_OK, &own);
+    send_watermark(replica, id, KM_PEER_WATERMARK, replica->incarnation,
+                   (uint32_t)km_replica_now_us(replica), km_disk_is_full() ? KM_ERR_FULL : KM_OK,
+                   &own);
 }
 
 void km_watermarks_tick(struct km_replica *replica)

@@ -307,6 +307,32 @@ static enum km_flow execute_assign(struct km_call *call)
 
 const struct km_op km_op_cluster_assign = {.parse = parse_assign, .execute = execute_assign};
 
+static enum km_flow parse_transfer(struct km_call *call)
+{
+    km_call_audit_number(call, "id", call->in->cluster_transfer->id);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_transfer(struct km_call *call)
+{
+    KM_STEP(km_call_audit_proposal(call, NULL));
+
+    enum km_err err =
+        km_replica_transfer(call->service->replica, call->in->cluster_transfer->id, step_ms(call));
+    switch (err) {
+    case KM_ERR_ARG:
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "only a voter can become the leader");
+    case KM_ERR_NET:
+        return km_call_rv(call, CKR_DEVICE_ERROR, "the leader has no contact with that server");
+    case KM_ERR_TIMEOUT:
+        return km_call_rv(call, CKR_DEVICE_ERROR, "that server did not take over in time");
+    default:
+        return member_result(call, err, "transferring leadership");
+    }
+}
+
+const struct km_op km_op_cluster_transfer = {.parse = parse_transfer, .execute = execute_transfer};
+
 static enum km_flow parse_auto_promote(struct km_call *call)
 {
     km_call_audit_number(call, "voters", call->in->cluster_auto_promote->voters);
