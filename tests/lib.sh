@@ -237,11 +237,12 @@ json() { jq -r --arg field "$1" 'first(.. | objects | select(has($field)) | .[$f
 # --- Background load. `load_name=NAME load_...` addresses a second one. ---
 load_name=load
 
-# load_start OP THREADS [OPTION...]: runs keymoot-bench until load_stop.
+# load_start OP THREADS [OPTION...]: runs keymoot-bench until load_stop. $load_launcher may hold
+# words to put before the command.
 load_start() {
     : >"$scratch/$load_name.progress"
-    "$bench" --module "$module" --token shared --pin "$PIN" --op "$1" --threads "$2" \
-        --seconds 3600 --name keymoot "${@:3}" \
+    ${load_launcher:-} "$bench" --module "$module" --token shared --pin "$PIN" --op "$1" \
+        --threads "$2" --seconds 3600 --name keymoot "${@:3}" \
         >"$scratch/$load_name.json" 2>"$scratch/$load_name.progress" &
     echo $! >"$scratch/$load_name.load-pid"
 }

@@ -33,7 +33,9 @@ static struct {
     unsigned threads;
     double seconds;
     double warm_up;
+    unsigned pause_ms;
     bool setup;
+    bool once;
 } opt = {.op = "ecdsa", .threads = 1, .seconds = 3};
 
 static CK_FUNCTION_LIST *p11;
@@ -380,6 +382,8 @@ static void *work(void *arg)
         atomic_fetch_add_explicit(&total_calls, 1, memory_order_relaxed);
         if (rv != CKR_OK)
             count_error(w, rv);
+        if (opt.pause_ms != 0)
+            usleep(opt.pause_ms * 1000);
         if (start < start_ns)
             continue;
 
@@ -472,6 +476,8 @@ static void usage(FILE *out)
           "  --threads N    number of threads (default 1)\n"
           "  --seconds S    duration of the measurement (default 3)\n"
           "  --warm-up S    seconds to run before measuring (default 0)\n"
+          "  --pause MS     pause after each call (default 0)\n"
+          "  --once         make one call, and print the time since the program's start\n"
           "  --name TEXT    name of the result in the output\n"
           "  --acked FILE   with --op create, record each key's label and result in FILE\n"
           "  --verify FILE  check that no key in FILE was lost or duplicated, and exit\n"
@@ -491,20 +497,13 @@ static void on_term(int signal)
 int main(int argc, char **argv)
 {
     static const struct option options[] = {
-        {"module", 1, 0, 'm'},
-        {"token", 1, 0, 't'},
-        {"pin", 1, 0, 'p'},
-        {"op", 1, 0, 'o'},
-        {"threads", 1, 0, 'n'},
-        {"seconds", 1, 0, 's'},
-        {"name", 1, 0, 'N'},
-        {"setup", 0, 0, 'S'},
-        {"warm-up", 1, 0, 'w'},
-        {"help", 0, 0, 'h'},
-        {"acked", 1, 0, 'a'},
-        {"verify", 1, 0, 'V'},
-        {0},
+        {"module", 1, 0, 'm'}, {"token", 1, 0, 't'},   {"pin", 1, 0, 'p'},
+        {"op", 1, 0, 'o'},     {"threads", 1, 0, 'n'}, {"seconds", 1, 0, 's'},
+        {"name", 1, 0, 'N'},   {"setup", 0, 0, 'S'},   {"warm-up", 1, 0, 'w'},
+        {"pause", 1, 0, 'P'},  {"once", 0, 0, '1'},    {"help", 0, 0, 'h'},
+        {"acked", 1, 0, 'a'},  {"verify", 1, 0, 'V'},  {0},
     };
+    const uint64_t main_ns = now_ns();
 
     for (int c; (c = getopt_long(argc, argv, "", options, NULL)) != -1;) {
         switch (c) {
@@ -528,6 +527,12 @@ int main(int argc, char **argv)
             break;
         case 'w':
             opt.warm_up = atof(optarg);
+            break;
+        case 'P':
+            opt.pause_ms = (unsigned)atoi(optarg);
+            break;
+        case '1':
+            opt.once = true;
             break;
         case 'N':
             opt.name = optarg;
@@ -605,6 +610,13 @@ int main(int argc, char **argv)
             die("finding the key (run with --setup first)", rv);
     }
 
+    if (opt.once) {
+        if ((rv = op->run(&workers[0])) != CKR_OK)
+            die(op->name, rv);
+        printf("{\"first_ms\":%.1f}\n", (double)(now_ns() - main_ns) / 1e6);
+        goto out;
+    }
+
     signal(SIGTERM, on_term);
     start_ns = now_ns() + (uint64_t)(opt.warm_up * 1e9);
 
@@ -628,6 +640,8 @@ int main(int argc, char **argv)
         die("writing the acknowledgements", CKR_GENERAL_ERROR);
 
     report(workers, (double)(now_ns() - start_ns) / 1e9, cpu_s() - cpu);
+
+out:
     p11->C_Finalize(NULL);
 
     for (unsigned i = 0; i < opt.threads; i++)

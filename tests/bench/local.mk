@@ -3,7 +3,7 @@
 noinst_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup
 EXTRA_PROGRAMS += tests/bench/net-echo
 EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/bench/gaps \
-	tests/bench/recovery
+	tests/bench/recovery tests/bench/regions
 
 tests_bench_fill_LDADD = $(unit_libs)
 

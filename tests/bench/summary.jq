@@ -51,13 +51,17 @@ map(select(.op == "leader-kill")) as $kills
             ratio("keymoot-3"; "softhsm"; "change"; 1; "p50_us"); "-"),
         row("C_Initialize, login and search, p50 in microseconds";
             value("keymoot-3"; "start"; 1; "p50_us") | rounded(1); "-"),
+        row("P-256, p50: regions 150 ms apart / one site";
+            ratio("regions"; "one-site"; "regions"; 1; "p50_us"); "<= 1.2"),
+        row("process start to first signature, in round trips between regions";
+            runs("regions"; "regions"; 1) | map(.first_ms / .round_trip_ms) | median; "<= 1.5"),
         row("longest change when the leader is killed / election timeout: median";
             $kills | map(.timeouts) | median; "<= 1.5"),
         row("the same: maximum"; $kills | map(.timeouts) | max; "-"),
         row("the same: failed calls"; $kills | map(.errors) | add; "0")
     ],
     medians: [
-        (map(.name) | unique[]) as $side | {
+        (map(select(.op != "regions") | .name) | unique[]) as $side | {
             $side,
             "P-256 us": value($side; "ecdsa"; 1; "p50_us") | rounded(1),
             "P-256 16t/s": value($side; "ecdsa"; 16; "per_s") | rounded(1),

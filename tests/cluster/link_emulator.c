@@ -3,6 +3,7 @@
  * Emulates a faulty link by forwarding packets between two interfaces in both directions.
  *
  *   link_emulator INTERFACE INTERFACE [delay=MS] [jitter=MS] [duplicate=PERCENT] [corrupt=PERCENT]
+ *                                     [loss=PERCENT]
  *
  * Jitter reorders packets. The number of affected packets is printed twice a second. Checksum
  * offload must be off at the senders (ethtool -K ... tx off). The program is single-threaded and
@@ -10,6 +11,7 @@
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
+#include <errno.h>
 #include <linux/if_packet.h>
 #include <net/ethernet.h>
 #include <net/if.h>
@@ -44,6 +46,7 @@ static unsigned delay_ms;
 static unsigned jitter_ms;
 static unsigned duplicate;
 static unsigned corrupt;
+static unsigned loss;
 static unsigned long n_affected;
 
 static uint64_t now_us(void)
@@ -110,10 +113,16 @@ static void receive(int from, int to)
     uint8_t data[PACKET_MAX];
     struct sockaddr_ll sender;
     socklen_t sender_len = sizeof(sender);
-    ssize_t n = recvfrom(from, data, sizeof(data), 0, (struct sockaddr *)&sender, &sender_len);
+    ssize_t n =
+        recvfrom(from, data, sizeof(data), MSG_DONTWAIT, (struct sockaddr *)&sender, &sender_len);
 
     if (n <= 0 || sender.sll_pkttype == PACKET_OUTGOING)
         return;
+
+    if ((unsigned)rand() % 100 < loss) {
+        n_affected++;
+        return;
+    }
 
     bool is_corrupt = n > HEADERS && (unsigned)rand() % 100 < corrupt;
     bool is_duplicate = (unsigned)rand() % 100 < duplicate;
@@ -133,10 +142,11 @@ int main(int argc, char **argv)
     } settings[] = {{"delay", &delay_ms},
                     {"jitter", &jitter_ms},
                     {"duplicate", &duplicate},
-                    {"corrupt", &corrupt}};
+                    {"corrupt", &corrupt},
+                    {"loss", &loss}};
 
     for (int i = 3; i < argc; i++)
-        for (unsigned j = 0; j < 4; j++) {
+        for (unsigned j = 0; j < sizeof(settings) / sizeof(settings[0]); j++) {
             size_t len = strlen(settings[j].name);
             if (!strncmp(argv[i], settings[j].name, len) && argv[i][len] == '=')
                 *settings[j].value = (unsigned)atoi(argv[i] + len + 1);
@@ -145,6 +155,7 @@ int main(int argc, char **argv)
     if (argc < 3)
         return 2;
 
+    srand((unsigned)getpid());
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     struct pollfd ends[2] = {{open_interface(argv[1]), POLLIN, 0},
                              {open_interface(argv[2]), POLLIN, 0}};
@@ -152,7 +163,7 @@ int main(int argc, char **argv)
         uint64_t now = now_us();
         while (n_waiting > 0 && heap[0]->due_us <= now) {
             struct packet *p = pop();
-            if (send(p->to, p->data, p->len, 0) < 0)
+            if (send(p->to, p->data, p->len, 0) < 0 && errno != ENETDOWN)
                 perror("link_emulator: send");
             free(p);
         }
@@ -167,7 +178,7 @@ int main(int argc, char **argv)
         struct timespec wait = {0, (long)(wait_us < 200000 ? wait_us : 200000) * 1000};
         if (ppoll(ends, 2, &wait, NULL) > 0)
             for (int i = 0; i < 2; i++)
-                if (ends[i].revents & POLLIN)
+                if (ends[i].revents & (POLLIN | POLLERR)) /* reading clears an error */
                     receive(ends[i].fd, ends[1 - i].fd);
     }
 }

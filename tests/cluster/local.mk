@@ -13,7 +13,8 @@ TESTS += tests/cluster/test-bad-entry.sh tests/cluster/test-dev.sh \
 	tests/cluster/test-recovery.sh tests/cluster/leases tests/cluster/test-check-history.sh
 EXTRA_DIST += tests/cluster/faults tests/cluster/faults.def tests/cluster/faults_page.sh \
 	tests/cluster/fault_kinds.sh tests/cluster/fault_injector.c tests/cluster/run \
-	tests/cluster/signers.sh
+	tests/cluster/signers.sh tests/cluster/namespaces.sh tests/cluster/regions \
+	tests/cluster/regions.sh
 
 tests_cluster_check_history_SOURCES = tests/cluster/check_history.c \
 	tests/cluster/history.h
