@@ -91,7 +91,7 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
 {
     struct km_error error = {0};
 
-    if (km_client_new(conf, ret, &error) == KM_OK)
+    if (km_client_new(conf, NULL /* previous */, ret, &error) == KM_OK)
         return CLI_OK;
 
     km_log(KM_LOG_ERROR, "%s: %s", find_config(config), error.reason);

@@ -52,7 +52,7 @@ static enum cli_exit open_client(const char *config, struct km_client **ret)
     snprintf(server->name, sizeof(server->name), "%s", self.name);
     snprintf(server->address, sizeof(server->address), "%s", self.address);
 
-    enum km_err err = km_client_new(&self.client, ret, &error);
+    enum km_err err = km_client_new(&self.client, NULL /* previous */, ret, &error);
     if (err)
         km_log(KM_LOG_ERROR, "%s: %s", config, error.reason);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot pki issue: creates a key and a certificate whose only subject alternative name is the
- * identity's URI. Main thread.
+ * keymoot pki issue and renew: create a certificate whose only subject alternative name is the
+ * identity's URI, for a new key or for that of an earlier certificate. Main thread.
  */
 #include "cli/cli.h"
 #include "cli/pki.h"
@@ -171,6 +171,73 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
     enum km_err err = pki_ca_read(opt.dir, &ca, &error);
     if (!err)
         err = issue(&opt, &ca, &error);
+
+    km_issuer_fini(&ca);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+/* The CA must have issued the old certificate, or its holder could choose any identity. */
+static enum km_err renew(const char *path, unsigned days, const struct km_issuer *ca,
+                         struct km_error *error)
+{
+    char expiry[PKI_TIME_SIZE];
+    struct km_identity id;
+    X509 *old = NULL;
+    X509 *cert = NULL;
+
+    if (!km_file_exists(path))
+        return km_fail(error, KM_ERR_IO, "%s does not exist; use `keymoot pki issue`", path);
+
+    enum km_err err = pki_cert_read(path, &old, error);
+    if (!err && (X509_verify(old, ca->key) != 1 || km_identity_of(old, &id) != KM_OK))
+        err = km_fail(error, KM_ERR_IDENTITY,
+                      "%s is not a certificate that `keymoot pki issue` made with this CA", path);
+    if (!err)
+        err = check_ca_lifetime(ca, days, error);
+    if (!err)
+        err = km_issuer_certify(ca, &id, X509_get0_pubkey(old), (int)days, &cert, error);
+    if (!err)
+        err = km_pem_write_cert(path, cert, KM_FILE_REPLACE, error);
+
+    if (!err)
+        printf("Renewed %s with the same key, valid until %s.\n  certificate: %s\n", id.uri,
+               pki_format_time(X509_get0_notAfter(cert), expiry), path);
+
+    X509_free(cert);
+    X509_free(old);
+    return err;
+}
+
+enum cli_exit cli_pki_renew(const struct cli_command *self, int argc, char **argv)
+{
+    const char *path = NULL;
+    const char *dir = NULL;
+    unsigned days = PKI_DAYS;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &path, "FILE", .help = "the certificate, which is replaced",
+         .is_required = true},
+        {"dir", KM_OPT_TEXT, &dir, "DIR", .help = "CA directory, from `keymoot pki init`",
+         .is_required = true},
+        {"days", KM_OPT_NUMBER, &days, "DAYS", .help = "validity period (default: 365)", .min = 1,
+         .max = PKI_CA_DAYS},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The private key is not needed. Running servers and applications use the new certificate "
+        "once it is installed, even if they can no longer read their key file.",
+        "pki/web-1.crt --dir pki",
+    };
+    struct km_error error = {0};
+    struct km_issuer ca = {0};
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    enum km_err err = pki_ca_read(dir, &ca, &error);
+    if (!err)
+        err = renew(path, days, &ca, &error);
 
     km_issuer_fini(&ca);
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;

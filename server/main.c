@@ -139,13 +139,12 @@ static void on_hangup(uv_signal_t *handle, int signal)
     if (!err) {
         km_log_set_level((enum km_log_level)conf.log_level);
         km_server_conf_fini(&conf);
-        err = km_server_reload(daemon->server, &error);
+        km_log(KM_LOG_INFO, "reloaded the log level");
+    } else {
+        km_log(KM_LOG_ERROR, "reload failed: %s", error.reason);
     }
 
-    if (err)
-        km_log(KM_LOG_ERROR, "reload failed: %s; keeping the previous certificates", error.reason);
-    else
-        km_log(KM_LOG_INFO, "reloaded the certificates and the log level");
+    km_server_reload_certificates(daemon->server);
     sd_notify(0, "READY=1");
 }
 

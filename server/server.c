@@ -50,6 +50,7 @@ struct km_server {
     struct km_client_listener *listener;
     struct km_metrics metrics;
     struct km_http *http;
+    uv_timer_t reload_timer;
     uv_async_t fatal;
     uv_work_t closing;
     atomic_bool is_failed;
@@ -148,6 +149,7 @@ void km_server_stop(struct km_server *server)
         return;
 
     server->is_stopping = true;
+    uv_close((uv_handle_t *)&server->reload_timer, NULL);
     km_disk_full_stop_waiting();
     server->closing.data = server;
     if (uv_queue_work(server->loop, &server->closing, close_service, on_service_closed)) {
@@ -177,39 +179,27 @@ static void on_fatal(void *arg, const char *why)
 
 /* --- starting --- */
 
-static enum km_err load_tls(const struct km_server_conf *conf, struct km_tls **ret_server,
-                            struct km_tls **ret_client, struct km_error *error)
+static enum km_err load_tls(struct km_server *server, struct km_error *error)
 {
-    struct km_identity self;
-    struct km_tls *server = NULL;
-    struct km_tls *client = NULL;
+    const struct km_server_conf *conf = server->conf;
+
     enum km_err err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
-                                 true /* server */, &server, error);
-
-    if (!err)
-        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* client */,
-                         &client, error);
+                                 true /* server */, &server->server_tls, error);
     if (err)
-        goto out;
+        return err;
 
-    self = *km_tls_self(server);
-    if (self.role != KM_ROLE_SERVER || strcmp(self.name, conf->name)) {
-        km_error_set(error, "%s is the certificate of %s, expected spiffe://%s/server/%s",
-                     conf->certificate, self.uri, conf->cluster, conf->name);
-        err = KM_ERR_IDENTITY;
-        goto out;
-    }
+    const struct km_identity *self = km_tls_self(server->server_tls);
+    if (strcmp(self->name, conf->name) != 0)
+        return km_fail(error, KM_ERR_IDENTITY,
+                       "%s is the certificate of %s, expected spiffe://%s/server/%s",
+                       conf->certificate, self->uri, conf->cluster, conf->name);
 
-    *ret_server = server;
-    *ret_client = client;
-    server = client = NULL;
+    return km_tls_new_client_side(server->server_tls, &server->client_tls, error);
+}
 
-out:
-    if (server)
-        km_tls_unref(server);
-    if (client)
-        km_tls_unref(client);
-    return err;
+static void on_reload_timer(uv_timer_t *timer)
+{
+    km_server_reload_certificates(timer->data);
 }
 
 static enum km_err start_backend(struct km_server *server, struct km_error *error)
@@ -468,8 +458,10 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
     server->conf = conf;
     server->loop = loop;
     server->fatal.data = server;
+    uv_timer_init(loop, &server->reload_timer);
+    server->reload_timer.data = server;
 
-    enum km_err err = load_tls(conf, &server->server_tls, &server->client_tls, error);
+    enum km_err err = load_tls(server, error);
     if (!err)
         err = start_backend(server, error);
     if (!err)
@@ -483,6 +475,7 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
     if (!err)
         err = start_http(server, error);
     if (!err) {
+        uv_timer_start(&server->reload_timer, on_reload_timer, KM_TLS_RELOAD_MS, KM_TLS_RELOAD_MS);
         server->on_stopped = on_stopped;
         server->arg = arg;
         *ret = server;
@@ -498,14 +491,23 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
     return err;
 }
 
-enum km_err km_server_reload(struct km_server *server, struct km_error *error)
+void km_server_reload_certificates(struct km_server *server)
 {
-    struct km_tls *server_tls = NULL;
+    struct km_error error = {0};
     struct km_tls *client_tls = NULL;
-    enum km_err err = load_tls(server->conf, &server_tls, &client_tls, error);
 
-    if (err)
-        return err;
+    if (server->is_stopping)
+        return;
+
+    struct km_tls *server_tls = km_tls_reload(server->server_tls, false /* may_change_identity */);
+    if (!server_tls)
+        return;
+
+    if (km_tls_new_client_side(server_tls, &client_tls, &error) != KM_OK) {
+        km_log(KM_LOG_WARN, "keeping the previous certificates: %s", error.reason);
+        km_tls_unref(server_tls);
+        return;
+    }
 
     km_peers_set_tls(server->link, server_tls, client_tls);
     km_client_listener_set_tls(server->listener, server_tls);
@@ -514,7 +516,7 @@ enum km_err km_server_reload(struct km_server *server, struct km_error *error)
     server->server_tls = server_tls;
     server->client_tls = client_tls;
     server->metrics.certificate_end = km_tls_self(server_tls)->not_after;
-    return KM_OK;
+    km_log(KM_LOG_INFO, "reloaded the certificates");
 }
 
 struct km_service *km_server_service(struct km_server *server)

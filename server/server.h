@@ -25,9 +25,9 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
  * transfers leadership. Returns at once. Further calls have no effect. */
 void km_server_stop(struct km_server *server);
 
-/* Reloads the certificates from their files, for new connections. Errors, after which the old
- * certificates stay in use: as km_tls_new. */
-enum km_err km_server_reload(struct km_server *server, struct km_error *error) KM_CHECKED;
+/* Uses renewed certificates, if there are any, for new connections (km_tls_reload). The server does
+ * this itself every KM_TLS_RELOAD_MS. */
+void km_server_reload_certificates(struct km_server *server);
 
 /* Returns the server's service, borrowed. For `keymootd --dev`. */
 struct km_service *km_server_service(struct km_server *server);

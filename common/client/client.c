@@ -20,7 +20,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -39,35 +38,17 @@
 
 /* --- creation and destruction --- */
 
-static const char *file_of(const struct km_client_conf *conf, int i)
+static bool has_same_credentials(const struct km_client_conf *a, const struct km_client_conf *b)
 {
-    const char *const files[N_FILES] = {conf->certificate, conf->key, conf->ca};
-
-    return files[i];
+    return strcmp(a->cluster, b->cluster) == 0 && strcmp(a->certificate, b->certificate) == 0 &&
+           strcmp(a->key, b->key) == 0 && strcmp(a->ca, b->ca) == 0;
 }
 
-static bool stat_files(const struct km_client_conf *conf, struct stat stamps[N_FILES])
-{
-    memset(stamps, 0, N_FILES * sizeof(stamps[0]));
-    for (int i = 0; i < N_FILES; i++) {
-        if (stat(file_of(conf, i), &stamps[i]) != 0)
-            return false;
-    }
-
-    return true;
-}
-
-static bool is_same_file(const struct stat *a, const struct stat *b)
-{
-    return a->st_dev == b->st_dev && a->st_ino == b->st_ino && a->st_size == b->st_size &&
-           a->st_mtim.tv_sec == b->st_mtim.tv_sec && a->st_mtim.tv_nsec == b->st_mtim.tv_nsec;
-}
-
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
-                          struct km_error *error)
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previous,
+                          struct km_client **ret, struct km_error *error)
 {
     struct km_tls *tls = NULL;
-    enum km_err err;
+    enum km_err err = KM_OK;
 
     /* OpenSSL must neither register an exit handler in the application nor load its openssl.cnf. */
     if (OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1) {
@@ -81,9 +62,11 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
         return KM_ERR_NOMEM;
     }
 
-    (void)stat_files(conf, client->stamps);
-    err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
-                     &tls, error);
+    if (previous && has_same_credentials(conf, &previous->conf))
+        tls = km_client_tls(previous);
+    if (!tls)
+        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
+                         false /* is_server */, &tls, error);
     if (err != KM_OK)
         goto out;
 
@@ -109,38 +92,15 @@ out:
     return err;
 }
 
-/* Loads the certificates again if their files have changed. If they cannot be read, for example
- * after the process dropped its privileges, the old ones stay in use. */
-static void reload_certificates(struct km_client *client)
+void km_client_reload_certificates(struct km_client *client, bool may_change_identity)
 {
-    struct stat stamps[N_FILES];
-    struct km_error error = {0};
-    struct km_tls *tls;
-    const struct km_client_conf *conf = &client->conf;
-    bool is_renewed = false;
-
-    if (!stat_files(conf, stamps))
-        return;
-
-    for (int i = 0; i < N_FILES; i++)
-        is_renewed |= !is_same_file(&stamps[i], &client->stamps[i]);
-    if (!is_renewed)
-        return;
-    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
-                   &tls, &error) != KM_OK) {
-        km_log(KM_LOG_DEBUG, "cannot load the renewed certificates: %s", error.reason);
-        return;
-    }
-
-    memcpy(client->stamps, stamps, sizeof(stamps));
-    km_pool_set_tls(client->pool, tls);
-    km_tls_unref(tls);
+    client->reload_ms = km_boot_ms() + KM_TLS_RELOAD_MS;
+    km_pool_reload_tls(client->pool, may_change_identity);
 }
 
 void km_client_disconnect(struct km_client *client)
 {
     km_pool_clear(client->pool, -1 /* all servers */);
-    reload_certificates(client);
 }
 
 void km_client_free(struct km_client *client)
@@ -524,6 +484,8 @@ static enum km_attempt_result send_call(struct km_client *client, struct km_outg
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret)
 {
+    if (km_boot_ms() >= client->reload_ms)
+        km_client_reload_certificates(client, false /* may_change_identity */);
     if (carries_pin(request))
         km_client_check_servers(client);
 

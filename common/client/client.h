@@ -59,12 +59,16 @@ struct km_client;
 
 /* Creates a client and, on success, takes ownership of the content of `conf`. It reads the
  * certificates and the key now, and connects when it is first used. The client is thread-safe.
- * Errors: as km_tls_new. */
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
-                          struct km_error *error) KM_CHECKED;
+ * If `previous`, which may be NULL, has the same cluster and certificate files, its certificates
+ * and key are used instead. Errors: as km_tls_new. */
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previous,
+                          struct km_client **ret, struct km_error *error) KM_CHECKED;
 
-/* Closes all connections, and reloads the certificates if they have been renewed. The next call
- * reconnects. */
+/* Switches to renewed certificates, if there are any (km_tls_reload). The client does this itself
+ * before it opens a connection, and at the start of a call at most every KM_TLS_RELOAD_MS. */
+void km_client_reload_certificates(struct km_client *client, bool may_change_identity);
+
+/* Closes all connections. The next call reconnects. */
 void km_client_disconnect(struct km_client *client);
 
 /* Frees a client on which no call is in progress. `client` may be NULL. */

@@ -8,8 +8,6 @@
 #include "common/client/attempt.h"
 #include "common/client/key_routes.h"
 
-#include <sys/stat.h>
-
 #define PROGRAM_MAX 64
 
 /* What the client has learned about the cluster's members. */
@@ -25,8 +23,6 @@ struct km_membership {
     } servers[KM_SERVERS_MAX];
 };
 
-enum { N_FILES = 3 }; /* certificate, key, CA */
-
 struct km_client {
     struct km_client_conf conf;
     struct km_pool *pool;
@@ -37,7 +33,7 @@ struct km_client {
     struct km_hedging hedging;
     struct km_key_routes routes;
     char program[PROGRAM_MAX];
-    struct stat stamps[N_FILES]; /* of the certificate files when they were loaded */
+    _Atomic int64_t reload_ms; /* when to check for renewed certificates again (km_boot_ms) */
 };
 
 struct km_list_query {

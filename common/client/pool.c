@@ -175,22 +175,39 @@ void km_pool_free(struct km_pool *pool)
     free(pool);
 }
 
-void km_pool_set_tls(struct km_pool *pool, struct km_tls *tls)
+/* Replaces `old` by `tls`. Returns false if another thread has replaced it already. */
+static bool replace_tls(struct km_pool *pool, struct km_tls *old, struct km_tls *tls)
 {
     struct km_process_state *process = km_process_state_get(&pool->process);
     if (!process)
-        return;
+        return false;
 
-    km_tls_ref(tls);
     pthread_mutex_lock(&process->lock);
-
-    struct km_tls *old = atomic_exchange(&pool->tls, tls);
-    for (int i = 0; i < KM_SERVERS_MAX; i++) {
-        SSL_SESSION_free(process->ticket[i]);
-        process->ticket[i] = NULL;
+    bool is_replaced = pool->tls == old;
+    if (is_replaced) {
+        pool->tls = km_tls_ref(tls);
+        km_tls_unref(old);
+        for (int i = 0; i < KM_SERVERS_MAX; i++) {
+            SSL_SESSION_free(process->ticket[i]);
+            process->ticket[i] = NULL;
+        }
     }
 
     pthread_mutex_unlock(&process->lock);
+    return is_replaced;
+}
+
+void km_pool_reload_tls(struct km_pool *pool, bool may_change_identity)
+{
+    struct km_tls *old = km_pool_tls(pool);
+    struct km_tls *tls = old ? km_tls_reload(old, may_change_identity) : NULL;
+
+    if (tls && replace_tls(pool, old, tls)) {
+        km_pool_clear(pool, -1 /* all servers */);
+        km_log(KM_LOG_INFO, "reloaded the certificates of %s", km_tls_self(tls)->uri);
+    }
+
+    km_tls_unref(tls);
     km_tls_unref(old);
 }
 
@@ -570,7 +587,6 @@ static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t
     pthread_mutex_unlock(&process->lock);
     enum km_err err =
         km_channel_new(tls, pool->conf->servers[conn->server].name, ticket, &conn->channel);
-    km_tls_unref(tls);
 
     while (err == KM_OK) {
         err = km_channel_handshake(conn->channel, in, in_len, &out, &out_len, &is_done);
@@ -607,14 +623,19 @@ static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t
     SSL_SESSION *newest = km_channel_take_session(conn->channel);
     if (newest) {
         pthread_mutex_lock(&process->lock);
-        SSL_SESSION *old = process->ticket[conn->server];
-        process->ticket[conn->server] = newest;
+        SSL_SESSION *old = newest;
+        if (pool->tls == tls) { /* a resumed session would keep a replaced certificate in use */
+            old = process->ticket[conn->server];
+            process->ticket[conn->server] = newest;
+        }
+
         pthread_mutex_unlock(&process->lock);
         SSL_SESSION_free(old);
     }
 
 out:
     SSL_SESSION_free(ticket);
+    km_tls_unref(tls);
     return err;
 }
 
@@ -622,6 +643,8 @@ enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64
                          const struct km_sp *watched, struct km_failures *failures,
                          struct km_conn **ret)
 {
+    km_pool_reload_tls(pool, false /* may_change_identity */);
+
     /* Start with a short timeout, so that a stopped server does not delay a call that another
      * can answer. Double it with each attempt, so that a distant server is eventually reached. */
     unsigned doublings = MIN(failures->n[first], KM_CONNECT_DOUBLINGS_MAX);

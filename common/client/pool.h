@@ -51,8 +51,9 @@ enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls,
 /* Closes the idle connections and frees the pool, which may be NULL. */
 void km_pool_free(struct km_pool *pool);
 
-/* Uses `tls` for new connections, and discards the tickets made with the old certificate. */
-void km_pool_set_tls(struct km_pool *pool, struct km_tls *tls);
+/* Calls km_tls_reload. If the certificates have been renewed, discards the connections and tickets
+ * that were made with the old ones. */
+void km_pool_reload_tls(struct km_pool *pool, bool may_change_identity);
 
 /* Returns a new reference to the certificates in use, or NULL if out of memory. */
 struct km_tls *km_pool_tls(struct km_pool *pool);

@@ -7,6 +7,7 @@
  * OpenSSL's own configuration is not affected. Any thread.
  */
 #include "common/util/conf.h"
+#include "common/util/file.h"
 #include "common/util/sanitize.h"
 
 #include <assert.h>
@@ -334,15 +335,14 @@ static enum km_err set_path(struct reader *r, void *field, const char *value)
         return set_string(field, value);
 
     char copy[PATH_MAX];
-    char directory[PATH_MAX];
     char whole[2 * PATH_MAX];
 
-    snprintf(copy, sizeof(copy), "%s", r->path);
-    if (!realpath(dirname(copy), directory)) {
+    if (!km_path_absolute(r->path, copy)) {
         km_error_set(r->error, "%s: cannot resolve its directory: %s", r->path, strerror(errno));
         return KM_ERR_IO;
     }
 
+    const char *directory = dirname(copy);
     snprintf(whole, sizeof(whole), "%s/%s", strcmp(directory, "/") == 0 ? "" : directory, value);
     return set_string(field, whole);
 }

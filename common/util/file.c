@@ -209,6 +209,32 @@ bool km_file_exists(const char *path)
     return lstat(path, &st) == 0 || (errno != ENOENT && errno != ENOTDIR);
 }
 
+uint64_t km_file_stamp(const char *path)
+{
+    struct stat st;
+
+    if (stat(path, &st) != 0)
+        return 0;
+
+    uint64_t changed_ns = (uint64_t)st.st_ctim.tv_sec * 1000000000 + (uint64_t)st.st_ctim.tv_nsec;
+    return changed_ns + ((uint64_t)st.st_ino << 24) + (uint64_t)st.st_size;
+}
+
+bool km_path_absolute(const char *path, char ret[PATH_MAX])
+{
+    char directory[PATH_MAX] = "";
+
+    if (path[0] != '/' && !getcwd(directory, sizeof(directory)))
+        return false;
+
+    const char *slash = strlen(directory) > 1 ? "/" : "";
+    if (snprintf(ret, PATH_MAX, "%s%s%s", directory, slash, path) < PATH_MAX)
+        return true;
+
+    errno = ENAMETOOLONG;
+    return false;
+}
+
 enum km_err km_file_rename(const char *from, const char *to, struct km_error *error)
 {
     if (rename(from, to) != 0) {

@@ -8,6 +8,7 @@
 
 #include "common/util/error.h"
 
+#include <limits.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -35,6 +36,14 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
 
 /* Returns false only if `path` is known not to exist. Does not follow a final symbolic link. */
 bool km_file_exists(const char *path);
+
+/* Returns a number that changes when the file that `path` leads to is modified or replaced, or 0 if
+ * stat(2) fails. Needs no permission to read the file. */
+uint64_t km_file_stamp(const char *path);
+
+/* Prefixes a relative `path` with the current directory. Symbolic links are not resolved, so that
+ * they can be changed later. Returns false with errno set. */
+bool km_path_absolute(const char *path, char ret[PATH_MAX]) KM_CHECKED;
 
 /* rename(2) within one directory, made durable. Errors: KM_ERR_IO. */
 enum km_err km_file_rename(const char *from, const char *to, struct km_error *error) KM_CHECKED;

@@ -29,6 +29,7 @@
 #define KM_PART_MAX (60u * 1024)           /* plaintext bytes per frame */
 #define KM_MESSAGE_MAX (68u * 1024 * 1024) /* plaintext bytes per message */
 #define KM_CHANNEL_AGE_MAX_S 3600          /* the lifetime of a connection */
+#define KM_TLS_RELOAD_MS 1000              /* between checks for renewed certificates */
 
 /* The certificate, private key and trusted CA of one endpoint. It is immutable and reference
  * counted; reloading the files creates a new one. */
@@ -42,6 +43,20 @@ struct km_tls;
 enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *key_path,
                        const char *ca_path, bool is_server, struct km_tls **ret,
                        struct km_error *error) KM_CHECKED;
+
+/* Creates the client side of a server's `tls`, without reading any file. Ownership and errors: as
+ * km_tls_new. */
+enum km_err km_tls_new_client_side(const struct km_tls *tls, struct km_tls **ret,
+                                   struct km_error *error) KM_CHECKED;
+
+/* Returns the successor of `tls` if its certificate or CA file has changed, or else NULL. The
+ * caller frees it with km_tls_unref. Only the files that have changed are read, and the key only if
+ * the certificate has another one, so this works in a process that has dropped its privileges.
+ *
+ * Files that are incomplete, mismatched or outside their validity are logged once, and tried again
+ * on each call. So is the certificate of another identity, unless `may_change_identity`. Any
+ * thread. */
+struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity);
 
 /* Adds a reference and returns `tls`. Any thread. */
 struct km_tls *km_tls_ref(struct km_tls *tls);

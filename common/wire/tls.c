@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The TLS context of one endpoint. Its files are read once, so it keeps working after chroot,
- * fork or a change of user. Nothing here is global, because the application may use OpenSSL too.
- * Any thread.
+ * The TLS context of one endpoint. It keeps the content of its files, so it still works after
+ * chroot, fork or a change of user. Nothing here is global, because the application may use OpenSSL
+ * too. Any thread.
  */
 #include "common/wire/tls.h"
 
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
 
@@ -23,6 +24,7 @@
 #include <unistd.h>
 
 #define KEY_FILE_MAX (64 * 1024)
+#define PEM_FILE_MAX (4 * 1024 * 1024)
 #define CHAIN_MAX 8 /* certificates in a chain file */
 #define VERIFY_DEPTH 4
 #define CIPHERS "TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256"
@@ -147,39 +149,102 @@ static int ticket_cb(SSL *ssl, SSL_SESSION *session)
 
 /* --- reading files --- */
 
-static enum km_err read_certificates(SSL_CTX *ctx, const char *path, X509 **ret_leaf,
-                                     struct km_error *error)
+static bool has_changed(const struct km_pem_file *file)
 {
-    enum km_err err = KM_OK;
-    X509 *leaf = NULL;
-    X509 *next = NULL;
-    BIO *file = BIO_new_file(path, "re");
+    uint64_t stamp = km_file_stamp(file->path);
 
-    if (!file)
-        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
+    return stamp != 0 && stamp != file->stamp;
+}
 
-    leaf = PEM_read_bio_X509_AUX(file, NULL, no_passphrase, NULL);
-    if (!leaf || SSL_CTX_use_certificate(ctx, leaf) != 1) {
-        err = km_fail(error, KM_ERR_TLS, "%s: no usable certificate: %s", path, last_reason());
-        goto out;
+static enum km_err read_pem(const char *path, struct km_pem_file *ret, struct km_error *error)
+{
+    ret->path = strdup(path);
+    if (!ret->path)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    ret->stamp = km_file_stamp(path); /* first, so that a change during the read is noticed */
+    enum km_err err = km_file_read(path, PEM_FILE_MAX, &ret->data, &ret->len, error);
+    return err == KM_OK || err == KM_ERR_NOMEM ? err : KM_ERR_IO;
+}
+
+static enum km_err copy_pem(const struct km_pem_file *from, struct km_pem_file *ret,
+                            struct km_error *error)
+{
+    *ret = (struct km_pem_file){strdup(from->path), from->stamp, malloc(from->len), from->len};
+    if (!ret->path || !ret->data)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    memcpy(ret->data, from->data, from->len);
+    return KM_OK;
+}
+
+static enum km_err update_pem(const struct km_pem_file *old, struct km_pem_file *ret,
+                              struct km_error *error)
+{
+    return has_changed(old) ? read_pem(old->path, ret, error) : copy_pem(old, ret, error);
+}
+
+/* Decodes all certificates in `file`, at least one. The caller frees `ret` and its elements. */
+static enum km_err decode_pem(const struct km_pem_file *file, STACK_OF(X509) * ret,
+                              struct km_error *error)
+{
+    BIO *bio = BIO_new_mem_buf(file->data, (int)file->len);
+    X509 *cert = NULL;
+
+    while (bio && ret && (cert = PEM_read_bio_X509_AUX(bio, NULL, no_passphrase, NULL)))
+        if (sk_X509_push(ret, cert) <= 0)
+            break;
+    X509_free(cert);
+    BIO_free(bio);
+
+    if (ERR_GET_REASON(ERR_peek_last_error()) != PEM_R_NO_START_LINE)
+        return km_fail(error, KM_ERR_TLS, "%s: a certificate is incomplete or damaged: %s",
+                       file->path, last_reason());
+    if (sk_X509_num(ret) <= 0)
+        return km_fail(error, KM_ERR_TLS, "%s: contains no certificate", file->path);
+
+    ERR_clear_error();
+    return KM_OK;
+}
+
+static enum km_err use_certificates(struct km_tls *tls, struct km_error *error)
+{
+    STACK_OF(X509) *certs = sk_X509_new_null();
+    enum km_err err = decode_pem(&tls->cert, certs, error);
+
+    if (!err && sk_X509_num(certs) > CHAIN_MAX)
+        err =
+            km_fail(error, KM_ERR_TLS, "%s: more than %d certificates", tls->cert.path, CHAIN_MAX);
+
+    for (int i = 0; !err && i < sk_X509_num(certs); i++) {
+        X509 *cert = sk_X509_value(certs, i);
+        long is_used = i == 0 ? SSL_CTX_use_certificate(tls->ctx, cert)
+                              : SSL_CTX_add1_chain_cert(tls->ctx, cert);
+
+        if (is_used != 1)
+            err = km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s",
+                          tls->cert.path, i + 1, last_reason());
     }
 
-    for (int n = 1; (next = PEM_read_bio_X509(file, NULL, no_passphrase, NULL)); n++) {
-        if (n == CHAIN_MAX || SSL_CTX_add0_chain_cert(ctx, next) != 1) {
-            X509_free(next);
-            err = km_fail(error, KM_ERR_TLS,
-                          "%s: more than %d certificates, or one that cannot be used", path,
-                          CHAIN_MAX);
-            goto out;
-        }
+    sk_X509_pop_free(certs, X509_free);
+    return err;
+}
+
+static enum km_err use_trust(struct km_tls *tls, struct km_error *error)
+{
+    STACK_OF(X509) *certs = sk_X509_new_null();
+    enum km_err err = decode_pem(&tls->ca, certs, error);
+
+    for (int i = 0; !err && i < sk_X509_num(certs); i++) {
+        X509 *ca = sk_X509_value(certs, i);
+
+        if (X509_STORE_add_cert(SSL_CTX_get_cert_store(tls->ctx), ca) != 1 ||
+            (tls->is_server && SSL_CTX_add_client_CA(tls->ctx, ca) != 1))
+            err = km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s", tls->ca.path,
+                          i + 1, last_reason());
     }
 
-    *ret_leaf = leaf;
-    leaf = NULL;
-
-out:
-    X509_free(leaf);
-    BIO_free(file);
+    sk_X509_pop_free(certs, X509_free);
     return err;
 }
 
@@ -189,7 +254,7 @@ static enum km_err read_secret(const char *path, struct km_secret *ret, struct k
     enum km_err err;
     struct stat st;
     struct km_secret bytes = KM_SECRET_EMPTY;
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
 
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
@@ -255,30 +320,25 @@ static enum km_err read_key(SSL_CTX *ctx, const char *path, struct km_error *err
     return err;
 }
 
-static enum km_err read_trust(SSL_CTX *ctx, const char *path, bool is_server,
-                              struct km_error *error)
+/* Takes the key from `previous`, which may be NULL, if it fits the certificate. */
+static enum km_err use_key(struct km_tls *tls, const struct km_tls *previous,
+                           struct km_error *error)
 {
-    enum km_err err = KM_OK;
-    X509 *ca = NULL;
-    int n = 0;
-    BIO *file = BIO_new_file(path, "re");
+    if (!previous)
+        return read_key(tls->ctx, tls->key_path, error);
 
-    if (!file)
-        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
+    EVP_PKEY *key = SSL_CTX_get0_privatekey(previous->ctx);
+    if (X509_check_private_key(SSL_CTX_get0_certificate(tls->ctx), key) == 1 &&
+        SSL_CTX_use_PrivateKey(tls->ctx, key) == 1)
+        return KM_OK;
 
-    while ((ca = PEM_read_bio_X509(file, NULL, no_passphrase, NULL))) {
-        n++;
-        if (X509_STORE_add_cert(SSL_CTX_get_cert_store(ctx), ca) != 1 ||
-            (is_server && SSL_CTX_add_client_CA(ctx, ca) != 1))
-            err = km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s", path, n,
-                          last_reason());
-        X509_free(ca);
-    }
-
-    if (n == 0)
-        err = km_fail(error, KM_ERR_TLS, "%s: contains no certificate", path);
-    BIO_free(file);
-    return err;
+    ERR_clear_error();
+    if (faccessat(AT_FDCWD, tls->key_path, R_OK, AT_EACCESS) != 0)
+        return km_fail(error, KM_ERR_IO,
+                       "%s has a new key, but this process cannot read %s: %s; reload or restart "
+                       "the application, or keep the key with `keymoot pki renew`",
+                       tls->cert.path, tls->key_path, strerror(errno));
+    return read_key(tls->ctx, tls->key_path, error);
 }
 
 /* --- the context --- */
@@ -337,9 +397,11 @@ static SSL_CTX *new_context(bool is_server)
     return ctx;
 }
 
-static enum km_err check_self(struct km_tls *tls, X509 *leaf, const char *path,
-                              struct km_error *error)
+static enum km_err check_self(struct km_tls *tls, struct km_error *error)
 {
+    X509 *leaf = SSL_CTX_get0_certificate(tls->ctx);
+    const char *path = tls->cert.path;
+
     if (km_identity_of(leaf, &tls->self) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY,
                        "%s: must contain exactly one URI spiffe://<cluster>/<role>/<name>", path);
@@ -349,63 +411,177 @@ static enum km_err check_self(struct km_tls *tls, X509 *leaf, const char *path,
     if (tls->is_server && tls->self.role != KM_ROLE_SERVER)
         return km_fail(error, KM_ERR_IDENTITY, "%s: a %s's certificate, not a server's", path,
                        km_role_text(tls->self.role));
-    if (tls->self.not_after < (long long)time(NULL))
-        km_log(KM_LOG_WARN, "%s: certificate has expired and will be refused; renew it", path);
     return KM_OK;
+}
+
+/* Returns a km_tls that lacks its certificate files and context, or NULL if out of memory. */
+static struct km_tls *allocate(const char *cluster, const char *key_path, bool is_server)
+{
+    struct km_tls *tls = calloc(1, sizeof(*tls));
+    if (!tls)
+        return NULL;
+
+    atomic_init(&tls->refs, 1);
+    tls->is_server = is_server;
+    snprintf(tls->cluster, sizeof(tls->cluster), "%s", cluster);
+    tls->key_path = strdup(key_path);
+    if (tls->key_path)
+        return tls;
+
+    free(tls);
+    return NULL;
+}
+
+/* Makes the context from the certificate files in `tls`. `previous` is as in use_key. */
+static enum km_err set_up(struct km_tls *tls, const struct km_tls *previous, struct km_error *error)
+{
+    enum km_err err = KM_OK;
+
+    ERR_clear_error();
+    tls->ctx = new_context(tls->is_server);
+    tls->bio = frame_method();
+    if (!tls->ctx || !tls->bio)
+        err = km_fail(error, KM_ERR_TLS, "cannot set up TLS 1.3: %s", last_reason());
+
+    if (!err)
+        err = use_certificates(tls, error);
+    if (!err)
+        err = check_self(tls, error);
+    if (!err)
+        err = use_key(tls, previous, error);
+    if (!err)
+        err = use_trust(tls, error);
+
+    ERR_clear_error();
+    return err;
+}
+
+/* Hands `tls` over to `*ret`, or frees it after an error. */
+static enum km_err finish(struct km_tls *tls, enum km_err err, struct km_tls **ret)
+{
+    if (err)
+        km_tls_unref(tls);
+    else
+        *ret = tls;
+    return err;
 }
 
 enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *key_path,
                        const char *ca_path, bool is_server, struct km_tls **ret,
                        struct km_error *error)
 {
-    enum km_err err;
-    X509 *leaf = NULL;
-    struct km_tls *tls = calloc(1, sizeof(*tls));
+    if (strlen(cluster) > KM_NAME_MAX)
+        return km_fail(error, KM_ERR_IDENTITY, "cluster name is longer than %d bytes", KM_NAME_MAX);
 
+    struct km_tls *tls = allocate(cluster, key_path, is_server);
     if (!tls)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    atomic_init(&tls->refs, 1);
-    tls->is_server = is_server;
-    ERR_clear_error();
-    if ((size_t)snprintf(tls->cluster, sizeof(tls->cluster), "%s", cluster) >=
-        sizeof(tls->cluster)) {
-        err = km_fail(error, KM_ERR_IDENTITY, "cluster name is longer than %d bytes", KM_NAME_MAX);
-        goto out;
-    }
+    enum km_err err = read_pem(cert_path, &tls->cert, error);
+    if (!err)
+        err = read_pem(ca_path, &tls->ca, error);
+    if (!err)
+        err = set_up(tls, NULL /* previous */, error);
 
-    tls->ctx = new_context(is_server);
-    tls->bio = frame_method();
-    if (!tls->ctx || !tls->bio) {
-        err = km_fail(error, KM_ERR_TLS, "cannot set up TLS 1.3: %s", last_reason());
-        goto out;
-    }
-
-    err = read_certificates(tls->ctx, cert_path, &leaf, error);
-    if (err != KM_OK)
-        goto out;
-
-    err = check_self(tls, leaf, cert_path, error);
-    if (err != KM_OK)
-        goto out;
-
-    err = read_key(tls->ctx, key_path, error);
-    if (err != KM_OK)
-        goto out;
-
-    err = read_trust(tls->ctx, ca_path, is_server, error);
-    if (err != KM_OK)
-        goto out;
-
-    *ret = tls;
-    tls = NULL;
-
-out:
-    X509_free(leaf);
-    km_tls_unref(tls);
-    ERR_clear_error();
-    return err;
+    if (!err && tls->self.not_after < (long long)time(NULL))
+        km_log(KM_LOG_WARN, "%s: certificate has expired and will be refused; renew it", cert_path);
+    return finish(tls, err, ret);
 }
+
+enum km_err km_tls_new_client_side(const struct km_tls *tls, struct km_tls **ret,
+                                   struct km_error *error)
+{
+    struct km_tls *client = allocate(tls->cluster, tls->key_path, false /* is_server */);
+    if (!client)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    enum km_err err = copy_pem(&tls->cert, &client->cert, error);
+    if (!err)
+        err = copy_pem(&tls->ca, &client->ca, error);
+    if (!err)
+        err = set_up(client, tls, error);
+    return finish(client, err, ret);
+}
+
+/* --- reloading --- */
+
+/* Verifies the endpoint's own certificate with its own CA file. Returns an X509_V_ code. */
+static int verify_self(const struct km_tls *tls, unsigned long flags)
+{
+    X509_STORE_CTX *store = X509_STORE_CTX_new();
+    STACK_OF(X509) *chain = NULL;
+    int code = X509_V_ERR_OUT_OF_MEM;
+
+    SSL_CTX_get0_chain_certs(tls->ctx, &chain);
+    if (store && X509_STORE_CTX_init(store, SSL_CTX_get_cert_store(tls->ctx),
+                                     SSL_CTX_get0_certificate(tls->ctx), chain) == 1) {
+        X509_STORE_CTX_set_flags(store, flags);
+        code = X509_verify_cert(store) == 1 ? X509_V_OK : X509_STORE_CTX_get_error(store);
+    }
+
+    X509_STORE_CTX_free(store);
+    ERR_clear_error();
+    return code;
+}
+
+/* Refuses files that would stop a working endpoint. */
+static enum km_err check_successor(const struct km_tls *tls, const struct km_tls *old,
+                                   bool may_change_identity, struct km_error *error)
+{
+    X509 *leaf = SSL_CTX_get0_certificate(tls->ctx);
+    const char *path = tls->cert.path;
+
+    if (!may_change_identity && strcmp(tls->self.uri, old->self.uri) != 0)
+        return km_fail(error, KM_ERR_IDENTITY, "%s is the certificate of %s, expected %s", path,
+                       tls->self.uri, old->self.uri);
+    if (X509_cmp_current_time(X509_get0_notAfter(leaf)) < 0)
+        return km_fail(error, KM_ERR_TLS, "%s has expired", path);
+    if (X509_cmp_current_time(X509_get0_notBefore(leaf)) > 0)
+        return km_fail(error, KM_ERR_TLS, "%s is not valid yet", path);
+
+    /* A client's CA file need not contain its own CA. But if it did, then a file is now truncated
+     * or wrong, or only one of the two has been replaced so far. */
+    int code = verify_self(tls, 0);
+    if (code != X509_V_OK && verify_self(old, X509_V_FLAG_NO_CHECK_TIME) == X509_V_OK)
+        return km_fail(error, KM_ERR_TLS, "%s cannot be verified with %s: %s", path, tls->ca.path,
+                       X509_verify_cert_error_string(code));
+
+    return KM_OK;
+}
+
+static enum km_err load_successor(const struct km_tls *old, bool may_change_identity,
+                                  struct km_tls **ret, struct km_error *error)
+{
+    struct km_tls *tls = allocate(old->cluster, old->key_path, old->is_server);
+    if (!tls)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    enum km_err err = update_pem(&old->cert, &tls->cert, error);
+    if (!err)
+        err = update_pem(&old->ca, &tls->ca, error);
+    if (!err)
+        err = set_up(tls, old, error);
+    if (!err)
+        err = check_successor(tls, old, may_change_identity, error);
+    return finish(tls, err, ret);
+}
+
+struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity)
+{
+    struct km_error error = {0};
+    struct km_tls *successor = NULL;
+
+    if (!has_changed(&tls->cert) && !has_changed(&tls->ca))
+        return NULL;
+
+    uint64_t stamp = km_file_stamp(tls->cert.path) + km_file_stamp(tls->ca.path);
+    if (load_successor(tls, may_change_identity, &successor, &error) != KM_OK &&
+        atomic_exchange(&tls->warned_stamp, stamp) != stamp)
+        km_log(KM_LOG_WARN, "keeping the previous certificates: %s", error.reason);
+    return successor;
+}
+
+/* --- references --- */
 
 struct km_tls *km_tls_ref(struct km_tls *tls)
 {
@@ -420,6 +596,11 @@ void km_tls_unref(struct km_tls *tls)
 
     SSL_CTX_free(tls->ctx);
     BIO_meth_free(tls->bio);
+    free(tls->cert.path);
+    free(tls->cert.data);
+    free(tls->ca.path);
+    free(tls->ca.data);
+    free(tls->key_path);
     free(tls);
 }
 

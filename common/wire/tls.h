@@ -9,6 +9,14 @@
 
 #include <stdatomic.h>
 
+/* A certificate file as it was read. The content is kept in case the file becomes unreadable. */
+struct km_pem_file {
+    char *path;
+    uint64_t stamp; /* km_file_stamp */
+    uint8_t *data;
+    size_t len;
+};
+
 struct km_tls {
     atomic_int refs;
     SSL_CTX *ctx;
@@ -16,6 +24,10 @@ struct km_tls {
     char cluster[KM_NAME_MAX + 1];
     struct km_identity self;
     bool is_server;
+    struct km_pem_file cert;
+    struct km_pem_file ca;
+    char *key_path;
+    _Atomic uint64_t warned_stamp; /* of the last renewed files that could not be used */
 };
 
 /* The data of the frame BIO: the incoming frame (borrowed) and the outgoing frame (owned). */

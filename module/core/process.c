@@ -12,6 +12,7 @@
 #include "module/core/process.h"
 
 #include "common/util/clock.h"
+#include "common/util/file.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
 #include "module/core/handle.h"
@@ -19,13 +20,16 @@
 #include "module/core/remote.h"
 #include "module/core/token_list.h"
 
+#include <errno.h>
 #include <limits.h>
 #include <linux/futex.h>
 #include <openssl/crypto.h>
 #include <openssl/ssl.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -37,12 +41,17 @@
  * while a thread of that process runs reset_after_fork. */
 static atomic_int owner_pid;
 
-/* Serializes C_Initialize and C_Finalize. The four variables below change only under this lock. */
+/* Serializes C_Initialize and C_Finalize. The variables below change only under this lock. */
 static pthread_mutex_t starting = PTHREAD_MUTEX_INITIALIZER;
 static atomic_bool is_started;
 static atomic_uint_fast64_t n_starts;
 static bool is_inherited; /* it was the parent process that called C_Initialize */
 static bool is_prepared;  /* OpenSSL and the fork handlers are set up */
+
+/* The configuration in use. */
+static char conf_name[PATH_MAX]; /* as in KEYMOOT_CONF */
+static char conf_path[PATH_MAX]; /* the same, made absolute */
+static uint64_t conf_stamp;      /* its km_file_stamp when it was read */
 
 /* Lets C_Finalize wake the threads in km_process_wait. */
 static struct {
@@ -101,51 +110,99 @@ void km_process_leave(bool *is_inside)
         km_fork_barrier_leave();
 }
 
-/* Sets up OpenSSL, reads the configuration and creates the client, each only once. OpenSSL must
- * neither register an exit handler in the application nor load its configuration file. */
+/* A child may lose the right to read a renewed key, and a parent such as nginx's master process may
+ * make no calls, so the parent loads the key for its children. */
+static void before_fork(void)
+{
+    km_fork_barrier_close();
+    if (km_remote_client())
+        km_client_reload_certificates(km_remote_client(), false /* may_change_identity */);
+}
+
+/* OpenSSL must neither register an exit handler in the application nor load its configuration
+ * file. */
 static CK_RV prepare(void)
 {
-    struct km_client_conf conf;
-    const char *path = secure_getenv("KEYMOOT_CONF");
-    struct km_error error = {0};
-    enum km_err err;
+    if (is_prepared)
+        return CKR_OK;
 
-    if (!is_prepared) {
-        if (!OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) ||
-            !km_local_init())
-            return CKR_HOST_MEMORY;
-        if (pthread_atfork(km_fork_barrier_close, km_fork_barrier_open, detect_fork) != 0)
-            return CKR_HOST_MEMORY;
-        is_prepared = true;
+    if (km_log_open(LOG_NAME, "stderr", KM_LOG_WARN) != KM_OK ||
+        !OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) ||
+        !km_local_init())
+        return CKR_HOST_MEMORY;
+    if (pthread_atfork(before_fork, km_fork_barrier_open, detect_fork) != 0)
+        return CKR_HOST_MEMORY;
+
+    is_prepared = true;
+    return CKR_OK;
+}
+
+/* Reads the configuration in `path` and replaces the client. */
+static enum km_err load_conf(const char *path, struct km_error *error)
+{
+    struct km_client_conf conf;
+    struct km_client *client = NULL;
+    uint64_t stamp = km_file_stamp(path);
+
+    enum km_err err = km_client_conf_read(path, &conf, error);
+    if (err)
+        return err;
+
+    bool allows_sha1 = conf.sha1_signatures;
+    err = km_log_open(LOG_NAME, conf.log ? conf.log : "stderr", conf.log_level);
+    if (err)
+        km_error_set(error, "%s: log: %s", path, km_err_text(err));
+    else
+        err = km_client_new(&conf, km_remote_client(), &client, error);
+    if (err) {
+        km_client_conf_fini(&conf);
+        return err;
     }
 
-    if (km_remote_client)
-        return CKR_OK;
-    if (!path || path[0] == '\0')
-        path = CONF_DEFAULT;
+    km_remote_set_client(client);
+    km_mech_allow_sha1_signatures(allows_sha1);
+    conf_stamp = stamp;
 
-    err = km_log_open(LOG_NAME, "stderr", KM_LOG_WARN);
-    if (err != KM_OK)
-        goto out;
+    km_module_lock();
+    km_token_table_forget();
+    km_module_unlock();
+    return KM_OK;
+}
 
-    err = km_client_conf_read(path, &conf, &error);
-    if (err != KM_OK)
-        goto out;
-    km_mech_allow_sha1_signatures(conf.sha1_signatures);
+/* An unchanged configuration keeps its client, which knows the servers that joined since. */
+static void reload_conf(void)
+{
+    struct km_error error = {0};
+    uint64_t stamp = km_file_stamp(conf_path);
 
-    err = km_log_open(LOG_NAME, conf.log ? conf.log : "stderr", conf.log_level);
-    if (err == KM_OK)
-        err = km_client_new(&conf, &km_remote_client, &error);
-    if (err != KM_OK)
-        km_client_conf_fini(&conf);
+    if (stamp != 0 && stamp != conf_stamp && load_conf(conf_path, &error) != KM_OK)
+        km_log(KM_LOG_WARN, "keeping the previous configuration: %s", error.reason);
+}
 
-out:
-    if (err == KM_OK)
-        return CKR_OK;
+static enum km_err configure(struct km_error *error)
+{
+    const char *name = secure_getenv("KEYMOOT_CONF");
+    bool has_name = name && name[0] != '\0';
+    char path[PATH_MAX];
 
-    km_log(KM_LOG_ERROR, "C_Initialize: %s",
-           error.reason[0] != '\0' ? error.reason : km_err_text(err));
-    return err == KM_ERR_NOMEM ? CKR_HOST_MEMORY : CKR_GENERAL_ERROR;
+    /* A daemon may have cleared its environment or changed its directory since the first call. */
+    if (km_remote_client() && (!has_name || strcmp(name, conf_name) == 0)) {
+        reload_conf();
+        return KM_OK;
+    }
+
+    if (!has_name)
+        name = CONF_DEFAULT;
+    if (!km_path_absolute(name, path))
+        return km_fail(error, KM_ERR_IO, "%s: %s", name, strerror(errno));
+
+    enum km_err err = load_conf(path, error);
+    if (err)
+        return err;
+
+    snprintf(conf_name, sizeof(conf_name), "%s", name);
+    snprintf(conf_path, sizeof(conf_path), "%s", path);
+    return KM_OK;
 }
 
 static bool is_any(const struct km_object_entry *object, const void *arg)
@@ -188,6 +245,14 @@ static CK_RV start(void)
     if (rv != CKR_OK)
         return rv;
 
+    struct km_error error = {0};
+    enum km_err err = configure(&error);
+    if (err)
+        return KM_LOG_FAILURE(err == KM_ERR_NOMEM ? CKR_HOST_MEMORY : CKR_GENERAL_ERROR,
+                              "C_Initialize: %s", error.reason);
+
+    km_client_reload_certificates(km_remote_client(), true /* may_change_identity */);
+
     km_module_lock();
     km_token_table_reset_events();
     forget_sessions(); /* a child that calls C_Initialize drops what it inherited */
@@ -222,7 +287,7 @@ static CK_RV stop(void)
     forget_sessions();
     km_token_table.listed_ms = INT64_MIN;
     km_module_unlock();
-    km_client_disconnect(km_remote_client);
+    km_client_disconnect(km_remote_client());
     return CKR_OK;
 }
 

@@ -22,7 +22,8 @@ CK_RV km_process_enter(bool *ret_is_inside);
 /* The last step of a C_ function: leaves the fork barrier if `*is_inside`. */
 void km_process_leave(bool *is_inside);
 
-/* Implements C_Initialize. The configuration is read on the first successful call only. Errors:
+/* Implements C_Initialize. It reads the configuration again if the file has changed, and keeps the
+ * previous one if the file is now out of reach or invalid. Errors:
  * CKR_CRYPTOKI_ALREADY_INITIALIZED, CKR_HOST_MEMORY, CKR_GENERAL_ERROR (the cause is logged). */
 CK_RV km_process_start(void);
 

@@ -20,13 +20,15 @@
 #include "module/core/token_list.h"
 
 #include <inttypes.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #define WINDOW_MAX 256
 
-struct km_client *km_remote_client;
+static _Atomic(struct km_client *) client;
+static atomic_uint n_calls; /* in progress on `client` or an earlier one */
 
 static struct {
     pthread_mutex_t lock;
@@ -42,8 +44,23 @@ static struct {
     bool is_done[WINDOW_MAX]; /* for the numbers above `acked`, indexed by number % WINDOW_MAX */
 } changes = {.lock = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
 
+struct km_client *km_remote_client(void)
+{
+    return client;
+}
+
+void km_remote_set_client(struct km_client *next)
+{
+    struct km_client *previous = atomic_exchange(&client, next);
+
+    /* A call can outlast C_Finalize, for example in C_WaitForSlotEvent. Its client is leaked. */
+    if (n_calls == 0)
+        km_client_free(previous);
+}
+
 void km_remote_after_fork(void)
 {
+    n_calls = 0;
     memset(&changes, 0, sizeof(changes));
     changes.lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     changes.changed = (pthread_cond_t)PTHREAD_COND_INITIALIZER;
@@ -145,9 +162,11 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
                           Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     Kmw__Reply *reply = NULL;
-    enum km_err err = km_client_call(km_remote_client, request, true /* retryable */, &reply);
     CK_RV rv;
 
+    n_calls++;
+    enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
+    n_calls--;
     if (err != KM_OK)
         return km_err_rv(err); /* the client has logged the cause */
 

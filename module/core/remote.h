@@ -16,8 +16,12 @@
  * counted again. */
 #define KM_ATTEMPT_LEN 16
 
-/* The client through which all requests go. The first C_Initialize sets it; it is never freed. */
-extern struct km_client *km_remote_client;
+/* Returns the client through which all requests go; NULL before the first C_Initialize. It is
+ * borrowed until km_remote_set_client. */
+struct km_client *km_remote_client(void);
+
+/* Takes ownership of `client` and disposes of the previous one. For C_Initialize only. */
+void km_remote_set_client(struct km_client *client);
 
 enum km_remote_kind {
     KM_REMOTE_READ,      /* does not change replicated state */

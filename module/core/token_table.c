@@ -105,6 +105,21 @@ static void mark_events(void)
     km_token_table.has_baseline = true;
 }
 
+void km_token_table_forget(void)
+{
+    for (size_t i = 0; i < km_token_table.n_tokens; i++) {
+        struct km_token_entry *token = km_token_table.tokens[i];
+
+        if (token->info)
+            kmw__token_info__free_unpacked(token->info, NULL);
+        token->info = NULL;
+        token->is_listed = false;
+        token->has_fetched_mechanisms = false;
+    }
+
+    km_token_table.listed_ms = INT64_MIN;
+}
+
 void km_token_table_reset_events(void)
 {
     for (size_t i = 0; i < km_token_table.n_tokens; i++)

@@ -72,6 +72,9 @@ struct km_token_entry *km_token_table_find(CK_SLOT_ID slot);
  * slot events. Errors: CKR_DEVICE_ERROR for a malformed list, CKR_HOST_MEMORY. */
 CK_RV km_token_table_merge(Kmw__TokenListReply *list);
 
+/* Forgets what the servers have said about the tokens, because the configuration has changed. */
+void km_token_table_forget(void);
+
 /* Discards pending slot events. The next list causes none. */
 void km_token_table_reset_events(void);
 

@@ -5,6 +5,7 @@
  */
 #include "server/service/master_keys.h"
 
+#include "common/util/file.h"
 #include "server/backend/backend.h"
 #include "server/backend/secret_source.h"
 
@@ -13,7 +14,6 @@
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #define NO_VERSION UINT64_MAX
@@ -86,13 +86,8 @@ static bool is_missing(const char *source)
 static uint64_t file_stamp(const char *source)
 {
     char path[PATH_MAX];
-    struct stat st;
 
-    if (!km_source_path(source, path) || stat(path, &st) != 0)
-        return 0;
-
-    uint64_t changed_ns = (uint64_t)st.st_ctim.tv_sec * 1000000000 + (uint64_t)st.st_ctim.tv_nsec;
-    return changed_ns + st.st_ino + (uint64_t)st.st_size;
+    return km_source_path(source, path) ? km_file_stamp(path) : 0;
 }
 
 static struct km_key_file read_file(const char *source, const char *cluster,

@@ -88,7 +88,7 @@ struct km_client *km_server_client_new(const struct km_server_credentials *conf,
     snprintf(client.servers[0].address, sizeof(client.servers[0].address), "%s", address);
 
     bool has_memory = client.cluster && client.certificate && client.key && client.ca;
-    if (!has_memory || km_client_new(&client, &ret, &error))
+    if (!has_memory || km_client_new(&client, NULL /* previous */, &ret, &error))
         km_client_conf_fini(&client);
     return ret;
 }

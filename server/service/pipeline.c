@@ -95,8 +95,8 @@ static enum km_flow authenticate(struct km_call *call)
     if (identity->role == KM_ROLE_SERVER &&
         !km_replica_is_member_certificate(call->service->replica, identity))
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
-                          "no member uses this server certificate; if it was just renewed, send "
-                          "its server SIGHUP");
+                          "no member uses this server certificate; if it was just renewed, see "
+                          "its server's log");
 
     struct km_policy_request request = {.action = call->action, .is_preliminary = true};
     struct km_decision decision = km_call_decide(call, &request);

@@ -7,6 +7,7 @@
 
 #include <dlfcn.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -64,6 +65,12 @@ static CK_RV run(const char *command)
         return log_in_from_child();
     if (strcmp(command, "generate") == 0)
         return generate();
+    if (strcmp(command, "initialize") == 0)
+        return p11->C_Initialize(NULL);
+    if (strcmp(command, "finalize") == 0)
+        return p11->C_Finalize(NULL);
+    if (strcmp(command, "clear-environment") == 0)
+        return clearenv() == 0 ? CKR_OK : CKR_FUNCTION_FAILED;
     if (strcmp(command, "reinitialize") == 0 && p11->C_Finalize(NULL) == CKR_OK)
         return p11->C_Initialize(NULL);
 

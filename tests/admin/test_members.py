@@ -2,7 +2,6 @@
 """Members are bound to their keys, and a removed server's certificate is worthless."""
 
 import os
-import signal
 import ssl
 import struct
 import time
@@ -130,7 +129,6 @@ class Servers(MembersTest):
         wait_until(names_the_cause, "replace reports the revoked certificate")
 
         reissue(cluster, self.c)
-        self.c.process.send_signal(signal.SIGHUP)
         for _ in range(2):
             self.assertIn("server c (4) is a voter", cluster.run(*REPLACE_C, "--yes"))
 
@@ -184,10 +182,9 @@ class Servers(MembersTest):
                 application.run("login")
         self.assertIn("hedging with a second server", application.log()[before:])
 
-    def test_certificates_get_new_keys_by_sighup_or_restart(self):
+    def test_certificates_get_new_keys_while_running_or_stopped(self):
         cluster = self.cluster
         reissue(cluster, self.c, keep_as="first")
-        self.c.process.send_signal(signal.SIGHUP)
         wait_until_bound(cluster)
         self.assert_not_a_member(cluster.connect("server/first"))
 
@@ -226,7 +223,6 @@ class HsmChecks(ClusterTest):
 
         for server in cluster.servers:
             reissue(cluster, server)
-            server.process.send_signal(signal.SIGHUP)
         wait_until_bound(cluster)
 
         self.assert_ok(user.encrypt(user.generate_aes()))

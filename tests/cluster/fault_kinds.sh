@@ -395,14 +395,14 @@ hsm_off() {
 }
 
 # cert expired|ends|foreign|renewed: replaces the server's certificate. With "ends", the new one
-# expires a second later.
+# expires three seconds later.
 cert_on() {
     local pki=$c/pki
     cp "$pki/$1.crt" "$scratch/$1.crt.kept"
     cp "$pki/$1.key" "$scratch/$1.key.kept"
     case $2 in
     ends)
-        issue_expired server "$1" "$(date -u -d '1 second' +%Y%m%d%H%M%SZ)" &&
+        issue_expired server "$1" "$(date -u -d '3 seconds' +%Y%m%d%H%M%SZ)" &&
             mv "$scratch/$1.crt" "$scratch/$1.key" "$pki"
         ;;
     expired) issue_expired server "$1" && mv "$scratch/$1.crt" "$scratch/$1.key" "$pki" ;;

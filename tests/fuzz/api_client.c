@@ -30,14 +30,21 @@ void km_client_conf_fini(struct km_client_conf *conf)
     (void)conf;
 }
 
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
-                          struct km_error *error)
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previous,
+                          struct km_client **ret, struct km_error *error)
 {
     (void)conf, (void)error;
     if (identity.name[0] == '\0')
         assert(km_identity_parse("spiffe://loop/client/app", &identity) == KM_OK);
+    (void)previous;
     *ret = &client;
     return KM_OK;
+}
+
+void km_client_reload_certificates(struct km_client *c, bool may_change_identity)
+{
+    (void)c;
+    (void)may_change_identity;
 }
 
 void km_client_disconnect(struct km_client *c)

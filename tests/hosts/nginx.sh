@@ -110,8 +110,74 @@ nginx_with_the_engine_loses_no_handshake() {
     nginx_scenario engine off
 }
 
+# restart_servers_ahead DAYS: restarts the servers with their clocks set ahead, which makes
+# certificates expire.
+restart_servers_ahead() {
+    local name
+    cluster_stop "$scratch/c"
+    printf '00000001 wall shift:%d 1\n' $(($1 * 86400 * 1000)) >"$scratch/clock"
+    truncate -s 4096 "$scratch/clock"
+    for name in $(cluster_names "$scratch/c"); do
+        LD_PRELOAD=$build/tests/cluster/fault_injector.so FAULT_INJECTOR_FILE=$scratch/clock \
+            ASAN_OPTIONS=${ASAN_OPTIONS:-}:verify_asan_link_order=0 \
+            cluster_start "$scratch/c" "$name"
+    done
+    cluster_wait "$scratch/c"
+}
+
+nginx_answers() {
+    for _ in 1 2 3 4 5; do
+        https "$web" "$scratch/etc/ec.crt" || fail_with_log "$scratch/nginx/error.log" "$1"
+    done
+}
+
+nginx_warns_of_the_new_key() {
+    https "$web" "$scratch/etc/ec.crt" || : >"$scratch/nginx/failed"
+    grep -q 'has a new key, but this process cannot read' "$scratch/nginx/"{error,start}.log
+}
+
+# nginx_renewal provider|engine: the workers run as www-data and cannot read app.key.
+nginx_renewal() {
+    local etc=$scratch/etc pki=$scratch/c/pki workers pid
+    trap 'nginx_stop; cluster_stop "$scratch/c"; start_all_servers' EXIT
+
+    "$bin/keymoot" pki renew "$etc/app.crt" --dir "$pki" --days 1 >/dev/null
+    nginx_start "$1" on
+    workers=$(pgrep -P "$nginx_pid")
+    ! as www-data test -r "$etc/app.key" || fail "the workers can read the key"
+
+    "$bin/keymoot" pki renew "$etc/app.crt" --dir "$pki" --days 3 >/dev/null
+    restart_servers_ahead 2
+    nginx_answers "the workers did not use the renewed certificate"
+
+    "$bin/keymoot" pki issue --dir "$pki" --role client --name app --out "$etc/app" --force \
+        >/dev/null
+    wait_until nginx_warns_of_the_new_key
+    [ ! -e "$scratch/nginx/failed" ] || fail "a handshake failed while the new key was unreadable"
+    [ "$(pgrep -P "$nginx_pid")" = "$workers" ] || fail "a worker was replaced"
+
+    kill -HUP "$nginx_pid"
+    for pid in $workers; do wait_until test ! -e "/proc/$pid"; done
+    restart_servers_ahead 4
+    nginx_answers "the new workers did not use the new key"
+}
+
+nginx_with_the_provider_survives_certificate_renewals() {
+    needs nginx-light nginx
+    needs_provider
+    nginx_renewal provider
+}
+
+nginx_with_the_engine_survives_certificate_renewals() {
+    needs nginx-light nginx
+    needs_engine
+    nginx_renewal engine
+}
+
 tests_nginx=(
     nginx_with_the_provider_loses_no_handshake
     nginx_as_a_daemon_with_a_key_cache_loses_no_handshake
     nginx_with_the_engine_loses_no_handshake
+    nginx_with_the_provider_survives_certificate_renewals
+    nginx_with_the_engine_survives_certificate_renewals
 )

@@ -328,13 +328,25 @@ void km_client_conf_fini(struct km_client_conf *conf)
     (void)conf;
 }
 
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
-                          struct km_error *error)
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previous,
+                          struct km_client **ret, struct km_error *error)
 {
     (void)conf;
     (void)error->reason;
+    (void)previous;
     *ret = &client;
     return KM_OK;
+}
+
+void km_client_reload_certificates(struct km_client *c, bool may_change_identity)
+{
+    (void)c;
+    (void)may_change_identity;
+}
+
+void km_client_free(struct km_client *c)
+{
+    (void)c;
 }
 
 void km_client_disconnect(struct km_client *c)

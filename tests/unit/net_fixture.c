@@ -286,7 +286,7 @@ struct km_client *net_client_with_timeout(const char *who, struct net_server *se
                  servers[i].port);
     }
 
-    enum km_err err = km_client_new(&conf, &client, &error);
+    enum km_err err = km_client_new(&conf, NULL /* previous */, &client, &error);
     if (err != KM_OK)
         fprintf(stderr, "%s\n", error.reason);
     assert(err == KM_OK);

@@ -652,6 +652,11 @@ static void a_renewed_certificate_is_loaded_and_a_broken_one_is_ignored(void **s
     km_client_disconnect(client);
     server.n_calls = 0;
     assert_int_equal(net_random(client, 32), KM_OK);
+    net_assert_identity(&server, "spiffe://c1/client/first");
+
+    km_client_reload_certificates(client, true /* may_change_identity */);
+    server.n_calls = 0;
+    assert_int_equal(net_random(client, 32), KM_OK);
     net_assert_identity(&server, "spiffe://c1/client/second");
 
     assert_int_equal(truncate(pki_path(&net_fixture.pki, "renew", "crt", path), 100), 0);

@@ -1,0 +1,204 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Running applications and servers pick up renewed certificates, and C_Initialize client.conf."""
+
+import os
+import re
+import shutil
+import subprocess
+from types import SimpleNamespace
+
+from fixture import BUILD, ClusterTest, master_key, members, slow, wait_until
+from fixture.application import Application
+from fixture.clock import DAY, Clock
+
+KEEPING = "keeping the previous certificates"
+RELOADED = "reloaded the certificates"
+
+
+class ReloadTest(ClusterTest):
+    """The application's first certificate lasts one day. Its files are in `self.files`."""
+
+    def start(self, size=1):
+        self.cluster = self.start_cluster(size)
+        self.cluster.new_token()
+        self.ca_dir = self.cluster.directory / "pki"
+
+        self.files = self.cluster.directory / "current"
+        self.files.symlink_to(self.new_files("first", days=1))
+        self.cert, self.key, self.ca = (self.files / x for x in ("app.crt", "app.key", "ca.crt"))
+
+        self.app = Application(self.cluster, certificate=self.cert, key=self.key, ca=self.ca)
+        self.addCleanup(self.app.close)
+        self.app.run("login", "generate")
+
+    def pki(self, *arguments, days_ahead=0, ca_dir=None):
+        """Runs `keymoot pki` with its clock set ahead."""
+        command = SimpleNamespace(directory=self.cluster.directory, environment=dict(os.environ))
+        Clock(command).set_offset(days_ahead * DAY)
+        arguments = [BUILD / "keymoot", "pki", *arguments, "--dir", ca_dir or self.ca_dir]
+        subprocess.run(arguments, env=command.environment, check=True, capture_output=True)
+
+    def new_files(self, directory, days=365, name="app", ca_dir=None):
+        """Returns a new directory with a certificate for a new key, that key, and its CA."""
+        directory = self.cluster.directory / directory
+        directory.mkdir()
+        options = ["--role", "client", "--name", name, "--days", str(days)]
+        self.pki("issue", *options, "--out", directory / "app", ca_dir=ca_dir)
+        shutil.copy((ca_dir or self.ca_dir) / "ca.crt", directory)
+        return directory
+
+    def renewed(self, *options, days_ahead=0):
+        """Returns the text of a renewed certificate, without installing it."""
+        copy = shutil.copy(self.cert, self.cluster.directory / "renewed.crt")
+        self.pki("renew", copy, *options, days_ahead=days_ahead)
+        return copy.read_text()
+
+    def new_ca(self):
+        directory = self.cluster.directory / "new-pki"
+        self.pki("init", "--cluster", "quickstart", ca_dir=directory)
+        return directory
+
+    def expire_first_certificate(self):
+        for server in self.cluster.servers:
+            Clock(server).set_offset(2 * DAY)
+        self.cluster.restart()
+
+    def use_until_logged(self, text):
+        def is_logged():
+            self.app.run("generate")
+            return text in self.app.log()
+
+        wait_until(is_logged, f"the application logs '{text}'")
+
+
+class Certificates(ReloadTest):
+    def test_a_renewed_certificate_needs_no_other_file(self):
+        self.start()
+        self.key.unlink()
+        self.ca.unlink()
+        self.pki("renew", self.cert)
+
+        self.expire_first_certificate()
+        self.app.run("generate")
+        self.assertNotIn(KEEPING, self.app.log())
+
+    @slow
+    def test_a_new_key_behind_a_symbolic_link_replaces_open_connections(self):
+        self.start()
+        link = self.cluster.directory / "next"
+        link.symlink_to(self.new_files("second"))
+        link.replace(self.files)
+
+        self.use_until_logged(RELOADED)
+        self.expire_first_certificate()
+        self.app.run("generate")
+
+    def test_unusable_files_leave_the_old_ones_in_use_with_one_warning(self):
+        self.start()
+        cert, ca, good = self.cert.read_text(), self.ca.read_text(), self.renewed()
+        new_key = self.new_files("new-key")
+        foreign_ca = (self.new_ca() / "ca.crt").read_text()
+        cases = [
+            (self.cert, "", "contains no certificate"),
+            (self.cert, good[:300], "app.crt: a certificate is incomplete"),
+            (self.cert, self.renewed("--days", "1", days_ahead=-3), "has expired"),
+            (self.cert, self.renewed(days_ahead=3), "is not valid yet"),
+            (self.cert, (new_key / "app.crt").read_text(), "does not match"),
+            (self.ca, ca + foreign_ca[:300], "ca.crt: a certificate is incomplete"),
+            (self.ca, foreign_ca, "cannot be verified"),
+        ]
+
+        for path, text, reason in cases:
+            self.cert.write_text(cert)
+            path.write_text(text)
+            self.app.run("reinitialize", "login", "reinitialize", "list")
+            self.assertRegex(self.app.log(), f"{KEEPING}: .*{reason}")
+        self.assertEqual(self.app.log().count(KEEPING), len(cases), self.app.log())
+        self.assertNotIn(RELOADED, self.app.log())
+
+    @slow
+    def test_a_new_key_is_used_as_soon_as_it_can_be_read(self):
+        self.start()
+        second = self.new_files("second")
+        self.key.unlink()
+        shutil.copy(second / "app.crt", self.cert)
+        self.use_until_logged("has a new key, but this process cannot read")
+
+        shutil.copy(second / "app.key", self.key)
+        self.expire_first_certificate()
+        self.app.run("generate")
+
+    @slow
+    def test_only_c_initialize_changes_the_identity(self):
+        self.start()
+        shutil.copytree(self.new_files("second", name="nobody"), self.files, dirs_exist_ok=True)
+        self.use_until_logged("expected spiffe://quickstart/client/app")
+
+        self.app.run("reinitialize")
+        self.assertFalse(self.app.succeeds("login"), "this identity sees no token")
+
+    @slow
+    def test_a_login_outlasts_a_new_ca_a_new_master_key_and_new_servers(self):
+        self.start(3)
+        new_ca = self.new_ca()
+        both = (self.ca_dir / "ca.crt").read_text() + (new_ca / "ca.crt").read_text()
+        master_key.rotate(self.cluster)
+        for server in self.cluster.servers:
+            members.replace(self.cluster, server)
+
+        def change_servers(change):
+            before = [server.log().count(RELOADED) for server in self.cluster.servers]
+            change()
+            for server, count in zip(self.cluster.servers, before):
+                wait_until(lambda: server.log().count(RELOADED) > count, "the server reloads")
+
+        def issue_from_new_ca():
+            names = [("server", server.name) for server in self.cluster.servers]
+            for role, name in names + [("operator", "ops")]:
+                options = ["--role", role, "--name", name, "--out", self.ca_dir / name, "--force"]
+                self.pki("issue", *options, ca_dir=new_ca)
+
+        self.ca.write_text(both)
+        change_servers(lambda: (self.ca_dir / "ca.crt").write_text(both))
+        change_servers(issue_from_new_ca)
+        members.wait_until_bound(self.cluster)
+        self.app.run("generate")
+
+        shutil.copytree(self.new_files("second", ca_dir=new_ca), self.files, dirs_exist_ok=True)
+        change_servers(lambda: shutil.copy(new_ca / "ca.crt", self.ca_dir))
+        self.cluster.restart()
+        self.app.run("generate")
+
+    @slow
+    def test_renew_refuses_what_this_ca_did_not_issue(self):
+        self.start()
+        foreign = self.new_files("foreign", ca_dir=self.new_ca()) / "app.crt"
+        self.pki("renew", self.cert)
+
+        for path in (foreign, self.ca_dir / "ca.crt", self.key):
+            before = path.read_text()
+            self.assertRaises(subprocess.CalledProcessError, self.pki, "renew", path)
+            self.assertEqual(path.read_text(), before)
+
+
+class Configuration(ReloadTest):
+    def test_c_initialize_rereads_it_when_it_can(self):
+        self.start()
+        good = self.app.config.read_text()
+        self.key.unlink()
+        self.app.run("clear-environment")
+
+        self.app.config.write_text(re.sub(r"(?m)^a = a ", "wrong-name = a ", good))
+        self.app.run("list", "reinitialize")
+        self.assertFalse(self.app.succeeds("login"))
+
+        self.app.config.write_text(good)
+        self.app.run("reinitialize", "login", "generate")
+
+        self.app.config.unlink()
+        self.app.run("reinitialize", "login")
+        self.assertNotIn("keeping", self.app.log())
+
+        self.app.config.write_text(good[: good.index("[servers]")])
+        self.app.run("reinitialize", "login")
+        self.assertIn("keeping the previous configuration", self.app.log())
