@@ -28,6 +28,8 @@ common_libkmcommon_la_SOURCES = \
 	common/client/client_conf.c \
 	common/client/client_private.h \
 	common/client/client_servers.c \
+	common/client/connector.c \
+	common/client/connector.h \
 	common/client/hedging.c \
 	common/client/hedging.h \
 	common/client/key_routes.c \
@@ -36,6 +38,8 @@ common_libkmcommon_la_SOURCES = \
 	common/client/pool.h \
 	common/client/process_state.c \
 	common/client/process_state.h \
+	common/client/resolver.c \
+	common/client/resolver.h \
 	common/crypto/cert.c \
 	common/crypto/cert.h \
 	common/crypto/ecdsa.c \

@@ -19,6 +19,7 @@
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
 
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -241,13 +242,22 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
 
 /* Records that `conn` failed with `err`, and closes it. */
 static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
-                                              struct km_conn *conn, enum km_err err, bool is_sent,
-                                              bool *ret_is_broken)
+                                              struct km_conn *conn, enum km_err err, bool is_sent)
 {
-    *ret_is_broken = err == KM_ERR_NET || err == KM_ERR_TLS;
+    bool is_broken = err == KM_ERR_NET || err == KM_ERR_TLS;
+
     km_failures_add(&call->failures, conn->server, err, "%s", connection_error_text(conn, err));
-    if (!*ret_is_broken)
+    if (err == KM_ERR_TIMEOUT || conn->sp.sys_errno == ETIMEDOUT)
+        km_pool_clear_unused(call->pool, -1 /* all servers */);
+
+    /* An old connection breaks when the server restarts or a firewall forgets it. The server's
+     * other connections are then broken too, but a new one may work. */
+    if (is_broken && conn->idle_since_ms != 0) {
+        km_pool_clear(call->pool, (int)conn->server);
+        call->tried &= ~(1u << conn->server);
+    } else {
         km_pool_avoid(call->pool, conn->server, 0);
+    }
 
     km_pool_drop(call->pool, conn);
     if (is_sent && (call->is_change || !call->is_retryable))
@@ -259,7 +269,7 @@ static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
  * has arrived by the earlier time `late_at`, it sets `*ret_is_late` and the caller keeps `conn`. */
 static enum km_attempt_result receive_reply(struct km_outgoing_request *call, struct km_conn *conn,
                                             int64_t late_at, int64_t until, Kmw__Reply **ret,
-                                            bool *ret_is_broken, bool *ret_is_late)
+                                            bool *ret_is_late)
 {
     const uint8_t *part = NULL;
     size_t len = 0;
@@ -267,14 +277,13 @@ static enum km_attempt_result receive_reply(struct km_outgoing_request *call, st
     Kmw__Reply *reply = NULL;
     enum km_err err = receive_part(conn, earlier(late_at, until), &part, &len, &has_more);
 
-    *ret_is_broken = false;
     *ret_is_late = err == KM_ERR_TIMEOUT && late_at < until;
     if (*ret_is_late)
         return KM_ATTEMPT_RETRY;
     if (err == KM_OK)
         err = receive_whole_reply(conn, until, part, len, has_more, &reply);
     if (err != KM_OK)
-        return fail_connection(call, conn, err, true /* is_sent */, ret_is_broken);
+        return fail_connection(call, conn, err, true /* is_sent */);
 
     unsigned server = conn->server;
     call->server = server;
@@ -292,29 +301,18 @@ static enum km_attempt_result receive_reply(struct km_outgoing_request *call, st
 
 /* Returns a connection to a server other than that of `first`. Untried servers are preferred,
  * but one that has failed may have recovered, for example after an election. Returns NULL if
- * there is none or if `first` becomes readable. */
+ * there is none yet or if `first` becomes readable. */
 static struct km_conn *hedge_connection(struct km_outgoing_request *call,
                                         const struct km_conn *first)
 {
     unsigned order[KM_SERVERS_MAX];
-    size_t n = call->n_servers;
-    uint32_t tried = call->tried;
+    uint32_t excluded = call->excluded | 1u << first->server;
+    size_t n = km_pool_order(call->pool, call->needs_hsm, call->without_key, excluded | call->tried,
+                             order);
 
-    km_pool_order(call->pool, call->needs_hsm, call->without_key, order);
-    for (size_t k = 0; k < 2 * n && km_sp_is_idle(&first->sp); k++) {
-        unsigned server = order[k % n];
-        bool was_tried = tried & (1u << server);
-        struct km_conn *conn;
-        if (server == first->server || was_tried != (k >= n))
-            continue;
-
-        conn = km_pool_take(call->pool, server);
-        if (conn || km_pool_dial(call->pool, server, -1 /* second */, call->deadline, &first->sp,
-                                 &call->failures, &conn) == KM_OK)
-            return conn;
-    }
-
-    return NULL;
+    n += km_pool_order(call->pool, call->needs_hsm, call->without_key, excluded | ~call->tried,
+                       order + n);
+    return km_connector_connect(&call->connector, order, n, &first->sp);
 }
 
 /* Sends the request to another server and returns that connection, or NULL. */
@@ -323,7 +321,6 @@ static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct
 {
     struct km_conn *conn = hedge_connection(call, first);
     bool is_sent;
-    bool is_broken;
 
     if (!conn)
         return NULL;
@@ -339,7 +336,7 @@ static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct
     if (err == KM_OK)
         return conn;
 
-    *ret = fail_connection(call, conn, err, is_sent, &is_broken);
+    *ret = fail_connection(call, conn, err, is_sent);
     return NULL;
 }
 
@@ -349,35 +346,38 @@ static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_
 {
     enum km_attempt_result outcome = KM_ATTEMPT_RETRY;
     struct km_conn *conns[2] = {first, NULL};
-    bool is_broken;
     bool is_late;
 
     conns[1] = send_hedge(call, first, until, &outcome);
-    while (outcome == KM_ATTEMPT_RETRY && (conns[0] || conns[1])) {
-        if (!conns[0]) { /* only the second connection is left */
-            conns[0] = conns[1];
-            conns[1] = NULL;
-        }
+    while (outcome == KM_ATTEMPT_RETRY && conns[0] && km_now_ms() < until) {
+        int64_t next = earlier(km_now_ms() + NEXT_HEDGE_MS, until);
 
-        int64_t next = !conns[1] ? earlier(km_now_ms() + NEXT_HEDGE_MS, until) : until;
-        int i = km_sp_wait_readable(&conns[0]->sp, conns[1] ? &conns[1]->sp : NULL, next);
-        if (i < 0 && next == until)
-            break;
-        if (i < 0) {
+        if (!conns[1] && km_connector_wait(&call->connector, next, &conns[0]->sp)) {
             conns[1] = send_hedge(call, conns[0], until, &outcome);
             continue;
         }
 
-        struct km_conn *conn = conns[i];
-        conns[i] = NULL;
-        outcome = receive_reply(call, conn, until, until, ret, &is_broken, &is_late);
+        int i = km_sp_wait_readable(&conns[0]->sp, conns[1] ? &conns[1]->sp : NULL, until);
+        if (i < 0)
+            break;
+
+        /* The beginning of one reply must not keep the other from being read. */
+        outcome = receive_reply(call, conns[i], km_now_ms() + 1, until, ret, &is_late);
+        if (is_late)
+            continue;
+
+        if (i == 0) {
+            conns[0] = conns[1];
+            first = NULL;
+        }
+        conns[1] = NULL;
     }
 
     for (int i = 0; i < 2; i++) {
         if (conns[i] && outcome == KM_ATTEMPT_ANSWERED)
-            km_pool_put_pending(call->pool, conns[i], i == 0 /* is_late */);
-        else if (conns[i] && fail_connection(call, conns[i], KM_ERR_TIMEOUT, true /* is_sent */,
-                                             &is_broken) == KM_ATTEMPT_FAILED)
+            km_pool_put_pending(call->pool, conns[i], conns[i] == first /* is_late */);
+        else if (conns[i] && fail_connection(call, conns[i], KM_ERR_TIMEOUT, true /* is_sent */) ==
+                                 KM_ATTEMPT_FAILED)
             outcome = KM_ATTEMPT_FAILED;
     }
 
@@ -430,26 +430,46 @@ static enum km_err send_poll(const struct km_outgoing_request *call, struct km_c
     return send_part(conn, bytes, kmw__request__pack(&request, bytes), false /* has_more */, until);
 }
 
+/* Returns another connection to the server of `waiting`, or NULL. Returns early if the reply on
+ * `waiting` arrives. */
+static struct km_conn *poll_connection(struct km_pool *pool, const struct km_conn *waiting,
+                                       int64_t until)
+{
+    struct km_failures ignored = {0};
+    struct km_connector connector = {.pool = pool, .failures = &ignored, .deadline = &until};
+    struct km_conn *conn;
+
+    do {
+        conn = km_connector_connect(&connector, &waiting->server, 1, &waiting->sp);
+    } while (!conn && km_now_ms() < until && connector.failed == 0 &&
+             km_connector_wait(&connector, until, &waiting->sp));
+
+    km_connector_fini(&connector, false /* has_timed_out */);
+    return conn;
+}
+
 /* Asks, on another connection, whether the request on `waiting` is running. Returns early if its
  * reply arrives. */
 static bool poll_progress(const struct km_outgoing_request *call, const struct km_conn *waiting,
                           int64_t until)
 {
-    struct km_conn *conn = km_pool_take(call->pool, waiting->server);
-    struct km_failures ignored = {0};
+    struct km_conn *conn = poll_connection(call->pool, waiting, until);
     Kmw__Reply *reply = NULL;
     const uint8_t *part;
     size_t len;
     bool has_more;
 
-    if (!conn && km_pool_dial(call->pool, waiting->server, -1 /* second */, until, &waiting->sp,
-                              &ignored, &conn) != KM_OK)
+    if (!conn)
         return false;
 
+    /* If this connection is dead, there must be time left to poll on a new one. */
+    until = earlier(until, km_now_ms() + call->attempt_ms / 3 + conn->rtt_us / 1000);
     if (send_poll(call, conn, until) != KM_OK ||
         km_sp_wait_readable(&conn->sp, &waiting->sp, until) != 0 ||
         receive_part(conn, until, &part, &len, &has_more) != KM_OK || has_more ||
         unpack(part, len, &reply) != KM_OK) {
+        if (km_sp_is_idle(&waiting->sp))
+            km_pool_clear(call->pool, (int)conn->server);
         km_pool_drop(call->pool, conn);
         return false;
     }
@@ -463,55 +483,78 @@ static bool poll_progress(const struct km_outgoing_request *call, const struct k
 /* Waits for the reply until the server has reported no progress for the length of an attempt. */
 static enum km_attempt_result await_slow_reply(struct km_outgoing_request *call,
                                                struct km_conn *conn, int64_t until,
-                                               Kmw__Reply **ret, bool *ret_is_broken)
+                                               Kmw__Reply **ret)
 {
     /* Only the first slow attempt extends the call, so that a request that fails slowly everywhere
-     * ends. */
+     * ends. One attempt that ends without a reply is not counted. */
     bool extends_call = !call->has_progressed;
+    unsigned server = conn->server;
     bool is_late;
 
     for (;;) {
         int64_t next_poll = km_now_ms() + earlier(POLL_MS, call->attempt_ms / 3);
-        enum km_attempt_result outcome =
-            receive_reply(call, conn, next_poll, until, ret, ret_is_broken, &is_late);
 
-        if (!is_late)
-            return outcome;
+        if (km_sp_wait_readable(&conn->sp, NULL, earlier(next_poll, until)) == 0 ||
+            km_now_ms() >= until)
+            break;
         if (km_now_ms() > call->progress_end || !poll_progress(call, conn, until))
             continue;
 
+        /* The request has arrived, and one lost keepalive probe must not abandon it. */
+        km_sp_limit_ack_wait(&conn->sp, false);
         call->has_progressed = true;
         until = km_now_ms() + call->attempt_ms;
         if (extends_call && call->deadline < until + call->attempt_ms)
             call->deadline = until + call->attempt_ms;
     }
+
+    if (call->has_progressed)
+        km_sp_limit_ack_wait(&conn->sp, true);
+
+    enum km_attempt_result outcome = receive_reply(call, conn, until, until, ret, &is_late);
+    if (call->has_progressed && !call->has_lost_slow_attempt && !(call->replied & (1u << server))) {
+        call->has_lost_slow_attempt = true;
+        call->has_progressed = !extends_call;
+    }
+
+    return outcome;
+}
+
+static unsigned hedging_delay_ms(const struct km_outgoing_request *call)
+{
+    enum km_hedging_class class = call->is_read ? KM_HEDGING_READ : KM_HEDGING_LOCAL;
+
+    return km_hedging_delay_ms(call->hedging, call->kind,
+                               call->is_change ? KM_HEDGING_CHANGE : class);
 }
 
 enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn,
-                                      Kmw__Reply **ret, bool *ret_is_broken)
+                                      Kmw__Reply **ret)
 {
     int64_t started_ms = km_now_ms();
+    int64_t earliest_reply_ms = started_ms + conn->rtt_us / 1000;
     int64_t until = earlier(started_ms + call->attempt_ms, call->deadline);
-    int64_t late_at = call->may_hedge ? started_ms + km_hedging_delay_ms(call->hedging, call->kind,
-                                                                         call->is_change)
-                                      : until;
+    int64_t late_at = call->may_hedge ? earliest_reply_ms + hedging_delay_ms(call) : until;
     bool is_sent;
     bool is_late;
     enum km_attempt_result outcome;
 
     call->tried |= 1u << conn->server;
+    if (!call->is_retryable && !km_sp_is_idle(&conn->sp))
+        return fail_connection(call, conn, KM_ERR_NET, false /* is_sent */);
+
     enum km_err err = send_request(call, conn, until, &is_sent);
     if (err != KM_OK)
-        return fail_connection(call, conn, err, is_sent, ret_is_broken);
+        return fail_connection(call, conn, err, is_sent);
     if (call->progress_id != 0)
-        return await_slow_reply(call, conn, until, ret, ret_is_broken);
+        return await_slow_reply(call, conn, until, ret);
 
-    outcome = receive_reply(call, conn, late_at, until, ret, ret_is_broken, &is_late);
+    outcome = receive_reply(call, conn, late_at, until, ret, &is_late);
     if (is_late && km_hedging_try_spend(call->hedging))
         outcome = hedge(call, conn, until, ret);
     else if (is_late)
-        outcome = receive_reply(call, conn, until, until, ret, ret_is_broken, &is_late);
+        outcome = receive_reply(call, conn, until, until, ret, &is_late);
     if (outcome == KM_ATTEMPT_ANSWERED)
-        km_hedging_record(call->hedging, call->kind, km_now_ms() - started_ms);
+        km_hedging_record(call->hedging, call->kind, km_now_ms() - earliest_reply_ms);
     return outcome;
 }

@@ -6,8 +6,8 @@
 #ifndef KM_COMMON_CLIENT_ATTEMPT_H
 #define KM_COMMON_CLIENT_ATTEMPT_H
 
+#include "common/client/connector.h"
 #include "common/client/hedging.h"
-#include "common/client/pool.h"
 
 enum km_attempt_result {
     KM_ATTEMPT_ANSWERED, /* a server has answered */
@@ -21,14 +21,16 @@ struct km_outgoing_request {
     _Atomic uint64_t *index; /* the highest log index that the client has seen */
     uint8_t *bytes;          /* the packed request; client.c wipes it, since it may hold a PIN */
     size_t len;
-    size_t n_servers;
-    int64_t deadline;     /* of the whole call (km_now_ms) */
-    unsigned attempt_ms;  /* the timeout of one attempt */
-    unsigned kind;        /* groups requests of similar cost, for hedging and batching */
-    uint64_t progress_id; /* of a request that may be slow; otherwise 0 */
-    int64_t progress_end; /* no progress extends the wait beyond this time */
-    bool has_progressed;  /* an attempt has reported progress */
+    int64_t deadline;           /* of the whole call (km_now_ms) */
+    unsigned attempt_ms;        /* the timeout of one attempt */
+    unsigned kind;              /* groups requests of similar cost, for hedging and batching */
+    uint64_t progress_id;       /* of a request that may be slow; otherwise 0 */
+    int64_t progress_end;       /* no progress extends the wait beyond this time */
+    bool has_progressed;        /* an attempt has reported progress */
+    bool has_lost_slow_attempt; /* the connection of such an attempt has failed */
     bool is_retryable;
+    bool is_optional;       /* it is given up once every server has been tried */
+    bool is_read;           /* the server asks the leader first */
     bool is_change;         /* it goes through the Raft log */
     bool may_hedge;         /* it may be sent to a second server while the first is pending */
     bool needs_hsm;         /* set by the caller, or after a server reported lacks_hsm */
@@ -40,17 +42,18 @@ struct km_outgoing_request {
     uint32_t without_quorum; /* they reported lacks_majority */
     uint32_t without_hsm;    /* they reported lacks_hsm */
     uint32_t without_key;    /* their HSM lacks the request's key; kept across rounds */
+    uint32_t excluded;       /* the caller does not want their answer */
     unsigned concurrency;    /* Reply.concurrency, scaled by the round-trip time */
 
     unsigned server;     /* the server that sent the last reply */
     uint64_t server_key; /* the first bytes of the fingerprint of its TLS key */
     struct km_failures failures;
+    struct km_connector connector;
 };
 
 /* Sends the request on `conn` and waits for the reply, hedging if that is allowed. Takes
- * ownership of `conn`. On KM_ATTEMPT_ANSWERED the caller frees `*ret`. `*ret_is_broken` is set
- * if the connection broke and no second server was involved. */
+ * ownership of `conn`. On KM_ATTEMPT_ANSWERED the caller frees `*ret`. */
 enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn,
-                                      Kmw__Reply **ret, bool *ret_is_broken);
+                                      Kmw__Reply **ret);
 
 #endif

@@ -10,7 +10,6 @@
 
 #include "common/client/batch.h"
 #include "common/util/clock.h"
-#include "common/util/fork_barrier.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
 
@@ -20,6 +19,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -30,8 +30,9 @@
 /* The longest wait in the batch queue. */
 #define BATCH_WAIT_MS 100
 
-/* The timeout for fetching the list of servers, which a later call can repeat. */
-#define SERVER_LIST_TIMEOUT_MS 500
+/* The timeout for fetching the list of servers, which a later call can repeat. On a new connection
+ * that takes four round trips. */
+#define SERVER_LIST_TIMEOUT_MS 1500
 
 /* A conservative transfer rate, used to extend the timeout of long messages. */
 #define TRANSFER_BYTES_PER_MS 8192
@@ -139,67 +140,29 @@ static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms
 
 /* --- failover --- */
 
-/* Sends the request to `server` on an idle connection, or on a new one if there is none or it
- * has broken. While connecting, the server `second` (-1 for none) may be used instead if it is
- * faster. */
-static enum km_attempt_result try_server(struct km_client *client, struct km_outgoing_request *call,
-                                         unsigned server, int second, Kmw__Reply **ret)
+/* Runs one round, which sends the request at most once to each server. A server that is still being
+ * dialed at the end gets it in a later round. */
+static enum km_attempt_result try_each_server(struct km_outgoing_request *call, Kmw__Reply **ret)
 {
-    bool is_broken;
-    struct km_conn *conn = km_pool_take(client->pool, server);
+    enum km_attempt_result outcome;
 
-    if (conn) {
-        if (!call->is_retryable && !km_sp_is_idle(&conn->sp)) {
-            km_pool_drop(client->pool, conn);
-        } else {
-            enum km_attempt_result outcome = km_attempt_run(call, conn, ret, &is_broken);
-            if (outcome != KM_ATTEMPT_RETRY || !is_broken)
-                return outcome;
-        }
-
-        /* The server has probably restarted, so its other idle connections are broken too. */
-        km_pool_clear(client->pool, (int)server);
-    }
-
-    int64_t deadline = km_now_ms() + client->conf.connect_timeout_ms;
-    if (deadline > call->deadline)
-        deadline = call->deadline;
-    if (km_pool_dial(client->pool, server, second, deadline, NULL /* watched */, &call->failures,
-                     &conn) != KM_OK)
-        return KM_ATTEMPT_RETRY;
-
-    server = conn->server;
-    enum km_attempt_result outcome = km_attempt_run(call, conn, ret, &is_broken);
-    if (outcome == KM_ATTEMPT_RETRY && is_broken)
-        km_pool_avoid(client->pool, server, 0);
-    return outcome;
-}
-
-/* Runs one round, which tries each server at most once. */
-static enum km_attempt_result try_each_server(struct km_client *client,
-                                              struct km_outgoing_request *call, Kmw__Reply **ret)
-{
-    size_t n = client->conf.n_servers;
-    unsigned order[KM_SERVERS_MAX];
-
-    km_pool_order(client->pool, call->needs_hsm, call->without_key, order);
     call->tried = 0;
     call->replied = 0;
     call->without_quorum = 0;
     call->without_hsm = 0;
 
-    for (size_t k = 0; k < n; k++) {
-        if (call->tried & (1u << order[k]))
-            continue;
+    do {
+        unsigned order[KM_SERVERS_MAX];
+        size_t n = km_pool_order(call->pool, call->needs_hsm, call->without_key,
+                                 call->excluded | call->tried, order);
+        struct km_conn *conn = km_connector_connect(&call->connector, order, n, NULL /* watched */);
 
-        int second = k + 1 < n && !(call->tried & (1u << order[k + 1])) ? (int)order[k + 1] : -1;
-        call->tried |= 1u << order[k];
-        enum km_attempt_result outcome = try_server(client, call, order[k], second, ret);
-        if (outcome != KM_ATTEMPT_RETRY || km_now_ms() >= call->deadline)
-            return outcome;
-    }
+        if (!conn)
+            return KM_ATTEMPT_RETRY;
+        outcome = km_attempt_run(call, conn, ret);
+    } while (outcome == KM_ATTEMPT_RETRY && km_now_ms() < call->deadline);
 
-    return KM_ATTEMPT_RETRY;
+    return outcome;
 }
 
 /* True if every server failed with a certificate or version error, which a retry cannot fix. */
@@ -231,14 +194,24 @@ static bool has_no_hsm_to_query(const struct km_outgoing_request *call, const Km
            call->without_hsm == call->replied;
 }
 
-static void pause_ms(int64_t ms)
+/* Runs rounds until a server answers, the deadline passes or retrying is pointless. */
+static enum km_attempt_result send_with_retries(struct km_client *client,
+                                                struct km_outgoing_request *call,
+                                                const Kmw__Request *request, Kmw__Reply **ret)
 {
-    struct timespec left = {.tv_sec = ms / 1000, .tv_nsec = ms % 1000 * 1000000};
+    for (int64_t pause_ms = PAUSE_FIRST_MS;; pause_ms = MIN(2 * pause_ms, PAUSE_MAX_MS)) {
+        enum km_attempt_result outcome = try_each_server(call, ret);
+        if (outcome != KM_ATTEMPT_RETRY || km_now_ms() >= call->deadline)
+            return outcome;
 
-    km_fork_barrier_suspend();
-    if (ms > 0)
-        (void)nanosleep(&left, NULL); /* a signal only shortens the pause */
-    km_fork_barrier_resume();
+        bool is_pointless = call->is_optional || is_refused_by_all(client, call) ||
+                            has_lost_quorum(call, request) || has_no_hsm_to_query(call, request);
+        if (is_pointless && !km_connector_is_pending(&call->connector))
+            return outcome;
+
+        (void)km_connector_wait(&call->connector, MIN(km_now_ms() + pause_ms, call->deadline),
+                                NULL /* watched */);
+    }
 }
 
 static const char *name_of(const Kmw__Request *request)
@@ -338,35 +311,50 @@ static enum km_err pack(struct km_client *client, struct km_outgoing_request *ca
     return !call->bytes ? KM_ERR_NOMEM : KM_OK;
 }
 
-Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query *query)
+/* Connects `call` to the client. It needs km_connector_fini once it has been sent. */
+static void attach(struct km_client *client, struct km_outgoing_request *call)
+{
+    call->pool = client->pool;
+    call->hedging = &client->hedging;
+    call->index = &client->index;
+    call->connector.pool = client->pool;
+    call->connector.failures = &call->failures;
+    call->connector.deadline = &call->deadline;
+}
+
+Kmw__Reply *km_client_fetch_list(struct km_client *client, uint32_t servers, bool may_wait,
+                                 unsigned *ret_server)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Reply *reply = NULL;
-    struct km_outgoing_request call = {.pool = client->pool,
-                                       .hedging = &client->hedging,
-                                       .index = &client->index,
-                                       .is_retryable = true};
+    struct km_outgoing_request call = {.is_retryable = true,
+                                       .is_optional = true,
+                                       .may_hedge = __builtin_popcount(servers) > 1,
+                                       .excluded = ~servers};
 
+    attach(client, &call);
     request.op_case = KMW__REQUEST__OP_SERVER_LIST;
     request.server_list = &body;
     if (pack(client, &call, &request) != KM_OK)
         return NULL;
 
     call.kind = kind_of(&request, call.len);
-    call.deadline = km_now_ms() + (query->may_wait || call.attempt_ms < SERVER_LIST_TIMEOUT_MS
-                                       ? call.attempt_ms
-                                       : SERVER_LIST_TIMEOUT_MS);
-    call.n_servers = client->conf.n_servers;
-    call.may_hedge = query->second >= 0;
-    call.tried = query->answered;
-    if (query->may_wait)
-        call.failures.n[query->server] = KM_CONNECT_DOUBLINGS_MAX;
+    call.deadline =
+        km_now_ms() + (may_wait ? call.attempt_ms : MIN(call.attempt_ms, SERVER_LIST_TIMEOUT_MS));
 
-    if (try_server(client, &call, query->server, query->second, &reply) == KM_ATTEMPT_ANSWERED)
-        query->server = call.server;
+    (void)send_with_retries(client, &call, &request, &reply);
+    km_connector_fini(&call.connector, !reply /* has_timed_out */);
     free(call.bytes);
+    *ret_server = call.server;
     return reply;
+}
+
+static bool is_read(const Kmw__Request *request)
+{
+    return request->op_case == KMW__REQUEST__OP_TOKEN_LIST ||
+           request->op_case == KMW__REQUEST__OP_OBJECT_GET ||
+           request->op_case == KMW__REQUEST__OP_OBJECT_FIND;
 }
 
 static bool carries_pin(const Kmw__Request *request)
@@ -384,25 +372,6 @@ static bool carries_pin(const Kmw__Request *request)
     }
 }
 
-/* Runs rounds until a server answers, the deadline passes or retrying is pointless. */
-static enum km_attempt_result send_with_retries(struct km_client *client,
-                                                struct km_outgoing_request *call,
-                                                const Kmw__Request *request, Kmw__Reply **ret)
-{
-    for (int64_t pause = PAUSE_FIRST_MS;;
-         pause = pause * 2 < PAUSE_MAX_MS ? pause * 2 : PAUSE_MAX_MS) {
-        enum km_attempt_result outcome = try_each_server(client, call, ret);
-        if (outcome != KM_ATTEMPT_RETRY || is_refused_by_all(client, call) ||
-            has_lost_quorum(call, request) || has_no_hsm_to_query(call, request))
-            return outcome;
-
-        int64_t left = call->deadline - km_now_ms();
-        if (left <= 0)
-            return outcome;
-        pause_ms(pause < left ? pause : left);
-    }
-}
-
 /* --- batching (batch.h) --- */
 
 static bool may_batch(const struct km_outgoing_request *call, const Kmw__Request *request)
@@ -413,15 +382,15 @@ static bool may_batch(const struct km_outgoing_request *call, const Kmw__Request
 }
 
 /* Sends the leader's batch, trying each server once, and distributes the replies. */
-static void send_batch(struct km_client *client, struct km_outgoing_request *call,
-                       struct km_batch_queue *queue, struct km_batch_entry *entry)
+static void send_batch(struct km_outgoing_request *call, struct km_batch_queue *queue,
+                       struct km_batch_entry *entry)
 {
     Kmw__Reply *reply = NULL;
     uint8_t *bytes = call->bytes;
     size_t len = call->len;
 
     if (km_batch_pack(entry, &call->bytes, &call->len) == KM_OK) {
-        (void)try_each_server(client, call, &reply);
+        (void)try_each_server(call, &reply);
         km_wipe(call->bytes, call->len);
         free(call->bytes);
         call->bytes = bytes;
@@ -443,7 +412,7 @@ static enum km_attempt_result send_through_queue(struct km_client *client,
         km_batch_queue_join(queue, call->kind, &entry, km_now_ms() + BATCH_WAIT_MS);
 
     if (role == KM_BATCH_LEADER && entry.next) {
-        send_batch(client, call, queue, &entry);
+        send_batch(call, queue, &entry);
         role = KM_BATCH_ALONE;
     }
 
@@ -491,15 +460,14 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
 
     bool is_in_log = request->change || request->op_case == KMW__REQUEST__OP_CLIENT_REGISTER ||
                      request->op_case == KMW__REQUEST__OP_LOGIN;
-    struct km_outgoing_request call = {.pool = client->pool,
-                                       .hedging = &client->hedging,
-                                       .index = &client->index,
-                                       .n_servers = client->conf.n_servers,
-                                       .is_retryable = is_retryable,
+    struct km_outgoing_request call = {.is_retryable = is_retryable,
+                                       .is_read = is_read(request),
                                        .is_change = is_in_log,
                                        .needs_hsm = request->needs_hsm};
     enum km_attempt_result outcome;
     Kmw__Reply *reply = NULL;
+
+    attach(client, &call);
 
     /* Reads and numbered changes are safe to send twice. Other administrative requests, and
      * requests with their own timeout, are not hedged. */
@@ -520,6 +488,7 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     uint32_t without_key = km_key_routes_get(&client->routes, request);
     call.without_key = without_key;
     outcome = send_call(client, &call, request, &reply);
+    km_connector_fini(&call.connector, outcome == KM_ATTEMPT_RETRY /* has_timed_out */);
     if (call.without_key != without_key)
         km_key_routes_put(&client->routes, request, call.without_key);
 

@@ -90,7 +90,7 @@ void km_client_free(struct km_client *client);
  *
  * When a reply shows that the membership has changed, the client fetches the list of servers.
  * New servers are then used like configured ones, and servers missing from the list are tried
- * last. */
+ * last. A listed address of a configured server is used only if the configured one fails. */
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret) KM_CHECKED;
 

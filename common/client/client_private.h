@@ -36,16 +36,12 @@ struct km_client {
     _Atomic int64_t reload_ms; /* when to check for renewed certificates again (km_boot_ms) */
 };
 
-struct km_list_query {
-    unsigned server;   /* the server to query; on return, the one that answered */
-    int second;        /* the server to hedge with, or -1 */
-    uint32_t answered; /* one bit for each server whose list the caller already has */
-    bool may_wait;     /* use the full attempt timeout instead of a short one */
-};
-
-/* Makes one attempt to fetch a ServerListReply. Returns NULL if there was no answer. Otherwise
- * the caller frees the reply, which may carry an error. */
-Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query *query);
+/* Fetches a ServerListReply from one of the servers in the bit set `servers`, trying each once.
+ * With `may_wait` it has the full attempt timeout instead of a short one. Returns NULL if there was
+ * no answer. Otherwise `*ret_server` sent the reply, which may carry an error and which the caller
+ * frees. */
+Kmw__Reply *km_client_fetch_list(struct km_client *client, uint32_t servers, bool may_wait,
+                                 unsigned *ret_server);
 
 /* Fetches servers and revocations from the server that answered `call`, if `version`
  * (Reply.members_version) has changed there. */

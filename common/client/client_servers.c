@@ -30,9 +30,19 @@ static int find_server(const struct km_client_conf *conf, const Kmw__Server *ser
     return -1;
 }
 
-/* Connections refer to servers by position, so the array only grows. */
-static int add_server(struct km_client_conf *conf, const Kmw__Server *from)
+static int find_configured(const struct km_client *client, const char *name)
 {
+    for (size_t i = 0; i < client->membership.n_configured; i++)
+        if (strcmp(client->conf.servers[i].name, name) == 0)
+            return (int)i;
+
+    return -1;
+}
+
+/* Connections refer to servers by position, so the array only grows. */
+static int add_server(struct km_client *client, const Kmw__Server *from, int configured)
+{
+    struct km_client_conf *conf = &client->conf;
     size_t n = conf->n_servers;
 
     if (from->name[0] == '\0')
@@ -46,6 +56,7 @@ static int add_server(struct km_client_conf *conf, const Kmw__Server *from)
     snprintf(server->name, sizeof(server->name), "%s", from->name);
     snprintf(server->zone, sizeof(server->zone), "%s", from->zone);
     snprintf(server->address, sizeof(server->address), "%s", from->address);
+    km_pool_add_server(client->pool, (unsigned)n, configured);
     conf->n_servers = n + 1;
 
     km_log(KM_LOG_INFO, "discovered server %s at %s", server->name, server->address);
@@ -57,10 +68,14 @@ static void apply_servers(struct km_client *client, const Kmw__ServerListReply *
     bool is_listed[KM_SERVERS_MAX] = {false};
 
     for (size_t i = 0; i < list->n_servers && i < KM_SERVERS_MAX; i++) {
+        int configured = find_configured(client, list->servers[i]->name);
         int at = find_server(&client->conf, list->servers[i]);
 
+        /* Behind NAT or port forwarding, a server does not know its configured address. */
+        if (configured >= 0)
+            is_listed[configured] = true;
         if (at < 0)
-            at = add_server(&client->conf, list->servers[i]);
+            at = add_server(client, list->servers[i], configured);
         if (at >= 0)
             is_listed[at] = true;
     }
@@ -117,8 +132,7 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
         !atomic_compare_exchange_strong(&known->updater_pid, &updater_pid, km_cached_pid()))
         return;
 
-    Kmw__Reply *reply =
-        km_client_fetch_list(client, &(struct km_list_query){.server = server, .second = -1});
+    Kmw__Reply *reply = km_client_fetch_list(client, 1u << server, false /* may_wait */, &server);
     if (has_list(reply)) {
         apply_notices(client, reply->server_list);
         if (!is_incomplete(reply))
@@ -134,44 +148,46 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
     atomic_store(&known->updater_pid, 0);
 }
 
-/* The servers that answered a check. A name counts once, whatever the number of its addresses. */
-struct answers {
-    uint32_t servers; /* a bit for each */
-    size_t n_names;
+/* The progress of km_client_check_servers. The sets have a bit for each server. */
+struct check {
+    uint32_t unanswered; /* no address of theirs has sent a complete list */
+    uint32_t unasked;    /* they have sent no reply at all */
+    size_t n_answers;    /* a name counts once, whatever the number of its addresses */
 };
 
-static bool has_answered(const struct km_client_conf *conf, const struct answers *answers,
-                         unsigned server)
+static bool is_complete(const struct km_client *client, const struct check *check)
 {
-    for (size_t i = 0; i < conf->n_servers; i++)
-        if ((answers->servers & (1u << i)) &&
-            strcmp(conf->servers[i].name, conf->servers[server].name) == 0)
-            return true;
-
-    return false;
+    return check->n_answers >= 2 && check->n_answers > client->membership.n_configured / 2;
 }
 
-static void check_server(struct km_client *client, unsigned server, int second, bool may_wait,
-                         struct answers *answers)
+/* Asks one of `servers` for its revocations. Returns false if none replied. */
+static bool check_one_of(struct km_client *client, struct check *check, uint32_t servers,
+                         bool may_wait)
 {
-    struct km_list_query query = {
-        .server = server, .second = second, .answered = answers->servers, .may_wait = may_wait};
+    const struct km_client_conf *conf = &client->conf;
+    unsigned server;
 
-    if (answers->n_names >= 2 && answers->n_names > client->membership.n_configured / 2)
-        return;
-    if (has_answered(&client->conf, answers, server))
-        return;
+    servers &= check->unanswered;
+    if (servers == 0 || is_complete(client, check))
+        return false;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, &query);
+    Kmw__Reply *reply = km_client_fetch_list(client, servers, may_wait, &server);
+    if (!reply)
+        return false;
+
+    check->unasked &= ~(1u << server);
     if (has_list(reply))
         apply_notices(client, reply->server_list);
-    if (has_list(reply) && !is_incomplete(reply) &&
-        !has_answered(&client->conf, answers, query.server)) {
-        answers->servers |= 1u << query.server;
-        answers->n_names++;
+
+    if (has_list(reply) && !is_incomplete(reply)) {
+        check->n_answers++;
+        for (size_t i = 0; i < conf->n_servers; i++)
+            if (strcmp(conf->servers[i].name, conf->servers[server].name) == 0)
+                check->unanswered &= ~(1u << i);
     }
 
     kmw__reply__free_unpacked(reply, NULL);
+    return true;
 }
 
 void km_client_check_servers(struct km_client *client)
@@ -179,26 +195,22 @@ void km_client_check_servers(struct km_client *client)
     struct km_membership *known = &client->membership;
     int64_t checked_ms = known->checked_ms;
     size_t n = client->conf.n_servers;
-    unsigned order[KM_SERVERS_MAX];
-    struct answers answers = {0};
 
     if (n < 2 || (checked_ms != 0 && km_boot_ms() - checked_ms < CHECK_VALID_MS))
         return;
 
-    /* In the first round each query is hedged with the next server, so that a frozen server does
-     * not delay a login. */
-    km_pool_order(client->pool, false /* needs_hsm */, 0 /* without_key */, order);
+    /* The fastest servers are asked first, so that a frozen one does not delay a login. */
+    uint32_t all = UINT32_MAX >> (KM_SERVERS_MAX - n);
+    struct check check = {.unanswered = all, .unasked = all};
+    while (check_one_of(client, &check, check.unasked, false /* may_wait */))
+        ;
 
-    for (size_t i = 0; i < n; i++)
-        check_server(client, order[i], i + 1 < n ? (int)order[i + 1] : -1, false /* may_wait */,
-                     &answers);
-
-    /* Unless the whole cluster is down, query the remaining servers again. The first check of a
-     * process waits longer, because it knows of no revocations yet. */
-    if (answers.n_names > 0 || known->has_contact)
+    /* A hostile server can use up the time of a query that it shares with others. So unless the
+     * whole cluster is down, each remaining server gets its own. The first check of a process waits
+     * longer, because it knows of no revocations yet. */
+    if (check.unasked != all || known->has_contact)
         for (unsigned i = 0; i < n; i++)
-            check_server(client, i, -1 /* second */, checked_ms == 0 && i < known->n_configured,
-                         &answers);
+            (void)check_one_of(client, &check, 1u << i, checked_ms == 0 && i < known->n_configured);
 
     known->checked_ms = km_boot_ms();
 }

@@ -6,19 +6,26 @@
  */
 #include "common/client/hedging.h"
 
+#include <limits.h>
 #include <sys/param.h>
 
 #define UNIT 1024u /* units of p99 per millisecond */
 
-/* Bounds on the hedging delay. The minimum allows for scheduling delays on a busy machine. The
- * maximum limits the time lost to a stopped server. UNKNOWN applies before the first reply. */
-#define USE_MIN_MS 10u
-#define USE_MAX_MS 150u
-#define USE_UNKNOWN_MS 100u
-#define CHANGE_MIN_MS 150u
-#define CHANGE_UNKNOWN_MS 250u
 #define SAMPLE_MAX_MS 1000000
 #define CREDIT_MAX (256 * KM_HEDGING_BUDGET)
+
+/* Bounds on the hedging delay. The minimum allows for scheduling delays on a busy machine. The
+ * maximum limits the time lost to a stopped server. Changes wait longer, because the log pauses
+ * during an election and a second server would not help. */
+static const struct {
+    unsigned min_ms;
+    unsigned max_ms;
+    unsigned first_ms; /* before the first reply */
+} bounds[] = {
+    [KM_HEDGING_LOCAL] = {10, 150, 100},
+    [KM_HEDGING_READ] = {10, 500, 400},
+    [KM_HEDGING_CHANGE] = {150, UINT_MAX, 250},
+};
 
 void km_hedging_init(struct km_hedging *hedging)
 {
@@ -46,17 +53,15 @@ void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_m
         atomic_fetch_add_explicit(&hedging->credit, 1, memory_order_relaxed);
 }
 
-unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind, bool is_change)
+unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,
+                             enum km_hedging_class class)
 {
     unsigned ms =
         atomic_load_explicit(&hedging->p99[kind % KM_HEDGING_KINDS], memory_order_relaxed) / UNIT;
 
     if (ms == 0)
-        return is_change ? CHANGE_UNKNOWN_MS : USE_UNKNOWN_MS;
-    if (is_change)
-        return MAX(ms, CHANGE_MIN_MS);
-
-    return MIN(MAX(ms, USE_MIN_MS), USE_MAX_MS);
+        return bounds[class].first_ms;
+    return MIN(MAX(ms, bounds[class].min_ms), bounds[class].max_ms);
 }
 
 bool km_hedging_try_spend(struct km_hedging *hedging)

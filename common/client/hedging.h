@@ -18,6 +18,13 @@
  * that follows a server's failure. */
 #define KM_HEDGING_BUDGET 32
 
+/* What a server must do before it can reply. */
+enum km_hedging_class {
+    KM_HEDGING_LOCAL,  /* only its own work, such as a key operation */
+    KM_HEDGING_READ,   /* ask the leader, which may be in another region */
+    KM_HEDGING_CHANGE, /* wait for the log */
+};
+
 struct km_hedging {
     atomic_uint p99[KM_HEDGING_KINDS]; /* in 1/1024 ms; 0 before the first reply */
     atomic_int credit;                 /* in 1/KM_HEDGING_BUDGET of a request */
@@ -26,13 +33,13 @@ struct km_hedging {
 /* Starts with no estimates and a full budget. */
 void km_hedging_init(struct km_hedging *hedging);
 
-/* Records the latency of an answered request. `kind` is any number that requests of similar cost
- * share. */
+/* Records the latency of an answered request, without the network's round trip. `kind` is any
+ * number that requests of similar cost share. */
 void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_ms);
 
-/* Returns how long to wait for a reply before hedging. Changes wait longer, because the log
- * pauses during an election and a second server would not help. */
-unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind, bool is_change);
+/* Returns how long to wait for a reply before hedging, in addition to the network's round trip. */
+unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,
+                             enum km_hedging_class class);
 
 /* Takes one hedged request from the budget. Returns false if the budget is exhausted. */
 bool km_hedging_try_spend(struct km_hedging *hedging);

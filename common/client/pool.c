@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The connection pool. A server counts as reachable only once it has sent the SP greeting,
- * because the kernel accepts TCP connections even for a stopped process. Any thread; the lock is
- * never held while waiting.
+ * The connection pool, and what the client knows about each server: its addresses, distance and
+ * health. Any thread; the lock is never held while waiting.
  */
 #include "common/client/process_state.h"
 
@@ -11,26 +10,30 @@
 #include "common/util/log.h"
 #include "common/wire/revocation.h"
 
-#include <assert.h>
-#include <netdb.h>
-#include <openssl/err.h>
-#include <poll.h>
-#include <stdarg.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 #include <time.h>
-#include <unistd.h>
 
-#define ADDRESSES_MAX 4
-#define RESOLVE_AGAIN_MS 10000
 #define AVOID_FIRST_MS 100
-#define AVOID_DOUBLINGS_MAX 5
+#define AVOID_DOUBLINGS_MAX 9
 #define AVOID_MAX_MS 2000
+#define AVOID_REPLACED_MAX_MS 30000 /* for a configured address while the announced one works */
 
-/* The timeout of a call's first connection attempt to a server, if there are other servers. */
-#define FIRST_CONNECT_MS 250
+/* How long each name server has to reply. */
+#define LOOKUP_TIMEOUT_S 1
+#define URGENT_LOOKUP_TIMEOUT_S 3
+
+/* The pause after a lookup is this multiple of its duration, but at least the minimum. */
+#define LOOKUP_PAUSE_FACTOR 30
+#define LOOKUP_PAUSE_MIN_MS 1000
+
+/* Servers in other zones are ordered by their round-trip times, in steps of this size. */
+#define DISTANCE_STEP_MS 10
+#define DISTANCE_MAX 255
+
+/* km_pool_clear_unused keeps the connections that were used within this time. */
+#define JUST_USED_MS 500
 
 /* How long a server without a working HSM is tried last for requests that need one. */
 #define NO_HSM_MS 1000
@@ -42,6 +45,7 @@
 
 /* How long a connection is kept while it waits for a reply that will be discarded. */
 #define DISCARD_WAIT_MS 5000
+#define DISCARD_READ_MS 30 /* for the rest of that reply, once it has begun */
 
 /* A connection is retired this long before the server would close it. */
 #define AGE_MARGIN_S 60
@@ -51,14 +55,17 @@ struct server {
     atomic_llong no_hsm_until;
     atomic_uint n_failures; /* consecutive */
     atomic_int lateness;
+    atomic_bool is_unreachable; /* the last dial failed or was overtaken */
+    atomic_uint rtt_us;         /* 0 if unknown */
 
-    /* The resolved addresses. After km_pool_new, `addr` and `addr_len` are protected by the lock
-     * of the process state. */
-    struct sockaddr_storage addr[ADDRESSES_MAX];
-    socklen_t addr_len[ADDRESSES_MAX];
-    atomic_uint n_addrs;
-    atomic_llong resolved_at;
-    bool is_numeric;
+    /* A server that announces another address than the configured one has two entries. */
+    struct server *configured;          /* in the announced entry; otherwise NULL */
+    _Atomic(struct server *) announced; /* in the configured entry; otherwise NULL */
+
+    /* Protected by the lock of the process state. */
+    struct km_address_list addresses;
+    int64_t next_lookup_ms;
+    bool has_lookup_failed;
 };
 
 struct km_pool {
@@ -70,73 +77,75 @@ struct km_pool {
 
 /* --- addresses --- */
 
-static void resolve(struct server *server, const char *address)
+/* Returns the time taken. */
+static int64_t look_up(struct km_pool *pool, unsigned server, int timeout_s)
 {
-    char host[256];
-    const char *port;
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
-                             .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST};
-    struct addrinfo *found = NULL;
-
-    if (!km_address_split(address, host, sizeof(host), &port))
-        return;
-
-    server->is_numeric = getaddrinfo(host, port, &hints, &found) == 0;
-    hints.ai_flags = AI_NUMERICSERV | AI_ADDRCONFIG;
-    km_fork_barrier_suspend();
-    if (!server->is_numeric && getaddrinfo(host, port, &hints, &found) != 0)
-        found = NULL;
-
-    km_fork_barrier_resume();
-    unsigned n = 0;
-    for (const struct addrinfo *ai = found; ai && n < ADDRESSES_MAX; ai = ai->ai_next) {
-        memcpy(&server->addr[n], ai->ai_addr, ai->ai_addrlen);
-        server->addr_len[n++] = ai->ai_addrlen;
-    }
-
-    if (found)
-        freeaddrinfo(found);
-    if (n > 0)
-        atomic_store(&server->n_addrs, n);
-    atomic_store(&server->resolved_at, km_now_ms());
-}
-
-/* Chooses an address of server `i`, moving to the next one after each failure. A host name is
- * resolved again if connections keep failing. */
-static bool pick_address(struct km_pool *pool, unsigned i, struct sockaddr_storage *ret,
-                         socklen_t *ret_len)
-{
-    struct server *server = &pool->servers[i];
-    unsigned failures = atomic_load(&server->n_failures);
-    bool is_stale =
-        atomic_load(&server->n_addrs) == 0 || (failures > ADDRESSES_MAX && !server->is_numeric);
     struct km_process_state *process = km_process_state_get(&pool->process);
+    struct server *s = &pool->servers[server];
+    struct km_address_list found;
+    int64_t started_ms = km_now_ms();
 
     if (!process)
-        return false;
-    if (is_stale && km_now_ms() - atomic_load(&server->resolved_at) > RESOLVE_AGAIN_MS) {
-        struct server resolved = {.is_numeric = false};
-        resolve(&resolved, pool->conf->servers[i].address);
-        pthread_mutex_lock(&process->lock);
-        if (atomic_load(&resolved.n_addrs) > 0) {
-            memcpy(server->addr, resolved.addr, sizeof(server->addr));
-            memcpy(server->addr_len, resolved.addr_len, sizeof(server->addr_len));
-            atomic_store(&server->n_addrs, atomic_load(&resolved.n_addrs));
-        }
+        return 0;
 
-        atomic_store(&server->resolved_at, km_now_ms());
-        pthread_mutex_unlock(&process->lock);
-    }
+    bool is_found = km_resolve(pool->conf->servers[server].address, timeout_s, &found);
+    int64_t took_ms = km_now_ms() - started_ms;
 
     pthread_mutex_lock(&process->lock);
-    unsigned n = atomic_load(&server->n_addrs);
-    if (n > 0) {
-        *ret = server->addr[failures % n];
-        *ret_len = server->addr_len[failures % n];
+    if (is_found)
+        s->addresses = found;
+    s->has_lookup_failed = !is_found;
+    s->next_lookup_ms = km_now_ms() + MAX(LOOKUP_PAUSE_FACTOR * took_ms, LOOKUP_PAUSE_MIN_MS);
+    pthread_mutex_unlock(&process->lock);
+    return took_ms;
+}
+
+int64_t km_pool_look_up(struct km_pool *pool, unsigned server, bool is_urgent)
+{
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    struct server *s = &pool->servers[server];
+
+    if (is_urgent)
+        return look_up(pool, server, URGENT_LOOKUP_TIMEOUT_S);
+    if (!process)
+        return 0;
+
+    /* Only one thread waits for the name server. */
+    pthread_mutex_lock(&process->lock);
+    bool is_due = (s->is_unreachable || s->addresses.n == 0) && km_now_ms() >= s->next_lookup_ms;
+    if (is_due)
+        s->next_lookup_ms = km_now_ms() + LOOKUP_PAUSE_FACTOR * LOOKUP_TIMEOUT_S * 1000;
+    pthread_mutex_unlock(&process->lock);
+
+    return is_due ? look_up(pool, server, LOOKUP_TIMEOUT_S) : 0;
+}
+
+void km_pool_get_addresses(struct km_pool *pool, unsigned server, struct km_address_list *ret)
+{
+    struct km_process_state *process = km_process_state_get(&pool->process);
+
+    ret->n = 0;
+    if (!process)
+        return;
+
+    pthread_mutex_lock(&process->lock);
+    *ret = pool->servers[server].addresses;
+    pthread_mutex_unlock(&process->lock);
+}
+
+void km_pool_add_server(struct km_pool *pool, unsigned server, int configured)
+{
+    /* The name is looked up now, because a name server may fail together with another server. */
+    if (configured < 0) {
+        (void)look_up(pool, server, LOOKUP_TIMEOUT_S);
+        return;
     }
 
-    pthread_mutex_unlock(&process->lock);
-    return n > 0;
+    /* A spare address may be a name that only the servers' network knows, so it can wait. */
+    (void)km_resolve(pool->conf->servers[server].address, 0 /* timeout_s */,
+                     &pool->servers[server].addresses);
+    pool->servers[server].configured = &pool->servers[configured];
+    pool->servers[configured].announced = &pool->servers[server];
 }
 
 /* --- creation and destruction --- */
@@ -157,8 +166,8 @@ enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls, s
     atomic_init(&pool->tls, km_tls_ref(tls));
     atomic_init(&pool->process, process);
 
-    for (size_t i = 0; i < conf->n_servers; i++)
-        resolve(&pool->servers[i], conf->servers[i].address);
+    for (unsigned i = 0; i < conf->n_servers; i++)
+        km_pool_add_server(pool, i, -1 /* configured */);
     *ret = pool;
     return KM_OK;
 }
@@ -190,6 +199,7 @@ static bool replace_tls(struct km_pool *pool, struct km_tls *old, struct km_tls 
         for (int i = 0; i < KM_SERVERS_MAX; i++) {
             SSL_SESSION_free(process->ticket[i]);
             process->ticket[i] = NULL;
+            process->generation[i]++;
         }
     }
 
@@ -223,42 +233,41 @@ struct km_tls *km_pool_tls(struct km_pool *pool)
     return tls;
 }
 
-/* --- server health --- */
-
-void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
-                     const char *format, ...)
+const struct km_client_conf *km_pool_conf(const struct km_pool *pool)
 {
-    va_list args;
-
-    /* The call's deadline often cuts the last attempt short, so an earlier cause is more
-     * informative than a timeout. */
-    if (err != KM_ERR_TIMEOUT || failures->n[server] == 0) {
-        va_start(args, format);
-        vsnprintf(failures->reason[server], sizeof(failures->reason[server]), format, args);
-        va_end(args);
-    }
-
-    failures->err[server] = err;
-    failures->n[server]++;
+    return pool->conf;
 }
+
+/* --- server health --- */
 
 void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms)
 {
     struct server *s = &pool->servers[server];
 
     if (ms == 0) {
+        const struct server *announced = s->announced;
+        bool is_replaced = announced && announced->rtt_us != 0 && !announced->is_unreachable;
         unsigned n_failures = atomic_fetch_add(&s->n_failures, 1);
 
-        ms = MIN(AVOID_FIRST_MS << MIN(n_failures, AVOID_DOUBLINGS_MAX), AVOID_MAX_MS);
+        ms = MIN(AVOID_FIRST_MS << MIN(n_failures, AVOID_DOUBLINGS_MAX),
+                 is_replaced ? AVOID_REPLACED_MAX_MS : AVOID_MAX_MS);
     }
 
     atomic_store(&s->avoid_until, km_now_ms() + ms);
+}
+
+void km_pool_note_unreachable(struct km_pool *pool, unsigned server)
+{
+    pool->servers[server].is_unreachable = true;
+    km_pool_avoid(pool, server, 0);
 }
 
 void km_pool_note_success(struct km_pool *pool, unsigned server)
 {
     struct server *s = &pool->servers[server];
 
+    if (atomic_load_explicit(&s->is_unreachable, memory_order_relaxed))
+        atomic_store(&s->is_unreachable, false);
     if (atomic_load_explicit(&s->n_failures, memory_order_relaxed) != 0)
         atomic_store(&s->n_failures, 0);
     if (atomic_load_explicit(&s->avoid_until, memory_order_relaxed) != 0)
@@ -272,43 +281,70 @@ void km_pool_note_no_hsm(struct km_pool *pool, unsigned server)
     atomic_store(&pool->servers[server].no_hsm_until, km_now_ms() + NO_HSM_MS);
 }
 
-void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, unsigned *ret)
+unsigned km_pool_rtt_ms(const struct km_pool *pool, unsigned server)
 {
-    enum { NEAR, FAR, AVOIDED, WITHOUT_KEY, N_CLASSES };
+    return pool->servers[server].rtt_us / 1000;
+}
+
+/* --- the order of servers --- */
+
+enum preference { NEAR, FAR, SPARE, AVOIDED, WITHOUT_KEY };
+
+/* A server that was never connected is last, unless all known servers are at one site. */
+static unsigned distance_of(const struct km_pool *pool, unsigned server)
+{
+    if (pool->servers[server].rtt_us != 0)
+        return MIN(km_pool_rtt_ms(pool, server) / DISTANCE_STEP_MS, DISTANCE_MAX);
+
+    for (unsigned i = 0; i < pool->conf->n_servers; i++)
+        if (km_pool_rtt_ms(pool, i) >= DISTANCE_STEP_MS)
+            return DISTANCE_MAX;
+
+    return 0;
+}
+
+/* Returns a number that is lower for a better server. */
+static unsigned rank_of(const struct km_pool *pool, unsigned server, bool needs_hsm, bool lacks_key,
+                        int64_t now)
+{
     const struct km_client_conf *conf = pool->conf;
+    const struct server *s = &pool->servers[server];
+    bool is_near = conf->zone && strcmp(conf->zone, conf->servers[server].zone) == 0;
+    unsigned distance = is_near ? 0 : distance_of(pool, server);
+    enum preference preference = is_near ? NEAR : FAR;
 
-    /* The offset spreads processes over the servers. */
-    unsigned n = (unsigned)conf->n_servers;
-    unsigned at = 0;
-    unsigned offset = (unsigned)km_cached_pid();
-    unsigned char class[KM_SERVERS_MAX];
+    if (lacks_key)
+        preference = WITHOUT_KEY;
+    else if (s->avoid_until > now || (needs_hsm && s->no_hsm_until > now))
+        preference = AVOIDED;
+    else if (s->configured && !s->configured->is_unreachable)
+        preference = SPARE;
+
+    return (preference * (DISTANCE_MAX + 1) + distance) * 2 + (s->configured != NULL);
+}
+
+size_t km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, uint32_t excluded,
+                     unsigned *ret)
+{
+    unsigned n_servers = (unsigned)pool->conf->n_servers;
+    unsigned offset = (unsigned)km_cached_pid(); /* spreads processes over equal servers */
+    unsigned ranks[KM_SERVERS_MAX];
     int64_t now = km_now_ms();
+    size_t n = 0;
 
-    /* Classify each server only once, because other threads may change avoid_until. */
-    for (unsigned i = 0; i < n; i++) {
-        bool is_near = conf->zone && strcmp(conf->zone, conf->servers[i].zone) == 0;
-        bool lacks_hsm = needs_hsm && atomic_load_explicit(&pool->servers[i].no_hsm_until,
-                                                           memory_order_relaxed) > now;
-        bool is_avoided = lacks_hsm || atomic_load_explicit(&pool->servers[i].avoid_until,
-                                                            memory_order_relaxed) > now;
+    for (unsigned k = 0; k < n_servers; k++) {
+        unsigned server = (k + offset) % n_servers;
+        if (excluded & (1u << server))
+            continue;
 
-        if (without_key & (1u << i))
-            class[i] = WITHOUT_KEY;
-        else if (is_avoided)
-            class[i] = AVOIDED;
-        else
-            class[i] = is_near ? NEAR : FAR;
+        size_t at = n++;
+        ranks[server] = rank_of(pool, server, needs_hsm, without_key & (1u << server), now);
+        for (; at > 0 && ranks[ret[at - 1]] > ranks[server]; at--)
+            ret[at] = ret[at - 1];
+        ret[at] = server;
     }
 
-    for (unsigned char c = 0; c < N_CLASSES; c++) {
-        for (unsigned k = 0; k < n; k++) {
-            unsigned i = (k + offset) % n;
-            if (class[i] == c)
-                ret[at++] = i;
-        }
-    }
-
-    assert(at == n);
+    return n;
 }
 
 /* --- idle connections --- */
@@ -338,7 +374,7 @@ static bool discard_pending_reply(struct km_conn *conn, int64_t now)
     if (conn->discard_until == 0)
         return true;
     if (km_sp_is_idle(&conn->sp) ||
-        km_sp_receive(&conn->sp, KM_FRAME_MAX, now + KM_CONNECT_RACE_MS, &frame, &len) != KM_OK ||
+        km_sp_receive(&conn->sp, KM_FRAME_MAX, now + DISCARD_READ_MS, &frame, &len) != KM_OK ||
         km_channel_open(conn->channel, frame, len, &part, &len, &has_more) != KM_OK || has_more)
         return false;
 
@@ -378,6 +414,7 @@ void km_pool_put(struct km_pool *pool, struct km_conn *conn)
     struct km_process_state *process = km_process_state_get(&pool->process);
     if (process) {
         unsigned i = conn->server;
+        conn->idle_since_ms = km_now_ms();
         pthread_mutex_lock(&process->lock);
         if (conn->generation == process->generation[i] &&
             process->n_idle[i] < KM_IDLE_CONTEXTS_MAX) {
@@ -400,6 +437,7 @@ void km_pool_put_pending(struct km_pool *pool, struct km_conn *conn, bool is_lat
     if (is_late && atomic_fetch_add(&s->lateness, LATE_POINTS) + LATE_POINTS >= LATE_MAX) {
         atomic_store(&s->lateness, 0);
         km_pool_avoid(pool, conn->server, 0);
+        km_pool_clear_unused(pool, (int)conn->server);
     }
 
     conn->discard_until = km_now_ms() + DISCARD_WAIT_MS;
@@ -412,6 +450,27 @@ void km_pool_drop(struct km_pool *pool, struct km_conn *conn)
     km_conn_free(conn);
 }
 
+/* Closes the connections that became idle before `before_ms`. The newest ones are first. */
+static void close_idle(struct km_process_state *process, int server, int64_t before_ms)
+{
+    struct km_conn **at = &process->idle[server];
+    unsigned n_kept = 0;
+
+    pthread_mutex_lock(&process->lock);
+    for (; *at && (*at)->idle_since_ms >= before_ms; at = &(*at)->next)
+        n_kept++;
+
+    struct km_conn *conn = *at;
+    *at = NULL;
+    process->n_idle[server] = n_kept;
+    pthread_mutex_unlock(&process->lock);
+
+    for (struct km_conn *next; conn; conn = next) {
+        next = conn->next;
+        km_conn_free(conn);
+    }
+}
+
 void km_pool_clear(struct km_pool *pool, int server)
 {
     struct km_process_state *process = km_process_state_get(&pool->process);
@@ -421,16 +480,19 @@ void km_pool_clear(struct km_pool *pool, int server)
             continue;
 
         pthread_mutex_lock(&process->lock);
-        struct km_conn *conn = process->idle[i];
-        process->idle[i] = NULL;
-        process->n_idle[i] = 0;
         process->generation[i]++;
         pthread_mutex_unlock(&process->lock);
-        for (struct km_conn *next; conn; conn = next) {
-            next = conn->next;
-            km_conn_free(conn);
-        }
+        close_idle(process, i, INT64_MAX);
     }
+}
+
+void km_pool_clear_unused(struct km_pool *pool, int server)
+{
+    struct km_process_state *process = km_process_state_get(&pool->process);
+
+    for (int i = 0; process && i < KM_SERVERS_MAX; i++)
+        if (server < 0 || server == i)
+            close_idle(process, i, km_now_ms() - JUST_USED_MS);
 }
 
 struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool)
@@ -441,141 +503,22 @@ struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool)
 
 /* --- new connections --- */
 
-/* A connection attempt to one server. */
-struct dial {
-    unsigned server;
-    struct km_conn *conn;
-};
-
-/* Describes a failure to connect. `sys_errno` is 0 if the server closed the connection. */
-static const char *connect_error_text(enum km_err err, int sys_errno)
+static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
+                                    const union km_address *address)
 {
-    if (err != KM_ERR_NET)
-        return km_err_text(err);
-    return sys_errno != 0 ? strerror(sys_errno) : "closed by the server";
-}
-
-static void fail_dial(struct km_pool *pool, struct dial *dial, enum km_err err,
-                      struct km_failures *failures)
-{
-    int sys_errno = !dial->conn ? 0 : dial->conn->sp.sys_errno;
-    const char *reason =
-        err == KM_ERR_PROTO ? "not a keymoot server" : connect_error_text(err, sys_errno);
-
-    km_failures_add(failures, dial->server, err, "%s", reason);
-    km_pool_avoid(pool, dial->server, 0);
-    km_conn_free(dial->conn);
-    dial->conn = NULL;
-}
-
-static enum km_err start_dial(struct km_pool *pool, struct dial *dial)
-{
-    struct sockaddr_storage addr;
-    socklen_t addr_len;
     struct km_process_state *process = km_process_state_get(&pool->process);
+    socklen_t len =
+        address->any.sa_family == AF_INET ? sizeof(address->ipv4) : sizeof(address->ipv6);
 
-    dial->conn = calloc(1, sizeof(*dial->conn));
-    if (!dial->conn || !process)
+    if (!process)
         return KM_ERR_NOMEM;
 
-    dial->conn->sp = KM_SP_CLOSED;
-    dial->conn->server = dial->server;
-    dial->conn->created_ms = km_now_ms();
-    pthread_mutex_lock(&process->lock);
-    dial->conn->generation = process->generation[dial->server];
-    pthread_mutex_unlock(&process->lock);
-    if (!pick_address(pool, dial->server, &addr, &addr_len)) {
-        dial->conn->sp.sys_errno = EADDRNOTAVAIL;
-        return KM_ERR_NET;
-    }
-
-    enum km_err err = km_sp_dial(&dial->conn->sp, (const struct sockaddr *)&addr, addr_len);
+    enum km_err err = km_sp_dial(&conn->sp, &address->any, len);
     if (err != KM_OK)
         return err;
 
-    dial->conn->slot = km_process_state_add_fd(process, dial->conn->sp.fd);
-    return dial->conn->slot ? KM_OK : KM_ERR_NOMEM;
-}
-
-static enum km_err advance_dial(struct dial *dial, short revents)
-{
-    if (!dial->conn || revents == 0)
-        return KM_OK;
-    return km_sp_advance(&dial->conn->sp);
-}
-
-/* Runs one or two connection attempts until one receives the greeting or `watched` becomes
- * readable. */
-static enum km_err race_dials(struct km_pool *pool, struct dial dials[2], bool has_second,
-                              int64_t deadline, const struct km_sp *watched,
-                              struct km_failures *failures, struct km_conn **ret)
-{
-    int64_t race_at = km_now_ms() + KM_CONNECT_RACE_MS;
-    enum km_err err = start_dial(pool, &dials[0]);
-
-    if (err != KM_OK)
-        fail_dial(pool, &dials[0], err, failures);
-
-    while (dials[0].conn || dials[1].conn) {
-        int64_t now = km_now_ms();
-        if (now >= deadline) {
-            err = KM_ERR_TIMEOUT;
-            for (int i = 0; i < 2; i++)
-                if (dials[i].conn)
-                    fail_dial(pool, &dials[i], err, failures);
-            break;
-        }
-
-        if (has_second && !dials[1].conn && now >= race_at) {
-            has_second = false;
-            err = start_dial(pool, &dials[1]);
-            if (err != KM_OK)
-                fail_dial(pool, &dials[1], err, failures);
-        }
-
-        struct pollfd fds[3] = {
-            {.fd = -1}, {.fd = -1}, {.fd = watched ? watched->fd : -1, .events = POLLIN}};
-        for (int i = 0; i < 2; i++) {
-            if (dials[i].conn)
-                fds[i] = (struct pollfd){dials[i].conn->sp.fd, km_sp_events(&dials[i].conn->sp), 0};
-        }
-
-        int64_t until = has_second && race_at < deadline ? race_at : deadline;
-        km_fork_barrier_suspend();
-        (void)poll(fds, 3, until > now ? (int)(until - now) : 0); /* the loop handles EINTR */
-        km_fork_barrier_resume();
-        if (fds[2].revents != 0)
-            return KM_ERR_BUSY;
-
-        for (int i = 0; i < 2; i++) {
-            enum km_err failure = advance_dial(&dials[i], fds[i].revents);
-            if (failure != KM_OK) {
-                err = failure;
-                fail_dial(pool, &dials[i], err, failures);
-            } else if (dials[i].conn && dials[i].conn->sp.state == KM_SP_OPEN) {
-                *ret = dials[i].conn;
-                dials[i].conn = NULL;
-                return KM_OK;
-            }
-        }
-    }
-
-    return err;
-}
-
-/* Performs the TLS handshake. Returns KM_ERR_BUSY if `watched` becomes readable first. */
-static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t deadline,
-                             const struct km_sp *watched, struct km_failures *failures)
-{
-    struct km_process_state *process = km_process_state_get(&pool->process);
-    const uint8_t *in = NULL;
-    const uint8_t *out;
-    size_t in_len = 0;
-    size_t out_len;
-    bool is_done;
-    bool is_sent;
-
-    if (!process)
+    conn->slot = km_process_state_add_fd(process, conn->sp.fd);
+    if (!conn->slot)
         return KM_ERR_NOMEM;
 
     pthread_mutex_lock(&process->lock);
@@ -583,101 +526,71 @@ static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t
     SSL_SESSION *ticket = process->ticket[conn->server];
     if (ticket)
         SSL_SESSION_up_ref(ticket);
-
+    conn->generation = process->generation[conn->server];
     pthread_mutex_unlock(&process->lock);
-    enum km_err err =
-        km_channel_new(tls, pool->conf->servers[conn->server].name, ticket, &conn->channel);
 
-    while (err == KM_OK) {
-        err = km_channel_handshake(conn->channel, in, in_len, &out, &out_len, &is_done);
-        if (err != KM_OK) {
-            km_failures_add(failures, conn->server, err, "%s",
-                            km_channel_error(conn->channel)->reason);
-
-            /* Send the alert, so that the server can log the cause. Its reply is irrelevant. */
-            if (out_len > 0)
-                (void)!km_sp_exchange(&conn->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + 1, &in,
-                                      &in_len, &is_sent);
-            goto out;
-        }
-
-        if (is_done)
-            break;
-
-        err = km_sp_send(&conn->sp, out, out_len, deadline);
-        if (err == KM_OK && watched && km_sp_wait_readable(&conn->sp, watched, deadline) == 1)
-            err = KM_ERR_BUSY;
-        if (err == KM_OK)
-            err = km_sp_receive(&conn->sp, KM_FRAME_MAX, deadline, &in, &in_len);
-    }
-
-    if (err == KM_ERR_BUSY)
-        goto out;
-    if (err != KM_OK) {
-        km_failures_add(failures, conn->server, err, "TLS handshake: %s",
-                        connect_error_text(err, conn->sp.sys_errno));
-        goto out;
-    }
-
-    conn->rtt_us = km_sp_rtt_us(&conn->sp);
-    SSL_SESSION *newest = km_channel_take_session(conn->channel);
-    if (newest) {
-        pthread_mutex_lock(&process->lock);
-        SSL_SESSION *old = newest;
-        if (pool->tls == tls) { /* a resumed session would keep a replaced certificate in use */
-            old = process->ticket[conn->server];
-            process->ticket[conn->server] = newest;
-        }
-
-        pthread_mutex_unlock(&process->lock);
-        SSL_SESSION_free(old);
-    }
-
-out:
-    SSL_SESSION_free(ticket);
+    err = km_channel_new(tls, pool->conf->servers[conn->server].name, ticket, &conn->channel);
     km_tls_unref(tls);
+    SSL_SESSION_free(ticket);
     return err;
 }
 
-enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline,
-                         const struct km_sp *watched, struct km_failures *failures,
-                         struct km_conn **ret)
+enum km_err km_pool_dial(struct km_pool *pool, unsigned server, const union km_address *address,
+                         struct km_conn **ret, struct km_error *error)
 {
+    struct km_conn *conn = malloc(sizeof(*conn));
+    enum km_err err = KM_ERR_NOMEM;
+
     km_pool_reload_tls(pool, false /* may_change_identity */);
-
-    /* Start with a short timeout, so that a stopped server does not delay a call that another
-     * can answer. Double it with each attempt, so that a distant server is eventually reached. */
-    unsigned doublings = MIN(failures->n[first], KM_CONNECT_DOUBLINGS_MAX);
-    int64_t connect_deadline = km_now_ms() + ((int64_t)FIRST_CONNECT_MS << doublings);
-    if (pool->conf->n_servers > 1 && connect_deadline < deadline)
-        deadline = connect_deadline;
-
-    struct dial dials[2] = {{.server = first}, {.server = second >= 0 ? (unsigned)second : 0}};
-    struct km_conn *conn = NULL;
-    enum km_err err = race_dials(pool, dials, second >= 0, deadline, watched, failures, &conn);
-
-    for (int i = 0; i < 2; i++) {
-        if (dials[i].conn && err != KM_ERR_BUSY) {
-            km_failures_add(failures, dials[i].server, KM_ERR_TIMEOUT,
-                            "another server connected sooner");
-            km_pool_avoid(pool, dials[i].server, 0);
-        }
-
-        km_conn_free(dials[i].conn);
+    if (conn) {
+        *conn = (struct km_conn){.server = server, .sp = KM_SP_CLOSED, .created_ms = km_now_ms()};
+        err = start_connection(pool, conn, address);
     }
 
-    if (err != KM_OK && !conn)
-        return err;
-
-    err = handshake(pool, conn, deadline, watched, failures);
     if (err != KM_OK) {
-        if (err != KM_ERR_BUSY)
-            km_pool_avoid(pool, conn->server, 0);
-
+        km_error_set(error, "%s",
+                     err == KM_ERR_NET ? strerror(conn->sp.sys_errno) : km_err_text(err));
         km_conn_free(conn);
         return err;
     }
 
     *ret = conn;
     return KM_OK;
+}
+
+void km_pool_note_connected(struct km_pool *pool, struct km_conn *conn,
+                            const union km_address *address)
+{
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    struct server *s = &pool->servers[conn->server];
+
+    km_sp_limit_ack_wait(&conn->sp, true);
+    conn->rtt_us = km_sp_rtt_us(&conn->sp);
+    s->rtt_us = MAX(conn->rtt_us, 1);
+    s->is_unreachable = false;
+    if (!process)
+        return;
+
+    SSL_SESSION *ticket = km_channel_take_session(conn->channel);
+    SSL_SESSION *old_ticket = ticket;
+
+    /* The ticket of an earlier generation could keep a replaced certificate in use. */
+    pthread_mutex_lock(&process->lock);
+    if (ticket && conn->generation == process->generation[conn->server]) {
+        old_ticket = process->ticket[conn->server];
+        process->ticket[conn->server] = ticket;
+    }
+
+    int at = km_address_list_find(&s->addresses, address);
+    if (at > 0) {
+        s->addresses.items[at] = s->addresses.items[0];
+        s->addresses.items[0] = *address;
+    }
+
+    /* The next failure may mean that the server has moved, however soon it comes. */
+    if (!s->has_lookup_failed)
+        s->next_lookup_ms = 0;
+    pthread_mutex_unlock(&process->lock);
+
+    SSL_SESSION_free(old_ticket);
 }

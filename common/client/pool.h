@@ -11,22 +11,10 @@
 #define KM_COMMON_CLIENT_POOL_H
 
 #include "common/client/client.h"
+#include "common/client/resolver.h"
 #include "common/wire/sp.h"
 
 #include <stdatomic.h>
-
-/* If a server has not sent its greeting after this time, a second server is dialed as well. */
-#define KM_CONNECT_RACE_MS 30
-
-/* How often the connection timeout doubles within one call. */
-#define KM_CONNECT_DOUBLINGS_MAX 6
-
-/* The failures of one call on each server, for its log line. */
-struct km_failures {
-    unsigned n[KM_SERVERS_MAX];
-    enum km_err err[KM_SERVERS_MAX];
-    char reason[KM_SERVERS_MAX][160];
-};
 
 struct km_conn {
     struct km_conn *next;
@@ -34,7 +22,8 @@ struct km_conn {
     struct km_sp sp;
     struct km_channel *channel;
     int64_t created_ms;
-    unsigned rtt_us; /* the round-trip time of the network */
+    int64_t idle_since_ms; /* when it was last returned to the pool; 0 if it is new */
+    unsigned rtt_us;       /* the round-trip time of the network */
     unsigned generation;
     int64_t discard_until; /* when to stop waiting for an unwanted reply; 0 if none is due */
     atomic_int *slot;      /* its place in the process state's list of descriptors */
@@ -58,14 +47,23 @@ void km_pool_reload_tls(struct km_pool *pool, bool may_change_identity);
 /* Returns a new reference to the certificates in use, or NULL if out of memory. */
 struct km_tls *km_pool_tls(struct km_pool *pool);
 
-/* Records a failed attempt on `server` and its cause. */
-void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
-                     const char *format, ...) __attribute__((format(printf, 4, 5)));
+/* Returns the configuration that the pool borrows. */
+const struct km_client_conf *km_pool_conf(const struct km_pool *pool);
+
+/* Prepares for a discovered server, which is in the configuration but not counted in n_servers yet.
+ * If it is another address of the server `configured` (-1 for none), it is preferred only while
+ * that is unreachable. May block for a lookup. */
+void km_pool_add_server(struct km_pool *pool, unsigned server, int configured);
 
 /* Writes the order in which to try the servers to `ret`, which has KM_SERVERS_MAX elements: the
- * client's zone, other zones, avoided servers, and last those in the bit set `without_key`. With
- * `needs_hsm`, servers that recently had no HSM count as avoided. */
-void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, unsigned *ret);
+ * client's zone, other zones by distance, spare addresses, avoided servers, and last those in the
+ * bit set `without_key`. With `needs_hsm`, servers that recently had no HSM count as avoided.
+ * Omits the servers in the bit set `excluded`, and returns the number of the others. */
+size_t km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, uint32_t excluded,
+                     unsigned *ret);
+
+/* Returns the round-trip time of the last new connection to `server`, or 0 if there was none. */
+unsigned km_pool_rtt_ms(const struct km_pool *pool, unsigned server);
 
 /* Records that `server` has no working HSM. The record expires after a second. */
 void km_pool_note_no_hsm(struct km_pool *pool, unsigned server);
@@ -74,20 +72,30 @@ void km_pool_note_no_hsm(struct km_pool *pool, unsigned server);
  * failure. */
 void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms);
 
+/* Records that connecting to `server` failed or was slow, and avoids it. */
+void km_pool_note_unreachable(struct km_pool *pool, unsigned server);
+
 /* Records that `server` has answered, and stops avoiding it. */
 void km_pool_note_success(struct km_pool *pool, unsigned server);
 
 /* Returns an idle connection to `server`, which the caller then owns, or NULL. */
 struct km_conn *km_pool_take(struct km_pool *pool, unsigned server);
 
-/* Opens a connection, including the TLS handshake, to `first`, or to `second` (-1 for none) if
- * `first` is slow and `second` greets sooner. A server that fails is recorded in `failures` and
- * avoided. `watched` may be NULL; if it becomes readable, the function returns KM_ERR_BUSY and
- * records no failure. Other errors: KM_ERR_NET, KM_ERR_TIMEOUT, KM_ERR_TLS, KM_ERR_IDENTITY,
- * KM_ERR_PROTO, KM_ERR_NOMEM. */
-enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline,
-                         const struct km_sp *watched, struct km_failures *failures,
-                         struct km_conn **ret) KM_CHECKED;
+/* Looks up the host name of `server` again if it is unreachable and was not looked up recently, or
+ * if `is_urgent` is set. If that fails, the old addresses stay. Returns the time taken in ms. */
+int64_t km_pool_look_up(struct km_pool *pool, unsigned server, bool is_urgent);
+
+/* Copies the addresses of `server`, beginning with the one that worked last. There may be none. */
+void km_pool_get_addresses(struct km_pool *pool, unsigned server, struct km_address_list *ret);
+
+/* Starts connecting to `server` at `address`. The caller owns `*ret` and performs its greeting and
+ * TLS handshake. Errors: KM_ERR_NET, KM_ERR_NOMEM. */
+enum km_err km_pool_dial(struct km_pool *pool, unsigned server, const union km_address *address,
+                         struct km_conn **ret, struct km_error *error) KM_CHECKED;
+
+/* Records the address, round-trip time and TLS ticket of a connection that has just been opened. */
+void km_pool_note_connected(struct km_pool *pool, struct km_conn *conn,
+                            const union km_address *address);
 
 /* Returns a connection whose reply is no longer wanted, because another server answered first.
  * It is reused after that reply has arrived. `is_late` means that its server had the request
@@ -97,7 +105,7 @@ void km_pool_put_pending(struct km_pool *pool, struct km_conn *conn, bool is_lat
 /* Returns a connection to the pool, which takes ownership of it. */
 void km_pool_put(struct km_pool *pool, struct km_conn *conn);
 
-/* Closes and frees a connection. */
+/* Closes and frees a connection, which may be NULL. */
 void km_pool_drop(struct km_pool *pool, struct km_conn *conn);
 
 /* Returns this process's batch queue, or NULL if out of memory. */
@@ -106,5 +114,9 @@ struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool);
 /* Closes the idle connections to `server`, or to all servers if it is -1. Connections that are
  * in use are closed when they are returned. */
 void km_pool_clear(struct km_pool *pool, int server);
+
+/* Closes the connections to `server`, or to all servers if it is -1, that have not just been used.
+ * Call it when a connection was silent: a firewall that has forgotten one has forgotten others. */
+void km_pool_clear_unused(struct km_pool *pool, int server);
 
 #endif

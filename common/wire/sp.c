@@ -27,6 +27,19 @@
 #define BUF_MIN 4096u /* enough for a typical reply in one recv */
 #define SLACK_MS 20u
 #define ID_LAST 0x80000000u
+#define ACK_WAIT_MS 1000u
+
+/* Keepalive probes keep firewalls and NAT from forgetting an idle connection. */
+static const struct {
+    int level;
+    int name;
+    int value;
+} socket_options[] = {
+    {IPPROTO_TCP, TCP_NODELAY, 1},   {SOL_SOCKET, SO_KEEPALIVE, 1},
+    {IPPROTO_TCP, TCP_KEEPIDLE, 30}, /* seconds */
+    {IPPROTO_TCP, TCP_KEEPINTVL, 5}, /* seconds */
+    {IPPROTO_TCP, TCP_KEEPCNT, 4},
+};
 
 const uint8_t km_sp_greeting_req[KM_SP_GREETING_LEN] = {0, 'S', 'P', 0, 0, 0x30, 0, 0};
 const uint8_t km_sp_greeting_rep[KM_SP_GREETING_LEN] = {0, 'S', 'P', 0, 0, 0x31, 0, 0};
@@ -80,15 +93,16 @@ static enum km_err net_failure(struct km_sp *sp, int sys_errno)
 
 enum km_err km_sp_dial(struct km_sp *sp, const struct sockaddr *addr, socklen_t addr_len)
 {
-    const int on = 1;
-
     *sp = KM_SP_CLOSED;
     sp->fd = socket(addr->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (sp->fd < 0)
         return net_failure(sp, errno);
 
     /* A failure here only affects latency. */
-    (void)setsockopt(sp->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
+    for (size_t i = 0; i < sizeof(socket_options) / sizeof(socket_options[0]); i++)
+        (void)setsockopt(sp->fd, socket_options[i].level, socket_options[i].name,
+                         &socket_options[i].value, sizeof(int));
+
     if (connect(sp->fd, addr, addr_len) != 0 && errno != EINPROGRESS && errno != EINTR) {
         int sys_errno = errno;
         km_sp_close(sp);
@@ -270,7 +284,7 @@ static enum km_err receive_until(struct km_sp *sp, size_t want, size_t *have, in
 
 enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len, int64_t deadline)
 {
-    assert(sp->state == KM_SP_OPEN);
+    assert(sp->state != KM_SP_DIALING);
     uint8_t header[KM_SP_LENGTH_LEN + KM_SP_ID_LEN];
     km_sp_put_length(header, KM_SP_ID_LEN + len);
     km_sp_put_id(header + KM_SP_LENGTH_LEN, ++sp->request_id);
@@ -346,9 +360,8 @@ int km_sp_wait_readable(const struct km_sp *first, const struct km_sp *second, i
 
 bool km_sp_is_idle(const struct km_sp *sp)
 {
-    uint8_t byte;
-    return sp->fd >= 0 && recv(sp->fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) < 0 &&
-           (errno == EAGAIN || errno == EINTR);
+    /* Unlike recv, poll leaves the socket's error for the next receive to report. */
+    return sp->fd >= 0 && poll(&(struct pollfd){.fd = sp->fd, .events = POLLIN}, 1, 0) <= 0;
 }
 
 unsigned km_sp_rtt_us(const struct km_sp *sp)
@@ -356,6 +369,14 @@ unsigned km_sp_rtt_us(const struct km_sp *sp)
     struct tcp_info info = {.tcpi_min_rtt = 0};
     socklen_t len = sizeof(info);
     return getsockopt(sp->fd, IPPROTO_TCP, TCP_INFO, &info, &len) == 0 ? info.tcpi_min_rtt : 0;
+}
+
+void km_sp_limit_ack_wait(const struct km_sp *sp, bool is_limited)
+{
+    unsigned ms = is_limited ? ACK_WAIT_MS + 2 * (km_sp_rtt_us(sp) / 1000) : 0;
+
+    /* If this fails, the request's own timeout still applies. */
+    (void)setsockopt(sp->fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &ms, sizeof(ms));
 }
 
 void km_sp_close(struct km_sp *sp)

@@ -77,7 +77,7 @@ enum km_err km_sp_exchange(struct km_sp *sp, const uint8_t *data, size_t len, si
                            int64_t deadline, const uint8_t **ret, size_t *ret_len,
                            bool *ret_is_sent) KM_CHECKED;
 
-/* The first half of km_sp_exchange. */
+/* The first half of km_sp_exchange. It need not wait for the peer's greeting. */
 enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len,
                        int64_t deadline) KM_CHECKED;
 
@@ -94,6 +94,11 @@ bool km_sp_is_idle(const struct km_sp *sp);
 
 /* Returns the kernel's minimum round-trip time in microseconds, or 0 if it is unknown. */
 unsigned km_sp_rtt_us(const struct km_sp *sp);
+
+/* If `is_limited` is set, the connection fails with ETIMEDOUT when the peer's kernel has not
+ * acknowledged data or a keepalive probe for a second plus two round trips. Unlike a late reply,
+ * that shows a dropped connection and not a busy server. Otherwise TCP's usual limits apply. */
+void km_sp_limit_ack_wait(const struct km_sp *sp, bool is_limited);
 
 /* Closes the socket, if it is open, without writing to it, and frees the buffer. */
 void km_sp_close(struct km_sp *sp);

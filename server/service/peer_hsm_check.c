@@ -21,7 +21,6 @@
 #define MEMBERS_MAX 32
 #define REQUEST_MS KM_PEER_REQUEST_MS /* timeout of one request */
 #define PAUSE_MS 50                   /* between two rounds */
-#define CONNECT_MS 500
 #define BACKOFF_MS 5000 /* for this long, a server that did not answer is asked last */
 
 struct peer {
@@ -73,7 +72,7 @@ struct km_client *km_server_client_new(const struct km_server_credentials *conf,
                                        const char *address, unsigned timeout_ms)
 {
     struct km_client_conf client = {.timeout_ms = timeout_ms,
-                                    .connect_timeout_ms = CONNECT_MS,
+                                    .connect_timeout_ms = timeout_ms,
                                     .attempt_timeout_ms = timeout_ms,
                                     .cluster = strdup(conf->cluster),
                                     .certificate = strdup(conf->certificate),

@@ -10,6 +10,7 @@ from fixture import ClusterTest, is_ok, log, slow, wait_until, wire
 from fixture import members
 from fixture.application import Application
 from fixture.backup import recover
+from fixture.forwarder import Forwarder
 from fixture.impostor import Impostor
 from fixture.members import Peer, member_key, reissue, tls_key, wait_until_bound
 
@@ -283,6 +284,16 @@ class Applications(MembersTest):
         config.write_text(config.read_text().replace("zone = a", "zone = c"))
         self.cluster.run("cluster", "status")
         self.assertNotIn("cluster_status", self.operations)
+
+    @slow
+    def test_a_removed_server_gets_no_pin_if_the_members_are_distant(self):
+        for server in (self.a, self.b):
+            self.enterContext(Forwarder(self.cluster, server, round_trip_ms=300))
+        application = Application(self.cluster, zone="c")
+        self.addCleanup(application.close)
+
+        application.run("login")
+        self.assertNotIn("login", self.operations)
 
     def test_a_restarted_member_without_a_quorum_reports_the_removal(self):
         self.cluster.stop()

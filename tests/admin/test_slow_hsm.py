@@ -14,6 +14,7 @@ from fixture import BUILD, USER_PIN, ClusterTest, require_ok, scripted_hsm, slow
 from fixture import mechanism, template
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
+from fixture.forwarder import Forwarder
 
 ON_GENERATE = "echo >>generations; while [ -e hold ]; do sleep 0.2; done"
 
@@ -235,6 +236,19 @@ class Faults(SlowHsmTest):
 
         self.await_state(server, "up")
         self.assert_totals(started=2, on_token=1)
+
+    @slow
+    def test_a_generation_outlasts_dropped_connections(self):
+        self.start(size=1)
+        forwarder = self.enterContext(Forwarder(self.cluster, self.servers[0]))
+        generator, _ = self.start_generation()
+
+        forwarder.drop_connections()
+        time.sleep(12)  # longer than the call's timeout
+        self.release()
+
+        self.assert_succeeds(generator)
+        self.assert_totals(started=1, on_token=1)
 
     @slow
     def test_shutdown_does_not_wait_for_the_hsm(self):

@@ -197,19 +197,15 @@ static void on_request(void *arg, struct km_client_request *request,
     pthread_detach(thread);
 }
 
-void net_server_start(struct net_server *server, const char *name, int port)
+static void start_server(struct net_server *server, const char *name, const char *host, int port,
+                         unsigned connections_max, size_t buffer_bytes_max)
 {
-    net_server_start_limited(server, name, port, 2000, KM_CLIENT_BUFFER_BYTES);
-}
-
-void net_server_start_limited(struct net_server *server, const char *name, int port,
-                              unsigned connections_max, size_t buffer_bytes_max)
-{
-    char address[32];
+    char address[64];
     struct km_error error = {0};
 
     memset(server, 0, sizeof(*server));
-    snprintf(address, sizeof(address), "127.0.0.1:%d", port);
+    snprintf(address, sizeof(address), "%s:%d", host, port);
+    snprintf(server->host, sizeof(server->host), "%s", host);
     snprintf(server->name, sizeof(server->name), "%s", name);
     server->port = port;
     server->index = 42;
@@ -230,6 +226,22 @@ void net_server_start_limited(struct net_server *server, const char *name, int p
         fprintf(stderr, "%s\n", error.reason);
     assert(err == KM_OK);
     km_tls_unref(tls);
+}
+
+void net_server_start(struct net_server *server, const char *name, int port)
+{
+    net_server_start_at(server, name, "127.0.0.1", port);
+}
+
+void net_server_start_at(struct net_server *server, const char *name, const char *host, int port)
+{
+    start_server(server, name, host, port, 2000, KM_CLIENT_BUFFER_BYTES);
+}
+
+void net_server_start_limited(struct net_server *server, const char *name, int port,
+                              unsigned connections_max, size_t buffer_bytes_max)
+{
+    start_server(server, name, "127.0.0.1", port, connections_max, buffer_bytes_max);
 }
 
 void net_server_stop(struct net_server *server)
@@ -282,8 +294,8 @@ struct km_client *net_client_with_timeout(const char *who, struct net_server *se
     for (size_t i = 0; i < n; i++) {
         snprintf(conf.servers[i].name, sizeof(conf.servers[i].name), "%s", servers[i].name);
         snprintf(conf.servers[i].zone, sizeof(conf.servers[i].zone), "%s", servers[i].name);
-        snprintf(conf.servers[i].address, sizeof(conf.servers[i].address), "127.0.0.1:%d",
-                 servers[i].port);
+        snprintf(conf.servers[i].address, sizeof(conf.servers[i].address), "%s:%d",
+                 servers[i].host[0] != '\0' ? servers[i].host : "127.0.0.1", servers[i].port);
     }
 
     enum km_err err = km_client_new(&conf, NULL /* previous */, &client, &error);

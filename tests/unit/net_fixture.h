@@ -29,6 +29,7 @@ int net_fixture_teardown(void **state);
 
 struct net_server {
     struct km_client_listener *listener;
+    char host[48]; /* where clients look for it; empty for 127.0.0.1 */
     int port;
     char name[16];
     atomic_int delay_ms;       /* if positive, replies that much later on another thread */
@@ -52,7 +53,10 @@ int net_free_port(void);
 /* Starts a listener with the server certificate `name`. */
 void net_server_start(struct net_server *server, const char *name, int port);
 
-/* The same with these two limits of struct km_client_listener_conf. */
+/* The same on another address than 127.0.0.1. */
+void net_server_start_at(struct net_server *server, const char *name, const char *host, int port);
+
+/* As net_server_start, with these two limits of struct km_client_listener_conf. */
 void net_server_start_limited(struct net_server *server, const char *name, int port,
                               unsigned connections_max, size_t buffer_bytes_max);
 

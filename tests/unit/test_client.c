@@ -9,8 +9,8 @@
 #include <stdint.h>
 #include <cmocka.h>
 
+#include "common/client/connector.h"
 #include "common/client/hedging.h"
-#include "common/client/pool.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "tests/unit/net_fixture.h"
@@ -260,6 +260,25 @@ static void a_stalled_handshake_starts_a_parallel_connection(void **state)
     km_client_free(call.client);
     net_server_stop(&servers[1]);
     close(fd);
+}
+
+/* Waiting for the server's greeting first would cost a round trip. */
+static void the_tls_handshake_starts_before_the_server_greets(void **state)
+{
+    (void)state;
+    struct net_server server;
+    uint8_t received[KM_SP_GREETING_LEN + KM_SP_LENGTH_LEN];
+    int listener = start_stopped(&server, "a");
+    struct call call = {.client = net_client_with_timeout("app", &server, 1, CALL_TIMEOUT_MS)};
+
+    call_start(&call);
+    int fd = accept(listener, NULL, NULL);
+    assert_int_equal(recv(fd, received, sizeof(received), MSG_WAITALL), sizeof(received));
+
+    assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
+    km_client_free(call.client);
+    close(fd);
+    close(listener);
 }
 
 static void a_slow_server_is_hedged_then_avoided_then_used_again(void **state)
@@ -707,7 +726,7 @@ static void client_conf_is_parsed_and_errors_name_the_file(void **state)
     assert_string_equal(conf.servers[1].address, "[::1]:7102");
     assert_string_equal(conf.servers[1].zone, "b");
     assert_int_equal(conf.timeout_ms, 10000);
-    assert_int_equal(conf.connect_timeout_ms, 1000);
+    assert_int_equal(conf.connect_timeout_ms, 3000);
     assert_int_equal(conf.attempt_timeout_ms, 3000);
     assert_string_equal(conf.log, "stderr");
     km_client_conf_fini(&conf);
@@ -741,6 +760,7 @@ int main(void)
         MANUAL_CLOCK_TEST(calls_fail_over_and_time_out_only_if_all_servers_are_down),
         MANUAL_CLOCK_TEST(error_logging_is_rate_limited),
         MANUAL_CLOCK_TEST(a_stalled_handshake_starts_a_parallel_connection),
+        MANUAL_CLOCK_TEST(the_tls_handshake_starts_before_the_server_greets),
         MANUAL_CLOCK_TEST(a_slow_server_is_hedged_then_avoided_then_used_again),
         MANUAL_CLOCK_TEST(a_late_reply_is_accepted_while_the_hedge_connects),
         MANUAL_CLOCK_TEST(a_slow_write_is_hedged),

@@ -1,0 +1,442 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Staggered connection attempts, as in RFC 8305. A dial connects to the addresses of one server.
+ * Starting the next address or server does not end the earlier attempts, so a silent server costs
+ * only its head start, and a distant one still has the whole connect_timeout_ms. The first complete
+ * TLS handshake wins.
+ *
+ * The kernel accepts TCP connections even for a stopped process, so the first sign of life is the
+ * SP greeting. Runs on the calling thread.
+ */
+#include "common/client/connector.h"
+
+#include "common/util/clock.h"
+#include "common/util/fork_barrier.h"
+
+#include <limits.h>
+#include <poll.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+/* The head start that a greeting adds, apart from the round trips of the TLS handshake. */
+#define HANDSHAKE_MS 250
+
+#define URGENT_LOOKUP_INTERVAL_MS 1000
+
+struct km_dial {
+    unsigned server;
+    struct km_address_list addresses;
+    struct km_conn *conns[KM_ADDRESSES_MAX]; /* the attempts in progress, by address */
+    unsigned n_started;
+    struct km_conn *ready; /* the winner, until it is taken */
+    bool is_active;
+    bool is_overtaken;
+    int64_t head_start_end; /* of the address that was started last */
+    int64_t deadline;
+    int64_t next_urgent_lookup_ms;
+};
+
+void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
+                     const char *format, ...)
+{
+    va_list args;
+
+    /* The call's deadline often cuts the last attempt short, so an earlier cause is more
+     * informative than a timeout. */
+    if (err != KM_ERR_TIMEOUT || failures->n[server] == 0) {
+        va_start(args, format);
+        vsnprintf(failures->reason[server], sizeof(failures->reason[server]), format, args);
+        va_end(args);
+    }
+
+    failures->err[server] = err;
+    failures->n[server]++;
+}
+
+/* --- one address --- */
+
+/* Answers the handshake frame `in`, or sends the first frame if it is NULL. */
+static enum km_err handshake(struct km_conn *conn, const uint8_t *in, size_t in_len,
+                             int64_t deadline)
+{
+    const uint8_t *out;
+    size_t out_len;
+    bool is_done;
+    enum km_err err = km_channel_handshake(conn->channel, in, in_len, &out, &out_len, &is_done);
+
+    if (out_len == 0)
+        return err;
+
+    /* After an error this is the alert, from which the server logs the cause. */
+    enum km_err send_err = km_sp_send(&conn->sp, out, out_len, deadline);
+    return err != KM_OK ? err : send_err;
+}
+
+/* Continues connecting after poll has reported an event. */
+static enum km_err advance(struct km_conn *conn, int64_t deadline)
+{
+    enum km_sp_state before = conn->sp.state;
+    const uint8_t *in;
+    size_t in_len;
+    enum km_err err;
+
+    if (before == KM_SP_OPEN) {
+        err = km_sp_receive(&conn->sp, KM_FRAME_MAX, km_now_ms() + 1, &in, &in_len);
+        if (err == KM_ERR_TIMEOUT) /* the rest of the frame is on its way */
+            return KM_OK;
+        return err != KM_OK ? err : handshake(conn, in, in_len, deadline);
+    }
+
+    /* Sending the ClientHello before the server's greeting has arrived saves a round trip. */
+    err = km_sp_advance(&conn->sp);
+    if (err == KM_OK && before == KM_SP_DIALING && conn->sp.state == KM_SP_GREETING)
+        return handshake(conn, NULL, 0, deadline);
+    return err;
+}
+
+/* Records why connecting failed. `conn` may be NULL. */
+static void add_failure(struct km_connector *connector, unsigned server, const struct km_conn *conn,
+                        enum km_err err)
+{
+    const char *stage = conn && conn->sp.state == KM_SP_OPEN ? "TLS handshake: " : "";
+    const char *reason = km_err_text(err);
+
+    if (conn && conn->channel && km_channel_error(conn->channel)->reason[0] != '\0') {
+        stage = "";
+        reason = km_channel_error(conn->channel)->reason;
+    } else if (conn && err == KM_ERR_NET) {
+        reason = conn->sp.sys_errno != 0 ? strerror(conn->sp.sys_errno) : "closed by the server";
+    } else if (err == KM_ERR_PROTO) {
+        reason = "not a keymoot server";
+    }
+
+    km_failures_add(connector->failures, server, err, "%s%s", stage, reason);
+}
+
+/* --- one server --- */
+
+static bool has_attempts(const struct km_dial *dial)
+{
+    for (unsigned i = 0; i < dial->n_started; i++)
+        if (dial->conns[i])
+            return true;
+
+    return false;
+}
+
+static void stop_dial(struct km_connector *connector, struct km_dial *dial)
+{
+    for (unsigned i = 0; i < dial->n_started; i++) {
+        km_pool_drop(connector->pool, dial->conns[i]);
+        dial->conns[i] = NULL;
+    }
+
+    dial->is_active = false;
+}
+
+static void fail_dial(struct km_connector *connector, struct km_dial *dial)
+{
+    stop_dial(connector, dial);
+    connector->failed |= 1u << dial->server;
+    km_pool_note_unreachable(connector->pool, dial->server);
+}
+
+/* A lookup blocks. The pool spaces lookups out and their time is not counted, because other servers
+ * may still answer the call. Once all servers have failed, there is nothing better to do. */
+static void look_up(struct km_connector *connector, struct km_dial *dial)
+{
+    size_t n_servers = km_pool_conf(connector->pool)->n_servers;
+    bool is_urgent = (size_t)__builtin_popcount(connector->failed) == n_servers &&
+                     km_now_ms() >= dial->next_urgent_lookup_ms;
+    int64_t took_ms = km_pool_look_up(connector->pool, dial->server, is_urgent);
+
+    if (is_urgent)
+        dial->next_urgent_lookup_ms = km_now_ms() + URGENT_LOOKUP_INTERVAL_MS;
+    else
+        *connector->deadline += took_ms;
+
+    for (size_t i = 0; i < n_servers; i++)
+        if (connector->dials[i])
+            connector->dials[i]->deadline += took_ms;
+}
+
+/* Starts the dial from the first address. Returns true if the server has a new address. */
+static bool reset_dial(struct km_connector *connector, struct km_dial *dial)
+{
+    struct km_address_list before = dial->addresses;
+
+    km_pool_get_addresses(connector->pool, dial->server, &dial->addresses);
+    dial->n_started = 0;
+    dial->is_active = true;
+    dial->deadline = km_now_ms() + km_pool_conf(connector->pool)->connect_timeout_ms;
+
+    for (unsigned i = 0; i < dial->addresses.n; i++)
+        if (km_address_list_find(&before, &dial->addresses.items[i]) < 0)
+            return true;
+
+    return false;
+}
+
+/* Starts the next address if it is due. */
+static void start_address(struct km_connector *connector, struct km_dial *dial)
+{
+    while (dial->n_started < dial->addresses.n &&
+           (!has_attempts(dial) || km_now_ms() >= dial->head_start_end)) {
+        unsigned i = dial->n_started++;
+        unsigned rtt_ms = km_pool_rtt_ms(connector->pool, dial->server);
+        struct km_error error = {0};
+
+        dial->head_start_end = km_now_ms() + KM_CONNECT_RACE_MS + 2 * rtt_ms;
+        enum km_err err = km_pool_dial(connector->pool, dial->server, &dial->addresses.items[i],
+                                       &dial->conns[i], &error);
+        if (err != KM_OK) {
+            km_failures_add(connector->failures, dial->server, err, "%s", error.reason);
+            dial->head_start_end = km_now_ms();
+        }
+    }
+}
+
+/* Starts the next address, or fails the dial if none is left and the name has no new ones. */
+static void continue_dial(struct km_connector *connector, struct km_dial *dial, bool may_look_up)
+{
+    if (km_now_ms() >= dial->deadline) {
+        add_failure(connector, dial->server, NULL, KM_ERR_TIMEOUT);
+    } else {
+        start_address(connector, dial);
+        if (has_attempts(dial))
+            return;
+    }
+
+    fail_dial(connector, dial);
+    if (!may_look_up)
+        return;
+
+    look_up(connector, dial);
+    if (reset_dial(connector, dial))
+        start_address(connector, dial);
+    dial->is_active = has_attempts(dial);
+    if (dial->is_active)
+        connector->failed &= ~(1u << dial->server);
+}
+
+/* Returns the server's dial, or NULL if out of memory. */
+static struct km_dial *start_dial(struct km_connector *connector, unsigned server, bool may_look_up)
+{
+    struct km_dial *dial = connector->dials[server];
+
+    if (dial && dial->is_active)
+        return dial;
+    if (!dial)
+        dial = connector->dials[server] = calloc(1, sizeof(*dial));
+    if (!dial) {
+        add_failure(connector, server, NULL, KM_ERR_NOMEM);
+        return NULL;
+    }
+
+    dial->server = server;
+    dial->is_overtaken = false;
+    if (may_look_up)
+        look_up(connector, dial);
+
+    (void)reset_dial(connector, dial);
+    if (dial->addresses.n == 0)
+        km_failures_add(connector->failures, server, KM_ERR_NET, "cannot resolve the host name");
+
+    continue_dial(connector, dial, may_look_up);
+    return dial;
+}
+
+/* Handles an event on the attempt for address `i`. */
+static void on_event(struct km_connector *connector, struct km_dial *dial, unsigned i)
+{
+    struct km_conn *conn = dial->conns[i];
+    bool was_greeted = conn->sp.state == KM_SP_OPEN;
+    enum km_err err = advance(conn, dial->deadline);
+
+    if (err != KM_OK) {
+        add_failure(connector, dial->server, conn, err);
+        km_pool_drop(connector->pool, conn);
+        dial->conns[i] = NULL;
+    } else if (km_channel_peer(conn->channel)) {
+        km_pool_note_connected(connector->pool, conn, &dial->addresses.items[i]);
+        dial->ready = conn;
+        dial->conns[i] = NULL;
+        stop_dial(connector, dial);
+    } else if (!was_greeted && conn->sp.state == KM_SP_OPEN) {
+        dial->head_start_end =
+            km_now_ms() + HANDSHAKE_MS + 2 * km_pool_rtt_ms(connector->pool, dial->server);
+    }
+}
+
+/* --- all servers --- */
+
+struct poll_set {
+    nfds_t n;
+    struct pollfd fds[KM_SERVERS_MAX * KM_ADDRESSES_MAX + 1];
+};
+
+/* Adds the attempts of `dial` to `set`, and returns when the dial needs attention at the latest. */
+static int64_t add_attempts(struct poll_set *set, const struct km_dial *dial)
+{
+    for (unsigned i = 0; i < dial->n_started; i++) {
+        const struct km_conn *conn = dial->conns[i];
+
+        if (conn)
+            set->fds[set->n++] = (struct pollfd){conn->sp.fd, km_sp_events(&conn->sp), 0};
+    }
+
+    if (dial->n_started < dial->addresses.n)
+        return MIN(dial->head_start_end, dial->deadline);
+    return dial->deadline;
+}
+
+static bool has_event(const struct poll_set *set, const struct km_sp *sp)
+{
+    for (nfds_t i = 0; i < set->n; i++)
+        if (set->fds[i].fd == sp->fd)
+            return set->fds[i].revents != 0;
+
+    return false;
+}
+
+static bool is_active(const struct km_dial *dial)
+{
+    return dial && dial->is_active;
+}
+
+bool km_connector_wait(struct km_connector *connector, int64_t until, const struct km_sp *watched)
+{
+    struct km_dial *const *dials = connector->dials;
+    struct poll_set set = {.n = 0};
+
+    if (watched)
+        set.fds[set.n++] = (struct pollfd){watched->fd, POLLIN, 0};
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
+        int64_t due = is_active(dials[s]) ? add_attempts(&set, dials[s]) : until;
+
+        until = MIN(until, due);
+    }
+
+    int64_t left = until - km_now_ms();
+    km_fork_barrier_suspend();
+    (void)poll(set.fds, set.n, (int)MIN(MAX(left, 0), INT_MAX)); /* a signal only shortens it */
+    km_fork_barrier_resume();
+    if (watched && has_event(&set, watched))
+        return false;
+
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++)
+        for (unsigned i = 0; is_active(dials[s]) && i < dials[s]->n_started; i++)
+            if (dials[s]->conns[i] && has_event(&set, &dials[s]->conns[i]->sp))
+                on_event(connector, dials[s], i);
+
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++)
+        if (is_active(dials[s]))
+            continue_dial(connector, dials[s], !watched /* may_look_up */);
+
+    return true;
+}
+
+/* Takes the new connection to the first of these servers that has one. Returns NULL if none has. */
+static struct km_conn *take_ready(struct km_connector *connector, const unsigned *order, size_t n)
+{
+    for (size_t k = 0; k < n; k++) {
+        struct km_dial *dial = connector->dials[order[k]];
+        struct km_conn *conn = dial ? dial->ready : NULL;
+
+        if (conn) {
+            dial->ready = NULL;
+            return conn;
+        }
+    }
+
+    return NULL;
+}
+
+/* Records that the servers in `order` before `winner` were overtaken. Their dials continue, in case
+ * the winner does not answer the request. */
+static void note_winner(struct km_connector *connector, const unsigned *order, unsigned winner)
+{
+    connector->failed &= ~(1u << winner);
+
+    for (; *order != winner; order++) {
+        struct km_dial *dial = connector->dials[*order];
+
+        if (!is_active(dial) || dial->is_overtaken)
+            continue;
+
+        dial->is_overtaken = true;
+        km_failures_add(connector->failures, *order, KM_ERR_TIMEOUT, "slow to connect");
+        km_pool_note_unreachable(connector->pool, *order);
+    }
+}
+
+struct km_conn *km_connector_connect(struct km_connector *connector, const unsigned *order,
+                                     size_t n, const struct km_sp *watched)
+{
+    struct km_conn *conn = NULL;
+
+    for (size_t k = 0; k < n && !conn; k++) {
+        conn = take_ready(connector, order, k + 1);
+        if (!conn)
+            conn = km_pool_take(connector->pool, order[k]);
+        if (conn)
+            break;
+
+        /* The farther away the next server is, the longer this one is worth waiting for. */
+        unsigned bonus_ms = k + 1 < n ? km_pool_rtt_ms(connector->pool, order[k + 1]) : 0;
+        struct km_dial *dial = start_dial(connector, order[k], !watched /* may_look_up */);
+
+        while (!conn && is_active(dial)) {
+            bool is_last_address = dial->n_started == dial->addresses.n;
+            int64_t until = is_last_address ? dial->head_start_end + bonus_ms : dial->deadline;
+
+            if (km_now_ms() >= *connector->deadline)
+                return NULL;
+            if (km_now_ms() >= until)
+                break;
+            if (!km_connector_wait(connector, MIN(until, *connector->deadline), watched))
+                return NULL;
+
+            conn = take_ready(connector, order, k + 1);
+        }
+    }
+
+    if (conn)
+        note_winner(connector, order, conn->server);
+    return conn;
+}
+
+bool km_connector_is_pending(const struct km_connector *connector)
+{
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
+        const struct km_dial *dial = connector->dials[s];
+
+        if (dial && (dial->ready || (dial->is_active && !(connector->failed & (1u << s)))))
+            return true;
+    }
+
+    return false;
+}
+
+void km_connector_fini(struct km_connector *connector, bool has_timed_out)
+{
+    for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
+        struct km_dial *dial = connector->dials[s];
+
+        if (!dial)
+            continue;
+        if (dial->is_active && has_timed_out) {
+            add_failure(connector, s, NULL, KM_ERR_TIMEOUT);
+            km_pool_note_unreachable(connector->pool, s);
+        }
+
+        stop_dial(connector, dial);
+        if (dial->ready)
+            km_pool_put(connector->pool, dial->ready);
+        free(dial);
+        connector->dials[s] = NULL;
+    }
+}

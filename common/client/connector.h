@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Obtains the connections for one call, from the pool or by connecting to several servers and
+ * addresses at once. Servers are identified as in pool.h. Runs on the calling thread.
+ */
+#ifndef KM_COMMON_CLIENT_CONNECTOR_H
+#define KM_COMMON_CLIENT_CONNECTOR_H
+
+#include "common/client/pool.h"
+
+/* If an address has not sent its greeting this long after it was due, the next address or server
+ * is dialed as well. */
+#define KM_CONNECT_RACE_MS 30
+
+/* The failures of one call on each server, for its log line. */
+struct km_failures {
+    unsigned n[KM_SERVERS_MAX];
+    enum km_err err[KM_SERVERS_MAX];
+    char reason[KM_SERVERS_MAX][160];
+};
+
+struct km_dial;
+
+/* The caller sets the first three members and zeroes the others. */
+struct km_connector {
+    struct km_pool *pool;
+    struct km_failures *failures;
+    int64_t *deadline; /* of the call; postponed by lookups, unless all servers have failed */
+
+    uint32_t failed; /* a bit for each server to which connecting has failed */
+    struct km_dial *dials[KM_SERVERS_MAX];
+};
+
+/* Records a failed attempt on `server` and its cause. */
+void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
+                     const char *format, ...) __attribute__((format(printf, 4, 5)));
+
+/* Returns a connection to one of the `n` servers in `order`, which the caller then owns. Each
+ * server has a head start over the next. One that fails or is overtaken is recorded in the failures
+ * and avoided.
+ *
+ * Returns NULL after the last head start, at the deadline, or when `watched` is readable. Dials may
+ * then be in progress; they continue in later calls of this function and of km_connector_wait. No
+ * host name is looked up unless `watched` is NULL. */
+struct km_conn *km_connector_connect(struct km_connector *connector, const unsigned *order,
+                                     size_t n, const struct km_sp *watched);
+
+/* Waits for one step of a dial in progress, or until `until`. Returns false if it stopped waiting
+ * because `watched`, which may be NULL, is readable. */
+bool km_connector_wait(struct km_connector *connector, int64_t until, const struct km_sp *watched);
+
+/* True if a dial is in progress to a server that has not failed yet. */
+bool km_connector_is_pending(const struct km_connector *connector);
+
+/* Abandons the dials in progress, and returns unused connections to the pool. If `has_timed_out` is
+ * set, those dials are recorded as failures. */
+void km_connector_fini(struct km_connector *connector, bool has_timed_out);
+
+#endif
