@@ -67,6 +67,8 @@ module_libkmmodule_la_SOURCES = \
 	module/core/mechanism_derive.c \
 	module/core/message_param.c \
 	module/core/message_param.h \
+	module/core/new_template.c \
+	module/core/new_template.h \
 	module/core/operation.c \
 	module/core/operation.h \
 	module/core/operation_init.c \

@@ -5,6 +5,8 @@
  */
 #include "common/crypto/pubkey.h"
 
+#include "common/pkcs11/attr.h"
+
 #include <openssl/bn.h>
 #include <openssl/core_names.h>
 #include <openssl/ec.h>
@@ -29,17 +31,40 @@ EVP_PKEY *km_pkey_from(OSSL_LIB_CTX *libctx, const char *type, int selection, OS
     return pkey;
 }
 
-static CK_RV build_rsa(OSSL_LIB_CTX *libctx, const struct km_attr_source *from, EVP_PKEY **ret)
+CK_RV km_rsa_check_public(const BIGNUM *n, const BIGNUM *e, int bits_min, int bits_max,
+                          struct km_error *error)
+{
+    if (BN_num_bits(n) < bits_min || BN_num_bits(n) > bits_max)
+        return km_fail_rv(error, CKR_KEY_SIZE_RANGE,
+                          "CKA_MODULUS has %d bits; use an RSA key of %d to %d bits",
+                          BN_num_bits(n), bits_min, bits_max);
+    if (!BN_is_odd(n))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_MODULUS,
+                              "is even; check that it is big-endian");
+    if (!BN_is_odd(e) || BN_is_one(e) || BN_num_bits(e) > EXPONENT_BITS_MAX)
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "CKA_PUBLIC_EXPONENT must be odd, at least 3 and at most %d bits long; "
+                          "use a key with 65537",
+                          EXPONENT_BITS_MAX);
+
+    return CKR_OK;
+}
+
+static CK_RV build_rsa(OSSL_LIB_CTX *libctx, const struct km_attr_source *from, EVP_PKEY **ret,
+                       struct km_error *error)
 {
     const ProtobufCBinaryData *modulus = from->get(from->object, CKA_MODULUS);
     const ProtobufCBinaryData *exponent = from->get(from->object, CKA_PUBLIC_EXPONENT);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     BIGNUM *n = NULL;
     BIGNUM *e = NULL;
-    CK_RV rv = CKR_TEMPLATE_INCOMPLETE;
+    CK_RV rv;
 
-    if (!modulus || !exponent)
+    if (!modulus || !exponent) {
+        rv = km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE,
+                            modulus ? CKA_PUBLIC_EXPONENT : CKA_MODULUS, KM_ATTR_IS_MISSING);
         goto out;
+    }
 
     rv = CKR_HOST_MEMORY;
     n = BN_bin2bn(modulus->data, (int)modulus->len, NULL);
@@ -47,12 +72,8 @@ static CK_RV build_rsa(OSSL_LIB_CTX *libctx, const struct km_attr_source *from, 
     if (!bld || !n || !e)
         goto out;
 
-    rv = CKR_KEY_SIZE_RANGE;
-    if (BN_num_bits(n) < RSA_BITS_MIN || BN_num_bits(n) > KM_RSA_PUBLIC_BITS_MAX)
-        goto out;
-
-    rv = CKR_ATTRIBUTE_VALUE_INVALID;
-    if (!BN_is_odd(n) || !BN_is_odd(e) || BN_is_one(e) || BN_num_bits(e) > EXPONENT_BITS_MAX)
+    rv = km_rsa_check_public(n, e, RSA_BITS_MIN, KM_RSA_PUBLIC_BITS_MAX, error);
+    if (rv != CKR_OK)
         goto out;
 
     rv = CKR_HOST_MEMORY;
@@ -124,7 +145,7 @@ bool km_ec_point_is_valid(const struct km_param_set *param_set, const uint8_t *p
 }
 
 CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct km_attr_source *from,
-                      EVP_PKEY **ret)
+                      EVP_PKEY **ret, struct km_error *error)
 {
     const ProtobufCBinaryData *params;
     const ProtobufCBinaryData *value;
@@ -136,7 +157,7 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
     if (!km_key_type_is_asymmetric(key_type))
         return CKR_KEY_TYPE_INCONSISTENT;
     if (key_type == CKK_RSA) {
-        rv = build_rsa(libctx, from, ret);
+        rv = build_rsa(libctx, from, ret, error);
         ERR_clear_error();
         return rv;
     }
@@ -144,16 +165,22 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
     params = from->get(from->object, km_param_set_attr(key_type));
     value = from->get(from->object, km_public_attr(key_type));
     if (!params || !value)
-        return CKR_TEMPLATE_INCOMPLETE;
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE,
+                              params ? km_public_attr(key_type) : km_param_set_attr(key_type),
+                              KM_ATTR_IS_MISSING);
 
-    rv = km_param_set_check(key_type, params->data, params->len);
+    rv = km_param_set_check(key_type, params->data, params->len, error);
     if (rv != CKR_OK)
         return rv;
 
     param_set = km_param_set_find(key_type, params->data, params->len);
     raw = km_public_value(param_set, value->data, value->len);
     if (!raw)
-        return CKR_ATTRIBUTE_VALUE_INVALID;
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "%s is not in the form of a public key for %s; give %s of %zu bytes",
+                          km_attr_name(km_public_attr(key_type)), param_set->name,
+                          key_type == CKK_EC ? "an uncompressed point" : "the raw key",
+                          param_set->public_len);
     if (key_type == CKK_EC)
         pkey = build_ec(libctx, param_set, raw);
     else
@@ -162,7 +189,10 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
 
     ERR_clear_error();
     if (!pkey)
-        return CKR_ATTRIBUTE_VALUE_INVALID;
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "%s is not a valid public key for %s; check it and %s",
+                          km_attr_name(km_public_attr(key_type)), param_set->name,
+                          km_attr_name(km_param_set_attr(key_type)));
 
     *ret = pkey;
     return CKR_OK;

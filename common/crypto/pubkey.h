@@ -17,12 +17,17 @@
  * Returns NULL if OpenSSL rejects the components. The caller frees the key. */
 EVP_PKEY *km_pkey_from(OSSL_LIB_CTX *libctx, const char *type, int selection, OSSL_PARAM_BLD *bld);
 
+/* Checks the modulus and public exponent of an RSA key whose modulus must have `bits_min` to
+ * `bits_max` bits. Errors: CKR_KEY_SIZE_RANGE, CKR_ATTRIBUTE_VALUE_INVALID. */
+CK_RV km_rsa_check_public(const BIGNUM *n, const BIGNUM *e, int bits_min, int bits_max,
+                          struct km_error *error);
+
 /* Builds and validates the public key that the attributes describe. The caller frees `*ret`.
  * Errors: CKR_TEMPLATE_INCOMPLETE, CKR_CURVE_NOT_SUPPORTED, CKR_DOMAIN_PARAMS_INVALID,
  * CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, CKR_KEY_TYPE_INCONSISTENT, CKR_HOST_MEMORY,
- * CKR_FUNCTION_FAILED. */
+ * CKR_FUNCTION_FAILED. `error` may be NULL. */
 CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct km_attr_source *from,
-                      EVP_PKEY **ret);
+                      EVP_PKEY **ret, struct km_error *error);
 
 /* Returns a pointer to the `param_set->public_len` raw bytes within a CKA_EC_POINT or public
  * CKA_VALUE, or NULL if it is malformed. A point may be wrapped in a DER OCTET STRING or not: the

@@ -83,6 +83,15 @@ const char *km_attr_name(CK_ATTRIBUTE_TYPE type)
     return NULL;
 }
 
+CK_RV km_attr_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type, const char *problem)
+{
+    const char *name = km_attr_name(type);
+
+    if (name)
+        return km_fail_rv(error, rv, "%s %s", name, problem);
+    return km_fail_rv(error, rv, "attribute 0x%lx %s", type, problem);
+}
+
 size_t km_attr_default(const struct km_attr_row *row, uint8_t ret[8])
 {
     km_attr_put_u64(ret, (uint64_t)row->init);
@@ -217,7 +226,8 @@ bool km_attr_is_valid(CK_ATTRIBUTE_TYPE type, const uint8_t *value, size_t len)
 
 /* --- from the application --- */
 
-static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Template **ret);
+static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Template **ret,
+                              struct km_error *error);
 
 /* The application's array may be unaligned. */
 static CK_ATTRIBUTE entry_at(const void *attrs, CK_ULONG i)
@@ -281,7 +291,8 @@ static CK_RV nested_from_ck(const CK_ATTRIBUTE *in, int depth, ProtobufCBinaryDa
     if (in->ulValueLen % sizeof(CK_ATTRIBUTE) != 0 || depth == NESTING_MAX)
         return CKR_ATTRIBUTE_VALUE_INVALID;
 
-    CK_RV rv = template_from_ck(in->pValue, in->ulValueLen / sizeof(CK_ATTRIBUTE), depth + 1, &t);
+    CK_RV rv =
+        template_from_ck(in->pValue, in->ulValueLen / sizeof(CK_ATTRIBUTE), depth + 1, &t, NULL);
     if (rv != CKR_OK)
         return rv;
 
@@ -341,7 +352,8 @@ static CK_RV attr_from_ck(const CK_ATTRIBUTE *in, int depth, Kmw__Attr *out)
     return rv;
 }
 
-static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Template **ret)
+static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Template **ret,
+                              struct km_error *error)
 {
     Kmw__Template *t = NULL;
     CK_RV rv = CKR_OK;
@@ -369,6 +381,8 @@ static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Tem
         kmw__attr__init(attr);
         t->attrs[t->n_attrs++] = attr;
         rv = attr_from_ck(&in, depth, attr);
+        if (rv == CKR_ATTRIBUTE_VALUE_INVALID)
+            km_attr_refuse(error, rv, in.type, KM_ATTR_IS_MALFORMED);
     }
 
     if (rv != CKR_OK) {
@@ -380,9 +394,10 @@ static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Tem
     return CKR_OK;
 }
 
-CK_RV km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
+CK_RV km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret,
+                          struct km_error *error)
 {
-    return template_from_ck(attrs, n, 1, ret);
+    return template_from_ck(attrs, n, 1, ret, error);
 }
 
 /* --- to the application --- */

@@ -85,6 +85,19 @@ enum km_attr_kind km_attr_kind(CK_ATTRIBUTE_TYPE type);
 /* Returns the name of `type`, such as "CKA_LABEL" (static), or NULL if it is not in the table. */
 const char *km_attr_name(CK_ATTRIBUTE_TYPE type);
 
+/* Sets `error` (may be NULL) to `rv` and the reason "CKA_NAME problem". Returns `rv`. */
+CK_RV km_attr_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type, const char *problem);
+
+/* Problems that both the module and the server report with km_attr_refuse. */
+#define KM_ATTR_IS_MISSING "is missing; add it to the template"
+#define KM_ATTR_IS_FOREIGN "is not valid for this type of object; remove it from the template"
+#define KM_ATTR_IS_READ_ONLY "cannot be specified for this operation; remove it from the template"
+#define KM_ATTR_IS_MALFORMED "has a malformed value; check its length and encoding"
+#define KM_ATTR_IS_REPEATED "appears twice with different values; remove one"
+#define KM_ATTR_IS_UNSUPPORTED "is not supported for this class; see the mechanism list"
+#define KM_ATTR_NEEDS_SO "can be set to true only by the SO"
+#define KM_ATTR_MISMATCHES_KEY "does not match the key; correct it or remove it from the template"
+
 /* Returns the whole table, which has `*ret_n` rows. */
 const struct km_attr_row *km_attr_rows(size_t *ret_n);
 
@@ -124,8 +137,9 @@ bool km_attr_is_within_dates(const ProtobufCBinaryData *start, const ProtobufCBi
 /* Converts an application's template, which may be unaligned, to wire form and checks each value.
  * Nested templates are converted too and sorted by type. The caller frees `*ret` with
  * kmw__template__free_unpacked. Errors: CKR_ARGUMENTS_BAD, CKR_ATTRIBUTE_VALUE_INVALID,
- * CKR_HOST_MEMORY. */
-CK_RV km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret);
+ * CKR_HOST_MEMORY. `error`, which may be NULL, names an invalid attribute. */
+CK_RV km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret,
+                          struct km_error *error);
 
 /* Writes a wire value to an application's CK_ATTRIBUTE by the rules of C_GetAttributeValue,
  * including size queries and nested templates. Errors: CKR_BUFFER_TOO_SMALL,

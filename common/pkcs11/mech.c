@@ -206,6 +206,23 @@ bool km_secret_len_is_valid(CK_KEY_TYPE type, size_t len)
     return row && len >= row->min && len <= row->max && (len - row->min) % row->step == 0;
 }
 
+CK_RV km_secret_len_refuse(struct km_error *error, CK_RV rv, CK_KEY_TYPE type, size_t len)
+{
+    const struct secret_type *row = secret_type(type);
+
+    if (!row)
+        return km_attr_refuse(error, rv, CKA_KEY_TYPE, KM_ATTR_IS_UNSUPPORTED);
+
+    km_error_set(error, "CKA_VALUE has %zu bytes, but this CKA_KEY_TYPE needs %zu", len, row->min);
+    if (row->max > row->min)
+        km_error_set(error, "%s to %zu", error->reason, row->max);
+    if (row->step > 1)
+        km_error_set(error, "%s in steps of %zu", error->reason, row->step);
+
+    error->rv = rv;
+    return rv;
+}
+
 size_t km_secret_len_fixed(CK_KEY_TYPE type)
 {
     const struct secret_type *row = secret_type(type);

@@ -8,6 +8,7 @@
 #define KM_COMMON_PKCS11_MECH_H
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/error.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -163,6 +164,9 @@ bool km_mech_accepts_key_type(const struct km_mech *mech, CK_KEY_TYPE type);
 
 /* True if a secret key of `type` may be `len` bytes long. False for unsupported types. */
 bool km_secret_len_is_valid(CK_KEY_TYPE type, size_t len);
+
+/* Explains in `error` (not NULL) that a key of `type` cannot have `len` bytes. Returns `rv`. */
+CK_RV km_secret_len_refuse(struct km_error *error, CK_RV rv, CK_KEY_TYPE type, size_t len);
 
 /* True if `type` is a supported type of secret key. */
 bool km_secret_type_is_known(CK_KEY_TYPE type);

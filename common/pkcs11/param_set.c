@@ -119,14 +119,41 @@ const struct km_param_set *km_param_set_of_object(CK_KEY_TYPE key_type,
     return value ? km_param_set_find(key_type, value->data, value->len) : NULL;
 }
 
-CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len)
+const struct km_param_set *km_param_sets(size_t *ret_n)
+{
+    *ret_n = N_PARAM_SETS;
+    return table;
+}
+
+CK_RV km_param_set_refuse_curve(struct km_error *error, CK_RV rv, CK_KEY_TYPE key_type)
+{
+    struct km_error curves = {0};
+
+    for (size_t i = 0; i < N_PARAM_SETS; i++)
+        if (table[i].key_type == key_type)
+            km_error_set(&curves, "%s %s", curves.reason, table[i].name);
+
+    return km_fail_rv(error, rv,
+                      "CKA_EC_PARAMS is not a supported curve of this CKA_KEY_TYPE; use the "
+                      "DER-encoded OID of one of:%s",
+                      curves.reason);
+}
+
+CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len,
+                         struct km_error *error)
 {
     if (km_param_set_find(key_type, value, len))
         return CKR_OK;
+    if (!is_curve(key_type) && len != 8)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PARAMETER_SET,
+                              KM_ATTR_IS_MALFORMED);
     if (!is_curve(key_type))
-        return len == 8 ? CKR_PARAMETER_SET_NOT_SUPPORTED : CKR_ATTRIBUTE_VALUE_INVALID;
+        return km_attr_refuse(error, CKR_PARAMETER_SET_NOT_SUPPORTED, CKA_PARAMETER_SET,
+                              "is unknown; use a CKP_* value of this CKA_KEY_TYPE");
 
-    return km_param_set_is_named(value, len) ? CKR_CURVE_NOT_SUPPORTED : CKR_DOMAIN_PARAMS_INVALID;
+    CK_RV rv =
+        km_param_set_is_named(value, len) ? CKR_CURVE_NOT_SUPPORTED : CKR_DOMAIN_PARAMS_INVALID;
+    return km_param_set_refuse_curve(error, rv, key_type);
 }
 
 const struct km_param_set *km_param_set_of_pkey(const EVP_PKEY *pkey)

@@ -8,6 +8,7 @@
 #define KM_COMMON_PKCS11_PARAM_SET_H
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
 
 #include <openssl/evp.h>
@@ -49,7 +50,7 @@ CK_ATTRIBUTE_TYPE km_param_set_attr(CK_KEY_TYPE key_type);
 CK_ATTRIBUTE_TYPE km_public_attr(CK_KEY_TYPE key_type);
 
 /* Returns the object's parameter set, or NULL. A curve must be given as an OID or a curveName
- * (PKCS#11 v3.2 6.3.3); explicit parameters are not supported. */
+ * (PKCS#11 v3.2 6.3.3); the module replaces explicit parameters by the OID. */
 const struct km_param_set *km_param_set_of_object(CK_KEY_TYPE key_type,
                                                   const struct km_attr_source *from);
 
@@ -60,12 +61,20 @@ const struct km_param_set *km_param_set_find(CK_KEY_TYPE key_type, const uint8_t
 /* Returns the parameter set of an OpenSSL key, or NULL. */
 const struct km_param_set *km_param_set_of_pkey(const EVP_PKEY *pkey);
 
+/* Returns the whole table, which has `*ret_n` rows. */
+const struct km_param_set *km_param_sets(size_t *ret_n);
+
 /* True if a value of CKA_EC_PARAMS is a DER-encoded OID or curveName. */
 bool km_param_set_is_named(const uint8_t *value, size_t len);
 
 /* Checks that km_param_set_find accepts `value`. Errors: CKR_CURVE_NOT_SUPPORTED,
  * CKR_DOMAIN_PARAMS_INVALID (neither an OID nor a curveName; PKCS#11 v3.2 6.3),
  * CKR_PARAMETER_SET_NOT_SUPPORTED, CKR_ATTRIBUTE_VALUE_INVALID (not a CK_ULONG). */
-CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len);
+CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len,
+                         struct km_error *error);
+
+/* Sets `error` (may be NULL) to `rv` and a reason that lists the curves of `key_type`. Returns
+ * `rv`. */
+CK_RV km_param_set_refuse_curve(struct km_error *error, CK_RV rv, CK_KEY_TYPE key_type);
 
 #endif

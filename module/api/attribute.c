@@ -291,7 +291,7 @@ CK_RV C_SetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
     KM_REQUIRE(pTemplate && ulCount > 0, CKR_ARGUMENTS_BAD);
     KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
                                 &cached));
-    rv = km_template_from_ck(pTemplate, ulCount, &template);
+    rv = km_template_from_ck(pTemplate, ulCount, &template, NULL);
     if (rv == CKR_OK) {
         rv = set(session, hObject, cached, template);
         kmw__template__free_unpacked(template, NULL);

@@ -47,7 +47,7 @@ static CK_RV add_key(struct derivation *d, const CK_ATTRIBUTE *template, CK_ULON
     KM_REQUIRE(template || n == 0, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(handle, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(d->n < KEYS_MAX, CKR_MECHANISM_PARAM_INVALID);
-    rv = km_template_from_ck(template, n, &d->templates[d->n]);
+    rv = km_template_from_ck(template, n, &d->templates[d->n], NULL);
     KM_TRY(rv);
     d->handles[d->n++] = handle;
     return CKR_OK;

@@ -139,7 +139,7 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     if (rv == CKR_OK && !phKey)
         rv = CKR_ARGUMENTS_BAD;
     if (rv == CKR_OK)
-        rv = km_template_from_ck(pTemplate, ulAttributeCount, &template);
+        rv = km_template_from_ck(pTemplate, ulAttributeCount, &template, NULL);
     if (rv == CKR_OK)
         rv = km_key_creation_check_destination(session, template, &is_on_token);
     if (rv == CKR_OK)
@@ -174,7 +174,7 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     rv = km_input_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE,
                            &kem_key);
     if (rv == CKR_OK)
-        rv = km_template_from_ck(pTemplate, ulAttributeCount, &op.template_);
+        rv = km_template_from_ck(pTemplate, ulAttributeCount, &op.template_, NULL);
     if (rv == CKR_OK)
         rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
     if (rv == CKR_OK) {

@@ -74,7 +74,7 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
     bool is_on_token;
     CK_RV rv;
 
-    rv = km_template_from_ck(attrs, n, &find->template);
+    rv = km_template_from_ck(attrs, n, &find->template, NULL);
     if (rv != CKR_OK)
         return rv;
 

@@ -8,6 +8,7 @@
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
+#include "module/core/new_template.h"
 #include "module/core/remote.h"
 
 static bool is_on_token(const Kmw__Template *template)
@@ -28,7 +29,7 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     KM_REQUIRE(phKey, CKR_ARGUMENTS_BAD);
     KM_TRY(km_key_creation_mechanism(pMechanism, CKF_GENERATE, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    rv = km_template_from_ck(pTemplate, ulCount, &op.template_);
+    rv = km_new_template_read(pTemplate, ulCount, &op.template_);
     if (rv != CKR_OK)
         goto out;
 
@@ -85,10 +86,10 @@ CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     KM_REQUIRE(phPublicKey && phPrivateKey, CKR_ARGUMENTS_BAD);
     KM_TRY(km_key_creation_mechanism(pMechanism, CKF_GENERATE_KEY_PAIR, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    rv = km_template_from_ck(pPublicKeyTemplate, ulPublicKeyAttributeCount, &op.public_template);
+    rv = km_new_template_read(pPublicKeyTemplate, ulPublicKeyAttributeCount, &op.public_template);
     if (rv == CKR_OK)
-        rv = km_template_from_ck(pPrivateKeyTemplate, ulPrivateKeyAttributeCount,
-                                 &op.private_template);
+        rv = km_new_template_read(pPrivateKeyTemplate, ulPrivateKeyAttributeCount,
+                                  &op.private_template);
     if (rv == CKR_OK)
         rv = generate_pair(session, &op, phPublicKey, phPrivateKey);
 

@@ -9,6 +9,7 @@
 #include "module/api/guard.h"
 #include "module/api/login.h"
 #include "module/core/fixed_object.h"
+#include "module/core/new_template.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
 
@@ -60,16 +61,20 @@ CK_RV C_CreateObject(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULO
     KM_SESSION(session, hSession);
     Kmw__Template *template;
     Kmw__Object *object = NULL;
+    struct km_error error = {0};
     CK_RV rv = CKR_OK;
 
     KM_REQUIRE(phObject, CKR_ARGUMENTS_BAD);
-    rv = km_template_from_ck(pTemplate, ulCount, &template);
+    rv = km_new_template_read(pTemplate, ulCount, &template);
     if (rv != CKR_OK)
         return rv;
     if (km_session_object_is_local(template)) {
-        rv = km_session_object_new(template, km_login_user(session->token) == CKU_SO, &object);
+        rv = km_session_object_new(template, km_login_user(session->token) == CKU_SO, &object,
+                                   &error);
         if (rv == CKR_OK)
             rv = add_local_object(session, object, NULL, phObject);
+        else
+            km_new_template_log(&error);
     } else {
         rv = create_remote(session, template, phObject);
     }
@@ -188,7 +193,7 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     KM_REQUIRE(phNewObject, CKR_ARGUMENTS_BAD);
     KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
                                 &source));
-    rv = km_template_from_ck(pTemplate, ulCount, &template);
+    rv = km_template_from_ck(pTemplate, ulCount, &template, NULL);
     if (rv == CKR_OK) {
         rv = copy(session, source, template, phNewObject);
         kmw__template__free_unpacked(template, NULL);

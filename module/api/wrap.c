@@ -10,6 +10,7 @@
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
+#include "module/core/new_template.h"
 #include "module/core/remote.h"
 
 #include <string.h>
@@ -241,7 +242,7 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     if (rv == CKR_OK)
         rv = set_aad(w.param, aad, aad_len);
     if (rv == CKR_OK)
-        rv = km_template_from_ck(template, n, &op.template_);
+        rv = km_new_template_read(template, n, &op.template_);
     if (rv == CKR_OK)
         rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
     if (rv == CKR_OK)

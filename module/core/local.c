@@ -116,12 +116,13 @@ static const ProtobufCBinaryData *get_attr(const void *object, CK_ATTRIBUTE_TYPE
     return attr ? &attr->value : NULL;
 }
 
-CK_RV km_local_public_key_of(Kmw__Attr *const *attrs, size_t n, EVP_PKEY **ret)
+CK_RV km_local_public_key_of(Kmw__Attr *const *attrs, size_t n, EVP_PKEY **ret,
+                             struct km_error *error)
 {
     const struct attrs list = {attrs, n};
     CK_KEY_TYPE type = km_attr_ulong(attrs, n, CKA_KEY_TYPE, KM_KEY_TYPE_ANY);
 
-    return km_pubkey_build(libctx, type, &(struct km_attr_source){get_attr, &list}, ret);
+    return km_pubkey_build(libctx, type, &(struct km_attr_source){get_attr, &list}, ret, error);
 }
 
 size_t km_local_block_len(const struct km_operation *op)
@@ -151,7 +152,7 @@ CK_RV km_local_check_param(const struct km_operation *op)
 
 CK_RV km_local_public_key(const struct km_cached_object *cached, EVP_PKEY **ret)
 {
-    CK_RV rv = km_local_public_key_of(cached->object->attrs, cached->object->n_attrs, ret);
+    CK_RV rv = km_local_public_key_of(cached->object->attrs, cached->object->n_attrs, ret, NULL);
 
     return rv == CKR_OK ? CKR_OK : CKR_KEY_TYPE_INCONSISTENT;
 }

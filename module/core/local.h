@@ -47,7 +47,8 @@ CK_RV km_local_check_param(const struct km_operation *op);
 CK_RV km_local_public_key(const struct km_cached_object *cached, EVP_PKEY **ret);
 
 /* The same from a list of attributes. Errors: as km_pubkey_build. */
-CK_RV km_local_public_key_of(Kmw__Attr *const *attrs, size_t n, EVP_PKEY **ret);
+CK_RV km_local_public_key_of(Kmw__Attr *const *attrs, size_t n, EVP_PKEY **ret,
+                             struct km_error *error);
 
 /* Encodes `key` as a DER SubjectPublicKeyInfo, which the caller frees. Errors: CKR_HOST_MEMORY,
  * CKR_FUNCTION_FAILED. */

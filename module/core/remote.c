@@ -89,9 +89,12 @@ Kmw__Key km_remote_key(const struct km_cached_object *cached)
 /* --- one request --- */
 
 /* Chooses the log level for a server's error. Errors that are routine in PKCS#11 are only
- * informational. */
-static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, bool is_change)
+ * informational, except in an import: the return value does not say what is wrong with a key. */
+static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__Request *request)
 {
+    bool is_import = request->op_case == KMW__REQUEST__OP_OBJECT_CREATE ||
+                     request->op_case == KMW__REQUEST__OP_KEY_UNWRAP;
+
     if (reply->has_login_ended)
         return KM_LOG_WARN;
 
@@ -99,7 +102,7 @@ static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, bool is_cha
     /* For a change, this means an expired registration, which is renewed. Otherwise the
      * certificate has the wrong role. */
     case CKR_FUNCTION_REJECTED:
-        return is_change ? KM_LOG_INFO : KM_LOG_WARN;
+        return request->change ? KM_LOG_INFO : KM_LOG_WARN;
     case CKR_DEVICE_ERROR:
     case CKR_DEVICE_MEMORY:
     case CKR_FUNCTION_FAILED:
@@ -109,8 +112,10 @@ static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, bool is_cha
     case CKR_KEY_FUNCTION_NOT_PERMITTED:
     case CKR_PIN_LOCKED:
         return KM_LOG_WARN;
-    default:
+    case CKR_USER_NOT_LOGGED_IN:
         return KM_LOG_INFO;
+    default:
+        return is_import ? KM_LOG_WARN : KM_LOG_INFO;
     }
 }
 
@@ -176,8 +181,7 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
 
     rv = sanitize_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
-        km_log(level_of(reply, rv, request->change != NULL), "refused with 0x%lx: %s", rv,
-               reply->reason);
+        km_log(level_of(reply, rv, request), "refused with 0x%lx: %s", rv, reply->reason);
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
         km_log(KM_LOG_ERROR, "unexpected reply from a server: result type %d instead of %d",
                (int)reply->result_case, (int)expected);

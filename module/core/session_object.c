@@ -7,6 +7,7 @@
 
 #include "common/crypto/cert.h"
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/param_set.h"
 #include "common/util/hex.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
@@ -91,39 +92,46 @@ static CK_RV put_new_id(Kmw__Object *object)
 
 /* --- rules --- */
 
+/* Like KM_REQUIRE, and explains the problem in `error`. */
+#define REQUIRE_ATTR(condition, rv, type, problem) \
+    KM_REQUIRE(condition, km_attr_refuse(error, rv, type, problem))
+
 static bool is_same(const Kmw__Attr *a, const Kmw__Attr *b)
 {
     return a && b && a->value.len == b->value.len &&
            (a->value.len == 0 || memcmp(a->value.data, b->value.data, a->value.len) == 0);
 }
 
-static CK_RV check_duplicates(const Kmw__Template *template)
+static CK_RV check_duplicates(const Kmw__Template *template, struct km_error *error)
 {
     for (size_t i = 0; i < template->n_attrs; i++)
         for (size_t k = 0; k < i; k++)
             if (template->attrs[i]->type == template->attrs[k]->type)
-                KM_REQUIRE(is_same(template->attrs[i], template->attrs[k]),
-                           CKR_TEMPLATE_INCONSISTENT);
+                REQUIRE_ATTR(is_same(template->attrs[i], template->attrs[k]),
+                             CKR_TEMPLATE_INCONSISTENT, template->attrs[i]->type,
+                             KM_ATTR_IS_REPEATED);
     return CKR_OK;
 }
 
 /* Applies `template` to `object`. Each attribute's row in attr.def must have one of `flags`. */
 static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
-                   const Kmw__Template *template, unsigned flags, bool is_so)
+                   const Kmw__Template *template, unsigned flags, bool is_so,
+                   struct km_error *error)
 {
-    KM_TRY(check_duplicates(template));
+    KM_TRY(check_duplicates(template, error));
     for (size_t i = 0; i < template->n_attrs; i++) {
         const Kmw__Attr *attr = template->attrs[i];
         const struct km_attr_row *row = km_attr_row(attr->type, class, key_type);
         bool is_true = attr->value.len == 1 && attr->value.data[0] != 0;
 
-        KM_REQUIRE(row, CKR_ATTRIBUTE_TYPE_INVALID);
+        REQUIRE_ATTR(row, CKR_ATTRIBUTE_TYPE_INVALID, attr->type, KM_ATTR_IS_FOREIGN);
         if ((flags & KM_AF_COPY) &&
             is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type)))
             continue; /* applications often repeat unchanged values when copying */
 
-        KM_REQUIRE(row->flags & flags, CKR_ATTRIBUTE_READ_ONLY);
-        KM_REQUIRE(!(row->flags & KM_AF_SO) || !is_true || is_so, CKR_ATTRIBUTE_READ_ONLY);
+        REQUIRE_ATTR(row->flags & flags, CKR_ATTRIBUTE_READ_ONLY, attr->type, KM_ATTR_IS_READ_ONLY);
+        REQUIRE_ATTR(!(row->flags & KM_AF_SO) || !is_true || is_so, CKR_ATTRIBUTE_READ_ONLY,
+                     attr->type, KM_ATTR_NEEDS_SO);
         if (!(flags & KM_AF_CREATE) &&
             !is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type))) {
             KM_REQUIRE(!(row->flags & KM_AF_STICKY_TRUE) || is_true, CKR_ATTRIBUTE_READ_ONLY);
@@ -137,7 +145,8 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
 }
 
 /* Adds the default values, and checks that the required attributes are present. */
-static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
+static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
+                  struct km_error *error)
 {
     uint8_t value[8];
     const struct km_attr_row *rows;
@@ -150,7 +159,8 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
             km_attr_find(object->attrs, object->n_attrs, row->type))
             continue;
 
-        KM_REQUIRE(!(row->flags & KM_AF_REQUIRED), CKR_TEMPLATE_INCOMPLETE);
+        REQUIRE_ATTR(!(row->flags & KM_AF_REQUIRED), CKR_TEMPLATE_INCOMPLETE, row->type,
+                     KM_ATTR_IS_MISSING);
         if (row->init >= 0)
             KM_TRY(put_object(object, row->type, value, km_attr_default(row, value)));
     }
@@ -159,30 +169,32 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
 }
 
 /* Checks the rules that involve several attributes. */
-static CK_RV check(const Kmw__Object *object)
+static CK_RV check(const Kmw__Object *object, struct km_error *error)
 {
     const ProtobufCBinaryData *start = value_of(object, CKA_START_DATE);
     const ProtobufCBinaryData *end = value_of(object, CKA_END_DATE);
 
     if (start && end && start->len == sizeof(CK_DATE) && end->len == sizeof(CK_DATE))
-        KM_REQUIRE(memcmp(start->data, end->data, sizeof(CK_DATE)) <= 0, CKR_TEMPLATE_INCONSISTENT);
+        REQUIRE_ATTR(memcmp(start->data, end->data, sizeof(CK_DATE)) <= 0,
+                     CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE, "is before CKA_START_DATE");
     return CKR_OK;
 }
 
 /* Validates a public key and adds the attributes that are computed from it. */
-static CK_RV complete_public_key(Kmw__Object *object)
+static CK_RV complete_public_key(Kmw__Object *object, struct km_error *error)
 {
     const ProtobufCBinaryData *given = value_of(object, CKA_PUBLIC_KEY_INFO);
     EVP_PKEY *key = NULL;
     uint8_t *info = NULL;
     size_t len = 0;
-    CK_RV rv = km_local_public_key_of(object->attrs, object->n_attrs, &key);
+    CK_RV rv = km_local_public_key_of(object->attrs, object->n_attrs, &key, error);
 
     if (rv == CKR_OK)
         rv = km_local_public_key_info(key, &info, &len);
     if (rv == CKR_OK && given && given->len > 0 &&
         (given->len != len || memcmp(given->data, info, len) != 0))
-        rv = CKR_TEMPLATE_INCONSISTENT;
+        rv = km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_PUBLIC_KEY_INFO,
+                            KM_ATTR_MISMATCHES_KEY);
     if (rv == CKR_OK)
         rv = put_object(object, CKA_PUBLIC_KEY_INFO, info, len);
     if (rv == CKR_OK &&
@@ -198,7 +210,8 @@ static CK_RV complete_public_key(Kmw__Object *object)
     return rv;
 }
 
-static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_type)
+static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_type,
+                                  struct km_error *error)
 {
     struct km_cert cert = {
         .type = cert_type,
@@ -211,7 +224,7 @@ static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_
         .public_key_info = value_of(object, CKA_PUBLIC_KEY_INFO),
     };
     struct km_cert_derived derived;
-    CK_RV rv = km_cert_check(km_local_context(), &cert, &derived, NULL);
+    CK_RV rv = km_cert_check(km_local_context(), &cert, &derived, error);
 
     KM_TRY(rv);
     if (derived.check_value_len > 0)
@@ -225,29 +238,37 @@ static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_
 }
 
 /* Checks the class and subtype, which select the rules for all other attributes. */
-static CK_RV check_types(CK_OBJECT_CLASS class, CK_KEY_TYPE subtype)
+static CK_RV check_types(CK_OBJECT_CLASS class, CK_KEY_TYPE subtype, struct km_error *error)
 {
-    KM_REQUIRE(class == CKO_DATA || subtype != KM_KEY_TYPE_ANY, CKR_TEMPLATE_INCOMPLETE);
-    KM_REQUIRE(class != CKO_CERTIFICATE || subtype <= CKC_WTLS, CKR_ATTRIBUTE_VALUE_INVALID);
+    bool is_cert = class == CKO_CERTIFICATE;
+    CK_ATTRIBUTE_TYPE type = is_cert ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE;
+
+    if (class == CKO_DATA)
+        return CKR_OK;
+
+    REQUIRE_ATTR(subtype != KM_KEY_TYPE_ANY, CKR_TEMPLATE_INCOMPLETE, type, KM_ATTR_IS_MISSING);
+    REQUIRE_ATTR(is_cert ? subtype <= CKC_WTLS : km_key_type_is_asymmetric(subtype),
+                 CKR_ATTRIBUTE_VALUE_INVALID, type, KM_ATTR_IS_UNSUPPORTED);
     return CKR_OK;
 }
 
-static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_so)
+static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_so,
+                    struct km_error *error)
 {
     CK_OBJECT_CLASS class =
         km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     CK_KEY_TYPE subtype = km_attr_subtype(template->attrs, template->n_attrs);
 
-    KM_TRY(check_types(class, subtype));
-    KM_TRY(apply(object, class, subtype, template, KM_AF_CREATE, is_so));
-    KM_TRY(fill(object, class, subtype));
-    KM_TRY(check(object));
+    KM_TRY(check_types(class, subtype, error));
+    KM_TRY(apply(object, class, subtype, template, KM_AF_CREATE, is_so, error));
+    KM_TRY(fill(object, class, subtype, error));
+    KM_TRY(check(object, error));
     KM_TRY(put_new_id(object));
     object->version = 1;
     if (class == CKO_PUBLIC_KEY)
-        return complete_public_key(object);
+        return complete_public_key(object, error);
 
-    return class == CKO_CERTIFICATE ? complete_certificate(object, subtype) : CKR_OK;
+    return class == CKO_CERTIFICATE ? complete_certificate(object, subtype, error) : CKR_OK;
 }
 
 /* --- changes --- */
@@ -276,9 +297,9 @@ static CK_RV change(const Kmw__Object *old, const Kmw__Template *template, unsig
     KM_REQUIRE(object, CKR_HOST_MEMORY);
     rv = apply(object,
                km_attr_ulong(old->attrs, old->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION),
-               km_attr_subtype(old->attrs, old->n_attrs), template, flags, is_so);
+               km_attr_subtype(old->attrs, old->n_attrs), template, flags, is_so, NULL);
     if (rv == CKR_OK)
-        rv = check(object);
+        rv = check(object, NULL);
     if (rv == CKR_OK)
         *ret = object;
     else
@@ -286,14 +307,15 @@ static CK_RV change(const Kmw__Object *old, const Kmw__Template *template, unsig
     return rv;
 }
 
-CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Object **ret)
+CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Object **ret,
+                            struct km_error *error)
 {
     Kmw__Object *object = malloc(sizeof(*object));
     CK_RV rv;
 
     KM_REQUIRE(object, CKR_HOST_MEMORY);
     kmw__object__init(object);
-    rv = create(object, template, is_so);
+    rv = create(object, template, is_so, error);
     if (rv == CKR_OK)
         *ret = object;
     else

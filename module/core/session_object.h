@@ -14,7 +14,8 @@ bool km_session_object_is_local(const Kmw__Template *template);
 
 /* Creates an object as C_CreateObject does. The caller frees `*ret`, here and below, with the
  * free_unpacked function of its type. Errors: CKR_TEMPLATE_*, CKR_ATTRIBUTE_*, CKR_HOST_MEMORY. */
-CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Object **ret);
+CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Object **ret,
+                            struct km_error *error);
 
 /* Copies `source` to a session object with a new id, as C_CopyObject does. Errors: as above, and
  * CKR_ACTION_PROHIBITED. */

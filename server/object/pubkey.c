@@ -5,6 +5,7 @@
  */
 #include "server/object/pubkey.h"
 
+#include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
 
 #include <openssl/bn.h>
@@ -30,30 +31,35 @@ const struct km_param_set *km_metadata_param_set(const Kml__Metadata *metadata)
     return km_param_set_of_object(metadata->key_type, &(struct km_attr_source){get_attr, metadata});
 }
 
-CK_RV km_pubkey_load(const Kml__Metadata *metadata, EVP_PKEY **ret)
+CK_RV km_pubkey_load(const Kml__Metadata *metadata, EVP_PKEY **ret, struct km_error *error)
 {
     if (metadata->class_ != CKO_PUBLIC_KEY && metadata->class_ != CKO_PRIVATE_KEY)
         return CKR_KEY_TYPE_INCONSISTENT;
     return km_pubkey_build(NULL, metadata->key_type, &(struct km_attr_source){get_attr, metadata},
-                           ret);
+                           ret, error);
 }
 
 /* --- from a key to attributes --- */
 
+static CK_RV refuse_mismatch(struct km_error *error, CK_ATTRIBUTE_TYPE type)
+{
+    return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, type, KM_ATTR_MISMATCHES_KEY);
+}
+
 static CK_RV put_if_consistent(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
-                               size_t len)
+                               size_t len, struct km_error *error)
 {
     const Kml__Attr *existing = km_metadata_find(metadata, type);
 
     if (existing && existing->value.len > 0 &&
         (existing->value.len != len || memcmp(existing->value.data, value, len) != 0))
-        return CKR_TEMPLATE_INCONSISTENT;
+        return refuse_mismatch(error, type);
     return km_metadata_put(metadata, type, value, len) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
 /* An existing value may have leading zeros. The number is stored without them. */
 static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const EVP_PKEY *pkey,
-                        const char *param)
+                        const char *param, struct km_error *error)
 {
     const Kml__Attr *existing = km_metadata_find(metadata, type);
     BIGNUM *number = NULL;
@@ -70,7 +76,7 @@ static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const E
     if (existing && existing->value.len > 0) {
         given = BN_bin2bn(existing->value.data, (int)existing->value.len, NULL);
         if (!given || BN_cmp(given, number) != 0)
-            rv = !given ? CKR_HOST_MEMORY : CKR_TEMPLATE_INCONSISTENT;
+            rv = !given ? CKR_HOST_MEMORY : refuse_mismatch(error, type);
     }
 
     if (rv == CKR_OK &&
@@ -81,17 +87,17 @@ static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const E
     return rv;
 }
 
-static CK_RV describe_rsa(const EVP_PKEY *pkey, Kml__Metadata *metadata)
+static CK_RV describe_rsa(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct km_error *error)
 {
     CK_ULONG bits = (CK_ULONG)EVP_PKEY_get_bits(pkey);
-    CK_RV rv = put_number(metadata, CKA_MODULUS, pkey, OSSL_PKEY_PARAM_RSA_N);
+    CK_RV rv = put_number(metadata, CKA_MODULUS, pkey, OSSL_PKEY_PARAM_RSA_N, error);
 
     if (rv == CKR_OK)
-        rv = put_number(metadata, CKA_PUBLIC_EXPONENT, pkey, OSSL_PKEY_PARAM_RSA_E);
+        rv = put_number(metadata, CKA_PUBLIC_EXPONENT, pkey, OSSL_PKEY_PARAM_RSA_E, error);
     if (rv != CKR_OK || metadata->class_ != CKO_PUBLIC_KEY)
         return rv;
     if (km_metadata_ulong(metadata, CKA_MODULUS_BITS, bits) != bits)
-        return CKR_TEMPLATE_INCONSISTENT;
+        return refuse_mismatch(error, CKA_MODULUS_BITS);
 
     return km_metadata_put_ulong(metadata, CKA_MODULUS_BITS, bits) == KM_OK ? CKR_OK
                                                                             : CKR_HOST_MEMORY;
@@ -122,14 +128,15 @@ static bool get_public_value(const EVP_PKEY *pkey, const struct km_param_set *pa
     return EVP_PKEY_get_raw_public_key(pkey, ret, &len) == 1 && len == param_set->public_len;
 }
 
-static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *param_set)
+static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *param_set,
+                           struct km_error *error)
 {
     CK_ATTRIBUTE_TYPE type = km_param_set_attr(param_set->key_type);
     const Kml__Attr *existing = km_metadata_find(metadata, type);
     enum km_err err;
 
     if (existing && existing->value.len > 0 && km_metadata_param_set(metadata) != param_set)
-        return CKR_TEMPLATE_INCONSISTENT;
+        return refuse_mismatch(error, type);
     if (existing &&
         (param_set->ckp != 0 || km_param_set_is_named(existing->value.data, existing->value.len)))
         return CKR_OK; /* keep the application's name for the curve */
@@ -140,7 +147,8 @@ static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *p
 }
 
 /* Private EC keys get CKA_EC_POINT too, because applications read it from them. */
-static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata)
+static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata,
+                                   struct km_error *error)
 {
     const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     CK_ATTRIBUTE_TYPE type = km_public_attr(metadata->key_type);
@@ -164,10 +172,10 @@ static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata
     if (existing && existing->value.len > 0) {
         given = km_public_value(param_set, existing->value.data, existing->value.len);
         if (!given || memcmp(given, bare, param_set->public_len) != 0)
-            return CKR_TEMPLATE_INCONSISTENT;
+            return refuse_mismatch(error, type);
     }
 
-    rv = put_param_set(metadata, param_set);
+    rv = put_param_set(metadata, param_set, error);
     if (rv != CKR_OK || (type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY))
         return rv;
 
@@ -176,12 +184,12 @@ static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata
                : CKR_HOST_MEMORY;
 }
 
-CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata)
+CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct km_error *error)
 {
     uint8_t *spki = NULL;
     int len;
-    CK_RV rv = EVP_PKEY_is_a(pkey, "RSA") ? describe_rsa(pkey, metadata)
-                                          : describe_by_param_set(pkey, metadata);
+    CK_RV rv = EVP_PKEY_is_a(pkey, "RSA") ? describe_rsa(pkey, metadata, error)
+                                          : describe_by_param_set(pkey, metadata, error);
 
     if (rv != CKR_OK)
         return rv;
@@ -190,18 +198,21 @@ CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata)
     if (len <= 0)
         return CKR_FUNCTION_FAILED;
 
-    rv = put_if_consistent(metadata, CKA_PUBLIC_KEY_INFO, spki, (size_t)len);
+    rv = put_if_consistent(metadata, CKA_PUBLIC_KEY_INFO, spki, (size_t)len, error);
     OPENSSL_free(spki);
     return rv;
 }
 
-CK_RV km_pubkey_complete(Kml__Metadata *metadata)
+CK_RV km_pubkey_complete(Kml__Metadata *metadata, struct km_error *error)
 {
     EVP_PKEY *pkey = NULL;
-    CK_RV rv = km_pubkey_load(metadata, &pkey);
+    CK_RV rv = km_pubkey_load(metadata, &pkey, error);
 
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, metadata);
+        rv = km_pubkey_describe(pkey, metadata, error);
+    if (rv != CKR_OK && error)
+        error->rv = rv;
+
     EVP_PKEY_free(pkey);
     return rv;
 }

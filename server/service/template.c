@@ -29,18 +29,6 @@ struct builder {
     struct km_error *error;
 };
 
-/* --- reasons --- */
-
-CK_RV km_template_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type,
-                         const char *problem)
-{
-    const char *name = km_attr_name(type);
-
-    if (name)
-        return km_fail_rv(error, rv, "%s %s", name, problem);
-    return km_fail_rv(error, rv, "attribute 0x%lx %s", type, problem);
-}
-
 static CK_RV no_memory(struct km_error *error)
 {
     return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
@@ -112,17 +100,17 @@ static CK_RV check_attr(const struct builder *builder, const struct km_attr_row 
     unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
 
     if (!row)
-        return km_template_refuse(builder->error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
-                                  "is not valid for this type of object");
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
+                              KM_ATTR_IS_FOREIGN);
     if ((row->flags & flag) == 0)
-        return km_template_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "cannot be specified for this operation");
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                              KM_ATTR_IS_READ_ONLY);
     if (!km_template_is_valid(row, &attr->value))
-        return km_template_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
-                                  "has a malformed value");
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
+                              KM_ATTR_IS_MALFORMED);
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !builder->is_so)
-        return km_template_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "can be set to true only by the SO");
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                              KM_ATTR_NEEDS_SO);
 
     return CKR_OK;
 }
@@ -146,11 +134,11 @@ static CK_RV take_attr(struct builder *builder, const Kmw__Attr *attr)
 
     /* set_class_and_type has set these two, possibly from the mechanism. */
     if (existing && (attr->type == CKA_CLASS || attr->type == CKA_KEY_TYPE))
-        return km_template_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
-                                  "does not fit the operation");
+        return km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
+                              "does not fit the operation");
     if (existing)
-        return km_template_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
-                                  "appears twice with different values");
+        return km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
+                              KM_ATTR_IS_REPEATED);
 
     if (is_secret &&
         !append_secret(&builder->secrets, &builder->n_secrets, attr->type, &attr->value))
@@ -182,8 +170,8 @@ static CK_RV add_defaults(struct builder *builder)
         if (km_metadata_find(builder->metadata, row->type) || secret_of(builder, row->type))
             continue;
         if (builder->phase == KM_PHASE_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
-            return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, row->type,
-                                      "is missing");
+            return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, row->type,
+                                  KM_ATTR_IS_MISSING);
         if (row->init < 0)
             continue;
 
@@ -210,11 +198,11 @@ CK_RV km_template_check(const Kml__Metadata *metadata, struct km_error *error)
 
     if (start && end && start->value.len == 8 && end->value.len == 8 &&
         memcmp(start->value.data, end->value.data, 8) > 0)
-        return km_template_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE,
-                                  "is before CKA_START_DATE");
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE,
+                              "is before CKA_START_DATE");
     if (km_metadata_bool(metadata, CKA_ALWAYS_AUTHENTICATE, false) && !metadata->is_private)
-        return km_template_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE,
-                                  "needs CKA_PRIVATE");
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE,
+                              "needs CKA_PRIVATE");
 
     return CKR_OK;
 }
@@ -271,17 +259,14 @@ static CK_RV check_param_set(struct builder *builder)
 {
     CK_ATTRIBUTE_TYPE type = km_param_set_attr(builder->metadata->key_type);
     const Kml__Attr *attr = km_metadata_find(builder->metadata, type);
-    CK_RV rv;
 
     if (builder->metadata->key_type == CKK_RSA)
         return CKR_OK;
     if (!attr)
-        return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, type, "is missing");
+        return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, type, KM_ATTR_IS_MISSING);
 
-    rv = km_param_set_check(builder->metadata->key_type, attr->value.data, attr->value.len);
-    return rv == CKR_OK ? CKR_OK
-                        : km_template_refuse(builder->error, rv, type,
-                                             "names an unsupported curve or parameter set");
+    return km_param_set_check(builder->metadata->key_type, attr->value.data, attr->value.len,
+                              builder->error);
 }
 
 static CK_RV check_rsa_request(struct builder *builder, const struct km_mech *mech)
@@ -291,8 +276,8 @@ static CK_RV check_rsa_request(struct builder *builder, const struct km_mech *me
     uint64_t e = 0;
 
     if (bits == 0)
-        return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
-                                  "is missing");
+        return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
+                              KM_ATTR_IS_MISSING);
 
     /* FIPS 186-5 5.1. For an odd size, OpenSSL would generate a key that is one bit shorter. */
     if (bits < mech->min || bits > mech->max || bits % 2 != 0)
@@ -306,14 +291,14 @@ static CK_RV check_rsa_request(struct builder *builder, const struct km_mech *me
 
     for (size_t i = 0; i < exponent->value.len; i++) {
         if (e >> 24 != 0)
-            return km_template_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID,
-                                      CKA_PUBLIC_EXPONENT, "is longer than 32 bits");
+            return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
+                                  "is longer than 32 bits");
         e = e << 8 | exponent->value.data[i];
     }
 
     if (e < 65537 || e % 2 == 0) /* FIPS 186-5 A.1.1 */
-        return km_template_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
-                                  "must be odd and at least 65537");
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
+                              "must be odd and at least 65537");
     return CKR_OK;
 }
 
@@ -325,18 +310,18 @@ static CK_RV check_secret_request(struct builder *builder)
     if (!km_metadata_find(builder->metadata, CKA_VALUE_LEN)) {
         len = km_secret_len_fixed(builder->metadata->key_type);
         if (len == 0)
-            return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
-                                      "is missing");
+            return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
+                                  KM_ATTR_IS_MISSING);
         if (km_metadata_put_ulong(builder->metadata, CKA_VALUE_LEN, len) != KM_OK)
             return no_memory(builder->error);
     }
 
     if (!km_secret_len_is_valid(builder->metadata->key_type, len))
-        return km_template_refuse(builder->error, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
-                                  "is not a valid length for this key type");
+        return km_attr_refuse(builder->error, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
+                              "is not a valid length for this key type");
     if (kcv && kcv->value.len > 0)
-        return km_template_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
-                                  "cannot be specified for a key that is being generated");
+        return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
+                              "cannot be specified for a key that is being generated");
 
     return CKR_OK;
 }
@@ -387,26 +372,16 @@ static CK_RV complete_certificate(struct builder *builder)
 
 static CK_RV complete_created(struct builder *builder)
 {
-    CK_RV rv;
-
     switch (builder->metadata->class_) {
     case CKO_CERTIFICATE:
         return complete_certificate(builder);
     case CKO_PUBLIC_KEY:
-        rv = check_param_set(builder);
-        if (rv != CKR_OK)
-            return rv;
-
-        rv = km_pubkey_complete(builder->metadata);
-        if (rv != CKR_OK)
-            return km_fail_rv(builder->error, rv, "the public key is invalid");
-
-        return CKR_OK;
+        return km_pubkey_complete(builder->metadata, builder->error);
     case CKO_PRIVATE_KEY:
         /* Some key types accept either a value or a seed. */
         if (builder->n_secrets == 0)
-            return km_template_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
-                                      "is missing, and so is CKA_SEED");
+            return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
+                                  "is missing, and so is CKA_SEED");
 
         return check_param_set(builder);
     default:
@@ -427,14 +402,14 @@ static CK_RV read_class(const Kmw__Template *template, Kml__Metadata *metadata,
     const Kmw__Attr *class = km_attr_find(template->attrs, template->n_attrs, CKA_CLASS);
 
     if (!class)
-        return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, "is missing");
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, KM_ATTR_IS_MISSING);
 
     metadata->class_ =
         km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     if (metadata->class_ != CKO_DATA && metadata->class_ != CKO_CERTIFICATE &&
         !is_key(metadata->class_))
-        return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
-                                  "is not a supported object class");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
+                              "is not a supported object class");
 
     return CKR_OK;
 }
@@ -446,13 +421,13 @@ static CK_RV read_key_type(const Kmw__Template *template, Kml__Metadata *metadat
     CK_KEY_TYPE type;
 
     if (!km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
-        return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, "is missing");
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, KM_ATTR_IS_MISSING);
 
     type =
         km_attr_ulong(template->attrs, template->n_attrs, CKA_KEY_TYPE, CK_UNAVAILABLE_INFORMATION);
     if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_asymmetric(type))
-        return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
-                                  "is not supported for this class");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
+                              KM_ATTR_IS_UNSUPPORTED);
 
     metadata->key_type = type;
     return CKR_OK;
@@ -464,14 +439,14 @@ static CK_RV read_certificate_type(const Kmw__Template *template, Kml__Metadata 
                                    struct km_error *error)
 {
     if (!km_attr_find(template->attrs, template->n_attrs, CKA_CERTIFICATE_TYPE))
-        return km_template_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE,
-                                  "is missing");
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE,
+                              KM_ATTR_IS_MISSING);
 
     metadata->key_type = km_attr_ulong(template->attrs, template->n_attrs, CKA_CERTIFICATE_TYPE,
                                        CK_UNAVAILABLE_INFORMATION);
     if (metadata->key_type > CKC_WTLS)
-        return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
-                                  "is not a supported certificate type");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
+                              "is not a supported certificate type");
 
     return CKR_OK;
 }
@@ -511,8 +486,8 @@ static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *b
             rv = read_certificate_type(template, metadata, builder->error);
         if (rv == CKR_OK && builder->phase == KM_PHASE_UNWRAP &&
             metadata->class_ != CKO_PRIVATE_KEY && metadata->class_ != CKO_SECRET_KEY)
-            rv = km_template_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
-                                    "must be a private or secret key for unwrapping");
+            rv = km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
+                                "must be a private or secret key for unwrapping");
     }
 
     if (rv != CKR_OK)

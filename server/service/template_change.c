@@ -18,28 +18,25 @@ static CK_RV change_attr(Kml__Metadata *metadata, const Kmw__Attr *attr, unsigne
     const Kml__Attr *existing = km_metadata_find(metadata, attr->type);
 
     if (!row)
-        return km_template_refuse(error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
-                                  "is not valid for this type of object");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type, KM_ATTR_IS_FOREIGN);
     if ((row->flags & KM_AF_SECRET) != 0)
-        return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be changed");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be changed");
     if (!km_template_is_valid(row, &attr->value))
-        return km_template_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
-                                  "has a malformed value");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type, KM_ATTR_IS_MALFORMED);
     if (km_attr_is(existing, &attr->value) &&
         ((allowed & KM_AF_COPY) != 0 || (row->flags & allowed) != 0))
         return CKR_OK; /* applications repeat unchanged values when they copy */
     if ((row->flags & allowed) == 0)
-        return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be changed");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be changed");
 
     if ((row->flags & KM_AF_STICKY_TRUE) != 0 && attr->value.data[0] == 0)
-        return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "cannot be changed from true to false");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                              "cannot be changed from true to false");
     if ((row->flags & KM_AF_STICKY_FALSE) != 0 && attr->value.data[0] != 0)
-        return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "cannot be changed from false to true");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                              "cannot be changed from false to true");
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !is_so)
-        return km_template_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
-                                  "can be set to true only by the SO");
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, KM_ATTR_NEEDS_SO);
     if (km_metadata_put(metadata, attr->type, attr->value.data, attr->value.len) != KM_OK)
         return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
 
@@ -56,9 +53,8 @@ static CK_RV check_duplicates(const Kmw__Template *template, struct km_error *er
         for (size_t j = 0; j < i; j++)
             if (template->attrs[i]->type == template->attrs[j]->type &&
                 !km_bytes_are_equal(&template->attrs[i]->value, &template->attrs[j]->value))
-                return km_template_refuse(error, CKR_TEMPLATE_INCONSISTENT,
-                                          template->attrs[i]->type,
-                                          "appears twice with different values");
+                return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, template->attrs[i]->type,
+                                      KM_ATTR_IS_REPEATED);
 
     return CKR_OK;
 }

@@ -7,10 +7,6 @@
 
 #include "server/service/template.h"
 
-/* Sets `error` to `rv` and the reason "CKA_NAME problem". Returns `rv`. */
-CK_RV km_template_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type,
-                         const char *problem);
-
 /* True if the value has the format that its row of attr.def requires. */
 bool km_template_is_valid(const struct km_attr_row *row, const ProtobufCBinaryData *value);
 

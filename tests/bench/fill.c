@@ -54,7 +54,7 @@ static Kml__Metadata *make_metadata(CK_OBJECT_CLASS class)
     struct km_error error = {0};
     size_t n = 0;
     Kmw__Template *t = NULL;
-    CK_RV rv = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &t);
+    CK_RV rv = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &t, NULL);
 
     require(t != NULL, "cannot convert the template");
     rv = km_template_new(t, KM_PHASE_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false,

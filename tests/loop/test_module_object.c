@@ -455,6 +455,76 @@ static void a_unique_id_finds_its_object(void **state)
     }
 }
 
+/* Asserts that C_CreateObject fails with `rv` and that the module logs `reason`. */
+static void assert_logs(CK_ATTRIBUTE *template, CK_ULONG n, CK_RV rv, const char *reason)
+{
+    FILE *log = tmpfile();
+    int saved = dup(STDERR_FILENO);
+    char line[512] = "";
+
+    assert_int_equal(dup2(fileno(log), STDERR_FILENO), STDERR_FILENO);
+    CK_RV got = F->C_CreateObject(s, template, n, &(CK_OBJECT_HANDLE){0});
+    assert_int_equal(dup2(saved, STDERR_FILENO), STDERR_FILENO);
+    close(saved);
+
+    rewind(log);
+    size_t len = fread(line, 1, sizeof(line) - 1, log);
+    fclose(log);
+    assert_int_equal(got, rv);
+    if (len == 0 || !strstr(line, reason))
+        fail_msg("the log has \"%s\" instead of \"%s\"", line, reason);
+}
+
+/* The module checks session objects itself, and a server checks token objects. */
+static void a_refused_public_key_is_explained_in_the_log(void **state)
+{
+    CK_BYTE point[65] = {0x04, 1};
+    CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
+    const struct {
+        size_t at;
+        CK_ATTRIBUTE attr;
+        CK_RV rv;
+        const char *reason;
+    } cases[] = {
+        {4,
+         {CKA_EC_POINT, point, 65},
+         CKR_ATTRIBUTE_VALUE_INVALID,
+         "CKA_EC_POINT is not a valid public key for prime256v1"},
+        {4,
+         {CKA_EC_POINT, point, 33},
+         CKR_ATTRIBUTE_VALUE_INVALID,
+         "give an uncompressed point of 65 bytes"},
+        {4, {CKA_LABEL, NULL, 0}, CKR_TEMPLATE_INCOMPLETE, "CKA_EC_POINT is missing"},
+        {4, {CKA_MODULUS, point, 65}, CKR_ATTRIBUTE_TYPE_INVALID, "CKA_MODULUS is not valid for"},
+        {4,
+         {CKA_VERIFY, point, 4},
+         CKR_ATTRIBUTE_VALUE_INVALID,
+         "CKA_VERIFY has a malformed value"},
+        {3, {CKA_EC_PARAMS, "\x06\x01\x2a", 3}, CKR_CURVE_NOT_SUPPORTED, "one of: prime256v1 "},
+        {2,
+         {CKA_KEY_TYPE, &(CK_ULONG){CKK_DSA}, sizeof(CK_ULONG)},
+         CKR_ATTRIBUTE_VALUE_INVALID,
+         "CKA_KEY_TYPE is not supported"},
+    };
+
+    (void)state;
+
+    for (CK_BBOOL is_token = 0; is_token <= 1; is_token++) {
+        for (size_t i = 0; i < COUNT(cases); i++) {
+            CK_ATTRIBUTE template[] = {
+                {CKA_TOKEN, &is_token, 1},
+                {CKA_CLASS, &(CK_ULONG){CKO_PUBLIC_KEY}, sizeof(CK_ULONG)},
+                {CKA_KEY_TYPE, &(CK_ULONG){CKK_EC}, sizeof(CK_ULONG)},
+                {CKA_EC_PARAMS, p256, sizeof(p256)},
+                {CKA_EC_POINT, point, sizeof(point)},
+            };
+
+            template[cases[i].at] = cases[i].attr;
+            assert_logs(template, COUNT(template), cases[i].rv, cases[i].reason);
+        }
+    }
+}
+
 static void many_attributes_are_read_in_one_call(void **state)
 {
     CK_OBJECT_HANDLE h = loop_aes(s, "107 attributes", true);
@@ -778,6 +848,7 @@ int main(void)
         cmocka_unit_test(profile_and_mechanism_objects_are_found_by_class),
         cmocka_unit_test(a_search_validates_and_matches_its_template),
         cmocka_unit_test(a_unique_id_finds_its_object),
+        cmocka_unit_test(a_refused_public_key_is_explained_in_the_log),
         cmocka_unit_test(many_attributes_are_read_in_one_call),
         cmocka_unit_test(private_objects_are_hidden_before_the_login),
         cmocka_unit_test_setup_teardown(another_application_sees_changes_immediately,

@@ -12,7 +12,7 @@ static CK_RV from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
 {
     *ret = NULL;
 
-    CK_RV rv = km_template_from_ck(attrs, n, ret);
+    CK_RV rv = km_template_from_ck(attrs, n, ret, NULL);
     assert_true((*ret == NULL) == (rv != CKR_OK));
     return rv;
 }

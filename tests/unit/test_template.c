@@ -576,7 +576,7 @@ static void reasons_name_the_attribute(void **state)
     assert_int_equal(
         km_template_new(t, KM_PHASE_CREATE, NULL, 0, false, &metadata, &secrets, &n, &error),
         CKR_ATTRIBUTE_READ_ONLY);
-    assert_string_equal(error.reason, "CKA_LOCAL cannot be specified for this operation");
+    assert_string_equal(error.reason, "CKA_LOCAL " KM_ATTR_IS_READ_ONLY);
     kmw__template__free_unpacked(t, NULL);
 }
 

@@ -38,7 +38,7 @@
 static inline Kmw__Template *tmpl(const CK_ATTRIBUTE *attrs, size_t n)
 {
     Kmw__Template *t = NULL;
-    CK_RV rv = km_template_from_ck(attrs, n, &t);
+    CK_RV rv = km_template_from_ck(attrs, n, &t, NULL);
 
     assert_int_equal(rv, CKR_OK);
     return t;

@@ -130,7 +130,7 @@ static enum km_err load_public(const Kml__Metadata *metadata, struct km_loaded_k
     struct km_loaded_key *key = NULL;
     EVP_PKEY *pkey = NULL;
 
-    if (metadata->class_ != CKO_PUBLIC_KEY || km_pubkey_load(metadata, &pkey) != CKR_OK)
+    if (metadata->class_ != CKO_PUBLIC_KEY || km_pubkey_load(metadata, &pkey, NULL) != CKR_OK)
         return KM_ERR_CORRUPT;
 
     key = km_loaded_key_new(metadata->class_, metadata->key_type);

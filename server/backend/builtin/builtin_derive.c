@@ -61,7 +61,7 @@ static enum km_backend_result create_from_value(struct km_backend *backend, Kml_
         km_metadata_remove(metadata, CKA_VALUE);
     rv = metadata->class_ == CKO_DATA
              ? CKR_OK
-             : km_secret_describe(km_builtin_algorithms(backend), value, metadata);
+             : km_secret_describe(km_builtin_algorithms(backend), value, metadata, error);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
         rv = CKR_KEY_SIZE_RANGE; /* invalid length for this key type */
     if (rv == CKR_OK)

@@ -68,8 +68,12 @@ CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, si
                     EVP_PKEY **ret, struct km_error *error);
 
 /* True if a key pair from a client is consistent: the RSA factors are prime and the public key
- * matches the private key. False for NULL, and for numbers too long to check in bounded time. */
+ * matches the private key. False for numbers too long to check in bounded time. */
 bool km_pair_is_valid(EVP_PKEY *pkey, struct km_error *error);
+
+/* Checks the public numbers of an unwrapped RSA key against the limits for private keys. Errors:
+ * CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID. */
+CK_RV km_rsa_check_unwrapped(const EVP_PKEY *pkey, struct km_error *error);
 
 /* Returns a number that OpenSSL processes in constant time and whose copies it wipes, or NULL if
  * out of memory. Free it with BN_clear_free. */
@@ -86,7 +90,7 @@ EVP_PKEY *km_ec_from_scalar(const struct km_param_set *param_set, const BIGNUM *
  * Errors: CKR_ATTRIBUTE_VALUE_INVALID (an invalid value or a wrong check value),
  * CKR_TEMPLATE_INCONSISTENT (a different CKA_VALUE_LEN), CKR_DEVICE_MEMORY, CKR_FUNCTION_FAILED. */
 CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_secret *value,
-                         Kml__Metadata *metadata);
+                         Kml__Metadata *metadata, struct km_error *error);
 
 /* Encodes a private key for sealing, as a packed kmw.Template of its secret attributes. The caller
  * frees `ret`. Errors: CKR_DEVICE_MEMORY, CKR_FUNCTION_FAILED. */

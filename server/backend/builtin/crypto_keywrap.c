@@ -51,19 +51,20 @@ CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret)
 
 static CK_RV import_secret_key(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                                const struct km_secret *bytes, bool is_padded,
-                               struct km_secret *ret_secret)
+                               struct km_secret *ret_secret, struct km_error *error)
 {
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, bytes->len);
     struct km_secret value = KM_SECRET_EMPTY;
     CK_RV rv;
 
     if (len == 0 || len > bytes->len || (len < bytes->len && !is_padded))
-        return CKR_TEMPLATE_INCONSISTENT;
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_VALUE_LEN,
+                              KM_ATTR_MISMATCHES_KEY);
     if (km_secret_new(&value, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
     memcpy(value.data, bytes->data, len);
-    rv = km_secret_describe(crypto, &value, metadata);
+    rv = km_secret_describe(crypto, &value, metadata, error);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
         rv = CKR_WRAPPED_KEY_LEN_RANGE; /* invalid length for this key type */
     if (rv == CKR_OK)
@@ -79,13 +80,20 @@ static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata, struct km
     const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     bool is_rsa = EVP_PKEY_is_a(pkey, "RSA");
 
+    if (!is_rsa && !param_set && EVP_PKEY_is_a(pkey, "EC"))
+        return km_param_set_refuse_curve(error, CKR_CURVE_NOT_SUPPORTED, CKK_EC);
     if (!is_rsa && !param_set)
-        return EVP_PKEY_is_a(pkey, "EC") ? CKR_CURVE_NOT_SUPPORTED : CKR_WRAPPED_KEY_INVALID;
+        return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
+                          "the wrapped key has the unsupported type %s; see the mechanism list",
+                          EVP_PKEY_get0_type_name(pkey));
     if ((is_rsa ? CKK_RSA : param_set->key_type) != metadata->key_type)
-        return CKR_WRAPPED_KEY_INVALID;
-    if (is_rsa &&
-        (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
-        return CKR_WRAPPED_KEY_LEN_RANGE;
+        return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
+                          "CKA_KEY_TYPE does not match the wrapped %s key; correct it",
+                          EVP_PKEY_get0_type_name(pkey));
+
+    CK_RV rv = is_rsa ? km_rsa_check_unwrapped(pkey, error) : CKR_OK;
+    if (rv != CKR_OK)
+        return rv;
 
     return km_pair_is_valid(pkey, error) ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
 }
@@ -124,7 +132,11 @@ static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info, struct km_error
         return NULL;
     }
 
-    return EVP_PKCS82PKEY(info);
+    EVP_PKEY *pkey = EVP_PKCS82PKEY(info);
+    if (!pkey)
+        km_error_set(error, "the wrapped PKCS#8 key is malformed or of an unknown algorithm; check "
+                            "it with `openssl pkey`");
+    return pkey;
 }
 
 /* SoftHSMv2 pads a key with zeros to a multiple of 8 bytes before it wraps it. */
@@ -147,12 +159,17 @@ static CK_RV import_private_key(Kml__Metadata *metadata, const struct km_secret 
     EVP_PKEY *pkey = info ? decode_private(info, error) : NULL;
     CK_RV rv = CKR_WRAPPED_KEY_INVALID;
 
-    if (pkey && (is_padded || is_semiblock_padding(p, bytes->data + bytes->len)))
+    if (!info)
+        km_error_set(error, "the wrapped key is not a PKCS#8 PrivateKeyInfo; check CKA_CLASS, or "
+                            "convert it with `openssl pkcs8 -topk8 -nocrypt -outform DER`");
+    else if (!is_padded && !is_semiblock_padding(p, bytes->data + bytes->len))
+        km_error_set(error, "the wrapped PKCS#8 key is followed by other data; wrap only the key");
+    else if (pkey)
         rv = check_pair(pkey, metadata, error);
     if (rv == CKR_OK && metadata->key_type == CKK_EC)
         rv = normalize_ec(&pkey);
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, metadata);
+        rv = km_pubkey_describe(pkey, metadata, error);
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
 
@@ -167,6 +184,6 @@ CK_RV km_key_import_unwrapped(const struct km_algorithms *crypto, Kml__Metadata 
                               struct km_secret *ret_secret, struct km_error *error)
 {
     return metadata->class_ == CKO_SECRET_KEY
-               ? import_secret_key(crypto, metadata, bytes, is_padded, ret_secret)
+               ? import_secret_key(crypto, metadata, bytes, is_padded, ret_secret, error)
                : import_private_key(metadata, bytes, is_padded, ret_secret, error);
 }

@@ -120,11 +120,11 @@ static CK_RV copy_param_set(const Kml__Metadata *public_metadata, Kml__Metadata 
 CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
                        Kml__Metadata *metadata)
 {
-    CK_RV rv = km_pubkey_describe(pkey, public_metadata);
+    CK_RV rv = km_pubkey_describe(pkey, public_metadata, NULL);
 
     if (rv == CKR_OK)
         rv = copy_param_set(public_metadata, metadata);
-    return rv == CKR_OK ? km_pubkey_describe(pkey, metadata) : rv;
+    return rv == CKR_OK ? km_pubkey_describe(pkey, metadata, NULL) : rv;
 }
 
 static CK_RV generate_pair(const struct km_mech *mech, Kml__Metadata *public_metadata,
@@ -158,8 +158,9 @@ CK_RV km_key_generate(const struct km_algorithms *crypto, const struct km_mech *
     if (km_secret_new(&value, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    rv = RAND_priv_bytes(value.data, (int)len) == 1 ? km_secret_describe(crypto, &value, metadata)
-                                                    : CKR_FUNCTION_FAILED;
+    rv = RAND_priv_bytes(value.data, (int)len) == 1
+             ? km_secret_describe(crypto, &value, metadata, &(struct km_error){0})
+             : CKR_FUNCTION_FAILED;
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
     km_secret_free(&value);
@@ -198,19 +199,22 @@ static bool check_value_of(const struct km_algorithms *crypto, const struct km_s
 }
 
 CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_secret *value,
-                         Kml__Metadata *metadata)
+                         Kml__Metadata *metadata, struct km_error *error)
 {
     const Kml__Attr *given = km_metadata_find(metadata, CKA_CHECK_VALUE);
     uint8_t kcv[3];
 
     if (!km_secret_len_is_valid(metadata->key_type, value->len))
-        return CKR_ATTRIBUTE_VALUE_INVALID;
+        return km_secret_len_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, metadata->key_type,
+                                    value->len);
     /* XTS with equal key halves is insecure (SP 800-38E, FIPS 140 IG C.I). */
     if (metadata->key_type == CKK_AES_XTS &&
         CRYPTO_memcmp(value->data, value->data + value->len / 2, value->len / 2) == 0)
-        return CKR_ATTRIBUTE_VALUE_INVALID;
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_VALUE,
+                              "has two equal halves, which makes XTS insecure; use another key");
     if (km_metadata_ulong(metadata, CKA_VALUE_LEN, value->len) != value->len)
-        return CKR_TEMPLATE_INCONSISTENT;
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_VALUE_LEN,
+                              KM_ATTR_MISMATCHES_KEY);
     if (km_metadata_put_ulong(metadata, CKA_VALUE_LEN, value->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
     if (given && given->value.len == 0) { /* an empty value requests no check value */
@@ -221,7 +225,8 @@ CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_sec
     if (!check_value_of(crypto, value, metadata->key_type, kcv))
         return CKR_FUNCTION_FAILED;
     if (given && (given->value.len != 3 || memcmp(given->value.data, kcv, 3) != 0))
-        return CKR_ATTRIBUTE_VALUE_INVALID;
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
+                              KM_ATTR_MISMATCHES_KEY);
 
     return km_metadata_put(metadata, CKA_CHECK_VALUE, kcv, 3) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
 }
@@ -253,21 +258,23 @@ static CK_RV import_data(Kml__Attr *const *secrets, size_t n, struct km_secret *
 }
 
 static CK_RV import_secret(const struct km_algorithms *crypto, Kml__Metadata *metadata,
-                           Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret)
+                           Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret,
+                           struct km_error *error)
 {
     const Kml__Attr *given = given_value(secrets, n);
     struct km_secret value = KM_SECRET_EMPTY;
     CK_RV rv;
 
     if (!given)
-        return CKR_TEMPLATE_INCOMPLETE;
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE, KM_ATTR_IS_MISSING);
     if (given->value.len == 0 || given->value.len > KM_GENERIC_SECRET_MAX)
-        return CKR_ATTRIBUTE_VALUE_INVALID;
+        return km_secret_len_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, metadata->key_type,
+                                    given->value.len);
     if (km_secret_new(&value, given->value.len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
     memcpy(value.data, given->value.data, given->value.len);
-    rv = km_secret_describe(crypto, &value, metadata);
+    rv = km_secret_describe(crypto, &value, metadata, error);
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
 
@@ -285,13 +292,13 @@ CK_RV km_key_import(const struct km_algorithms *crypto, Kml__Metadata *metadata,
     if (metadata->class_ == CKO_DATA)
         return import_data(secrets, n, ret_secret);
     if (metadata->class_ == CKO_SECRET_KEY)
-        return import_secret(crypto, metadata, secrets, n, ret_secret);
+        return import_secret(crypto, metadata, secrets, n, ret_secret, error);
     if (metadata->class_ != CKO_PRIVATE_KEY)
         return CKR_ATTRIBUTE_VALUE_INVALID;
 
     rv = km_pair_build(metadata, secrets, n, &pkey, error);
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, metadata);
+        rv = km_pubkey_describe(pkey, metadata, error);
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
 

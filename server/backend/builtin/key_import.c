@@ -7,6 +7,7 @@
  */
 #include "server/backend/builtin/crypto.h"
 
+#include "common/pkcs11/attr.h"
 #include "server/backend/backend.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -15,14 +16,27 @@
 #include <openssl/core_names.h>
 #include <openssl/crypto.h>
 #include <openssl/ec.h>
+#include <openssl/err.h>
 #include <openssl/param_build.h>
+#include <openssl/rsa.h>
 
 #include <stdlib.h>
+#include <string.h>
 
-#define EXPONENT_BITS_MAX 64
 #define PRIME_BITS_MAX 2304 /* half the longest modulus, and room for unbalanced primes */
 #define WITNESSES_MAX 40    /* each one factors a valid key with probability 1/2 or more */
 #define POINT_LEN_MAX (1 + 2 * 66)
+
+/* Reasons. They never contain a part of the key. */
+#define DAMAGED "; the key is damaged or combines parts of different keys, so export it again"
+#define WRONG_EXPONENT \
+    "CKA_PRIVATE_EXPONENT does not match CKA_MODULUS and CKA_PUBLIC_EXPONENT" DAMAGED
+#define WRONG_PRODUCT "CKA_MODULUS is not the product of CKA_PRIME_1 and CKA_PRIME_2" DAMAGED
+#define WRONG_CRT \
+    "CKA_EXPONENT_1, CKA_EXPONENT_2 or CKA_COEFFICIENT does not match the primes" DAMAGED
+#define MULTI_PRIME "CKA_MODULUS has more than two prime factors; use an RSA key with two primes"
+#define UNBALANCED \
+    "a factor of CKA_MODULUS is too long; use an RSA key with two primes of similar length"
 
 struct rsa_numbers {
     BIGNUM *n;
@@ -169,15 +183,43 @@ static bool compute_crt(struct rsa_numbers *r, BN_CTX *ctx)
     return is_found;
 }
 
-static bool is_product(const struct rsa_numbers *r, BN_CTX *ctx)
+/* Returns what is wrong with p and q, or NULL if their product is n. */
+static const char *problem_of_factors(const struct rsa_numbers *r, BN_CTX *ctx)
 {
-    BIGNUM *product = BN_new();
-    bool is_equal = product && BN_num_bits(r->p) <= PRIME_BITS_MAX &&
-                    BN_num_bits(r->q) <= PRIME_BITS_MAX && BN_mul(product, r->p, r->q, ctx) &&
-                    BN_cmp(product, r->n) == 0;
+    if (BN_num_bits(r->p) > PRIME_BITS_MAX || BN_num_bits(r->q) > PRIME_BITS_MAX)
+        return UNBALANCED;
+
+    BIGNUM *product = km_secret_bn_new();
+    BIGNUM *rest = km_secret_bn_new();
+    const char *problem = WRONG_PRODUCT;
+
+    /* PKCS#11 has no attribute for a third prime, so tools pass the first two. */
+    if (product && rest && BN_mul(product, r->p, r->q, ctx) && BN_mod(rest, r->n, product, ctx) &&
+        BN_is_zero(rest))
+        problem = BN_cmp(product, r->n) == 0 ? NULL : MULTI_PRIME;
 
     BN_clear_free(product);
-    return is_equal;
+    BN_clear_free(rest);
+    return problem;
+}
+
+/* Computes the missing numbers. Returns what is wrong with the given ones, or NULL. */
+static const char *complete_numbers(struct rsa_numbers *r, BN_CTX *ctx)
+{
+    if (BN_cmp(r->d, r->n) >= 0)
+        return WRONG_EXPONENT;
+    if (!r->p || !r->q) {
+        BN_clear_free(r->p);
+        BN_clear_free(r->q);
+        r->p = r->q = NULL;
+        if (!recover_primes(r, ctx))
+            return WRONG_EXPONENT;
+    }
+
+    const char *problem = problem_of_factors(r, ctx);
+    if (!problem && !compute_crt(r, ctx))
+        return "CKA_PRIME_1 and CKA_PRIME_2 are not two different primes; use another key";
+    return problem;
 }
 
 static EVP_PKEY *rsa_from(const struct rsa_numbers *r)
@@ -198,104 +240,145 @@ static EVP_PKEY *rsa_from(const struct rsa_numbers *r)
     return pkey;
 }
 
-/* EVP_PKEY_check tests the factors for primality, in cubic time, before it multiplies them. */
-static bool has_bounded_numbers(const EVP_PKEY *pkey)
+/* EVP_PKEY_check tests the factors for primality, in cubic time, before it multiplies them.
+ * Returns the problem with a number that is out of bounds, or NULL. */
+static const char *problem_of_bounds(const EVP_PKEY *pkey)
 {
     static const struct {
         const char *name;
         int bits_max;
+        const char *problem;
     } limits[] = {
-        {OSSL_PKEY_PARAM_RSA_E, EXPONENT_BITS_MAX},
-        {OSSL_PKEY_PARAM_RSA_D, KM_RSA_BITS_MAX},
-        {OSSL_PKEY_PARAM_RSA_FACTOR1, PRIME_BITS_MAX},
-        {OSSL_PKEY_PARAM_RSA_FACTOR2, PRIME_BITS_MAX},
-        {OSSL_PKEY_PARAM_RSA_FACTOR3, 0}, /* must be absent: a seal holds two primes */
+        {OSSL_PKEY_PARAM_RSA_FACTOR3, 0, MULTI_PRIME}, /* must be absent: a seal holds two primes */
+        {OSSL_PKEY_PARAM_RSA_D, KM_RSA_BITS_MAX, WRONG_EXPONENT},
+        {OSSL_PKEY_PARAM_RSA_FACTOR1, PRIME_BITS_MAX, UNBALANCED},
+        {OSSL_PKEY_PARAM_RSA_FACTOR2, PRIME_BITS_MAX, UNBALANCED},
     };
 
-    bool is_bounded = true;
-
-    for (size_t i = 0; i < sizeof(limits) / sizeof(limits[0]) && is_bounded; i++) {
+    for (size_t i = 0; i < sizeof(limits) / sizeof(limits[0]); i++) {
         BIGNUM *number = NULL;
+        bool is_bounded = limits[i].bits_max == 0;
 
         if (EVP_PKEY_get_bn_param(pkey, limits[i].name, &number) == 1)
             is_bounded = !BN_is_zero(number) && BN_num_bits(number) <= limits[i].bits_max;
-        else
-            is_bounded = limits[i].bits_max == 0;
         BN_clear_free(number);
+        if (!is_bounded)
+            return limits[i].problem;
     }
 
-    return is_bounded;
+    return NULL;
+}
+
+/* Returns the problem that EVP_PKEY_check has found in an RSA key, from OpenSSL's error queue. */
+static const char *problem_of_rsa_check(void)
+{
+    const char *problem = WRONG_CRT;
+
+    /* The errors come in the order of the tests: primality, product, d, CRT values. */
+    for (unsigned long code = ERR_get_error(); code != 0; code = ERR_get_error()) {
+        int reason = ERR_GET_LIB(code) == ERR_LIB_RSA ? ERR_GET_REASON(code) : 0;
+
+        if (reason == RSA_R_N_DOES_NOT_EQUAL_P_Q)
+            return WRONG_PRODUCT;
+        if (reason == RSA_R_P_NOT_PRIME || reason == RSA_R_Q_NOT_PRIME)
+            problem = MULTI_PRIME;
+        else if (reason == RSA_R_D_E_NOT_CONGRUENT_TO_1 && strcmp(problem, MULTI_PRIME) != 0)
+            problem = WRONG_EXPONENT;
+    }
+
+    return problem;
 }
 
 bool km_pair_is_valid(EVP_PKEY *pkey, struct km_error *error)
 {
-    EVP_PKEY_CTX *ctx;
-    bool is_valid;
+    bool is_rsa = EVP_PKEY_is_a(pkey, "RSA");
+    const char *problem = is_rsa ? problem_of_bounds(pkey) : NULL;
 
-    if (!pkey)
-        return false;
-    if (EVP_PKEY_is_a(pkey, "RSA") && !has_bounded_numbers(pkey)) {
-        km_error_set(error,
-                     "an RSA key must have two primes of at most %d bits and a public "
-                     "exponent of at most %d bits",
-                     PRIME_BITS_MAX, EXPONENT_BITS_MAX);
-        return false;
+    if (!problem) {
+        EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, pkey, NULL);
+
+        ERR_clear_error();
+        if (!ctx || EVP_PKEY_check(ctx) != 1)
+            problem =
+                is_rsa ? problem_of_rsa_check() : "CKA_VALUE does not match the public key" DAMAGED;
+        EVP_PKEY_CTX_free(ctx);
     }
 
-    ctx = EVP_PKEY_CTX_new_from_pkey(NULL, pkey, NULL);
-    is_valid = ctx && EVP_PKEY_check(ctx) == 1;
-    EVP_PKEY_CTX_free(ctx);
-    return is_valid;
+    if (problem)
+        km_error_set(error, "%s", problem);
+    return !problem;
+}
+
+CK_RV km_rsa_check_unwrapped(const EVP_PKEY *pkey, struct km_error *error)
+{
+    struct rsa_numbers r = {0};
+    CK_RV rv = CKR_WRAPPED_KEY_INVALID;
+
+    if (EVP_PKEY_get_bn_param(pkey, OSSL_PKEY_PARAM_RSA_N, &r.n) == 1 &&
+        EVP_PKEY_get_bn_param(pkey, OSSL_PKEY_PARAM_RSA_E, &r.e) == 1)
+        rv = km_rsa_check_public(r.n, r.e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, error);
+
+    numbers_free(&r);
+    if (rv == CKR_KEY_SIZE_RANGE)
+        return CKR_WRAPPED_KEY_LEN_RANGE;
+    return rv == CKR_OK ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
+}
+
+static CK_RV refuse_missing(struct km_error *error, CK_ATTRIBUTE_TYPE type)
+{
+    return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, type, KM_ATTR_IS_MISSING);
+}
+
+/* Takes `pkey`, which is NULL if OpenSSL could not build it, and returns it if it is valid. */
+static CK_RV take_if_valid(EVP_PKEY *pkey, EVP_PKEY **ret, struct km_error *error)
+{
+    if (!pkey)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_VALUE,
+                              "is not a valid private key" DAMAGED);
+    if (!km_pair_is_valid(pkey, error)) {
+        EVP_PKEY_free(pkey);
+        return CKR_ATTRIBUTE_VALUE_INVALID;
+    }
+
+    *ret = pkey;
+    return CKR_OK;
+}
+
+static CK_RV check_and_build_rsa(struct rsa_numbers *r, BN_CTX *ctx, EVP_PKEY **ret,
+                                 struct km_error *error)
+{
+    if (!r->n)
+        return refuse_missing(error, CKA_MODULUS);
+    if (!r->e)
+        return refuse_missing(error, CKA_PUBLIC_EXPONENT);
+    if (!r->d)
+        return refuse_missing(error, CKA_PRIVATE_EXPONENT);
+
+    CK_RV rv = km_rsa_check_public(r->n, r->e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, error);
+    if (rv != CKR_OK)
+        return rv;
+
+    const char *problem = complete_numbers(r, ctx);
+    if (problem)
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID, "%s", problem);
+
+    EVP_PKEY *pkey = rsa_from(r);
+    return pkey ? take_if_valid(pkey, ret, error) : CKR_HOST_MEMORY;
 }
 
 static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
                        EVP_PKEY **ret, struct km_error *error)
 {
-    struct rsa_numbers r = {0};
+    struct rsa_numbers r = {
+        .n = public_number(metadata, CKA_MODULUS),
+        .e = public_number(metadata, CKA_PUBLIC_EXPONENT),
+        .d = secret_number(secrets, n, CKA_PRIVATE_EXPONENT),
+        .p = secret_number(secrets, n, CKA_PRIME_1),
+        .q = secret_number(secrets, n, CKA_PRIME_2),
+    };
     BN_CTX *ctx = BN_CTX_secure_new();
-    EVP_PKEY *pkey = NULL;
-    CK_RV rv = CKR_OK;
+    CK_RV rv = ctx ? check_and_build_rsa(&r, ctx, ret, error) : CKR_HOST_MEMORY;
 
-    r.n = public_number(metadata, CKA_MODULUS);
-    r.e = public_number(metadata, CKA_PUBLIC_EXPONENT);
-    r.d = secret_number(secrets, n, CKA_PRIVATE_EXPONENT);
-    r.p = secret_number(secrets, n, CKA_PRIME_1);
-    r.q = secret_number(secrets, n, CKA_PRIME_2);
-    if (!ctx || !r.n || !r.e || !r.d) {
-        rv = !ctx ? CKR_HOST_MEMORY : CKR_TEMPLATE_INCOMPLETE;
-        goto out;
-    }
-
-    if (BN_num_bits(r.n) < KM_RSA_BITS_MIN || BN_num_bits(r.n) > KM_RSA_BITS_MAX) {
-        rv = CKR_KEY_SIZE_RANGE;
-        goto out;
-    }
-
-    rv = CKR_ATTRIBUTE_VALUE_INVALID;
-    if (!BN_is_odd(r.n) || !BN_is_odd(r.e) || BN_is_one(r.e) ||
-        BN_num_bits(r.e) > EXPONENT_BITS_MAX || BN_cmp(r.d, r.n) >= 0)
-        goto out;
-    if (!r.p || !r.q) {
-        BN_clear_free(r.p);
-        BN_clear_free(r.q);
-        r.p = r.q = NULL;
-        if (!recover_primes(&r, ctx))
-            goto out;
-    }
-
-    if (!is_product(&r, ctx) || !compute_crt(&r, ctx))
-        goto out;
-
-    pkey = rsa_from(&r);
-    if (!km_pair_is_valid(pkey, error))
-        goto out;
-
-    *ret = pkey;
-    pkey = NULL;
-    rv = CKR_OK;
-
-out:
-    EVP_PKEY_free(pkey);
     numbers_free(&r);
     BN_CTX_free(ctx);
     return rv;
@@ -342,17 +425,17 @@ static CK_RV build_ec(const struct km_param_set *param_set, Kml__Attr *const *se
     EVP_PKEY *pkey;
 
     if (!d)
-        return CKR_TEMPLATE_INCOMPLETE;
+        return refuse_missing(error, CKA_VALUE);
 
     pkey = km_ec_from_scalar(param_set, d);
     BN_clear_free(d);
-    if (!km_pair_is_valid(pkey, error)) {
-        EVP_PKEY_free(pkey);
-        return CKR_ATTRIBUTE_VALUE_INVALID;
-    }
+    if (!pkey)
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "CKA_VALUE is zero or not below the order of %s; give the big-endian "
+                          "scalar, and check CKA_EC_PARAMS",
+                          param_set->name);
 
-    *ret = pkey;
-    return CKR_OK;
+    return take_if_valid(pkey, ret, error);
 }
 
 /* Expands an ML-KEM or ML-DSA key from its seed. If `value` is given too, it must match. */
@@ -365,10 +448,9 @@ static EVP_PKEY *build_from_seed(const struct km_param_set *param_set,
     size_t len = param_set->secret_len;
     bool is_same = !value;
 
-    if (bld && seed->len == param_set->seed_len &&
-        OSSL_PARAM_BLD_push_octet_string(bld, KM_PKEY_PARAM_SEED, seed->data, seed->len))
+    if (bld && OSSL_PARAM_BLD_push_octet_string(bld, KM_PKEY_PARAM_SEED, seed->data, seed->len))
         pkey = km_pkey_from(NULL, param_set->name, EVP_PKEY_KEYPAIR, bld);
-    if (pkey && !is_same && value->len == len && km_secret_new(&expanded, len) == KM_OK)
+    if (pkey && !is_same && km_secret_new(&expanded, len) == KM_OK)
         is_same = EVP_PKEY_get_raw_private_key(pkey, expanded.data, &len) == 1 &&
                   len == value->len && CRYPTO_memcmp(expanded.data, value->data, len) == 0;
     if (!is_same) {
@@ -381,6 +463,14 @@ static EVP_PKEY *build_from_seed(const struct km_param_set *param_set,
     return pkey;
 }
 
+static CK_RV refuse_len(struct km_error *error, const struct km_param_set *param_set,
+                        CK_ATTRIBUTE_TYPE type, size_t len, size_t expected)
+{
+    return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                      "%s has %zu bytes, but %s needs %zu; give the raw value without DER encoding",
+                      km_attr_name(type), len, param_set->name, expected);
+}
+
 /* An ML-KEM or SLH-DSA private key contains its public key, which may be that of another key. */
 static CK_RV build_raw(const struct km_param_set *param_set, Kml__Attr *const *secrets, size_t n,
                        EVP_PKEY **ret, struct km_error *error)
@@ -389,19 +479,20 @@ static CK_RV build_raw(const struct km_param_set *param_set, Kml__Attr *const *s
     const ProtobufCBinaryData *seed = secret_of(secrets, n, CKA_SEED);
 
     if (!value && !seed)
-        return CKR_TEMPLATE_INCOMPLETE;
-    if (seed)
-        *ret = build_from_seed(param_set, seed, value);
-    else if (value->len == param_set->secret_len)
-        *ret =
-            EVP_PKEY_new_raw_private_key_ex(NULL, param_set->name, NULL, value->data, value->len);
+        return refuse_missing(error, CKA_VALUE);
+    if (value && value->len != param_set->secret_len)
+        return refuse_len(error, param_set, CKA_VALUE, value->len, param_set->secret_len);
+    if (seed && seed->len != param_set->seed_len)
+        return refuse_len(error, param_set, CKA_SEED, seed->len, param_set->seed_len);
 
-    if (km_pair_is_valid(*ret, error))
-        return CKR_OK;
+    EVP_PKEY *pkey = seed ? build_from_seed(param_set, seed, value)
+                          : EVP_PKEY_new_raw_private_key_ex(NULL, param_set->name, NULL,
+                                                            value->data, value->len);
+    if (!pkey && seed && value)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_VALUE,
+                              "does not match CKA_SEED; give only one of them");
 
-    EVP_PKEY_free(*ret);
-    *ret = NULL;
-    return CKR_ATTRIBUTE_VALUE_INVALID;
+    return take_if_valid(pkey, ret, error);
 }
 
 CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
@@ -415,9 +506,9 @@ CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, si
     if (metadata->key_type == CKK_RSA)
         return build_rsa(metadata, secrets, n, ret, error);
     if (!named)
-        return CKR_TEMPLATE_INCOMPLETE;
+        return refuse_missing(error, km_param_set_attr(metadata->key_type));
     if (!param_set)
-        return km_param_set_check(metadata->key_type, named->value.data, named->value.len);
+        return km_param_set_check(metadata->key_type, named->value.data, named->value.len, error);
     if (metadata->key_type == CKK_EC)
         return build_ec(param_set, secrets, n, ret, error);
 

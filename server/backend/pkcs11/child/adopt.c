@@ -169,7 +169,7 @@ static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYP
 
     rv = object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
     if (rv == CKR_OK)
-        rv = km_template_from_ck(&attr, 1, &wire);
+        rv = km_template_from_ck(&attr, 1, &wire, NULL);
     if (wire && km_metadata_put(metadata, type, wire->attrs[0]->value.data,
                                 wire->attrs[0]->value.len) != KM_OK)
         rv = CKR_HOST_MEMORY;
@@ -292,7 +292,7 @@ static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Request *
     CK_RV rv = km_private_identify(key, description->object, &request->data, &public_key);
 
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(public_key, description->object);
+        rv = km_pubkey_describe(public_key, description->object, NULL);
     if (rv == CKR_OK)
         rv =
             new_metadata(CKO_PUBLIC_KEY, request->token_object->key_type, &description->public_key);
@@ -311,7 +311,7 @@ static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Request *
     }
 
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(public_key, metadata);
+        rv = km_pubkey_describe(public_key, metadata, NULL);
     km_metadata_remove(metadata, CKA_MODULUS_BITS); /* read-only in a template */
 
 out:

@@ -212,7 +212,7 @@ EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE t
 
     for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++)
         (void)km_p11_copy_attr(object->p11, object->session, object->handle, parts[i], metadata);
-    if (km_pubkey_load(metadata, &key) != CKR_OK)
+    if (km_pubkey_load(metadata, &key, NULL) != CKR_OK)
         key = decode_public_key(km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO));
 
     kml__metadata__free_unpacked(metadata, NULL);
@@ -282,7 +282,7 @@ static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_param_
     if (km_metadata_put(metadata, CKA_EC_PARAMS, param_set->oid, param_set->oid_len) == KM_OK)
         rv = km_p11_ec_point(key->p11, key->handle, param_set, metadata, NULL);
     if (rv == CKR_OK)
-        rv = km_pubkey_load(metadata, &proof->public_key);
+        rv = km_pubkey_load(metadata, &proof->public_key, NULL);
 
     kml__metadata__free_unpacked(metadata, NULL);
     return rv;
@@ -465,7 +465,7 @@ static CK_RV match_private(const struct km_hsm_object *key, const Kml__Metadata 
     EVP_PKEY *expected = NULL;
     struct proof proof;
 
-    CK_RV rv = km_pubkey_load(metadata, &expected);
+    CK_RV rv = km_pubkey_load(metadata, &expected, NULL);
 
     if (rv != CKR_OK)
         return rv;

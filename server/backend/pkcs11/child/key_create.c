@@ -147,7 +147,7 @@ static CK_RV describe_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJ
     if (rv == CKR_OK && public_metadata->key_type == CKK_RSA)
         rv = km_p11_copy_attr(p11, session, public, CKA_PUBLIC_EXPONENT, public_metadata);
     if (rv == CKR_OK)
-        rv = km_pubkey_load(public_metadata, &pkey);
+        rv = km_pubkey_load(public_metadata, &pkey, NULL);
     if (rv == CKR_OK)
         rv = km_pair_describe(pkey, public_metadata, metadata);
 
@@ -568,7 +568,7 @@ static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *
         return KM_BE_OK;
     }
 
-    error->rv = km_secret_describe(&p11->crypto, value, request->metadata);
+    error->rv = km_secret_describe(&p11->crypto, value, request->metadata, error);
     if (error->rv == CKR_OK)
         error->rv = km_value_encode(value, &sealed);
     result = error->rv == CKR_OK ? import_secret(p11, request->number, request->metadata, &sealed,

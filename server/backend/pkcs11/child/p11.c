@@ -315,7 +315,7 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
 
     use.operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
     use.signature = *signature;
-    if (public && km_pubkey_load(metadata, &public->pkey) == CKR_OK) {
+    if (public && km_pubkey_load(metadata, &public->pkey, NULL) == CKR_OK) {
         public->param_set = km_metadata_param_set(metadata);
         public->len = public->param_set ? public->param_set->secret_len
                                         : (size_t)EVP_PKEY_get_size(public->pkey);

@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -253,18 +254,17 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
         if (rv == CKR_OK)
             rv = param_set && param_set->key_type == CKK_EC
                      ? km_p11_ec_point(p11, key, param_set, &public, error)
-                     : CKR_CURVE_NOT_SUPPORTED;
+                     : km_param_set_refuse_curve(error, CKR_CURVE_NOT_SUPPORTED, CKK_EC);
     }
 
     if (rv == CKR_OK)
-        rv = km_pubkey_load(&public, &pkey);
-    if (rv == CKR_OK && metadata->key_type == CKK_RSA &&
-        (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
-        rv = CKR_WRAPPED_KEY_LEN_RANGE;
+        rv = km_pubkey_load(&public, &pkey, error);
+    if (rv == CKR_OK && metadata->key_type == CKK_RSA)
+        rv = km_rsa_check_unwrapped(pkey, error);
     if (rv == CKR_OK && metadata->key_type == CKK_RSA)
         rv = km_p11_check_rsa_pair(p11, key, pkey, error);
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, metadata);
+        rv = km_pubkey_describe(pkey, metadata, error);
 
     EVP_PKEY_free(pkey);
     km_metadata_remove(&public, CKA_MODULUS);
@@ -285,9 +285,10 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
     }
 
     if (km_metadata_ulong(metadata, CKA_VALUE_LEN, len) != len)
-        return CKR_TEMPLATE_INCONSISTENT;
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_VALUE_LEN,
+                              KM_ATTR_MISMATCHES_KEY);
     if (!km_secret_len_is_valid(metadata->key_type, len))
-        return CKR_WRAPPED_KEY_LEN_RANGE;
+        return km_secret_len_refuse(error, CKR_WRAPPED_KEY_LEN_RANGE, metadata->key_type, len);
 
     return km_metadata_put_ulong(metadata, CKA_VALUE_LEN, len) == KM_OK
                ? km_p11_describe_secret(p11, session, key, metadata)
