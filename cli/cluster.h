@@ -98,6 +98,9 @@ const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint6
  * level. */
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);
 
+/* Prints the settings as one line. */
+void cluster_print_settings(const Kmw__ClusterSettings *settings);
+
 /* --- membership changes --- */
 
 enum cluster_progress {

@@ -252,6 +252,16 @@ static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
     }
 }
 
+static json_t *settings_json(const Kmw__ClusterSettings *settings)
+{
+    if (!settings)
+        return json_null();
+
+    return json_pack("{s:I, s:I, s:s?}", "election_ms", (json_int_t)settings->election_ms,
+                     "lease_ms", (json_int_t)settings->lease_ms, "leader_zone",
+                     settings->leader_zone[0] != '\0' ? settings->leader_zone : NULL);
+}
+
 static void print_json(const struct report *report, struct cli_table *table)
 {
     const Kmw__ClusterStatusReply *status = report->status;
@@ -268,7 +278,7 @@ static void print_json(const struct report *report, struct cli_table *table)
 
     /* clang-format off */
     cli_json_print(json_pack(
-        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:b, s:I, s:O}",
+        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:o, s:b, s:I, s:O}",
         "cluster", status->cluster,
         "term", (json_int_t)status->term,
         "commit_index", (json_int_t)status->commit_index,
@@ -280,6 +290,7 @@ static void print_json(const struct report *report, struct cli_table *table)
         "history", history,
         "auto_promote_voters", (json_int_t)status->auto_promote_voters,
         "auto_promote_after_s", (json_int_t)status->auto_promote_after_s,
+        "settings", settings_json(status->settings),
         "last_backup", last_backup_json(status),
         "backup_needs_old_master_key", status->backup_needs_old_master_key,
         "keys_since_backup", (json_int_t)status->keys_since_backup,
@@ -316,8 +327,8 @@ static void print_missing(const Kmw__ClusterStatusReply *status)
     if (2 * n_up <= n_voters && n_missing > 0) {
         size_t n_needed = n_voters / 2 + 1 - n_up;
 
-        printf("QUORUM LOST: %zu more voter%s needed. Changes fail, and keys work only within "
-               "their token's --degraded period.\n",
+        printf("QUORUM LOST: %zu more voter%s needed. Changes fail, and keys work only until "
+               "the lease expires.\n",
                n_needed, n_needed == 1 ? " is" : "s are");
     }
     if (n_missing > 0)
@@ -332,6 +343,8 @@ static void print_text(const struct report *report, struct cli_table *table)
     printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n",
            status->cluster, name_of(status, status->leader), status->term, status->commit_index,
            status->feature_level);
+    if (status->settings)
+        cluster_print_settings(status->settings);
     print_backup(status);
     print_history(status);
     if (status->auto_promote_voters > 0)

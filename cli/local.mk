@@ -17,6 +17,7 @@ keymoot_SOURCES = \
 	cli/cluster_init.c \
 	cli/cluster_remove.c \
 	cli/cluster_role.c \
+	cli/cluster_set.c \
 	cli/cluster_status.c \
 	cli/cluster_transfer.c \
 	cli/cluster_upgrade.c \

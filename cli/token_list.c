@@ -11,11 +11,15 @@
 #include <inttypes.h>
 
 static const struct cli_column columns[] = {
-    {"SLOT", "slot"},         {"LABEL", "label"},
-    {"SERIAL", "serial"},     {"OBJECTS", "objects"},
-    {"USER PIN", "user_pin"}, {"SO PIN", "so_pin"},
-    {"INSTANCE", "instance"}, {"CONSISTENCY", "consistency"},
-    {"DEGRADED", "degraded"}, {0},
+    {"SLOT", "slot"},
+    {"LABEL", "label"},
+    {"SERIAL", "serial"},
+    {"OBJECTS", "objects"},
+    {"USER PIN", "user_pin"},
+    {"SO PIN", "so_pin"},
+    {"INSTANCE", "instance"},
+    {"CONSISTENCY", "consistency"},
+    {0},
 };
 
 static const char *pin_state(uint64_t flags, CK_FLAGS locked, CK_FLAGS final_try, CK_FLAGS low)
@@ -42,13 +46,6 @@ static void add_row(struct cli_table *table, const Kmw__TokenInfo *token)
     cli_table_cell(table, "%s", so_pin);
     cli_table_number(table, token->instance);
     cli_table_cell(table, "%s", token->is_strict ? "strict" : "lease");
-
-    if (token->grace_ms == 0)
-        cli_table_cell(table, "refuse");
-    else if (token->grace_ms % 60000 == 0)
-        cli_table_cell(table, "use for %" PRIu64 " min", token->grace_ms / 60000);
-    else
-        cli_table_cell(table, "use for %" PRIu64 " s", token->grace_ms / 1000);
 }
 
 static void print_json(const Kmw__TokenListReply *list, struct cli_table *table)
@@ -84,9 +81,8 @@ enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **ar
     };
     const struct cli_usage usage = {
         options,
-        "INSTANCE increases each time the token is initialized (C_InitToken). DEGRADED is what a "
-        "server without a quorum does with the token's keys: refuse them, or use them for a "
-        "limited time. `keymoot token set` changes CONSISTENCY and DEGRADED.",
+        "INSTANCE increases each time the token is initialized (C_InitToken). `keymoot token set` "
+        "changes CONSISTENCY.",
         "--config client.conf",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);

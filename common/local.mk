@@ -81,6 +81,8 @@ common_libkmcommon_la_SOURCES = \
 	common/util/conf.h \
 	common/util/confirm.c \
 	common/util/confirm.h \
+	common/util/duration.c \
+	common/util/duration.h \
 	common/util/error.c \
 	common/util/error.h \
 	common/util/file.c \
@@ -106,5 +108,6 @@ common_libkmcommon_la_SOURCES = \
 	common/wire/revocation.h \
 	common/wire/sp.c \
 	common/wire/sp.h \
+	common/wire/timers.h \
 	common/wire/tls.c \
 	common/wire/tls.h

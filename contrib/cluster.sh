@@ -37,6 +37,7 @@ cluster_server_conf() {
         echo "master_key = file:$dir/pki/master.key"
         echo "log = $dir/$name/log"
         echo "log_level = ${cluster_log_level:-info}"
+        [ -z "${cluster_election_ms:-}" ] || echo "initial_election_ms = $cluster_election_ms"
         [ -z "${cluster_extra:-}" ] || printf '%s\n' "$cluster_extra"
         echo "[members]"
         for j in $(seq 1 "$total"); do

@@ -64,6 +64,7 @@ server_raft_sources = \
 	server/raft/replica_private.h \
 	server/raft/replica_propose.c \
 	server/raft/replica_read.c \
+	server/raft/replica_settings.c \
 	server/raft/replica_status.c \
 	server/raft/replica_wait.c \
 	server/raft/replica_watermark.c \
@@ -365,6 +366,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_object.c \
 	server/store/store_quota.c \
 	server/store/store_restore.c \
+	server/store/store_settings.c \
+	server/store/store_settings.h \
 	server/store/store_snapshot.c \
 	server/store/store_state.c \
 	server/store/store_state.h \

@@ -24,6 +24,9 @@ passed=0 failed=0 skipped=0
 wait_timeout_s=120
 cluster_client_extra="timeout_ms = 60000"
 
+# Short timers make failovers quick. Set this to the empty string to test the default timers.
+cluster_election_ms=300
+
 # Sets $test_port to the first of 100 ports that no other test uses, from KEYMOOT_TEST_PORT on and
 # below the ephemeral range. The lock is held until the test and all its children have exited.
 reserve_ports() {

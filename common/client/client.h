@@ -19,6 +19,7 @@
 #define KM_BATCH_MAX 8               /* requests per Batch */
 #define KM_BATCH_ENTRY_LEN_MAX 4096u /* bytes per request, so that a Batch fits in one frame */
 #define KM_SERVERS_MAX 32
+#define KM_CLIENT_TIMEOUT_MS 10000 /* the default of timeout_ms */
 
 /* The longest time that a slow request may take, including its time in queues. */
 #define KM_PROGRESS_MAX_MS (30 * 60 * 1000)

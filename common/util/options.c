@@ -6,6 +6,8 @@
  */
 #include "common/util/options.h"
 
+#include "common/util/duration.h"
+
 #include <assert.h>
 #include <getopt.h>
 #include <stdlib.h>
@@ -58,6 +60,24 @@ static enum km_err set_number(const struct km_option *option, const char *value,
     return KM_OK;
 }
 
+static enum km_err set_duration(const struct km_option *option, const char *value,
+                                struct km_error *error)
+{
+    char min[KM_DURATION_TEXT_MAX];
+    char max[KM_DURATION_TEXT_MAX];
+    uint64_t ms;
+
+    if (!km_duration_parse(value, &ms) || ms < option->min || ms > option->max)
+        return km_fail(
+            error, KM_ERR_ARG,
+            "--%s takes a whole number with a unit (ms, s, m or h) from %s to %s, not '%s'",
+            option->name, km_duration_text(option->min, min), km_duration_text(option->max, max),
+            value);
+
+    *(unsigned *)option->target = (unsigned)ms;
+    return KM_OK;
+}
+
 static enum km_err set_value(struct parser *parser, const struct km_option *option,
                              const char *value, struct km_error *error)
 {
@@ -78,6 +98,8 @@ static enum km_err set_value(struct parser *parser, const struct km_option *opti
         break;
     case KM_OPT_NUMBER:
         return set_number(option, value, error);
+    case KM_OPT_DURATION:
+        return set_duration(option, value, error);
     }
 
     return KM_OK;

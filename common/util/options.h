@@ -13,9 +13,10 @@
 
 /* The type of an option's target. */
 enum km_option_kind {
-    KM_OPT_FLAG,   /* bool */
-    KM_OPT_TEXT,   /* const char *, borrowed from argv; never empty */
-    KM_OPT_NUMBER, /* unsigned, within [min, max] */
+    KM_OPT_FLAG,     /* bool */
+    KM_OPT_TEXT,     /* const char *, borrowed from argv; never empty */
+    KM_OPT_NUMBER,   /* unsigned, within [min, max] */
+    KM_OPT_DURATION, /* unsigned milliseconds, within [min, max]; see duration.h */
 };
 
 /* One row of an option table. The table ends with {0}. */

@@ -7,6 +7,7 @@
 
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
+#include "common/wire/timers.h"
 #include "server/backend/secret_source.h"
 
 #include <limits.h>
@@ -150,8 +151,7 @@ static const struct km_conf_row rows[] = {
      .offset = AT(audit),
      .choices = "batched|each",
      .init = "batched"},
-    NUMBER(election_ms, 100, 10000, "300"),
-    NUMBER(heartbeat_ms, 10, 2000, "30"),
+    NUMBER(initial_election_ms, KM_ELECTION_MIN_MS, KM_ELECTION_MAX_MS, "1500"),
     NUMBER(workers, 0, 1024, "0"),
     NUMBER(blocking_workers, 4, 1024, "64"),
     NUMBER(queue_max, 16, 1000000, "4096"),
@@ -227,8 +227,6 @@ static enum km_err check_settings(const struct km_server_conf *conf, struct km_e
 
     if (!is_log_target(conf->log))
         return fail_key("log", "stderr, syslog, none or an absolute file name", error);
-    if (conf->heartbeat_ms * 3 > conf->election_ms)
-        return fail_key("heartbeat_ms", "at most a third of election_ms", error);
 
     return check_members(conf, error);
 }

@@ -30,8 +30,7 @@ struct km_server_conf {
     unsigned id;
     int log_level; /* enum km_log_level */
     int audit;     /* enum km_audit_class */
-    unsigned election_ms;
-    unsigned heartbeat_ms;
+    unsigned initial_election_ms;
     unsigned workers; /* 0: 2 * (number of cores + 2) */
     unsigned blocking_workers;
     unsigned queue_max;

@@ -299,6 +299,11 @@ struct raft_io *km_io_raft(struct km_io *io)
     return &io->raft_io;
 }
 
+raft_index km_io_stored_index(const struct km_io *io)
+{
+    return io->stored;
+}
+
 struct km_peer_watermark km_io_watermark(const struct km_io *io)
 {
     return (struct km_peer_watermark){io->id, io->term, io->vote,

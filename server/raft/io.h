@@ -48,6 +48,9 @@ raft_index km_io_configuration(const struct km_disk_state *state, struct raft_co
 /* Returns this server's current watermark: its durable term, vote and last entry. */
 struct km_peer_watermark km_io_watermark(const struct km_io *io);
 
+/* Returns the index of the last durable entry. */
+raft_index km_io_stored_index(const struct km_io *io);
+
 /* Frees `io`, which may be NULL. Call it after raft_close's callback, or if raft_init never
  * succeeded. */
 void km_io_free(struct km_io *io);
@@ -55,6 +58,9 @@ void km_io_free(struct km_io *io);
 /* Advances libraft's timers and starts pending snapshot reads. Call it once per heartbeat
  * interval. Does nothing before raft_start. */
 void km_io_tick(struct km_io *io);
+
+/* Sets libraft's timers. Call it after raft_init. */
+void km_io_set_timers(struct km_io *io, unsigned election_ms, unsigned heartbeat_ms);
 
 /* Makes a leader step down by moving to the next term. It may be elected again. */
 void km_io_step_down(struct km_io *io);

@@ -77,6 +77,16 @@ void km_io_stagger_elections(struct km_io *io)
         km_raft_set_randomized_timeout(raft, (1 + rank) * timeout_ms / ELECTION_SLOTS);
 }
 
+void km_io_set_timers(struct km_io *io, unsigned election_ms, unsigned heartbeat_ms)
+{
+    struct raft *raft = km_io_core(io);
+
+    raft_set_heartbeat_timeout(raft, 1); /* bug F */
+    raft_set_election_timeout(raft, election_ms);
+    raft_set_heartbeat_timeout(raft, heartbeat_ms);
+    km_io_stagger_elections(io);
+}
+
 /* Returns true if this server's log is more recent than the other candidate's. The lower id wins
  * between equal logs. */
 static bool wins_tie(const struct km_io *io, const struct raft_request_vote *other)

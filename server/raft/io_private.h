@@ -34,7 +34,7 @@
  * the snapshot many times. io_snapshot.c allows one transfer at a time and one read per second.
  *
  * F. Setting an election timeout of 150 ms when the heartbeat is already 15 ms silently triples
- * both. replica.c sets the election timeout first.
+ * both. km_io_set_timers sets another heartbeat first.
  *
  * G. A lost InstallSnapshot is not sent again for 30 s. replica.c lowers that timeout to 2 s,
  * and the workaround for C defers the message instead of dropping it.

@@ -44,7 +44,8 @@ enum km_mutant {
     KM_MUTANT_EARLY_GRANT,        /* a grant is valid before its index is applied */
     KM_MUTANT_LEASE_NO_BARRIER,   /* a lease is valid before the leader's barrier */
     KM_MUTANT_GRANT_FROM_ARRIVAL, /* a grant runs from its arrival */
-    KM_MUTANT_NO_GRACE,           /* a revocation ignores grace periods */
+    KM_MUTANT_SHORT_WAIT,         /* a revocation assumes that all servers use the new length */
+    KM_MUTANT_ANY_SETTINGS,       /* a leader assumes that all servers use its election timeout */
     KM_MUTANT_LONG_LEASE,         /* a lease lasts twice as long */
     KM_MUTANT_REMOVED_GRANTS,     /* the grants of removed members are forgotten */
     KM_MUTANT_KEPT_LEASE,         /* a leadership transfer keeps the lease */

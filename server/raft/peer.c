@@ -22,8 +22,7 @@ void km_peer_header_encode(const struct km_peer_header *header, uint8_t *ret)
     km_put_uint(&w, KM_PEER_VERSION, 1);
     km_put_uint(&w, header->kind, 2);
     km_put_uint(&w, header->feature_level, 4);
-    km_put_uint(&w, header->election_ms, 4);
-    km_put_uint(&w, header->heartbeat_ms, 4);
+    km_put_uint(&w, header->settings, 8);
     km_put_uint(&w, header->incarnation, 8);
     km_put_uint(&w, header->sequence, 8);
     km_put_uint(&w, header->stamp_us, 8);
@@ -33,8 +32,7 @@ void km_peer_header_encode(const struct km_peer_header *header, uint8_t *ret)
     km_put_uint(&w, header->configuration, 8);
     km_put_uint(&w, header->echo_us, 8);
     km_put_uint(&w, header->grant_commit, 8);
-    km_put_uint(&w, header->grant_echo_us, 8);
-    km_put_uint(&w, header->grant_us, 8);
+    km_put_uint(&w, header->grant_start_us, 8);
     km_put_uint(&w, header->grant_incarnation, 8);
     assert(w.len == KM_PEER_HEADER_LEN);
 }
@@ -57,8 +55,7 @@ enum km_err km_peer_header_decode(const uint8_t *data, size_t len, struct km_pee
 
     kind = km_get_uint(&r, 2);
     header.feature_level = (uint32_t)km_get_uint(&r, 4);
-    header.election_ms = (uint32_t)km_get_uint(&r, 4);
-    header.heartbeat_ms = (uint32_t)km_get_uint(&r, 4);
+    header.settings = km_get_uint(&r, 8);
     header.incarnation = km_get_uint(&r, 8);
     header.sequence = km_get_uint(&r, 8);
     header.stamp_us = km_get_uint(&r, 8);
@@ -68,8 +65,7 @@ enum km_err km_peer_header_decode(const uint8_t *data, size_t len, struct km_pee
     header.configuration = km_get_uint(&r, 8);
     header.echo_us = km_get_uint(&r, 8);
     header.grant_commit = km_get_uint(&r, 8);
-    header.grant_echo_us = km_get_uint(&r, 8);
-    header.grant_us = km_get_uint(&r, 8);
+    header.grant_start_us = km_get_uint(&r, 8);
     header.grant_incarnation = km_get_uint(&r, 8);
     if (r.is_bad || kind < KM_PEER_RAFT || kind > KM_PEER_LAST)
         return KM_ERR_PROTO;

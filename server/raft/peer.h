@@ -15,8 +15,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define KM_PEER_VERSION 2
-#define KM_PEER_HEADER_LEN 112u
+#define KM_PEER_VERSION 3
+#define KM_PEER_HEADER_LEN 104u
 #define KM_PEER_INCARNATIONS_MAX 4 /* remembered per peer */
 
 /* The body of KM_PEER_RAFT is a Raft message (codec.h), followed by the sender's watermark. All
@@ -46,7 +46,8 @@ enum km_peer_kind {
     /* Tells member `id` that the configuration at `index` has removed it. */
     KM_PEER_REMOVAL_NOTICE,
 
-    /* Asks whether the receiver is still in term `index`. It replies only if it is. */
+    /* Asks whether the receiver is still in term `index`; id is the sender's timestamp. The
+     * receiver replies with the same fields, but only if it is. */
     KM_PEER_CONFIRM,
     KM_PEER_CONFIRM_REPLY,
 
@@ -70,9 +71,8 @@ struct km_peer_header {
     enum km_peer_kind kind;
     uint32_t feature_level; /* the highest that the sender supports */
 
-    /* Must equal the receiver's settings, because lease durations derive from them. */
-    uint32_t election_ms;
-    uint32_t heartbeat_ms;
+    /* The log index of the settings that the sender uses, or 0 if they are not durable. */
+    uint64_t settings;
     uint64_t incarnation;   /* random; identifies one run of the sender's process */
     uint64_t sequence;      /* increases with each message */
     uint64_t stamp_us;      /* when the message was sent */
@@ -88,11 +88,10 @@ struct km_peer_header {
     /* The grant takes effect once this index is applied. */
     uint64_t grant_commit;
 
-    /* The receiver's timestamp at which the grant starts, or 0 if there is no grant. */
-    uint64_t grant_echo_us;
-    uint64_t grant_us; /* the duration of the grant */
+    /* When the granted lease starts, by the receiver's clock, or 0 if there is no grant. */
+    uint64_t grant_start_us;
 
-    /* The incarnation of the receiver that made grant_echo_us. A reboot resets the clock. */
+    /* The incarnation of the receiver that the grant is for. A reboot resets the clock. */
     uint64_t grant_incarnation;
 };
 

@@ -7,9 +7,9 @@
  * a majority has accepted its watermark. Only then does it start libraft.
  *
  * Invariants: no client command is proposed before a barrier of the leader's term has been
- * applied. The lease learns libraft's state before any message is sent, so it ends before this
- * server votes for another. Runs on the event loop, except for the functions that replica.h
- * marks [any].
+ * applied. The lease learns libraft's state before any message is sent, so a leader serves no
+ * read after it has voted for another. Runs on the event loop, except for the functions that
+ * replica.h marks [any].
  */
 #include "server/raft/replica_private.h"
 
@@ -41,8 +41,7 @@ void km_replica_fatal(struct km_replica *replica, const char *reason)
         return;
 
     replica->is_fatal = true;
-    km_lease_drop(&replica->lease);
-    atomic_store(&replica->lease.last_until_us, 0);
+    km_lease_end(&replica->lease);
     replica->on_fatal(replica->fatal_arg, reason);
 }
 
@@ -65,11 +64,6 @@ uint64_t km_replica_leader(struct km_replica *replica)
 bool km_replica_has_lease(const struct km_replica *replica)
 {
     return km_lease_is_valid(&replica->lease, km_replica_now_us(replica));
-}
-
-bool km_replica_had_lease(const struct km_replica *replica, uint64_t grace_ms)
-{
-    return km_lease_was_valid(&replica->lease, km_replica_now_us(replica), grace_ms * 1000);
 }
 
 bool km_replica_is_leader(const struct km_replica *replica)
@@ -217,8 +211,11 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
         return RAFT_CORRUPT;
     }
 
-    if (replica->is_started) /* an installed snapshot replaces the whole log */
+    /* An installed snapshot replaces the whole log. */
+    if (replica->is_started) {
         km_erasure_on_compacted(replica, km_store_index(replica->store));
+        km_lease_on_missed_entries(&replica->lease, km_replica_now_us(replica));
+    }
 
     raft_free(buf->base);
     buf->base = NULL;
@@ -272,6 +269,8 @@ static void start_barrier(struct km_replica *replica)
         km_proposals_set_initial_level(replica);
     if (!km_store_history(replica->store, (uint8_t[KM_HISTORY_LEN]){0}))
         km_proposals_begin_history(replica, NULL);
+    if (km_store_settings(replica->store).election_ms == 0)
+        km_settings_submit_initial(replica);
 
     replica->barrier.data = replica;
     replica->barrier_term = raft_current_term(replica->raft);
@@ -355,6 +354,7 @@ void km_replica_advance(struct km_replica *replica)
     drain_completed(replica);
     observe_raft(replica);
     km_member_keys_refresh(replica);
+    km_settings_refresh(replica);
     if (raft_last_applied(replica->raft) != atomic_load(&replica->applied)) {
         atomic_store(&replica->applied, raft_last_applied(replica->raft));
         km_lease_on_applied(&replica->lease, raft_last_applied(replica->raft));
@@ -363,6 +363,7 @@ void km_replica_advance(struct km_replica *replica)
     take_inbox(replica);
     start_barrier(replica);
     km_member_keys_run(replica);
+    km_settings_run(replica);
     km_proposals_run(replica);
     km_reads_run(replica);
     km_changes_run(replica);
@@ -432,7 +433,7 @@ static void log_stall(struct km_replica *replica)
     uint64_t now_us = km_replica_now_us(replica);
     uint64_t gap_ms = (now_us - replica->ticked_us) / 1000;
 
-    if (replica->ticked_us != 0 && gap_ms > replica->conf.election_ms / 2)
+    if (replica->ticked_us != 0 && gap_ms > replica->election_ms / 2)
         km_log(KM_LOG_WARN,
                "raft: event loop stalled for %llu ms; the machine is overloaded or the process was "
                "suspended",
@@ -440,7 +441,7 @@ static void log_stall(struct km_replica *replica)
     replica->ticked_us = now_us;
 }
 
-static void on_tick(void *arg)
+void km_replica_on_tick(void *arg)
 {
     struct km_replica *replica = arg;
     struct km_error error = {0};
@@ -517,8 +518,6 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     pthread_mutex_init(&replica->lock, NULL);
     replica->conf = *conf;
-    replica->conf.election_ms = conf->election_ms != 0 ? conf->election_ms : 300;
-    replica->conf.heartbeat_ms = conf->heartbeat_ms != 0 ? conf->heartbeat_ms : 30;
     replica->conf.snapshot_threshold =
         conf->snapshot_threshold != 0 ? conf->snapshot_threshold : 8192;
     replica->conf.snapshot_trailing = conf->snapshot_trailing != 0 ? conf->snapshot_trailing : 8192;
@@ -552,10 +551,9 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     /* Start at a random id, so that replies to an earlier incarnation match no request. */
     replica->next_id = replica->incarnation;
-    km_lease_init(&replica->lease, conf->id, replica->conf.election_ms,
-                  conf->skip_boot_wait ? 0 : km_replica_now_us(replica));
-    replica->boot_end_us =
-        platform->boottime_us(platform) + (uint64_t)replica->conf.election_ms * 1000;
+    km_lease_init(&replica->lease, conf->id);
+    if (!conf->skip_boot_wait)
+        km_lease_on_missed_entries(&replica->lease, km_replica_now_us(replica));
 
     km_replica_update_clock(replica);
     replica->erasure.compacted = state.start_index - 1;
@@ -583,24 +581,24 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     km_raft_set_user_data(replica->raft, replica);
 
-    /* Set the election timeout before the heartbeat (bug F in io_private.h). */
-    raft_set_election_timeout(replica->raft, replica->conf.election_ms);
-    raft_set_heartbeat_timeout(replica->raft, replica->conf.heartbeat_ms);
     raft_set_install_snapshot_timeout(replica->raft, KM_REPLICA_INSTALL_MS);
     raft_set_max_inflight_entries(replica->raft, KM_REPLICA_INFLIGHT);
     raft_set_snapshot_threshold(replica->raft, replica->conf.snapshot_threshold);
     raft_set_snapshot_trailing(replica->raft, replica->conf.snapshot_trailing);
     raft_set_pre_vote(replica->raft, true);
     raft_set_capacity_threshold(replica->raft, 0);
+    km_settings_init(replica);
+    replica->boot_end_us = km_replica_now_us(replica) + 1000 * (uint64_t)replica->election_ms;
 
     link->ops->listen(link, &km_replica_link_events, replica);
     km_replica_link_members(replica);
     platform->set_wake(platform, on_wake, replica);
     err = conf->skip_boot_wait ? start_raft(replica, error) : KM_OK;
-    if (err != KM_OK)
+    if (err != KM_OK) {
+        platform->set_timer(platform, 0, NULL, NULL);
         goto out;
+    }
 
-    platform->set_timer(platform, replica->conf.heartbeat_ms, on_tick, replica);
     *ret = replica;
     return KM_OK;
 
@@ -632,10 +630,8 @@ static void close_raft(struct km_replica *replica)
     struct km_inbox_item *request;
 
     replica->phase = KM_CLOSING;
-    km_lease_drop(&replica->lease);
+    km_lease_end(&replica->lease);
     atomic_store(&replica->is_leader, false);
-    atomic_store(&replica->lease.valid_until_us, 0);
-    atomic_store(&replica->lease.last_until_us, 0);
     replica->platform->set_timer(replica->platform, 0, NULL, NULL);
     replica->platform->set_wake(replica->platform, ignore_wake, NULL);
     take_inbox(replica);
@@ -699,7 +695,7 @@ void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *ar
     }
 
     replica->phase = KM_HANDING_OVER;
-    replica->phase_end_us = km_replica_now_us(replica) + 2000 * (uint64_t)replica->conf.election_ms;
+    replica->phase_end_us = km_replica_now_us(replica) + 2000 * (uint64_t)replica->election_ms;
     km_replica_advance(replica);
 }
 

@@ -12,6 +12,7 @@
 #include "server/disk/disk.h"
 #include "server/raft/link.h"
 #include "server/store/store_members.h"
+#include "server/store/store_settings.h"
 
 struct km_replica;
 
@@ -33,8 +34,9 @@ struct km_platform {
 struct km_replica_conf {
     uint64_t id;
     const char *self_address; /* see km_member_pack */
-    unsigned election_ms;     /* default 300; must be equal on all servers */
-    unsigned heartbeat_ms;    /* default 30; must be equal on all servers */
+
+    /* The election timeout until the log has settings. A first leader writes it to the log. */
+    unsigned initial_election_ms;
 
     /* Minimum number of entries between snapshots; default 8192. A large store raises it. */
     unsigned snapshot_threshold;
@@ -95,13 +97,10 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
  * The disk is closed. */
 void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *arg);
 
-/* [any] Returns true while this server holds a valid lease or grant, which means that its store
- * reflects every completed revocation. Lock-free. Check it again before releasing a result. */
+/* [any] Returns true while this server holds a lease, which means that its store reflects every
+ * completed revocation. There may be no leader. Lock-free. Check it again before releasing a
+ * result. */
 bool km_replica_has_lease(const struct km_replica *replica);
-
-/* [any] Returns true if this server held a lease within the last `grace_ms`. Used for tokens
- * that stay usable for that long without a quorum. */
-bool km_replica_had_lease(const struct km_replica *replica, uint64_t grace_ms);
 
 /* [any] Returns true if this server is the leader and has applied a barrier of its term. */
 bool km_replica_is_leader(const struct km_replica *replica);
@@ -124,8 +123,8 @@ typedef void (*km_propose_cb)(void *arg, enum km_err err, uint64_t index,
  * command, which must be malloc'ed throughout. The leader sets its time.
  *
  * `cb` runs once this server has applied the command. For a revoking command (destroy, replace,
- * PIN change, token initialization, key state and others), it also waits until every older grant
- * has expired or been superseded.
+ * PIN change, token initialization, key state and others), it also waits until every server
+ * has applied it or lost its lease.
  *
  * After KM_ERR_UNDECIDED the command may still take effect. After these errors it was not
  * proposed:
@@ -143,14 +142,13 @@ enum km_err km_replica_change(struct km_replica *replica, Kml__Command *command,
                               unsigned deadline_ms, uint64_t *ret_index,
                               Kml__Result **ret) KM_CHECKED;
 
-/* [worker] Waits until no server can use anything that was revoked before this call, including
- * during the grace period of `token` (NULL: no grace period).
+/* [worker] Waits until no server can use anything that was revoked before this call.
  *
  * Call it before answering a retried revocation from its stored result (km_store_result): the
- * original leader may have failed before the older grants expired. After an error
+ * original leader may have failed before the older leases expired. After an error
  * (KM_ERR_TIMEOUT, KM_ERR_UNDECIDED, KM_ERR_NOT_LEADER, KM_ERR_BUSY, KM_ERR_CLOSED) the
  * guarantee does not hold. */
-enum km_err km_replica_await_revocations(struct km_replica *replica, const uint8_t token[KM_ID_LEN],
+enum km_err km_replica_await_revocations(struct km_replica *replica,
                                          unsigned deadline_ms) KM_CHECKED;
 
 /* [any] Obtains the leader's commit index and calls `cb` once this server has applied it. The
@@ -184,7 +182,7 @@ enum km_err km_replica_add(struct km_replica *replica, const struct km_member *m
 enum km_err km_replica_assign(struct km_replica *replica, uint64_t id, int role,
                               unsigned deadline_ms) KM_CHECKED;
 
-/* [worker] Removes a member and waits until its grants have expired. A leader transfers
+/* [worker] Removes a member and waits until its lease has expired. A leader transfers
  * leadership before it is removed. */
 enum km_err km_replica_remove(struct km_replica *replica, uint64_t id,
                               unsigned deadline_ms) KM_CHECKED;
@@ -196,7 +194,7 @@ enum km_err km_replica_remove(struct km_replica *replica, uint64_t id,
 enum km_err km_replica_transfer(struct km_replica *replica, uint64_t id,
                                 unsigned deadline_ms) KM_CHECKED;
 
-/* [any] Returns true if this server has no lease and currently reaches no majority of the
+/* [any] Returns true if this server has no working leader and reaches no majority of the
  * voters. Writes the names of the unreachable voters, such as "b, c", to the `len` bytes at
  * `ret`; `len` may be 0. */
 bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len);
@@ -208,6 +206,7 @@ struct km_replica_status {
     uint64_t term, commit_index, applied, leader;
     bool has_lease;
     bool is_started; /* it takes part in Raft */
+    bool has_quorum; /* it heard from the leader, or as leader from a majority, just now */
     size_t n_members;
 };
 

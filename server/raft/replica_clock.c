@@ -92,14 +92,13 @@ void km_replica_update_clock(struct km_replica *replica)
         if (km_replica_has_heard(replica, &replica->peers[i], SAMPLE_AGE_MAX_US))
             clocks[n++] = boot_ms + replica->peers[i].clock_offset_ms;
 
-    /* A partitioned server may still serve during a token's grace period. It keeps the last
-     * agreed time. */
+    /* A partitioned server serves until its lease expires. It keeps the last agreed time. */
     if (n > 1 || raft_state(replica->raft) == RAFT_LEADER || !replica->is_started)
         atomic_store(&replica->clock_offset_ms,
                      choose_time(clocks, n, km_store_time_ms(replica->store)) - boot_ms);
 
     /* A tie between clocks cannot be resolved until the log has been applied. */
-    if (km_replica_had_lease(replica, KM_GRACE_MAX_MS))
+    if (km_lease_was_granted(&replica->lease))
         check_local_clock(replica, own_ms, boot_ms + atomic_load(&replica->clock_offset_ms));
 }
 

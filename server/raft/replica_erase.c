@@ -76,7 +76,7 @@ void km_erasure_tick(struct km_replica *replica)
     if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_noop_pending &&
         km_replica_has_lease(replica)) {
         erasure->is_noop_pending = true;
-        km_replica_propose_lease_wait(replica, NULL, on_noop_applied, erasure);
+        km_replica_propose_lease_wait(replica, on_noop_applied, erasure);
     }
 }
 

@@ -131,7 +131,7 @@ void km_member_keys_refresh(struct km_replica *replica)
         return;
     if (replica->keys.is_preview &&
         raft_last_applied(replica->raft) < replica->keys.preview_index &&
-        !km_replica_has_lease(replica) && !km_replica_is_ready(replica))
+        !km_lease_was_granted(&replica->lease) && !km_replica_is_ready(replica))
         return;
 
     replica->keys.is_preview = false;
@@ -243,5 +243,5 @@ void km_member_keys_run(struct km_replica *replica)
 
     replica->keys.next_check_us = UINT64_MAX; /* until on_recorded */
     if (!submit_next(replica))
-        replica->keys.next_check_us = now_us + 1000 * (uint64_t)replica->conf.heartbeat_ms;
+        replica->keys.next_check_us = now_us + 1000 * (uint64_t)replica->heartbeat_ms;
 }

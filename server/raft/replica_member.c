@@ -30,7 +30,6 @@ static void finish(struct km_member_change *change, enum km_err err)
         change->cb(change->arg, err, 0, NULL);
     }
 
-    free(change->wait);
     free(change);
 }
 
@@ -97,14 +96,9 @@ static void on_changed(struct raft_change *req, int status)
             peer->removal_index = km_raft_committed_configuration_index(replica->raft);
         }
 
-        change->wait = malloc(sizeof(*change->wait));
-        if (!change->wait) {
-            finish(change, KM_ERR_UNDECIDED);
-            return;
-        }
-
-        km_lease_wait_init(&replica->lease, km_raft_committed_configuration_index(replica->raft),
-                           now_us, 0 /* grace */, change->wait);
+        change->wait =
+            km_replica_lease_wait(replica, km_raft_committed_configuration_index(replica->raft));
+        change->term = raft_current_term(replica->raft);
         change->stage = KM_STAGE_LEASE_WAIT;
     }
 }
@@ -167,7 +161,7 @@ static void start_draining(struct km_member_change *change, const struct raft_se
         finish(change, KM_ERR_NET);
     } else {
         change->stage = KM_STAGE_DRAINING;
-        change->drain_end_us = now_us + 1000 * (uint64_t)replica->conf.election_ms;
+        change->drain_end_us = now_us + 1000 * (uint64_t)replica->election_ms;
     }
 }
 
@@ -438,7 +432,9 @@ void km_changes_run(struct km_replica *replica)
     case KM_STAGE_CHANGING:
         break; /* libraft calls on_changed, at the latest when leadership is lost */
     case KM_STAGE_LEASE_WAIT:
-        if (km_lease_wait_is_over(&replica->lease, change->wait, now_us))
+        if (!is_leader || raft_current_term(replica->raft) != change->term)
+            finish(change, KM_ERR_UNDECIDED);
+        else if (km_lease_wait_is_over(&replica->lease, &change->wait, now_us))
             finish(change, KM_OK);
         break;
     }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Maintains the list of peers, and sends and receives their messages. A message is accepted only
- * if its protocol version and election settings match this server's, and it is newer than all
+ * if its protocol version matches this server's, and it is newer than all
  * earlier messages from that peer. Runs on the event loop.
  */
 #include "server/raft/replica_private.h"
@@ -95,12 +95,12 @@ bool km_replica_is_member(const struct km_replica *replica, uint64_t id)
 }
 
 /* A learned configuration only serves to reach the leader. Its index is not authoritative. */
-static bool is_learned_obsolete(const struct km_replica *replica)
+static bool is_learned_obsolete(struct km_replica *replica)
 {
     if (replica->learned_index == 0)
         return false;
     return km_raft_committed_configuration_index(replica->raft) >= replica->learned_index ||
-           km_replica_has_lease(replica) ||
+           km_replica_has_quorum(replica) ||
            km_member_keys_is_removed(replica, replica->learned_from);
 }
 
@@ -255,8 +255,7 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
     struct km_peer_header header = {
         .kind = kind,
         .feature_level = KM_FEATURE_LEVEL,
-        .election_ms = replica->conf.election_ms,
-        .heartbeat_ms = replica->conf.heartbeat_ms,
+        .settings = km_settings_durable_index(replica),
         .incarnation = replica->incarnation,
         .stamp_us = now_us,
         .utc_ms = replica->platform->utc_ms(replica->platform),
@@ -274,13 +273,14 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
     }
 
     header.sequence = ++replica->sequence;
-    km_replica_sync_lease(replica); /* the lease must end before a vote is sent */
+    km_replica_sync_lease(replica); /* reads must stop before a vote is sent */
     if (ack_term != 0 && ack_term == header.term) {
         record_leader_stamp(replica);
         header.echo_us = km_lease_echo(&replica->lease, ack_term);
     }
 
-    if (km_lease_grant(&replica->lease, id, now_us, &header.grant_echo_us, &header.grant_us)) {
+    header.grant_start_us = km_lease_grant(&replica->lease, id, now_us);
+    if (header.grant_start_us != 0) {
         header.grant_commit = raft_commit_index(replica->raft);
         header.grant_incarnation = km_peer_order_incarnation(&peer->order);
     }
@@ -341,7 +341,7 @@ static void send_members(struct km_replica *replica, struct km_replica_peer *pee
     struct raft_buffer buf;
 
     if ((peer->members_sent_us != 0 &&
-         now_us < peer->members_sent_us + 1000 * (uint64_t)replica->conf.election_ms) ||
+         now_us < peer->members_sent_us + 1000 * (uint64_t)replica->election_ms) ||
         km_raft_committed_configuration(replica->raft)->n == 0 || KM_MUTANT(KM_MUTANT_NO_GOSSIP))
         return;
 
@@ -452,17 +452,8 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         return;
     }
 
-    if (header.election_ms != replica->conf.election_ms ||
-        header.heartbeat_ms != replica->conf.heartbeat_ms) {
-        log_rejection(
-            replica, peer,
-            "its election timeout or heartbeat differs; use the same settings on all servers");
-        return;
-    }
-
     incarnation = km_peer_order_incarnation(&peer->order);
-    if (!km_peer_order_accept(&peer->order, &header, now_us,
-                              500 * (uint64_t)replica->conf.election_ms))
+    if (!km_peer_order_accept(&peer->order, &header, now_us, 500 * (uint64_t)replica->election_ms))
         return;
     if (header.incarnation != incarnation) {
         km_lease_on_member_restart(&replica->lease, id);
@@ -502,17 +493,22 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     if (header.configuration < km_raft_committed_configuration_index(replica->raft))
         send_members(replica, peer, now_us);
 
+    struct km_lease_ack ack = {
+        .term = header.term,
+        .echo_us = header.echo_us,
+        .stamp_us = header.stamp_us,
+        .has_our_settings = header.settings != 0 && header.settings == replica->settings_index,
+    };
+
     km_replica_sync_lease(replica);
     km_lease_on_member_applied(&replica->lease, id, header.applied);
-    km_lease_on_ack(&replica->lease, id, header.term, header.echo_us, header.stamp_us, now_us);
+    km_lease_on_ack(&replica->lease, id, &ack, now_us);
     km_replica_advance(replica);
 
     /* Accept a grant only from the current leader, and only for this incarnation. */
-    if (header.grant_echo_us != 0 && header.grant_incarnation == replica->incarnation &&
-        km_replica_leader(replica) == id)
-        km_lease_on_grant(&replica->lease, header.term, header.grant_commit, header.grant_echo_us,
-                          header.grant_us, raft_last_applied(replica->raft),
-                          km_replica_now_us(replica));
+    if (header.grant_incarnation == replica->incarnation && km_replica_leader(replica) == id)
+        km_lease_on_grant(&replica->lease, header.term, header.grant_commit, header.grant_start_us,
+                          raft_last_applied(replica->raft), km_replica_now_us(replica));
 
     /* Look the peer up again: km_replica_advance may have changed the list. */
     if (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_CHUNK) {

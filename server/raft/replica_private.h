@@ -7,6 +7,7 @@
  *   replica_propose.c    commands
  *   replica_read.c       linearizable reads
  *   replica_member.c     membership changes and transfers of leadership
+ *   replica_settings.c   the timers
  *   replica_wait.c       blocking wrappers for worker threads
  *   replica_keys.c       members' keys and the history id
  *   replica_status.c     status for operators
@@ -50,7 +51,7 @@ enum km_proposal_state {
     KM_PROPOSAL_WAITING,    /* for a leader, or for the leader's barrier */
     KM_PROPOSAL_IN_RAFT,    /* submitted to libraft */
     KM_PROPOSAL_FORWARDED,  /* sent to the leader */
-    KM_PROPOSAL_LEASE_WAIT, /* applied; waiting for older grants to end */
+    KM_PROPOSAL_LEASE_WAIT, /* applied; waiting for other servers to apply it or lose their lease */
     KM_PROPOSAL_APPLYING,   /* the leader replied; not yet applied on this server */
 };
 
@@ -60,7 +61,7 @@ struct km_proposal {
     struct km_replica *replica;
     struct raft_apply apply;
     Kml__Command *command;
-    bool waits_for_leases; /* wait for older grants even if the command revokes nothing */
+    bool waits_for_leases; /* wait for older leases even if the command revokes nothing */
     uint64_t deadline_us;
     uint64_t retry_us;
     km_propose_cb cb; /* set for a local request */
@@ -72,7 +73,7 @@ struct km_proposal {
     uint64_t term;
     uint64_t index;
     Kml__Result *result;
-    struct km_lease_wait *wait;
+    struct km_lease_wait wait;
 };
 TAILQ_HEAD(km_proposals, km_proposal);
 
@@ -125,7 +126,7 @@ struct km_member_change {
     uint64_t forward_id;
     uint64_t leader;
     uint64_t term;
-    struct km_lease_wait *wait;
+    struct km_lease_wait wait;
 };
 TAILQ_HEAD(km_member_changes, km_member_change);
 
@@ -146,7 +147,7 @@ struct km_replica_peer {
 
     /* When that read arrived if it is strict; 0 if the lease is sufficient. */
     uint64_t read_since_us;
-    uint64_t confirmed;               /* the last round that it confirmed */
+    uint64_t confirmed_us;            /* the start of the last round that it confirmed */
     uint64_t removal_notice_until_us; /* set once it has been removed */
     uint64_t removal_index;
     char address[KM_MEMBER_PACKED_MAX];
@@ -217,6 +218,12 @@ struct km_replica {
     _Atomic uint64_t clock_offset_ms; /* the cluster's time of day minus CLOCK_BOOTTIME */
     _Atomic bool is_clock_wrong;
 
+    unsigned election_ms;
+    unsigned heartbeat_ms;
+    uint64_t settings_index;            /* of the settings in use; 0 until the store has them */
+    struct km_lease_wait settings_wait; /* for those settings to take effect on all servers */
+    uint64_t settings_retry_us;
+
     struct km_lease lease;
     _Atomic uint64_t applied;
     _Atomic uint64_t members_index;
@@ -283,8 +290,7 @@ struct km_replica {
     uint64_t read_request_id;
     uint64_t read_leader;
     uint64_t read_deadline_us;
-    uint64_t round;    /* leader: the id of the current confirmation round, or 0 */
-    uint64_t round_us; /* when that round started */
+    uint64_t round_us; /* leader: when the latest confirmation round started */
     raft_term round_term;
     uint64_t confirmed_us; /* the start of the last confirmed round in round_term */
     struct km_member_changes changes;
@@ -319,6 +325,9 @@ void km_replica_fatal(struct km_replica *replica, const char *reason);
 /* Runs the callbacks of completed requests, handles state changes and advances pending work.
  * Call it after every event that was passed to libraft, and never from inside libraft. */
 void km_replica_advance(struct km_replica *replica);
+
+/* The timer callback. `arg` is the replica. */
+void km_replica_on_tick(void *arg);
 
 /* Passes libraft's term and role to the lease. Call it before sending any message. */
 void km_replica_sync_lease(struct km_replica *replica);
@@ -383,6 +392,26 @@ void km_member_keys_get_tls(struct km_replica *replica, uint64_t id, uint8_t ret
 /* Returns true if `id` was removed in this history. */
 bool km_member_keys_is_removed(const struct km_replica *replica, uint64_t id);
 
+/* --- replica_settings.c --- */
+
+/* Starts the timer with the longest election timeout on the disk, or with the initial one. */
+void km_settings_init(struct km_replica *replica);
+
+/* Adopts the store's settings. Call it before publishing the applied index. */
+void km_settings_refresh(struct km_replica *replica);
+
+/* Returns the log index of the settings in use if they would survive a crash, otherwise 0. */
+uint64_t km_settings_durable_index(const struct km_replica *replica);
+
+/* Leader: submits the first settings of a history. They have no effect if the log has some. */
+void km_settings_submit_initial(struct km_replica *replica);
+
+/* Leader: records that a shorter lease has taken effect on all servers, once it has. */
+void km_settings_run(struct km_replica *replica);
+
+/* Returns the argument of km_lease_wait_is_over for the applied entry at `index`. */
+struct km_lease_wait km_replica_lease_wait(const struct km_replica *replica, uint64_t index);
+
 /* --- replica_status.c --- */
 
 /* Returns true if a message from `peer` arrived within the last `within_us`. */
@@ -391,6 +420,10 @@ bool km_replica_has_heard(const struct km_replica *replica, const struct km_repl
 
 /* Returns true if `peer` answers and has disk space. */
 bool km_replica_is_peer_up(const struct km_replica *replica, const struct km_replica_peer *peer);
+
+/* Returns true if this server has a lease and heard from the leader, or as leader from a majority,
+ * within the election timeout. */
+bool km_replica_has_quorum(struct km_replica *replica);
 
 /* Updates the data that km_replica_status returns. */
 void km_replica_publish(struct km_replica *replica);
@@ -477,9 +510,8 @@ void km_proposals_on_reply(struct km_replica *replica, uint64_t from,
                            const struct km_peer_control *control);
 
 /* [any] The asynchronous form of km_replica_await_revocations. It proposes a Tick command that
- * waits for older grants. */
-void km_replica_propose_lease_wait(struct km_replica *replica, const uint8_t *token,
-                                   km_propose_cb cb, void *arg);
+ * waits like a revocation. */
+void km_replica_propose_lease_wait(struct km_replica *replica, km_propose_cb cb, void *arg);
 
 /* Frees `proposal` with its command and result. Accepts NULL. */
 void km_proposal_free(struct km_proposal *proposal);

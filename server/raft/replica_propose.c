@@ -5,8 +5,9 @@
  *
  * Invariants: each proposal completes exactly once. If libraft or the leader may have accepted
  * it, a failure is reported as KM_ERR_UNDECIDED, and a retry with the same origin gets the
- * original result. A revoking command completes only after all older grants have ended
- * (lease.h). Runs on the event loop, except for the functions marked [any] in the headers.
+ * original result. A revoking command completes only after every server has applied it or
+ * lost its lease (lease.h). Runs on the event loop, except for the functions marked [any] in the
+ * headers.
  */
 #include "server/raft/replica_private.h"
 
@@ -26,7 +27,6 @@ void km_proposal_free(struct km_proposal *proposal)
     if (proposal->result)
         kml__result__free_unpacked(proposal->result, NULL);
 
-    free(proposal->wait);
     free(proposal);
 }
 
@@ -142,17 +142,14 @@ static void on_applied(struct raft_apply *req, int status, void *result)
         return;
     }
 
-    proposal->wait = malloc(sizeof(*proposal->wait));
-    if (!proposal->wait || raft_state(replica->raft) != RAFT_LEADER) {
-        /* The command was applied, but older grants may remain. A retry waits for them. */
+    if (raft_state(replica->raft) != RAFT_LEADER) {
+        /* The command was applied, but older leases may remain. A retry waits for them. */
         finish(proposal, KM_ERR_UNDECIDED);
         return;
     }
 
     km_replica_sync_lease(replica);
-    km_lease_wait_init(&replica->lease, proposal->index, km_replica_now_us(replica),
-                       1000 * km_store_revocation_wait_ms(replica->store, proposal->command),
-                       proposal->wait);
+    proposal->wait = km_replica_lease_wait(replica, proposal->index);
     proposal->term = raft_current_term(replica->raft);
     proposal->state = KM_PROPOSAL_LEASE_WAIT;
 }
@@ -361,8 +358,7 @@ void km_proposals_on_reply(struct km_replica *replica, uint64_t from,
     /* The command was not proposed, so retry at the next leader. */
     if (control->err == KM_ERR_NOT_LEADER || control->err == KM_ERR_CLOSED) {
         proposal->state = KM_PROPOSAL_WAITING;
-        proposal->retry_us =
-            km_replica_now_us(replica) + 1000 * (uint64_t)replica->conf.heartbeat_ms;
+        proposal->retry_us = km_replica_now_us(replica) + 1000 * (uint64_t)replica->heartbeat_ms;
         return;
     }
 
@@ -386,7 +382,8 @@ static bool is_leader_only(const Kml__Command *command)
 {
     return command->body_case == KML__COMMAND__BODY_HISTORY_BEGIN ||
            command->body_case == KML__COMMAND__BODY_SERVER_BIND ||
-           command->body_case == KML__COMMAND__BODY_SERVER_REVOKE;
+           command->body_case == KML__COMMAND__BODY_SERVER_REVOKE ||
+           command->body_case == KML__COMMAND__BODY_LEASE_SETTLED;
 }
 
 void km_proposals_on_request(struct km_replica *replica, uint64_t from,
@@ -454,8 +451,10 @@ static void run(struct km_proposal *proposal, uint64_t now_us)
             raft_current_term(replica->raft) != proposal->term)
             finish(proposal,
                    KM_ERR_UNDECIDED); /* this server does not know the next leader's grants */
-        else if (km_lease_wait_is_over(&replica->lease, proposal->wait, now_us))
+        else if (km_lease_wait_is_over(&replica->lease, &proposal->wait, now_us))
             finish(proposal, KM_OK);
+        else if (is_late) /* retries must not accumulate during a long lease */
+            finish(proposal, KM_ERR_UNDECIDED);
         break;
     case KM_PROPOSAL_APPLYING:
         if (raft_last_applied(replica->raft) >= proposal->index)
@@ -541,33 +540,20 @@ void km_replica_propose(struct km_replica *replica, Kml__Command *command, km_pr
     post(replica, command, false, cb, arg);
 }
 
-void km_replica_propose_lease_wait(struct km_replica *replica, const uint8_t *token,
-                                   km_propose_cb cb, void *arg)
+void km_replica_propose_lease_wait(struct km_replica *replica, km_propose_cb cb, void *arg)
 {
     Kml__Command *command = malloc(sizeof(*command));
     Kml__Tick *tick = malloc(sizeof(*tick));
-    struct km_token settings;
-    uint8_t *id = NULL;
-    bool has_grace =
-        token && km_store_token(replica->store, token, &settings) && settings.wait_ms != 0;
 
-    if (has_grace)
-        id = malloc(KM_ID_LEN);
-    if (!command || !tick || (has_grace && !id)) {
+    if (!command || !tick) {
         free(command);
         free(tick);
-        free(id);
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
 
     kml__command__init(command);
     kml__tick__init(tick);
-    if (has_grace) {
-        memcpy(id, token, KM_ID_LEN);
-        tick->token = (ProtobufCBinaryData){KM_ID_LEN, id};
-    }
-
     command->version = KM_LOG_VERSION;
     command->body_case = KML__COMMAND__BODY_TICK;
     command->tick = tick;

@@ -1,14 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Linearizable reads. A read obtains the leader's commit index and completes once this server
- * has applied it. A leader with a valid lease supplies the index itself. A follower has one
+ * has applied it. A leader that is certain to be the only one (lease.c) supplies the index itself.
+ * A follower has one
  * request to the leader in flight, which covers all reads that arrived before it was sent.
  *
  * A strict read does not depend on clocks (Raft dissertation 6.4). The leader of term T asks the
  * voters whether they are still in T, in a round that starts after the read arrived. A server
  * that confirms has not voted in a later term. If a majority confirms, no later leader existed
  * when the round started, so the leader's commit index covers every change acknowledged by then.
- * One round serves all waiting reads.
+ * One round serves all waiting reads. Rounds overlap if the round trip is longer than a heartbeat
+ * interval, so each is identified by its start time.
  *
  * Runs on the event loop, except for km_replica_read and km_replica_confirm.
  */
@@ -88,7 +90,7 @@ void km_reads_on_request(struct km_replica *replica, uint64_t from,
 
 /* --- confirmation rounds --- */
 
-static void count_round(struct km_replica *replica)
+static void count_round(struct km_replica *replica, uint64_t round_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
     unsigned n_voters = 0;
@@ -102,15 +104,11 @@ static void count_round(struct km_replica *replica)
             continue;
 
         n_voters++;
-        n_confirmed +=
-            server->id == replica->conf.id || (peer && peer->confirmed == replica->round);
+        n_confirmed += server->id == replica->conf.id || (peer && peer->confirmed_us >= round_us);
     }
 
-    if (2 * n_confirmed <= n_voters)
-        return;
-
-    replica->confirmed_us = replica->round_us;
-    replica->round = 0;
+    if (2 * n_confirmed > n_voters && round_us > replica->confirmed_us)
+        replica->confirmed_us = round_us;
 }
 
 static bool needs_round(const struct km_replica *replica)
@@ -128,9 +126,8 @@ static bool needs_round(const struct km_replica *replica)
     return false;
 }
 
-/* Leader: starts a round if a read needs one, or restarts a round that has taken half an election
- * timeout. A restart discards the replies on their way, so it must wait longer than a round trip.
- */
+/* Leader: starts a round if a read needs one, unless an unconfirmed one started less than a
+ * heartbeat interval ago. */
 static void run_round(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
@@ -138,30 +135,31 @@ static void run_round(struct km_replica *replica, uint64_t now_us)
 
     if (replica->round_term != raft_current_term(replica->raft)) {
         replica->round_term = raft_current_term(replica->raft);
-        replica->round = replica->confirmed_us = 0;
+        replica->round_us = replica->confirmed_us = 0;
+        for (size_t i = 0; i < replica->n_peers; i++)
+            replica->peers[i].confirmed_us = 0;
     }
 
     if (!km_replica_is_ready(replica) ||
-        (replica->round != 0 &&
-         now_us < replica->round_us + 500 * (uint64_t)replica->conf.election_ms) ||
+        (replica->round_us > replica->confirmed_us &&
+         now_us < replica->round_us + 1000 * (uint64_t)replica->heartbeat_ms) ||
         !needs_round(replica))
         return;
 
-    replica->round = control.id = ++replica->next_id;
-    replica->round_us = now_us;
+    replica->round_us = control.id = now_us;
 
     for (unsigned i = 0; i < configuration->n; i++)
         if (configuration->servers[i].role == RAFT_VOTER &&
             configuration->servers[i].id != replica->conf.id)
             km_replica_send_control(replica, configuration->servers[i].id, KM_PEER_CONFIRM,
                                     &control);
-    count_round(replica);
+    count_round(replica, now_us);
 }
 
 void km_reads_on_confirm(struct km_replica *replica, uint64_t from,
                          const struct km_peer_control *control)
 {
-    struct km_peer_control reply = {.id = control->id};
+    struct km_peer_control reply = {.id = control->id, .index = control->index};
 
     if (control->index == raft_current_term(replica->raft))
         km_replica_send_control(replica, from, KM_PEER_CONFIRM_REPLY, &reply);
@@ -172,13 +170,13 @@ void km_reads_on_confirm_reply(struct km_replica *replica, uint64_t from,
 {
     struct km_replica_peer *peer = km_replica_peer(replica, from, false);
 
-    if (!peer || replica->round == 0 || control->id != replica->round ||
+    if (!peer || control->index != replica->round_term || control->id > replica->round_us ||
         raft_state(replica->raft) != RAFT_LEADER ||
         replica->round_term != raft_current_term(replica->raft))
         return;
 
-    peer->confirmed = control->id;
-    count_round(replica);
+    peer->confirmed_us = control->id;
+    count_round(replica, control->id);
 }
 
 /* --- completing reads --- */
@@ -290,7 +288,7 @@ void km_reads_run(struct km_replica *replica)
 
         replica->read_request_id = control.id;
         replica->read_leader = leader;
-        replica->read_deadline_us = now_us + 1000 * (uint64_t)replica->conf.election_ms;
+        replica->read_deadline_us = now_us + 1000 * (uint64_t)replica->election_ms;
         move_all(&replica->reads, &replica->requested, 0);
         km_replica_send_control(replica, leader, KM_PEER_READ, &control);
     }

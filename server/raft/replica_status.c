@@ -24,6 +24,21 @@ bool km_replica_has_heard(const struct km_replica *replica, const struct km_repl
     return peer->heard_us != 0 && peer->heard_us + within_us > km_replica_now_us(replica);
 }
 
+bool km_replica_has_quorum(struct km_replica *replica)
+{
+    uint64_t election_us = 1000 * (uint64_t)replica->election_ms;
+    uint64_t now_us = km_replica_now_us(replica);
+    uint64_t leader = km_replica_leader(replica);
+
+    if (!km_replica_has_lease(replica))
+        return false;
+    if (leader == replica->conf.id)
+        return km_lease_confirmed_us(&replica->lease, now_us) + election_us > now_us;
+
+    const struct km_replica_peer *peer = km_replica_peer(replica, leader, false);
+    return peer && km_replica_has_heard(replica, peer, election_us);
+}
+
 /* Writes the reason why `peer` counts as down. If it has ever sent a message, its addresses are
  * correct. */
 static void describe_down_peer(const struct km_replica_peer *peer, uint64_t now_us,
@@ -54,7 +69,7 @@ bool km_replica_is_peer_up(const struct km_replica *replica, const struct km_rep
 
     if (peer->has_no_space)
         return false;
-    if (km_replica_has_heard(replica, peer, (uint64_t)replica->conf.election_ms * 1000))
+    if (km_replica_has_heard(replica, peer, (uint64_t)replica->election_ms * 1000))
         return true;
 
     return !sends_heartbeats && peer->is_up && km_replica_has_heard(replica, peer, SILENCE_MAX_US);
@@ -81,6 +96,7 @@ void km_replica_publish(struct km_replica *replica)
         .applied = raft_last_applied(replica->raft),
         .leader = km_replica_leader(replica),
         .is_started = replica->is_started,
+        .has_quorum = km_replica_has_quorum(replica),
     };
     const struct raft_configuration *configuration =
         replica->is_started ? km_raft_configuration(replica->raft) : &replica->learned;
@@ -219,8 +235,9 @@ bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len
             at += (size_t)snprintf(ret + at, len - at, "%s%s", at > 0 ? ", " : "", member->name);
     }
 
+    bool has_quorum = replica->status.has_quorum;
     pthread_mutex_unlock(&replica->lock);
-    return n_voters > 0 && 2 * n_up <= n_voters && !km_replica_has_lease(replica);
+    return n_voters > 0 && 2 * n_up <= n_voters && !has_quorum;
 }
 
 /* The caller holds the lock. Returns NULL if `id` is not a member. */
@@ -294,7 +311,7 @@ void km_replica_log_quorum_change(struct km_replica *replica)
                now_us > replica->quorum_lost_us + QUORUM_LOSS_LOG_DELAY_US) {
         km_log(KM_LOG_ERROR,
                "raft: quorum lost, missing %s: changes are refused, and keys can be used only "
-               "during their token's grace period",
+               "until the lease expires",
                missing);
         replica->is_quorum_loss_logged = true;
     }

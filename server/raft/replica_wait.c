@@ -153,15 +153,14 @@ enum km_err km_replica_sync_strict(struct km_replica *replica, unsigned deadline
     return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
-enum km_err km_replica_await_revocations(struct km_replica *replica, const uint8_t token[KM_ID_LEN],
-                                         unsigned deadline_ms)
+enum km_err km_replica_await_revocations(struct km_replica *replica, unsigned deadline_ms)
 {
     struct waiter *waiter = waiter_new();
 
     if (!waiter)
         return KM_ERR_NOMEM;
 
-    km_replica_propose_lease_wait(replica, token, on_done, waiter);
+    km_replica_propose_lease_wait(replica, on_done, waiter);
     return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 

@@ -63,6 +63,7 @@ struct km_call {
     LIST_ENTRY(km_call) tracked;
     int64_t polled_ms;
     int64_t retry_until_ms;
+    bool must_catch_up; /* a key use failed while `is_behind` was set */
 
     /* km_call_reset clears everything from here to `out`. */
 
@@ -99,7 +100,7 @@ struct km_call {
     uint8_t hash[32]; /* identifies the content of a change */
     const char *rule; /* the policy rule that denied the request */
     bool is_authenticated;
-    bool is_degraded;  /* the server had no lease when the request began */
+    bool is_behind;    /* the store lacks entries that the client has seen */
     bool is_executed;  /* the handler was called */
     bool is_proposed;  /* the audit log has a "proposed" record */
     bool is_committed; /* the requested change has been made */

@@ -193,8 +193,5 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->wait =
         call->context == KM_CONTEXT_BLOCKING ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
 
-    if (call->error.reason[0] == '\0' && km_call_is_in_grace(call) &&
-        !km_replica_has_lease(call->service->replica))
-        event->reason = "without a majority, within the token's grace period";
     return km_audit_write(call->service->audit, event);
 }

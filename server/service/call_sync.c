@@ -19,6 +19,12 @@ enum km_flow km_call_no_lease(struct km_call *call)
     return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
 }
 
+enum km_flow km_call_require_quorum(struct km_call *call)
+{
+    return km_replica_lacks_majority(call->service->replica, NULL, 0) ? km_call_no_lease(call)
+                                                                      : KM_FLOW_CONTINUE;
+}
+
 static enum km_flow sync_result(struct km_call *call, enum km_err err, const char *what)
 {
     if (!err)
@@ -30,8 +36,7 @@ static enum km_flow sync_result(struct km_call *call, enum km_err err, const cha
 
 enum km_flow km_call_sync(struct km_call *call)
 {
-    if (call->is_degraded)
-        return km_call_no_lease(call);
+    KM_STEP(km_call_require_quorum(call));
     if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
@@ -43,15 +48,11 @@ enum km_flow km_call_confirm(struct km_call *call)
 {
     if (!call->has_token || !call->token.is_strict)
         return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_call_require_quorum(call));
     if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
     enum km_err err = km_replica_sync_strict(call->service->replica, km_call_left_ms(call));
     return sync_result(call, err, "confirming the key use with a majority");
-}
-
-bool km_call_is_in_grace(const struct km_call *call)
-{
-    return call->has_token && call->row->kind == KM_KIND_USE && call->token.grace_ms != 0 &&
-           km_replica_had_lease(call->service->replica, call->token.grace_ms);
 }

@@ -18,11 +18,12 @@ enum km_flow km_call_sync(struct km_call *call);
  * tokens. Errors: RETRY_OTHER, BUSY. */
 enum km_flow km_call_confirm(struct km_call *call);
 
-/* True if the token's grace period lets the call use keys although the lease has expired. */
-bool km_call_is_in_grace(const struct km_call *call);
+/* Replies RETRY_OTHER if this server has lost the quorum, so that the call need not wait for a
+ * leader in vain. */
+enum km_flow km_call_require_quorum(struct km_call *call);
 
-/* Replies RETRY_OTHER because this server has no lease. If the majority is lost, the reason names
- * the missing servers. */
+/* Replies RETRY_OTHER because this server has no lease or no quorum. If the majority is lost, the
+ * reason names the missing servers. */
 enum km_flow km_call_no_lease(struct km_call *call);
 
 #endif

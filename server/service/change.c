@@ -78,8 +78,7 @@ static enum km_flow await_revocation(struct km_call *call)
     if (!(call->row->flags & KM_ROW_REVOKES))
         return KM_FLOW_CONTINUE;
 
-    enum km_err err = km_replica_await_revocations(
-        call->service->replica, call->has_token ? call->token.id : NULL, km_call_left_ms(call));
+    enum km_err err = km_replica_await_revocations(call->service->replica, km_call_left_ms(call));
     if (err)
         return km_call_err(call, err == KM_ERR_TIMEOUT ? KM_ERR_UNDECIDED : err,
                            "waiting for the change to take effect on all servers");

@@ -141,20 +141,6 @@ static enum km_flow validate(struct km_call *call)
 
 /* --- synchronize --- */
 
-static enum km_flow check_lease(struct km_call *call)
-{
-    struct km_replica *replica = call->service->replica;
-
-    /* Without a lease, only a token's grace period permits key use. resolve_token checks its
-     * length. */
-    call->is_degraded = !km_replica_has_lease(replica);
-    if (call->is_degraded &&
-        (call->row->kind != KM_KIND_USE || !km_replica_had_lease(replica, KM_GRACE_MAX_MS)))
-        return km_call_no_lease(call);
-
-    return KM_FLOW_CONTINUE;
-}
-
 /* A server that has lost the current key must not block the rotation to a key that it has. */
 static bool needs_master_key(const struct km_call *call)
 {
@@ -185,6 +171,18 @@ static enum km_flow check_health(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* Waits for the leader's index, never for one that the client names. */
+static enum km_flow catch_up(struct km_call *call)
+{
+    KM_STEP(km_call_sync(call));
+
+    /* An index beyond the leader's comes from before a restore, or a hostile server gave it to
+     * the client. */
+    call->out.resets_index = call->in->min_index > km_store_index(call->service->store);
+    call->is_behind = false;
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow synchronize(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -193,7 +191,10 @@ static enum km_flow synchronize(struct km_call *call)
     if (kind == KM_KIND_LOCAL)
         return KM_FLOW_CONTINUE;
 
-    KM_STEP(check_lease(call));
+    if (!km_replica_has_lease(service->replica))
+        return km_call_no_lease(call);
+    if (call->in->change)
+        KM_STEP(km_call_require_quorum(call));
 
     KM_STEP(check_health(call));
 
@@ -202,13 +203,10 @@ static enum km_flow synchronize(struct km_call *call)
     if (will_block && call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
-    /* Wait for the leader's index, never for one that the client names. */
-    if (kind == KM_KIND_READ || call->in->min_index > km_store_index(service->store))
-        KM_STEP(km_call_sync(call));
-
-    /* An index beyond the leader's comes from before a restore, or a hostile server gave it to
-     * the client. */
-    call->out.resets_index = call->in->min_index > km_store_index(service->store);
+    /* The lease alone makes a key use safe, and there may be no leader to ask. */
+    call->is_behind = call->in->min_index > km_store_index(service->store);
+    if (kind == KM_KIND_READ || (call->is_behind && (kind != KM_KIND_USE || call->must_catch_up)))
+        KM_STEP(catch_up(call));
 
     return check_master_key(call);
 }
@@ -220,8 +218,6 @@ static enum km_flow resolve_token(struct km_call *call)
     if (call->row->flags & KM_ROW_TOKEN)
         KM_STEP(km_resolve_token(call));
 
-    if (call->is_degraded && !km_call_is_in_grace(call))
-        return km_call_no_lease(call);
     if (call->has_token && call->token.is_strict && call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING; /* the recheck will block */
 
@@ -342,6 +338,13 @@ static enum km_flow run_stages(struct km_call *call)
     return call->row->functions->execute(call);
 }
 
+/* A refusal may be due to the entries that the store lacks, such as a new master key. */
+static bool was_refused_while_behind(const struct km_call *call)
+{
+    return call->is_behind && !call->must_catch_up && !call->is_executed &&
+           call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
+}
+
 enum km_flow km_pipeline_run(struct km_call *call)
 {
     if (call->continuation) { /* the handler began on another thread */
@@ -353,7 +356,9 @@ enum km_flow km_pipeline_run(struct km_call *call)
         bool may_retry = call->row->op == KMW__REQUEST__OP_OBJECT_SET && attempt < SET_ATTEMPTS_MAX;
         enum km_flow flow = run_stages(call);
 
-        if (flow != KM_FLOW_REPLY || !may_retry || !call->is_conflict)
+        if (flow == KM_FLOW_REPLY && was_refused_while_behind(call))
+            call->must_catch_up = true;
+        else if (flow != KM_FLOW_REPLY || !may_retry || !call->is_conflict)
             return flow;
     }
 }
@@ -374,7 +379,7 @@ static enum km_flow recheck_locally(struct km_call *call)
 
     if (call->has_token)
         KM_STEP(km_recheck_login(call));
-    if (!has_lease && !km_call_is_in_grace(call))
+    if (!has_lease)
         return km_call_no_lease(call);
 
     return uses_secrets(call) ? km_recheck_keys(call) : KM_FLOW_CONTINUE;

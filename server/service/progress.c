@@ -16,8 +16,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-#define SILENCE_MAX_MS 60000  /* upper bound on the time between two polls */
-#define LEASE_GAP_MAX_MS 3000 /* how long progress is reported without a lease */
+#define SILENCE_MAX_MS 60000 /* upper bound on the time between two polls */
 #define SLOW_PREPARATION_MS 1000
 #define RETRY_MS 30000
 #define RETRY_PAUSE_US 50000
@@ -147,14 +146,11 @@ void km_call_await_lease(struct km_call *call)
 
 /* --- the Progress request --- */
 
-/* A partitioned server cannot deliver the result. The longer the call has run, the longer a
- * missing lease is tolerated, in case it is only an election. */
-static bool can_deliver(const struct km_call *call, int64_t now)
+/* A partitioned server cannot deliver the result. */
+static bool can_deliver(const struct km_call *call)
 {
-    struct km_replica *replica = call->service->replica;
-    uint64_t gap_ms = (uint64_t)MIN((now - call->received_ms) / 2, LEASE_GAP_MAX_MS);
-
-    return km_replica_has_lease(replica) || km_replica_had_lease(replica, gap_ms);
+    return km_replica_has_lease(call->service->replica) &&
+           !km_replica_lacks_majority(call->service->replica, NULL, 0);
 }
 
 static enum km_flow execute_progress(struct km_call *poll)
@@ -169,7 +165,7 @@ static enum km_flow execute_progress(struct km_call *poll)
         if (call->in->progress_id != poll->in->progress->id ||
             strcmp(call->identity->uri, poll->identity->uri) != 0)
             continue;
-        if (has_expired(call, now) || !can_deliver(call, now))
+        if (has_expired(call, now) || !can_deliver(call))
             continue;
 
         call->polled_ms = now;

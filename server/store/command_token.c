@@ -145,23 +145,9 @@ bool km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struc
     struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
     if (!token)
         return false;
-    if (body->grace_ms > KM_GRACE_MAX_MS)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the grace period must not exceed one day");
-    if (body->is_strict && body->grace_ms != 0)
-        return km_refuse(
-            ret, CKR_ARGUMENTS_BAD,
-            "a strict token cannot have a grace period; each key use needs a majority");
-    if (body->is_settled &&
-        (body->grace_ms != token->token.grace_ms || body->is_strict != token->token.is_strict))
-        return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                         "the token's settings were changed concurrently");
 
     km_token_digest_remove(state, token);
     token->token.is_strict = body->is_strict;
-    token->token.grace_ms = body->grace_ms;
-    if (body->is_settled || body->grace_ms > token->token.wait_ms)
-        token->token.wait_ms = body->grace_ms;
-
     token->token.version++;
     km_token_digest_add(state, token);
     km_outcome_add_id(ret, token->token.id);

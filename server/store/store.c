@@ -290,52 +290,6 @@ bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct 
     return token != NULL;
 }
 
-uint64_t km_store_revocation_wait_ms(struct km_store *store, const Kml__Command *command)
-{
-    ProtobufCBinaryData id = {0, NULL};
-    struct km_token token = {.wait_ms = 0};
-    Kml__Metadata *metadata = NULL;
-
-    switch (command->body_case) {
-    case KML__COMMAND__BODY_TOKEN_INIT:
-        id = command->token_init->id;
-        break;
-    case KML__COMMAND__BODY_PIN_CHANGE:
-        id = command->pin_change->token;
-        break;
-    case KML__COMMAND__BODY_OBJECT_REPLACE:
-        if (!command->object_replace->object)
-            break;
-
-        metadata =
-            kml__metadata__unpack(&km_xallocator, command->object_replace->object->metadata.len,
-                                  command->object_replace->object->metadata.data);
-        if (metadata)
-            id = metadata->token;
-        break;
-    case KML__COMMAND__BODY_OBJECT_DESTROY:
-        id = command->object_destroy->token;
-        break;
-    case KML__COMMAND__BODY_KEY_STATE:
-        id = command->key_state->token;
-        break;
-    case KML__COMMAND__BODY_TOKEN_SET:
-        id = command->token_set->token;
-        break;
-    case KML__COMMAND__BODY_TICK:
-        id = command->tick->token;
-        break;
-    default:
-        break;
-    }
-
-    if (id.len == KM_ID_LEN)
-        (void)km_store_token(store, id.data, &token);
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, &km_xallocator);
-    return token.wait_ms;
-}
-
 struct copies {
     struct km_token *tokens;
     size_t n;

@@ -45,7 +45,6 @@
 #define KM_AUTO_PROMOTE_VOTERS_MAX 9
 #define KM_COMMAND_MAX (1024u * 1024) /* bytes of a packed command */
 #define KM_OBJECTS_PER_COMMAND 64
-#define KM_GRACE_MAX_MS (24ull * 3600 * 1000)
 
 #define KM_FINGERPRINT_LEN 16
 
@@ -99,8 +98,6 @@ struct km_token {
     uint64_t so_generation;
     uint64_t user_generation;
     bool is_strict;                  /* a majority must confirm each key use */
-    uint64_t grace_ms;               /* how long keys stay usable without a quorum */
-    uint64_t wait_ms;                /* how long revocations wait for an unreachable server */
     uint8_t history[KM_HISTORY_LEN]; /* the cluster's history id; set by km_store_token only */
 };
 
@@ -263,10 +260,6 @@ bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_err
 
 /* Copies the token `id` to `ret`. Returns false if it does not exist. */
 bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_token *ret);
-
-/* Returns how long servers without a quorum may continue to use what `command` revokes. This is
- * the `wait_ms` of the affected token, or 0. */
-uint64_t km_store_revocation_wait_ms(struct km_store *store, const Kml__Command *command);
 
 /* Returns copies of all tokens in slot order, in an array that the caller frees (NULL if there
  * are no tokens). Errors: KM_ERR_NOMEM. */

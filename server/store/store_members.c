@@ -41,6 +41,7 @@ void km_history_end(struct km_state *state, bool is_recovery)
         memcpy(digest, cluster.history.data, KM_HISTORY_LEN);
     cluster.origin = (ProtobufCBinaryData){KM_HISTORY_LEN, digest};
     cluster.history.len = 0;
+    cluster.settings = NULL; /* the new servers may be in other zones */
 
     cluster.servers = km_xcalloc((cluster.n_servers + 1) * sizeof(*cluster.servers));
     for (size_t i = 0; i < cluster.n_servers; i++) {
@@ -254,6 +255,8 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
             km_apply_server_revoke(state, command->server_revoke, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_NOTICE)
             km_apply_server_notice(state, command->server_notice, &outcome);
+        else if (command->body_case == KML__COMMAND__BODY_SETTINGS_CHANGE)
+            km_settings_preview(state, command->settings_change);
         kml__command__free_unpacked(command, &km_xallocator);
     }
 

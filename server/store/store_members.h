@@ -22,8 +22,9 @@ const Kml__ServerRecord *km_server_record(const Kml__ClusterState *cluster, uint
 
 /* Returns what a packed snapshot (`len` 0: none) and the `n` packed commands after it say about the
  * history and the servers, for a server that cannot apply its log yet. The history id is left out
- * unless the log proves that it was committed. The other fields are meaningless. Returns NULL if
- * out of memory; otherwise the caller frees the result like that of km_store_cluster. */
+ * unless the log proves that it was committed. Of the settings, there is only the longest election
+ * timeout. The other fields are meaningless. Returns NULL if out of memory;
+ * otherwise the caller frees the result like that of km_store_cluster. */
 Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
                                       const ProtobufCBinaryData *commands, size_t n);
 

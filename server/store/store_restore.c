@@ -103,11 +103,6 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
     token->instance = from->instance;
     token->version = from->version;
     token->is_strict = from->is_strict;
-    token->grace_ms = from->grace_ms;
-    token->wait_ms = from->wait_ms;
-    if (from->wait_ms > KM_GRACE_MAX_MS || from->grace_ms > from->wait_ms ||
-        (from->is_strict && from->grace_ms != 0))
-        return false;
 
     memcpy(token->so_verifier, from->so->verifier.data, KM_VERIFIER_LEN);
     token->so_generation = from->so->generation;
@@ -232,9 +227,14 @@ static enum km_err restore_cluster(struct reader *r, const uint8_t *data, size_t
     if (err)
         return err;
 
-    km_cluster_put(r->state, (const Kml__ClusterState *)message);
+    const Kml__ClusterState *cluster = (const Kml__ClusterState *)message;
+    if (cluster->settings && km_settings_problem(cluster->settings))
+        err = KM_ERR_CORRUPT;
+    else
+        km_cluster_put(r->state, cluster);
+
     protobuf_c_message_free_unpacked(message, &km_xallocator);
-    return KM_OK;
+    return err;
 }
 
 static enum km_err restore_digest(struct reader *r, const uint8_t *data, size_t len)

@@ -165,8 +165,6 @@ static void put_token(void *arg, struct km_tree_node *node)
     message.attempts = list.pointers;
     message.version = token->version;
     message.is_strict = token->is_strict;
-    message.grace_ms = token->grace_ms;
-    message.wait_ms = token->wait_ms;
     put_message(w, KM_SNAPSHOT_TOKENS, &message.base);
 
 out:

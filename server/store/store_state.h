@@ -234,10 +234,18 @@ void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster);
 
 /* --- store_members.c --- */
 
-/* Clears the history id and the member keys, and sets the origin of the next history. After a
- * recovery the origin is the id of the history that it replaces. After a restore it is a digest of
- * the state, which is the same on all servers that restore the same backup. */
+/* Clears the history id, the settings and the member keys, and sets the origin of the next history.
+ * After a recovery the origin is the id of the history that it replaces. After a restore it is a
+ * digest of the state, which is the same on all servers that restore the same backup. */
 void km_history_end(struct km_state *state, bool is_recovery);
+
+/* --- store_settings.c --- */
+
+/* Returns the reason why `settings` are invalid, as a static string, or NULL. */
+const char *km_settings_problem(const Kml__Settings *settings);
+
+/* For km_members_preview: keeps the election timeout of `body` if it is the longest so far. */
+void km_settings_preview(struct km_state *state, const Kml__SettingsChange *body);
 
 /* --- store_keyset.c --- */
 

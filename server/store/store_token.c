@@ -87,11 +87,8 @@ static struct km_sum token_sum(struct km_state *state, const struct km_token *to
                   token->has_user_pin ? sizeof(token->user_verifier) : 0);
     km_hash_u64(state, token->user_generation);
     km_hash_u64(state, token->version);
-    if (token->is_strict || token->wait_ms) {
+    if (token->is_strict)
         km_hash_u64(state, token->is_strict);
-        km_hash_u64(state, token->grace_ms);
-        km_hash_u64(state, token->wait_ms);
-    }
 
     return km_hash_end(state);
 }

@@ -10,7 +10,7 @@ from fixture.environment import TIMEOUT_S
 KEYMOOT = BUILD / "keymoot"
 
 # A lone server has no leader to lose, and waits for its election timeout at each start.
-QUICK_START = {"election_ms": 100, "heartbeat_ms": 20}
+QUICK_START = {"initial_election_ms": 100}
 
 
 def execute(command, stdin=""):

@@ -95,7 +95,7 @@ a_drill_is_refused_while_a_server_is_down() {
 }
 
 # These tests name the leader, so a stall of the machine must not cause an election.
-cluster_extra="election_ms = 1000"
+cluster_election_ms=1000
 new_cluster 3 "$test_port"
 "$bench" --module "$module" --token shared --pin "$PIN" --setup
 echo "$PIN" >"$scratch/pin"

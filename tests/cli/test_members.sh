@@ -98,7 +98,7 @@ a_follower_and_then_the_leader_are_removed() {
 }
 
 # These tests name the leader, so a stall of the machine must not cause an election.
-cluster_extra="election_ms = 2000"
+cluster_election_ms=2000
 cluster_make "$c" 3 "$port"
 start_all_servers
 wait_until prints "feature level $level" "$keymoot" cluster status --config "$config"

@@ -256,7 +256,8 @@ struct km_replica *replica_start(struct km_store *store, const struct snapshot *
         .wake = platform_wake,
         .set_wake = platform_set_wake,
     };
-    const struct km_replica_conf conf = {.id = 1, .self_address = ADDRESS, .skip_boot_wait = true};
+    const struct km_replica_conf conf = {
+        .id = 1, .self_address = ADDRESS, .initial_election_ms = 300, .skip_boot_wait = true};
     struct km_error error = {0};
 
     sim.store = store;

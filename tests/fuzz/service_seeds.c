@@ -605,6 +605,7 @@ static void seed_administration(void)
     send_request(admin, LAST, "cluster_status { }");
     send_request(admin, LAST, "backup { }");
     send_request(admin, LAST, "backup_done { index: 1 key_sets: 1 }");
+    send_request(admin, LAST, "cluster_set { election_ms: 400 lease_ms: 2000 }");
     send_request(admin, LAST, "cluster_auto_promote { voters: 3 after_s: 600 }");
     send_request(admin, LAST, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
     send_request(officer, LAST, "key_list { template { CKA_TOKEN: 1 } }");
@@ -643,7 +644,7 @@ static void seed_administration(void)
 
     send_request(officer, CHANGE, "token_set { is_strict: 1 }");
     use(LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
-    send_request(officer, CHANGE, "token_set { grace_ms: 5000 }");
+    send_request(officer, CHANGE, "token_set { is_strict: false }");
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     send_request(officer, CHANGE | LAST, "token_set { }");
 }

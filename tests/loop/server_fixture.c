@@ -118,11 +118,8 @@ static void start_replica(void)
     raft_configuration_close(&configuration);
     assert_int_equal(km_platform_uv_new(&fixture.loop, &fixture.platform), KM_OK);
 
-    const struct km_replica_conf conf = {.id = 1,
-                                         .self_address = packed,
-                                         .election_ms = 300,
-                                         .heartbeat_ms = 30,
-                                         .skip_boot_wait = true};
+    const struct km_replica_conf conf = {
+        .id = 1, .self_address = packed, .initial_election_ms = 300, .skip_boot_wait = true};
     assert_int_equal(km_replica_start(&conf, fixture.platform, fixture.disk, &no_link,
                                       fixture_store, on_fatal, NULL, &fixture.replica, &error),
                      KM_OK);

@@ -55,13 +55,15 @@ class Records(ClusterTest):
         self.assertIn(copy.id.hex(), json.dumps(self.cluster.final_audit_records("key.suspend")))
 
     def test_a_record_has_the_arguments_of_an_administrative_request(self):
-        self.assert_ok(self.operator.call(token_set={"grace_ms": 1234}))
+        self.assert_ok(self.operator.call(token_set={"is_strict": True}))
+        self.assert_ok(self.operator.call(cluster_set={"lease_ms": 4321}))
         self.assert_ok(self.operator.call(cluster_auto_promote={"voters": 1, "after_s": 567}))
         self.assert_ok(self.operator.call(cluster_assign={"id": 1, "role": "voter"}))
 
         expected = {
             "token.create": "shared",
-            "token.set": "1234",
+            "token.set": "strict",
+            "cluster.set": "4321",
             "cluster.auto-promote": "567",
             "cluster.assign": "voter",
         }

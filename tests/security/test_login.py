@@ -94,7 +94,7 @@ class Logins(ClusterTest):
 class PendingAttempts(ClusterTest):
     def test_a_wrong_pin_counts_before_it_is_committed(self):
         # The leader's lease has to outlast the second for which it waits for a commit.
-        cluster = self.start_cluster(size=3, election_ms=3000)
+        cluster = self.start_cluster(size=3, initial_election_ms=3000)
         attacker = cluster.new_token(server=cluster.leader())
         for number in range(PIN_ATTEMPTS_MAX - 1):
             self.assert_refused(attacker.try_pin(b"guess %d" % number), "PIN_INCORRECT")

@@ -54,7 +54,7 @@ class StoredState(ClusterTest):
         self.assertLess(database.stat().st_size >> 20, 170)
 
     def test_large_changes_from_many_threads_wait_and_succeed(self):
-        user = self.start_cluster(request_timeout_ms=60000, election_ms=5000).new_token()
+        user = self.start_cluster(request_timeout_ms=60000, initial_election_ms=5000).new_token()
         clients = [user.clone() for _ in range(32)]
         body = {"template": template(**CERTIFICATE_448_KIB)}
 

@@ -167,7 +167,7 @@ void check_node(struct node *node)
     }
 }
 
-/* Theorem A in server/raft/lease.c. A paused leader's lease keeps running by its own clock. */
+/* Theorem B in server/raft/lease.c. A paused leader's clock keeps running. */
 void check_leases(void)
 {
     if (sim.is_strict)
@@ -193,7 +193,7 @@ void check_leases(void)
     }
 
     if (holder != NULL && holder->incarnation->replica->lease.term < newest)
-        fail("server %llu holds a lease in term %llu while there is a leader of term %llu",
+        fail("server %llu would serve reads in term %llu while there is a leader of term %llu",
              (unsigned long long)holder->id,
              (unsigned long long)holder->incarnation->replica->lease.term, newest);
 }

@@ -31,7 +31,6 @@ static const char *const op_names[] = {"register", "init token", "set token", "c
 
 static struct client clients[CLIENTS];
 static bool is_token_created;
-static bool is_token_set;
 static bool are_stopped;
 static uint64_t token_index;
 
@@ -145,14 +144,6 @@ Kml__Command *command_of(const struct client *op)
         kml__pin__init(c->token_init->so);
         c->token_init->so->verifier = bytes_of(fill, 32);
         break;
-    case OP_SET:
-        c->body_case = KML__COMMAND__BODY_TOKEN_SET;
-        c->token_set = malloc(sizeof(*c->token_set));
-        kml__token_set__init(c->token_set);
-        c->token_set->token = id_data(TOKEN);
-        c->token_set->expect_instance = 1;
-        c->token_set->grace_ms = sim.grace_ms;
-        break;
     case OP_CREATE:
         c->body_case = KML__COMMAND__BODY_OBJECT_CREATE;
         c->object_create = malloc(sizeof(*c->object_create));
@@ -222,7 +213,7 @@ const char *name_of(const struct client *client)
 
 bool does_revoke(enum op_kind kind)
 {
-    return kind == OP_TOKEN || kind == OP_SET || kind == OP_REPLACE || kind == OP_DESTROY;
+    return kind == OP_TOKEN || kind == OP_REPLACE || kind == OP_DESTROY;
 }
 
 static void check_change(struct client *client, const struct attempt *a)
@@ -243,9 +234,6 @@ static void check_change(struct client *client, const struct attempt *a)
     case OP_TOKEN:
         is_token_created = true;
         token_index = a->index;
-        break;
-    case OP_SET:
-        is_token_set = true;
         break;
     case OP_CREATE:
         key->state = LIVE;
@@ -290,7 +278,7 @@ static void on_reply(void *arg)
               (unsigned long long)a->incarnation->node->id, km_err_text(a->err));
         if (a->err != KM_ERR_UNDECIDED && a->err != KM_ERR_NOT_LEADER && a->err != KM_ERR_CLOSED &&
             a->err != KM_ERR_BUSY && a->err != KM_ERR_TIMEOUT && a->err != KM_ERR_NO_LEASE &&
-            a->err != KM_ERR_FULL && (a->err != KM_ERR_VERSION || client->kind != OP_SET))
+            a->err != KM_ERR_FULL)
             fail("%s: server %llu returns %s", name_of(client),
                  (unsigned long long)a->incarnation->node->id, km_err_text(a->err));
         if (a->err == KM_ERR_NO_LEASE)
@@ -394,8 +382,6 @@ static enum op_kind choose_operation(struct client *client)
         return OP_REGISTER;
     if (!is_token_created)
         return OP_TOKEN;
-    if (sim.grace_ms != 0 && !is_token_set && client->id == 0)
-        return OP_SET;
     if (sim.are_writes_paused)
         roll = 38 + roll * 62 / 100;
     if (roll < 12 && n_keys < KEYS_MAX) {

@@ -24,7 +24,6 @@ extern struct key keys[KEYS_MAX];
 enum op_kind {
     OP_REGISTER,
     OP_TOKEN,
-    OP_SET,
     OP_CREATE,
     OP_REPLACE,
     OP_DESTROY,

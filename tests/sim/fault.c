@@ -157,6 +157,35 @@ void change_members(void)
     }
 }
 
+/* --- timers --- */
+
+static void on_timers_changed(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+{
+    (void)arg;
+    (void)index;
+    (void)result;
+    trace("change of the timers: %s", km_err_text(err));
+}
+
+void change_timers(unsigned election_ms, unsigned lease_ms)
+{
+    struct node *leader = leader_node();
+
+    if (leader == NULL || leader->incarnation->is_stopping || leader->paused_until > sim.now)
+        return;
+
+    Kml__Command *command = malloc(sizeof(*command));
+    kml__command__init(command);
+    command->body_case = KML__COMMAND__BODY_SETTINGS_CHANGE;
+    command->settings_change = malloc(sizeof(*command->settings_change));
+    kml__settings_change__init(command->settings_change);
+    command->settings_change->election_ms = election_ms;
+    command->settings_change->lease_ms = lease_ms;
+
+    trace("setting the election timeout to %u ms and the lease to %u ms", election_ms, lease_ms);
+    km_replica_propose(leader->incarnation->replica, command, on_timers_changed, NULL);
+}
+
 /* --- flipped bits --- */
 
 /* Removes a server that refuses its damaged data directory, so that a new one can replace it. */
@@ -250,6 +279,10 @@ static void next_fault(void *arg)
         corrupt_disk(pick(true));
         return;
     }
+
+    /* Timers change just before a fault, so that some servers miss the change. */
+    if (chance(0.3))
+        change_timers((unsigned)rnd_between(200, 400), (unsigned)rnd_between(400, 1500));
 
     switch (rnd_below(15)) {
     case 0:

@@ -30,6 +30,9 @@ void decommission(void *arg);
 /* Adds or removes a random member, unless a change is in progress (sim.is_changing). */
 void change_members(void);
 
+/* Asks the leader, if there is one, to change the timers. 0 leaves a timer unchanged. */
+void change_timers(unsigned election_ms, unsigned lease_ms);
+
 /* Asks `at_node` to remove `node`. */
 void remove_member(const struct node *at_node, struct node *node);
 

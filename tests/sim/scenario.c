@@ -215,8 +215,26 @@ static void start_failover_timer(const struct node *leader)
     sim.leader_failed_us = sim.now;
 }
 
+/* Checks every few milliseconds that the server `arg` can use keys, until the failover is over. */
+static void expect_lease(void *arg)
+{
+    const struct node *node = arg;
+
+    if (!km_replica_has_lease(node->incarnation->replica))
+        fail("server %llu has lost its lease during a failover", (unsigned long long)node->id);
+    if (sim.now < sim.leader_failed_us + 1400 * MS)
+        at(sim.now + 5 * MS, NULL, expect_lease, arg);
+}
+
 static void leader_killed(struct node *leader)
 {
+    for (unsigned i = 0; i < sim.n_nodes; i++) {
+        struct node *node = &sim.nodes[i];
+
+        if (node != leader && node->incarnation && km_replica_has_lease(node->incarnation->replica))
+            at(sim.now, NULL, expect_lease, node);
+    }
+
     start_failover_timer(leader);
     server_crash(leader, false);
     at(sim.now + 1500 * MS, NULL, boot_later, leader);
@@ -312,6 +330,42 @@ static void isolated(struct node *leader)
 {
     isolate(sim.is_strict || chance(0.5) ? leader : follower(leader, NULL), true, true);
     at(sim.now + rnd_between(300 * MS, 1400 * MS), NULL, heal_network, NULL);
+}
+
+static void shorten_lease(void *arg)
+{
+    (void)arg;
+    change_timers(0, sim.election_ms);
+}
+
+/* Partitions a server with a long lease, and then shortens the lease for the others. If that
+ * server is the leader, the next one must know how long the lease was. */
+static void lease_shortened(struct node *leader)
+{
+    struct node *node = chance(0.5) ? leader : follower(leader, NULL);
+
+    if (node == NULL)
+        return;
+
+    change_timers(0, 2000);
+    isolate_at(node, 100 * MS);
+    at(sim.now + (node == leader ? 700 : 150) * MS, NULL, shorten_lease, NULL);
+    at(sim.now + 2300 * MS, NULL, heal_network, NULL);
+}
+
+/* Lengthens the election timeout, and partitions the leader before the followers have applied the
+ * change. They elect its successor after the old timeout. */
+static void election_lengthened(struct node *leader)
+{
+    if (leader->incarnation->replica->election_ms != sim.election_ms) {
+        change_timers(sim.election_ms, 0);
+        return;
+    }
+
+    pause_writes(1000 * MS);
+    change_timers(3 * sim.election_ms, 0);
+    isolate_at(leader, rnd_between(2 * MS, 12 * MS));
+    at(sim.now + 1000 * MS, NULL, heal_network, NULL);
 }
 
 static void power_cut(void *arg)
@@ -448,6 +502,8 @@ static const struct scenario {
     {"members-replaced", members_replaced, 3, 3600},
     {"joining", joining, 3, 20},
     {"isolated", isolated, 3, 1600},
+    {"lease-shortened", lease_shortened, 3, 2800},
+    {"election-lengthened", election_lengthened, 3, 1300},
     {"clock-drift", isolated, 3, 1600},
     {"stale-disk", stale_disk, 3, 3600},
     {"removed", removed, 5, 900},
@@ -500,7 +556,6 @@ bool scenario_prepare(const char *name, unsigned *n_nodes)
     memset(behind, 0, sizeof(behind));
     sim.is_strict = strcmp(name, "clock-drift") == 0;
     sim.has_real_storage = scenario->run == disks;
-    sim.grace_ms = strcmp(name, "isolated") == 0 ? 700 : 0;
     if (scenario->run == snapshots || scenario->run == leader_lost ||
         scenario->run == receiver_lost) {
         sim.threshold = 6 + (unsigned)rnd_below(20);

@@ -191,8 +191,7 @@ void server_boot(struct node *node, bool is_first)
     struct km_replica_conf conf = {
         .id = node->id,
         .self_address = node->address,
-        .election_ms = sim.election_ms,
-        .heartbeat_ms = sim.heartbeat_ms,
+        .initial_election_ms = sim.election_ms,
         .snapshot_threshold = sim.threshold,
         .snapshot_trailing = sim.trailing,
         .erase_period_ms = sim.erase_period_ms,

@@ -62,14 +62,6 @@ static void on_replay_read(void *arg, enum km_err err, uint64_t index, const Kml
         serve_change(a);
 }
 
-static void wait_for_leases(struct incarnation *incarnation, struct attempt *a)
-{
-    uint8_t token[KM_ID_LEN];
-
-    id_bytes(TOKEN, token);
-    km_replica_propose_lease_wait(incarnation->replica, token, on_leases_expired, a);
-}
-
 static void serve_change(struct attempt *a)
 {
     struct incarnation *incarnation = a->incarnation;
@@ -104,7 +96,7 @@ static void serve_change(struct attempt *a)
         a->index = km_store_index(incarnation->store);
         kml__result__free_unpacked(result, NULL);
         if (does_revoke(a->op.kind) && !sim.mutant.no_lease_wait_on_retry)
-            wait_for_leases(incarnation, a);
+            km_replica_propose_lease_wait(incarnation->replica, on_leases_expired, a);
         else
             send_reply(a, KM_OK);
         return;
@@ -130,32 +122,22 @@ static bool look_up(struct attempt *a)
     return true;
 }
 
-/* Returns true if the server has a lease or is in the token's grace period. Strict runs ask a
- * majority at the end instead. */
+/* Returns true if the server has a lease. Strict runs ask a majority at the end instead. */
 static bool may_use(const struct incarnation *incarnation)
 {
-    uint8_t id[KM_ID_LEN];
-    struct km_token token;
-
-    if (sim.is_strict || km_replica_has_lease(incarnation->replica))
-        return true;
-
-    id_bytes(TOKEN, id);
-    return sim.grace_ms != 0 && km_store_token(incarnation->store, id, &token) &&
-           token.grace_ms != 0 && km_replica_had_lease(incarnation->replica, token.grace_ms);
+    return sim.is_strict || km_replica_has_lease(incarnation->replica);
 }
 
 /* Checks a key use whose reply is leaving the server now. */
 static void check_use(const struct attempt *a)
 {
     const struct key *key = &keys[a->op.key];
-    bool is_checked_at_reply = !sim.is_strict && sim.grace_ms == 0;
 
     sim.uses++;
 
-    /* Without a grace period, even a request that began earlier must fail, because the lease is
-     * checked again before the reply. */
-    if (key->state == DESTROYED && (is_checked_at_reply || a->op.began_us > key->destroyed_us))
+    /* Even a request that began earlier must fail, because the lease is checked again before the
+     * reply. */
+    if (key->state == DESTROYED && (!sim.is_strict || a->op.began_us > key->destroyed_us))
         fail("server %llu used key %u, version %llu, for a request begun at %.3f ms; its "
              "destruction was acknowledged at "
              "%.3f ms",

@@ -71,7 +71,6 @@ static void run(uint64_t seed, const struct mutant *mutant, const char *scenario
     sim.loss = 0.002;
     sim.delay_max_us = 1500;
     sim.election_ms = 300;
-    sim.heartbeat_ms = 30;
     sim.threshold = 60 + (unsigned)rnd_below(200);
     sim.trailing = 10 + (unsigned)rnd_below(100);
 

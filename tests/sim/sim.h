@@ -167,10 +167,8 @@ struct sim {
 
     /* Clocks drift heavily, and a majority confirms every key use and read. */
     bool is_strict;
-    uint64_t grace_ms; /* the token's grace period */
-    bool is_reading;   /* clients read more often than they use keys */
-    unsigned election_ms;
-    unsigned heartbeat_ms;
+    bool is_reading;      /* clients read more often than they use keys */
+    unsigned election_ms; /* at the start; see change_timers */
     unsigned threshold;
     unsigned trailing;
     unsigned erase_period_ms; /* 0 disables forced compaction */

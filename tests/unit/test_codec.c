@@ -291,8 +291,7 @@ static void headers_and_control_messages_round_trip_unless_truncated(void **stat
 {
     struct km_peer_header header = {.kind = KM_PEER_PROPOSE,
                                     .feature_level = 12,
-                                    .election_ms = 300,
-                                    .heartbeat_ms = 30,
+                                    .settings = 300,
                                     .incarnation = 1,
                                     .sequence = 2,
                                     .stamp_us = 3,
@@ -301,8 +300,7 @@ static void headers_and_control_messages_round_trip_unless_truncated(void **stat
                                     .applied = 6,
                                     .echo_us = 7,
                                     .grant_commit = 8,
-                                    .grant_echo_us = 9,
-                                    .grant_us = 10,
+                                    .grant_start_us = 9,
                                     .grant_incarnation = 11};
     struct km_peer_header back;
     struct km_peer_control control = {.id = 1,

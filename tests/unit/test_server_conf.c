@@ -84,7 +84,7 @@ static void errors_name_the_problem(void **state)
     } mistakes[] = {
         {"colour = red\n", "colour"},
         {"audit = maybe\n", "batched"},
-        {"heartbeat_ms = 200\n", "election_ms"},
+        {"initial_election_ms = 50\n", "initial_election_ms"},
         {"log = file.log\n", "absolute"},
         {"[members]\n0 = a z 127.0.0.1:1 127.0.0.1:2\n", "1 or more"},
         {"[members]\n1 = a z 127.0.0.1:1\n", "peer host:port"},

@@ -6,6 +6,7 @@
  */
 #include "server/service/ops/admin.h"
 
+#include "common/util/sanitize.h"
 #include "server/service/health.h"
 #include "server/service/operations.h"
 #include "server/service/ops/hsm.h"
@@ -97,6 +98,23 @@ static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *
     return true;
 }
 
+/* Returns the settings in the call's arena, or NULL if there are none yet or memory is short. */
+static Kmw__ClusterSettings *settings_of(struct km_call *call)
+{
+    struct km_settings *settings = km_call_alloc(call, 1, sizeof(*settings));
+    Kmw__ClusterSettings *out = km_call_alloc(call, 1, sizeof(*out));
+
+    if (!settings || !out)
+        return NULL;
+
+    *settings = km_store_settings(call->service->store);
+    kmw__cluster_settings__init(out);
+    out->election_ms = settings->election_ms;
+    out->lease_ms = settings->lease_ms;
+    out->leader_zone = settings->leader_zone;
+    return settings->election_ms != 0 ? out : NULL;
+}
+
 static enum km_flow execute_status(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -123,6 +141,7 @@ static enum km_flow execute_status(struct km_call *call)
     out->lease_valid = status.has_lease;
     out->feature_level = km_store_feature_level(service->store);
     out->auto_promote_voters = km_store_auto_promote(service->store, &out->auto_promote_after_s);
+    out->settings = settings_of(call);
     out->keys_since_backup =
         km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
     out->digest = (ProtobufCBinaryData){32, digest};
@@ -354,6 +373,45 @@ static enum km_flow execute_auto_promote(struct km_call *call)
 
 const struct km_op km_op_cluster_auto_promote = {.parse = parse_auto_promote,
                                                  .execute = execute_auto_promote};
+
+static enum km_flow parse_set(struct km_call *call)
+{
+    const Kmw__ClusterSet *in = call->in->cluster_set;
+
+    if (in->leader_zone[0] != '\0' && !(in->sets_leader_zone && km_is_name(in->leader_zone)))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the leader zone is not a valid zone name");
+
+    if (in->election_ms != 0)
+        km_call_audit_number(call, "election_ms", in->election_ms);
+    if (in->lease_ms != 0)
+        km_call_audit_number(call, "lease_ms", in->lease_ms);
+    if (in->sets_leader_zone)
+        km_call_audit_text(call, "leader_zone", in->leader_zone);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_set(struct km_call *call)
+{
+    const Kmw__ClusterSet *in = call->in->cluster_set;
+    Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.election_ms = in->election_ms;
+    body.lease_ms = in->lease_ms;
+    body.sets_leader_zone = in->sets_leader_zone;
+    body.leader_zone = in->leader_zone;
+    command.body_case = KML__COMMAND__BODY_SETTINGS_CHANGE;
+    command.settings_change = &body;
+
+    enum km_flow flow = run_command(call, &command);
+    if (call->is_committed)
+        call->out.cluster_settings = settings_of(call);
+    if (call->out.cluster_settings)
+        call->out.result_case = KMW__REPLY__RESULT_CLUSTER_SETTINGS;
+    return flow;
+}
+
+const struct km_op km_op_cluster_set = {.parse = parse_set, .execute = execute_set};
 
 static enum km_flow parse_backup_done(struct km_call *call)
 {

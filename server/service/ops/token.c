@@ -53,7 +53,6 @@ static void put_info(struct km_call *call, const struct km_token *token, Kmw__To
     info->instance = token->instance;
     info->objects = token->objects;
     info->is_strict = token->is_strict;
-    info->grace_ms = token->grace_ms;
     info->user_pin = token->user_generation;
     info->so_pin = token->so_generation;
     info->in_hsm = !strcmp(km_service_backend_for(call->service, token->label), "hsm");
@@ -331,40 +330,9 @@ const struct km_op km_op_token_init = {
 
 /* --- consistency settings --- */
 
-/* By now every server has the new settings or has stopped using the token, so revocations no
- * longer have to wait for the previous grace period. If this fails, they wait longer than
- * necessary until the token is configured again. */
-static void settle_grace(struct km_call *call)
-{
-    Kml__TokenSet body = KML__TOKEN_SET__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-    Kml__Result *result = NULL;
-
-    if (!km_store_token(call->service->store, call->token.id, &call->token) ||
-        call->token.wait_ms == call->token.grace_ms)
-        return;
-
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
-    body.expect_instance = call->token.instance;
-    body.is_strict = call->token.is_strict;
-    body.grace_ms = call->token.grace_ms;
-    body.is_settled = true;
-    command.body_case = KML__COMMAND__BODY_TOKEN_SET;
-    command.token_set = &body;
-    if (km_service_propose(call->service, &command, km_call_left_ms(call), &result) == KM_OK)
-        kml__result__free_unpacked(result, NULL);
-}
-
-static enum km_flow reply_token_set(struct km_call *call, const Kml__Result *result)
-{
-    settle_grace(call);
-    return reply_token(call, result);
-}
-
 static enum km_flow parse_set(struct km_call *call)
 {
     km_call_audit_number(call, "strict", call->in->token_set->is_strict);
-    km_call_audit_number(call, "grace_ms", call->in->token_set->grace_ms);
     return KM_FLOW_CONTINUE;
 }
 
@@ -377,7 +345,6 @@ static enum km_flow execute_set(struct km_call *call)
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.expect_instance = call->token.instance;
     body.is_strict = in->is_strict;
-    body.grace_ms = in->grace_ms;
     command.body_case = KML__COMMAND__BODY_TOKEN_SET;
     command.token_set = &body;
     return km_change_commit(call, &command);
@@ -386,5 +353,5 @@ static enum km_flow execute_set(struct km_call *call)
 const struct km_op km_op_token_set = {
     .parse = parse_set,
     .execute = execute_set,
-    .reply = reply_token_set,
+    .reply = reply_token,
 };

@@ -1,0 +1,45 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Parses and formats durations. Any thread.
+ */
+#include "common/util/duration.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define DIGITS_MAX 9
+
+static const struct {
+    const char *name;
+    uint64_t ms;
+} units[] = {{"h", 3600000}, {"m", 60000}, {"s", 1000}, {"ms", 1}};
+
+bool km_duration_parse(const char *text, uint64_t *ret_ms)
+{
+    size_t digits = strspn(text, "0123456789");
+
+    if (digits == 0 || digits > DIGITS_MAX)
+        return false;
+
+    for (size_t i = 0; i < sizeof(units) / sizeof(units[0]); i++) {
+        if (strcmp(text + digits, units[i].name) == 0) {
+            *ret_ms = strtoull(text, NULL, 10) * units[i].ms;
+            return true;
+        }
+    }
+
+    return false;
+}
+
+const char *km_duration_text(uint64_t ms, char ret[KM_DURATION_TEXT_MAX])
+{
+    size_t i = 0;
+
+    while (ms % units[i].ms != 0)
+        i++;
+
+    snprintf(ret, KM_DURATION_TEXT_MAX, "%" PRIu64 "%s", ms / units[i].ms, units[i].name);
+    return ret;
+}

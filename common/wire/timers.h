@@ -1,0 +1,21 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The limits and defaults of the cluster's timers, in milliseconds (docs/regions.md).
+ */
+#ifndef KM_COMMON_WIRE_TIMERS_H
+#define KM_COMMON_WIRE_TIMERS_H
+
+#define KM_ELECTION_MIN_MS 100
+#define KM_ELECTION_MAX_MS 10000
+
+/* A revocation may have to wait for a whole lease. */
+#define KM_LEASE_MAX_MS (60 * 60 * 1000)
+
+/* Returns a lease length that covers the detection of a failed leader, an election and the first
+ * grant of the new leader, if round trips take up to a fifth of `election_ms`. */
+static inline unsigned km_recommended_lease_ms(unsigned election_ms)
+{
+    return election_ms * 10 / 3;
+}
+
+#endif
