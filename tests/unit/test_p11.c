@@ -273,7 +273,7 @@ static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template
 }
 
 /* Derives a key that the application may read, and one that stays in the HSM. */
-static void ecdh_matches_the_builtin_back_end(void **state)
+static void compare_ecdh(CK_EC_KDF_TYPE kdf)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -292,15 +292,13 @@ static void ecdh_matches_the_builtin_back_end(void **state)
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
     struct km_error error = {0};
 
-    (void)state;
-
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
                   TMPL(A_BOOL(CKA_DERIVE, 1)), &public, &private);
     backend = builtin;
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
                   TMPL(A_BOOL(CKA_DERIVE, 1)), &peer_public, &peer);
     backend = hsm_backend;
-    param.kdf = CKD_SHA256_KDF;
+    param.kdf = kdf;
 
     for (int i = 0; i < 3; i++) { /* readable and sensitive in the HSM, then built-in */
         Kmw__Template *t = i == 1 ? TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 32),
@@ -346,6 +344,14 @@ static void ecdh_matches_the_builtin_back_end(void **state)
     object_free(&readable);
     object_free(&kept);
     object_free(&theirs);
+}
+
+static void ecdh_matches_the_builtin_back_end(void **state)
+{
+    (void)state;
+
+    compare_ecdh(CKD_SHA256_KDF);
+    compare_ecdh(CKD_SHA256_KDF_SP800);
 }
 
 /* The built-in back end wraps a key, and the HSM unwraps it as a readable and as a sensitive
