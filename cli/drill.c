@@ -504,7 +504,7 @@ static void set_defaults(const struct drill *drill)
     if (drill->target == TARGET_MAJORITY)
         opt.objectives.errors = DRILL_ERRORS_ANY;
     else
-        opt.objectives = (struct drill_objectives){.errors = 0, .use_ms = 1000, .change_ms = 3000};
+        opt.objectives = (struct drill_objectives){.errors = 0, .use_ms = 1000, .change_ms = 5000};
 }
 
 /* Writes the options that select the targets to `ret`, and returns how many there are. */
@@ -576,7 +576,7 @@ static enum cli_exit parse_options(const struct cli_command *self, const struct 
          .min = 1, .max = 3600000},
         {"change-ms", KM_OPT_NUMBER, &opt.objectives.change_ms, "MS",
          .help = is_outage ? "objective: longest delay of a change (default: the fault plus 5 s)"
-                           : "objective: longest delay of a change (default: 3000)",
+                           : "objective: longest delay of a change (default: 5000)",
          .min = 1, .max = 3600000},
         CLI_JSON_OPTION(&opt.is_json),
         {"html", KM_OPT_TEXT, &opt.html, "FILE",

@@ -25,6 +25,7 @@ def ratio($a; $b; $op; $threads; $field):
 def row($what; $result; $goal): {$what, result: ($result | rounded(100)), $goal};
 
 map(select(.op == "leader-kill")) as $kills
+| map(select(.op == "sign-kill")) as $signing
 | {
     ratios: [
         row("P-256, 1 thread, p50: keymoot / SoftHSMv2 behind p11-kit";
@@ -55,6 +56,9 @@ map(select(.op == "leader-kill")) as $kills
             ratio("regions"; "one-site"; "regions"; 1; "p50_us"); "<= 1.2"),
         row("process start to first signature, in round trips between regions";
             runs("regions"; "regions"; 1) | map(.first_ms / .round_trip_ms) | median; "<= 1.5"),
+        row("longest signature when the leader is killed / election timeout: maximum";
+            $signing | map(.timeouts) | max; "<= 0.1"),
+        row("the same: failed calls"; $signing | map(.errors) | add; "0"),
         row("longest change when the leader is killed / election timeout: median";
             $kills | map(.timeouts) | median; "<= 1.5"),
         row("the same: maximum"; $kills | map(.timeouts) | max; "-"),
@@ -71,6 +75,7 @@ map(select(.op == "leader-kill")) as $kills
             "change us": value($side; "change"; 1; "p50_us") | rounded(1)
         }
     ],
-    left_out: map(select(has_failed and .op != "leader-kill") | "\(.name), \(.op)") | unique,
+    left_out: map(select(has_failed and (.op | endswith("-kill") | not))
+        | "\(.name), \(.op)") | unique,
     runs: .
 }

@@ -132,9 +132,9 @@ static void follower_paused(struct node *leader)
     if (node == NULL)
         return;
 
-    server_pause(node, 420 * MS);
+    server_pause(node, 1400 * MS);
     isolate_at(node, 60 * MS);
-    at(sim.now + 900 * MS, NULL, heal_network, NULL);
+    at(sim.now + 1900 * MS, NULL, heal_network, NULL);
 }
 
 /* With short logs, makes a follower fall behind the snapshot and receive entries twice. */
@@ -497,7 +497,7 @@ static const struct scenario {
     {"handover", handover, 5, 1900},
     {"restart", restart, 3, 2200},
     {"elections", elections, 5, 2500},
-    {"follower-paused", follower_paused, 3, 1500},
+    {"follower-paused", follower_paused, 3, 2500},
     {"snapshots", snapshots, 3, 700},
     {"members-replaced", members_replaced, 3, 3600},
     {"joining", joining, 3, 20},
