@@ -293,6 +293,20 @@ static enum status_rank rank(const Kmw__ClusterStatusReply *status)
     return status->answered_by == status->leader ? RANK_LEADER : RANK_FOLLOWER;
 }
 
+/* Leaves `server` in `conf`, after any other addresses that `conf` has for it. */
+static void keep_only(struct km_client_conf *conf, const struct km_client_server *server)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < conf->n_servers && n < KM_SERVERS_MAX - 1; i++)
+        if (strcmp(conf->servers[i].name, server->name) == 0 &&
+            strcmp(conf->servers[i].address, server->address) != 0)
+            conf->servers[n++] = conf->servers[i];
+
+    conf->servers[n] = *server;
+    conf->n_servers = n + 1;
+}
+
 /* Creates a client that connects only to `server`. Logs the reason and returns NULL on failure. */
 static struct km_client *
 open_single_server(const char *config, const struct km_client_server *server, unsigned timeout_ms)
@@ -303,8 +317,7 @@ open_single_server(const char *config, const struct km_client_server *server, un
     if (cluster_read_conf(config, &conf) != CLI_OK)
         return NULL;
 
-    conf.servers[0] = *server;
-    conf.n_servers = 1;
+    keep_only(&conf, server);
     conf.is_failure_expected = true;
     conf.timeout_ms = conf.connect_timeout_ms = conf.attempt_timeout_ms = timeout_ms;
     return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster add and replace. A server that was prepared with `cluster init --join` becomes
- * a voter or a standby once it has caught up. The cluster's status decides the outcome, so the
- * commands can be repeated. Main thread.
+ * keymoot cluster add, move and replace. A server that was prepared with `cluster init --join`
+ * becomes a voter or a standby once it has caught up. The cluster's status decides the outcome, so
+ * the commands can be repeated. Main thread.
  */
 #include "cli/cluster.h"
 
@@ -74,21 +74,28 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
     return CLUSTER_PENDING;
 }
 
+static bool is_address_valid(const char *address)
+{
+    if (!km_is_address(address))
+        return KM_LOG_FAILURE(false, "invalid address '%s': expected " KM_ADDRESS_SYNTAX, address);
+    if (km_is_wildcard_address(address))
+        return KM_LOG_FAILURE(false,
+                              "invalid address '%s': others cannot connect to a wildcard; use the "
+                              "address or peer_address in the server's server.conf",
+                              address);
+    return true;
+}
+
 static bool are_values_valid(const char *name, const char *zone, const char *address,
                              const char *peer)
 {
     const char *const names[] = {name, zone};
-    const char *const addresses[] = {address, peer};
 
     for (size_t i = 0; i < 2; i++)
         if (!km_is_name(names[i]))
             return KM_LOG_FAILURE(false, "invalid name '%s': expected " KM_NAME_SYNTAX, names[i]);
 
-    for (size_t i = 0; i < 2; i++)
-        if (!km_is_address(addresses[i]))
-            return KM_LOG_FAILURE(false, "invalid address '%s': expected HOST:PORT", addresses[i]);
-
-    return true;
+    return is_address_valid(address) && is_address_valid(peer);
 }
 
 /* Adds `server` and prints the outcome. */
@@ -168,6 +175,81 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
     code = cluster_open_for_reconfigure(config, timeout_s, &client);
     if (code == CLI_OK)
         code = add(client, config, &server, timeout_s);
+    km_client_free(client);
+    return code;
+}
+
+/* An address that is NULL stays as it is. */
+static enum cli_exit move(struct km_client *client, const Kmw__Server *server, const char *address,
+                          const char *peer)
+{
+    Kmw__ClusterMove body = KMW__CLUSTER_MOVE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.id = server->id;
+    body.address = address ? (char *)address : server->address;
+    body.peer_address = peer ? (char *)peer : server->peer_address;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_MOVE;
+    request.cluster_move = &body;
+
+    enum cli_exit code = cluster_call(client, &request, &reply);
+    if (code == CLI_OK)
+        printf("server %s (%" PRIu64 ") is advertised at %s, peer address %s\n", server->name,
+               server->id, body.address, body.peer_address);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+enum cli_exit cli_cluster_move(const struct cli_command *self, int argc, char **argv)
+{
+    const char *config = NULL;
+    const char *address = NULL;
+    const char *peer = NULL;
+    unsigned id = 0;
+    unsigned timeout_s = 0;
+    const struct km_option options[] = {
+        CLUSTER_MEMBER_OPTION(&id),
+        {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "new address for clients"},
+        {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "new address for the other servers"},
+        CLUSTER_TIMEOUT_OPTION(&timeout_s),
+        CLUSTER_CONFIG_OPTION(&config),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The server keeps its id, its data and its certificate. After this command, change the "
+        "addresses in its server.conf and restart it. The command is safe to repeat.",
+        "--id 3 --address 10.0.5.1:7000 --peer 10.0.5.1:7001",
+    };
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
+    if (code != CLI_PROCEED)
+        return code;
+    if (!address && !peer)
+        return KM_LOG_FAILURE(CLI_USAGE, "--address or --peer is required");
+    if ((address && !is_address_valid(address)) || (peer && !is_address_valid(peer)))
+        return CLI_USAGE;
+
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    code = cluster_open(config, timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(client, config, &reply);
+    if (code != CLI_OK)
+        goto out;
+
+    const Kmw__Server *server = cluster_find(reply->cluster_status, id);
+    if (server)
+        code = move(client, server, address, peer);
+    else
+        code = KM_LOG_FAILURE(CLI_REFUSED,
+                              "the cluster has no server %u; see `keymoot cluster status`", id);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     return code;
 }

@@ -232,6 +232,8 @@ server_libkmserver_la_SOURCES = \
 	server/net/peers_private.h \
 	server/net/remote_address.c \
 	server/net/remote_address.h \
+	server/net/lookup.c \
+	server/net/lookup.h \
 	server/net/listener.c \
 	server/net/listener.h \
 	server/object/builtin_seal_format.h \

@@ -209,19 +209,14 @@ static int run(struct daemon *daemon)
     watch(daemon, &daemon->hangup, on_hangup, SIGHUP);
     km_log(KM_LOG_INFO,
            "server %u (%s) of cluster %s listens at %s for clients and at %s for peers", conf->id,
-           conf->name, conf->cluster, conf->address, conf->peer_address);
+           conf->name, conf->cluster, conf->listen_address, conf->peer_listen_address);
     sd_notify(0, "READY=1");
 
     while (!daemon->has_stopped)
         uv_run(&daemon->loop, UV_RUN_ONCE);
     km_log(KM_LOG_INFO, "stopped");
 
-    /* The loop is still busy only during a host name lookup, and exit() would wait for that. */
-    if (uv_loop_close(&daemon->loop) != 0) {
-        fflush(NULL);
-        _exit(daemon->exit_code);
-    }
-
+    (void)uv_loop_close(&daemon->loop);
     return daemon->exit_code;
 }
 

@@ -5,6 +5,7 @@
  */
 #include "server/metrics.h"
 
+#include "common/util/clock.h"
 #include "config.h"
 
 #include "server/backend/hsm.h"
@@ -113,6 +114,19 @@ static void put_hsm(const struct km_metrics *metrics, FILE *out)
         status.restarts);
 }
 
+/* A server whose certificate seems invalid reaches nobody, so only these pages can report it. */
+static bool check_health(const struct km_metrics *metrics, struct km_error *error)
+{
+    long long now_s = km_certificate_time_s();
+
+    if (now_s >= metrics->certificate_start && now_s <= metrics->certificate_end)
+        return km_service_is_healthy(metrics->service, error);
+
+    km_error_set(error, "this server's certificate %s, or its clock is wrong",
+                 now_s < metrics->certificate_start ? "is not valid yet" : "has expired");
+    return false;
+}
+
 static bool write_metrics(void *arg, FILE *out)
 {
     const struct km_metrics *metrics = arg;
@@ -121,7 +135,7 @@ static bool write_metrics(void *arg, FILE *out)
     fprintf(out, "keymoot_server_info{cluster=\"%s\",server=\"%s\",zone=\"%s\",version=\"%s\"} 1\n",
             metrics->conf->cluster, metrics->conf->name, metrics->conf->zone, PACKAGE_VERSION);
     put(out, "healthy", "gauge", "1 if applications can use keys on this server; see /health",
-        km_service_is_healthy(metrics->service, NULL));
+        check_health(metrics, NULL));
     put(out, "certificate_expiry_timestamp_seconds", "gauge",
         "Expiry of this server's certificate, as a Unix time", (uint64_t)metrics->certificate_end);
 
@@ -136,7 +150,7 @@ static bool write_health(void *arg, FILE *out)
 {
     const struct km_metrics *metrics = arg;
     struct km_error error = {0};
-    bool is_healthy = km_service_is_healthy(metrics->service, &error);
+    bool is_healthy = check_health(metrics, &error);
 
     fprintf(out, "%s\n", is_healthy ? "ok" : error.reason);
     return is_healthy;

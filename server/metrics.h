@@ -19,7 +19,8 @@ struct km_metrics {
     struct km_replica *replica;
     const struct km_client_listener *listener;
     struct km_backend *backend;
-    atomic_llong certificate_end; /* Unix time */
+    atomic_llong certificate_start; /* Unix times */
+    atomic_llong certificate_end;
 };
 
 /* The pages, which take a struct km_metrics as `arg`. /metrics uses the Prometheus text format,

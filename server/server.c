@@ -288,7 +288,7 @@ static enum km_err start_link(struct km_server *server, struct km_error *error)
     data_path(conf, "raft", dir);
     enum km_err err = km_member_key_open(dir, &member_key, error);
     if (!err)
-        err = km_peers_open(server->loop, conf->id, member_key, conf->peer_address,
+        err = km_peers_open(server->loop, conf->id, member_key, conf->peer_listen_address,
                             server->server_tls, server->client_tls, &server->link, error);
 
     EVP_PKEY_free(member_key);
@@ -379,7 +379,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .min_hsms = conf->hsm.min_hsms,
         .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
         .credentials = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
-    struct km_client_listener_conf listener = {.address = conf->address,
+    struct km_client_listener_conf listener = {.address = conf->listen_address,
                                                .handshake_ms = conf->handshake_ms,
                                                .unauthenticated_max = conf->unauthenticated_max,
                                                .unauthenticated_per_source =
@@ -430,6 +430,7 @@ static enum km_err start_http(struct km_server *server, struct km_error *error)
                             .replica = server->replica,
                             .listener = server->listener,
                             .backend = server->backend,
+                            .certificate_start = km_tls_self(server->server_tls)->not_before,
                             .certificate_end = km_tls_self(server->server_tls)->not_after};
     return km_http_open(server->conf->http_address, km_metrics_pages, &server->metrics,
                         &server->http, error);
@@ -514,6 +515,7 @@ void km_server_reload_certificates(struct km_server *server)
     km_tls_unref(server->client_tls);
     server->server_tls = server_tls;
     server->client_tls = client_tls;
+    server->metrics.certificate_start = km_tls_self(server_tls)->not_before;
     server->metrics.certificate_end = km_tls_self(server_tls)->not_after;
     km_log(KM_LOG_INFO, "reloaded the certificates");
 }

@@ -1,8 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Thin wrappers around clock_gettime. No state; any thread.
+ * Thin wrappers around clock_gettime. Any thread.
  */
 #include "common/util/clock.h"
+
+#include <stdatomic.h>
+
+/* The certificate time minus CLOCK_BOOTTIME, or 0 if it is not set. */
+static _Atomic int64_t certificate_offset_ms;
 
 static int64_t read_ms(clockid_t clock)
 {
@@ -24,6 +29,18 @@ int64_t km_boot_ms(void)
 uint64_t km_utc_ms(void)
 {
     return (uint64_t)read_ms(CLOCK_REALTIME);
+}
+
+long long km_certificate_time_s(void)
+{
+    int64_t offset_ms = certificate_offset_ms;
+
+    return (offset_ms != 0 ? km_boot_ms() + offset_ms : read_ms(CLOCK_REALTIME)) / 1000;
+}
+
+void km_certificate_time_set(uint64_t utc_ms)
+{
+    certificate_offset_ms = utc_ms != 0 ? (int64_t)(utc_ms - (uint64_t)km_boot_ms()) : 0;
 }
 
 struct timespec km_clock_after(clockid_t clock, uint64_t ms)

@@ -17,6 +17,14 @@ int64_t km_boot_ms(void);
 /* Returns CLOCK_REALTIME, the time since 1970, which can jump. Use it for timestamps. */
 uint64_t km_utc_ms(void);
 
+/* Returns the time at which certificates are verified, in seconds since 1970. It is CLOCK_REALTIME
+ * unless km_certificate_time_set has replaced it. */
+long long km_certificate_time_s(void);
+
+/* Sets the certificate time of this process, which then advances with CLOCK_BOOTTIME. 0 returns to
+ * CLOCK_REALTIME. */
+void km_certificate_time_set(uint64_t utc_ms);
+
 /* Returns the time `ms` from now on `clock`, for pthread_cond_timedwait. */
 struct timespec km_clock_after(clockid_t clock, uint64_t ms);
 

@@ -76,11 +76,11 @@ enum km_err km_identity_parse(const char *uri, struct km_identity *ret)
     return KM_OK;
 }
 
-static bool expiry_of(X509 *cert, long long *ret)
+static bool seconds_of(const ASN1_TIME *time, long long *ret)
 {
     struct tm tm;
 
-    if (ASN1_TIME_to_tm(X509_get0_notAfter(cert), &tm) != 1)
+    if (ASN1_TIME_to_tm(time, &tm) != 1)
         return false;
 
     *ret = (long long)timegm(&tm);
@@ -118,7 +118,9 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
 
     memcpy(text, ASN1_STRING_get0_data(uri), (size_t)len);
     text[len] = '\0';
-    if (km_identity_parse(text, &id) != KM_OK || !expiry_of(cert, &id.not_after))
+    if (km_identity_parse(text, &id) != KM_OK ||
+        !seconds_of(X509_get0_notBefore(cert), &id.not_before) ||
+        !seconds_of(X509_get0_notAfter(cert), &id.not_after))
         goto out;
     if (X509_pubkey_digest(cert, EVP_sha256(), id.tls_key, NULL) != 1)
         goto out;

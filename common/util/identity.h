@@ -31,7 +31,8 @@ struct km_identity {
     enum km_role role;
     char name[KM_NAME_MAX + 1];
     char uri[KM_IDENTITY_MAX];       /* the complete URI */
-    long long not_after;             /* seconds since 1970; 0 if not from a certificate */
+    long long not_before;            /* seconds since 1970; 0 if not from a certificate */
+    long long not_after;             /* likewise */
     uint8_t tls_key[KM_TLS_KEY_LEN]; /* SHA-256 of the subjectPublicKey, or zeros */
 };
 

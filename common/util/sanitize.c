@@ -7,7 +7,9 @@
 
 #include "common/util/identity.h"
 
+#include <arpa/inet.h>
 #include <openssl/asn1.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -71,6 +73,27 @@ bool km_is_address(const char *text)
 
     unsigned long port = strtoul(digits, NULL, 10);
     return port >= 1 && port <= 65535;
+}
+
+bool km_is_wildcard_address(const char *text)
+{
+    char host[ADDRESS_LEN_MAX + 1];
+    struct in_addr v4;
+    struct in6_addr v6;
+
+    if (!km_is_address(text))
+        return false;
+
+    if (text[0] != '[') {
+        snprintf(host, sizeof(host), "%.*s", (int)host_len(text), text);
+        return inet_aton(host, &v4) == 1 && v4.s_addr == INADDR_ANY;
+    }
+
+    snprintf(host, sizeof(host), "%.*s", (int)strcspn(text + 1, "%]"), text + 1);
+    if (inet_pton(AF_INET6, host, &v6) != 1)
+        return false;
+
+    return IN6_IS_ADDR_UNSPECIFIED(&v6) || (IN6_IS_ADDR_V4MAPPED(&v6) && v6.s6_addr32[3] == 0);
 }
 
 /* --- free text --- */

@@ -15,6 +15,9 @@
 /* What km_is_name accepts, for error messages. */
 #define KM_NAME_SYNTAX "1 to 64 characters from a-z 0-9 . - _, not starting with -"
 
+/* What km_is_address accepts, for error messages. */
+#define KM_ADDRESS_SYNTAX "HOST:PORT or [IPV6]:PORT"
+
 /* True for a valid name of a cluster, zone or identity (KM_NAME_SYNTAX; not "." or ".."). A name
  * needs no quoting in a shell and cannot be taken for an option. */
 bool km_is_name(const char *text);
@@ -22,6 +25,9 @@ bool km_is_name(const char *text);
 /* True for HOST:PORT of at most 255 bytes. HOST is an IPv6 address in brackets, or consists of
  * letters, digits, '.', '_' and '-' and does not start with '-'. PORT is 1 to 65535. */
 bool km_is_address(const char *text);
+
+/* True for a valid address whose host stands for all local addresses, such as 0.0.0.0 or [::]. */
+bool km_is_wildcard_address(const char *text);
 
 /* True if km_sanitize_text would leave `text` unchanged. */
 bool km_is_printable(const char *text);

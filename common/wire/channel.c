@@ -7,6 +7,7 @@
  */
 #include "common/wire/tls.h"
 
+#include "common/util/clock.h"
 #include "common/util/secret.h"
 #include "common/wire/revocation.h"
 
@@ -35,6 +36,17 @@ static enum km_err refuse(struct km_channel *channel, enum km_err err, const cha
     return err;
 }
 
+/* OpenSSL sends bad_certificate for a certificate that is not valid yet. */
+static const char *remedy_for(unsigned long code)
+{
+    int reason = ERR_GET_REASON(code);
+
+    if (reason == SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED ||
+        reason == SSL_R_SSLV3_ALERT_BAD_CERTIFICATE)
+        return "; check the certificate at this end and the clock at the other";
+    return "";
+}
+
 /* Records an OpenSSL failure. If verify_cb caused it, the reason is already set. */
 static enum km_err refuse_tls(struct km_channel *channel, const char *what)
 {
@@ -44,9 +56,9 @@ static enum km_err refuse_tls(struct km_channel *channel, const char *what)
 
     channel->state = KM_CH_FAILED;
     if (channel->error.reason[0] == '\0')
-        km_error_set(&channel->error, "%s%s%s: %s", channel->claimed_uri,
+        km_error_set(&channel->error, "%s%s%s: %s%s", channel->claimed_uri,
                      channel->claimed_uri[0] != '\0' ? ": " : "", what,
-                     text ? text : "closed by the peer");
+                     text ? text : "closed by the peer", remedy_for(code));
     ERR_clear_error();
     return err;
 }
@@ -64,7 +76,7 @@ enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
     memcpy(channel->claimed_uri, id.uri, sizeof(channel->claimed_uri));
     if (strcmp(id.cluster, channel->tls->cluster) != 0)
         return refuse(channel, KM_ERR_IDENTITY, "certificate of another cluster");
-    if (id.not_after < (long long)time(NULL))
+    if (id.not_after < km_certificate_time_s())
         return refuse(channel, KM_ERR_IDENTITY, "certificate has expired");
     if (!channel->tls->is_server && id.role != KM_ROLE_SERVER)
         return refuse(channel, KM_ERR_IDENTITY, "not a server's certificate");
@@ -105,6 +117,7 @@ enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SE
     BIO_set_init(bio, 1);
     SSL_set_bio(channel->ssl, bio, bio);
     SSL_set_app_data(channel->ssl, channel);
+    X509_VERIFY_PARAM_set_time(SSL_get0_param(channel->ssl), (time_t)km_certificate_time_s());
     if (tls->is_server)
         SSL_set_accept_state(channel->ssl);
     else

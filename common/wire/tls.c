@@ -123,9 +123,13 @@ static int verify_cb(int is_ok, X509_STORE_CTX *store)
         memcpy(channel->claimed_uri, claimed.uri, sizeof(channel->claimed_uri));
     if (!is_ok) {
         int code = X509_STORE_CTX_get_error(store);
-        km_error_set(&channel->error, "certificate of %s: %s",
+        bool is_about_time =
+            code == X509_V_ERR_CERT_HAS_EXPIRED || code == X509_V_ERR_CERT_NOT_YET_VALID;
+
+        km_error_set(&channel->error, "certificate of %s: %s%s",
                      channel->claimed_uri[0] != '\0' ? channel->claimed_uri : "an unknown identity",
-                     X509_verify_cert_error_string(code));
+                     X509_verify_cert_error_string(code),
+                     is_about_time ? ", or this machine's clock is wrong" : "");
         return 0;
     }
 

@@ -16,6 +16,9 @@
 #include <string.h>
 
 #define MEMBER_FORM "<name> <zone> <client host:port> <peer host:port>"
+#define NO_WILDCARD                                                                   \
+    "an address that others can connect to; a wildcard belongs in listen_address or " \
+    "peer_listen_address"
 
 /* Parses a line of [members]: id = name zone host:port host:port */
 static enum km_err each_member(void *target, const char *name, const char *value,
@@ -38,6 +41,8 @@ static enum km_err each_member(void *target, const char *name, const char *value
     if (!km_is_name(member.name) || !km_is_name(member.zone) || !km_is_address(member.address) ||
         !km_is_address(member.peer_address))
         return km_conf_expected(error, MEMBER_FORM);
+    if (km_is_wildcard_address(member.address) || km_is_wildcard_address(member.peer_address))
+        return km_conf_expected(error, NO_WILDCARD);
 
     size_t at = 0;
     while (at < conf->n_members && conf->members[at].id < member.id)
@@ -82,6 +87,8 @@ static enum km_err each_hsm(void *target, const char *name, const char *value,
      .kind = KM_CONF_STRING, \
      .offset = AT(name),     \
      .is_required = true}
+#define OPTIONAL_TEXT(name) \
+    {.section = "default", .key = #name, .kind = KM_CONF_STRING, .offset = AT(name)}
 #define PATH(name)         \
     {.section = "default", \
      .key = #name,         \
@@ -117,10 +124,9 @@ static const struct km_conf_row rows[] = {
     TEXT(zone),
     TEXT(address),
     TEXT(peer_address),
-    {.section = "default",
-     .key = "http_address",
-     .kind = KM_CONF_STRING,
-     .offset = AT(http_address)},
+    OPTIONAL_TEXT(listen_address),
+    OPTIONAL_TEXT(peer_listen_address),
+    OPTIONAL_TEXT(http_address),
     PATH(data_dir),
     {.section = "default",
      .key = "watermark_dir",
@@ -130,10 +136,7 @@ static const struct km_conf_row rows[] = {
     PATH(key),
     PATH(ca),
     TEXT(master_key),
-    {.section = "default",
-     .key = "next_master_key",
-     .kind = KM_CONF_STRING,
-     .offset = AT(next_master_key)},
+    OPTIONAL_TEXT(next_master_key),
     {.section = "default",
      .key = "log",
      .kind = KM_CONF_STRING,
@@ -207,6 +210,39 @@ static bool is_log_target(const char *log)
            log[0] == '/';
 }
 
+static enum km_err check_addresses(const struct km_server_conf *conf, struct km_error *error)
+{
+    const struct {
+        const char *key;
+        const char *value;
+        bool is_advertised;
+    } addresses[] = {
+        {"address", conf->address, true},
+        {"peer_address", conf->peer_address, true},
+        {"listen_address", conf->listen_address, false},
+        {"peer_listen_address", conf->peer_listen_address, false},
+    };
+
+    for (size_t i = 0; i < sizeof(addresses) / sizeof(addresses[0]); i++) {
+        if (!km_is_address(addresses[i].value))
+            return fail_key(addresses[i].key, KM_ADDRESS_SYNTAX, error);
+        if (addresses[i].is_advertised && km_is_wildcard_address(addresses[i].value))
+            return fail_key(addresses[i].key, NO_WILDCARD, error);
+    }
+
+    if (!strcmp(conf->address, conf->peer_address))
+        return fail_key("peer_address", "a value different from address", error);
+    if (!strcmp(conf->listen_address, conf->peer_listen_address))
+        return fail_key("peer_listen_address", "a value different from listen_address", error);
+
+    if (conf->http_address && !km_is_address(conf->http_address))
+        return fail_key("http_address", KM_ADDRESS_SYNTAX, error);
+    if (conf->http_address && km_is_wildcard_address(conf->http_address))
+        return fail_key("http_address", "a loopback address, such as 127.0.0.1:7161", error);
+
+    return KM_OK;
+}
+
 static enum km_err check_settings(const struct km_server_conf *conf, struct km_error *error)
 {
     if (!km_is_name(conf->cluster))
@@ -216,14 +252,8 @@ static enum km_err check_settings(const struct km_server_conf *conf, struct km_e
     if (!km_is_name(conf->zone))
         return fail_key("zone", KM_NAME_SYNTAX, error);
 
-    if (!km_is_address(conf->address))
-        return fail_key("address", "<host>:<port>", error);
-    if (!km_is_address(conf->peer_address))
-        return fail_key("peer_address", "<host>:<port>", error);
-    if (conf->http_address && !km_is_address(conf->http_address))
-        return fail_key("http_address", "<host>:<port>", error);
-    if (!strcmp(conf->address, conf->peer_address))
-        return fail_key("peer_address", "a value different from address", error);
+    if (check_addresses(conf, error) != KM_OK)
+        return KM_ERR_CONF;
 
     if (!is_log_target(conf->log))
         return fail_key("log", "stderr, syslog, none or an absolute file name", error);
@@ -256,13 +286,19 @@ static char *with_suffix(const char *path, const char *suffix)
 }
 
 /* Returns false if memory runs out. */
-static bool set_default_paths(struct km_server_conf *conf)
+static bool set_defaults(struct km_server_conf *conf)
 {
     if (!conf->watermark_dir)
         conf->watermark_dir = with_suffix(conf->data_dir, "-mark");
     if (!conf->next_master_key)
         conf->next_master_key = with_suffix(conf->master_key, ".next");
-    return conf->watermark_dir && conf->next_master_key;
+    if (!conf->listen_address)
+        conf->listen_address = strdup(conf->address);
+    if (!conf->peer_listen_address)
+        conf->peer_listen_address = strdup(conf->peer_address);
+
+    return conf->watermark_dir && conf->next_master_key && conf->listen_address &&
+           conf->peer_listen_address;
 }
 
 /* Copies the paths that are not NULL. Returns false if memory runs out. */
@@ -312,7 +348,7 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
     km_error_set(error, "%s", km_err_text(err));
     if (ret->access && ret->key_separation && ret->placement)
         err = km_conf_read(path, rows, ret, error);
-    if (!err && !(set_default_paths(ret) && list_protected_paths(path, ret)))
+    if (!err && !(set_defaults(ret) && list_protected_paths(path, ret)))
         err = KM_ERR_NOMEM;
     if (!err)
         err = validate(path, ret, error);

@@ -16,8 +16,10 @@ struct km_server_conf {
     char *cluster;
     char *name;
     char *zone;
-    char *address;
+    char *address; /* these two are advertised */
     char *peer_address;
+    char *listen_address; /* these two are never NULL */
+    char *peer_listen_address;
     char *http_address; /* NULL: none */
     char *data_dir;
     char *watermark_dir;

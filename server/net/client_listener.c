@@ -492,7 +492,7 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
 
     /* The client reconnects, and its certificate is then verified again. */
     if (km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
-        peer->not_after < (long long)time(NULL)) {
+        peer->not_after < km_certificate_time_s()) {
         close_connection(conn);
         return;
     }

@@ -37,6 +37,10 @@
 #define THREADS_MAX 32
 #define BACKLOG_PER_THREAD 32 /* waiting pipes at which the listener counts as backlogged */
 
+#define NOT_LOCAL_REMEDY                                                    \
+    "; if this machine does not have that address, set listen_address and " \
+    "peer_listen_address"
+
 struct km_listener {
     struct km_listener_conf conf; /* without its strings */
     struct km_pipe_events events;
@@ -578,11 +582,12 @@ static bool start_listening(struct km_listener *listener, const char *address,
     if (rv == 0)
         rv = nng_stream_listener_listen(listener->stream_listener);
     if (rv != 0) {
-        km_error_set(error, "%s: cannot listen: %s", address, nng_strerror(rv));
+        km_error_set(error, "%s: cannot listen: %s%s", address, nng_strerror(rv),
+                     rv == NNG_EADDRINVAL ? NOT_LOCAL_REMEDY : "");
         return false;
     }
 
-    km_nng_raise_backlog(listener->stream_listener);
+    km_nng_tune_listener(listener->stream_listener);
     return true;
 }
 

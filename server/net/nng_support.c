@@ -11,6 +11,7 @@
 #include <fcntl.h>
 #include <netdb.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,6 +23,11 @@
 #else
 #define IGNORE_LEAK(pointer) (void)(pointer)
 #endif
+
+/* An idle connection is probed often enough to stay in the tables of firewalls and NAT. */
+#define KEEPALIVE_IDLE_S 30
+#define KEEPALIVE_INTERVAL_S 10
+#define UNANSWERED_MAX_MS 60000
 
 int km_nng_init(void)
 {
@@ -134,7 +140,12 @@ static int duplicate_socket(const nng_sockaddr *local, const nng_sockaddr *remot
 
 /* --- workarounds */
 
-void km_nng_raise_backlog(nng_stream_listener *listener)
+static void set_tcp_option(int fd, int option, int value)
+{
+    (void)setsockopt(fd, IPPROTO_TCP, option, &value, sizeof(value));
+}
+
+void km_nng_tune_listener(nng_stream_listener *listener)
 {
     nng_sockaddr local = {0};
 
@@ -146,6 +157,11 @@ void km_nng_raise_backlog(nng_stream_listener *listener)
         return;
 
     (void)listen(fd, SOMAXCONN);
+
+    /* Accepted connections inherit these. */
+    set_tcp_option(fd, TCP_KEEPIDLE, KEEPALIVE_IDLE_S);
+    set_tcp_option(fd, TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S);
+    set_tcp_option(fd, TCP_USER_TIMEOUT, UNANSWERED_MAX_MS);
     close(fd);
 }
 

@@ -24,9 +24,11 @@ bool km_nng_url(const struct sockaddr *address, char ret[KM_NNG_URL_MAX]);
 /* Converts an IPv4 or IPv6 address. Any other address becomes AF_UNSPEC. */
 void km_nng_to_sockaddr(const nng_sockaddr *address, struct sockaddr_storage *ret);
 
-/* Raises the accept backlog of a listening TCP listener from nng's fixed 128 to SOMAXCONN, so that
- * the kernel does not drop connections when many clients connect at once. Best effort. */
-void km_nng_raise_backlog(nng_stream_listener *listener);
+/* Sets what nng has no options for, on a listening TCP listener with NNG_OPT_TCP_KEEPALIVE. Raises
+ * the accept backlog from 128 to SOMAXCONN, so that the kernel does not drop connections when many
+ * clients connect at once. Makes a connection fail once the other end has acknowledged nothing for
+ * a minute, instead of two hours. Best effort. */
+void km_nng_tune_listener(nng_stream_listener *listener);
 
 /* Call this during NNG_PIPE_EV_REM_POST if the dialer's socket is going to be closed. */
 void km_nng_prevent_reconnect(nng_dialer dialer);

@@ -132,7 +132,7 @@ static void on_tick(void *arg)
     for (struct inbound *conn = peers->inbound; conn; conn = conn->next) {
         int64_t age = now - conn->opened_ms;
         if ((!conn->is_member && age > HANDSHAKE_MS) || age > KM_CHANNEL_AGE_MAX_S * 1000ll ||
-            (conn->not_after && conn->not_after < (long long)time(NULL)))
+            (conn->not_after && conn->not_after < km_certificate_time_s()))
             inbound_close(conn);
     }
 

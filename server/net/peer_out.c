@@ -4,6 +4,10 @@
  * Queued messages are sent as a length-prefixed stream, one frame at a time. A queue is limited
  * in bytes and is discarded when its connection ends. Everything here runs on the event loop
  * thread.
+ *
+ * A member has one or two routes: the address in this server's configuration, if that differs, and
+ * the advertised one. Each attempt to connect takes the next socket address of these routes. After
+ * a connection is lost, the address that worked is tried first.
  */
 #include "server/net/peers_private.h"
 
@@ -11,6 +15,7 @@
 #include "common/util/log.h"
 #include "common/wire/sp.h"
 #include "server/net/dialer.h"
+#include "server/net/lookup.h"
 #include "server/util/bytes.h"
 
 #include <stdio.h>
@@ -25,9 +30,9 @@
 #define LOADED_BYTES (128 * 1024)
 
 #define REPORT_MS 700 /* an attempt to connect that takes longer is reported */
-#define CONNECT_MS                                                                \
-    1700 /* after this a new attempt starts, since TCP's retransmissions back off \
-          */
+
+/* After this long a new attempt starts, since TCP's retransmissions back off. */
+#define CONNECT_MS 1700
 
 /* The delay between attempts doubles up to a maximum, which is higher after a refusal. */
 #define RETRY_MIN_MS 20u
@@ -44,10 +49,10 @@ struct queued_message {
     uint8_t data[];
 };
 
-/* A host name lookup. It cannot be canceled, so it may outlive its peer. */
-struct lookup {
-    uv_getaddrinfo_t request;
-    struct outbound *peer; /* NULL if the peer has been removed */
+struct route {
+    char address[256];
+    struct km_lookup *lookup;
+    char last_reason[KM_LINK_REASON_MAX];
 };
 
 struct outbound {
@@ -55,16 +60,17 @@ struct outbound {
     struct peers *owner;
     uint64_t id;
     char name[KM_NAME_MAX + 1];
-    char address[256];
+
+    struct route routes[2]; /* the advertised address is the last */
+    unsigned n_routes;
+    struct route *route;    /* the one in use */
+    unsigned address_index; /* which of its socket addresses is in use */
 
     uv_timer_t retry_timer;
-    struct lookup *lookup;    /* NULL if none is in progress */
     struct km_dialer *dialer; /* NULL between attempts */
     unsigned refs;            /* one for the timer, one for the dialer */
     bool is_removed;
-    unsigned address_index; /* which of the host name's addresses to try */
     unsigned retry_ms;
-    char last_reason[KM_LINK_REASON_MAX];
 
     /* The states follow in this order. A failure in any of them leads back to CONNECTING. */
     enum {
@@ -89,28 +95,33 @@ struct outbound {
     size_t queued; /* bytes */
 };
 
-/* Also reported while a lookup is slow, since it can take half a minute to fail. */
-static const char lookup_failed[] =
-    "cannot resolve the host name; check the address and the name service";
-
 static void dial(uv_timer_t *retry_timer);
+
+static void peer_free(struct outbound *peer)
+{
+    for (unsigned i = 0; peer && i < peer->n_routes; i++)
+        km_lookup_free(peer->routes[i].lookup);
+    free(peer);
+}
 
 static void unref(struct outbound *peer)
 {
     if (--peer->refs > 0)
         return;
     km_peers_unref(peer->owner);
-    free(peer);
+    peer_free(peer);
 }
 
-/* Logs and reports `reason`, unless it repeats the previous one. */
+/* Logs and reports `reason`, unless it repeats the previous one of the current route. */
 static void report_error(struct outbound *peer, const char *reason)
 {
-    if (!strcmp(reason, peer->last_reason))
+    struct route *route = peer->route;
+
+    if (!strcmp(reason, route->last_reason))
         return;
 
-    snprintf(peer->last_reason, sizeof(peer->last_reason), "%s", reason);
-    km_log(KM_LOG_WARN, "peer %s at %s: %s", peer->name, peer->address, reason);
+    snprintf(route->last_reason, sizeof(route->last_reason), "%s", reason);
+    km_log(KM_LOG_WARN, "peer %s at %s: %s", peer->name, route->address, reason);
     km_peers_notify_error(peer->owner, peer->id, reason);
 }
 
@@ -184,10 +195,11 @@ static void mark_down(struct outbound *peer)
 
     peer->state = CONNECTING;
     if (was_up) {
-        km_log(KM_LOG_INFO, "peer %s at %s: connection lost", peer->name, peer->address);
+        km_log(KM_LOG_INFO, "peer %s at %s: connection lost", peer->name, peer->route->address);
         km_peers_notify_state(peer->owner, peer->id, false /* is_up */);
     }
 }
+
 static void on_disconnected(void *arg)
 {
     struct outbound *peer = arg;
@@ -323,8 +335,10 @@ static bool on_reply(void *arg, const uint8_t *in, size_t in_len)
 
         peer->state = UP;
         peer->retry_ms = 0;
-        peer->last_reason[0] = '\0';
-        km_log(KM_LOG_INFO, "peer %s at %s: connected", peer->name, peer->address);
+        for (unsigned i = 0; i < peer->n_routes; i++)
+            peer->routes[i].last_reason[0] = '\0';
+
+        km_log(KM_LOG_INFO, "peer %s at %s: connected", peer->name, peer->route->address);
         km_peers_notify_state(peer->owner, peer->id, true /* is_up */);
         return true;
     }
@@ -384,70 +398,36 @@ static void connect_to(struct outbound *peer, const struct sockaddr *address)
     peer->refs++;
 }
 
-static void retry_lookup_later(struct outbound *peer)
-{
-    report_error(peer, lookup_failed);
-    (void)uv_timer_start(&peer->retry_timer, dial, RETRY_REFUSED_MAX_MS, 0);
-}
-
-/* `found` is NULL if the lookup failed. Its addresses are tried in turn, one per attempt. */
-static void on_looked_up(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
-{
-    struct lookup *lookup = request->data;
-    struct outbound *peer = lookup->peer;
-    const struct addrinfo *a = found;
-
-    (void)status;
-    free(lookup);
-    if (peer) {
-        peer->lookup = NULL;
-        for (unsigned i = 0; i < peer->address_index && a; i++)
-            a = a->ai_next;
-        if (!a) {
-            peer->address_index = 0;
-            a = found;
-        }
-
-        if (a)
-            connect_to(peer, a->ai_addr);
-        else
-            retry_lookup_later(peer);
-    }
-
-    uv_freeaddrinfo(found);
-}
-
 static void dial(uv_timer_t *retry_timer)
 {
     struct outbound *peer = retry_timer->data;
-    static const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
-    char host[256] = "";
-    const char *port = "";
-    struct sockaddr_storage numeric;
+    struct sockaddr_storage address;
 
-    peer->attempt_started_ms = km_boot_ms();
+    /* The first route may come up twice, if only its later addresses have been tried. */
+    for (unsigned i = 0; i <= peer->n_routes; i++) {
+        struct km_lookup *lookup = peer->route->lookup;
 
-    /* An invalid address leaves the host empty, and the lookup then fails. */
-    (void)km_address_split(peer->address, host, sizeof(host), &port);
-    if (uv_ip4_addr(host, atoi(port), (struct sockaddr_in *)&numeric) == 0 ||
-        uv_ip6_addr(host, atoi(port), (struct sockaddr_in6 *)&numeric) == 0) {
-        connect_to(peer, (struct sockaddr *)&numeric);
-        return;
-    }
-
-    struct lookup *lookup = calloc(1, sizeof(*lookup));
-    peer->lookup = lookup;
-    if (lookup) {
-        lookup->peer = peer;
-        lookup->request.data = lookup;
-        if (uv_getaddrinfo(peer->owner->loop, &lookup->request, on_looked_up, host, port, &hints) ==
-            0)
+        km_lookup_refresh(lookup);
+        if (km_lookup_is_pending(lookup, REPORT_MS)) {
+            (void)uv_timer_start(retry_timer, dial, RETRY_MIN_MS, 0);
             return;
+        }
+
+        if (km_lookup_get(lookup, peer->address_index, &address)) {
+            connect_to(peer, (struct sockaddr *)&address);
+            return;
+        }
+
+        if (peer->address_index == 0)
+            report_error(peer,
+                         "cannot resolve the host name; check the address and the name service");
+
+        peer->address_index = 0;
+        if (++peer->route == peer->routes + peer->n_routes)
+            peer->route = peer->routes;
     }
 
-    free(lookup);
-    peer->lookup = NULL;
-    retry_lookup_later(peer);
+    (void)uv_timer_start(retry_timer, dial, RETRY_MAX_MS, 0);
 }
 
 /* --- members */
@@ -462,17 +442,37 @@ static void on_timer_closed(uv_handle_t *timer)
 static void remove_peer(struct outbound *peer)
 {
     peer->is_removed = true;
-    if (peer->lookup)
-        peer->lookup->peer = NULL;
     disconnect(peer);
     uv_close((uv_handle_t *)&peer->retry_timer, on_timer_closed);
+}
+
+/* Returns false if memory is short. */
+static bool add_route(struct outbound *peer, const char *address)
+{
+    struct route *route = &peer->routes[peer->n_routes++];
+
+    snprintf(route->address, sizeof(route->address), "%s", address);
+    route->lookup = km_lookup_new(address);
+    return route->lookup != NULL;
+}
+
+static bool add_routes(struct outbound *peer, const struct km_link_member *member)
+{
+    const char *configured = member->configured_address;
+
+    if (configured && strcmp(configured, member->address) != 0 && !add_route(peer, configured))
+        return false;
+
+    peer->route = peer->routes;
+    return add_route(peer, member->address);
 }
 
 static struct outbound *peer_new(struct peers *peers, const struct km_link_member *member)
 {
     struct outbound *peer = calloc(1, sizeof(*peer));
-    if (!peer) {
+    if (!peer || !add_routes(peer, member)) {
         km_log(KM_LOG_ERROR, "peer %s at %s: out of memory", member->name, member->address);
+        peer_free(peer);
         return NULL;
     }
 
@@ -480,7 +480,6 @@ static struct outbound *peer_new(struct peers *peers, const struct km_link_membe
     peer->id = member->id;
     peer->tail = &peer->head;
     snprintf(peer->name, sizeof(peer->name), "%s", member->name);
-    snprintf(peer->address, sizeof(peer->address), "%s", member->address);
     (void)uv_timer_init(peers->loop, &peer->retry_timer);
     peer->retry_timer.data = peer;
     peer->refs = 1;
@@ -504,7 +503,7 @@ static bool is_listed(const struct outbound *peer, const struct km_link_member *
 {
     for (size_t i = 0; i < n; i++)
         if (members[i].id == peer->id && strcmp(members[i].name, peer->name) == 0 &&
-            strcmp(members[i].address, peer->address) == 0)
+            strcmp(members[i].address, peer->routes[peer->n_routes - 1].address) == 0)
             return true;
 
     return false;
@@ -557,6 +556,7 @@ static unsigned reply_timeout_ms(struct outbound *peer, int64_t now)
                      now < km_inbound_last_received_ms(peer->owner, peer->id) + PING_TIMEOUT_MS;
     return is_loaded ? PING_TIMEOUT_LOADED_MS : PING_TIMEOUT_MS;
 }
+
 static void tick(struct outbound *peer, int64_t now)
 {
     if (peer->state == CONNECTING) {
@@ -564,9 +564,7 @@ static void tick(struct outbound *peer, int64_t now)
 
         if (elapsed_ms > CONNECT_MS)
             disconnect(peer);
-        if (elapsed_ms > REPORT_MS && peer->lookup)
-            report_error(peer, lookup_failed);
-        else if (elapsed_ms > REPORT_MS && peer->dialer)
+        if (elapsed_ms > REPORT_MS && peer->dialer)
             report_error(peer, "cannot connect; check that keymootd is running at this address");
         return;
     }

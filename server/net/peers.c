@@ -263,7 +263,7 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
 
     enum km_err err = km_inbound_open(peers, address, &cause);
     if (err != KM_OK) {
-        km_error_set(error, "peer_address %s", cause.reason);
+        km_error_set(error, "peer address %s", cause.reason);
         fini(peers);
         return err;
     }

@@ -26,11 +26,14 @@ struct km_link;
 struct km_link_member {
     uint64_t id;
     const char *name;    /* spiffe://<cluster>/server/<name> */
-    const char *address; /* host:port of its peer listener */
+    const char *address; /* its advertised peer address, as host:port */
 
     /* The public key (KM_MEMBER_KEY_LEN bytes) that the member must prove, or NULL if none is
      * recorded yet. */
     const uint8_t *member_key;
+
+    /* Its peer address in this server's configuration, which is tried first, or NULL. */
+    const char *configured_address;
 };
 
 /* Identifies a cluster's log. An all-zero field is not known yet and matches any value. */

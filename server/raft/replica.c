@@ -478,6 +478,7 @@ void km_replica_on_tick(void *arg)
     km_lease_tick(&replica->lease, km_replica_now_us(replica));
     km_replica_advance(replica);
     km_replica_check_removed(replica);
+    km_member_keys_check_address(replica);
     km_replica_publish(replica);
     km_replica_log_quorum_change(replica);
 }
@@ -488,7 +489,7 @@ static void free_replica(struct km_replica *replica)
     pthread_mutex_destroy(&replica->lock);
     free(replica->raft);
     free(replica->self_address);
-    free(replica->joining_peers);
+    free(replica->configured_peers);
     kml__cluster_state__free_unpacked(replica->keys.cluster, NULL);
     raft_configuration_close(&replica->learned);
     free(replica);
@@ -523,15 +524,15 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     replica->conf.snapshot_trailing = conf->snapshot_trailing != 0 ? conf->snapshot_trailing : 8192;
     replica->raft = km_raft_new();
     replica->self_address = strdup(conf->self_address);
-    replica->joining_peers = calloc(conf->n_peers + 1, sizeof(*replica->joining_peers));
+    replica->configured_peers = calloc(conf->n_peers + 1, sizeof(*replica->configured_peers));
     err = KM_ERR_NOMEM;
-    if (!replica->raft || !replica->self_address || !replica->joining_peers)
+    if (!replica->raft || !replica->self_address || !replica->configured_peers)
         goto out;
 
     for (size_t i = 0; i < conf->n_peers; i++)
-        replica->joining_peers[i] = conf->peers[i];
+        replica->configured_peers[i] = conf->peers[i];
     replica->conf.self_address = replica->self_address;
-    replica->conf.peers = replica->joining_peers;
+    replica->conf.peers = replica->configured_peers;
     replica->platform = platform;
     replica->disk = disk;
     replica->link = link;

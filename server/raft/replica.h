@@ -48,7 +48,8 @@ struct km_replica_conf {
     /* Set on the first start after bootstrap, when this server cannot have voted yet. */
     bool skip_boot_wait;
 
-    /* The servers that a joining server accepts until it appears in a configuration. */
+    /* The [members] of server.conf. Their peer addresses are tried before the advertised ones, and
+     * a joining server accepts them until it appears in a configuration. */
     const struct km_member *peers;
     size_t n_peers;
 
@@ -214,8 +215,12 @@ struct km_replica_status {
 void km_replica_status(struct km_replica *replica, struct km_replica_status *ret,
                        struct km_member *ret_members, size_t max);
 
-/* [any] Returns a number that changes with the committed members, the revocation notices and the
- * history. */
+/* [any] Returns the entry of km_replica_conf.peers with the id and name of `member`, or NULL. */
+const struct km_member *km_replica_configured_member(const struct km_replica *replica,
+                                                     const struct km_member *member);
+
+/* [any] Returns a number that changes with the committed members, their addresses, the revocation
+ * notices and the history. */
 uint64_t km_replica_members_version(const struct km_replica *replica);
 
 /* [any] Returns the first 8 bytes of the history id, little endian, or 0 if it is not known yet.

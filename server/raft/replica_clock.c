@@ -11,6 +11,7 @@
  */
 #include "server/raft/replica_private.h"
 
+#include "common/util/clock.h"
 #include "common/util/log.h"
 
 #include <inttypes.h>
@@ -46,7 +47,7 @@ static struct group group_from(const uint64_t *clocks, size_t n)
     return (struct group){size, clocks[(size - 1) / 2]};
 }
 
-static uint64_t choose_time(uint64_t *clocks, size_t n, uint64_t log_ms)
+static struct group choose_group(uint64_t *clocks, size_t n, uint64_t log_ms)
 {
     struct group best = {0};
 
@@ -59,7 +60,7 @@ static uint64_t choose_time(uint64_t *clocks, size_t n, uint64_t log_ms)
             best = group;
     }
 
-    return best.median_ms;
+    return best;
 }
 
 static void check_local_clock(struct km_replica *replica, uint64_t own_ms, uint64_t cluster_ms)
@@ -92,10 +93,15 @@ void km_replica_update_clock(struct km_replica *replica)
         if (km_replica_has_heard(replica, &replica->peers[i], SAMPLE_AGE_MAX_US))
             clocks[n++] = boot_ms + replica->peers[i].clock_offset_ms;
 
+    struct group agreed = choose_group(clocks, n, km_store_time_ms(replica->store));
+
+    /* A server whose clock jumps beyond the certificates' validity stays connected, so that it can
+     * hand over leadership and report the cause. One member alone never sets the time for TLS. */
+    km_certificate_time_set(agreed.size > 1 ? agreed.median_ms : 0);
+
     /* A partitioned server serves until its lease expires. It keeps the last agreed time. */
     if (n > 1 || raft_state(replica->raft) == RAFT_LEADER || !replica->is_started)
-        atomic_store(&replica->clock_offset_ms,
-                     choose_time(clocks, n, km_store_time_ms(replica->store)) - boot_ms);
+        atomic_store(&replica->clock_offset_ms, agreed.median_ms - boot_ms);
 
     /* A tie between clocks cannot be resolved until the log has been applied. */
     if (km_lease_was_granted(&replica->lease))

@@ -9,6 +9,7 @@
  */
 #include "server/raft/replica_private.h"
 
+#include "common/util/log.h"
 #include "common/wire/revocation.h"
 #include "server/raft/io_private.h"
 #include "server/util/bytes.h"
@@ -59,7 +60,6 @@ void km_member_keys_get_tls(struct km_replica *replica, uint64_t id, uint8_t ret
 static void install(struct km_replica *replica, Kml__ClusterState *cluster)
 {
     struct km_link_history history = {0};
-    uint64_t n_notices = 0;
 
     pthread_mutex_lock(&replica->lock);
     kml__cluster_state__free_unpacked(replica->keys.cluster, NULL);
@@ -70,7 +70,6 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
     for (size_t i = 0; i < cluster->n_servers; i++) {
         const Kml__ServerRecord *record = cluster->servers[i];
 
-        n_notices += record->notice.len > 0;
         if (record->is_removed && km_revoke(record->name, record->tls_keys) != KM_OK)
             km_replica_fatal(replica, "out of memory for revoked keys");
     }
@@ -86,7 +85,6 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
 
     struct km_reader id = {history.id, KM_HISTORY_LEN, false};
     atomic_store(&replica->keys.history_tag, km_get_uint(&id, 8));
-    atomic_store(&replica->keys.n_notices, n_notices);
     if (replica->link->ops->set_history)
         replica->link->ops->set_history(replica->link, &history);
 }
@@ -138,6 +136,7 @@ void km_member_keys_refresh(struct km_replica *replica)
     replica->keys.version = version;
     install(replica, km_store_cluster(replica->store));
     km_replica_link_members(replica);
+    km_replica_publish(replica);
 
     const uint8_t *bound = km_member_keys_get(replica, replica->conf.id);
     if (bound && get_keys(replica, replica->conf.id, &own) &&
@@ -146,6 +145,28 @@ void km_member_keys_refresh(struct km_replica *replica)
             replica,
             "raft/member.key is not the key that this server's id is bound to; use `keymoot "
             "cluster replace`, or `keymoot recover` if this is the only server");
+}
+
+void km_member_keys_check_address(struct km_replica *replica)
+{
+    const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, replica->conf.id);
+    struct km_member advertised;
+    struct km_member own;
+
+    if (!record || !km_replica_has_lease(replica) || replica->keys.is_address_mismatch_logged)
+        return;
+    if (km_member_unpack(record->address, &advertised) != KM_OK ||
+        km_member_unpack(replica->conf.self_address, &own) != KM_OK)
+        return;
+    if (!strcmp(advertised.address, own.address) &&
+        !strcmp(advertised.peer_address, own.peer_address))
+        return;
+
+    km_log(KM_LOG_WARN,
+           "the cluster advertises this server at %s and %s, but server.conf has %s and %s; "
+           "correct server.conf, or run `keymoot cluster move`",
+           advertised.address, advertised.peer_address, own.address, own.peer_address);
+    replica->keys.is_address_mismatch_logged = true;
 }
 
 /* --- the leader --- */

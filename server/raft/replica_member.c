@@ -200,6 +200,14 @@ static int role_after(enum km_member_operation operation)
     return operation == KM_MEMBER_ADD || operation == KM_MEMBER_PROMOTE ? RAFT_VOTER : RAFT_STANDBY;
 }
 
+static bool has_same_address(const struct km_member_change *change,
+                             const struct raft_server *server)
+{
+    const Kml__ClusterState *cluster = change->replica->keys.cluster;
+
+    return strcmp(km_server_address(cluster, server->id, server->address), change->address) == 0;
+}
+
 static void run_next_step(struct km_member_change *change, uint64_t now_us)
 {
     struct km_replica *replica = change->replica;
@@ -252,10 +260,8 @@ static void run_next_step(struct km_member_change *change, uint64_t now_us)
 
         rv = raft_add(raft, &change->change, change->id, change->address, on_changed);
     } else if (is_addition(change->operation) &&
-               (server->role == RAFT_VOTER || strcmp(server->address, change->address) != 0)) {
-        finish(change, has_started && strcmp(server->address, change->address) == 0
-                           ? KM_OK
-                           : KM_ERR_EXISTS);
+               (server->role == RAFT_VOTER || !has_same_address(change, server))) {
+        finish(change, has_started && has_same_address(change, server) ? KM_OK : KM_ERR_EXISTS);
         return;
     } else if (server->role == role_after(change->operation)) {
         finish(change, KM_OK);

@@ -114,14 +114,16 @@ static void add_peers(struct km_replica *replica, const struct raft_configuratio
         if (!peer)
             continue;
 
+        const char *address = km_server_address(replica->keys.cluster, server->id, server->address);
+
         /* Stop connecting to a replaced server with the same address. Two connections to one
          * server would displace each other. */
         for (size_t j = 0; j < replica->n_peers; j++)
-            if (strcmp(replica->peers[j].address, server->address) == 0 &&
+            if (strcmp(replica->peers[j].address, address) == 0 &&
                 replica->peers[j].id != server->id)
                 replica->peers[j].address[0] = 0;
 
-        snprintf(peer->address, sizeof(peer->address), "%s", server->address);
+        snprintf(peer->address, sizeof(peer->address), "%s", address);
         peer->removal_notice_until_us = 0;
     }
 }
@@ -169,6 +171,42 @@ static void update_peers(struct km_replica *replica, uint64_t now_us)
     replica->n_peers = kept;
 }
 
+const struct km_member *km_replica_configured_member(const struct km_replica *replica,
+                                                     const struct km_member *member)
+{
+    for (size_t i = 0; i < replica->conf.n_peers; i++) {
+        const struct km_member *configured = &replica->conf.peers[i];
+
+        if (configured->id == member->id && strcmp(configured->name, member->name) == 0)
+            return configured;
+    }
+
+    return NULL;
+}
+
+/* The result borrows from `member`. */
+static struct km_link_member link_member_of(const struct km_replica *replica,
+                                            const struct km_member *member)
+{
+    const struct km_member *configured = km_replica_configured_member(replica, member);
+
+    return (struct km_link_member){
+        .id = member->id,
+        .name = member->name,
+        .address = member->peer_address,
+        .member_key = km_member_keys_get(replica, member->id),
+        .configured_address = configured ? configured->peer_address : NULL,
+    };
+}
+
+static bool is_linked(const struct km_link_member *linked, size_t n, uint64_t id)
+{
+    for (size_t i = 0; i < n; i++)
+        if (linked[i].id == id)
+            return true;
+    return false;
+}
+
 static void update_link(struct km_replica *replica)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
@@ -177,25 +215,22 @@ static void update_link(struct km_replica *replica)
     struct km_link_member linked[KM_REPLICA_PEERS_MAX];
     size_t n = 0;
 
-    /* A joining server also connects to the peers from its configuration file. */
-    for (size_t i = 0; i < replica->conf.n_peers && !is_member && n < KM_REPLICA_PEERS_MAX; i++)
-        if (replica->conf.peers[i].id != replica->conf.id &&
-            !configuration_has(configuration, replica->conf.peers[i].id)) {
-            members[n] = replica->conf.peers[i];
-            linked[n] =
-                (struct km_link_member){members[n].id, members[n].name, members[n].peer_address,
-                                        km_member_keys_get(replica, members[n].id)};
-            n++;
-        }
-
     for (size_t i = 0; i < replica->n_peers && n < KM_REPLICA_PEERS_MAX; i++)
         if (replica->peers[i].address[0] != 0 &&
             km_member_unpack(replica->peers[i].address, &members[n]) == KM_OK) {
-            linked[n] = (struct km_link_member){replica->peers[i].id, members[n].name,
-                                                members[n].peer_address,
-                                                km_member_keys_get(replica, replica->peers[i].id)};
+            members[n].id = replica->peers[i].id;
+            linked[n] = link_member_of(replica, &members[n]);
             n++;
         }
+
+    /* A joining server also connects to the peers from its configuration file. */
+    for (size_t i = 0; i < replica->conf.n_peers && !is_member && n < KM_REPLICA_PEERS_MAX; i++) {
+        const struct km_member *configured = &replica->conf.peers[i];
+
+        if (configured->id != replica->conf.id && !is_linked(linked, n, configured->id) &&
+            !configuration_has(configuration, configured->id))
+            linked[n++] = link_member_of(replica, configured);
+    }
 
     if (n > 0 || configuration->n > 0)
         replica->link->ops->set_members(replica->link, linked, n);

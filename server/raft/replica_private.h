@@ -192,7 +192,7 @@ struct km_erasure {
 struct km_replica {
     struct km_replica_conf conf;
     char *self_address;
-    struct km_member *joining_peers;
+    struct km_member *configured_peers;
     struct km_platform *platform;
     struct km_disk *disk;
     struct km_link *link;
@@ -227,8 +227,9 @@ struct km_replica {
     struct km_lease lease;
     _Atomic uint64_t applied;
     _Atomic uint64_t members_index;
-    _Atomic bool is_leader; /* and a barrier of its term has been applied */
-    uint64_t incarnation;   /* random; identifies this run of the process */
+    _Atomic uint64_t n_announcements; /* revocation notices and moves */
+    _Atomic bool is_leader;           /* and a barrier of its term has been applied */
+    uint64_t incarnation;             /* random; identifies this run of the process */
 
     /* The sequence number of the last message sent. It is shared by all peers, because a new
      * server may have received messages meant for the server whose name and address it took
@@ -266,7 +267,7 @@ struct km_replica {
         uint64_t version;       /* km_store_cluster_version of `cluster` */
         uint64_t next_check_us;
         _Atomic uint64_t history_tag;
-        _Atomic uint64_t n_notices;
+        bool is_address_mismatch_logged;
     } keys;
 
     /* the last watermark of each peer */
@@ -379,6 +380,9 @@ void km_member_keys_init(struct km_replica *replica, const struct km_disk_state 
 
 /* Passes changes in the store on to the link. */
 void km_member_keys_refresh(struct km_replica *replica);
+
+/* Logs once if the cluster advertises this server at other addresses than it is configured for. */
+void km_member_keys_check_address(struct km_replica *replica);
 
 /* Leader: submits the next missing key binding or revocation. */
 void km_member_keys_run(struct km_replica *replica);

@@ -88,6 +88,15 @@ static uint32_t round_trip_us(const struct km_replica_peer *peer)
     return shortest_us;
 }
 
+static uint64_t count_announcements(const Kml__ClusterState *cluster)
+{
+    uint64_t n = 0;
+
+    for (size_t i = 0; i < cluster->n_servers; i++)
+        n += (cluster->servers[i]->notice.len > 0) + (uint64_t)cluster->servers[i]->n_moves;
+    return n;
+}
+
 void km_replica_publish(struct km_replica *replica)
 {
     struct km_replica_status status = {
@@ -108,8 +117,10 @@ void km_replica_publish(struct km_replica *replica)
         const struct km_replica_peer *peer =
             km_replica_peer(replica, configuration->servers[i].id, false);
         bool is_self = configuration->servers[i].id == replica->conf.id;
+        const char *address = km_server_address(replica->keys.cluster, configuration->servers[i].id,
+                                                configuration->servers[i].address);
 
-        if (km_member_unpack(configuration->servers[i].address, member) != KM_OK)
+        if (km_member_unpack(address, member) != KM_OK)
             continue;
 
         member->id = configuration->servers[i].id;
@@ -136,6 +147,7 @@ void km_replica_publish(struct km_replica *replica)
 
     km_member_keys_get_tls(replica, replica->conf.id, replica->keys.own_tls_key);
     replica->status = status;
+    atomic_store(&replica->n_announcements, count_announcements(replica->keys.cluster));
     pthread_mutex_unlock(&replica->lock);
 }
 
@@ -162,7 +174,7 @@ uint64_t km_replica_history_tag(const struct km_replica *replica)
 uint64_t km_replica_members_version(const struct km_replica *replica)
 {
     return km_replica_history_tag(replica) + atomic_load(&replica->members_index) +
-           atomic_load(&replica->keys.n_notices);
+           atomic_load(&replica->n_announcements);
 }
 
 Kml__ClusterState *km_replica_cluster(struct km_replica *replica, ProtobufCAllocator *allocator)

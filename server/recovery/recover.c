@@ -193,6 +193,34 @@ static bool is_running(const char *address)
     return err == KM_OK;
 }
 
+/* True if `server` answers at its advertised peer address or at the one under [members]. `ret` then
+ * has that address. */
+static bool find_running(const struct recovery *recovery, const struct raft_server *server,
+                         struct km_member *ret)
+{
+    const struct km_server_conf *conf = recovery->conf;
+    Kml__ClusterState *cluster = km_store_cluster(recovery->store);
+    enum km_err err =
+        km_member_unpack(km_server_address(cluster, server->id, server->address), ret);
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    if (err)
+        return false;
+    if (is_running(ret->peer_address))
+        return true;
+
+    for (size_t i = 0; i < conf->n_members; i++) {
+        const struct km_member *configured = &conf->members[i];
+
+        if (configured->id == server->id && strcmp(configured->peer_address, ret->peer_address)) {
+            *ret = *configured;
+            return is_running(ret->peer_address);
+        }
+    }
+
+    return false;
+}
+
 /* A running server may have changes that this one lacks, and the recovery would stop it. */
 static enum km_err check_others_are_stopped(struct recovery *recovery)
 {
@@ -203,8 +231,7 @@ static enum km_err check_others_are_stopped(struct recovery *recovery)
     for (unsigned i = 0; i < members->n; i++) {
         const struct raft_server *server = &members->servers[i];
 
-        if (server->id == recovery->conf->id ||
-            km_member_unpack(server->address, &member) != KM_OK || !is_running(member.peer_address))
+        if (server->id == recovery->conf->id || !find_running(recovery, server, &member))
             continue;
 
         if (!is_allowed)

@@ -68,8 +68,17 @@ void km_peer_checker_free(struct km_peer_checker *checker)
     free(checker);
 }
 
-struct km_client *km_server_client_new(const struct km_server_credentials *conf, const char *name,
-                                       const char *address, unsigned timeout_ms)
+static void add_address(struct km_client_conf *conf, const char *name, const char *address)
+{
+    struct km_client_server *server = &conf->servers[conf->n_servers++];
+
+    snprintf(server->name, sizeof(server->name), "%s", name);
+    snprintf(server->address, sizeof(server->address), "%s", address);
+}
+
+/* `preferred` is another address of the same server, or NULL. */
+static struct km_client *client_new(const struct km_server_credentials *conf, const char *name,
+                                    const char *preferred, const char *address, unsigned timeout_ms)
 {
     struct km_client_conf client = {.timeout_ms = timeout_ms,
                                     .connect_timeout_ms = timeout_ms,
@@ -78,18 +87,24 @@ struct km_client *km_server_client_new(const struct km_server_credentials *conf,
                                     .certificate = strdup(conf->certificate),
                                     .key = strdup(conf->key),
                                     .ca = strdup(conf->ca),
-                                    .is_failure_expected = true,
-                                    .n_servers = 1};
+                                    .is_failure_expected = true};
     struct km_client *ret = NULL;
     struct km_error error = {0};
 
-    snprintf(client.servers[0].name, sizeof(client.servers[0].name), "%s", name);
-    snprintf(client.servers[0].address, sizeof(client.servers[0].address), "%s", address);
+    if (preferred && strcmp(preferred, address) != 0)
+        add_address(&client, name, preferred);
+    add_address(&client, name, address);
 
     bool has_memory = client.cluster && client.certificate && client.key && client.ca;
     if (!has_memory || km_client_new(&client, NULL /* previous */, &ret, &error))
         km_client_conf_fini(&client);
     return ret;
+}
+
+struct km_client *km_server_client_new(const struct km_server_credentials *conf, const char *name,
+                                       const char *address, unsigned timeout_ms)
+{
+    return client_new(conf, name, NULL /* preferred */, address, timeout_ms);
 }
 
 /* The caller holds the lock. Returns NULL if the client cannot be created. */
@@ -99,7 +114,10 @@ static struct peer *add_peer(struct km_peer_checker *checker, const struct km_me
     if (!peer)
         return NULL;
 
-    peer->client = km_server_client_new(&checker->conf, member->name, member->address, REQUEST_MS);
+    const struct km_member *configured = km_replica_configured_member(checker->replica, member);
+
+    peer->client = client_new(&checker->conf, member->name, configured ? configured->address : NULL,
+                              member->address, REQUEST_MS);
     if (!peer->client) {
         free(peer);
         return NULL;

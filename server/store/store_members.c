@@ -149,9 +149,13 @@ bool km_apply_server_bind(struct km_state *state, const Kml__ServerBind *body,
         memcmp(record.member_key.data, body->member_key.data, KM_MEMBER_KEY_LEN) != 0)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the server is bound to another member key");
 
+    if (record.id != body->id)
+        record.n_moves = 0;
+    if (record.n_moves == 0)
+        record.address = body->address;
+
     record.id = body->id;
     record.name = body->name;
-    record.address = body->address;
     record.is_voter = body->is_voter;
     if (has_keys) {
         record.member_key = body->member_key;
@@ -161,6 +165,27 @@ bool km_apply_server_bind(struct km_state *state, const Kml__ServerBind *body,
 
     put_record(state, old, &record);
     return true;
+}
+
+bool km_apply_server_move(struct km_state *state, const Kml__ServerMove *body,
+                          struct km_outcome *ret)
+{
+    const Kml__ServerRecord *old = km_server_record(state->cluster, body->id);
+    if (!old || old->is_removed)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no member has this id");
+
+    Kml__ServerRecord record = *old;
+    record.address = body->address;
+    record.n_moves++;
+    put_record(state, old, &record);
+    return true;
+}
+
+const char *km_server_address(const Kml__ClusterState *cluster, uint64_t id, const char *initial)
+{
+    const Kml__ServerRecord *record = km_server_record(cluster, id);
+
+    return record && record->n_moves > 0 ? record->address : initial;
 }
 
 bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *body,
@@ -246,11 +271,13 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
 
         /* A leader binds servers only after it has applied the history id, and revokes a server
          * only after its removal is committed. These entries can therefore be trusted even if
-         * they never commit. */
+         * they never commit. A move only affects where a member is looked for. */
         if (command->body_case == KML__COMMAND__BODY_HISTORY_BEGIN)
             km_apply_history_begin(state, command->history_begin, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_BIND)
             is_committed |= km_apply_server_bind(state, command->server_bind, &outcome);
+        else if (command->body_case == KML__COMMAND__BODY_SERVER_MOVE)
+            km_apply_server_move(state, command->server_move, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_REVOKE)
             km_apply_server_revoke(state, command->server_revoke, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_NOTICE)

@@ -20,6 +20,10 @@ bool km_store_history(struct km_store *store, uint8_t ret[KM_HISTORY_LEN]);
 /* Returns the record of the present or removed member `id`, borrowed from `cluster`, or NULL. */
 const Kml__ServerRecord *km_server_record(const Kml__ClusterState *cluster, uint64_t id);
 
+/* Returns the current address string of member `id`: `initial`, which is the one in the Raft
+ * configuration, or that of its last move, borrowed from `cluster`. */
+const char *km_server_address(const Kml__ClusterState *cluster, uint64_t id, const char *initial);
+
 /* Returns what a packed snapshot (`len` 0: none) and the `n` packed commands after it say about the
  * history and the servers, for a server that cannot apply its log yet. The history id is left out
  * unless the log proves that it was committed. Of the settings, there is only the longest election

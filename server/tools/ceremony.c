@@ -99,7 +99,7 @@ static struct km_client *server(struct work *w)
     const struct km_server_credentials self = {w->conf.cluster, w->conf.certificate, w->conf.key,
                                                w->conf.ca, w->conf.id};
     struct km_client *client =
-        km_server_client_new(&self, w->conf.name, w->conf.address, KM_PEER_REQUEST_MS);
+        km_server_client_new(&self, w->conf.name, w->conf.listen_address, KM_PEER_REQUEST_MS);
 
     if (!client)
         failed("cannot read the server certificate %s", w->conf.certificate);
@@ -117,7 +117,7 @@ static Kmw__Reply *send_request(struct work *w, struct km_client *client, Kmw__R
         return reply;
 
     failed("this command needs server %s at %s to be running and connected to its cluster: %s",
-           w->conf.name, w->conf.address, err ? km_err_text(err) : reply->reason);
+           w->conf.name, w->conf.listen_address, err ? km_err_text(err) : reply->reason);
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);
     return NULL;

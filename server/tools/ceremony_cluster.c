@@ -51,8 +51,9 @@ static struct km_client *connect_to_member(const struct km_server_conf *conf)
     const struct km_server_credentials self = {conf->cluster, conf->certificate, conf->key,
                                                conf->ca, conf->id};
 
-    if (is_listening(conf->address))
-        return km_server_client_new(&self, conf->name, conf->address, SURVEY_MS);
+    /* A connection to a wildcard address reaches this machine. */
+    if (is_listening(conf->listen_address))
+        return km_server_client_new(&self, conf->name, conf->listen_address, SURVEY_MS);
 
     for (size_t i = 0; i < conf->n_members; i++)
         if (is_listening(conf->members[i].address))

@@ -89,6 +89,7 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "invalid cluster name 'Prod'" pki init --dir "$pki" --cluster Prod
     expect 2 "unknown role 'root': expected one of server client operator" "${issue[@]}" --role root
     expect 2 "invalid address 'h': expected HOST:PORT" "${add[@]}" --name d --address h
+    expect 2 "cannot connect to a wildcard" "${add[@]}" --name d --address '[::]:1'
     expect 2 "invalid name 'D'" "${add[@]}" --name D --address h:1
     expect 2 "--id takes a number" cluster remove --id four
 }

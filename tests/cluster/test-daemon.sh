@@ -28,6 +28,8 @@ wrong_options_and_configurations_are_named() {
     refused 78 'colour' --config "$scratch/changed.conf" --check
     with '/^ca = /d'
     refused 78 'ca' --config "$scratch/changed.conf"
+    with 's/^address = .*/address = 0.0.0.0:1/'
+    refused 78 'a wildcard belongs in listen_address' --config "$scratch/changed.conf" --check
     with 's/^id = .*/id = 7/'
     refused 78 'members' --config "$scratch/changed.conf" --init
 }
@@ -107,7 +109,7 @@ health_and_metrics_show_whether_keys_are_usable() {
         fail "a server without a quorum reports: $output"
     sed "s/^http_address.*/http_address = 0.0.0.0:$web/; s/^log = .*/log = stderr/" "$conf" \
         >"$scratch/changed.conf"
-    refused 1 'must be a loopback address' --config "$scratch/changed.conf"
+    refused 78 'expected a loopback address' --config "$scratch/changed.conf" --check
 }
 
 cluster_make "$c" 1 "$port" >/dev/null

@@ -626,6 +626,7 @@ static void seed_administration(void)
     send_request(admin, MAY_FAIL,
                  "cluster_add { server { id: 2 name: 'b' zone: 'b' role: 'standby' "
                  "address: '127.0.0.1:3' peer_address: '127.0.0.1:4' } }");
+    send_request(admin, MAY_FAIL, "cluster_move { id: 2 address: '[::1]:3' peer_address: 'h:4' }");
     send_request(admin, MAY_FAIL, "cluster_assign { id: 2 role: 'voter' }");
     send_request(admin, MAY_FAIL, "cluster_transfer { id: 1 }");
     send_request(admin, MAY_FAIL | LAST, "cluster_remove { id: 2 }");

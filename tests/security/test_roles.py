@@ -14,7 +14,8 @@ PERMITTED = {
     "operator": """token_list server_list client_register key_list key_state token_set
         backup backup_done master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
-        cluster_set cluster_transfer cluster_upgrade hsm_retire hsm_reset hsm_survey""",
+        cluster_move cluster_set cluster_transfer cluster_upgrade
+        hsm_retire hsm_reset hsm_survey""",
     "officer": "token_list server_list client_register key_list key_state token_set",
     "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove",
     "auditor": "",

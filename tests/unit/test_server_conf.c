@@ -76,6 +76,19 @@ static void members_are_in_the_order_of_their_ids(void **state)
     km_server_conf_fini(&conf);
 }
 
+static void listen_addresses_default_to_the_advertised_ones(void **state)
+{
+    struct km_server_conf conf;
+    struct km_error error = {0};
+
+    (void)state;
+    assert_int_equal(read_text("listen_address = 0.0.0.0:7\n", &conf, &error), KM_OK);
+    assert_string_equal(conf.address, "127.0.0.1:1");
+    assert_string_equal(conf.listen_address, "0.0.0.0:7");
+    assert_string_equal(conf.peer_listen_address, "127.0.0.1:2");
+    km_server_conf_fini(&conf);
+}
+
 static void errors_name_the_problem(void **state)
 {
     static const struct {
@@ -91,6 +104,11 @@ static void errors_name_the_problem(void **state)
         {"[members]\n1 = a z 127.0.0.1:1 127.0.0.1:2\n01 = b z 127.0.0.1:3 127.0.0.1:4\n",
          "each id once"},
         {"[members]\n1 = b z 127.0.0.1:1 127.0.0.1:2\n", "members"},
+        {"[members]\n2 = b z 0.0.0.0:3 127.0.0.1:4\n", "listen_address"},
+        {"[members]\n2 = b z [::1]:3 [::]:4\n", "listen_address"},
+        {"listen_address = ::1:7\n", "[IPV6]:PORT"},
+        {"listen_address = [::]:7\npeer_listen_address = [::]:7\n", "different"},
+        {"http_address = [::]:7\n", "loopback"},
         {"[access]\napp = all\n", "create"},
         {"[key_separation]\nshared = loose\n", "off, lineage or strict"},
         {"[backend]\ndefault = here\n", "builtin or hsm"},
@@ -118,6 +136,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_sample_is_valid),
         cmocka_unit_test(members_are_in_the_order_of_their_ids),
+        cmocka_unit_test(listen_addresses_default_to_the_advertised_ones),
         cmocka_unit_test(errors_name_the_problem),
     };
 

@@ -214,6 +214,20 @@ static bool copy_text(char *to, size_t size, const char *from)
     return true;
 }
 
+static enum km_flow pack_member(struct km_call *call, const struct km_member *member,
+                                char ret[KM_MEMBER_PACKED_MAX])
+{
+    if (km_member_pack(member, ret))
+        return km_call_rv(
+            call, CKR_ARGUMENTS_BAD,
+            "invalid server: names may contain a-z 0-9 . - _, and addresses must be host:port");
+    if (km_is_wildcard_address(member->address) || km_is_wildcard_address(member->peer_address))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "invalid server: others cannot connect to a wildcard address");
+
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow parse_add(struct km_call *call)
 {
     const Kmw__Server *server = call->in->cluster_add->server;
@@ -245,10 +259,7 @@ static enum km_flow execute_add(struct km_call *call)
 
     member.id = server->id;
     member.role = strcmp(server->role, role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
-    if (km_member_pack(&member, packed))
-        return km_call_rv(
-            call, CKR_ARGUMENTS_BAD,
-            "invalid server: names may contain a-z 0-9 . - _, and addresses must be host:port");
+    KM_STEP(pack_member(call, &member, packed));
 
     KM_STEP(km_call_audit_proposal(call, NULL));
     return member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)),
@@ -268,6 +279,46 @@ static enum km_flow run_command(struct km_call *call, Kml__Command *command)
     call->is_committed = true;
     return km_call_done(call);
 }
+
+static enum km_flow parse_move(struct km_call *call)
+{
+    km_call_audit_number(call, "id", call->in->cluster_move->id);
+    km_call_audit_text(call, "address", call->in->cluster_move->address);
+    km_call_audit_text(call, "peer_address", call->in->cluster_move->peer_address);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_move(struct km_call *call)
+{
+    const Kmw__ClusterMove *in = call->in->cluster_move;
+    Kml__ServerMove body = KML__SERVER_MOVE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    struct km_member member;
+    char packed[KM_MEMBER_PACKED_MAX];
+
+    const Kml__ClusterState *cluster =
+        km_replica_cluster(call->service->replica, &call->arena.allocator);
+    if (!cluster)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    const Kml__ServerRecord *record = km_server_record(cluster, in->id);
+    if (!record || km_member_unpack(record->address, &member) != KM_OK)
+        return member_result(call, KM_ERR_NOT_FOUND, "moving the server");
+
+    if (!copy_text(member.address, sizeof(member.address), in->address) ||
+        !copy_text(member.peer_address, sizeof(member.peer_address), in->peer_address))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an address must not exceed 255 bytes");
+
+    KM_STEP(pack_member(call, &member, packed));
+
+    body.id = in->id;
+    body.address = packed;
+    command.body_case = KML__COMMAND__BODY_SERVER_MOVE;
+    command.server_move = &body;
+    return run_command(call, &command);
+}
+
+const struct km_op km_op_cluster_move = {.parse = parse_move, .execute = execute_move};
 
 static enum km_flow parse_remove(struct km_call *call)
 {
