@@ -359,7 +359,7 @@ static bool is_expired_or_revoked(const struct km_conn *conn, int64_t now)
 /* True if the connection is still waiting for a reply that will be discarded. */
 static bool is_reply_pending(const struct km_conn *conn, int64_t now)
 {
-    return conn->discard_until > now && km_sp_is_idle(&conn->sp);
+    return conn->discard_until > now && km_sp_owns_fd(&conn->sp) && km_sp_is_idle(&conn->sp);
 }
 
 /* Reads and discards a pending reply, if there is one. Returns false if the connection is
@@ -401,7 +401,8 @@ struct km_conn *km_pool_take(struct km_pool *pool, unsigned server)
         }
 
         pthread_mutex_unlock(&process->lock);
-        if (!conn || (!is_expired_or_revoked(conn, now) && discard_pending_reply(conn, now)))
+        if (!conn || (km_sp_owns_fd(&conn->sp) && !is_expired_or_revoked(conn, now) &&
+                      discard_pending_reply(conn, now)))
             return conn;
         km_conn_free(conn);
     }
@@ -517,7 +518,7 @@ static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
     if (err != KM_OK)
         return err;
 
-    conn->slot = km_process_state_add_fd(process, conn->sp.fd);
+    conn->slot = km_process_state_add_fd(process, &conn->sp);
     if (!conn->slot)
         return KM_ERR_NOMEM;
 

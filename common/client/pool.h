@@ -25,8 +25,8 @@ struct km_conn {
     int64_t idle_since_ms; /* when it was last returned to the pool; 0 if it is new */
     unsigned rtt_us;       /* the round-trip time of the network */
     unsigned generation;
-    int64_t discard_until; /* when to stop waiting for an unwanted reply; 0 if none is due */
-    atomic_int *slot;      /* its place in the process state's list of descriptors */
+    int64_t discard_until;  /* when to stop waiting for an unwanted reply; 0 if none is due */
+    _Atomic uint64_t *slot; /* its place in the process state's list of descriptors */
 };
 
 struct km_pool;

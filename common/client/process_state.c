@@ -13,12 +13,11 @@
 #include "common/util/fork_barrier.h"
 
 #include <stdlib.h>
-#include <unistd.h>
 
 static void init_block(struct km_fd_block *block)
 {
     for (int i = 0; i < KM_FDS_PER_BLOCK; i++)
-        atomic_init(&block->fd[i], -1);
+        atomic_init(&block->fd[i], 0);
     atomic_init(&block->next, NULL);
 }
 
@@ -40,7 +39,7 @@ void km_conn_free(struct km_conn *conn)
     if (!conn)
         return;
     if (conn->slot)
-        atomic_store(conn->slot, -1);
+        atomic_store(conn->slot, 0);
 
     km_sp_close(&conn->sp);
     km_channel_free(conn->channel);
@@ -70,13 +69,15 @@ void km_process_state_free(struct km_process_state *process)
     free(process);
 }
 
-atomic_int *km_process_state_add_fd(struct km_process_state *process, int fd)
+_Atomic uint64_t *km_process_state_add_fd(struct km_process_state *process, const struct km_sp *sp)
 {
+    uint64_t entry = (uint64_t)sp->inode << 32 | (uint32_t)sp->fd;
+
     for (struct km_fd_block *block = &process->fds;; block = atomic_load(&block->next)) {
         for (int i = 0; i < KM_FDS_PER_BLOCK; i++) {
-            int empty = -1;
-            if (atomic_load(&block->fd[i]) < 0 &&
-                atomic_compare_exchange_strong(&block->fd[i], &empty, fd))
+            uint64_t empty = 0;
+            if (atomic_load(&block->fd[i]) == 0 &&
+                atomic_compare_exchange_strong(&block->fd[i], &empty, entry))
                 return &block->fd[i];
         }
 
@@ -94,8 +95,8 @@ atomic_int *km_process_state_add_fd(struct km_process_state *process, int fd)
     }
 }
 
-/* Closes the descriptors that the parent had open, and takes over its TLS tickets if `old` is
- * consistent. */
+/* Closes the parent's sockets, unless the application has done so, and takes over its TLS tickets
+ * if `old` is consistent. */
 static void inherit(struct km_process_state *process, struct km_process_state *old)
 {
     bool is_consistent = pthread_mutex_trylock(&old->lock) == 0;
@@ -113,19 +114,14 @@ static void inherit(struct km_process_state *process, struct km_process_state *o
 
     for (struct km_fd_block *block = &old->fds; block; block = atomic_load(&block->next)) {
         for (int i = 0; i < KM_FDS_PER_BLOCK; i++) {
-            int fd = atomic_exchange(&block->fd[i], -1);
-            if (fd >= 0)
-                close(fd);
+            uint64_t entry = atomic_exchange(&block->fd[i], 0);
+            if (entry != 0)
+                km_sp_close(&(struct km_sp){.fd = (int)entry, .inode = (uint32_t)(entry >> 32)});
         }
     }
 
     if (!is_consistent)
         return; /* `old` was being modified during the fork, so it is leaked */
-
-    for (int i = 0; i < KM_SERVERS_MAX; i++) {
-        for (struct km_conn *conn = old->idle[i]; conn; conn = conn->next)
-            conn->sp.fd = -1; /* closed above */
-    }
 
     pthread_mutex_unlock(&old->lock);
     km_process_state_free(old);

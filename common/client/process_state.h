@@ -16,7 +16,7 @@
 #define KM_IDLE_CONTEXTS_MAX 64 /* idle connections kept per server */
 
 struct km_fd_block {
-    atomic_int fd[KM_FDS_PER_BLOCK]; /* -1: free */
+    _Atomic uint64_t fd[KM_FDS_PER_BLOCK]; /* km_sp.inode << 32 | km_sp.fd; 0: free */
     _Atomic(struct km_fd_block *) next;
 };
 
@@ -41,11 +41,10 @@ void km_process_state_free(struct km_process_state *process);
  * NULL if out of memory. */
 struct km_process_state *km_process_state_get(_Atomic(struct km_process_state *) *at);
 
-/* Records an open descriptor and returns its slot, or NULL if out of memory. */
-atomic_int *km_process_state_add_fd(struct km_process_state *process, int fd);
+/* Records the descriptor of `sp` and returns its slot, or NULL if out of memory. */
+_Atomic uint64_t *km_process_state_add_fd(struct km_process_state *process, const struct km_sp *sp);
 
-/* Closes and frees a connection, which may be NULL. Its slot is cleared before the descriptor is
- * closed, so that a child never closes a number that has been reused. */
+/* Closes and frees a connection, which may be NULL. */
 void km_conn_free(struct km_conn *conn);
 
 #endif

@@ -11,6 +11,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -149,6 +150,24 @@ static void write_whole(int fd, const char *line, size_t len)
     }
 }
 
+/* A pipe without a reader must not end the application, so the SIGPIPE is discarded. */
+static void write_stderr(const char *line, size_t len)
+{
+    sigset_t pipe_only;
+    sigset_t before;
+
+    sigemptyset(&pipe_only);
+    sigaddset(&pipe_only, SIGPIPE);
+    pthread_sigmask(SIG_BLOCK, &pipe_only, &before);
+
+    errno = 0;
+    write_whole(STDERR_FILENO, line, len);
+    if (errno == EPIPE && !sigismember(&before, SIGPIPE))
+        sigtimedwait(&pipe_only, NULL, &(struct timespec){0});
+
+    pthread_sigmask(SIG_SETMASK, &before, NULL);
+}
+
 static void write_file(const char *path, const char *line, size_t len)
 {
     int fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0640);
@@ -221,7 +240,7 @@ void km_log(enum km_log_level level, const char *format, ...)
         if (target->sink == SINK_FILE)
             write_file(target->name, line, (size_t)(p - line));
         else
-            write_whole(STDERR_FILENO, line, (size_t)(p - line));
+            write_stderr(line, (size_t)(p - line));
     }
 
 out:

@@ -9,16 +9,41 @@
  */
 #include "common/util/secret.h"
 
+#include "common/util/log.h"
+
 #include <assert.h>
+#include <errno.h>
 #include <openssl/crypto.h>
+#include <stdatomic.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 #define SECRET_MAX (1u << 30)
 
+static atomic_bool allows_unlocked;
+static atomic_bool has_warned;
+
 static size_t page_size(void)
 {
     return (size_t)sysconf(_SC_PAGESIZE);
+}
+
+void km_secret_allow_unlocked(void)
+{
+    allows_unlocked = true;
+}
+
+static bool lock_pages(void *data, size_t len)
+{
+    if (mlock(data, len) == 0)
+        return true;
+
+    if (allows_unlocked && !atomic_exchange(&has_warned, true))
+        km_log(KM_LOG_WARN,
+               "cannot lock memory: %s; secrets may be written to swap; raise `ulimit -l`",
+               strerror(errno));
+    return allows_unlocked;
 }
 
 enum km_err km_secret_new(struct km_secret *secret, size_t len)
@@ -36,7 +61,7 @@ enum km_err km_secret_new(struct km_secret *secret, size_t len)
 
     uint8_t *data = map + page;
     if (mprotect(data, cap, PROT_READ | PROT_WRITE) != 0 ||
-        madvise(data, cap, MADV_DONTDUMP) != 0 || mlock(data, cap) != 0) {
+        madvise(data, cap, MADV_DONTDUMP) != 0 || !lock_pages(data, cap)) {
         munmap(map, cap + 2 * page);
         return KM_ERR_NOMEM;
     }

@@ -24,6 +24,10 @@ struct km_secret {
  * km_secret_free. Errors: KM_ERR_NOMEM (also when the locked-memory limit is reached). */
 enum km_err km_secret_new(struct km_secret *secret, size_t len) KM_CHECKED;
 
+/* From now on, km_secret_new warns once instead of failing if memory cannot be locked. For the
+ * module, which does not control the limits of its process. */
+void km_secret_allow_unlocked(void);
+
 /* Shortens `secret` to `len` bytes (`len` <= secret->len) and wipes the rest. */
 void km_secret_shrink(struct km_secret *secret, size_t len);
 

@@ -19,6 +19,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/stat.h>
 #include <sys/time.h>
 #include <sys/uio.h>
 #include <time.h>
@@ -91,12 +92,39 @@ static enum km_err net_failure(struct km_sp *sp, int sys_errno)
     return KM_ERR_NET;
 }
 
+uint32_t km_socket_inode(int fd)
+{
+    struct stat st;
+
+    return fstat(fd, &st) == 0 && S_ISSOCK(st.st_mode) ? (uint32_t)st.st_ino : 0;
+}
+
+bool km_sp_owns_fd(const struct km_sp *sp)
+{
+    return sp->fd >= 0 && km_socket_inode(sp->fd) == sp->inode;
+}
+
+/* Avoids the descriptors 0 to 2. If the application has closed them, its output would otherwise go
+ * to a server. */
+static int open_socket(int family)
+{
+    int fd = socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    if (fd < 0 || fd > STDERR_FILENO)
+        return fd;
+
+    int moved = fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+    close(fd);
+    return moved;
+}
+
 enum km_err km_sp_dial(struct km_sp *sp, const struct sockaddr *addr, socklen_t addr_len)
 {
     *sp = KM_SP_CLOSED;
-    sp->fd = socket(addr->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    sp->fd = open_socket(addr->sa_family);
     if (sp->fd < 0)
         return net_failure(sp, errno);
+
+    sp->inode = km_socket_inode(sp->fd);
 
     /* A failure here only affects latency. */
     for (size_t i = 0; i < sizeof(socket_options) / sizeof(socket_options[0]); i++)
@@ -381,7 +409,7 @@ void km_sp_limit_ack_wait(const struct km_sp *sp, bool is_limited)
 
 void km_sp_close(struct km_sp *sp)
 {
-    if (sp->fd >= 0)
+    if (km_sp_owns_fd(sp))
         close(sp->fd);
     free(sp->buf);
     *sp = KM_SP_CLOSED;

@@ -46,6 +46,7 @@ enum km_sp_state { KM_SP_DIALING, KM_SP_GREETING, KM_SP_OPEN };
 
 struct km_sp {
     int fd;
+    uint32_t inode; /* km_socket_inode(fd) when the socket was created */
     enum km_sp_state state;
     uint32_t request_id;
     unsigned timeout_ms; /* the current SO_RCVTIMEO */
@@ -57,6 +58,13 @@ struct km_sp {
     int sys_errno;     /* the cause of KM_ERR_NET; 0 if the peer closed the connection */
 };
 #define KM_SP_CLOSED ((struct km_sp){.fd = -1})
+
+/* Returns the inode number of the socket that `fd` refers to, or 0 if it refers to none. */
+uint32_t km_socket_inode(int fd);
+
+/* True if the descriptor still refers to this connection's socket. An application may close all
+ * descriptors and reuse their numbers, so check this whenever it has had control. */
+bool km_sp_owns_fd(const struct km_sp *sp);
 
 /* Starts connecting to `addr`. Errors: KM_ERR_NET, with `sp` closed and sys_errno set. */
 enum km_err km_sp_dial(struct km_sp *sp, const struct sockaddr *addr,
@@ -100,7 +108,7 @@ unsigned km_sp_rtt_us(const struct km_sp *sp);
  * that shows a dropped connection and not a busy server. Otherwise TCP's usual limits apply. */
 void km_sp_limit_ack_wait(const struct km_sp *sp, bool is_limited);
 
-/* Closes the socket, if it is open, without writing to it, and frees the buffer. */
+/* Closes the socket, if km_sp_owns_fd, without writing to it, and frees the buffer. */
 void km_sp_close(struct km_sp *sp);
 
 #endif

@@ -15,6 +15,7 @@
 #include "common/util/file.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
+#include "common/util/secret.h"
 #include "module/core/handle.h"
 #include "module/core/local.h"
 #include "module/core/remote.h"
@@ -133,6 +134,7 @@ static CK_RV prepare(void)
     if (pthread_atfork(before_fork, km_fork_barrier_open, detect_fork) != 0)
         return CKR_HOST_MEMORY;
 
+    km_secret_allow_unlocked();
     is_prepared = true;
     return CKR_OK;
 }

@@ -3,15 +3,31 @@
  * A long-running PKCS#11 application: application MODULE PIN. It reads one command per line and
  * prints the CK_RV of each. It uses the first token.
  */
+#include "config.h"
+
 #include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
+#include <fcntl.h>
+#include <linux/capability.h>
+#include <signal.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
+#include <sys/mman.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#define FIRST_FD 3
+#define N_FDS 32
+
+static ino_t inodes[N_FDS];
 static CK_FUNCTION_LIST *p11;
 static CK_SESSION_HANDLE session;
 static char *pin;
@@ -53,26 +69,140 @@ static CK_RV generate(void)
     return p11->C_GenerateKey(session, &mechanism, template, 2, &key);
 }
 
-static CK_RV run(const char *command)
+static CK_RV list(void)
 {
     CK_ULONG n;
 
-    if (strcmp(command, "list") == 0)
-        return p11->C_GetSlotList(CK_TRUE, NULL, &n);
-    if (strcmp(command, "login") == 0)
-        return log_in();
-    if (strcmp(command, "child-login") == 0)
-        return log_in_from_child();
-    if (strcmp(command, "generate") == 0)
-        return generate();
-    if (strcmp(command, "initialize") == 0)
-        return p11->C_Initialize(NULL);
-    if (strcmp(command, "finalize") == 0)
-        return p11->C_Finalize(NULL);
-    if (strcmp(command, "clear-environment") == 0)
-        return clearenv() == 0 ? CKR_OK : CKR_FUNCTION_FAILED;
-    if (strcmp(command, "reinitialize") == 0 && p11->C_Finalize(NULL) == CKR_OK)
-        return p11->C_Initialize(NULL);
+    return p11->C_GetSlotList(CK_TRUE, NULL, &n);
+}
+
+static CK_RV initialize(void)
+{
+    return p11->C_Initialize(NULL);
+}
+
+static CK_RV finalize(void)
+{
+    return p11->C_Finalize(NULL);
+}
+
+static CK_RV reinitialize(void)
+{
+    CK_RV rv = finalize();
+
+    return rv != CKR_OK ? rv : initialize();
+}
+
+static CK_RV rv_of(bool is_ok)
+{
+    return is_ok ? CKR_OK : CKR_FUNCTION_FAILED;
+}
+
+static CK_RV clear_environment(void)
+{
+    return rv_of(clearenv() == 0);
+}
+
+/* The child executes the remaining commands. */
+static CK_RV continue_in_child(void)
+{
+    int status = -1;
+    pid_t pid = fork();
+
+    if (pid <= 0)
+        return rv_of(pid == 0);
+    waitpid(pid, &status, 0);
+    _exit(status != 0);
+}
+
+/* Closes the module's descriptors, and reuses their numbers for sockets with one unread byte. */
+static CK_RV replace_descriptors(void)
+{
+    struct stat st;
+    int pair[2];
+
+    closefrom(FIRST_FD);
+    for (int i = 0; i < N_FDS; i++) {
+        if (i % 2 == 0 && socketpair(AF_UNIX, SOCK_STREAM, 0, pair) != 0)
+            return CKR_FUNCTION_FAILED;
+        if (write(FIRST_FD + i, "x", 1) != 1 || fstat(FIRST_FD + i, &st) != 0)
+            return CKR_FUNCTION_FAILED;
+        inodes[i] = st.st_ino;
+    }
+
+    return CKR_OK;
+}
+
+/* Fails if one of those sockets was closed, read or written. */
+static CK_RV check_descriptors(void)
+{
+    struct stat st;
+    int n_unread;
+
+    for (int i = 0; i < N_FDS; i++)
+        if (fstat(FIRST_FD + i, &st) != 0 || st.st_ino != inodes[i] ||
+            ioctl(FIRST_FD + i, FIONREAD, &n_unread) != 0 || n_unread != 1)
+            return CKR_FUNCTION_FAILED;
+    return CKR_OK;
+}
+
+/* Fails if the module's next connection takes the place of a closed standard error. */
+static CK_RV connect_without_stderr(void)
+{
+    int saved = dup(STDERR_FILENO);
+
+    close(STDERR_FILENO);
+    bool is_ok = reinitialize() == CKR_OK && list() == CKR_OK && fcntl(STDERR_FILENO, F_GETFD) < 0;
+
+    dup2(saved, STDERR_FILENO);
+    close(saved);
+    return rv_of(is_ok);
+}
+
+/* Makes standard error a pipe without a reader. */
+static CK_RV break_stderr(void)
+{
+    int ends[2];
+
+    signal(SIGPIPE, SIG_DFL);
+    return rv_of(pipe(ends) == 0 && dup2(ends[1], STDERR_FILENO) >= 0 && close(ends[0]) == 0);
+}
+
+/* Fails if mlock still succeeds, as it always does under a sanitizer. */
+static CK_RV forbid_memory_locks(void)
+{
+    struct __user_cap_header_struct header = {_LINUX_CAPABILITY_VERSION_3, 0};
+    struct __user_cap_data_struct no_capabilities[2] = {{0}};
+
+    return rv_of(setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){0, 0}) == 0 &&
+                 syscall(SYS_capset, &header, no_capabilities) == 0 && mlock(inodes, 1) != 0);
+}
+
+static const struct {
+    const char *name;
+    CK_RV (*run)(void);
+} commands[] = {
+    {"list", list},
+    {"login", log_in},
+    {"child-login", log_in_from_child},
+    {"generate", generate},
+    {"initialize", initialize},
+    {"finalize", finalize},
+    {"reinitialize", reinitialize},
+    {"clear-environment", clear_environment},
+    {"continue-in-child", continue_in_child},
+    {"replace-descriptors", replace_descriptors},
+    {"check-descriptors", check_descriptors},
+    {"connect-without-stderr", connect_without_stderr},
+    {"break-stderr", break_stderr},
+    {"forbid-memory-locks", forbid_memory_locks},
+};
+
+static CK_RV run(const char *name)
+{
+    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]); i++)
+        if (strcmp(name, commands[i].name) == 0)
+            return commands[i].run();
 
     return CKR_FUNCTION_NOT_SUPPORTED;
 }

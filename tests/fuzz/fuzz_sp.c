@@ -43,7 +43,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         return 0;
 
     assert(socketpair(AF_UNIX, SOCK_STREAM, 0, ends) == 0);
-    struct km_sp sp = {.fd = ends[0], .state = data[0] & 1 ? KM_SP_OPEN : KM_SP_GREETING};
+    struct km_sp sp = {.fd = ends[0],
+                       .inode = km_socket_inode(ends[0]),
+                       .state = data[0] & 1 ? KM_SP_OPEN : KM_SP_GREETING};
     len = len - 1 < 65536 ? len - 1 : 65536;
     assert(len == 0 || write(ends[1], data + 1, len) == (ssize_t)len);
     assert(shutdown(ends[1], SHUT_WR) == 0);

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The module does not harm the process that has loaded it."""
+
+import re
+import shutil
+
+from fixture import ClusterTest
+from fixture.application import Application
+
+
+class HostProcess(ClusterTest):
+    def setUp(self):
+        self.cluster = self.start_cluster()
+        self.cluster.new_token()
+
+    def start_application(self):
+        application = Application(self.cluster)
+        self.addCleanup(application.close)
+        application.run("login", "generate")
+        return application
+
+    def test_reused_descriptor_numbers_are_left_alone(self):
+        for before in ([], ["continue-in-child"]):
+            for after in (["generate"], ["finalize", "initialize", "login"]):
+                with self.subTest(before=before, after=after):
+                    application = self.start_application()
+                    application.run(*before, "replace-descriptors", *after, "check-descriptors")
+
+    def test_a_closed_or_broken_standard_error_does_no_harm(self):
+        application = self.start_application()
+        application.run("connect-without-stderr")
+
+        config = application.config.read_text()
+        application.config.write_text(re.sub(r"(?m)^log = .*$", "log = stderr", config))
+        application.run("reinitialize", "break-stderr")
+
+        application.config.write_text("invalid, which causes a warning")
+        application.run("reinitialize", "login")
+
+    def test_without_lockable_memory_it_warns_once_and_works(self):
+        application = self.start_application()
+        if not application.succeeds("forbid-memory-locks"):
+            self.skipTest("mlock does not fail in this build")
+
+        config = application.config.read_text()
+        pki = self.cluster.directory / "pki"
+        for copy in ("first.key", "second.key"):
+            shutil.copy(pki / "app.key", pki / copy)
+            application.config.write_text(config.replace("app.key", copy))
+            application.run("reinitialize", "login", "generate")
+
+        self.assertNotIn("keeping the previous", application.log())
+        self.assertEqual(application.log().count("cannot lock memory"), 1)
