@@ -8,11 +8,17 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/wire/timers.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+
+/* The election timeout, in round trips: the least that causes no warning, and the recommended. */
+#define ELECTION_ROUND_TRIPS_MIN 4
+#define ELECTION_ROUND_TRIPS 5
 
 static const struct cli_column columns[] = {
     {"ID", "id"},
@@ -151,9 +157,32 @@ static json_t *round_trips_json(const struct report *report, size_t from)
     return object;
 }
 
+/* Returns true if a round trip is too long for the election timeout. `remedy` then gets the command
+ * that sets suitable timers. */
+static bool are_timers_too_short(const struct report *report, struct km_error *remedy)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    unsigned longest_ms = 0;
+
+    for (size_t from = 0; from < status->n_servers; from++)
+        for (size_t to = 0; to < status->n_servers; to++)
+            longest_ms = MAX(longest_ms, (unsigned)round_trip_ms(report, from, to));
+
+    if (!status->settings || longest_ms * ELECTION_ROUND_TRIPS_MIN <= status->settings->election_ms)
+        return false;
+
+    unsigned election_ms = MIN(roundup(longest_ms * ELECTION_ROUND_TRIPS, 300), KM_ELECTION_MAX_MS);
+    unsigned lease_ms = MAX(km_recommended_lease_ms(election_ms), status->settings->lease_ms);
+
+    km_error_set(remedy, "keymoot cluster set --election-timeout %ums --lease %ums", election_ms,
+                 lease_ms);
+    return true;
+}
+
 static void print_round_trips(const struct report *report)
 {
     size_t n = report->status->n_servers;
+    struct km_error remedy = {0};
 
     if (n < 2)
         return;
@@ -182,6 +211,11 @@ static void print_round_trips(const struct report *report)
     cli_table_print(table);
     cli_table_free(table);
     free(headings);
+
+    if (are_timers_too_short(report, &remedy))
+        printf("\nwarning: the round trips are too long for the election timeout, so elections may "
+               "fail; run\n    %s\n",
+               remedy.reason);
 }
 
 /* --- the whole report --- */
@@ -265,6 +299,7 @@ static json_t *settings_json(const Kmw__ClusterSettings *settings)
 static void print_json(const struct report *report, struct cli_table *table)
 {
     const Kmw__ClusterStatusReply *status = report->status;
+    struct km_error remedy = {0};
     char digest[KM_HEX_SIZE(32)];
     char history[KM_HEX_SIZE(16)];
     json_t *leader = status->leader != 0 ? json_integer((json_int_t)status->leader) : json_null();
@@ -278,7 +313,7 @@ static void print_json(const struct report *report, struct cli_table *table)
 
     /* clang-format off */
     cli_json_print(json_pack(
-        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:o, s:b, s:I, s:O}",
+        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:b, s:I, s:O}",
         "cluster", status->cluster,
         "term", (json_int_t)status->term,
         "commit_index", (json_int_t)status->commit_index,
@@ -291,6 +326,7 @@ static void print_json(const struct report *report, struct cli_table *table)
         "auto_promote_voters", (json_int_t)status->auto_promote_voters,
         "auto_promote_after_s", (json_int_t)status->auto_promote_after_s,
         "settings", settings_json(status->settings),
+        "timers_remedy", are_timers_too_short(report, &remedy) ? remedy.reason : NULL,
         "last_backup", last_backup_json(status),
         "backup_needs_old_master_key", status->backup_needs_old_master_key,
         "keys_since_backup", (json_int_t)status->keys_since_backup,

@@ -105,6 +105,17 @@ static enum cli_exit transfer_to(struct km_client *client, const char *config,
     return code;
 }
 
+static void warn_about_preferred_zone(const Kmw__ClusterSettings *settings,
+                                      const Kmw__Server *leader)
+{
+    if (settings && settings->leader_zone[0] != '\0' &&
+        strcmp(settings->leader_zone, leader->zone) != 0)
+        km_log(KM_LOG_WARN,
+               "leadership will return to the preferred zone %s; to prevent that, run `keymoot "
+               "cluster set --leader-zone none`",
+               settings->leader_zone);
+}
+
 enum cli_exit cli_cluster_transfer(const struct cli_command *self, int argc, char **argv)
 {
     const char *config = NULL;
@@ -141,6 +152,8 @@ enum cli_exit cli_cluster_transfer(const struct cli_command *self, int argc, cha
         const Kmw__Server *server = choose(config, reply->cluster_status, &target);
 
         code = server ? transfer_to(client, config, server, timeout_s) : CLI_REFUSED;
+        if (code == CLI_OK)
+            warn_about_preferred_zone(reply->cluster_status->settings, server);
     }
 
     kmw__reply__free_unpacked(reply, NULL);

@@ -205,6 +205,8 @@ server_libkmserver_la_SOURCES = \
 	server/jobs/jobs.h \
 	server/jobs/keyset_rotation.c \
 	server/jobs/keyset_rotation.h \
+	server/jobs/leader_zone.c \
+	server/jobs/leader_zone.h \
 	server/jobs/master_key_rotation.c \
 	server/jobs/master_key_rotation.h \
 	server/jobs/rewrap.c \

@@ -8,6 +8,7 @@
 #include "server/backend/router.h"
 #include "server/jobs/housekeeping.h"
 #include "server/jobs/keyset_rotation.h"
+#include "server/jobs/leader_zone.h"
 #include "server/jobs/master_key_rotation.h"
 #include "server/jobs/scheduler.h"
 #include "server/jobs/voter_promotion.h"
@@ -22,6 +23,7 @@ enum job_index {
     JOB_CLUSTER_TIME,
     JOB_OLD_LOG,
     JOB_VOTERS,
+    JOB_LEADER_ZONE,
     JOB_MASTER_KEY,
     JOB_KEYSETS, /* last, because only a server with an HSM runs it */
     N_JOBS,
@@ -31,6 +33,7 @@ struct km_jobs {
     struct km_job_env env;
     struct km_housekeeping housekeeping;
     struct km_voter_promotion voters;
+    struct km_leader_zone leader_zone;
     struct km_master_key_rotation master_key;
     struct km_keyset_rotation keysets;
     struct km_scheduler *scheduler;
@@ -45,6 +48,7 @@ static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
         [JOB_CLUSTER_TIME] = {"km-job-time", km_job_advance_time, &jobs->housekeeping},
         [JOB_OLD_LOG] = {"km-job-old-log", km_job_remove_old_log, &jobs->housekeeping},
         [JOB_VOTERS] = {"km-job-voters", km_job_promote_voters, &jobs->voters},
+        [JOB_LEADER_ZONE] = {"km-job-leader", km_job_follow_leader_zone, &jobs->leader_zone},
         [JOB_MASTER_KEY] = {"km-job-master", km_job_rotate_master_key, &jobs->master_key},
         [JOB_KEYSETS] = {"km-job-keysets", km_job_rotate_keysets, &jobs->keysets},
     };
@@ -74,6 +78,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     jobs->env = *env;
     jobs->housekeeping.env = &jobs->env;
     jobs->voters.env = &jobs->env;
+    jobs->leader_zone.env = &jobs->env;
     jobs->master_key.env = &jobs->env;
     jobs->keysets.env = &jobs->env;
 

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Choosing the leader. tests/cluster/regions does the same under load and with real delay."""
 
-from fixture import ClusterTest, slow, wait_until
+import time
+
+from fixture import ClusterTest, master_key, slow, wait_until
 
 
 class LeaderTest(ClusterTest):
@@ -55,3 +57,50 @@ class Transfer(LeaderTest):
         reply = operator.call(cluster_transfer={"id": dead.id})
         self.assert_refused(reply, "DEVICE_ERROR", "no contact")
         self.assertEqual(self.cluster.status(self.leader).term, term)
+
+
+class PreferredZone(LeaderTest):
+    def prefer(self, zone):
+        return self.cluster.keymoot("cluster", "set", "--leader-zone", zone)
+
+    @slow
+    def test_leadership_returns_to_the_zone_later_each_time(self):
+        preferred, other = self.followers
+        self.assert_exits(self.prefer("x"), 4, "the zones with voters are a, b, c")
+
+        self.assert_exits(self.prefer(preferred.name), 0, "preferred leader zone")
+        wait_until(lambda: self.cluster.leader() is preferred, "the preferred zone leads")
+
+        self.wait_serving(other)
+        start = time.monotonic()
+        self.assert_exits(self.transfer("--server", other.name), 0, "leadership will return")
+        wait_until(lambda: self.cluster.leader() is preferred, "the preferred zone leads again")
+        self.assertGreater(time.monotonic() - start, 20)
+
+        records = self.cluster.final_audit_records("cluster.transfer-leader")
+        self.assertIn("system", [record["identity"] for record in records])
+
+    @slow
+    def test_a_server_that_cannot_serve_does_not_take_over(self):
+        preferred, _ = self.followers
+        self.cluster.run("cluster", "demote", "--id", str(preferred.id))
+        self.assert_exits(self.prefer(preferred.name), 4, "no voter is in zone")
+        self.cluster.run("cluster", "promote", "--id", str(preferred.id))
+
+        preferred.stop()
+        self.assert_exits(self.prefer(preferred.name), 0, "preferred leader zone")
+        right_key = master_key.key_file(preferred).read_text()
+        master_key.use_own_file(preferred, master_key.new_key())
+        preferred.start()
+        wait_until(
+            lambda: "master key" in (self.cluster.member_status(preferred)["problem"] or ""),
+            "the server is up to date, but has the wrong master key",
+        )
+
+        time.sleep(15)  # longer than a healthy server waits
+        self.assertNotIn("taking over", preferred.log())
+
+        preferred.stop()
+        master_key.use_own_file(preferred, right_key)
+        preferred.start()
+        wait_until(lambda: self.cluster.leader() is preferred, "the repaired server leads")

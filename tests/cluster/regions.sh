@@ -7,6 +7,7 @@
 
 c=$scratch/c
 cluster_client_extra=
+cluster_election_ms=
 cluster_launcher() { echo "ip netns exec $(ns "$1")"; }
 
 address_of() { cluster_host "$(tr abc 123 <<<"$1")"; }

@@ -441,11 +441,48 @@ static enum km_flow parse_set(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+static bool has_voter_in(const struct km_member *members, size_t n, const char *zone)
+{
+    for (size_t i = 0; i < n; i++)
+        if (members[i].role == RAFT_VOTER && strcmp(members[i].zone, zone) == 0)
+            return true;
+
+    return false;
+}
+
+/* Refuses a zone in which no server could lead, which is probably mistyped. */
+static enum km_flow check_leader_zone(struct km_call *call, const char *zone)
+{
+    struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
+    struct km_replica_status status;
+    struct km_error error = {0};
+    char zones[KM_ERROR_REASON_MAX] = "";
+    size_t len = 0;
+
+    if (!members)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    km_replica_status(call->service->replica, &status, members, MEMBERS_MAX);
+    if (has_voter_in(members, status.n_members, zone))
+        return KM_FLOW_CONTINUE;
+
+    for (size_t i = 0; i < status.n_members && len < sizeof(zones); i++)
+        if (members[i].role == RAFT_VOTER && !has_voter_in(members, i, members[i].zone))
+            len += (size_t)snprintf(zones + len, sizeof(zones) - len, "%s%s", len > 0 ? ", " : "",
+                                    members[i].zone);
+
+    km_error_set(&error, "no voter is in zone '%s'; the zones with voters are %s", zone, zones);
+    return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+}
+
 static enum km_flow execute_set(struct km_call *call)
 {
     const Kmw__ClusterSet *in = call->in->cluster_set;
     Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
+    if (in->leader_zone[0] != '\0')
+        KM_STEP(check_leader_zone(call, in->leader_zone));
 
     body.election_ms = in->election_ms;
     body.lease_ms = in->lease_ms;
