@@ -19,7 +19,10 @@
 #define KM_BATCH_MAX 8               /* requests per Batch */
 #define KM_BATCH_ENTRY_LEN_MAX 4096u /* bytes per request, so that a Batch fits in one frame */
 #define KM_SERVERS_MAX 32
-#define KM_CLIENT_TIMEOUT_MS 10000 /* the default of timeout_ms */
+
+/* The default of timeout_ms. With the default timers and 300 ms between regions, a revocation that
+ * meets the loss of the leader needs up to 11 s: an election, a lease and one more attempt. */
+#define KM_CLIENT_TIMEOUT_MS 15000
 
 /* The longest time that a slow request may take, including its time in queues. */
 #define KM_PROGRESS_MAX_MS (30 * 60 * 1000)

@@ -70,7 +70,7 @@ static const struct km_conf_row rows[] = {
     {SETTING(log, KM_CONF_STRING), .init = "stderr"},
     {SETTING(log_level, KM_CONF_CHOICE), .choices = "error|warn|info|debug", .init = "warn"},
     {SETTING(sha1_signatures, KM_CONF_BOOL), .init = "no"},
-    {SETTING(timeout_ms, KM_CONF_UINT), .min = 100, .max = 600000, .init = "10000"},
+    {SETTING(timeout_ms, KM_CONF_UINT), .min = 100, .max = 600000, .init = "15000"},
     {SETTING(connect_timeout_ms, KM_CONF_UINT), .min = 10, .max = 60000, .init = "3000"},
     {SETTING(attempt_timeout_ms, KM_CONF_UINT), .min = 10, .max = 600000, .init = "3000"},
     {.section = "servers", .kind = KM_CONF_SECTION, .is_required = true, .each = each_server},

@@ -725,7 +725,7 @@ static void client_conf_is_parsed_and_errors_name_the_file(void **state)
     assert_int_equal(conf.n_servers, 2);
     assert_string_equal(conf.servers[1].address, "[::1]:7102");
     assert_string_equal(conf.servers[1].zone, "b");
-    assert_int_equal(conf.timeout_ms, 10000);
+    assert_int_equal(conf.timeout_ms, KM_CLIENT_TIMEOUT_MS);
     assert_int_equal(conf.connect_timeout_ms, 3000);
     assert_int_equal(conf.attempt_timeout_ms, 3000);
     assert_string_equal(conf.log, "stderr");
