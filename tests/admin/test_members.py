@@ -292,8 +292,9 @@ class Applications(MembersTest):
         application = Application(self.cluster, zone="c")
         self.addCleanup(application.close)
 
-        application.run("login")
+        has_logged_in = application.succeeds("login")
         self.assertNotIn("login", self.operations)
+        self.assertTrue(has_logged_in, application.log())
 
     def test_a_restarted_member_without_a_quorum_reports_the_removal(self):
         self.cluster.stop()
