@@ -27,8 +27,8 @@ static void warn_about_lease(const Kmw__ClusterSettings *settings)
 {
     unsigned recommended_ms = km_recommended_lease_ms(settings->election_ms);
 
-    /* If the leader is the server that was lost, an election comes first. */
-    unsigned wait_ms = settings->lease_ms * 9 / 8 + 2 * settings->election_ms;
+    /* If the leader is the server that was lost, an election comes first, and retries follow. */
+    unsigned wait_ms = settings->lease_ms * 9 / 8 + 4 * settings->election_ms;
     char text[KM_DURATION_TEXT_MAX];
 
     if (settings->lease_ms < recommended_ms)

@@ -21,7 +21,7 @@
 #define KM_SERVERS_MAX 32
 
 /* The default of timeout_ms. With the default timers and 300 ms between regions, a revocation that
- * meets the loss of the leader needs up to 11 s: an election, a lease and one more attempt. */
+ * meets the loss of the leader needs up to 12 s: an election, a lease and one more attempt. */
 #define KM_CLIENT_TIMEOUT_MS 15000
 
 /* The longest time that a slow request may take, including its time in queues. */
