@@ -125,6 +125,12 @@ restart_servers_ahead() {
     cluster_wait "$scratch/c"
 }
 
+# issue_new_app_key DAYS
+issue_new_app_key() {
+    "$bin/keymoot" pki issue --dir "$scratch/c/pki" --role client --name app --days "$1" \
+        --out "$scratch/etc/app" --force >/dev/null
+}
+
 nginx_answers() {
     for _ in 1 2 3 4 5; do
         https "$web" "$scratch/etc/ec.crt" || fail_with_log "$scratch/nginx/error.log" "$1"
@@ -150,8 +156,7 @@ nginx_renewal() {
     restart_servers_ahead 2
     nginx_answers "the workers did not use the renewed certificate"
 
-    "$bin/keymoot" pki issue --dir "$pki" --role client --name app --out "$etc/app" --force \
-        >/dev/null
+    issue_new_app_key 5
     wait_until nginx_warns_of_the_new_key
     [ ! -e "$scratch/nginx/failed" ] || fail "a handshake failed while the new key was unreadable"
     [ "$(pgrep -P "$nginx_pid")" = "$workers" ] || fail "a worker was replaced"
@@ -160,6 +165,13 @@ nginx_renewal() {
     for pid in $workers; do wait_until test ! -e "/proc/$pid"; done
     restart_servers_ahead 4
     nginx_answers "the new workers did not use the new key"
+
+    # The master process makes no call to the module when it replaces a dead worker.
+    issue_new_app_key 365
+    workers=$(pgrep -P "$nginx_pid")
+    for pid in $workers; do stop_pid "$pid" KILL; done
+    restart_servers_ahead 6
+    nginx_answers "the replaced workers did not use the new key"
 }
 
 nginx_with_the_provider_survives_certificate_renewals() {
