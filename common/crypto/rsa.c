@@ -5,6 +5,7 @@
 #include "common/crypto/rsa.h"
 
 #include <openssl/rsa.h>
+#include <string.h>
 
 bool km_rsa_set_padding(EVP_PKEY_CTX *ctx, const struct km_rsa_padding *padding)
 {
@@ -26,6 +27,25 @@ bool km_rsa_set_padding(EVP_PKEY_CTX *ctx, const struct km_rsa_padding *padding)
     default:
         return false;
     }
+}
+
+bool km_rsa_verify(EVP_PKEY_CTX *ctx, enum km_mech_scheme scheme, const uint8_t *data, size_t len,
+                   const uint8_t *signature, size_t signature_len)
+{
+    uint8_t block[OPENSSL_RSA_MAX_MODULUS_BITS / 8] = {0, 1};
+
+    if (len > 0)
+        return EVP_PKEY_verify(ctx, signature, signature_len, data, len) == 1;
+    if (scheme != KM_MS_PKCS1 || signature_len < RSA_PKCS1_PADDING_SIZE ||
+        signature_len > sizeof(block))
+        return false;
+
+    /* OpenSSL signs empty data but does not verify it, so compare the padded block. */
+    memset(block + 2, 0xff, signature_len - 3);
+    bool is_valid = EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_NO_PADDING) == 1 &&
+                    EVP_PKEY_verify(ctx, signature, signature_len, block, signature_len) == 1;
+
+    return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PADDING) == 1 && is_valid;
 }
 
 CK_RV km_rsa_set_label(EVP_PKEY_CTX *ctx, const ProtobufCBinaryData *label)

@@ -21,6 +21,11 @@ struct km_rsa_padding {
  */
 bool km_rsa_set_padding(EVP_PKEY_CTX *ctx, const struct km_rsa_padding *padding);
 
+/* True if `signature` is valid for `data`. `ctx` is initialized for verification with the padding
+ * `scheme`, and can be used again. `data` may be NULL if `len` is 0. */
+bool km_rsa_verify(EVP_PKEY_CTX *ctx, enum km_mech_scheme scheme, const uint8_t *data, size_t len,
+                   const uint8_t *signature, size_t signature_len);
+
 /* Copies an OAEP label into `ctx`; does nothing if the label is empty. Errors: CKR_HOST_MEMORY,
  * CKR_FUNCTION_FAILED. */
 CK_RV km_rsa_set_label(EVP_PKEY_CTX *ctx, const ProtobufCBinaryData *label);

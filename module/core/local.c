@@ -247,7 +247,7 @@ CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t
             rv = km_ecdsa_verify(ctx, km_local_block_len(op) / 2, data, len, signature,
                                  signature_len);
         else if (set_padding(ctx, op) &&
-                 EVP_PKEY_verify(ctx, signature, signature_len, data, len) == 1)
+                 km_rsa_verify(ctx, op->mech->scheme, data, len, signature, signature_len))
             rv = CKR_OK;
     }
 
@@ -268,10 +268,11 @@ CK_RV km_local_recover(const struct km_operation *op, const uint8_t *signature, 
     if (!ctx || !out)
         goto out;
 
-    rv = CKR_SIGNATURE_INVALID;
     if (EVP_PKEY_verify_recover_init(ctx) == 1 && set_padding(ctx, op) &&
         EVP_PKEY_verify_recover(ctx, out, &out_len, signature, len) == 1)
         rv = km_buffer_add(ret, out, out_len, SIZE_MAX);
+    else /* some versions of OpenSSL cannot recover empty data */
+        rv = km_local_verify(op, NULL, 0, signature, len);
 
 out:
     free(out);
