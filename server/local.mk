@@ -136,6 +136,7 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/child/identify.c \
 	server/backend/pkcs11/child/key.c \
 	server/backend/pkcs11/child/key_create.c \
+	server/backend/pkcs11/child/mechanisms.c \
 	server/backend/pkcs11/child/objects.c \
 	server/backend/pkcs11/child/operation.c \
 	server/backend/pkcs11/child/p11.c \

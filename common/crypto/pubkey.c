@@ -91,6 +91,17 @@ out:
     return rv;
 }
 
+size_t km_point_der_header(uint8_t *ret, size_t len)
+{
+    size_t n = 0;
+
+    ret[n++] = TAG_OCTETS;
+    if (len >= 0x80)
+        ret[n++] = 0x81;
+    ret[n++] = (uint8_t)len;
+    return n;
+}
+
 const uint8_t *km_public_value(const struct km_param_set *param_set, const uint8_t *value,
                                size_t len)
 {
@@ -132,16 +143,6 @@ static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_param_set *param
     EVP_PKEY_CTX_free(check);
     OSSL_PARAM_BLD_free(bld);
     return pkey;
-}
-
-bool km_ec_point_is_valid(const struct km_param_set *param_set, const uint8_t *point)
-{
-    EVP_PKEY *pkey = build_ec(NULL, param_set, point);
-    bool is_valid = pkey != NULL;
-
-    EVP_PKEY_free(pkey);
-    ERR_clear_error();
-    return is_valid;
 }
 
 CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct km_attr_source *from,

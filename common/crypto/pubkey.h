@@ -11,6 +11,8 @@
 #include <openssl/param_build.h>
 
 #define KM_RSA_PUBLIC_BITS_MAX 8192
+#define KM_POINT_MAX 133 /* bytes of an uncompressed point on P-521 */
+#define KM_POINT_DER_MAX (3 + KM_POINT_MAX)
 
 /* Builds a key of the OpenSSL type `type` ("RSA", "EC", ...) from the components in `bld`.
  * `selection` is EVP_PKEY_PUBLIC_KEY or EVP_PKEY_KEYPAIR; `libctx` may be NULL for the default.
@@ -35,12 +37,12 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
 const uint8_t *km_public_value(const struct km_param_set *param_set, const uint8_t *value,
                                size_t len);
 
+/* Writes the header of a DER OCTET STRING for a point of `len` bytes. Returns its length, 2 or 3.
+ */
+size_t km_point_der_header(uint8_t *ret, size_t len);
+
 /* Returns the length in bytes of the key's signatures or RSA blocks, or 0 if the attributes do not
  * determine it. */
 size_t km_pubkey_block_len(CK_KEY_TYPE key_type, const struct km_attr_source *from);
-
-/* True if the uncompressed `point` (`param_set->public_len` bytes) is a valid public key on a
- * CKK_EC curve (SP 800-56A 5.6.2.3.3). */
-bool km_ec_point_is_valid(const struct km_param_set *param_set, const uint8_t *point);
 
 #endif

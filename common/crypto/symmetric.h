@@ -79,6 +79,10 @@ CK_RV km_symmetric_run(struct km_symmetric_job *job);
  * allow the weak 32-bit and 64-bit tags for key wrapping. */
 bool km_symmetric_is_gcm_tag(uint64_t bits);
 
+/* Returns how many of `len` bytes AES-CTR processes before the low `bits` of `counter` wrap around,
+ * and sets those bits to zero, which gives the counter for the remaining bytes. */
+size_t km_symmetric_ctr_until_wrap(uint8_t counter[KM_BLOCK], unsigned bits, size_t len);
+
 /* --- private to the symmetric_*.c files --- */
 
 /* Implements one scheme. */

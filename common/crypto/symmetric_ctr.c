@@ -34,10 +34,13 @@ static size_t blocks_to_wrap(const uint8_t counter[KM_BLOCK], unsigned bits, siz
     return range - low < limit ? (size_t)(range - low) : limit;
 }
 
-static void zero_counter(uint8_t counter[KM_BLOCK], unsigned bits)
+size_t km_symmetric_ctr_until_wrap(uint8_t counter[KM_BLOCK], unsigned bits, size_t len)
 {
+    size_t n = blocks_to_wrap(counter, bits, (len + KM_BLOCK - 1) / KM_BLOCK) * KM_BLOCK;
+
     for (unsigned bit = 0; bit < bits; bit++)
         counter[KM_BLOCK - 1 - bit / 8] &= (uint8_t)~(1u << bit % 8);
+    return n < len ? n : len;
 }
 
 /* In PKCS#11 only the low bits of the block are the counter. OpenSSL increments the whole block, so
@@ -57,16 +60,13 @@ CK_RV km_symmetric_ctr(struct km_symmetric_job *job)
 
     memcpy(counter, job->m->iv.data, KM_BLOCK);
     while (done < job->len) {
-        size_t left = job->len - done;
-        size_t n = blocks_to_wrap(counter, bits, (left + KM_BLOCK - 1) / KM_BLOCK) * KM_BLOCK;
-        if (n > left)
-            n = left;
-        if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, counter, 1, NULL) != 1 ||
-            !km_symmetric_update(job, job->in + done, n))
+        if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, counter, 1, NULL) != 1)
             return CKR_FUNCTION_FAILED;
 
+        size_t n = km_symmetric_ctr_until_wrap(counter, bits, job->len - done);
+        if (!km_symmetric_update(job, job->in + done, n))
+            return CKR_FUNCTION_FAILED;
         done += n;
-        zero_counter(counter, bits);
     }
 
     return CKR_OK;

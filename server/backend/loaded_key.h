@@ -22,7 +22,7 @@ struct km_loaded_key {
     atomic_uint refs;
     CK_OBJECT_CLASS class;
     CK_KEY_TYPE key_type;
-    EVP_PKEY *pkey;                       /* public and private keys */
+    EVP_PKEY *pkey;                       /* public and private keys; in an HSM, RSA public keys */
     const struct km_param_set *param_set; /* public and private keys other than RSA */
     struct km_secret raw;                 /* secret keys */
     size_t len;                           /* bytes of the RSA modulus or of the secret value */

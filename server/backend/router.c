@@ -5,6 +5,7 @@
  */
 #include "server/backend/router.h"
 
+#include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
 
 #include <stdlib.h>
@@ -318,11 +319,45 @@ struct km_backend *km_router_hsm(struct km_backend *router)
     return router->ops->close == router_close ? as_router(router)->hsm : NULL;
 }
 
+/* Returns the type of the keys that `mech` usually works with. */
+static CK_KEY_TYPE usual_key_type(const struct km_mech *mech)
+{
+    if (mech->scheme == KM_MS_ECDH)
+        return CKK_EC;
+    if (mech->scheme == KM_MS_HMAC || mech->key_type == KM_KEY_TYPE_ANY)
+        return CKK_GENERIC_SECRET;
+
+    return mech->key_type;
+}
+
+static bool is_generator(const struct km_mech *mech)
+{
+    return (mech->flags & (CKF_GENERATE | CKF_GENERATE_KEY_PAIR)) != 0;
+}
+
+static bool hsm_generates(struct router *r, CK_KEY_TYPE type)
+{
+    CK_MECHANISM_INFO info;
+    size_t n;
+    const struct km_mech *mechs = km_mechs(&n);
+
+    for (size_t i = 0; i < n; i++)
+        if (is_generator(&mechs[i]) && mechs[i].key_type == type &&
+            r->hsm->ops->mechanism_info(r->hsm, &mechs[i], &info))
+            return true;
+    return false;
+}
+
 bool km_router_hsm_mechanism_info(struct km_backend *router, const struct km_mech *mech,
                                   CK_MECHANISM_INFO *ret)
 {
     struct router *r = as_router(router);
 
-    return r->hsm->ops->mechanism_info(r->hsm, mech, ret) ||
-           (r->falls_back_to_builtin && r->builtin->ops->mechanism_info(r->builtin, mech, ret));
+    if (r->hsm->ops->mechanism_info(r->hsm, mech, ret))
+        return true;
+
+    /* Only new keys fall back. A key that is in the HSM has only the HSM's mechanisms. */
+    return r->falls_back_to_builtin &&
+           (is_generator(mech) || !hsm_generates(r, usual_key_type(mech))) &&
+           r->builtin->ops->mechanism_info(r->builtin, mech, ret);
 }

@@ -28,7 +28,8 @@ bool km_router_has_hsm(struct km_backend *router);
 struct km_backend *km_router_hsm(struct km_backend *router);
 
 /* Like ops->mechanism_info, for a token whose keys are in the HSM. The HSM contributes no
- * mechanisms until it has been reached once. The router must have an HSM. */
+ * mechanisms until it has been reached once. With a fallback, the built-in back end adds its
+ * mechanisms for the keys that it would store. The router must have an HSM. */
 bool km_router_hsm_mechanism_info(struct km_backend *router, const struct km_mech *mech,
                                   CK_MECHANISM_INFO *ret);
 

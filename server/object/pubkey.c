@@ -103,19 +103,6 @@ static CK_RV describe_rsa(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct 
                                                                             : CKR_HOST_MEMORY;
 }
 
-/* Writes the DER header of an OCTET STRING and returns its length. */
-static size_t put_der_header(uint8_t *to, size_t len)
-{
-    to[0] = 0x04;
-    to[1] = (uint8_t)len;
-    if (len < 0x80)
-        return 2;
-
-    to[1] = 0x81;
-    to[2] = (uint8_t)len;
-    return 3;
-}
-
 static bool get_public_value(const EVP_PKEY *pkey, const struct km_param_set *param_set,
                              uint8_t *ret)
 {
@@ -165,7 +152,7 @@ static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata
         param_set->public_len > PUBLIC_LEN_MAX)
         return CKR_CURVE_NOT_SUPPORTED;
 
-    prefix = param_set->ckp == 0 ? put_der_header(value, param_set->public_len) : 0;
+    prefix = param_set->ckp == 0 ? km_point_der_header(value, param_set->public_len) : 0;
     bare = value + prefix;
     if (!get_public_value(pkey, param_set, bare))
         return CKR_FUNCTION_FAILED;

@@ -10,6 +10,7 @@
  *     substitute  C_WrapKey wraps a new key of the same kind instead of an application's
  *     hold        C_GenerateKey of a session key creates FAULTY_HSM_CONTROL.held and waits
  *     no-import   C_CreateObject refuses secret keys
+ *     own-params  PSS always uses a salt of 32 bytes, and GCM an IV of the HSM's choice
  *
  * SCOPE is "modifying" (calls that change the token), "all", or "requests" (all but the main
  * thread, which runs a server's health checks). Each counted call appends a newline to the file.
@@ -176,6 +177,20 @@ static CK_RV generate_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, C
                                    ret);
 }
 
+static CK_RV sign_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
+{
+    if (mechanism->mechanism == CKM_RSA_PKCS_PSS && is_fault("own-params"))
+        ((CK_RSA_PKCS_PSS_PARAMS *)mechanism->pParameter)->sLen = 32;
+    return real->C_SignInit(session, mechanism, key);
+}
+
+static CK_RV encrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
+{
+    if (mechanism->mechanism == CKM_AES_GCM && is_fault("own-params"))
+        ((CK_GCM_PARAMS *)mechanism->pParameter)->pIv[0] ^= 1;
+    return real->C_EncryptInit(session, mechanism, key);
+}
+
 /* X(name, parameters, call, whether it modifies the token), for every function that a ceremony
  * uses. */
 /* clang-format off */
@@ -199,7 +214,7 @@ static CK_RV generate_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, C
     X(C_FindObjectsFinal, (CK_ULONG s), real->C_FindObjectsFinal(s), false) \
     X(C_GetAttributeValue, (CK_ULONG s, CK_ULONG key, CK_ATTRIBUTE *t, CK_ULONG n), \
       real->C_GetAttributeValue(s, key, t, n), false) \
-    X(C_SignInit, (CK_ULONG s, CK_MECHANISM *m, CK_ULONG key), real->C_SignInit(s, m, key), false) \
+    X(C_SignInit, (CK_ULONG s, CK_MECHANISM *m, CK_ULONG key), sign_init(s, m, key), false) \
     X(C_Sign, (CK_ULONG s, CK_BYTE *data, CK_ULONG len, CK_BYTE *ret, CK_ULONG *ret_len), \
       real->C_Sign(s, data, len, ret, ret_len), false) \
     X(C_WrapKey, \
@@ -244,6 +259,7 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
     list = *real;
 #define INSTALL(name, ...) list.name = faulty_##name;
     FUNCTIONS(INSTALL)
+    list.C_EncryptInit = encrypt_init;
     *ret = &list;
     return CKR_OK;
 }

@@ -3,7 +3,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, ck, made, mechanism, pkcs8
+from fixture import ClusterTest, ck, keyset, made, mechanism, pkcs8
 
 
 def slow_rsa_key():
@@ -54,3 +54,36 @@ class HsmInput(ClusterTest):
             list(pool.map(lambda client: client.sign(key, mechanism("SHA256_RSA_PKCS")), clients))
 
         self.assertEqual(self.cluster.status().hsm.restarts, 0)
+
+    def test_a_key_that_the_hsm_would_pad_is_not_stored(self):
+        kwp = mechanism("AES_KEY_WRAP_KWP")
+        readable = self.user.import_secret(bytes(32), SENSITIVE=False, EXTRACTABLE=True)
+        kek = self.user.import_secret(bytes(32), UNWRAP=True)
+
+        def unwrap(length):
+            wrapped = self.assert_ok(self.user.encrypt(readable, kwp, b"k" * length)).use.data
+            attributes = {"KEY_TYPE": ck.CKK_GENERIC_SECRET, "TOKEN": True, "VERIFY": True}
+            return self.user.unwrap(kek, wrapped, kwp, SIGN=False, **attributes)
+
+        self.assert_ok(unwrap(104))
+        self.assert_refused(unwrap(100), "TEMPLATE_INCONSISTENT", "multiple of 8")
+
+    def test_parameters_that_the_hsm_replaces_are_refused(self):
+        (server,) = self.cluster.servers
+        keyset.install_faulty_library(server)
+        self.cluster.restart()
+        user = self.user.clone()
+        _, rsa = user.generate_rsa()
+        aes = user.generate_aes()
+        gcm = mechanism("AES_GCM", iv=bytes(12), tag_bits=128)
+
+        def sign(salt_len):
+            hashes = {"hash": ck.CKM_SHA256, "mgf": ck.CKG_MGF1_SHA256}
+            return user.sign(rsa, mechanism("RSA_PKCS_PSS", salt_len=salt_len, **hashes))
+
+        self.assert_ok(sign(20))
+        self.assert_ok(user.encrypt(aes, gcm))
+        with keyset.hsm_fault(server, "own-params"):
+            self.assert_ok(sign(32))
+            self.assert_refused(sign(20), "MECHANISM_PARAM_INVALID", "salt length")
+            self.assert_refused(user.encrypt(aes, gcm), "MECHANISM_PARAM_INVALID", "given IV")

@@ -778,7 +778,7 @@ static void unsupported_keys_are_refused_with_a_reason(void **state)
            TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1),
                 A_BOOL(CKA_TOKEN, 1)),
            "may read");
-    refuse(CKM_GENERIC_SECRET_KEY_GEN, NULL, TMPL(A_ULONG(CKA_VALUE_LEN, 20), A_BOOL(CKA_TOKEN, 1)),
+    refuse(CKM_GENERIC_SECRET_KEY_GEN, NULL, TMPL(A_ULONG(CKA_VALUE_LEN, 65), A_BOOL(CKA_TOKEN, 1)),
            "multiple of 8");
 
     /* The mechanism list reflects this. */

@@ -16,6 +16,7 @@
 #include <string.h>
 
 #define BLOCK 16
+#define SEMIBLOCK 8
 #define WRAPPED_MAX 16384 /* bytes; an ML-DSA-87 key has about 5000 */
 
 static enum km_backend_result result_from_rv(CK_RV rv, struct km_error *error)
@@ -170,6 +171,15 @@ static bool pads_with_zeros(const struct km_mech *mech)
     return mech->scheme == KM_MS_CBC || mech->scheme == KM_MS_ECB;
 }
 
+/* Returns the multiple to which `key` is padded with zeros. PKCS#8 encodes its own length, so a
+ * private key can be padded for AES key wrap too. */
+static size_t padding_unit(const struct km_mech *mech, const struct km_loaded_key *key)
+{
+    if (pads_with_zeros(mech))
+        return BLOCK;
+    return mech->scheme == KM_MS_KW && key->class == CKO_PRIVATE_KEY ? SEMIBLOCK : 1;
+}
+
 static CK_RV run_cipher(struct km_backend *backend, struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__Mechanism *param,
                         Kmw__CryptoRequest__Operation operation, const uint8_t *data, size_t len,
@@ -286,10 +296,11 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct
 {
     struct km_secret bytes = KM_SECRET_EMPTY;
     struct km_secret padded = KM_SECRET_EMPTY;
+    size_t unit = padding_unit(mech, key);
     CK_RV rv = km_key_export(key, &bytes);
 
-    if (rv == CKR_OK && pads_with_zeros(mech) && bytes.len % BLOCK != 0) {
-        rv = km_secret_new(&padded, bytes.len + BLOCK - bytes.len % BLOCK) == KM_OK
+    if (rv == CKR_OK && bytes.len % unit != 0) {
+        rv = km_secret_new(&padded, bytes.len + unit - bytes.len % unit) == KM_OK
                  ? CKR_OK
                  : CKR_DEVICE_MEMORY;
         if (rv == CKR_OK)
@@ -375,7 +386,9 @@ static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *wi
 
     CK_RV rv = decrypt(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param, wrapped->data, with->len,
                        &temporary->raw);
-    if (rv == CKR_OK && temporary->raw.len != param->bits / 8)
+
+    /* The parameter's key size applies only to wrapping (PKCS#11 v3.2 6.1.23). */
+    if (rv == CKR_OK && !km_secret_len_is_valid(CKK_AES, temporary->raw.len))
         rv = CKR_WRAPPED_KEY_INVALID;
     if (rv == CKR_OK) {
         temporary->len = temporary->raw.len;

@@ -8,11 +8,12 @@
 
 #include "server/object/pubkey.h"
 
+#include <openssl/ec.h>
 #include <openssl/err.h>
 
 #include <string.h>
 
-#define POINT_MAX 256
+#define TAG_OCTETS 0x04
 
 struct job {
     const struct km_loaded_key *base;
@@ -25,39 +26,57 @@ struct job {
 
 /* --- the schemes: each fills `ret`, which the caller has allocated --- */
 
-static EVP_PKEY *decode_peer_key(const struct km_loaded_key *base, const ProtobufCBinaryData *point)
+/* Not every HSM checks that a point is on the curve, and other points reveal the private key (NIST
+ * SP 800-56A 5.6.2.3). All curves have cofactor 1, and the point at infinity has another length. */
+static bool uncompress(const struct km_param_set *param_set, const uint8_t *data, size_t len,
+                       uint8_t ret[KM_POINT_MAX])
 {
-    const uint8_t *data = point->data;
-    size_t len = point->len;
-    size_t coordinate = ((size_t)EVP_PKEY_get_bits(base->pkey) + 7) / 8;
+    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
+    EC_POINT *point = group ? EC_POINT_new(group) : NULL;
+    bool is_valid = point && EC_POINT_oct2point(group, point, data, len, NULL) == 1 &&
+                    EC_POINT_point2oct(group, point, POINT_CONVERSION_UNCOMPRESSED, ret,
+                                       KM_POINT_MAX, NULL) == param_set->public_len;
+
+    EC_POINT_free(point);
+    EC_GROUP_free(group);
+    ERR_clear_error();
+    return is_valid;
+}
+
+bool km_ecdh_peer(const struct km_param_set *param_set, const ProtobufCBinaryData *given,
+                  uint8_t ret[KM_POINT_MAX])
+{
+    const uint8_t *raw = km_public_value(param_set, given->data, given->len);
+
+    if (param_set->key_type != CKK_EC) {
+        if (raw)
+            memcpy(ret, raw, param_set->public_len);
+        return raw != NULL;
+    }
+
+    if (raw)
+        return uncompress(param_set, raw, param_set->public_len, ret);
+
+    bool is_der =
+        given->len > 2 && given->data[0] == TAG_OCTETS && given->data[1] == given->len - 2;
+    size_t header_len = is_der ? 2 : 0;
+    return uncompress(param_set, given->data + header_len, given->len - header_len, ret);
+}
+
+static EVP_PKEY *decode_peer_key(const struct km_loaded_key *base, const ProtobufCBinaryData *given)
+{
+    const struct km_param_set *param_set = base->param_set;
+    uint8_t point[KM_POINT_MAX];
+
+    if (!km_ecdh_peer(param_set, given, point))
+        return NULL;
+    if (param_set->key_type != CKK_EC)
+        return EVP_PKEY_new_raw_public_key_ex(NULL, param_set->name, NULL, point,
+                                              param_set->public_len);
+
     EVP_PKEY *peer = EVP_PKEY_new();
-    bool is_valid;
-
-    /* The point may be wrapped in a DER OCTET STRING (PKCS#11 v3.2 6.3.8). Both forms begin with
-     * 0x04, so the length distinguishes them. */
-    if (len != 1 + 2 * coordinate && len > 2 && len < POINT_MAX && data[0] == 0x04) {
-        size_t header_len = 0;
-
-        if (data[1] < 0x80 && (size_t)data[1] + 2 == len)
-            header_len = 2;
-        else if (data[1] == 0x81 && (size_t)data[2] + 3 == len)
-            header_len = 3;
-
-        data += header_len;
-        len -= header_len;
-    }
-
-    if (EVP_PKEY_is_a(base->pkey, "EC")) {
-        is_valid = peer && EVP_PKEY_copy_parameters(peer, base->pkey) == 1 &&
-                   EVP_PKEY_set1_encoded_public_key(peer, data, len) == 1;
-    } else {
-        EVP_PKEY_free(peer);
-        peer = EVP_PKEY_new_raw_public_key_ex(NULL, EVP_PKEY_get0_type_name(base->pkey), NULL, data,
-                                              len);
-        is_valid = peer != NULL;
-    }
-
-    if (is_valid)
+    if (peer && EVP_PKEY_copy_parameters(peer, base->pkey) == 1 &&
+        EVP_PKEY_set1_encoded_public_key(peer, point, param_set->public_len) == 1)
         return peer;
 
     EVP_PKEY_free(peer);
@@ -288,14 +307,14 @@ static size_t md_len(const struct job *job, CK_ULONG id)
     return km_kdf_hash(job->mech->scheme, id)->len;
 }
 
+size_t km_ecdh_default_len(const Kmw__Mechanism *param, size_t z_len)
+{
+    return param->kdf == CKD_NULL ? z_len : km_kdf_hash(KM_MS_ECDH, param->kdf)->len;
+}
+
 static size_t ecdh_len(const struct job *job)
 {
-    if (job->param->kdf != CKD_NULL)
-        return md_len(job, job->param->kdf);
-    if (EVP_PKEY_is_a(job->base->pkey, "EC"))
-        return (size_t)(EVP_PKEY_get_bits(job->base->pkey) + 7) / 8;
-
-    return EVP_PKEY_is_a(job->base->pkey, "X448") ? 56 : 32;
+    return km_ecdh_default_len(job->param, job->base->param_set->secret_len);
 }
 
 static size_t hkdf_len(const struct job *job)

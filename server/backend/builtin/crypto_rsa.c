@@ -17,7 +17,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define MODULUS_MAX 1024 /* bytes of the longest modulus; longer than any DigestInfo */
 #define PKCS1_OVERHEAD 11
 
 size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MAX])
@@ -134,9 +133,9 @@ static EVP_PKEY_CTX *get_ctx(const struct km_algorithms *crypto, struct km_loade
 
 /* Pads the data with leading zeros to the length of the modulus (PKCS#11 v3.2 6.1.8). */
 static CK_RV pad_to_modulus(const struct km_loaded_key *key, const uint8_t *data, size_t len,
-                            uint8_t number[MODULUS_MAX])
+                            uint8_t number[KM_RSA_MODULUS_MAX])
 {
-    if (len > key->len || key->len > MODULUS_MAX)
+    if (len > key->len || key->len > KM_RSA_MODULUS_MAX)
         return CKR_DATA_LEN_RANGE;
 
     memset(number, 0, key->len - len);
@@ -156,7 +155,7 @@ static bool was_too_large(void)
  * hash they are the DigestInfo. */
 static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_loaded_key *key,
                             const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                            const struct settings *s, uint8_t info[MODULUS_MAX],
+                            const struct settings *s, uint8_t info[KM_RSA_MODULUS_MAX],
                             const uint8_t **ret, size_t *ret_len)
 {
     uint8_t digest[EVP_MAX_MD_SIZE];
@@ -194,12 +193,22 @@ static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_
     return CKR_OK;
 }
 
+CK_RV km_rsa_sign_input(const struct km_algorithms *crypto, const struct km_loaded_key *key,
+                        const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                        uint8_t buffer[KM_RSA_MODULUS_MAX], const uint8_t **ret, size_t *ret_len)
+{
+    struct settings s;
+    CK_RV rv = read_settings(key, mech, use, &s);
+
+    return rv == CKR_OK ? signed_message(crypto, key, mech, use, &s, buffer, ret, ret_len) : rv;
+}
+
 static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
                   const struct km_mech *mech, const Kmw__CryptoRequest *use,
                   const struct settings *s, uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t empty[1];
-    uint8_t info[MODULUS_MAX];
+    uint8_t info[KM_RSA_MODULUS_MAX];
     uint8_t *out = NULL;
     const uint8_t *data;
     size_t len;
@@ -228,8 +237,7 @@ static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *ke
                     const struct km_mech *mech, const Kmw__CryptoRequest *use,
                     const struct settings *s)
 {
-    static const uint8_t empty[1];
-    uint8_t info[MODULUS_MAX];
+    uint8_t info[KM_RSA_MODULUS_MAX];
     const uint8_t *data;
     size_t len;
     EVP_PKEY_CTX *ctx = NULL;
@@ -245,8 +253,7 @@ static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *ke
     if (!ctx)
         return CKR_FUNCTION_FAILED;
 
-    is_valid = EVP_PKEY_verify(ctx, use->signature.data, use->signature.len, data ? data : empty,
-                               len) == 1;
+    is_valid = km_rsa_verify(ctx, s->scheme, data, len, use->signature.data, use->signature.len);
     km_loaded_key_put_ctx(key, kind_of(s), ctx);
     return is_valid ? CKR_OK : CKR_SIGNATURE_INVALID;
 }
@@ -271,7 +278,7 @@ static CK_RV encrypt_or_decrypt(const struct km_algorithms *crypto, struct km_lo
     const ProtobufCBinaryData *data = &use->data;
     const ProtobufCBinaryData *label = &use->mechanism->label;
     const uint8_t *in = data->data ? data->data : empty;
-    uint8_t number[MODULUS_MAX];
+    uint8_t number[KM_RSA_MODULUS_MAX];
     size_t in_len = data->len;
     bool is_encrypt = s->op == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
     bool has_label = s->scheme == KM_MS_OAEP && label->len > 0;

@@ -8,6 +8,7 @@
 #define KM_BACKEND_BUILTIN_DERIVE_WRAP_H
 
 #include "common/crypto/mech_param.h"
+#include "common/crypto/pubkey.h"
 #include "server/backend/builtin/crypto.h"
 
 /* Derives the concatenated values of `n` keys into `ret`, which the caller frees. `lens` holds
@@ -20,6 +21,16 @@
 CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *other,
                 const struct km_mech *mech, const Kmw__Mechanism *param, const size_t *lens,
                 size_t n, struct km_secret *ret);
+
+/* Decodes the peer's public value for ECDH on an EC or Montgomery curve, and writes its
+ * `param_set->public_len` bytes, uncompressed. It may be compressed, and may be in a DER OCTET
+ * STRING (PKCS#11 v3.2 6.3.8). False if it is malformed or not on the curve. */
+bool km_ecdh_peer(const struct km_param_set *param_set, const ProtobufCBinaryData *given,
+                  uint8_t ret[KM_POINT_MAX]);
+
+/* Returns the length in bytes of a key that is derived from an ECDH secret of `z_len` bytes, if the
+ * template gives none. */
+size_t km_ecdh_default_len(const Kmw__Mechanism *param, size_t z_len);
 
 /* Fills `ret`, which the caller has allocated, by applying the parameter's KDF to the ECDH secret
  * `z`. CKD_NULL takes the last bytes of `z`. Errors: CKR_KEY_SIZE_RANGE, CKR_FUNCTION_FAILED. */

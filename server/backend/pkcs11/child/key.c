@@ -38,13 +38,26 @@ static const CK_ATTRIBUTE_TYPE *uses_of(CK_KEY_TYPE type)
     return km_key_type_is_asymmetric(type) ? of_curves : of_hmac;
 }
 
+CK_ATTRIBUTE_TYPE km_key_test_use(const Kml__Metadata *metadata)
+{
+    return metadata->key_type == CKK_AES ? CKA_ENCRYPT : CKA_SIGN;
+}
+
+static bool permits(const Kml__Metadata *metadata, enum km_key_disposition disposition,
+                    CK_ATTRIBUTE_TYPE use)
+{
+    if (disposition == KM_DISPOSITION_TEST_AND_WRAP && use == km_key_test_use(metadata))
+        return true;
+    if (use == CKA_SIGN && km_metadata_bool(metadata, CKA_SIGN_RECOVER, false))
+        return true;
+
+    return km_metadata_bool(metadata, use, false);
+}
+
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
                      enum km_key_disposition disposition, struct km_key_template_storage *text,
                      struct km_attrs *ret)
 {
-    bool signs = km_metadata_bool(metadata, CKA_SIGN, false) ||
-                 km_metadata_bool(metadata, CKA_SIGN_RECOVER, false);
-
     text->class = metadata->class_;
     text->key_type = hsm_key_type(metadata->key_type);
     km_attrs_ulong(ret, CKA_CLASS, &text->class);
@@ -65,9 +78,7 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
                       (is_token && conf->quirks.clones_by_export));
 
     for (const CK_ATTRIBUTE_TYPE *use = uses_of(text->key_type); *use != 0; use++)
-        km_attrs_bool(ret, *use,
-                      *use == CKA_SIGN ? signs || disposition == KM_DISPOSITION_SIGN_AND_WRAP
-                                       : km_metadata_bool(metadata, *use, false));
+        km_attrs_bool(ret, *use, permits(metadata, disposition, *use));
 }
 
 enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool for_rewrap)
@@ -244,7 +255,15 @@ static struct km_loaded_key *describe(struct km_p11 *p11, const Kml__Metadata *m
     if (key->param_set)
         key->len = key->param_set->secret_len;
     else
-        key->len = modulus ? modulus->value.len : 0;
+        key->len = modulus ? modulus->value.len : km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
+
+    /* The public key checks the HSM's results. The record's public key was validated, so only the
+     * allocation can fail. */
+    if (modulus && km_pubkey_load(metadata, &key->pkey, NULL) != CKR_OK) {
+        km_loaded_key_release(key);
+        return NULL;
+    }
+
     key->has_ancestors = metadata->n_ancestors > 0;
     key->handle = handle;
     key->on_release =

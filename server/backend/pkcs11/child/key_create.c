@@ -18,7 +18,8 @@
 
 #define WRAPPED_MAX 16384
 #define VALUE_MAX 4096 /* bytes of an attribute */
-#define SEMIBLOCK 8    /* the length of a wrapped key is a multiple of this */
+#define CHECK_VALUE_LEN 3
+#define HMAC_BLOCK_MIN 64 /* bytes; the smallest block size of any hash */
 
 bool km_p11_is_native(const struct km_p11 *p11)
 {
@@ -37,8 +38,19 @@ bool km_p11_is_readable(const Kml__Metadata *metadata)
     return metadata->class_ != CKO_PRIVATE_KEY && km_metadata_is_readable(metadata);
 }
 
+/* True if the key is still the same after the HSM has wrapped it for its record. HMAC itself pads
+ * keys with zeros up to the block size (RFC 2104), so the HSM's padding matters only if the key is
+ * longer than that or can be exported. */
+static bool survives_wrapping(struct km_p11 *p11, const Kml__Metadata *metadata)
+{
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
+
+    return (len <= HMAC_BLOCK_MIN && !km_metadata_bool(metadata, CKA_EXTRACTABLE, false)) ||
+           km_p11_wraps_len(p11, len);
+}
+
 /* Returns the rule that the key violates, or NULL. */
-static const char *violated_rule(const struct km_p11 *p11, const Kml__Metadata *metadata)
+static const char *violated_rule(struct km_p11 *p11, const Kml__Metadata *metadata)
 {
     if (metadata->class_ != CKO_PRIVATE_KEY && metadata->class_ != CKO_SECRET_KEY)
         return "an HSM stores only private and secret keys";
@@ -46,14 +58,17 @@ static const char *violated_rule(const struct km_p11 *p11, const Kml__Metadata *
         return "an HSM does not store keys whose value applications may read";
     if (metadata->is_session && km_p11_is_native(p11))
         return "an HSM in native mode does not store session keys";
-    if (km_metadata_ulong(metadata, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
-        return "an HSM stores only secret keys whose length is a multiple of 8 bytes";
+    if (!km_p11_can_use_key_type(p11, metadata->key_type))
+        return "the HSM has no mechanism for keys of this type; set unsupported = builtin in [hsm] "
+               "to store them in the built-in back end";
+    if (!km_p11_is_native(p11) && !survives_wrapping(p11, metadata))
+        return "the HSM pads the keys that it wraps; a secret key that is extractable or longer "
+               "than 64 bytes must have a multiple of 8 bytes";
 
     return NULL;
 }
 
-bool km_p11_can_store(const struct km_p11 *p11, const Kml__Metadata *metadata,
-                      struct km_error *error)
+bool km_p11_can_store(struct km_p11 *p11, const Kml__Metadata *metadata, struct km_error *error)
 {
     const char *rule = violated_rule(p11, metadata);
 
@@ -123,16 +138,88 @@ CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
                                                                             : CKR_HOST_MEMORY;
 }
 
+CK_RV km_p11_digest_key(struct km_p11 *p11, CK_OBJECT_HANDLE key, size_t n_zeros,
+                        uint8_t ret[SHA_DIGEST_LENGTH])
+{
+    const CK_FUNCTION_LIST *f = p11->library.f;
+    uint8_t zeros[KM_SEMIBLOCK] = {0};
+    CK_ULONG len = SHA_DIGEST_LENGTH;
+    CK_SESSION_HANDLE session;
+    CK_RV rv = km_operation_session_take(&p11->library, &session);
+
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = f->C_DigestInit(session, &(CK_MECHANISM){CKM_SHA_1, NULL, 0});
+    if (rv == CKR_OK)
+        rv = f->C_DigestKey(session, key);
+    if (rv == CKR_OK && n_zeros > 0)
+        rv = f->C_DigestUpdate(session, zeros, n_zeros);
+    if (rv == CKR_OK)
+        rv = f->C_DigestFinal(session, ret, &len);
+
+    km_operation_session_release(&p11->library, session, rv);
+    return rv;
+}
+
+static CK_RV encrypt_zeros(struct km_p11 *p11, CK_OBJECT_HANDLE key, uint8_t ret[KM_BLOCK])
+{
+    const CK_FUNCTION_LIST *f = p11->library.f;
+    uint8_t zeros[KM_BLOCK] = {0};
+    CK_ULONG len = KM_BLOCK;
+    CK_SESSION_HANDLE session;
+    CK_RV rv = km_operation_session_take(&p11->library, &session);
+
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = f->C_EncryptInit(session, &(CK_MECHANISM){CKM_AES_ECB, NULL, 0}, key);
+    if (rv == CKR_OK)
+        rv = f->C_Encrypt(session, zeros, sizeof(zeros), ret, &len);
+
+    km_operation_session_release(&p11->library, session, rv);
+    return rv;
+}
+
+/* The check value is the start of an encrypted zero block for AES, and of the SHA-1 hash for other
+ * key types (PKCS#11 v3.2 4.10.2). */
+static CK_RV compute_check_value(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_KEY_TYPE type,
+                                 uint8_t ret[CHECK_VALUE_LEN])
+{
+    uint8_t out[SHA_DIGEST_LENGTH] = {0};
+    CK_RV rv = type == CKK_AES ? encrypt_zeros(p11, key, out) : km_p11_digest_key(p11, key, 0, out);
+
+    memcpy(ret, out, CHECK_VALUE_LEN);
+    km_wipe(out, sizeof(out));
+    return rv;
+}
+
 CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                             Kml__Metadata *metadata)
+                             Kml__Metadata *metadata, struct km_error *error)
 {
     const Kml__Attr *given = km_metadata_find(metadata, CKA_CHECK_VALUE);
+    uint8_t value[CHECK_VALUE_LEN];
+    CK_ATTRIBUTE attr = {CKA_CHECK_VALUE, value, sizeof(value)};
 
-    if (!given)
-        return km_p11_copy_attr(p11, session, key, CKA_CHECK_VALUE, metadata);
-    if (given->value.len == 0)
+    if (given && given->value.len == 0) {
         km_metadata_remove(metadata, CKA_CHECK_VALUE);
-    return CKR_OK;
+        return CKR_OK;
+    }
+
+    bool is_reported = p11->library.f->C_GetAttributeValue(session, key, &attr, 1) == CKR_OK &&
+                       attr.ulValueLen == sizeof(value);
+    if (!is_reported && compute_check_value(p11, key, metadata->key_type, value) != CKR_OK)
+        return given ? km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT,
+                                  "the HSM cannot verify this key's CKA_CHECK_VALUE; omit it")
+                     : CKR_OK;
+
+    if (given && !km_bytes_are_equal(&given->value, &(ProtobufCBinaryData){sizeof(value), value}))
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
+                          "CKA_CHECK_VALUE does not match the key");
+
+    return km_metadata_put(metadata, CKA_CHECK_VALUE, value, sizeof(value)) == KM_OK
+               ? CKR_OK
+               : CKR_HOST_MEMORY;
 }
 
 /* --- generating --- */
@@ -195,7 +282,7 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
 
 static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
                              const struct km_mech *mech, Kml__Metadata *metadata,
-                             CK_OBJECT_HANDLE *ret)
+                             CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
     CK_MECHANISM mechanism = {
         mech->key_type == CKK_AES ? CKM_AES_KEY_GEN : CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
@@ -209,7 +296,7 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
                     &attrs);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     rv = p11->library.f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
-    return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata) : rv;
+    return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata, error) : rv;
 }
 
 /* Wrapping is how keymoot stores the key, not something that the application requested. If the
@@ -217,8 +304,14 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
 static enum km_backend_result hide_wrap_error(enum km_backend_result result, CK_RV rv,
                                               struct km_error *error)
 {
-    if (result == KM_BE_UNSUPPORTED)
-        error->rv = rv;
+    if (result != KM_BE_UNSUPPORTED)
+        return result;
+
+    if (error->rv == CKR_KEY_NOT_WRAPPABLE)
+        km_error_set(error,
+                     "the HSM cannot wrap keys of this type (CKR_KEY_NOT_WRAPPABLE); set "
+                     "unsupported = builtin in [hsm] to store them in the built-in back end");
+    error->rv = rv;
     return result;
 }
 
@@ -255,7 +348,7 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
     /* SoftHSMv2 2.6.1 fails sporadically under load (SoftHSMv2 issue 573). */
     for (int tries = 0; tries < 2; tries++) {
         rv = public_metadata ? generate_pair(p11, session, mech, public_metadata, metadata, &key)
-                             : generate_secret(p11, session, mech, metadata, &key);
+                             : generate_secret(p11, session, mech, metadata, &key, error);
         if (km_fault_of(rv) != KM_FAULT_AMBIGUOUS || key != KM_NO_OBJECT)
             break;
     }
@@ -558,7 +651,7 @@ static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *
     struct km_secret sealed = KM_SECRET_EMPTY;
     enum km_backend_result result;
 
-    if (km_p11_is_readable(request->metadata) || request->metadata->class_ == CKO_DATA) {
+    if (km_p11_is_readable(request->metadata)) {
         ret->message.data.data = malloc(value->len);
         if (!ret->message.data.data)
             return KM_BE_NO_MEMORY;
@@ -615,32 +708,40 @@ static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
                : rv;
 }
 
+static CK_RV agree_with(struct km_p11 *p11, const struct km_loaded_key *base,
+                        const struct km_mech *mech, uint8_t *point, size_t len,
+                        struct km_secret *ret)
+{
+    CK_ECDH1_DERIVE_PARAMS ecdh = {CKD_NULL, 0, NULL, len, point};
+
+    return derive_in_hsm(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
+}
+
 /* The shared secret leaves the HSM, because all key derivation functions are computed here. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error)
 {
-    const uint8_t *point =
-        base->param_set
-            ? km_public_value(base->param_set, param->public_data.data, param->public_data.len)
-            : NULL;
-    CK_ECDH1_DERIVE_PARAMS ecdh = {CKD_NULL, 0, NULL, 0, (CK_BYTE *)(uintptr_t)point};
+    uint8_t der[KM_POINT_DER_MAX];
 
-    if (!base->param_set)
+    if (base->key_type != CKK_EC && base->key_type != CKK_EC_MONTGOMERY)
         return CKR_KEY_TYPE_INCONSISTENT;
 
-    /* Not every HSM checks this, and points on other curves reveal the private key (NIST SP
-     * 800-56A 5.6.2.3). */
-    if (!point || (base->key_type == CKK_EC && !km_ec_point_is_valid(base->param_set, point))) {
-        km_error_set(error, "%s: public_data must be an uncompressed point on the key's curve",
-                     mech->name);
+    size_t len = base->param_set->public_len;
+    size_t header_len = km_point_der_header(der, len);
+    if (!km_ecdh_peer(base->param_set, &param->public_data, der + header_len)) {
+        km_error_set(error, "%s: public_data must be a point on the key's curve", mech->name);
         return CKR_MECHANISM_PARAM_INVALID;
     }
 
-    ecdh.ulPublicDataLen = base->param_set->public_len;
     if (km_secret_new(ret, base->param_set->secret_len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    return derive_in_hsm(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
+    /* The standard requires HSMs to accept the raw point. Those that also accept DER may mistake a
+     * raw point for it, and some accept nothing else. */
+    CK_RV rv = agree_with(p11, base, mech, der + header_len, len, ret);
+    if (km_fault_of(rv) == KM_FAULT_INPUT)
+        rv = agree_with(p11, base, mech, der, header_len + len, ret);
+    return rv;
 }
 
 static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded_key *base,
@@ -670,13 +771,15 @@ static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param,
                     const struct km_secret *derived, const Kml__Metadata *metadata,
                     struct km_secret *ret)
 {
-    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, derived->len);
+    bool is_ecdh = mech->scheme == KM_MS_ECDH;
+    size_t default_len = is_ecdh ? km_ecdh_default_len(param, derived->len) : derived->len;
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, default_len);
 
-    if (len == 0 || len > KM_DERIVED_MAX || (mech->scheme != KM_MS_ECDH && len > derived->len))
+    if (!km_secret_len_is_valid(metadata->key_type, len) || (!is_ecdh && len > derived->len))
         return CKR_KEY_SIZE_RANGE;
     if (km_secret_new(ret, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
-    if (mech->scheme == KM_MS_ECDH)
+    if (is_ecdh)
         return km_ecdh_finish(derived, param, ret);
 
     memcpy(ret->data, derived->data, len);

@@ -113,6 +113,13 @@ bool km_p11_is_healthy(struct km_p11 *p11)
     return check_health(p11, NULL);
 }
 
+bool km_p11_is_input_error(struct km_p11 *p11, CK_RV rv)
+{
+    enum km_fault fault = km_fault_of(rv);
+
+    return fault == KM_FAULT_INPUT || (fault == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11));
+}
+
 CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv)
 {
     /* If the TPM has not served a request in this process yet, it cannot be full. */
@@ -141,10 +148,13 @@ enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char
         error->rv = CKR_OK;
         return KM_BE_OK;
     case KM_FAULT_INPUT:
-        if (rv == CKR_ARGUMENTS_BAD) { /* keymoot chose all other arguments */
+        if (rv == CKR_ARGUMENTS_BAD) /* keymoot chose all other arguments */
             rv = CKR_MECHANISM_PARAM_INVALID;
+
+        if (rv == CKR_MECHANISM_PARAM_INVALID && error->reason[0] == '\0')
             km_error_set(error, "%s: the HSM does not accept these mechanism parameters", action);
-        }
+        if (rv == CKR_KEY_SIZE_RANGE && error->reason[0] == '\0')
+            km_error_set(error, "%s: the HSM does not accept this key size", action);
 
         error->rv = rv;
         return KM_BE_ARG;
@@ -159,6 +169,9 @@ enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char
         result = rv == CKR_HOST_MEMORY ? KM_BE_NO_MEMORY : KM_BE_NO_SPACE;
         break;
     case KM_FAULT_UNSUPPORTED:
+        if (error->rv == rv && error->reason[0] != '\0') /* refused by keymoot, with a reason */
+            return KM_BE_UNSUPPORTED;
+
         result = KM_BE_UNSUPPORTED;
         break;
     case KM_FAULT_DENIED:
@@ -482,6 +495,19 @@ void km_p11_reply_clear(struct km_p11_reply *reply)
 
 /* --- opening --- */
 
+static enum km_err read_mechanism_list(struct km_p11 *p11, struct km_error *error)
+{
+    char rv_text[KM_FAULT_TEXT_SIZE];
+
+    p11->n_listed = KM_HSM_MECHANISMS_MAX;
+    CK_RV rv = p11->library.f->C_GetMechanismList(p11->library.slot, p11->listed, &p11->n_listed);
+    if (rv != CKR_OK)
+        return km_fail(error, KM_ERR_IO, "listing mechanisms: the HSM returned %s",
+                       km_fault_text(rv, rv_text));
+
+    return KM_OK;
+}
+
 enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
                         struct km_p11 **ret, struct km_error *error)
 {
@@ -500,6 +526,8 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functi
     err = p11->cache ? km_algorithms_open(&p11->crypto) : KM_ERR_NOMEM;
     if (err == KM_OK)
         err = km_library_open(conf, functions, &p11->library, error);
+    if (err == KM_OK)
+        err = read_mechanism_list(p11, error);
     if (err == KM_OK) {
         *ret = p11;
         return KM_OK;

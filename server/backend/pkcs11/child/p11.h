@@ -9,7 +9,8 @@
  *   key.c           loading a record's key into the HSM, and the key cache
  *   key_create.c    generating, importing, deriving and rewrapping keys
  *   wrap.c          C_WrapKey and C_UnwrapKey
- *   operation.c     cryptographic operations, and the supported mechanisms
+ *   operation.c     cryptographic operations
+ *   mechanisms.c    translating and listing mechanisms
  */
 #ifndef KM_BACKEND_PKCS11_CHILD_P11_H
 #define KM_BACKEND_PKCS11_CHILD_P11_H
@@ -21,8 +22,15 @@
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 #include "server/object/hsm_seal_format.h"
 
+#include <openssl/sha.h>
+
+#define KM_HSM_MECHANISMS_MAX 1024
+#define KM_SEMIBLOCK 8 /* bytes; the length of a wrapped key is a multiple of this */
+
 struct km_p11 {
     struct km_library library;
+    CK_MECHANISM_TYPE listed[KM_HSM_MECHANISMS_MAX]; /* the HSM's mechanisms */
+    CK_ULONG n_listed;
     struct km_algorithms crypto;
     struct km_key_cache *cache;
     pthread_rwlock_t lock; /* protects `sets` */
@@ -39,10 +47,14 @@ struct km_p11 {
 
     pthread_mutex_t tpm_lock; /* held while a TPM executes a request */
     atomic_bool has_served;   /* a TPM has generated or used a key in this process */
+
+    /* The tests that the HSM has passed. A failed test is repeated when it is next needed. */
+    atomic_bool is_oaep_proven[KM_HASHES][KM_HASHES][2]; /* by hash, MGF and presence of a label */
+    atomic_bool wraps_any_len;
 };
 
 /* Initializes the library and finds the token. `conf` must outlive `*ret`. Errors: KM_ERR_NOMEM,
- * those of km_library_open. */
+ * KM_ERR_IO, those of km_library_open. */
 enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
                         struct km_p11 **ret, struct km_error *error) KM_CHECKED;
 
@@ -90,6 +102,9 @@ km_p11_op km_p11_destroy;
 enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
                                         enum km_backend_result if_healthy, struct km_error *error);
 
+/* True if `rv` means that the HSM refused its input. May trigger a health check. */
+bool km_p11_is_input_error(struct km_p11 *p11, CK_RV rv);
+
 /* A TPM's library reports a general error when the TPM has no room for another key. For a call
  * in which only the key can be the cause, this turns such an error into CKR_DEVICE_MEMORY, which
  * leads to a restart of the process. Other values are returned unchanged. */
@@ -127,9 +142,12 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
 enum km_key_disposition {
     KM_DISPOSITION_KEEP,          /* it is used there */
     KM_DISPOSITION_WRAP,          /* it is wrapped, then destroyed */
-    KM_DISPOSITION_SIGN_AND_WRAP, /* it signs to reveal its public key, then as WRAP */
+    KM_DISPOSITION_TEST_AND_WRAP, /* it is identified by its km_key_test_use, then as WRAP */
     KM_DISPOSITION_READ,          /* its value is read, then it is destroyed */
 };
+
+/* Returns the use by which keys of this type are tested: CKA_ENCRYPT or CKA_SIGN. */
+CK_ATTRIBUTE_TYPE km_key_test_use(const Kml__Metadata *metadata);
 
 /* Storage for the values of a template. */
 struct km_key_template_storage {
@@ -168,13 +186,26 @@ struct km_p11_mechanism {
         CK_AES_CTR_PARAMS ctr;
         CK_GCM_PARAMS gcm;
     } param;
+    uint8_t iv[KM_GCM_IV_MAX]; /* a copy, because the HSM may overwrite it */
 };
 
 /* Translates `mech` and `param` for the HSM. `param` must outlive `ret`. Errors:
  * CKR_MECHANISM_INVALID, CKR_MECHANISM_PARAM_INVALID. */
 CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km_mech *mech,
                                  const Kmw__Mechanism *param, bool is_part,
-                                 struct km_p11_mechanism *ret);
+                                 struct km_p11_mechanism *ret, struct km_error *error);
+
+/* Like km_p11_translate_mechanism, for C_WrapKey and C_UnwrapKey. */
+CK_RV km_p11_translate_wrapping(const struct km_hsm_conf *conf, const struct km_mech *mech,
+                                const Kmw__Mechanism *param, struct km_p11_mechanism *ret,
+                                struct km_error *error);
+
+/* True if keymoot can use keys of this type with a mechanism that the HSM lists. */
+bool km_p11_can_use_key_type(const struct km_p11 *p11, CK_KEY_TYPE type);
+
+/* True if a secret key of `len` bytes keeps its length when the HSM wraps it. SoftHSMv2 appends
+ * zeros up to a multiple of 8 bytes. May test the HSM with temporary keys. */
+bool km_p11_wraps_len(struct km_p11 *p11, size_t len);
 
 /* True if the HSM can generate and wrap keys on the curve `oid`. Generates a trial key. */
 bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
@@ -187,8 +218,7 @@ bool km_p11_is_native(const struct km_p11 *p11);
 enum km_backend_result km_p11_refuse(CK_RV rv, const char *reason, struct km_error *error);
 
 /* True if the HSM can store a key with this metadata. Otherwise sets `error`. */
-bool km_p11_can_store(const struct km_p11 *p11, const Kml__Metadata *metadata,
-                      struct km_error *error);
+bool km_p11_can_store(struct km_p11 *p11, const Kml__Metadata *metadata, struct km_error *error);
 
 /* True if applications may read the key's value, so that the built-in back end stores it. */
 bool km_p11_is_readable(const Kml__Metadata *metadata);
@@ -213,9 +243,16 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
 CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
                        CK_ATTRIBUTE_TYPE type, Kml__Metadata *metadata);
 
-/* Adds CKA_CHECK_VALUE to `metadata`, unless the template suppressed it. */
+/* Computes the SHA-1 hash of a secret key's value, followed by at most KM_SEMIBLOCK zeros. Many
+ * HSMs refuse this. The caller wipes `ret`. */
+CK_RV km_p11_digest_key(struct km_p11 *p11, CK_OBJECT_HANDLE key, size_t n_zeros,
+                        uint8_t ret[SHA_DIGEST_LENGTH]);
+
+/* Adds CKA_CHECK_VALUE to `metadata`, unless the template suppressed it or the HSM cannot compute
+ * it. Errors: CKR_ATTRIBUTE_VALUE_INVALID (the template has another value),
+ * CKR_TEMPLATE_INCONSISTENT (its value cannot be checked), CKR_HOST_MEMORY. */
 CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                             Kml__Metadata *metadata);
+                             Kml__Metadata *metadata, struct km_error *error);
 
 /* ECDH between `base` and the point in `param`, without a KDF. The caller frees `ret`, also on
  * failure. */

@@ -25,11 +25,6 @@ struct response {
     CK_ULONG len;
 };
 
-static CK_ATTRIBUTE_TYPE test_use(const Kml__Metadata *metadata)
-{
-    return metadata->key_type == CKK_AES ? CKA_ENCRYPT : CKA_SIGN;
-}
-
 /* Returns 0 for a key that can only be loaded. */
 static CK_MECHANISM_TYPE test_mechanism(const Kml__Metadata *metadata)
 {
@@ -73,7 +68,7 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Me
 
     for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
         km_metadata_remove(metadata, uses[i]);
-    if (km_metadata_put(metadata, test_use(metadata), &yes, sizeof(yes)) != KM_OK ||
+    if (km_metadata_put(metadata, km_key_test_use(metadata), &yes, sizeof(yes)) != KM_OK ||
         km_p11_fetch(p11, set, metadata, seal, &handle) != CKR_OK)
         return;
 
@@ -96,7 +91,7 @@ static CK_RV load_opened(struct km_p11 *p11, const Kml__Object *record, const st
 
     ret->is_temporary = rv == CKR_OK && seal->form == KMH__SEAL__FORM__RFC5649;
     if (ret->is_temporary && test_mechanism(metadata) != 0 &&
-        !km_metadata_bool(metadata, test_use(metadata), false))
+        !km_metadata_bool(metadata, km_key_test_use(metadata), false))
         permit_test(p11, set, metadata, seal, ret);
 
     kml__metadata__free_unpacked(metadata, NULL);
@@ -123,7 +118,7 @@ static CK_RV respond(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJEC
 {
     const CK_FUNCTION_LIST *f = p11->library.f;
     CK_MECHANISM mechanism = {test_mechanism(metadata), NULL, 0};
-    bool signs = test_use(metadata) == CKA_SIGN;
+    bool signs = km_key_test_use(metadata) == CKA_SIGN;
     CK_SESSION_HANDLE session;
 
     CK_RV rv = km_operation_session_take(&p11->library, &session);
@@ -230,9 +225,5 @@ CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object 
     free(record->seal.data);
     kml__object__init(record);
 
-    enum km_fault fault = km_fault_of(rv);
-    if (fault == KM_FAULT_INPUT || (fault == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11)))
-        return KM_CKR_RECORD_FAILED;
-
-    return rv;
+    return km_p11_is_input_error(p11, rv) ? KM_CKR_RECORD_FAILED : rv;
 }

@@ -11,13 +11,15 @@
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
+#include <openssl/crypto.h>
+
 #include <stdlib.h>
+#include <string.h>
 
 #define WRAPPED_MAX 16384
-/* Bytes. RSA-4096 needs 2400, and longer numbers could keep the HSM busy for minutes. */
-#define UNWRAP_MAX 2560
 #define VALUE_MAX 4096 /* bytes of a readable key */
-#define SEMIBLOCK 8    /* the overhead of AES key wrap */
+#define TEMPORARY_KEK_LEN 32
+#define TEST_KEY_LEN 24
 
 /* A key for one operation: either from the cache, or a temporary object. */
 struct operand {
@@ -45,6 +47,7 @@ static enum km_backend_result load(struct km_p11 *p11, const Kml__Object *object
 static const CK_ULONG secret_class = CKO_SECRET_KEY;
 static const CK_ULONG public_class = CKO_PUBLIC_KEY;
 static const CK_ULONG aes = CKK_AES;
+static const CK_ULONG generic = CKK_GENERIC_SECRET;
 static const CK_ULONG rsa = CKK_RSA;
 
 /* --- wrapping --- */
@@ -91,10 +94,7 @@ static CK_RV import_builtin(struct km_p11 *p11, CK_SESSION_HANDLE session,
     Kmw__Template *secrets = kmw__template__unpack(NULL, request->data.len, request->data.data);
     CK_RV rv = CKR_HOST_MEMORY;
 
-    if (secrets && request->metadata->class_ == CKO_SECRET_KEY &&
-        km_metadata_ulong(request->metadata, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
-        rv = CKR_KEY_SIZE_RANGE; /* SoftHSMv2 would pad it with zeros */
-    else if (secrets)
+    if (secrets)
         rv = km_p11_create(p11, session, request->metadata, secrets, false /* token */,
                            KM_DISPOSITION_WRAP, &ret->handle);
 
@@ -112,11 +112,98 @@ static void describe_temporary(struct km_attrs *attrs, bool wraps)
     km_attrs_bool(attrs, CKA_SENSITIVE, true);
     km_attrs_bool(attrs, CKA_EXTRACTABLE, wraps);
     km_attrs_bool(attrs, CKA_WRAP, wraps);
-    km_attrs_bool(attrs, CKA_UNWRAP, !wraps);
+    km_attrs_bool(attrs, CKA_UNWRAP, true);
     km_attrs_bool(attrs, CKA_ENCRYPT, false);
     km_attrs_bool(attrs, CKA_DECRYPT, false);
     km_attrs_bool(attrs, CKA_SIGN, false);
     km_attrs_bool(attrs, CKA_VERIFY, false);
+}
+
+static CK_RV generate_temporary(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_ULONG len,
+                                CK_OBJECT_HANDLE *ret)
+{
+    CK_MECHANISM generate = {CKM_AES_KEY_GEN, NULL, 0};
+    struct km_attrs attrs = {.n = 0};
+
+    describe_temporary(&attrs, true);
+    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+    return p11->library.f->C_GenerateKey(session, &generate, attrs.list, attrs.n, ret);
+}
+
+static void describe_test_key(struct km_attrs *attrs)
+{
+    km_attrs_ulong(attrs, CKA_CLASS, &secret_class);
+    km_attrs_ulong(attrs, CKA_KEY_TYPE, &generic);
+    km_attrs_bool(attrs, CKA_TOKEN, false);
+    km_attrs_bool(attrs, CKA_PRIVATE, true);
+    km_attrs_bool(attrs, CKA_SENSITIVE, true);
+}
+
+/* Wraps the first `len` bytes of a fixed value that ends with zeros. */
+static CK_RV wrap_test_key(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE kek,
+                           size_t len, uint8_t ret[TEST_KEY_LEN + KM_SEMIBLOCK])
+{
+    static const uint8_t value[TEST_KEY_LEN] = "keymoot length test";
+    CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
+    CK_ULONG wrapped_len = TEST_KEY_LEN + KM_SEMIBLOCK;
+    struct operand key = {KM_NO_OBJECT, NULL};
+    struct km_attrs attrs = {.n = 0};
+
+    describe_test_key(&attrs);
+    km_attrs_bytes(&attrs, CKA_VALUE, value, len);
+    km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
+
+    CK_RV rv = p11->library.f->C_CreateObject(session, attrs.list, attrs.n, &key.handle);
+    if (rv == CKR_OK)
+        rv = p11->library.f->C_WrapKey(session, &kwp, kek, key.handle, ret, &wrapped_len);
+    release(p11, session, &key);
+    return rv;
+}
+
+/* RFC 5649 encodes the length, so a key and the same key with zeros appended give different results
+ * unless the HSM pads. An HSM that cannot be tested is assumed to pad. */
+bool km_p11_wraps_len(struct km_p11 *p11, size_t len)
+{
+    uint8_t shorter[TEST_KEY_LEN + KM_SEMIBLOCK];
+    uint8_t longer[TEST_KEY_LEN + KM_SEMIBLOCK];
+    struct operand kek = {KM_NO_OBJECT, NULL};
+    CK_SESSION_HANDLE session;
+
+    if (len % KM_SEMIBLOCK == 0 || atomic_load(&p11->wraps_any_len))
+        return true;
+    if (km_library_session_take(&p11->library, &session) != CKR_OK)
+        return false;
+
+    CK_RV rv = generate_temporary(p11, session, TEMPORARY_KEK_LEN, &kek.handle);
+    if (rv == CKR_OK)
+        rv = wrap_test_key(p11, session, kek.handle, TEST_KEY_LEN - 1, shorter);
+    if (rv == CKR_OK)
+        rv = wrap_test_key(p11, session, kek.handle, TEST_KEY_LEN, longer);
+    release(p11, session, &kek);
+    km_library_session_release(&p11->library, session, rv);
+
+    if (rv != CKR_OK || memcmp(shorter, longer, sizeof(longer)) == 0)
+        return false;
+
+    atomic_store(&p11->wraps_any_len, true);
+    return true;
+}
+
+static CK_RV check_len_to_wrap(struct km_p11 *p11, const Kmh__Request *request,
+                               const struct operand *key, struct km_error *error)
+{
+    size_t len = 0;
+
+    if (!key->loaded)
+        len = km_metadata_ulong(request->metadata, CKA_VALUE_LEN, 0);
+    else if (key->loaded->class == CKO_SECRET_KEY)
+        len = key->loaded->len;
+
+    if (km_p11_wraps_len(p11, len))
+        return CKR_OK;
+    return km_fail_rv(error, CKR_KEY_SIZE_RANGE,
+                      "the HSM pads the keys that it wraps; it can wrap only secret keys whose "
+                      "length is a multiple of 8 bytes");
 }
 
 static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
@@ -125,18 +212,12 @@ static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
                           CK_ULONG *ret_len)
 {
     CK_FUNCTION_LIST *f = p11->library.f;
-    CK_MECHANISM generate = {CKM_AES_KEY_GEN, NULL, 0};
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
-    CK_ULONG len = bits / 8;
     CK_ULONG head_len = *ret_len;
     CK_ULONG tail_len;
     CK_OBJECT_HANDLE temporary = KM_NO_OBJECT;
-    struct km_attrs attrs = {.n = 0};
-    CK_RV rv;
+    CK_RV rv = generate_temporary(p11, session, bits / 8, &temporary);
 
-    describe_temporary(&attrs, true);
-    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
-    rv = f->C_GenerateKey(session, &generate, attrs.list, attrs.n, &temporary);
     if (rv == CKR_OK)
         rv = f->C_WrapKey(session, &oaep->mechanism, wrapping_key, temporary, ret, &head_len);
     if (rv == CKR_OK) {
@@ -152,12 +233,12 @@ static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
 
 static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech,
                   const Kmw__Mechanism *param, CK_OBJECT_HANDLE wrapping_key, CK_OBJECT_HANDLE key,
-                  ProtobufCBinaryData *ret)
+                  ProtobufCBinaryData *ret, struct km_error *error)
 {
     CK_ULONG len = WRAPPED_MAX;
     uint8_t *out = malloc(len);
     struct km_p11_mechanism translated;
-    CK_RV rv = out ? km_p11_translate_mechanism(p11->library.conf, mech, param, false, &translated)
+    CK_RV rv = out ? km_p11_translate_wrapping(p11->library.conf, mech, param, &translated, error)
                    : CKR_HOST_MEMORY;
 
     if (rv == CKR_OK)
@@ -203,8 +284,10 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
     else if (result == KM_BE_OK && rv == CKR_OK)
         rv = import_builtin(p11, session, request, &key);
     if (result == KM_BE_OK && rv == CKR_OK)
+        rv = check_len_to_wrap(p11, request, &key, error);
+    if (result == KM_BE_OK && rv == CKR_OK)
         rv = wrap(p11, session, mech, request->param, wrapping_key.handle, key.handle,
-                  &ret->message.data);
+                  &ret->message.data, error);
 
     release(p11, session, &wrapping_key);
     release(p11, session, &key);
@@ -217,7 +300,7 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
 
 /* Reads the value of a key that the application may read. */
 static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                        ProtobufCBinaryData *ret)
+                        CK_KEY_TYPE type, ProtobufCBinaryData *ret)
 {
     CK_ATTRIBUTE value = {CKA_VALUE, malloc(VALUE_MAX), VALUE_MAX};
     CK_RV rv = value.pValue ? p11->library.f->C_GetAttributeValue(session, key, &value, 1)
@@ -225,6 +308,11 @@ static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT
 
     if (rv == CKR_OK && value.ulValueLen == 0)
         rv = CKR_WRAPPED_KEY_INVALID;
+    if (rv == CKR_OK && !km_secret_len_is_valid(type, value.ulValueLen)) {
+        km_wipe(value.pValue, VALUE_MAX);
+        rv = CKR_WRAPPED_KEY_LEN_RANGE;
+    }
+
     if (rv == CKR_OK)
         *ret = (ProtobufCBinaryData){value.ulValueLen, value.pValue};
     else
@@ -291,36 +379,84 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
         return km_secret_len_refuse(error, CKR_WRAPPED_KEY_LEN_RANGE, metadata->key_type, len);
 
     return km_metadata_put_ulong(metadata, CKA_VALUE_LEN, len) == KM_OK
-               ? km_p11_describe_secret(p11, session, key, metadata)
+               ? km_p11_describe_secret(p11, session, key, metadata, error)
                : CKR_HOST_MEMORY;
 }
 
-/* The HSM may not report the length of an unwrapped secret key, so it is taken from a
- * preliminary record. */
-static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                              const struct km_keyset *set, CK_OBJECT_HANDLE key,
+/* Returns the length in bytes of a secret key, or 0 if the HSM does not report it. */
+static CK_ULONG reported_len(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key)
+{
+    CK_ULONG len = 0;
+    CK_ATTRIBUTE attr = {CKA_VALUE_LEN, &len, sizeof(len)};
+
+    return p11->library.f->C_GetAttributeValue(session, key, &attr, 1) == CKR_OK ? len : 0;
+}
+
+/* Returns the number of zeros by which `padded` is longer than `key`, or 0 if the HSM cannot hash
+ * keys. */
+static size_t count_padding(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_OBJECT_HANDLE padded)
+{
+    uint8_t expected[SHA_DIGEST_LENGTH];
+    uint8_t actual[SHA_DIGEST_LENGTH];
+    bool is_equal = false;
+    size_t n = 0;
+
+    if (km_p11_digest_key(p11, padded, 0, expected) != CKR_OK)
+        return 0;
+
+    for (; n < KM_SEMIBLOCK && km_p11_digest_key(p11, key, n, actual) == CKR_OK; n++) {
+        is_equal = CRYPTO_memcmp(actual, expected, sizeof(expected)) == 0;
+        if (is_equal)
+            break;
+    }
+
+    km_wipe(expected, sizeof(expected));
+    km_wipe(actual, sizeof(actual));
+    return is_equal ? n : 0;
+}
+
+/* Determines the length in bytes of an extractable secret key. Wrapping it gives the length rounded
+ * up to a multiple of 8 bytes, and unwrapping it again shows how much the HSM has added. */
+static CK_RV measure(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+                     CK_ULONG *ret)
+{
+    const CK_FUNCTION_LIST *f = p11->library.f;
+    CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
+    struct operand kek = {KM_NO_OBJECT, NULL};
+    struct operand padded = {KM_NO_OBJECT, NULL};
+    struct km_attrs attrs = {.n = 0};
+    uint8_t wrapped[VALUE_MAX];
+    CK_ULONG len = sizeof(wrapped);
+
+    describe_test_key(&attrs);
+    km_attrs_bool(&attrs, CKA_EXTRACTABLE, false);
+
+    CK_RV rv = generate_temporary(p11, session, TEMPORARY_KEK_LEN, &kek.handle);
+    if (rv == CKR_OK)
+        rv = f->C_WrapKey(session, &kwp, kek.handle, key, wrapped, &len);
+    if (rv == CKR_OK)
+        *ret = len - KM_SEMIBLOCK;
+    if (rv == CKR_OK && f->C_UnwrapKey(session, &kwp, kek.handle, wrapped, len, attrs.list, attrs.n,
+                                       &padded.handle) == CKR_OK)
+        *ret -= count_padding(p11, key, padded.handle);
+
+    release(p11, session, &padded);
+    release(p11, session, &kek);
+    return rv;
+}
+
+static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                               Kml__Metadata *metadata, struct km_error *error)
 {
-    Kml__Object first = KML__OBJECT__INIT;
-    Kmh__Seal *seal;
-    CK_RV rv;
-
     if (metadata->class_ == CKO_PRIVATE_KEY)
         return describe_private(p11, session, key, metadata, error);
 
-    rv = km_p11_seal(p11, session, set, metadata, key, &first);
-    if (rv != CKR_OK)
-        return rv;
+    CK_ULONG len = reported_len(p11, session, key);
+    CK_RV rv = len > 0 ? CKR_OK : measure(p11, session, key, &len);
 
-    seal = km_record_read(&first);
-    rv = seal ? describe_secret(p11, session, key, seal->key.len - SEMIBLOCK, metadata, error)
-              : CKR_HOST_MEMORY;
-    if (seal)
-        kmh__seal__free_unpacked(seal, NULL);
-
-    free(first.metadata.data);
-    free(first.seal.data);
-    return rv;
+    if (rv == CKR_OK)
+        rv = describe_secret(p11, session, key, len, metadata, error);
+    return rv == CKR_OK && !km_p11_can_store(p11, metadata, error) ? error->rv : rv;
 }
 
 static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
@@ -352,18 +488,6 @@ struct unwrapping {
     Kmh__Request *request;
 };
 
-static CK_RV check_wrapped_len(const struct unwrapping *u, struct km_error *error)
-{
-    size_t rsa_len = u->mech->scheme == KM_MS_RSA_AES_WRAP ? u->wrapping_key->len : 0;
-
-    if (u->request->data.len > rsa_len && u->request->data.len <= rsa_len + UNWRAP_MAX)
-        return CKR_OK;
-
-    km_error_set(error, "a wrapped key for an HSM must be %zu to %zu bytes", rsa_len + 1,
-                 rsa_len + UNWRAP_MAX);
-    return CKR_WRAPPED_KEY_LEN_RANGE;
-}
-
 static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, enum km_key_disposition disposition,
                            CK_OBJECT_HANDLE *ret, struct km_error *error)
@@ -372,11 +496,9 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
     struct km_p11_mechanism translated;
-    CK_RV rv = km_p11_translate_mechanism(p11->library.conf, u->mech, u->request->param, false,
-                                          &translated);
+    CK_RV rv = km_p11_translate_wrapping(p11->library.conf, u->mech, u->request->param, &translated,
+                                         error);
 
-    if (rv == CKR_OK)
-        rv = check_wrapped_len(u, error);
     if (rv != CKR_OK)
         return rv;
 
@@ -390,21 +512,38 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                                                                            : rv;
 }
 
-/* Returns the length in bytes of a native secret key: as the HSM reports it, else as it follows
- * from the wrapped key, else from the template. 0 if it is unknown. */
+/* Returns the length in bytes of a temporary copy of the key, or 0 if the HSM cannot wrap one. */
+static CK_ULONG measure_copy(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                             const struct unwrapping *u)
+{
+    struct operand copy = {KM_NO_OBJECT, NULL};
+    struct km_error ignored = {0};
+    CK_ULONG len = 0;
+    CK_RV rv = unwrap_in_hsm(p11, session, u, KM_DISPOSITION_WRAP, &copy.handle, &ignored);
+
+    if (rv == CKR_OK)
+        rv = measure(p11, session, copy.handle, &len);
+    release(p11, session, &copy);
+    return rv == CKR_OK ? len : 0;
+}
+
+/* Returns the length in bytes of a native secret key: as the HSM reports it, else as measured, else
+ * as it follows from the wrapped key, else from the template. 0 if it is unknown. */
 static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, CK_OBJECT_HANDLE key)
 {
     bool is_aes = u->request->metadata->key_type == CKK_AES; /* needs no padding */
-    CK_ULONG len = 0;
-    CK_ATTRIBUTE attr = {CKA_VALUE_LEN, &len, sizeof(len)};
+    CK_ULONG len = reported_len(p11, session, key);
 
-    if (p11->library.f->C_GetAttributeValue(session, key, &attr, 1) == CKR_OK && len > 0)
+    if (len == 0)
+        len = measure_copy(p11, session, u);
+    if (len > 0)
         return len;
+
     if (u->mech->scheme == KM_MS_KW || (u->mech->scheme == KM_MS_KWP && is_aes))
-        return u->request->data.len - SEMIBLOCK;
+        return u->request->data.len - KM_SEMIBLOCK;
     if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
-        return u->request->data.len - u->wrapping_key->len - SEMIBLOCK;
+        return u->request->data.len - u->wrapping_key->len - KM_SEMIBLOCK;
 
     return km_metadata_ulong(u->request->metadata, CKA_VALUE_LEN, 0);
 }
@@ -424,7 +563,7 @@ static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
         return describe_private(p11, session, key, metadata, error);
 
     /* The stored key may not sign, so unwrap a temporary copy that may. */
-    rv = unwrap_in_hsm(p11, session, u, KM_DISPOSITION_SIGN_AND_WRAP, &signer.handle, error);
+    rv = unwrap_in_hsm(p11, session, u, KM_DISPOSITION_TEST_AND_WRAP, &signer.handle, error);
     if (rv == CKR_OK)
         rv = describe_private(p11, session, signer.handle, metadata, error);
     release(p11, session, &signer);
@@ -441,9 +580,8 @@ static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session,
     if (!km_p11_get_keyset(p11, u->request->number, &set))
         return CKR_WRAPPING_KEY_HANDLE_INVALID;
 
-    rv = km_p11_is_native(p11)
-             ? describe_native(p11, session, u, key, error)
-             : describe_wrapped(p11, session, &set, key, u->request->metadata, error);
+    rv = km_p11_is_native(p11) ? describe_native(p11, session, u, key, error)
+                               : describe_wrapped(p11, session, key, u->request->metadata, error);
     return rv == CKR_OK ? km_p11_seal_and_test(p11, session, &set, u->request->metadata, key, ret)
                         : rv;
 }
@@ -453,10 +591,7 @@ static enum km_key_disposition disposition_of(const struct km_p11 *p11,
 {
     if (km_p11_is_readable(metadata))
         return KM_DISPOSITION_READ;
-    if (km_p11_is_native(p11))
-        return KM_DISPOSITION_KEEP;
-
-    return metadata->class_ == CKO_PRIVATE_KEY ? KM_DISPOSITION_SIGN_AND_WRAP : KM_DISPOSITION_WRAP;
+    return km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_TEST_AND_WRAP;
 }
 
 static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
@@ -468,7 +603,8 @@ static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct 
 
     if (rv == CKR_OK)
         rv = disposition == KM_DISPOSITION_READ
-                 ? read_value(p11, session, key.handle, &ret->message.data)
+                 ? read_value(p11, session, key.handle, u->request->metadata->key_type,
+                              &ret->message.data)
                  : unwrap_into_record(p11, session, u, key.handle, &ret->object, error);
     if (disposition != KM_DISPOSITION_KEEP || rv != CKR_OK)
         release(p11, session, &key);

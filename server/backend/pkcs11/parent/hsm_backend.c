@@ -15,6 +15,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* Bytes. RSA-4096 needs 2400, and longer numbers could keep the HSM busy for minutes. */
+#define UNWRAP_MAX 2560
+
 struct hsm {
     struct km_backend base;
     struct km_backend *builtin; /* borrowed */
@@ -377,6 +380,29 @@ static bool may_depend_on_plaintext(enum km_backend_result result, CK_RV rv)
     return result == KM_BE_ARG || result == KM_BE_DENIED || rv == CKR_KEY_NOT_WRAPPABLE;
 }
 
+/* The length of a wrapped key is public, so it is checked before the errors become uniform. */
+static CK_RV check_wrapped_len(const Kml__Object *with, const struct km_mech *mech, size_t len,
+                               struct km_error *error)
+{
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, with->metadata.len, with->metadata.data);
+
+    if (!metadata)
+        return km_fail_rv(error, CKR_HOST_MEMORY, "%s", km_err_text(KM_ERR_NOMEM));
+
+    const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
+    size_t rsa_len = modulus ? modulus->value.len : 0;
+    kml__metadata__free_unpacked(metadata, NULL);
+
+    bool has_aes = mech->key_type == CKK_AES || mech->scheme == KM_MS_RSA_AES_WRAP;
+    size_t min = rsa_len + (has_aes ? 1 : 0);
+    size_t max = rsa_len + (has_aes ? UNWRAP_MAX : 0);
+    if (len >= min && len <= max)
+        return CKR_OK;
+
+    return km_fail_rv(error, CKR_WRAPPED_KEY_LEN_RANGE,
+                      "a wrapped key for an HSM must be %zu to %zu bytes", min, max);
+}
+
 static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__Object *with,
                                          const struct km_mech *mech, const Kmw__Mechanism *param,
                                          const ProtobufCBinaryData *wrapped,
@@ -385,6 +411,9 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
 {
     Kmh__Request request = KMH__REQUEST__INIT;
     enum km_backend_result result;
+
+    if (check_wrapped_len(with, mech, wrapped->len, error) != CKR_OK)
+        return KM_BE_ARG;
 
     request.op = KMH__REQUEST__OP__UNWRAP;
     request.mechanism = mech->type;
