@@ -6,6 +6,7 @@
 #include "module/core/session_object.h"
 
 #include "common/crypto/cert.h"
+#include "common/crypto/pubkey.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/param_set.h"
 #include "common/util/hex.h"
@@ -180,6 +181,38 @@ static CK_RV check(const Kmw__Object *object, struct km_error *error)
     return CKR_OK;
 }
 
+static CK_RV strip_leading_zeros(Kmw__Object *object, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *number = value_of(object, type);
+    size_t zeros = 0;
+
+    while (zeros < number->len && number->data[zeros] == 0)
+        zeros++;
+    return put_object(object, type, number->data + zeros, number->len - zeros);
+}
+
+/* Gives a valid public key the same encoding as a token object: RSA numbers without leading zeros,
+ * and a point in a DER OCTET STRING. */
+static CK_RV normalize_public_key(Kmw__Object *object, const EVP_PKEY *key)
+{
+    const ProtobufCBinaryData *point = value_of(object, CKA_EC_POINT);
+    const struct km_param_set *param_set = km_param_set_of_pkey(key);
+    uint8_t der[KM_POINT_DER_MAX];
+
+    if (!param_set) {
+        KM_TRY(strip_leading_zeros(object, CKA_MODULUS));
+        KM_TRY(strip_leading_zeros(object, CKA_PUBLIC_EXPONENT));
+        return put_ulong(object, CKA_MODULUS_BITS, (CK_ULONG)EVP_PKEY_get_bits(key));
+    }
+
+    if (!point || point->len != param_set->public_len)
+        return CKR_OK;
+
+    size_t header_len = km_point_der_header(der, point->len);
+    memcpy(der + header_len, point->data, point->len);
+    return put_object(object, CKA_EC_POINT, der, header_len + point->len);
+}
+
 /* Validates a public key and adds the attributes that are computed from it. */
 static CK_RV complete_public_key(Kmw__Object *object, struct km_error *error)
 {
@@ -197,9 +230,8 @@ static CK_RV complete_public_key(Kmw__Object *object, struct km_error *error)
                             KM_ATTR_MISMATCHES_KEY);
     if (rv == CKR_OK)
         rv = put_object(object, CKA_PUBLIC_KEY_INFO, info, len);
-    if (rv == CKR_OK &&
-        km_attr_ulong(object->attrs, object->n_attrs, CKA_KEY_TYPE, KM_KEY_TYPE_ANY) == CKK_RSA)
-        rv = put_ulong(object, CKA_MODULUS_BITS, (CK_ULONG)EVP_PKEY_get_bits(key));
+    if (rv == CKR_OK)
+        rv = normalize_public_key(object, key);
     if (rv == CKR_OK)
         rv = put_object(object, CKA_LOCAL, &(uint8_t){0}, 1);
     if (rv == CKR_OK)
