@@ -26,6 +26,7 @@ include tests/hsm/local.mk
 include tests/sim/local.mk
 include tests/loop/local.mk
 include tests/conform/local.mk
+include tests/mechanisms/local.mk
 include tests/lineage/local.mk
 include tests/cli/local.mk
 include tests/hosts/local.mk

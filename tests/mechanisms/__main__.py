@@ -1,0 +1,190 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starts a server with SoftHSMv2 and tests what its tokens list. See the script `run`."""
+
+import argparse
+import contextlib
+import os
+import re
+import signal
+import sys
+import time
+
+from fixture.cluster import Cluster
+from fixture.hsm_objects import Hsm, adopt
+
+from . import cryptoki, keys
+from .cases import CASES, ENCODING_FLAGS, MULTI_PART_CASES, Cases
+from .keys import PROTECTED
+from .subject import Comparison, Subject
+from .table import find_row
+
+HSM_SETTINGS = {
+    "wrap": "mode = wrap",
+    "native": "mode = native",
+    "fallback": "unsupported = builtin",
+}
+
+# The rules of key separation have their own tests, and would forbid keys with all uses.
+SECTIONS = "[key_separation]\nplain = off\nshared = off\n"
+
+# The key types for which SoftHSMv2 has no mechanism. In wrap mode it cannot store Edwards keys.
+UNSUPPORTED_TYPES = ["EC_MONTGOMERY", "AES_XTS", "CHACHA20", "HKDF", "SHA3_256_HMAC"]
+
+# Secret keys to import besides those of the listed sizes.
+SECRETS = [
+    *[("GENERIC_SECRET", length) for length in (1, 20, 33, 63, 65, 100, 512)],
+    *[("AES", length) for length in (16, 24, 32)],
+    *[("SHA_1_HMAC", 20), ("SHA3_256_HMAC", 32), ("AES_XTS", 64), ("CHACHA20", 32), ("HKDF", 32)],
+]
+
+
+def start(stack, mode):
+    cluster = Cluster(1)
+    stack.callback(cluster.close)
+    hsm_settings = f"min_hsms = 1\n{HSM_SETTINGS[mode]}"
+    cluster.configure(True, {"sha1_signatures": "yes"}, SECTIONS, hsm_settings)
+    cluster.start()
+    for label in ("plain", "shared"):
+        cluster.new_token(label)
+
+    log = cluster.directory / "module.log"
+    config = cluster.directory / "client.conf"
+    settings = f"sha1_signatures = yes\nlog = {log}\nlog_level = debug\n"
+    settings += "timeout_ms = 120000\nattempt_timeout_ms = 60000\n"
+    config.write_text(settings + config.read_text())
+    os.environ["KEYMOOT_CONF"] = str(config)
+    cryptoki.call("Initialize", None)
+    stack.callback(cryptoki.call, "Finalize", None)
+
+    log.touch()
+    return cluster, stack.enter_context(log.open())
+
+
+def open_subjects(options):
+    unsupported = UNSUPPORTED_TYPES + ([] if options.mode == "native" else ["EC_EDWARDS"])
+    falls_back = options.mode == "fallback"
+
+    # An HSM in native mode has no session keys. Wrap mode already compares both kinds of object.
+    if options.mode != "wrap":
+        kinds = [True]
+    else:
+        kinds = [True, False] if options.slow else [False]
+
+    builtin = [Subject("plain", "builtin", is_token) for is_token in kinds]
+    hsm = [Subject("shared", "hsm", is_token, unsupported, falls_back) for is_token in kinds]
+    return builtin + hsm
+
+
+def adopt_edwards_keys(cluster, subjects):
+    """In wrap mode, this is the only way to get keys for the listed CKM_EDDSA."""
+    for key in (keys.curve("Ed25519"), keys.curve("Ed448")):
+        label = {"LABEL": key.name.encode(), "ID": key.name.encode()}
+        Hsm(cluster.servers[0]).create(**key.template() | PROTECTED | label)
+        Hsm(cluster.servers[0]).create(**key.template(is_public=True) | label)
+        adopt(cluster, "--label", key.name)
+        for subject in subjects:
+            if subject.backend == "hsm":
+                subject.use_adopted(key)
+
+
+def keys_to_try(name, listings, is_slow):
+    """Yields each key with its listed size, or with None if the list cannot express that."""
+    row, key_types = find_row(name)
+    sizes = {low for low, _, _ in listings} | {high for _, high, _ in listings if is_slow}
+
+    if not key_types:
+        yield None, None
+    for key_type in key_types:
+        for size in sorted(sizes):
+            of_size = keys.of_size(key_type, size * row.bits_per_size // 8)
+            assert of_size, f"there is no key of the listed size {size}"
+            yield from ((key, size) for key in of_size[: None if is_slow else 1])
+
+    if name.startswith("ECDH"):
+        for curve in ["brainpoolP512r1", "X25519", "X448"]:
+            yield keys.curve(curve), None
+
+
+def test_mechanism(comparison, name, options):
+    listings = [subject.listed[name] for subject in comparison.subjects if name in subject.listed]
+    for _, _, listed in listings:
+        untested = listed & ~ENCODING_FLAGS
+        for flags, _ in CASES + MULTI_PART_CASES:
+            if listed & flags == flags:
+                untested &= ~flags
+        assert not untested, f"tests/mechanisms/cases.py has no cases for its flags {untested:#x}"
+
+    row, _ = find_row(name)
+    if len(listings) == 1 or (name == "RSA_PKCS_KEY_PAIR_GEN" and not options.slow):
+        return
+
+    for key, size in keys_to_try(name, listings, options.slow):
+        plan = row.plan(name, key)
+        for flags, run in CASES + (MULTI_PART_CASES if options.slow else []):
+            subjects = [s for s in comparison.subjects if s.lists(name, flags, size)]
+            if subjects and subjects[0] is not comparison.reference:
+                raise AssertionError(f"only {subjects[0].name} have flags {flags:#x}, size {size}")
+            if len(subjects) > 1:
+                run(Cases(comparison, subjects, name, key, plan))
+
+
+def test_import(comparison, name, options):
+    if options.slow:
+        pairs = [keys.rsa(2048), keys.rsa(4096), *[keys.curve(row[2]) for row in keys.CURVES]]
+    else:
+        pairs = [keys.curve(curve) for curve in ("prime256v1", "Ed25519", "X25519")]
+
+    for key in pairs:
+        Cases(comparison, comparison.subjects, name, key, None).import_pair()
+    for row in SECRETS:
+        Cases(comparison, comparison.subjects, name, keys.secret(*row), None).import_secret()
+
+
+def run_test(test, name, subjects, log, options):
+    comparison = Comparison(subjects, log)
+    start_time = time.monotonic()
+    try:
+        test(comparison, name, options)
+    except (AssertionError, cryptoki.Refused) as error:
+        comparison.failures.append(str(error))
+
+    if comparison.count or comparison.failures:
+        status = "FAIL" if comparison.failures else "PASS"
+        print(f"{status} {name} ({comparison.count} cases, {time.monotonic() - start_time:.1f} s)")
+        print("".join(f"    {failure}\n" for failure in comparison.failures), end="", flush=True)
+    return comparison
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="tests/mechanisms/run")
+    parser.add_argument("--slow", action="store_true")
+    parser.add_argument("--mode", choices=HSM_SETTINGS, default="wrap")
+    parser.add_argument("pattern", nargs="?", default="")
+    options = parser.parse_args()
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    os.environ.pop("LD_PRELOAD", None)
+    os.environ["ASAN_OPTIONS"] = os.environ.get("SERVER_ASAN_OPTIONS", "")
+
+    with contextlib.ExitStack() as stack:
+        cluster, log = start(stack, options.mode)
+        subjects = open_subjects(options)
+        if options.mode == "wrap":
+            adopt_edwards_keys(cluster, subjects)
+
+        tests = {"import": test_import}
+        tests |= {name: test_mechanism for subject in subjects for name in subject.listed}
+        results = [
+            run_test(test, name, subjects, log, options)
+            for name, test in tests.items()
+            if re.search(options.pattern, name)
+        ]
+
+    count = sum(result.count for result in results)
+    failures = sum(len(result.failures) for result in results)
+    print(f"{count} cases, {failures} failed")
+    sys.exit(1 if failures or not count else 0)
+
+
+if __name__ == "__main__":
+    main()
