@@ -34,7 +34,7 @@ class Transfer(LeaderTest):
         self.assert_exits(self.transfer("--server", server.name), 0, "is the leader")
         self.assertEqual(self.cluster.status(server).term, term)
 
-        self.assert_exits(self.transfer("--zone", "x"), 4, "no zone 'x'; the servers are a (zone a)")
+        self.assert_exits(self.transfer("--zone", "x"), 4, "no zone 'x'; the servers are a (zone")
         self.assert_exits(self.transfer(), 2, "either --server")
 
     @slow

@@ -17,6 +17,7 @@ class Status(ClusterTest):
         self.assertFalse(cluster.member_status(a)["serving"])
         self.assertIn("not serving: a: ", cluster.run("cluster", "status"))
 
+    @slow
     def test_every_server_reports_its_round_trips_and_a_lost_one_lags(self):
         cluster = self.start_cluster(3)
         leader = cluster.leader()
