@@ -478,6 +478,7 @@ void km_replica_on_tick(void *arg)
     km_lease_tick(&replica->lease, km_replica_now_us(replica));
     km_replica_advance(replica);
     km_replica_check_removed(replica);
+    km_replica_step_aside(replica);
     km_member_keys_check_address(replica);
     km_replica_publish(replica);
     km_replica_log_quorum_change(replica);

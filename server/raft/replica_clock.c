@@ -18,6 +18,10 @@
 #include <stdlib.h>
 
 #define SAMPLE_AGE_MAX_US 10000000
+#define HAND_OVER_MS 5000 /* the timeout of a transfer of leadership, and the time between two */
+
+/* Hysteresis: a clock at the limit must not change its state with every message. */
+#define RECOVERED_MS (KM_CLOCK_TOLERANCE_MS * 9 / 10)
 
 /* A group of clocks that agree within KM_CLOCK_TOLERANCE_MS. */
 struct group {
@@ -67,9 +71,7 @@ static void check_local_clock(struct km_replica *replica, uint64_t own_ms, uint6
 {
     uint64_t error_ms = distance(own_ms, cluster_ms);
     bool was_wrong = atomic_load(&replica->is_clock_wrong);
-
-    /* Hysteresis: a clock at the limit must not change its state with every message. */
-    bool is_wrong = error_ms > (was_wrong ? KM_CLOCK_TOLERANCE_MS * 9 / 10 : KM_CLOCK_TOLERANCE_MS);
+    bool is_wrong = error_ms > (was_wrong ? RECOVERED_MS : KM_CLOCK_TOLERANCE_MS);
 
     if (is_wrong && !was_wrong)
         km_log(KM_LOG_ERROR,
@@ -106,6 +108,61 @@ void km_replica_update_clock(struct km_replica *replica)
     /* A tie between clocks cannot be resolved until the log has been applied. */
     if (km_lease_was_granted(&replica->lease))
         check_local_clock(replica, own_ms, boot_ms + atomic_load(&replica->clock_offset_ms));
+}
+
+static bool may_lead(const struct km_replica *replica, const struct km_replica_peer *peer)
+{
+    uint64_t peer_ms = km_replica_now_us(replica) / 1000 + peer->clock_offset_ms;
+
+    return km_replica_is_peer_up(replica, peer) &&
+           distance(peer_ms, km_replica_time_ms(replica)) <= RECOVERED_MS;
+}
+
+/* Returns the voter with a correct clock that has applied the most entries, or NULL. */
+static const struct km_replica_peer *choose_successor(struct km_replica *replica)
+{
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
+    const struct km_replica_peer *best = NULL;
+
+    for (unsigned i = 0; i < configuration->n; i++) {
+        const struct raft_server *server = &configuration->servers[i];
+        const struct km_replica_peer *peer = km_replica_peer(replica, server->id, false);
+
+        if (peer && server->role == RAFT_VOTER && may_lead(replica, peer) &&
+            (!best || peer->applied > best->applied))
+            best = peer;
+    }
+
+    return best;
+}
+
+static void on_handed_over(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+{
+    (void)arg;
+    (void)index;
+    (void)result;
+    if (err)
+        km_log(KM_LOG_WARN, "cannot hand over leadership: %s", km_err_text(err));
+}
+
+void km_replica_step_aside(struct km_replica *replica)
+{
+    uint64_t now_us = km_replica_now_us(replica);
+
+    if (!atomic_load(&replica->is_clock_wrong) || !km_replica_is_leader(replica))
+        return;
+    if (now_us < replica->step_aside_us || !TAILQ_EMPTY(&replica->changes))
+        return;
+
+    const struct km_replica_peer *successor = choose_successor(replica);
+    if (!successor)
+        return;
+
+    km_log(KM_LOG_WARN, "handing over leadership to server %" PRIu64 ", whose clock is correct",
+           successor->id);
+    replica->step_aside_us = now_us + HAND_OVER_MS * 1000;
+    km_member_change(replica, KM_MEMBER_LEAD, successor->id, "", HAND_OVER_MS, on_handed_over,
+                     NULL);
 }
 
 uint64_t km_replica_time_ms(const struct km_replica *replica)

@@ -217,6 +217,7 @@ struct km_replica {
     struct km_erasure erasure;
     _Atomic uint64_t clock_offset_ms; /* the cluster's time of day minus CLOCK_BOOTTIME */
     _Atomic bool is_clock_wrong;
+    uint64_t step_aside_us; /* the earliest time for the next km_replica_step_aside */
 
     unsigned election_ms;
     unsigned heartbeat_ms;
@@ -439,6 +440,10 @@ void km_replica_log_quorum_change(struct km_replica *replica);
 /* Recomputes the cluster's time, and logs when this server's clock starts or stops differing from
  * it. */
 void km_replica_update_clock(struct km_replica *replica);
+
+/* Makes a leader with a wrong clock transfer leadership to a voter with a correct one, if there is
+ * one. Call it on each tick. */
+void km_replica_step_aside(struct km_replica *replica);
 
 /* --- replica_erase.c --- */
 /* Advances the schedule of erasure. Call it on each tick, before libraft's. */

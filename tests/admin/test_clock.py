@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """A wrong clock takes one server out of service, and ends no login."""
 
+import contextlib
+import http.client
 import time
 
 from fixture import ClusterTest, outcome, slow, wait_until
+from fixture.application import Application
 from fixture.backup import recover, restore, take_backup
 from fixture.clock import DAY, HOUR, Clock
 
@@ -29,8 +32,6 @@ class ClockTest(ClusterTest):
         reply = self.assert_ok(operator.set_state("KEY_SUSPENDED", self.user.generate_aes()))
         return round((reply.key_list.keys[0].since_ms / 1000 - time.time()) / HOUR)
 
-
-class OneWrongClock(ClockTest):
     def wait_until_out_of_service(self, server):
         client = self.user_at(server)
 
@@ -41,10 +42,13 @@ class OneWrongClock(ClockTest):
 
         wait_until(is_out_of_service, f"server {server.name} is out of service")
 
+
+class OneWrongClock(ClockTest):
     def check_jump(self, wrong, right, seconds):
         self.clocks[wrong].set_offset(DAY + seconds)
         self.wait_until_out_of_service(wrong)
         wait_until(lambda: "clock" in str(self.cluster.member_status(wrong)), "status says why")
+        wait_until(lambda: not self.cluster.member_status(wrong)["leader"], "another server leads")
 
         self.user = self.user_at(right)
         self.assert_ok(self.user.encrypt(self.key))
@@ -78,6 +82,68 @@ class OneWrongClock(ClockTest):
         right.start()
         self.wait_until_out_of_service(wrong)
         self.assert_ok(self.user_at(right).encrypt(self.key))
+
+
+class BeyondTheCertificates(ClockTest):
+    """The clock is so wrong that all certificates seem expired, or not valid yet."""
+
+    OFFSETS = (800 * DAY, -800 * DAY)
+
+    def start_application(self, server):
+        application = Application(self.cluster, zone=server.name)
+        self.addCleanup(application.close)
+        application.run("login", "generate")
+        return application
+
+    def health(self, server):
+        web = http.client.HTTPConnection(server.address[0], 6490 + server.id)
+        with contextlib.closing(web), contextlib.suppress(ConnectionError):
+            web.request("GET", "/health")
+            return web.getresponse().read().decode()
+        return ""
+
+    def setUp(self):
+        self.start(3, 0)
+        for server in self.cluster.servers:
+            setting = f"http_address = {server.address[0]}:{6490 + server.id}\n"
+            server.config.write_text(setting + server.config.read_text())
+        self.cluster.restart()
+
+    def check_reported(self, wrong, application):
+        def is_reported():
+            application.run("generate")
+            return "clock" in self.cluster.member_status(wrong)["problem"]
+
+        wait_until(is_reported, "status says why")
+        wait_until(lambda: "clock" in self.health(wrong), "/health says why")
+        wait_until(lambda: not self.cluster.member_status(wrong)["leader"], "another server leads")
+        application.run("generate", "child-login", "reinitialize", "login")
+
+        self.clocks[wrong].set_offset(0)
+        wait_until(lambda: self.health(wrong) == "ok\n", "it serves again")
+
+    @slow
+    def test_a_leader_whose_clock_jumps_stays_connected_and_hands_over(self):
+        for offset in self.OFFSETS:
+            wrong = self.cluster.leader()
+            application = self.start_application(wrong)
+
+            self.clocks[wrong].set_offset(offset)
+            self.wait_until_out_of_service(wrong)
+            self.check_reported(wrong, application)
+            self.assertIn("handing over leadership", wrong.log())
+
+    @slow
+    def test_a_server_that_starts_with_such_a_clock_says_so(self):
+        wrong = self.cluster.servers[0]
+        for offset, symptom in zip(self.OFFSETS, ("has expired", "is not yet valid")):
+            application = self.start_application(wrong)
+
+            wrong.stop()
+            self.clocks[wrong].set_offset(offset)
+            wrong.start()
+            self.check_reported(wrong, application)
+            self.assertIn(f"{symptom}, or this machine's clock is wrong", wrong.log())
 
 
 class TimeRanAhead(ClockTest):
