@@ -453,8 +453,10 @@ static enum km_attempt_result send_call(struct km_client *client, struct km_outg
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret)
 {
-    if (km_boot_ms() >= client->reload_ms)
+    if (km_boot_ms() >= client->reload_ms) {
         km_client_reload_certificates(client, false /* may_change_identity */);
+        km_client_reload_servers(client);
+    }
     if (carries_pin(request))
         km_client_check_servers(client);
 

@@ -101,5 +101,6 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
 void km_client_conf_fini(struct km_client_conf *conf)
 {
     km_conf_fini(rows, conf);
+    free(conf->path);
     *conf = (struct km_client_conf){0};
 }

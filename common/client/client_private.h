@@ -48,4 +48,8 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, uint32_t servers, boo
 void km_client_update_servers(struct km_client *client, const struct km_outgoing_request *call,
                               uint64_t version);
 
+/* Adds the servers and revocations that have been added to conf.path. A process that was idle while
+ * all servers were replaced has no other way to find the cluster. */
+void km_client_reload_servers(struct km_client *client);
+
 #endif

@@ -8,6 +8,7 @@
 #include "common/client/client_private.h"
 
 #include "common/util/clock.h"
+#include "common/util/file.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
 #include "common/wire/revocation.h"
@@ -114,6 +115,52 @@ static bool is_incomplete(const Kmw__Reply *reply)
     return has_list(reply) && reply->server_list->n_servers == 0;
 }
 
+/* The list has one writer. Other threads continue with the servers that they know. */
+static bool begin_update(struct km_membership *known)
+{
+    pid_t updater_pid = atomic_load(&known->updater_pid);
+
+    return updater_pid != km_cached_pid() &&
+           atomic_compare_exchange_strong(&known->updater_pid, &updater_pid, km_cached_pid());
+}
+
+static void add_servers_from_file(struct km_client *client)
+{
+    struct km_error error = {0};
+    struct km_client_conf conf;
+
+    if (km_client_conf_read(client->conf.path, &conf, &error) != KM_OK) {
+        km_log(KM_LOG_INFO, "cannot look for new servers: %s", error.reason);
+        return;
+    }
+
+    for (size_t i = 0; i < conf.n_servers && !strcmp(conf.cluster, client->conf.cluster); i++) {
+        Kmw__Server server = KMW__SERVER__INIT;
+
+        server.name = conf.servers[i].name;
+        server.zone = conf.servers[i].zone;
+        server.address = conf.servers[i].address;
+        if (find_server(&client->conf, &server) < 0)
+            (void)add_server(client, &server, find_configured(client, server.name));
+    }
+
+    km_client_conf_fini(&conf);
+}
+
+void km_client_reload_servers(struct km_client *client)
+{
+    if (!client->conf.path || !begin_update(&client->membership))
+        return;
+
+    uint64_t stamp = km_file_stamp(client->conf.path);
+    if (stamp != 0 && stamp != client->conf.stamp) {
+        client->conf.stamp = stamp;
+        add_servers_from_file(client);
+    }
+
+    atomic_store(&client->membership.updater_pid, 0);
+}
+
 void km_client_update_servers(struct km_client *client, const struct km_outgoing_request *call,
                               uint64_t version)
 {
@@ -126,10 +173,7 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
                          known->servers[server].key == call->server_key))
         return;
 
-    /* The list has one writer. Other threads continue with the servers that they know. */
-    pid_t updater_pid = atomic_load(&known->updater_pid);
-    if (updater_pid == km_cached_pid() ||
-        !atomic_compare_exchange_strong(&known->updater_pid, &updater_pid, km_cached_pid()))
+    if (!begin_update(known))
         return;
 
     Kmw__Reply *reply = km_client_fetch_list(client, 1u << server, false /* may_wait */, &server);

@@ -151,6 +151,8 @@ static enum km_err load_conf(const char *path, struct km_error *error)
         return err;
 
     bool allows_sha1 = conf.sha1_signatures;
+    conf.path = strdup(path);
+    conf.stamp = stamp;
     err = km_log_open(LOG_NAME, conf.log ? conf.log : "stderr", conf.log_level);
     if (err)
         km_error_set(error, "%s: log: %s", path, km_err_text(err));

@@ -121,12 +121,19 @@ class Move(AddressTest):
         application = self.application()
         application.run("login")
 
+        # This one sleeps through all moves, so only its client.conf can tell it the new addresses.
+        sleeper = self.application()
+        sleeper.run("login")
+
         for server in self.cluster.servers:
             self.move(server)
             application.run("generate")
             address = addresses(server, server.address[0])[0]
             entry = f"{server.name} = {server.name}"
             edit(self.cluster.directory / "operator.conf", entry, f"{entry} {address}")
+            edit(sleeper.config, entry, f"{entry} {address}")
+
+        sleeper.run("generate")
 
         # The [members] of each server still has the old addresses of the other two.
         self.cluster.restart()
