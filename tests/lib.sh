@@ -325,10 +325,18 @@ store_digests() {
     done
 }
 
-# issue_expired ROLE NAME [END]: writes $scratch/NAME.crt and NAME.key. The cluster's CA issues the
-# certificate, which expires at END (YYYYMMDDHHMMSSZ; by default in 2020).
+# issue_expired ROLE NAME [END [CA_DIR]]: writes $scratch/NAME.crt and NAME.key. The certificate
+# expires at END (YYYYMMDDHHMMSSZ; by default in 2020). By default the cluster's CA issues it.
 issue_expired() {
-    local role=$1 name=$2 end=${3:-20200102000000Z} pki=$scratch/c/pki
+    local key=$scratch/$2.key
+
+    (umask 077 && openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 >"$key")
+    certify "$1" "$2" "$key" "${3:-20200102000000Z}" "${4:-$scratch/c/pki}" >"$scratch/$2.crt"
+}
+
+# certify ROLE NAME KEY END CA_DIR: prints a certificate for the key that expires at END.
+certify() {
+    local role=$1 name=$2 key=$3 end=$4 pki=$5
 
     cat >"$scratch/ca.cnf" <<END
 [ca]
@@ -350,10 +358,8 @@ keyUsage = critical, digitalSignature
 END
     : >"$scratch/index"
 
-    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$name" \
-        -keyout "$scratch/$name.key" -out "$scratch/$name.csr" 2>/dev/null
+    openssl req -new -key "$key" -subj "/CN=$name" -out "$scratch/$name.csr"
     openssl ca -batch -notext -config "$scratch/ca.cnf" -extfile "$scratch/ext" \
         -cert "$pki/ca.crt" -keyfile "$pki/ca.key" -startdate 20200101000000Z -enddate "$end" \
-        -in "$scratch/$name.csr" -out "$scratch/$name.crt" 2>/dev/null
-    chmod 600 "$scratch/$name.key"
+        -in "$scratch/$name.csr" 2>/dev/null
 }

@@ -43,6 +43,7 @@ make_app_dir() {
         fi
     done
     chmod 600 "$dir"/* && chmod 700 "$dir/askpass" && chmod 755 "$dir"
+    chmod 644 "$dir"/{client.conf,ca.crt,"$identity.crt"}
     chown -R "$user" "$dir"
 }
 
@@ -63,6 +64,20 @@ with_engine() {
 # make_certificate KEY: writes a self-signed certificate to $scratch/etc/KEY.crt.
 make_certificate() {
     with_provider "$scratch/etc" bash -euc "$(snip make-certificate.sh KEY="$1" DIR="$scratch/etc")"
+}
+
+# Generates the keys "ec" and "rsa", and creates $scratch/etc with a certificate for each.
+make_keys() {
+    local key name id type
+    for key in ec:01:EC:prime256v1 rsa:02:rsa:2048; do
+        IFS=: read -r name id type <<<"$key"
+        run_snip make-key.sh KEY="$name" ID="$id" TYPE="$type" >/dev/null
+        p11 --token-label shared --read-object --type pubkey --id "$id" \
+            --output-file "$scratch/pub.der" >/dev/null
+        openssl pkey -pubin -inform DER -in "$scratch/pub.der" -out "$scratch/$name.pub"
+    done
+    make_app_dir "$scratch/etc" root app
+    for key in ec rsa; do make_certificate $key; done
 }
 
 # as USER COMMAND...

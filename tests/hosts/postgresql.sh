@@ -51,11 +51,16 @@ pg_query() {
     }
 }
 
-# postgresql_scenario provider|engine SERVICE_FILE
-postgresql_scenario() {
-    snip "$2" DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres \
+# pg_write_service SERVICE_FILE: configures the client with this block of the README.
+pg_write_service() {
+    snip "$1" DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres \
         >"$scratch/etc/pg_service.conf"
     cp "$scratch/etc/ec.crt" "$scratch/etc/server-ca.crt" # the server's certificate is self-signed
+}
+
+# postgresql_scenario provider|engine SERVICE_FILE
+postgresql_scenario() {
+    pg_write_service "$2"
     pg_start
     wait_until pg_query "$1" || pg_query "$1" || {
         tail -20 "$pg/log"
