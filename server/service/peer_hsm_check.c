@@ -16,10 +16,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 
 #define MEMBERS_MAX 32
-#define REQUEST_MS KM_PEER_REQUEST_MS /* timeout of one request */
+#define REQUEST_MS KM_PEER_REQUEST_MS /* timeout of one request to a nearby server */
 #define PAUSE_MS 50                   /* between two rounds */
 #define BACKOFF_MS 5000 /* for this long, a server that did not answer is asked last */
 
@@ -27,6 +28,7 @@ struct peer {
     struct peer *next;
     uint64_t id;
     char address[256];
+    unsigned timeout_ms;
     struct km_client *client;
     atomic_bool has_no_hsm;    /* the server reported that it has no HSM */
     atomic_llong failed_at_ms; /* when it last failed to answer; 0: it answers */
@@ -107,6 +109,13 @@ struct km_client *km_server_client_new(const struct km_server_credentials *conf,
     return client_new(conf, name, NULL /* preferred */, address, timeout_ms);
 }
 
+/* A request on a new connection takes four round trips, and more if packets are lost. A longer
+ * timeout needs a new client, so it grows in steps. */
+static unsigned timeout_for(const struct km_member *member)
+{
+    return REQUEST_MS * (1 + MIN(member->round_trip_us / 150000, 4));
+}
+
 /* The caller holds the lock. Returns NULL if the client cannot be created. */
 static struct peer *add_peer(struct km_peer_checker *checker, const struct km_member *member)
 {
@@ -117,13 +126,14 @@ static struct peer *add_peer(struct km_peer_checker *checker, const struct km_me
     const struct km_member *configured = km_replica_configured_member(checker->replica, member);
 
     peer->client = client_new(&checker->conf, member->name, configured ? configured->address : NULL,
-                              member->address, REQUEST_MS);
+                              member->address, timeout_for(member));
     if (!peer->client) {
         free(peer);
         return NULL;
     }
 
     peer->id = member->id;
+    peer->timeout_ms = timeout_for(member);
     snprintf(peer->address, sizeof(peer->address), "%s", member->address);
     peer->next = checker->first;
     checker->first = peer;
@@ -134,7 +144,8 @@ static struct peer *peer_of(struct km_peer_checker *checker, const struct km_mem
 {
     pthread_mutex_lock(&checker->lock);
     struct peer *peer = checker->first;
-    while (peer && (peer->id != member->id || strcmp(peer->address, member->address)))
+    while (peer && (peer->id != member->id || strcmp(peer->address, member->address) ||
+                    peer->timeout_ms < timeout_for(member)))
         peer = peer->next;
     if (!peer)
         peer = add_peer(checker, member);
@@ -234,7 +245,7 @@ struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *checker, int6
     return load;
 }
 
-/* Asks each other member at most once. A server that is down costs REQUEST_MS, so it is asked
+/* Asks each other member at most once. A server that is down costs a timeout, so it is asked
  * last. While `is_early`, it is skipped if a reachable server may still succeed. */
 static void check_round(struct km_peer_checker *checker, const struct km_member *members, size_t n,
                         const ProtobufCBinaryData *object, unsigned enough, bool is_early,
