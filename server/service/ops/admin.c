@@ -475,12 +475,41 @@ static enum km_flow check_leader_zone(struct km_call *call, const char *zone)
     return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
 }
 
+/* Refuses an election timeout with which no leader could stay in office, because there would then
+ * be no way to correct it. */
+static enum km_flow check_election_timeout(struct km_call *call, unsigned election_ms)
+{
+    struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
+    struct km_replica_status status;
+    struct km_error error = {0};
+
+    if (!members)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    km_replica_status(call->service->replica, &status, members, MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members; i++) {
+        unsigned round_trip_ms = members[i].round_trip_us / 1000;
+
+        if (members[i].role == RAFT_VOTER && election_ms < 3 * round_trip_ms) {
+            km_error_set(&error,
+                         "the round trip to server %s takes %u ms, too long for this election "
+                         "timeout; use five times the round trip",
+                         members[i].name, round_trip_ms);
+            return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+        }
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow execute_set(struct km_call *call)
 {
     const Kmw__ClusterSet *in = call->in->cluster_set;
     Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
+    if (in->election_ms != 0)
+        KM_STEP(check_election_timeout(call, in->election_ms));
     if (in->leader_zone[0] != '\0')
         KM_STEP(check_leader_zone(call, in->leader_zone));
 
