@@ -40,7 +40,9 @@ def pbkdf2_request(client, iterations):
 class FairShare(ClusterTest):
     def start(self, **settings):
         # A pause of the server must not outlast its lease.
-        self.cluster = self.start_cluster(request_timeout_ms=60000, initial_election_ms=5000, **settings)
+        self.cluster = self.start_cluster(
+            request_timeout_ms=60000, initial_election_ms=5000, **settings
+        )
         self.server = self.cluster.servers[0]
         return self.cluster.new_token()
 
