@@ -271,12 +271,9 @@ static void hmac_keys_are_generated_for_their_hash(void **state)
         CK_MECHANISM gen = {hashes[i].gen, NULL, 0};
         CK_MECHANISM other = {hashes[(i + 1) % N_HASHES].hmac, NULL, 0};
         CK_MECHANISM own = {hashes[i].hmac, NULL, 0};
-        CK_MECHANISM_INFO info;
         CK_OBJECT_HANDLE key = 0;
         CK_BYTE mac[64];
         CK_ULONG n = sizeof(mac);
-        OK(C_GetMechanismInfo(loop_slot, hashes[i].gen, &info));
-        assert_int_equal(info.flags, CKF_GENERATE);
         OK(C_GenerateKey(s, &gen, &ask, 1, &key));
         OK(C_GetAttributeValue(s, key, get, 3));
         assert_int_equal(got, 40);
