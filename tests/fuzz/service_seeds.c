@@ -645,7 +645,7 @@ static void seed_administration(void)
 
     send_request(officer, CHANGE, "token_set { is_strict: 1 }");
     use(LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
-    send_request(officer, CHANGE, "token_set { is_strict: false }");
+    send_request(officer, CHANGE, "token_set { is_strict: 0 }");
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     send_request(officer, CHANGE | LAST, "token_set { }");
 }
