@@ -89,11 +89,14 @@ Kmw__Key km_remote_key(const struct km_cached_object *cached)
 /* --- one request --- */
 
 /* Chooses the log level for a server's error. Errors that are routine in PKCS#11 are only
- * informational, except in an import: the return value does not say what is wrong with a key. */
+ * informational, except for a generated or imported key: the return value does not say what is
+ * wrong with it. */
 static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__Request *request)
 {
-    bool is_import = request->op_case == KMW__REQUEST__OP_OBJECT_CREATE ||
-                     request->op_case == KMW__REQUEST__OP_KEY_UNWRAP;
+    bool is_new_key = request->op_case == KMW__REQUEST__OP_OBJECT_CREATE ||
+                      request->op_case == KMW__REQUEST__OP_KEY_UNWRAP ||
+                      request->op_case == KMW__REQUEST__OP_KEY_GENERATE ||
+                      request->op_case == KMW__REQUEST__OP_KEY_PAIR_GENERATE;
 
     if (reply->has_login_ended)
         return KM_LOG_WARN;
@@ -111,11 +114,13 @@ static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__
     /* The module checks usage attributes itself, so the cause is the key's dates or state. */
     case CKR_KEY_FUNCTION_NOT_PERMITTED:
     case CKR_PIN_LOCKED:
+    /* Also means that an HSM cannot store the key, which may be a derived one. */
+    case CKR_TEMPLATE_INCONSISTENT:
         return KM_LOG_WARN;
     case CKR_USER_NOT_LOGGED_IN:
         return KM_LOG_INFO;
     default:
-        return is_import ? KM_LOG_WARN : KM_LOG_INFO;
+        return is_new_key ? KM_LOG_WARN : KM_LOG_INFO;
     }
 }
 

@@ -38,15 +38,30 @@ bool km_p11_is_readable(const Kml__Metadata *metadata)
     return metadata->class_ != CKO_PRIVATE_KEY && km_metadata_is_readable(metadata);
 }
 
-/* True if the key is still the same after the HSM has wrapped it for its record. HMAC itself pads
- * keys with zeros up to the block size (RFC 2104), so the HSM's padding matters only if the key is
- * longer than that or can be exported. */
-static bool survives_wrapping(struct km_p11 *p11, const Kml__Metadata *metadata)
+/* Checks that the key is still the same after the HSM has wrapped it for its record. HMAC itself
+ * pads keys with zeros up to the block size (RFC 2104), so the HSM's padding matters only if the
+ * key is longer than that or can be exported. */
+static CK_RV check_padding(struct km_p11 *p11, const Kml__Metadata *metadata,
+                           struct km_error *error)
 {
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
+    bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, false);
 
-    return (len <= HMAC_BLOCK_MIN && !km_metadata_bool(metadata, CKA_EXTRACTABLE, false)) ||
-           km_p11_wraps_len(p11, len);
+    if ((len <= HMAC_BLOCK_MIN && !is_extractable) || km_p11_wraps_len(p11, len))
+        return CKR_OK;
+
+    if (len <= HMAC_BLOCK_MIN)
+        return km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT,
+                          "the HSM pads the keys that it wraps, so it cannot store an extractable "
+                          "secret key of %lu bytes; set CKA_EXTRACTABLE to false in the template, "
+                          "or use a multiple of 8 bytes",
+                          len);
+
+    return km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT,
+                      "the HSM pads the keys that it wraps, so it cannot store a secret key of %lu "
+                      "bytes; use a multiple of 8 bytes, or set unsupported = builtin in [hsm] and "
+                      "generate or import the key",
+                      len);
 }
 
 /* Returns the rule that the key violates, or NULL. */
@@ -61,9 +76,6 @@ static const char *violated_rule(struct km_p11 *p11, const Kml__Metadata *metada
     if (!km_p11_can_use_key_type(p11, metadata->key_type))
         return "the HSM has no mechanism for keys of this type; set unsupported = builtin in [hsm] "
                "to store them in the built-in back end";
-    if (!km_p11_is_native(p11) && !survives_wrapping(p11, metadata))
-        return "the HSM pads the keys that it wraps; a secret key that is extractable or longer "
-               "than 64 bytes must have a multiple of 8 bytes";
 
     return NULL;
 }
@@ -72,9 +84,12 @@ bool km_p11_can_store(struct km_p11 *p11, const Kml__Metadata *metadata, struct 
 {
     const char *rule = violated_rule(p11, metadata);
 
-    if (rule)
+    if (rule) {
         km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT, "%s", rule);
-    return !rule;
+        return false;
+    }
+
+    return km_p11_is_native(p11) || check_padding(p11, metadata, error) == CKR_OK;
 }
 
 /* --- building the record of an HSM key --- */
@@ -309,8 +324,9 @@ static enum km_backend_result hide_wrap_error(enum km_backend_result result, CK_
 
     if (error->rv == CKR_KEY_NOT_WRAPPABLE)
         km_error_set(error,
-                     "the HSM cannot wrap keys of this type (CKR_KEY_NOT_WRAPPABLE); set "
-                     "unsupported = builtin in [hsm] to store them in the built-in back end");
+                     "the HSM cannot wrap keys of this type, so wrap mode cannot generate or "
+                     "import them; create one with the HSM's tools and run keymoot hsm adopt, or "
+                     "set unsupported = builtin in [hsm]");
     error->rv = rv;
     return result;
 }

@@ -624,6 +624,14 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
     if (!mech || !request->object || !request->metadata || !request->param)
         return KM_BE_ARG;
 
+    /* describe_private finds the public key only for these types. */
+    if (request->metadata->class_ == CKO_PRIVATE_KEY && request->metadata->key_type != CKK_RSA &&
+        request->metadata->key_type != CKK_EC)
+        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT,
+                             "only RSA and EC private keys can be unwrapped into an HSM; use an "
+                             "unwrapping key of the built-in back end, or keymoot hsm adopt",
+                             error);
+
     if (!km_p11_is_readable(request->metadata) && !km_p11_can_store(p11, request->metadata, error))
         return KM_BE_UNSUPPORTED;
 

@@ -426,6 +426,7 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
         return result;
 
     error->rv = km_unwrap_refusal(error);
+    km_error_set(error, "%s; an HSM may also need CKA_EXTRACTABLE set to false", error->reason);
     return KM_BE_ARG;
 }
 
