@@ -9,10 +9,12 @@ import signal
 import sys
 import time
 
+from fixture import ck
 from fixture.cluster import Cluster
+from fixture.environment import SOURCE
 from fixture.hsm_objects import Hsm, adopt
 
-from . import cryptoki, keys
+from . import cryptoki, keys, softhsm
 from .cases import CASES, ENCODING_FLAGS, MULTI_PART_CASES, Cases
 from .keys import PROTECTED
 from .subject import Comparison, Subject
@@ -27,8 +29,7 @@ HSM_SETTINGS = {
 # The rules of key separation have their own tests, and would forbid keys with all uses.
 SECTIONS = "[key_separation]\nplain = off\nshared = off\n"
 
-# The key types for which SoftHSMv2 has no mechanism. In wrap mode it cannot store Edwards keys.
-UNSUPPORTED_TYPES = ["EC_MONTGOMERY", "AES_XTS", "CHACHA20", "HKDF", "SHA3_256_HMAC"]
+SLOW_MECHANISMS = "RSA_PKCS_KEY_PAIR_GEN|SLH_DSA"
 
 # Secret keys to import besides those of the listed sizes.
 SECRETS = [
@@ -61,7 +62,7 @@ def start(stack, mode):
 
 
 def open_subjects(options):
-    unsupported = UNSUPPORTED_TYPES + ([] if options.mode == "native" else ["EC_EDWARDS"])
+    unsupported = softhsm.UNSUPPORTED_TYPES + ([] if options.mode == "native" else ["EC_EDWARDS"])
     falls_back = options.mode == "fallback"
 
     # An HSM in native mode has no session keys. Wrap mode already compares both kinds of object.
@@ -115,16 +116,13 @@ def test_mechanism(comparison, name, options):
         assert not untested, f"tests/mechanisms/cases.py has no cases for its flags {untested:#x}"
 
     row, _ = find_row(name)
-    if len(listings) == 1 or (name == "RSA_PKCS_KEY_PAIR_GEN" and not options.slow):
-        return
-
     for key, size in keys_to_try(name, listings, options.slow):
         plan = row.plan(name, key)
         for flags, run in CASES + (MULTI_PART_CASES if options.slow else []):
             subjects = [s for s in comparison.subjects if s.lists(name, flags, size)]
             if subjects and subjects[0] is not comparison.reference:
                 raise AssertionError(f"only {subjects[0].name} have flags {flags:#x}, size {size}")
-            if len(subjects) > 1:
+            if subjects:
                 run(Cases(comparison, subjects, name, key, plan))
 
 
@@ -140,6 +138,48 @@ def test_import(comparison, name, options):
         Cases(comparison, comparison.subjects, name, keys.secret(*row), None).import_secret()
 
 
+def documented_mechanisms():
+    """Maps each mechanism in docs/mechanisms.md to whether it needs OpenSSL 3.5."""
+    names = cryptoki.names("CKM_")
+    text = (SOURCE / "docs/mechanisms.md").read_text()
+    rows = re.findall(r"^\| (CKM_\w+) .*\| ([\d, ]+) \|$", text, re.MULTILINE)
+    assert rows, "docs/mechanisms.md has no table of mechanisms"
+    return {names[getattr(ck, name)]: debian == "13" for name, debian in rows}
+
+
+def test_not_listed(comparison, name, options):
+    raise AssertionError("it is in docs/mechanisms.md, but no token lists it")
+
+
+def select_tests(subjects, options):
+    """Returns the tests to run by name, and the names of the skipped ones by reason."""
+    documented = documented_mechanisms()
+    has_openssl_3_5 = any(documented.get(name) for name in subjects[0].listed)
+
+    tests = {"list": softhsm.test_list, "import": test_import}
+    if options.mode == "wrap":
+        tests["refusals"] = softhsm.test_refusals
+    tests |= dict.fromkeys(documented, test_not_listed)
+    tests |= {name: test_mechanism for subject in subjects for name in subject.listed}
+
+    def reason_to_skip(name):
+        if documented.get(name) and not has_openssl_3_5:
+            return "the server lacks OpenSSL 3.5"
+        if re.search(SLOW_MECHANISMS, name) and not options.slow:
+            return "slow; use --slow"
+        if "SLH_DSA" in name and options.mode != "wrap":
+            return "slow and not in the HSM; use --mode wrap"
+        return None
+
+    selected, skipped = {}, {}
+    for name in filter(re.compile(options.pattern).search, tests):
+        if reason := reason_to_skip(name):
+            skipped.setdefault(reason, []).append(name)
+        else:
+            selected[name] = tests[name]
+    return selected, skipped
+
+
 def run_test(test, name, subjects, log, options):
     comparison = Comparison(subjects, log)
     start_time = time.monotonic()
@@ -148,10 +188,12 @@ def run_test(test, name, subjects, log, options):
     except (AssertionError, cryptoki.Refused) as error:
         comparison.failures.append(str(error))
 
-    if comparison.count or comparison.failures:
-        status = "FAIL" if comparison.failures else "PASS"
-        print(f"{status} {name} ({comparison.count} cases, {time.monotonic() - start_time:.1f} s)")
-        print("".join(f"    {failure}\n" for failure in comparison.failures), end="", flush=True)
+    if not comparison.count and not comparison.failures:
+        comparison.failures.append("no case applies to it")
+
+    status = "FAIL" if comparison.failures else "PASS"
+    print(f"{status} {name} ({comparison.count} cases, {time.monotonic() - start_time:.1f} s)")
+    print("".join(f"    {failure}\n" for failure in comparison.failures), end="", flush=True)
     return comparison
 
 
@@ -172,17 +214,18 @@ def main():
         if options.mode == "wrap":
             adopt_edwards_keys(cluster, subjects)
 
-        tests = {"import": test_import}
-        tests |= {name: test_mechanism for subject in subjects for name in subject.listed}
-        results = [
-            run_test(test, name, subjects, log, options)
-            for name, test in tests.items()
-            if re.search(options.pattern, name)
-        ]
+        tests, skipped = select_tests(subjects, options)
+        results = [run_test(test, name, subjects, log, options) for name, test in tests.items()]
+
+    for reason, names in skipped.items():
+        print(f"SKIP ({reason}): {' '.join(names)}")
+    if not options.slow:
+        kinds = "token objects, " if options.mode == "wrap" else ""
+        print(f"SKIP (slow; use --slow): {kinds}multi-part functions, all but the smallest keys")
 
     count = sum(result.count for result in results)
     failures = sum(len(result.failures) for result in results)
-    print(f"{count} cases, {failures} failed")
+    print(f"{len(results)} tests, {count} cases, {failures} failed")
     sys.exit(1 if failures or not count else 0)
 
 

@@ -107,9 +107,11 @@ class Cases:
         self.key = key
         self.plan = plan
 
-    def check(self, titles, run, expected=OK, limits=()):
+    def check(self, titles, run, expected=OK, limits=(), is_generator=False):
+        """A back end may refuse to import a type of key, but not if it lists its generator."""
         title = ", ".join([self.key.name, *titles] if self.key else titles)
-        self.comparison.check(title, self.subjects, run, expected, limits, self.key)
+        imported = None if is_generator else self.key
+        self.comparison.check(title, self.subjects, run, expected, limits, imported)
 
     def call(self, parameter, given=None):
         return Call(self.name, parameter.value, self.key, given.value if given else b"")
@@ -371,7 +373,7 @@ class Cases:
                 handle = subject.new_object("GenerateKey", given, *template)
                 return describe(subject, handle, is_random=parameter.value is None)
 
-            self.check(["generate", parameter.name], run)
+            self.check(["generate", parameter.name], run, is_generator=True)
 
     def generate_pair(self):
         given = self.key.public
@@ -383,6 +385,8 @@ class Cases:
         elif "EC_PARAMS" in given:
             templates = {"curve by OID": {"EC_PARAMS": given["EC_PARAMS"]}}
             templates["curve by name"] = {"EC_PARAMS": keys.printable_string(self.key.name)}
+            if self.key.type == "EC":
+                templates["explicit curve"] = {"EC_PARAMS": keys.explicit_curve(self.key.name)}
         else:
             templates = {"parameter set": {"PARAMETER_SET": given["PARAMETER_SET"]}}
 
@@ -398,7 +402,7 @@ class Cases:
                     "private": describe(subject, private.value, is_random=True),
                 }
 
-            self.check(["generate", title], run)
+            self.check(["generate", title], run, is_generator=True)
 
     def encapsulate(self):
         def run(subject):
@@ -454,14 +458,17 @@ def encodings(key):
         yield "raw point", {"EC_POINT": keys.raw_point(key)}
     if key.type == "EC":
         yield "leading zeros", {"VALUE": b"\0\0" + key.private["VALUE"]}
+        for options in ("", "-no_seed", "-conv_form compressed"):
+            parameters = keys.explicit_curve(key.name, options)
+            yield f"explicit curve {options}".strip(), {"EC_PARAMS": parameters}
 
 
-def _flags(*names):
+def flags_named(*names):
     return sum(getattr(ck, f"CKF_{name}") for name in names)
 
 
 def _case(flags, method, **arguments):
-    return _flags(*flags.split()), functools.partial(method, **arguments)
+    return flags_named(*flags.split()), functools.partial(method, **arguments)
 
 
 # Each case applies to the mechanisms that have all of its flags.
@@ -498,4 +505,4 @@ MULTI_PART_CASES = [
 ]
 
 # The flags that describe encodings, which encodings() and Cases.generate_pair() use.
-ENCODING_FLAGS = _flags("EC_F_P", "EC_OID", "EC_CURVENAME", "EC_UNCOMPRESS")
+ENCODING_FLAGS = flags_named("EC_F_P", "EC_OID", "EC_CURVENAME", "EC_UNCOMPRESS")

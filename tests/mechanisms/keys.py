@@ -33,8 +33,8 @@ PARAMETER_SETS = {
     ("ML_KEM", 1568): "ML-KEM-1024",
     ("ML_DSA", 1312): "ML-DSA-44",
     ("ML_DSA", 2592): "ML-DSA-87",
-    ("SLH_DSA", 32): "SLH-DSA-SHA2-128f",
-    ("SLH_DSA", 64): "SLH-DSA-SHAKE-256f",
+    ("SLH_DSA", 32): "SLH-DSA-SHAKE-128f",
+    ("SLH_DSA", 64): "SLH-DSA-SHA2-256f",
 }
 
 RSA_NUMBERS = {
@@ -117,6 +117,11 @@ def curve(name):
     parameters = {"EC_PARAMS": bytes.fromhex(oid)}
     public = parameters | {"EC_POINT": octet_string(numbers["pub"])}
     return Key(name, key_type, bits, parameters | {"VALUE": numbers["priv"]}, public, pem)
+
+
+@functools.cache
+def explicit_curve(name, options=""):
+    return openssl(f"ecparam -name {name} -param_enc explicit -outform DER {options}")
 
 
 def raw_point(key):

@@ -63,7 +63,7 @@ class Comparison:
         self.reference = subjects[0]
         self.count = 0
         self.failures = []
-        self._log = log
+        self.log = log
 
     def check(self, title, subjects, run, expected=OK, limits=(), key=None):
         """Requires that run(subject) has the same result or error for all of `subjects`.
@@ -74,7 +74,7 @@ class Comparison:
         wanted = None
         for subject in subjects:
             self.count += 1
-            self._log.read()
+            self.log.read()
             try:
                 rv, result = OK, run(subject)
             except Refused as refusal:
@@ -92,7 +92,7 @@ class Comparison:
                 problem = result != wanted[1] and _differences(result, wanted[1])
             elif not self._is_limit(subject, rv, limits, key):
                 problem = f"{rv} instead of {wanted[0]}"
-            elif "HSM" not in self._log.read():
+            elif "HSM" not in self.log.read():
                 problem = f"{rv} without a reason that names the HSM"
 
             if problem:

@@ -182,6 +182,9 @@ def post_quantum_signature(name, key):
         Choice("hedged", (ck.CKH_HEDGE_REQUIRED, None, 0, *hashed)),
         Choice("context", (ck.CKH_DETERMINISTIC_REQUIRED, *sized(pattern(255)), *hashed)),
     ]
+    if name.startswith("HASH_SLH_DSA_"):
+        # Signing is slow, and these differ from HASH_SLH_DSA only in hashing the message.
+        return Plan(parameters[1:], MESSAGES[:1], is_randomized=True)
     if is_raw:
         return Plan(parameters, [data(64), *bad_data(0)], is_randomized=True)
     return Plan([Choice("no parameter"), *parameters], MESSAGES[:2], is_randomized=True)
