@@ -198,7 +198,7 @@ static struct cli_table *member_table(const struct survey *survey, bool is_json)
 static void print_old_keys(const Kmw__MasterKeyStatusReply *state)
 {
     for (size_t i = 0; i < state->n_old_keys; i++)
-        printf("Old key:    %s, accepted for logins and session objects until it is retired\n",
+        printf("Old key:    %s, accepted for session keys until it is retired\n",
                format_check(state->old_keys[i]->check).text);
 }
 
@@ -445,8 +445,9 @@ static enum cli_exit retire(const struct survey *survey, const struct km_confirm
 
     if (survey->state->n_old_keys > 0) {
         print_old_keys(survey->state);
-        puts("Retiring ends the logins and destroys the session keys issued under these keys.\n"
-             "Token objects and PINs are not affected.");
+        puts("Retiring destroys the session keys that applications made under these keys.\n"
+             "Logins, token objects and PINs are not affected.\n"
+             "If an old key was disclosed, also change the PINs, which ends all logins.");
 
         code = cli_confirm(confirm, "Retire the old master keys now?");
         if (code != CLI_PROCEED)
@@ -469,8 +470,8 @@ enum cli_exit cli_master_key_retire(const struct cli_command *self, int argc, ch
         CLUSTER_CONFIG_OPTION(&survey.config), CLI_CONFIRM_OPTIONS(&confirm), {0}};
     const struct cli_usage usage = {
         options,
-        "This ends the logins and destroys the session keys that were issued under old master "
-        "keys. Use it if an old key was disclosed. The servers never retire a key by themselves.",
+        "This destroys the session keys that were made under old master keys; logins stay valid. "
+        "Use it if an old key was disclosed. The servers never retire a key by themselves.",
         "--config operator.conf --dry-run",
     };
 

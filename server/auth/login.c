@@ -7,13 +7,16 @@
 #include "server/auth/login.h"
 
 #include <assert.h>
+#include <openssl/crypto.h>
+#include <openssl/rand.h>
 #include <string.h>
 
-#define TICKET_VERSION 2
+#define TICKET_VERSION 3
 #define MAC_LEN 32
+#define SALT_LEN (32 - KM_PIN_DIGEST_LEN) /* a verifier is the salt, then the digest */
 
-/* Version, token, five numbers, history id and the length of the identity. */
-#define TICKET_HEADER_LEN (1 + KM_ID_LEN + 5 * 8 + KM_HISTORY_LEN + 1)
+/* Version, token, five numbers, history id, proof and the length of the identity. */
+#define TICKET_HEADER_LEN (1 + KM_ID_LEN + 5 * 8 + KM_HISTORY_LEN + MAC_LEN + 1)
 
 static uint8_t *put_u64(uint8_t *at, uint64_t value)
 {
@@ -36,10 +39,25 @@ static enum km_err mac(struct km_backend *backend, const char *purpose, const ui
     return backend->ops->mac(backend, purpose, data, len, ret) == KM_BE_OK ? KM_OK : KM_ERR_CLOSED;
 }
 
-enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *binding,
-                            const uint8_t *pin, size_t pin_len, uint8_t ret[32])
+static enum km_err compute_digest(struct km_backend *backend, struct km_pin_proof *proof)
 {
-    uint8_t data[1 + KM_ID_LEN + 3 * 8 + KM_PIN_LEN_MAX];
+    uint8_t data[1 + MAC_LEN] = {'D'};
+    uint8_t full[MAC_LEN];
+
+    memcpy(data + 1, proof->value, MAC_LEN);
+
+    enum km_err err = mac(backend, "pin", data, sizeof(data), full);
+    if (!err)
+        memcpy(proof->digest, full, KM_PIN_DIGEST_LEN);
+    km_wipe(data, sizeof(data));
+    return err;
+}
+
+enum km_err km_pin_prove(struct km_backend *backend, const struct km_pin_binding *binding,
+                         const uint8_t verifier[32], const uint8_t *pin, size_t pin_len,
+                         struct km_pin_proof *ret)
+{
+    uint8_t data[1 + KM_ID_LEN + 3 * 8 + SALT_LEN + KM_PIN_LEN_MAX];
     uint8_t *at = data;
 
     if (pin_len > KM_PIN_LEN_MAX)
@@ -50,24 +68,51 @@ enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_bind
     at = put_u64(at + KM_ID_LEN, binding->instance);
     at = put_u64(at, binding->user_type);
     at = put_u64(at, binding->generation);
+    memcpy(at, verifier, SALT_LEN);
+    at += SALT_LEN;
     if (pin_len > 0)
         memcpy(at, pin, pin_len);
 
-    enum km_err err = mac(backend, "pin", data, (size_t)(at - data) + pin_len, ret);
+    enum km_err err = mac(backend, "pin", data, (size_t)(at - data) + pin_len, ret->value);
     km_wipe(data, sizeof(data));
+    return err ? err : compute_digest(backend, ret);
+}
+
+bool km_pin_proof_matches(const struct km_pin_proof *proof, const uint8_t verifier[32])
+{
+    return CRYPTO_memcmp(proof->digest, verifier + SALT_LEN, KM_PIN_DIGEST_LEN) == 0;
+}
+
+enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *binding,
+                            const uint8_t *pin, size_t pin_len, uint8_t ret[32])
+{
+    struct km_pin_proof proof;
+
+    if (RAND_bytes(ret, SALT_LEN) != 1)
+        return KM_ERR_CRYPTO;
+
+    enum km_err err = km_pin_prove(backend, binding, ret, pin, pin_len, &proof);
+    if (!err)
+        memcpy(ret + SALT_LEN, proof.digest, KM_PIN_DIGEST_LEN);
+    km_wipe(&proof, sizeof(proof));
     return err;
 }
 
+const uint8_t *km_pin_verifier_of(const struct km_token *token, uint64_t user_type)
+{
+    return user_type == CKU_SO ? token->so_verifier : token->user_verifier;
+}
+
 enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt,
-                              size_t attempt_len, const uint8_t verifier[32],
+                              size_t attempt_len, const struct km_pin_proof *proof,
                               uint8_t ret[KM_ATTEMPT_LEN])
 {
-    uint8_t data[1 + KM_ATTEMPT_LEN + 32] = {'A'};
+    uint8_t data[1 + KM_ATTEMPT_LEN + MAC_LEN] = {'A'};
     uint8_t full[MAC_LEN];
 
     if (attempt_len > 0)
         memcpy(data + 1, attempt, attempt_len < KM_ATTEMPT_LEN ? attempt_len : KM_ATTEMPT_LEN);
-    memcpy(data + 1 + KM_ATTEMPT_LEN, verifier, 32);
+    memcpy(data + 1 + KM_ATTEMPT_LEN, proof->value, MAC_LEN);
 
     enum km_err err = mac(backend, "pin", data, sizeof(data), full);
     if (!err)
@@ -91,6 +136,8 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
     at = put_u64(at, ticket->epoch);
     memcpy(at, ticket->history, KM_HISTORY_LEN);
     at += KM_HISTORY_LEN;
+    memcpy(at, ticket->proof.value, MAC_LEN);
+    at += MAC_LEN;
     *at++ = (uint8_t)identity_len;
     memcpy(at, ticket->identity, identity_len);
     at += identity_len;
@@ -111,10 +158,12 @@ enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size
     if (len != TICKET_HEADER_LEN + identity_len + MAC_LEN || identity_len >= sizeof(ret->identity))
         return KM_ERR_DENIED;
 
-    enum km_err err =
-        km_backend_verify_mac(backend, "ticket", data, len - MAC_LEN, data + len - MAC_LEN);
+    uint8_t expected[MAC_LEN];
+    enum km_err err = mac(backend, "ticket", data, len - MAC_LEN, expected);
     if (err)
         return err;
+    if (CRYPTO_memcmp(expected, data + len - MAC_LEN, MAC_LEN) != 0)
+        return KM_ERR_DENIED;
 
     const uint8_t *at = data + 1;
     memset(ret, 0, sizeof(*ret));
@@ -127,8 +176,10 @@ enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size
     ret->epoch = get_u64(&at);
     memcpy(ret->history, at, KM_HISTORY_LEN);
     at += KM_HISTORY_LEN;
+    memcpy(ret->proof.value, at, MAC_LEN);
+    at += MAC_LEN;
     memcpy(ret->identity, at + 1, identity_len);
-    return KM_OK;
+    return compute_digest(backend, &ret->proof);
 }
 
 static bool reject(struct km_error *error, const char *reason)
@@ -164,6 +215,9 @@ bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *t
     /* A restored state may have lost a PIN change. */
     if (memcmp(ticket->history, token->history, KM_HISTORY_LEN) != 0)
         return reject(error, "the cluster was restored after the login");
+
+    if (!km_pin_proof_matches(&ticket->proof, km_pin_verifier_of(token, ticket->user_type)))
+        return reject(error, "the ticket does not prove the PIN; log in again");
 
     return true;
 }

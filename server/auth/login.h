@@ -1,10 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * PIN verifiers and login tickets. A verifier is an HMAC of the PIN under a key that only back
- * ends hold, so neither the log nor a snapshot allows offline guessing. A ticket proves that a
- * client presented the PIN. Servers do not store tickets. They check a ticket against the store
- * on every use, so it becomes invalid when the PIN changes or the token is reinitialized. It
- * does not expire.
+ * PIN verifiers and login tickets.
+ *
+ *   PIN --HMAC with a salt--> proof --HMAC--> digest
+ *
+ * The store holds the salt and the digest, together called the verifier. Only back ends hold the
+ * HMAC key, so neither the log nor a snapshot allows offline guessing.
+ *
+ * A ticket holds the proof. An attacker who has a master key and the store therefore still needs
+ * the PIN to forge one, and tickets can outlive the master key. The salt is in no ticket: otherwise
+ * an old master key would allow guessing a later PIN with forged tickets, which are not counted.
+ *
+ * Servers do not store tickets. They check a ticket against the store on every use, so it becomes
+ * invalid when the PIN changes or the token is reinitialized. It does not expire.
  *
  * All functions may run on any thread.
  */
@@ -22,6 +30,7 @@
 #define KM_PIN_LEN_MAX 255
 #define KM_TICKET_MAX 512 /* maximum size of an encoded ticket, in bytes */
 #define KM_ATTEMPT_LEN 16
+#define KM_PIN_DIGEST_LEN 16
 
 /* The values that a PIN verifier is bound to. */
 struct km_pin_binding {
@@ -31,16 +40,34 @@ struct km_pin_binding {
     uint64_t generation;
 };
 
-/* Computes the verifier of `pin`. Errors: KM_ERR_TOO_LARGE (longer than KM_PIN_LEN_MAX),
- * KM_ERR_CLOSED (the back end is unavailable). */
+/* Shows that a PIN is known, without revealing it. */
+struct km_pin_proof {
+    uint8_t value[32];
+    uint8_t digest[KM_PIN_DIGEST_LEN]; /* of `value` */
+};
+
+/* Makes a verifier for a new `pin`, with a random salt. Errors: those of km_pin_prove, and
+ * KM_ERR_CRYPTO. */
 enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *binding,
                             const uint8_t *pin, size_t pin_len, uint8_t ret[32]) KM_CHECKED;
 
+/* Returns the verifier of the PIN of `user_type`, borrowed from `token`. */
+const uint8_t *km_pin_verifier_of(const struct km_token *token, uint64_t user_type);
+
+/* Computes the proof of `pin`, which may be wrong, with the salt of `verifier`. Errors:
+ * KM_ERR_TOO_LARGE (longer than KM_PIN_LEN_MAX), KM_ERR_CLOSED (the back end is unavailable). */
+enum km_err km_pin_prove(struct km_backend *backend, const struct km_pin_binding *binding,
+                         const uint8_t verifier[32], const uint8_t *pin, size_t pin_len,
+                         struct km_pin_proof *ret) KM_CHECKED;
+
+/* True if `proof` is of the PIN that `verifier` was made for. Takes constant time. */
+bool km_pin_proof_matches(const struct km_pin_proof *proof, const uint8_t verifier[32]);
+
 /* Computes the id under which a failed attempt is counted, from the client's `attempt` id and
- * the verifier of the wrong PIN. A retry of the same request counts once, but the same `attempt`
+ * the proof of the wrong PIN. A retry of the same request counts once, but the same `attempt`
  * with another PIN counts again. Errors: KM_ERR_CLOSED. */
 enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt,
-                              size_t attempt_len, const uint8_t verifier[32],
+                              size_t attempt_len, const struct km_pin_proof *proof,
                               uint8_t ret[KM_ATTEMPT_LEN]) KM_CHECKED;
 
 /* The content of a login ticket. */
@@ -52,6 +79,7 @@ struct km_ticket {
     uint64_t issued_ms; /* UTC */
     uint64_t epoch;     /* random id of the login */
     uint8_t history[KM_HISTORY_LEN];
+    struct km_pin_proof proof;
     char identity[224];
 };
 
@@ -60,8 +88,9 @@ struct km_ticket {
 enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
                             uint8_t *ret, size_t *ret_len) KM_CHECKED;
 
-/* Decodes a ticket and verifies that this cluster issued it. The caller must still check it with
- * km_ticket_is_valid. Errors: KM_ERR_DENIED (malformed or not authentic), KM_ERR_CLOSED. */
+/* Decodes a ticket and verifies its MAC, which a former master key can also yield. The caller must
+ * still check it with km_ticket_is_valid. Errors: KM_ERR_DENIED (malformed or not authentic),
+ * KM_ERR_CLOSED. */
 enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len,
                            struct km_ticket *ret) KM_CHECKED;
 

@@ -156,7 +156,7 @@ struct km_backend {
     struct km_keyring *keyring; /* owned by the built-in back end; NULL in an HSM's back end */
 };
 
-/* Checks a "ticket" or "session" MAC in constant time. A MAC made under an old master key is valid
+/* Checks a "session" MAC in constant time. A MAC made under an old master key is valid
  * until that key is retired. Errors: KM_ERR_DENIED (wrong MAC), KM_ERR_CLOSED (the back end
  * failed). */
 enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpose,

@@ -59,12 +59,12 @@ enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryDat
 enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                               const ProtobufCBinaryData *seal, struct km_secret *ret) KM_CHECKED;
 
-/* Computes HMAC-SHA-256 under the key for `purpose`. The keys for "ticket" and "session" change
+/* Computes HMAC-SHA-256 under the key for `purpose`. The key for "session" changes
  * with the master key; all others never change. Errors: KM_ERR_CRYPTO. */
 enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data,
                            size_t len, uint8_t ret[32]) KM_CHECKED;
 
-/* Checks a "ticket" or "session" MAC against each old master key. Errors: KM_ERR_DENIED (none made
+/* Checks a "session" MAC against each old master key. Errors: KM_ERR_DENIED (none made
  * it), KM_ERR_CRYPTO. */
 enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpose,
                                   const uint8_t *data, size_t len,

@@ -19,7 +19,7 @@
 #include <unistd.h>
 
 #define FIRST_LINE "keymoot data folder" /* part of the file format */
-#define FORMAT_VERSION 2
+#define FORMAT_VERSION 3
 #define FILE_MAX 1024
 
 enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error *error)

@@ -73,8 +73,7 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
 
     enum km_err err = km_ticket_open(call->service->backend, data->data, data->len, &call->ticket);
     if (err == KM_ERR_DENIED) {
-        km_error_set(error, "the ticket was not issued by this cluster, or its master key was "
-                            "retired; log in again");
+        km_error_set(error, "the ticket was not issued by this cluster; log in again");
         return KM_FLOW_CONTINUE;
     }
 

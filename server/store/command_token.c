@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Command handlers for tokens, PINs, client registration, the feature level and audit log heads.
- * The log never contains a PIN, only its verifier, which is an HMAC under a key that only back
+ * The log never contains a PIN, only its verifier, a salted HMAC under a key that only back
  * ends hold. Event loop thread, under the store's write lock.
  */
 #include "server/store/store_state.h"

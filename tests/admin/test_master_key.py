@@ -9,6 +9,7 @@ import subprocess
 
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, ck, made, master_key
 from fixture import members, outcome, require_ok, slow, wait_until
+from fixture.application import Application as ModuleApplication
 from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
 from fixture.cluster import Cluster
@@ -17,10 +18,23 @@ from fixture.environment import TIMEOUT_S
 WRONG = "master key is not the cluster's"
 REPLACED = "master key was replaced by a rotation"
 HTTP_PORT = 6499
+TICKET_PROOF = slice(73, 105)
 
 
 def check_value(key):
     return hmac.digest(bytes.fromhex(key), b"keymoot master key check v1", "sha256")[:16]
+
+
+def derive(key, info):
+    """HKDF-SHA-256, as in the keyring."""
+    return hmac.digest(hmac.digest(b"keymoot", key, "sha256"), info + b"\1", "sha256")
+
+
+def forge_ticket(first_key, model, proof):
+    """Makes a ticket like `model` with another proof, using the cluster's first master key."""
+    root = derive(bytes.fromhex(first_key), b"keymoot mac root v1")
+    body = model[: TICKET_PROOF.start] + proof + model[TICKET_PROOF.stop : -32]
+    return body + hmac.digest(derive(root, b"keymoot mac v1 ticket"), body, "sha256")
 
 
 class Application:
@@ -259,17 +273,45 @@ class Rotation(MasterKeyTest):
         self.app.keys[-1] = (session_key, self.assert_ok(user.encrypt(session_key)).use.data)
 
         self.cluster.run("master-key", "retire", "--yes")
-        self.assert_refused(old_login.sign(self.app.private_key), "USER_NOT_LOGGED_IN", "retired")
+        self.assert_ok(old_login.sign(self.app.private_key))
         self.assert_refused(user.encrypt(old_session_key), "KEY_HANDLE_INVALID", "retired")
 
         # Each seal names its key. Only the list of former keys may name the old one.
         snapshot = self.assert_ok(self.cluster.operator().call(backup={})).backup.data
         self.assertEqual(snapshot.count(check_value(old_key)), 1)
+
+        # The old key yields a ticket's MAC, but the proof of the PIN is not stored.
+        ticket = old_login.ticket
+        self.assertEqual(forge_ticket(old_key, ticket, ticket[TICKET_PROOF]), ticket)
+        self.assertNotIn(ticket[TICKET_PROOF][:16], snapshot)
+        reply = user.call(object_find={}, ticket=forge_ticket(old_key, ticket, bytes(32)))
+        self.assert_refused(reply, "USER_NOT_LOGGED_IN", "does not prove the PIN")
+
         self.cluster.restart()
         self.app.use_everything()
 
         master_key.install_next([server], old_key)
         self.assert_rotate_fails("was the master key before")
+
+    @slow
+    def test_logins_outlive_retired_keys(self):
+        self.start(3)
+        busy, idle = ModuleApplication(self.cluster), ModuleApplication(self.cluster, zone="b")
+        for application in (busy, idle):
+            self.addCleanup(application.close)
+            application.run("login", "generate")
+
+        for _ in range(2):
+            master_key.rotate(self.cluster)
+            busy.run("generate")
+            self.cluster.run("master-key", "retire", "--yes")
+            busy.run("generate")
+
+        self.cluster.restart()
+        idle.run("generate", "continue-in-child", "generate")
+
+        self.assert_ok(self.app.user.as_so().call(pin_init={"pin": USER_PIN}))
+        self.assertFalse(idle.succeeds("generate"))
 
     @slow
     def test_an_idle_login_lasts_long_after_a_rotation(self):

@@ -35,32 +35,35 @@ static int teardown(void **state)
     return 0;
 }
 
-static void verifiers_differ_in_everything_they_are_bound_to(void **state)
+static bool matches(const struct km_pin_binding *binding, const uint8_t *verifier, const char *pin,
+                    size_t len)
+{
+    struct km_pin_proof proof;
+
+    assert_int_equal(km_pin_prove(backend, binding, verifier, (const uint8_t *)pin, len, &proof),
+                     KM_OK);
+    return km_pin_proof_matches(&proof, verifier);
+}
+
+static void a_verifier_is_salted_and_matches_one_pin_and_binding(void **state)
 {
     const struct km_pin_binding bindings[] = {{token, 1, CKU_USER, 1},
                                               {token, 1, CKU_USER, 2},
                                               {token, 2, CKU_USER, 1},
                                               {token, 1, CKU_SO, 1},
                                               {other_token, 1, CKU_USER, 1}};
-    uint8_t verifiers[5][32];
+    uint8_t verifier[32];
     uint8_t same[32];
-    uint8_t pin[KM_PIN_LEN_MAX + 1] = {0};
+    uint8_t pin[KM_PIN_LEN_MAX + 1] = "1234";
 
     (void)state;
-    for (size_t i = 0; i < 5; i++) {
-        assert_int_equal(
-            km_pin_verifier(backend, &bindings[i], (const uint8_t *)"1234", 4, verifiers[i]),
-            KM_OK);
-        for (size_t j = 0; j < i; j++)
-            assert_memory_not_equal(verifiers[i], verifiers[j], 32);
-    }
+    assert_int_equal(km_pin_verifier(backend, &bindings[0], pin, 4, verifier), KM_OK);
+    for (size_t i = 0; i < 5; i++)
+        assert_int_equal(matches(&bindings[i], verifier, "1234", 4), i == 0);
+    assert_false(matches(&bindings[0], verifier, "1234\0", 5));
 
-    assert_int_equal(km_pin_verifier(backend, &bindings[0], (const uint8_t *)"1234", 4, same),
-                     KM_OK);
-    assert_memory_equal(same, verifiers[0], 32);
-    assert_int_equal(km_pin_verifier(backend, &bindings[0], (const uint8_t *)"1234\0", 5, same),
-                     KM_OK);
-    assert_memory_not_equal(same, verifiers[0], 32);
+    assert_int_equal(km_pin_verifier(backend, &bindings[0], pin, 4, same), KM_OK);
+    assert_memory_not_equal(same + 16, verifier + 16, KM_PIN_DIGEST_LEN);
     assert_int_equal(km_pin_verifier(backend, &bindings[0], pin, KM_PIN_LEN_MAX, same), KM_OK);
     assert_int_equal(km_pin_verifier(backend, &bindings[0], pin, KM_PIN_LEN_MAX + 1, same),
                      KM_ERR_TOO_LARGE);
@@ -74,6 +77,8 @@ static void a_ticket_round_trips_and_is_validated(void **state)
                                .issued_ms = 5,
                                .epoch = 77,
                                .identity = "spiffe://c/client/app"};
+    const struct km_pin_binding binding = {token, 2, CKU_USER, 3};
+    const uint8_t pin[4] = {1, 2, 3, 4};
     struct km_ticket back;
     struct km_token now = {.instance = 2, .user_generation = 3, .has_user_pin = true};
     uint8_t data[KM_TICKET_MAX];
@@ -83,6 +88,9 @@ static void a_ticket_round_trips_and_is_validated(void **state)
     (void)state;
     memcpy(ticket.token, token, KM_ID_LEN);
     memcpy(now.id, token, KM_ID_LEN);
+    assert_int_equal(km_pin_verifier(backend, &binding, pin, 4, now.user_verifier), KM_OK);
+    assert_int_equal(km_pin_prove(backend, &binding, now.user_verifier, pin, 4, &ticket.proof),
+                     KM_OK);
     assert_int_equal(km_ticket_issue(backend, &ticket, data, &len), KM_OK);
     assert_int_equal(km_ticket_open(backend, data, len, &back), KM_OK);
     assert_memory_equal(&back, &ticket, sizeof(ticket));
@@ -145,7 +153,7 @@ static void one_attempt_at_a_time(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(verifiers_differ_in_everything_they_are_bound_to),
+        cmocka_unit_test(a_verifier_is_salted_and_matches_one_pin_and_binding),
         cmocka_unit_test(a_ticket_round_trips_and_is_validated),
         cmocka_unit_test(one_attempt_at_a_time),
     };

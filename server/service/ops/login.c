@@ -11,7 +11,6 @@
 #include "server/service/operations.h"
 #include "server/util/log_limiter.h"
 
-#include <openssl/crypto.h>
 #include <openssl/rand.h>
 #include <string.h>
 
@@ -20,6 +19,15 @@ static struct km_pin_binding pin_of(const struct km_token *token, uint64_t user_
     return (struct km_pin_binding){token->id, token->instance, user_type,
                                    user_type == CKU_SO ? token->so_generation
                                                        : token->user_generation};
+}
+
+static enum km_err prove_pin(struct km_call *call, uint64_t user_type,
+                             const ProtobufCBinaryData *pin, struct km_pin_proof *ret)
+{
+    struct km_pin_binding pin_id = pin_of(&call->token, user_type);
+
+    return km_pin_prove(call->service->backend, &pin_id,
+                        km_pin_verifier_of(&call->token, user_type), pin->data, pin->len, ret);
 }
 
 static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt,
@@ -125,19 +133,18 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
 
     struct km_service *service = call->service;
     struct km_pin_binding pin_id = pin_of(&call->token, user_type);
-    const uint8_t *expected =
-        user_type == CKU_SO ? call->token.so_verifier : call->token.user_verifier;
-    uint8_t verifier[32] = {0};
+    const uint8_t *verifier = km_pin_verifier_of(&call->token, user_type);
+    struct km_pin_proof proof = {0};
 
     *failure = (struct km_pin_failure){
         .user_type = user_type, .instance = pin_id.instance, .generation = pin_id.generation};
-    enum km_err err = km_pin_verifier(service->backend, &pin_id, pin->data, pin->len, verifier);
-    bool is_right = !err && CRYPTO_memcmp(verifier, expected, sizeof(verifier)) == 0;
+    enum km_err err = prove_pin(call, user_type, pin, &proof);
+    bool is_right = !err && km_pin_proof_matches(&proof, verifier);
     if (!err || err == KM_ERR_TOO_LARGE)
-        err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, verifier,
+        err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, &proof,
                                 failure->attempt);
 
-    km_wipe(verifier, sizeof(verifier));
+    km_wipe(&proof, sizeof(proof));
     if (err)
         return km_call_err(call, err, "checking the PIN");
 
@@ -185,9 +192,10 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
 /* --- tickets --- */
 
 /* Replies with the ticket of a new login as `user_type`. */
-static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type)
+static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
+                                 const struct km_pin_proof *proof)
 {
-    struct km_ticket ticket = {0};
+    struct km_ticket ticket = {.proof = *proof};
 
     while (ticket.epoch == 0) /* 0 stands for no login */
         if (RAND_bytes((unsigned char *)&ticket.epoch, sizeof(ticket.epoch)) != 1)
@@ -237,9 +245,15 @@ static enum km_flow parse_login(struct km_call *call)
 static enum km_flow execute_login(struct km_call *call)
 {
     const Kmw__Login *in = call->in->login;
+    struct km_pin_proof proof;
 
     KM_STEP(km_pin_verify(call, in->user_type, &in->pin, &in->attempt, in->generation));
-    return reply_ticket(call, in->user_type);
+
+    enum km_err err = prove_pin(call, in->user_type, &in->pin, &proof);
+    if (err)
+        return km_call_err(call, err, "issuing the ticket");
+
+    return reply_ticket(call, in->user_type, &proof);
 }
 
 const struct km_op km_op_login = {.parse = parse_login, .execute = execute_login};
@@ -311,17 +325,24 @@ static enum km_flow execute_pin_set(struct km_call *call)
  * become invalid with the old PIN. */
 static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *result)
 {
+    const Kmw__PinSet *in = call->in->pin_set;
     struct km_ticket next = call->ticket;
     bool is_ahead;
 
     (void)result;
-    next.generation++;
-    if (next.user_type != call->in->pin_set->user_type ||
-        !km_store_token(call->service->store, call->token.id, &call->token) ||
-        !km_ticket_is_valid(&next, &call->token, call->identity->uri, &is_ahead, NULL))
+    if (next.user_type != in->user_type ||
+        !km_store_token(call->service->store, call->token.id, &call->token))
         return km_call_done(call);
 
-    return reply_ticket(call, next.user_type);
+    enum km_err err = prove_pin(call, in->user_type, &in->new_pin, &next.proof);
+    if (err)
+        return km_call_err(call, err, "issuing the ticket");
+
+    next.generation++;
+    if (!km_ticket_is_valid(&next, &call->token, call->identity->uri, &is_ahead, NULL))
+        return km_call_done(call);
+
+    return reply_ticket(call, next.user_type, &next.proof);
 }
 
 const struct km_op km_op_pin_set = {
