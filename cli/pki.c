@@ -64,7 +64,7 @@ static FILE *open_pem(const char *path, bool is_private, struct km_error *error)
     return NULL;
 }
 
-enum km_err pki_cert_read(const char *path, X509 **ret, struct km_error *error)
+static enum km_err read_cert(const char *path, X509 **ret, struct km_error *error)
 {
     FILE *file = open_pem(path, false /* is_private */, error);
     if (!file)
@@ -98,7 +98,7 @@ enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error 
 
     enum km_err err = pki_paths_init(&paths, dir, "ca", error);
     if (!err)
-        err = pki_cert_read(paths.cert, &ret->cert, error);
+        err = read_cert(paths.cert, &ret->cert, error);
     if (!err)
         err = read_key(paths.key, &ret->key, error);
     if (err)

@@ -25,10 +25,6 @@ struct pki_paths {
 enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *name,
                            struct km_error *error) KM_CHECKED;
 
-/* Reads the first certificate in a PEM file. The caller frees `*ret` with X509_free. Errors:
- * KM_ERR_IO, KM_ERR_CRYPTO. */
-enum km_err pki_cert_read(const char *path, X509 **ret, struct km_error *error) KM_CHECKED;
-
 /* Reads DIR/ca.crt and DIR/ca.key into the zeroed `ret` and checks that they match. The caller
  * calls km_issuer_fini, also after a failure. Errors: KM_ERR_ARG, KM_ERR_IO, KM_ERR_CRYPTO. */
 enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error *error) KM_CHECKED;

@@ -3,18 +3,26 @@
  * keymoot pki issue and renew: create a certificate whose only subject alternative name is the
  * identity's URI, for a new key or for that of an earlier certificate. Main thread.
  */
+#include "config.h"
+
 #include "cli/cli.h"
 #include "cli/pki.h"
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/secret.h"
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define ROLES_ROW(name, text) " " text
 #define ROLES_TEXT KM_ROLES(ROLES_ROW)
+
+#define PEM_FILE_MAX (1024 * 1024)
+#define PEM_BEGIN "-----BEGIN CERTIFICATE-----"
+#define PEM_END "-----END CERTIFICATE-----"
 
 struct issue_options {
     const char *dir;
@@ -176,35 +184,96 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
 
+/* A file whose first certificate is renewed. The rest of it may be a chain and a private key. */
+struct cert_file {
+    uint8_t *data;
+    size_t len;
+    size_t begin; /* the offset of PEM_BEGIN */
+    size_t end;   /* the offset after PEM_END */
+    X509 *cert;
+};
+
+/* The caller frees the content of `ret`, also after a failure. */
+static enum km_err read_cert_file(const char *path, struct cert_file *ret, struct km_error *error)
+{
+    enum km_err err = km_file_read(path, PEM_FILE_MAX, &ret->data, &ret->len, error);
+    if (err)
+        return err;
+
+    const char *text = (const char *)ret->data;
+    const char *begin = strstr(text, PEM_BEGIN);
+    const char *end = begin ? strchr(begin + strlen(PEM_BEGIN), '-') : NULL;
+
+    if (end && strncmp(end, PEM_END, strlen(PEM_END)) == 0) {
+        ret->begin = (size_t)(begin - text);
+        ret->end = (size_t)(end - text) + strlen(PEM_END);
+
+        BIO *pem = BIO_new_mem_buf(begin, (int)(ret->end - ret->begin));
+        ret->cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, NULL) : NULL;
+        BIO_free(pem);
+    }
+
+    if (!ret->cert)
+        return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate, or a damaged one",
+                       path);
+    return KM_OK;
+}
+
+static enum km_err replace_cert(const char *path, const struct cert_file *old, X509 *cert,
+                                struct km_error *error)
+{
+    /* OpenSSL ends the certificate with a newline. */
+    size_t rest = old->end + strspn((const char *)old->data + old->end, "\r");
+    rest += old->data[rest] == '\n';
+
+    BIO *pem = BIO_new(BIO_s_secmem());
+    enum km_err err;
+    char *text;
+
+    if (pem && BIO_write(pem, old->data, (int)old->begin) == (int)old->begin &&
+        PEM_write_bio_X509(pem, cert) == 1 &&
+        BIO_write(pem, old->data + rest, (int)(old->len - rest)) == (int)(old->len - rest)) {
+        long len = BIO_get_mem_data(pem, &text);
+        err = km_file_rewrite(path, text, (size_t)len, error);
+    } else {
+        err = km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
+    }
+
+    BIO_free(pem);
+    return err;
+}
+
 /* The CA must have issued the old certificate, or its holder could choose any identity. */
 static enum km_err renew(const char *path, unsigned days, const struct km_issuer *ca,
                          struct km_error *error)
 {
     char expiry[PKI_TIME_SIZE];
     struct km_identity id;
-    X509 *old = NULL;
+    struct cert_file old = {0};
     X509 *cert = NULL;
 
     if (!km_file_exists(path))
         return km_fail(error, KM_ERR_IO, "%s does not exist; use `keymoot pki issue`", path);
 
-    enum km_err err = pki_cert_read(path, &old, error);
-    if (!err && (X509_verify(old, ca->key) != 1 || km_identity_of(old, &id) != KM_OK))
+    enum km_err err = read_cert_file(path, &old, error);
+    if (!err && (X509_verify(old.cert, ca->key) != 1 || km_identity_of(old.cert, &id) != KM_OK))
         err = km_fail(error, KM_ERR_IDENTITY,
                       "%s is not a certificate that `keymoot pki issue` made with this CA", path);
     if (!err)
         err = check_ca_lifetime(ca, days, error);
     if (!err)
-        err = km_issuer_certify(ca, &id, X509_get0_pubkey(old), (int)days, &cert, error);
+        err = km_issuer_certify(ca, &id, X509_get0_pubkey(old.cert), (int)days, &cert, error);
     if (!err)
-        err = km_pem_write_cert(path, cert, KM_FILE_REPLACE, error);
+        err = replace_cert(path, &old, cert, error);
 
     if (!err)
         printf("Renewed %s with the same key, valid until %s.\n  certificate: %s\n", id.uri,
                pki_format_time(X509_get0_notAfter(cert), expiry), path);
 
     X509_free(cert);
-    X509_free(old);
+    X509_free(old.cert);
+    km_wipe(old.data, old.len);
+    free(old.data);
     return err;
 }
 

@@ -16,9 +16,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/xattr.h>
+#include <time.h>
 #include <unistd.h>
 
 #define PRIVATE_MODE 0600
+#define ACL_ATTRIBUTE "system.posix_acl_access"
+#define ACL_MAX 4096 /* bytes */
 
 static enum km_err fail(const char *verb, const char *path, struct km_error *error)
 {
@@ -83,6 +87,26 @@ bool km_file_write_all(int fd, const void *data, size_t len)
     return true;
 }
 
+static bool copy_permissions(int fd, const char *from)
+{
+    uint8_t acl[ACL_MAX];
+    struct stat st;
+
+    if (stat(from, &st) != 0 || fchown(fd, st.st_uid, st.st_gid) != 0)
+        return false;
+
+    /* The new file may have inherited an ACL from its directory. */
+    ssize_t len = getxattr(from, ACL_ATTRIBUTE, acl, sizeof(acl));
+    if (len < 0 && errno != ENODATA && errno != ENOTSUP)
+        return false;
+    if (len < 0)
+        (void)fremovexattr(fd, ACL_ATTRIBUTE);
+    else if (fsetxattr(fd, ACL_ATTRIBUTE, acl, (size_t)len, 0) != 0)
+        return false;
+
+    return fchmod(fd, st.st_mode & ALLPERMS) == 0;
+}
+
 static bool fill(int fd, mode_t mode, const uint8_t *data, size_t len)
 {
     if (mode != PRIVATE_MODE && fchmod(fd, mode) != 0)
@@ -109,8 +133,9 @@ static bool publish(int fd, const char *temporary, const char *path, enum km_fil
     return errno == EINVAL && link(temporary, path) == 0 && unlink(temporary) == 0;
 }
 
-enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
-                          enum km_file_policy policy, struct km_error *error)
+static enum km_err write_file(const char *path, mode_t mode, bool keeps_permissions,
+                              const void *data, size_t len, enum km_file_policy policy,
+                              struct km_error *error)
 {
     char temporary[PATH_MAX] = "";
     enum km_err err;
@@ -120,7 +145,8 @@ enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_
     if (fd < 0)
         return fail("create", path, error);
 
-    if (fill(fd, mode, data, len) && publish(fd, temporary, path, policy)) {
+    bool is_permitted = !keeps_permissions || copy_permissions(fd, path);
+    if (is_permitted && fill(fd, mode, data, len) && publish(fd, temporary, path, policy)) {
         /* Drop the cached pages, so that a caller that reads the file back reads the medium. */
         posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
         close(fd);
@@ -131,13 +157,29 @@ enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_
         km_error_set(error, "%s exists already and was left as it is; choose another name", path);
         err = KM_ERR_EXISTS;
     } else {
-        err = fail("write", path, error);
+        err = fail(is_permitted ? "write" : "keep the owner and permissions of", path, error);
     }
 
     close(fd);
     if (temporary[0] != '\0')
         unlink(temporary);
     return err;
+}
+
+enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
+                          enum km_file_policy policy, struct km_error *error)
+{
+    return write_file(path, mode, false /* keeps_permissions */, data, len, policy, error);
+}
+
+enum km_err km_file_rewrite(const char *path, const void *data, size_t len, struct km_error *error)
+{
+    char target[PATH_MAX];
+
+    if (!realpath(path, target))
+        return fail("write", path, error);
+    return write_file(target, PRIVATE_MODE, true /* keeps_permissions */, data, len,
+                      KM_FILE_REPLACE, error);
 }
 
 static bool read_exactly(int fd, uint8_t *data, size_t len)
@@ -218,6 +260,14 @@ uint64_t km_file_stamp(const char *path)
 
     uint64_t changed_ns = (uint64_t)st.st_ctim.tv_sec * 1000000000 + (uint64_t)st.st_ctim.tv_nsec;
     return changed_ns + ((uint64_t)st.st_ino << 24) + (uint64_t)st.st_size;
+}
+
+bool km_file_is_recent(const char *path, unsigned seconds)
+{
+    struct stat st;
+
+    /* A time far in the future is due to a wrong clock. */
+    return stat(path, &st) == 0 && llabs((long long)time(NULL) - st.st_ctime) <= seconds;
 }
 
 bool km_path_absolute(const char *path, char ret[PATH_MAX])

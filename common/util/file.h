@@ -24,6 +24,11 @@ enum km_file_policy {
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
                           enum km_file_policy policy, struct km_error *error) KM_CHECKED;
 
+/* Replaces the content of the file that `path` leads to, as km_file_write does. Its owner, group,
+ * mode and ACL are kept, or else the call fails. Errors: KM_ERR_IO. */
+enum km_err km_file_rewrite(const char *path, const void *data, size_t len,
+                            struct km_error *error) KM_CHECKED;
+
 /* Repeats write(2) until all `len` bytes are written; does not sync. Returns false with errno set.
  */
 bool km_file_write_all(int fd, const void *data, size_t len);
@@ -37,9 +42,12 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
 /* Returns false only if `path` is known not to exist. Does not follow a final symbolic link. */
 bool km_file_exists(const char *path);
 
-/* Returns a number that changes when the file that `path` leads to is modified or replaced, or 0 if
- * stat(2) fails. Needs no permission to read the file. */
+/* Returns a number that changes when the file that `path` leads to is modified or replaced, or 0
+ * with errno set if stat(2) fails. Needs no permission to read the file. */
 uint64_t km_file_stamp(const char *path);
+
+/* True if the file that `path` leads to was modified or replaced within the last `seconds`. */
+bool km_file_is_recent(const char *path, unsigned seconds);
 
 /* Prefixes a relative `path` with the current directory. Symbolic links are not resolved, so that
  * they can be changed later. Returns false with errno set. */
