@@ -76,6 +76,8 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previou
     /* The pool borrows this copy. The caller's is cleared only on success. */
     client->conf = *conf;
     client->membership.n_configured = conf->n_servers;
+    client->membership.configured = (uint32_t)((1ull << conf->n_servers) - 1);
+    client->membership.in_file = client->membership.configured;
     err = km_pool_new(&client->conf, tls, &client->pool);
     if (err != KM_OK) {
         km_error_set(error, "out of memory");
@@ -230,13 +232,13 @@ static void log_attempts(enum km_log_level level, const struct km_client *client
 
     text[0] = '\0';
     for (size_t i = 0; i < client->conf.n_servers && at < sizeof(text) - 1; i++) {
-        const struct km_client_server *server = &client->conf.servers[i];
         if (call->failures.n[i] == 0)
             continue;
 
+        struct km_client_server server = km_pool_server(client->pool, (unsigned)i);
         int n =
             snprintf(text + at, sizeof(text) - at, "%s%s (%s): %s, %u tries", at > 0 ? "; " : "",
-                     server->name, server->address, call->failures.reason[i], call->failures.n[i]);
+                     server.name, server.address, call->failures.reason[i], call->failures.n[i]);
         at += n > 0 ? (size_t)n : 0;
     }
 

@@ -19,8 +19,14 @@ struct km_membership {
     struct {
         _Atomic uint64_t version; /* Reply.members_version when its list was fetched */
         _Atomic uint64_t key;     /* its TLS key (server_key in attempt.h) at that time */
-        bool is_unlisted;         /* missing from the last list */
     } servers[KM_SERVERS_MAX];
+
+    /* Only for the updater. The sets have a bit for each server. */
+    uint32_t configured; /* from the configuration with which the client was created */
+    uint32_t in_file;    /* in that file when it was last read */
+    uint32_t listed;     /* in the last list */
+    uint32_t unlisted;   /* known at the time of the last list, but missing from it */
+    unsigned next_reused;
 };
 
 struct km_client {

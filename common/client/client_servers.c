@@ -3,7 +3,7 @@
  * Tracks the cluster's members. A list of servers may come from a server that has been removed,
  * so a list can only add addresses and change the order in which servers are tried. Only a
  * signed revocation notice excludes a server. No reply from one server can stop the client from
- * querying another. Any thread.
+ * querying another that works. Any thread.
  */
 #include "common/client/client_private.h"
 
@@ -15,17 +15,18 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* How long a server that is missing from the list is tried last. */
 #define UNLISTED_AVOID_MS (24 * 3600 * 1000)
 #define CHECK_VALID_MS 1000
 #define NOTICES_MAX 1024 /* only the newest notices of a list are read */
 
-static int find_server(const struct km_client_conf *conf, const Kmw__Server *server)
+static int find_server(const struct km_client_conf *conf, const char *name, const char *address)
 {
     for (size_t i = 0; i < conf->n_servers; i++)
-        if (strcmp(conf->servers[i].name, server->name) == 0 &&
-            strcmp(conf->servers[i].address, server->address) == 0)
+        if (strcmp(conf->servers[i].name, name) == 0 &&
+            strcmp(conf->servers[i].address, address) == 0)
             return (int)i;
 
     return -1;
@@ -34,59 +35,112 @@ static int find_server(const struct km_client_conf *conf, const Kmw__Server *ser
 static int find_configured(const struct km_client *client, const char *name)
 {
     for (size_t i = 0; i < client->membership.n_configured; i++)
-        if (strcmp(client->conf.servers[i].name, name) == 0)
+        if ((client->membership.configured & (1u << i)) &&
+            strcmp(client->conf.servers[i].name, name) == 0)
             return (int)i;
 
     return -1;
 }
 
-/* Connections refer to servers by position, so the array only grows. */
-static int add_server(struct km_client *client, const Kmw__Server *from, int configured)
+/* Returns the set that contains only position `at`, or the empty set for -1. */
+static uint32_t set_of(int at)
 {
-    struct km_client_conf *conf = &client->conf;
-    size_t n = conf->n_servers;
+    return at < 0 ? 0 : 1u << at;
+}
 
-    if (from->name[0] == '\0')
-        return -1;
-    if (n == KM_SERVERS_MAX) {
-        km_log(KM_LOG_WARN, "ignoring server %s: %zu servers are known already", from->name, n);
+static bool answers(struct km_client *client, unsigned server)
+{
+    Kmw__Reply *reply = km_client_fetch_list(client, 1u << server, false /* may_wait */, &server);
+    bool has_reply = reply != NULL;
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return has_reply;
+}
+
+/* Returns the position for a new server, or -1. When the array is full, that is the position of a
+ * server that has left. The list alone does not prove that, since it may be hostile. */
+static int find_room(struct km_client *client)
+{
+    struct km_membership *known = &client->membership;
+
+    if (client->conf.n_servers < KM_SERVERS_MAX)
+        return (int)client->conf.n_servers;
+
+    for (unsigned k = 0; k < KM_SERVERS_MAX; k++) {
+        unsigned i = known->next_reused++ % KM_SERVERS_MAX;
+
+        if (((known->in_file | known->listed) & (1u << i)) || answers(client, i))
+            continue;
+
+        known->configured &= ~(1u << i);
+        known->unlisted &= ~(1u << i);
+        known->servers[i].version = 0;
+        return (int)i;
+    }
+
+    return -1;
+}
+
+/* Returns the position of the server, which is added if it is new, or -1. */
+static int add_server(struct km_client *client, const char *name, const char *zone,
+                      const char *address)
+{
+    struct km_client_server server = {0};
+    int at = find_server(&client->conf, name, address);
+
+    if (at >= 0 || name[0] == '\0')
+        return at;
+
+    at = find_room(client);
+    if (at < 0) {
+        km_log(KM_LOG_WARN, "ignoring server %s: %d servers are known already", name,
+               KM_SERVERS_MAX);
         return -1;
     }
 
-    struct km_client_server *server = &conf->servers[n];
-    snprintf(server->name, sizeof(server->name), "%s", from->name);
-    snprintf(server->zone, sizeof(server->zone), "%s", from->zone);
-    snprintf(server->address, sizeof(server->address), "%s", from->address);
-    km_pool_add_server(client->pool, (unsigned)n, configured);
-    conf->n_servers = n + 1;
+    snprintf(server.name, sizeof(server.name), "%s", name);
+    snprintf(server.zone, sizeof(server.zone), "%s", zone);
+    snprintf(server.address, sizeof(server.address), "%s", address);
+    if (km_pool_set_server(client->pool, (unsigned)at, &server, find_configured(client, name)) !=
+        KM_OK)
+        return -1;
+    if ((size_t)at == client->conf.n_servers)
+        client->conf.n_servers++;
 
-    km_log(KM_LOG_INFO, "discovered server %s at %s", server->name, server->address);
-    return (int)n;
+    km_log(KM_LOG_INFO, "discovered server %s at %s", server.name, server.address);
+    return at;
 }
 
 static void apply_servers(struct km_client *client, const Kmw__ServerListReply *list)
 {
-    bool is_listed[KM_SERVERS_MAX] = {false};
+    struct km_membership *known = &client->membership;
+    size_t n = MIN(list->n_servers, KM_SERVERS_MAX);
 
-    for (size_t i = 0; i < list->n_servers && i < KM_SERVERS_MAX; i++) {
-        int configured = find_configured(client, list->servers[i]->name);
-        int at = find_server(&client->conf, list->servers[i]);
+    /* Behind NAT or port forwarding, a server does not know its configured address. */
+    known->listed = 0;
+    for (size_t i = 0; i < n; i++) {
+        const Kmw__Server *server = list->servers[i];
 
-        /* Behind NAT or port forwarding, a server does not know its configured address. */
-        if (configured >= 0)
-            is_listed[configured] = true;
-        if (at < 0)
-            at = add_server(client, list->servers[i], configured);
-        if (at >= 0)
-            is_listed[at] = true;
+        known->listed |= set_of(find_configured(client, server->name));
+        known->listed |= set_of(find_server(&client->conf, server->name, server->address));
     }
 
+    for (size_t i = 0; i < n; i++) {
+        const Kmw__Server *server = list->servers[i];
+        int at = add_server(client, server->name, server->zone, server->address);
+
+        known->listed |= set_of(at);
+    }
+
+    uint32_t was_unlisted = known->unlisted;
+    known->unlisted = 0;
     for (unsigned i = 0; i < client->conf.n_servers; i++) {
-        if (!is_listed[i])
+        if (!(known->listed & (1u << i))) {
+            known->unlisted |= 1u << i;
             km_pool_avoid(client->pool, i, UNLISTED_AVOID_MS);
-        else if (client->membership.servers[i].is_unlisted)
+        } else if (was_unlisted & (1u << i)) {
             km_pool_note_success(client->pool, i);
-        client->membership.servers[i].is_unlisted = !is_listed[i];
+        }
     }
 }
 
@@ -124,6 +178,22 @@ static bool begin_update(struct km_membership *known)
            atomic_compare_exchange_strong(&known->updater_pid, &updater_pid, km_cached_pid());
 }
 
+static void apply_file(struct km_client *client, const struct km_client_conf *file)
+{
+    struct km_membership *known = &client->membership;
+    const struct km_client_server *servers = file->servers;
+
+    known->in_file = 0;
+    for (size_t i = 0; i < file->n_servers; i++)
+        known->in_file |= set_of(find_server(&client->conf, servers[i].name, servers[i].address));
+
+    for (size_t i = 0; i < file->n_servers; i++) {
+        int at = add_server(client, servers[i].name, servers[i].zone, servers[i].address);
+
+        known->in_file |= set_of(at);
+    }
+}
+
 static void add_servers_from_file(struct km_client *client)
 {
     struct km_error error = {0};
@@ -134,16 +204,8 @@ static void add_servers_from_file(struct km_client *client)
         return;
     }
 
-    for (size_t i = 0; i < conf.n_servers && !strcmp(conf.cluster, client->conf.cluster); i++) {
-        Kmw__Server server = KMW__SERVER__INIT;
-
-        server.name = conf.servers[i].name;
-        server.zone = conf.servers[i].zone;
-        server.address = conf.servers[i].address;
-        if (find_server(&client->conf, &server) < 0)
-            (void)add_server(client, &server, find_configured(client, server.name));
-    }
-
+    if (strcmp(conf.cluster, client->conf.cluster) == 0)
+        apply_file(client, &conf);
     km_client_conf_fini(&conf);
 }
 
@@ -224,9 +286,11 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
         apply_notices(client, reply->server_list);
 
     if (has_list(reply) && !is_incomplete(reply)) {
+        struct km_client_server sender = km_pool_server(client->pool, server);
+
         check->n_answers++;
-        for (size_t i = 0; i < conf->n_servers; i++)
-            if (strcmp(conf->servers[i].name, conf->servers[server].name) == 0)
+        for (unsigned i = 0; i < conf->n_servers; i++)
+            if (strcmp(km_pool_server(client->pool, i).name, sender.name) == 0)
                 check->unanswered &= ~(1u << i);
     }
 

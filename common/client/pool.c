@@ -56,11 +56,12 @@ struct server {
     atomic_uint n_failures; /* consecutive */
     atomic_int lateness;
     atomic_bool is_unreachable; /* the last dial failed or was overtaken */
+    atomic_bool is_near;        /* in the client's zone */
     atomic_uint rtt_us;         /* 0 if unknown */
 
     /* A server that announces another address than the configured one has two entries. */
-    struct server *configured;          /* in the announced entry; otherwise NULL */
-    _Atomic(struct server *) announced; /* in the configured entry; otherwise NULL */
+    _Atomic(struct server *) configured; /* in the announced entry; otherwise NULL */
+    _Atomic(struct server *) announced;  /* in the configured entry; otherwise NULL */
 
     /* Protected by the lock of the process state. */
     struct km_address_list addresses;
@@ -69,13 +70,27 @@ struct server {
 };
 
 struct km_pool {
-    const struct km_client_conf *conf;
+    struct km_client_conf *conf;  /* its servers are replaced under the lock of `process` */
     _Atomic(struct km_tls *) tls; /* replaced under the lock of `process` */
     _Atomic(struct km_process_state *) process;
     struct server servers[KM_SERVERS_MAX];
 };
 
 /* --- addresses --- */
+
+struct km_client_server km_pool_server(struct km_pool *pool, unsigned server)
+{
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    struct km_client_server entry = {0};
+
+    if (process) {
+        pthread_mutex_lock(&process->lock);
+        entry = pool->conf->servers[server];
+        pthread_mutex_unlock(&process->lock);
+    }
+
+    return entry;
+}
 
 /* Returns the time taken. */
 static int64_t look_up(struct km_pool *pool, unsigned server, int timeout_s)
@@ -88,11 +103,12 @@ static int64_t look_up(struct km_pool *pool, unsigned server, int timeout_s)
     if (!process)
         return 0;
 
-    bool is_found = km_resolve(pool->conf->servers[server].address, timeout_s, &found);
+    struct km_client_server entry = km_pool_server(pool, server);
+    bool is_found = km_resolve(entry.address, timeout_s, &found);
     int64_t took_ms = km_now_ms() - started_ms;
 
     pthread_mutex_lock(&process->lock);
-    if (is_found)
+    if (is_found && strcmp(entry.address, pool->conf->servers[server].address) == 0)
         s->addresses = found;
     s->has_lookup_failed = !is_found;
     s->next_lookup_ms = km_now_ms() + MAX(LOOKUP_PAUSE_FACTOR * took_ms, LOOKUP_PAUSE_MIN_MS);
@@ -133,24 +149,66 @@ void km_pool_get_addresses(struct km_pool *pool, unsigned server, struct km_addr
     pthread_mutex_unlock(&process->lock);
 }
 
-void km_pool_add_server(struct km_pool *pool, unsigned server, int configured)
+static void forget_health(struct km_pool *pool, struct server *s)
 {
-    /* The name is looked up now, because a name server may fail together with another server. */
+    s->avoid_until = 0;
+    s->no_hsm_until = 0;
+    s->n_failures = 0;
+    s->lateness = 0;
+    s->is_unreachable = false;
+    s->rtt_us = 0;
+    s->configured = NULL;
+    s->announced = NULL;
+
+    for (struct server *other = pool->servers; other < pool->servers + KM_SERVERS_MAX; other++) {
+        if (other->configured == s)
+            other->configured = NULL;
+        if (other->announced == s)
+            other->announced = NULL;
+    }
+}
+
+enum km_err km_pool_set_server(struct km_pool *pool, unsigned server,
+                               const struct km_client_server *entry, int configured)
+{
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    struct server *s = &pool->servers[server];
+    struct km_address_list numeric = {0};
+
+    if (!process)
+        return KM_ERR_NOMEM;
+
+    (void)km_resolve(entry->address, 0 /* timeout_s */, &numeric);
+
+    pthread_mutex_lock(&process->lock);
+    pool->conf->servers[server] = *entry;
+    s->addresses = numeric;
+    s->next_lookup_ms = 0;
+    s->has_lookup_failed = false;
+    SSL_SESSION_free(process->ticket[server]);
+    process->ticket[server] = NULL;
+    process->generation[server]++;
+    pthread_mutex_unlock(&process->lock);
+
+    km_pool_clear(pool, (int)server);
+    forget_health(pool, s);
+    s->is_near = pool->conf->zone && strcmp(pool->conf->zone, entry->zone) == 0;
+
+    /* The name is looked up now, because a name server may fail together with another server. But
+     * a spare address may be a name that only the servers' network knows, so it can wait. */
     if (configured < 0) {
         (void)look_up(pool, server, LOOKUP_TIMEOUT_S);
-        return;
+    } else {
+        s->configured = &pool->servers[configured];
+        pool->servers[configured].announced = s;
     }
 
-    /* A spare address may be a name that only the servers' network knows, so it can wait. */
-    (void)km_resolve(pool->conf->servers[server].address, 0 /* timeout_s */,
-                     &pool->servers[server].addresses);
-    pool->servers[server].configured = &pool->servers[configured];
-    pool->servers[configured].announced = &pool->servers[server];
+    return KM_OK;
 }
 
 /* --- creation and destruction --- */
 
-enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls, struct km_pool **ret)
+enum km_err km_pool_new(struct km_client_conf *conf, struct km_tls *tls, struct km_pool **ret)
 {
     struct km_pool *pool = calloc(1, sizeof(*pool));
     if (!pool)
@@ -166,8 +224,13 @@ enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls, s
     atomic_init(&pool->tls, km_tls_ref(tls));
     atomic_init(&pool->process, process);
 
-    for (unsigned i = 0; i < conf->n_servers; i++)
-        km_pool_add_server(pool, i, -1 /* configured */);
+    for (unsigned i = 0; i < conf->n_servers; i++) {
+        if (km_pool_set_server(pool, i, &conf->servers[i], -1 /* configured */) != KM_OK) {
+            km_pool_free(pool);
+            return KM_ERR_NOMEM;
+        }
+    }
+
     *ret = pool;
     return KM_OK;
 }
@@ -307,9 +370,9 @@ static unsigned distance_of(const struct km_pool *pool, unsigned server)
 static unsigned rank_of(const struct km_pool *pool, unsigned server, bool needs_hsm, bool lacks_key,
                         int64_t now)
 {
-    const struct km_client_conf *conf = pool->conf;
     const struct server *s = &pool->servers[server];
-    bool is_near = conf->zone && strcmp(conf->zone, conf->servers[server].zone) == 0;
+    const struct server *configured = s->configured;
+    bool is_near = s->is_near;
     unsigned distance = is_near ? 0 : distance_of(pool, server);
     enum preference preference = is_near ? NEAR : FAR;
 
@@ -317,10 +380,10 @@ static unsigned rank_of(const struct km_pool *pool, unsigned server, bool needs_
         preference = WITHOUT_KEY;
     else if (s->avoid_until > now || (needs_hsm && s->no_hsm_until > now))
         preference = AVOIDED;
-    else if (s->configured && !s->configured->is_unreachable)
+    else if (configured && !configured->is_unreachable)
         preference = SPARE;
 
-    return (preference * (DISTANCE_MAX + 1) + distance) * 2 + (s->configured != NULL);
+    return (preference * (DISTANCE_MAX + 1) + distance) * 2 + (configured != NULL);
 }
 
 size_t km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, uint32_t excluded,
@@ -523,6 +586,7 @@ static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
         return KM_ERR_NOMEM;
 
     pthread_mutex_lock(&process->lock);
+    struct km_client_server entry = pool->conf->servers[conn->server];
     struct km_tls *tls = km_tls_ref(pool->tls);
     SSL_SESSION *ticket = process->ticket[conn->server];
     if (ticket)
@@ -530,7 +594,7 @@ static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
     conn->generation = process->generation[conn->server];
     pthread_mutex_unlock(&process->lock);
 
-    err = km_channel_new(tls, pool->conf->servers[conn->server].name, ticket, &conn->channel);
+    err = km_channel_new(tls, entry.name, ticket, &conn->channel);
     km_tls_unref(tls);
     SSL_SESSION_free(ticket);
     return err;

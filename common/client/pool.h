@@ -34,7 +34,7 @@ struct km_batch_queue;
 
 /* Creates a pool that borrows `conf` and holds a reference to `tls`. An address that cannot be
  * resolved now is resolved again when it is needed. Errors: KM_ERR_NOMEM. */
-enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls,
+enum km_err km_pool_new(struct km_client_conf *conf, struct km_tls *tls,
                         struct km_pool **ret) KM_CHECKED;
 
 /* Closes the idle connections and frees the pool, which may be NULL. */
@@ -47,13 +47,17 @@ void km_pool_reload_tls(struct km_pool *pool, bool may_change_identity);
 /* Returns a new reference to the certificates in use, or NULL if out of memory. */
 struct km_tls *km_pool_tls(struct km_pool *pool);
 
-/* Returns the configuration that the pool borrows. */
+/* Returns the configuration that the pool borrows. Read its servers with km_pool_server. */
 const struct km_client_conf *km_pool_conf(const struct km_pool *pool);
 
-/* Prepares for a discovered server, which is in the configuration but not counted in n_servers yet.
+/* Returns a copy of the entry of `server`, which another thread may replace at any time. */
+struct km_client_server km_pool_server(struct km_pool *pool, unsigned server);
+
+/* Stores `entry` at position `server` of the configuration, and forgets any server that was there.
  * If it is another address of the server `configured` (-1 for none), it is preferred only while
- * that is unreachable. May block for a lookup. */
-void km_pool_add_server(struct km_pool *pool, unsigned server, int configured);
+ * that is unreachable. May block for a lookup. One thread at a time. Errors: KM_ERR_NOMEM. */
+enum km_err km_pool_set_server(struct km_pool *pool, unsigned server,
+                               const struct km_client_server *entry, int configured) KM_CHECKED;
 
 /* Writes the order in which to try the servers to `ret`, which has KM_SERVERS_MAX elements: the
  * client's zone, other zones by distance, spare addresses, avoided servers, and last those in the
