@@ -100,43 +100,20 @@ static void list_add(char *list, size_t len, const char *word, size_t word_len)
 
 static enum km_err read_text(struct reader *r)
 {
-    FILE *file = fopen(r->path, "re");
+    uint8_t *data = NULL;
+    size_t len = 0;
 
-    r->text = malloc(FILE_MAX + 1);
-    size_t n = 0;
-    enum km_err err = KM_ERR_IO;
-    if (!r->text) {
-        err = KM_ERR_NOMEM;
-        km_error_set(r->error, "%s: %s", r->path, km_err_text(err));
-        goto out;
-    }
+    enum km_err err = km_file_read(r->path, FILE_MAX, &data, &len, r->error);
+    if (err == KM_ERR_TOO_LARGE)
+        return KM_ERR_CONF;
+    if (err)
+        return err == KM_ERR_NOMEM ? err : KM_ERR_IO;
 
-    if (file)
-        n = fread(r->text, 1, FILE_MAX + 1, file);
-    if (!file || ferror(file)) {
-        km_error_set(r->error, "%s: cannot be read: %s", r->path, strerror(errno));
-        goto out;
-    }
-
-    if (n > FILE_MAX) {
-        km_error_set(r->error, "%s: the file is larger than %u bytes", r->path, FILE_MAX);
-        err = KM_ERR_CONF;
-        goto out;
-    }
-
-    r->text[n] = '\0';
-    if (strlen(r->text) != n) {
-        km_error_set(r->error, "%s: not a text file (it contains a NUL byte)", r->path);
-        err = KM_ERR_CONF;
-        goto out;
-    }
-
-    err = KM_OK;
-
-out:
-    if (file)
-        fclose(file);
-    return err;
+    r->text = (char *)data;
+    if (strlen(r->text) != len)
+        return km_fail(r->error, KM_ERR_CONF, "%s: not a text file (it contains a NUL byte)",
+                       r->path);
+    return KM_OK;
 }
 
 static bool is_space(char c)

@@ -208,7 +208,7 @@ expect_conf_error() {
 }
 
 configuration_errors_name_the_line_and_key() {
-    local missing="cannot be read: No such file or directory"
+    local missing="No such file or directory"
     expect 5 "$scratch/none.conf: $missing" cluster status --config "$scratch/none.conf"
     KEYMOOT_CONF=$scratch/env.conf expect 5 \
         "$scratch/env.conf: $missing; name another file with --config or KEYMOOT_CONF" token list

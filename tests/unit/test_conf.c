@@ -238,10 +238,9 @@ static void a_missing_file_is_named(void **state)
     (void)state;
     struct sample s;
     assert_int_equal(km_conf_read("/nonexistent/x.conf", rows, &s, &error), KM_ERR_IO);
-    assert_string_equal(error.reason,
-                        "/nonexistent/x.conf: cannot be read: No such file or directory");
+    assert_string_equal(error.reason, "cannot read /nonexistent/x.conf: No such file or directory");
     assert_int_equal(km_conf_read("/tmp", rows, &s, &error), KM_ERR_IO);
-    assert_string_equal(error.reason, "/tmp: cannot be read: Is a directory");
+    assert_string_equal(error.reason, "cannot read /tmp: not a regular file");
 }
 
 int main(void)
