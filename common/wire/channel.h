@@ -54,8 +54,12 @@ enum km_err km_tls_new_client_side(const struct km_tls *tls, struct km_tls **ret
  * the certificate has another one, so this works in a process that has dropped its privileges.
  *
  * Files that are incomplete, mismatched or outside their validity are logged once, and tried again
- * on each call. So is the certificate of another identity, unless `may_change_identity`. Any
- * thread. */
+ * on each call. So is the certificate of another identity, unless `may_change_identity`. Files
+ * that lack a previous CA may be half written, and are used only after a few seconds without
+ * change.
+ *
+ * Also warns, once, if the files are out of reach, and hourly if the certificate is about to
+ * expire. Any thread. */
 struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity);
 
 /* Adds a reference and returns `tls`. Any thread. */

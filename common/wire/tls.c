@@ -4,8 +4,11 @@
  * chroot, fork or a change of user. Nothing here is global, because the application may use OpenSSL
  * too. Any thread.
  */
+#include "config.h"
+
 #include "common/wire/tls.h"
 
+#include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
@@ -19,6 +22,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
@@ -28,6 +32,13 @@
 #define CHAIN_MAX 8 /* certificates in a chain file */
 #define VERIFY_DEPTH 4
 #define CIPHERS "TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256"
+
+/* How long files that lack a previous CA must be unchanged before they are used. */
+#define SETTLE_S 5
+
+/* Warnings begin in the last tenth of a certificate's lifetime, but no earlier than this. */
+#define EXPIRY_NOTICE_MAX_S (14 * 24 * 3600)
+#define EXPIRY_WARNING_INTERVAL_MS (3600 * 1000)
 
 /* Returns the text of OpenSSL's latest error. */
 static const char *last_reason(void)
@@ -125,11 +136,18 @@ static int verify_cb(int is_ok, X509_STORE_CTX *store)
         int code = X509_STORE_CTX_get_error(store);
         bool is_about_time =
             code == X509_V_ERR_CERT_HAS_EXPIRED || code == X509_V_ERR_CERT_NOT_YET_VALID;
+        bool is_about_ca = code == X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN ||
+                           code == X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY;
+        const char *uri =
+            channel->claimed_uri[0] != '\0' ? channel->claimed_uri : "an unknown identity";
 
-        km_error_set(&channel->error, "certificate of %s: %s%s",
-                     channel->claimed_uri[0] != '\0' ? channel->claimed_uri : "an unknown identity",
-                     X509_verify_cert_error_string(code),
-                     is_about_time ? ", or this machine's clock is wrong" : "");
+        if (is_about_ca)
+            km_error_set(&channel->error, "certificate of %s: its CA is not in %s", uri,
+                         channel->tls->ca.path);
+        else
+            km_error_set(&channel->error, "certificate of %s: %s%s", uri,
+                         X509_verify_cert_error_string(code),
+                         is_about_time ? ", or this machine's clock is wrong" : "");
         return 0;
     }
 
@@ -188,6 +206,17 @@ static enum km_err update_pem(const struct km_pem_file *old, struct km_pem_file 
     return has_changed(old) ? read_pem(old->path, ret, error) : copy_pem(old, ret, error);
 }
 
+/* OpenSSL takes an incomplete BEGIN line for a comment. */
+static bool ends_in_begin_line(const struct km_pem_file *file)
+{
+    static const char begin[] = "-----BEGIN";
+    const uint8_t *newline = memrchr(file->data, '\n', file->len);
+    const uint8_t *line = newline ? newline + 1 : file->data;
+    size_t len = (size_t)(file->data + file->len - line);
+
+    return len > 0 && memcmp(line, begin, MIN(len, strlen(begin))) == 0;
+}
+
 /* Decodes all certificates in `file`, at least one. The caller frees `ret` and its elements. */
 static enum km_err decode_pem(const struct km_pem_file *file, STACK_OF(X509) * ret,
                               struct km_error *error)
@@ -204,6 +233,8 @@ static enum km_err decode_pem(const struct km_pem_file *file, STACK_OF(X509) * r
     if (ERR_GET_REASON(ERR_peek_last_error()) != PEM_R_NO_START_LINE)
         return km_fail(error, KM_ERR_TLS, "%s: a certificate is incomplete or damaged: %s",
                        file->path, last_reason());
+    if (ends_in_begin_line(file))
+        return km_fail(error, KM_ERR_TLS, "%s: a certificate is incomplete", file->path);
     if (sk_X509_num(ret) <= 0)
         return km_fail(error, KM_ERR_TLS, "%s: contains no certificate", file->path);
 
@@ -460,6 +491,29 @@ static enum km_err set_up(struct km_tls *tls, const struct km_tls *previous, str
     return err;
 }
 
+static void warn_of_expiry(struct km_tls *tls)
+{
+    long long left_s = tls->self.not_after - (long long)time(NULL);
+    long long notice_s =
+        MIN((tls->self.not_after - tls->self.not_before) / 10, EXPIRY_NOTICE_MAX_S);
+    int64_t due_ms = tls->next_expiry_warning_ms;
+    int64_t now_ms = km_boot_ms();
+
+    if (left_s >= MAX(notice_s, 0) || now_ms < due_ms ||
+        !atomic_compare_exchange_strong(&tls->next_expiry_warning_ms, &due_ms,
+                                        now_ms + EXPIRY_WARNING_INTERVAL_MS))
+        return;
+
+    if (left_s < 0)
+        km_log(KM_LOG_WARN, "%s: certificate has expired and will be refused; renew it",
+               tls->cert.path);
+    else
+        km_log(KM_LOG_WARN,
+               "%s: the certificate in use expires within %lld h; renew it, or restart this "
+               "process if it cannot read the renewed files",
+               tls->cert.path, left_s / 3600 + 1);
+}
+
 /* Hands `tls` over to `*ret`, or frees it after an error. */
 static enum km_err finish(struct km_tls *tls, enum km_err err, struct km_tls **ret)
 {
@@ -487,8 +541,8 @@ enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *k
     if (!err)
         err = set_up(tls, NULL /* previous */, error);
 
-    if (!err && tls->self.not_after < (long long)time(NULL))
-        km_log(KM_LOG_WARN, "%s: certificate has expired and will be refused; renew it", cert_path);
+    if (!err)
+        warn_of_expiry(tls);
     return finish(tls, err, ret);
 }
 
@@ -570,7 +624,26 @@ static enum km_err load_successor(const struct km_tls *old, bool may_change_iden
     return finish(tls, err, ret);
 }
 
-struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity)
+static int chain_length(const struct km_tls *tls)
+{
+    STACK_OF(X509) *chain = NULL;
+
+    SSL_CTX_get0_chain_certs(tls->ctx, &chain);
+    return chain ? sk_X509_num(chain) : 0;
+}
+
+/* A file that is cut between two certificates looks like one from which a CA was removed on
+ * purpose. Only time tells them apart. */
+static bool may_be_half_written(const struct km_tls *tls, const struct km_tls *old)
+{
+    bool keeps_cas = memmem(tls->ca.data, tls->ca.len, old->ca.data, old->ca.len) != NULL;
+    bool keeps_chain = chain_length(tls) >= chain_length(old);
+
+    return (!keeps_cas && km_file_is_recent(tls->ca.path, SETTLE_S)) ||
+           (!keeps_chain && km_file_is_recent(tls->cert.path, SETTLE_S));
+}
+
+static struct km_tls *find_successor(struct km_tls *tls, bool may_change_identity)
 {
     struct km_error error = {0};
     struct km_tls *successor = NULL;
@@ -579,10 +652,37 @@ struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity)
         return NULL;
 
     uint64_t stamp = km_file_stamp(tls->cert.path) + km_file_stamp(tls->ca.path);
-    if (load_successor(tls, may_change_identity, &successor, &error) != KM_OK &&
-        atomic_exchange(&tls->warned_stamp, stamp) != stamp)
-        km_log(KM_LOG_WARN, "keeping the previous certificates: %s", error.reason);
-    return successor;
+    if (load_successor(tls, may_change_identity, &successor, &error) != KM_OK) {
+        if (atomic_exchange(&tls->warned_stamp, stamp) != stamp)
+            km_log(KM_LOG_WARN, "keeping the previous certificates: %s", error.reason);
+        return NULL;
+    }
+
+    if (!may_be_half_written(successor, tls))
+        return successor;
+
+    km_tls_unref(successor);
+    return NULL;
+}
+
+static void warn_of_access(struct km_tls *tls, const char *path)
+{
+    if (km_file_stamp(path) == 0 && errno == EACCES &&
+        !atomic_exchange(&tls->has_warned_of_access, true))
+        km_log(KM_LOG_WARN, "cannot check %s for renewal: %s; let user %u enter its directories",
+               path, strerror(EACCES), (unsigned)geteuid());
+}
+
+struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity)
+{
+    struct km_tls *successor = find_successor(tls, may_change_identity);
+    if (successor)
+        return successor;
+
+    warn_of_access(tls, tls->cert.path);
+    warn_of_access(tls, tls->ca.path);
+    warn_of_expiry(tls);
+    return NULL;
 }
 
 /* --- references --- */
@@ -601,6 +701,7 @@ void km_tls_unref(struct km_tls *tls)
     SSL_CTX_free(tls->ctx);
     BIO_meth_free(tls->bio);
     free(tls->cert.path);
+    km_wipe(tls->cert.data, tls->cert.len); /* the file may hold the key too */
     free(tls->cert.data);
     free(tls->ca.path);
     free(tls->ca.data);

@@ -28,6 +28,8 @@ struct km_tls {
     struct km_pem_file ca;
     char *key_path;
     _Atomic uint64_t warned_stamp; /* of the last renewed files that could not be used */
+    atomic_bool has_warned_of_access;
+    _Atomic int64_t next_expiry_warning_ms; /* km_boot_ms */
 };
 
 /* The data of the frame BIO: the incoming frame (borrowed) and the outgoing frame (owned). */
