@@ -20,6 +20,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/un.h>
 #include <syslog.h>
 #include <time.h>
@@ -50,6 +51,9 @@ static const struct {
 static struct target initial = {NULL, (char[]){"keymoot"}, (char[]){"stderr"}, SINK_STDERR};
 static _Atomic(const struct target *) current = &initial;
 static atomic_int current_level = KM_LOG_INFO;
+
+static bool is_stderr_guarded;
+static struct stat first_stderr; /* zero if it was closed */
 
 static bool sink_parse(const char *target, enum sink *ret)
 {
@@ -93,6 +97,12 @@ enum km_err km_log_open(const char *program, const char *target, enum km_log_lev
 
     km_log_set_level(level);
     return KM_OK;
+}
+
+void km_log_guard_stderr(void)
+{
+    (void)fstat(STDERR_FILENO, &first_stderr);
+    is_stderr_guarded = true;
 }
 
 void km_log_set_level(enum km_log_level level)
@@ -148,6 +158,20 @@ static void write_whole(int fd, const char *line, size_t len)
         line += n;
         len -= (size_t)n;
     }
+}
+
+/* Neither an inherited descriptor nor one that dup2 has redirected is close-on-exec. */
+static bool is_stderr_a_log(void)
+{
+    struct stat st;
+
+    if (fstat(STDERR_FILENO, &st) != 0 || (fcntl(STDERR_FILENO, F_GETFD) & FD_CLOEXEC))
+        return false;
+    if (st.st_dev == first_stderr.st_dev && st.st_ino == first_stderr.st_ino)
+        return true;
+
+    return S_ISFIFO(st.st_mode) || (fcntl(STDERR_FILENO, F_GETFL) & O_APPEND) ||
+           isatty(STDERR_FILENO);
 }
 
 /* A pipe without a reader must not end the application, so the SIGPIPE is discarded. */
@@ -239,7 +263,7 @@ void km_log(enum km_log_level level, const char *format, ...)
         *p++ = '\n';
         if (target->sink == SINK_FILE)
             write_file(target->name, line, (size_t)(p - line));
-        else
+        else if (!is_stderr_guarded || is_stderr_a_log())
             write_stderr(line, (size_t)(p - line));
     }
 

@@ -18,6 +18,12 @@ enum km_log_level { KM_LOG_ERROR, KM_LOG_WARN, KM_LOG_INFO, KM_LOG_DEBUG };
 enum km_err km_log_open(const char *program, const char *target,
                         enum km_log_level level) KM_CHECKED;
 
+/* For the module, whose application may close descriptor 2 and reuse it for data. From now on,
+ * messages for "stderr" are dropped unless that descriptor is not close-on-exec, and is either the
+ * same file as now, a terminal, a pipe, or a file opened for appending. Call it once, before other
+ * threads log. */
+void km_log_guard_stderr(void);
+
 /* Changes the level and keeps the target. */
 void km_log_set_level(enum km_log_level level);
 

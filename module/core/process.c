@@ -127,6 +127,7 @@ static CK_RV prepare(void)
     if (is_prepared)
         return CKR_OK;
 
+    km_log_guard_stderr();
     if (km_log_open(LOG_NAME, "stderr", KM_LOG_WARN) != KM_OK ||
         !OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) ||
         !km_local_init())
@@ -137,6 +138,13 @@ static CK_RV prepare(void)
     km_secret_allow_unlocked();
     is_prepared = true;
     return CKR_OK;
+}
+
+static enum km_err open_log(const char *path, const char *target, int level, struct km_error *error)
+{
+    enum km_err err = km_log_open(LOG_NAME, target, level);
+
+    return err ? km_fail(error, err, "%s: log: %s", path, km_err_text(err)) : KM_OK;
 }
 
 /* Reads the configuration in `path` and replaces the client. */
@@ -151,14 +159,21 @@ static enum km_err load_conf(const char *path, struct km_error *error)
         return err;
 
     bool allows_sha1 = conf.sha1_signatures;
+    const char *log = conf.log ? conf.log : "stderr"; /* the client takes it over */
+    int log_level = conf.log_level;
+
     conf.path = strdup(path);
     conf.stamp = stamp;
-    err = km_log_open(LOG_NAME, conf.log ? conf.log : "stderr", conf.log_level);
-    if (err)
-        km_error_set(error, "%s: log: %s", path, km_err_text(err));
-    else
+
+    /* The first configuration's log receives its errors. A later one must be accepted first. */
+    if (!km_remote_client())
+        err = open_log(path, log, log_level, error);
+    if (!err)
         err = km_client_new(&conf, km_remote_client(), &client, error);
+    if (!err)
+        err = open_log(path, log, log_level, error);
     if (err) {
+        km_client_free(client);
         km_client_conf_fini(&conf);
         return err;
     }
@@ -178,8 +193,9 @@ static void reload_conf(void)
 {
     struct km_error error = {0};
     uint64_t stamp = km_file_stamp(conf_path);
+    bool has_disappeared = stamp == 0 && errno != EACCES;
 
-    if (stamp != 0 && stamp != conf_stamp && load_conf(conf_path, &error) != KM_OK)
+    if (!has_disappeared && stamp != conf_stamp && load_conf(conf_path, &error) != KM_OK)
         km_log(KM_LOG_WARN, "keeping the previous configuration: %s", error.reason);
 }
 
