@@ -168,14 +168,41 @@ static CK_RV break_stderr(void)
     return rv_of(pipe(ends) == 0 && dup2(ends[1], STDERR_FILENO) >= 0 && close(ends[0]) == 0);
 }
 
-/* Fails if mlock still succeeds, as it always does under a sanitizer. */
-static CK_RV forbid_memory_locks(void)
+static CK_RV reopen_stderr(int flags)
+{
+    close(STDERR_FILENO);
+    return rv_of(open(getenv("STDERR_FILE"), flags) == STDERR_FILENO);
+}
+
+static CK_RV open_data_as_stderr(void)
+{
+    return reopen_stderr(O_WRONLY);
+}
+
+static CK_RV open_journal_as_stderr(void)
+{
+    return reopen_stderr(O_WRONLY | O_APPEND | O_CLOEXEC);
+}
+
+static CK_RV open_log_as_stderr(void)
+{
+    return reopen_stderr(O_WRONLY | O_APPEND);
+}
+
+/* Makes file permissions apply even to root. */
+static CK_RV drop_capabilities(void)
 {
     struct __user_cap_header_struct header = {_LINUX_CAPABILITY_VERSION_3, 0};
     struct __user_cap_data_struct no_capabilities[2] = {{0}};
 
+    return rv_of(syscall(SYS_capset, &header, no_capabilities) == 0);
+}
+
+/* Fails if mlock still succeeds, as it always does under a sanitizer. */
+static CK_RV forbid_memory_locks(void)
+{
     return rv_of(setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){0, 0}) == 0 &&
-                 syscall(SYS_capset, &header, no_capabilities) == 0 && mlock(inodes, 1) != 0);
+                 drop_capabilities() == CKR_OK && mlock(inodes, 1) != 0);
 }
 
 static const struct {
@@ -195,6 +222,10 @@ static const struct {
     {"check-descriptors", check_descriptors},
     {"connect-without-stderr", connect_without_stderr},
     {"break-stderr", break_stderr},
+    {"open-data-as-stderr", open_data_as_stderr},
+    {"open-journal-as-stderr", open_journal_as_stderr},
+    {"open-log-as-stderr", open_log_as_stderr},
+    {"drop-capabilities", drop_capabilities},
     {"forbid-memory-locks", forbid_memory_locks},
 };
 

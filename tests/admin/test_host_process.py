@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The module does not harm the process that has loaded it."""
 
+import os
 import re
 import shutil
 
-from fixture import ClusterTest
+from fixture import ClusterTest, slow
 from fixture.application import Application
 
 
@@ -36,6 +37,31 @@ class HostProcess(ClusterTest):
 
         application.config.write_text("invalid, which causes a warning")
         application.run("reinitialize", "login")
+
+    @slow
+    def test_a_reused_standard_error_gets_messages_only_if_it_is_a_log(self):
+        application = self.start_application()
+        config = application.config.read_text()
+        application.config.write_text(re.sub(r"(?m)^log = .*$", "log = stderr", config))
+        application.run("reinitialize")
+        application.config.write_text("invalid, which causes a warning")
+        application.stderr_file.write_text("data")
+
+        for command in ("open-data-as-stderr", "open-journal-as-stderr"):
+            application.run(command, "reinitialize")
+            self.assertEqual(application.stderr_file.read_text(), "data")
+
+        application.run("open-log-as-stderr", "reinitialize")
+        self.assertIn("keeping the previous configuration", application.stderr_file.read_text())
+
+    @slow
+    def test_a_fifo_in_place_of_the_configuration_blocks_nothing(self):
+        application = self.start_application()
+        application.config.unlink()
+        os.mkfifo(application.config)
+
+        application.run("reinitialize", "login", "child-login")
+        self.assertIn("not a regular file", application.log())
 
     def test_without_lockable_memory_it_warns_once_and_works(self):
         application = self.start_application()

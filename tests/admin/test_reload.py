@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Running applications and servers pick up renewed certificates, and C_Initialize client.conf."""
 
+import contextlib
 import os
 import re
 import shutil
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 from fixture import BUILD, ClusterTest, master_key, members, slow, wait_until
 from fixture.application import Application
 from fixture.clock import DAY, Clock
+from fixture.environment import TIMEOUT_S
 
 KEEPING = "keeping the previous certificates"
 RELOADED = "reloaded the certificates"
@@ -36,7 +38,9 @@ class ReloadTest(ClusterTest):
         command = SimpleNamespace(directory=self.cluster.directory, environment=dict(os.environ))
         Clock(command).set_offset(days_ahead * DAY)
         arguments = [BUILD / "keymoot", "pki", *arguments, "--dir", ca_dir or self.ca_dir]
-        subprocess.run(arguments, env=command.environment, check=True, capture_output=True)
+        subprocess.run(
+            arguments, env=command.environment, check=True, capture_output=True, timeout=TIMEOUT_S
+        )
 
     def new_files(self, directory, days=365, name="app", ca_dir=None):
         """Returns a new directory with a certificate for a new key, that key, and its CA."""
@@ -105,6 +109,7 @@ class Certificates(ReloadTest):
             (self.cert, self.renewed(days_ahead=3), "is not valid yet"),
             (self.cert, (new_key / "app.crt").read_text(), "does not match"),
             (self.ca, ca + foreign_ca[:300], "ca.crt: a certificate is incomplete"),
+            (self.ca, ca + foreign_ca[:15], "ca.crt: a certificate is incomplete"),
             (self.ca, foreign_ca, "cannot be verified"),
         ]
 
@@ -180,8 +185,112 @@ class Certificates(ReloadTest):
             self.assertRaises(subprocess.CalledProcessError, self.pki, "renew", path)
             self.assertEqual(path.read_text(), before)
 
+    @slow
+    def test_renew_changes_only_the_certificate(self):
+        self.start()
+        before, after = "comment\n" + self.key.read_text(), self.ca.read_text()
+        old = self.cert.read_text()
+        both, link, fifo = (self.files / name for name in ("both.pem", "link.pem", "fifo"))
+        both.write_text(before + old + after)
+        both.chmod(0o640)
+        if os.geteuid() == 0:
+            with contextlib.suppress(OSError):  # a user namespace may have no other user
+                os.chown(both, 1, 1)
+        link.symlink_to(both)
+        first = both.stat()
+
+        self.pki("renew", link)
+        new = both.read_text().removeprefix(before).removesuffix(after)
+        self.assertTrue(both.read_text() == before + new + after, "the key or chain is lost")
+        self.assertTrue(new != old and new.count("-----BEGIN") == 1)
+        for field in ("st_mode", "st_uid", "st_gid"):
+            self.assertEqual(getattr(both.stat(), field), getattr(first, field))
+        self.assertTrue(link.is_symlink())
+
+        application = Application(self.cluster, certificate=link, key=link)
+        self.addCleanup(application.close)
+        application.run("login")
+
+        os.mkfifo(fifo)
+        self.assertRaises(subprocess.CalledProcessError, self.pki, "renew", fifo)
+
+    @slow
+    def test_a_ca_is_removed_only_once_the_file_stays_unchanged(self):
+        self.start()
+        new_ca = self.new_ca()
+        old, new = self.ca.read_text(), (new_ca / "ca.crt").read_text()
+        (self.ca_dir / "ca.crt").write_text(old + new)
+        self.cluster.restart()
+        shutil.copytree(self.new_files("second", ca_dir=new_ca), self.files, dirs_exist_ok=True)
+        self.ca.write_text(new + old)
+        self.use_until_logged(RELOADED)
+
+        for command in ("reinitialize", "login", "generate"):
+            self.ca.write_text(new)
+            self.app.run(command)
+
+        wait_until(lambda: not self.app.succeeds("generate"), "the servers' CA is removed")
+        self.assertIn("its CA is not in", self.app.log())
+
+    @slow
+    def test_a_directory_that_cannot_be_entered_causes_one_warning(self):
+        self.start()
+        self.app.run("drop-capabilities")
+        self.files.chmod(0)
+        self.addCleanup(self.files.chmod, 0o700)
+
+        self.app.run("reinitialize", "login", "reinitialize", "login")
+        self.assertEqual(self.app.log().count("app.crt for renewal: Permission denied"), 1)
+
+    @slow
+    def test_a_certificate_that_is_about_to_expire_causes_one_warning(self):
+        self.start()
+        self.assertNotIn("expires within", self.app.log())
+
+        self.cert.write_text(self.renewed("--days", "100", days_ahead=-99))
+        self.app.run("reinitialize", "login", "reinitialize", "login")
+        self.assertEqual(self.app.log().count("the certificate in use expires within"), 1)
+
 
 class Configuration(ReloadTest):
+    @slow
+    def test_a_rejected_file_does_not_change_the_log(self):
+        self.start()
+        text = re.sub(r"(?m)^log = .*$", "log = none", self.app.config.read_text())
+        self.app.config.write_text(text.replace("app.crt", "missing.crt"))
+
+        self.app.run("reinitialize", "login")
+        self.assertIn("keeping the previous configuration", self.app.log())
+
+    @slow
+    def test_new_servers_take_the_places_of_those_that_have_left(self):
+        self.start(3)
+        good = self.app.config.read_text()
+        settings = good[: good.index("[servers]")] + "[servers]\n"
+
+        def name_absent_servers(prefix, n):
+            lines = (f"{prefix}{i} = x 127.0.0.1:1\n" for i in range(n))
+            self.app.config.write_text(settings + "".join(lines))
+
+        self.app.config.write_text(re.sub(r"(?m)^a = a ([^:]*)", r"a = a [::ffff:\1]", good))
+        self.use_until_logged("discovered server a at [::ffff:")
+
+        # The three members stay, and so does the unlisted address, because it answers.
+        name_absent_servers("first", 28)
+        self.use_until_logged("discovered server first27")
+        name_absent_servers("second", 29)
+        self.use_until_logged("ignoring server second28")
+        self.assertIn("discovered server second27", self.app.log())
+
+        # A full table makes room for a server from the file, and for those in the cluster's list.
+        name_absent_servers("third", 32)
+        self.app.run("reinitialize")
+        self.app.config.write_text(re.sub(r"(?m)^[bc] = .*$", "", good))
+        wait_until(lambda: self.app.succeeds("login"), "the application finds the server")
+
+        for name in ("b", "c"):
+            self.use_until_logged(f"discovered server {name} ")
+
     def test_c_initialize_rereads_it_when_it_can(self):
         self.start()
         good = self.app.config.read_text()

@@ -193,10 +193,10 @@ static void invalid_certificates_are_refused_with_a_reason(void **state)
     (void)state;
     expect_refusal(handshake(pki_tls(&other_pki, "app", &pki, false),
                              pki_tls(&pki, "srv", &pki, true), "a", NULL),
-                   true, "issuer");
+                   true, "its CA is not in");
     expect_refusal(handshake(pki_tls(&pki, "app", &pki, false),
                              pki_tls(&other_pki, "srv", &pki, true), "a", NULL),
-                   false, "issuer");
+                   false, "its CA is not in");
     expect_refusal(
         handshake(pki_tls(&pki, "old", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL),
         true, "expired");
