@@ -98,6 +98,10 @@ static enum km_flow execute_backup(struct km_call *call)
     if (!out || !piece)
         return km_call_err(call, KM_ERR_NOMEM, "copying the state");
 
+    /* A lease does not prove that the store has the newest keys. */
+    if (call->in->backup->index == 0)
+        KM_STEP(km_call_sync(call));
+
     kmw__backup_reply__init(out);
     out->data.data = piece;
 
