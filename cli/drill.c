@@ -11,12 +11,14 @@
 #include "cli/pki.h"
 
 #include "common/util/log.h"
+#include "common/wire/timers.h"
 
 #include <inttypes.h>
 #include <openssl/pem.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/wait.h>
 #include <time.h>
 
@@ -504,7 +506,7 @@ static void set_defaults(const struct drill *drill)
     if (drill->target == TARGET_MAJORITY)
         opt.objectives.errors = DRILL_ERRORS_ANY;
     else
-        opt.objectives = (struct drill_objectives){.errors = 0, .use_ms = 1000, .change_ms = 5000};
+        opt.objectives = (struct drill_objectives){.errors = 0, .use_ms = 1000};
 }
 
 /* Writes the options that select the targets to `ret`, and returns how many there are. */
@@ -575,8 +577,10 @@ static enum cli_exit parse_options(const struct cli_command *self, const struct 
                            : "objective: longest signing delay (default: 1000)",
          .min = 1, .max = 3600000},
         {"change-ms", KM_OPT_NUMBER, &opt.objectives.change_ms, "MS",
-         .help = is_outage ? "objective: longest delay of a change (default: the fault plus 5 s)"
-                           : "objective: longest delay of a change (default: 5000)",
+         .help = is_outage
+                     ? "objective: longest delay of a change (default: the fault, a failover and a "
+                       "lease)"
+                     : "objective: longest delay of a change (default: a failover and a lease)",
          .min = 1, .max = 3600000},
         CLI_JSON_OPTION(&opt.is_json),
         {"html", KM_OPT_TEXT, &opt.html, "FILE",
@@ -606,9 +610,19 @@ static enum cli_exit parse_options(const struct cli_command *self, const struct 
 
     if (!opt.objectives.use_ms)
         opt.objectives.use_ms = opt.seconds * 1000 + OUTAGE_MARGIN_MS;
-    if (!opt.objectives.change_ms)
-        opt.objectives.change_ms = opt.seconds * 1000 + OUTAGE_MARGIN_MS;
     return code;
+}
+
+/* The load destroys objects, which has to wait for the lease of the failed server. */
+static unsigned default_change_ms(const struct drill *drill, const Kmw__ClusterSettings *settings)
+{
+    unsigned outage_ms = drill->target == TARGET_MAJORITY ? opt.seconds * 1000 : 0;
+
+    if (!settings)
+        return outage_ms + KM_CLIENT_TIMEOUT_MS;
+
+    unsigned wait_ms = km_revocation_max_ms(settings->election_ms, settings->longest_lease_ms);
+    return outage_ms + MAX(wait_ms - wait_ms % 1000, OUTAGE_MARGIN_MS);
 }
 
 static enum cli_exit preview_and_confirm(const struct drill *drill,
@@ -650,6 +664,8 @@ enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
     code = cluster_open(opt.config, 0, &client);
     if (code == CLI_OK)
         code = cluster_fetch_status(client, opt.config, &reply);
+    if (code == CLI_OK && opt.objectives.change_ms == 0)
+        opt.objectives.change_ms = default_change_ms(drill, reply->cluster_status->settings);
     if (code == CLI_OK)
         code = choose_targets(drill, reply->cluster_status, &targets);
     if (code == CLI_OK && drill->target == TARGET_CERTIFICATE)

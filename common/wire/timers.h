@@ -18,4 +18,11 @@ static inline unsigned km_recommended_lease_ms(unsigned election_ms)
     return election_ms * 10 / 3;
 }
 
+/* Returns how long a revocation may take when a server is lost. If that is the leader, an election
+ * precedes the wait for its lease, and retries follow. */
+static inline unsigned km_revocation_max_ms(unsigned election_ms, unsigned lease_ms)
+{
+    return lease_ms * 9 / 8 + 4 * election_ms;
+}
+
 #endif
