@@ -20,7 +20,7 @@
 #define ROUND_TRIP_MS 300      /* assumed until a status is known */
 #define ROUND_TRIP_MAX_MS 2000 /* a status that reports more is not believed */
 
-#define CHECK_SERVERS "check that the servers are running at the addresses under [servers]"
+#define CHECK_SERVERS "check the addresses under [servers], and run `keymoot cluster status`"
 
 /* Error codes in replies. */
 static const struct {
@@ -51,7 +51,7 @@ static const struct {
     {KM_ERR_NOT_LEADER, CLI_UNREACHABLE,
      "check that a majority of the voters are running and can reach each other"},
     {KM_ERR_UNDECIDED, CLI_UNREACHABLE,
-     "the change may still take effect; check `keymoot cluster status` before retrying"},
+     "the change may still take effect; if a server is down, retry with a longer --timeout"},
     {KM_ERR_TLS, CLI_FAILED, "check the certificate and the CA with `keymoot pki show`"},
     {KM_ERR_IDENTITY, CLI_FAILED,
      "check with `keymoot pki show` that the servers belong to this cluster"},

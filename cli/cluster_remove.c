@@ -138,13 +138,19 @@ static enum cli_exit wait_for_revocation(struct km_client *client, const char *c
     return CLI_UNREACHABLE;
 }
 
-static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *request,
+static enum cli_exit publish_notice(const char *config, unsigned timeout_s, Kmw__Request *request,
                                     const char *name, ProtobufCBinaryData tls_keys)
 {
+    /* This step may have to wait for the lease of another server that is down. */
+    struct km_client *client = NULL;
+    enum cli_exit code = cluster_open(config, timeout_s, &client);
+
+    if (code != CLI_OK)
+        return code;
+
     ProtobufCBinaryData *notice = &request->cluster_remove->notice;
     struct km_tls *tls = km_client_tls(client);
     Kmw__Reply *reply = NULL;
-    enum cli_exit code = CLI_FAILED;
 
     /* Accepting the notice here tests it, and keeps the request away from the removed server. */
     enum km_err err = tls ? km_revocation_sign(tls, name, tls_keys, notice) : KM_ERR_NOMEM;
@@ -154,12 +160,12 @@ static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *requ
     if (err)
         km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s",
                km_err_text(err));
-    else
-        code = cluster_call(client, request, &reply);
+    code = err ? CLI_FAILED : cluster_call(client, request, &reply);
 
     kmw__reply__free_unpacked(reply, NULL);
     free(notice->data);
     km_tls_unref(tls);
+    km_client_free(client);
     return code;
 }
 
@@ -185,7 +191,7 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config,
 
     const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
     if (removed && removed->tls_keys.len > 0) {
-        code = publish_notice(client, &request, server->name, removed->tls_keys);
+        code = publish_notice(config, timeout_s, &request, server->name, removed->tls_keys);
         printf("Add these lines to every client.conf, so that new processes refuse it without "
                "asking the cluster:\n"
                "[revoked]\n");

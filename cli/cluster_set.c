@@ -21,14 +21,16 @@ void cluster_print_settings(const Kmw__ClusterSettings *settings)
     if (settings->leader_zone[0] != '\0')
         printf(", preferred leader zone %s", settings->leader_zone);
     printf("\n");
+
+    if (settings->longest_lease_ms > settings->lease_ms)
+        printf("revocations wait for the previous lease of %s until all servers have the new one\n",
+               km_duration_text(settings->longest_lease_ms, lease));
 }
 
 static void warn_about_lease(const Kmw__ClusterSettings *settings)
 {
     unsigned recommended_ms = km_recommended_lease_ms(settings->election_ms);
-
-    /* If the leader is the server that was lost, an election comes first, and retries follow. */
-    unsigned wait_ms = settings->lease_ms * 9 / 8 + 4 * settings->election_ms;
+    unsigned wait_ms = km_revocation_max_ms(settings->election_ms, settings->lease_ms);
     char text[KM_DURATION_TEXT_MAX];
 
     if (settings->lease_ms < recommended_ms)

@@ -41,9 +41,10 @@
  * Proof. Let X be the leader that completes the revocation at index i, and consider a server that
  * has not applied i. If its lease comes from an earlier term, it started before X's election, by
  * the lemma. If it comes from X, X recorded the grant, and issued it before committing i. A lease
- * from a later term needs i to be applied. A server that has left the configuration gets no grants
- * from then on, so its lease started before X saw it leave. X may have missed a removal while it
- * was down or behind a snapshot, so those events count as removals. The server's L comes from a
+ * from a later term needs i to be applied. The same holds for a server that has left
+ * the configuration. X knows of it, because a server is recorded in the store before it is removed,
+ * and counts until a leader has recorded that its lease has expired (replica_settings.c).
+ * The server's L comes from a
  * committed entry before i, which X has applied too, so by rule 5 X waits at least that long.
  *
  * Theorem B: until 0.75 E after its confirmed time, no later term has a leader. For this purpose,
@@ -72,6 +73,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#define LAG_MAX_US 2000000 /* or the election timeout, if that is longer */
+
 /* --- every server --- */
 
 void km_lease_init(struct km_lease *lease, uint64_t self)
@@ -99,7 +102,7 @@ static struct km_lease_member *find(struct km_lease *lease, uint64_t id)
 
 static void renew(struct km_lease *lease, uint64_t start_us)
 {
-    if (!lease->is_ended && start_us > atomic_load(&lease->start_us))
+    if (!lease->is_ended && lease->is_member && start_us > atomic_load(&lease->start_us))
         atomic_store(&lease->start_us, start_us);
 }
 
@@ -121,14 +124,6 @@ void km_lease_end(struct km_lease *lease)
     atomic_store(&lease->start_us, 0);
 }
 
-/* Leader: returns a time after which no lease of `member` has started. */
-static uint64_t latest_start_us(const struct km_lease *lease, const struct km_lease_member *member)
-{
-    if (KM_MUTANT(KM_MUTANT_NO_ELECTION_WAIT))
-        return member->granted_us;
-    return MAX(member->granted_us, lease->elected_us);
-}
-
 void km_lease_set_members(struct km_lease *lease, const uint64_t *ids, const bool *is_voter,
                           size_t n, uint64_t now_us)
 {
@@ -144,22 +139,16 @@ void km_lease_set_members(struct km_lease *lease, const uint64_t *ids, const boo
             known->id = 0; /* only those that leave keep their id */
     }
 
-    for (size_t i = 0; i < lease->n_members; i++) {
-        const struct km_lease_member *member = &lease->members[i];
-        uint64_t start_us = lease->is_leader ? latest_start_us(lease, member) : now_us;
-
-        if (member->id != 0 && !KM_MUTANT(KM_MUTANT_REMOVED_GRANTS))
-            lease->left_us = MAX(lease->left_us, start_us);
-    }
+    for (size_t i = 0; i < lease->n_members; i++)
+        if (lease->members[i].id != 0)
+            lease->left_us = MAX(lease->left_us, lease->members[i].granted_us);
 
     memcpy(lease->members, members, n * sizeof(members[0]));
     lease->n_members = n;
+    lease->is_member = find(lease, lease->self) != NULL;
+    if (!lease->is_member)
+        atomic_store(&lease->start_us, 0);
     km_lease_tick(lease, now_us);
-}
-
-void km_lease_on_missed_entries(struct km_lease *lease, uint64_t now_us)
-{
-    lease->left_us = now_us;
 }
 
 static void forget_timestamps(struct km_lease_member *member)
@@ -178,6 +167,7 @@ void km_lease_set_term(struct km_lease *lease, uint64_t term, bool is_leader, ui
     for (size_t i = 0; i < lease->n_members; i++) {
         forget_timestamps(&lease->members[i]);
         lease->members[i].granted_us = 0;
+        lease->members[i].awaited_index = 0;
     }
 
     if (is_leader)
@@ -290,11 +280,29 @@ void km_lease_on_member_applied(struct km_lease *lease, uint64_t id, uint64_t ap
         member->applied = applied;
 }
 
-uint64_t km_lease_grant(struct km_lease *lease, uint64_t id, uint64_t now_us)
+/* A member that acknowledges messages but applies entries late, as with a hung disk, must lose its
+ * lease. Otherwise every attempt at a revocation would wait for it anew. */
+static bool is_lagging(const struct km_lease *lease, struct km_lease_member *member,
+                       uint64_t commit, uint64_t now_us)
+{
+    bool is_late = now_us > member->awaited_since_us + MAX(lease->election_us, LAG_MAX_US);
+
+    if (member->applied >= member->awaited_index) {
+        member->is_lagging = is_late && member->applied < commit && member->awaited_index != 0;
+        member->awaited_index = commit;
+        member->awaited_since_us = now_us;
+    } else if (is_late) {
+        member->is_lagging = true;
+    }
+
+    return member->is_lagging;
+}
+
+uint64_t km_lease_grant(struct km_lease *lease, uint64_t id, uint64_t commit, uint64_t now_us)
 {
     struct km_lease_member *member = find(lease, id);
 
-    if (!member)
+    if (!lease->is_leader || !member || is_lagging(lease, member, commit, now_us))
         return 0;
 
     /* The member made its timestamp before we received it. */
@@ -308,32 +316,39 @@ uint64_t km_lease_grant(struct km_lease *lease, uint64_t id, uint64_t now_us)
     return member->stamp_us - shift_us;
 }
 
-/* Returns true if a lease that started by `start_us`, and before the command, has expired. */
-static bool has_expired(const struct km_lease_wait *wait, uint64_t start_us, uint64_t now_us)
+/* Returns true if a server has lost any lease from before the command. `granted_us` is the latest
+ * start that this leader has granted to it, or 0. */
+static bool has_expired(const struct km_lease *lease, const struct km_lease_wait *wait,
+                        uint64_t granted_us, uint64_t now_us)
 {
+    uint64_t earlier_term_us = KM_MUTANT(KM_MUTANT_NO_ELECTION_WAIT) ? 0 : lease->elected_us;
+    uint64_t start_us = MIN(MAX(granted_us, earlier_term_us), wait->applied_us);
     uint64_t length_us = 1000 * (uint64_t)wait->longest_ms;
 
     /* The holder's clock may run 10% slower than ours. The millisecond allows for rounding. */
     uint64_t margin_us = length_us / 8 + 1000;
 
-    return start_us == 0 || now_us >= MIN(start_us, wait->applied_us) + length_us + margin_us;
+    return now_us >= start_us + length_us + margin_us || KM_MUTANT(KM_MUTANT_NO_LEASE_WAIT);
 }
 
-bool km_lease_wait_is_over(const struct km_lease *lease, const struct km_lease_wait *wait,
-                           uint64_t now_us)
+bool km_lease_members_are_past(const struct km_lease *lease, const struct km_lease_wait *wait,
+                               uint64_t now_us)
 {
-    if (KM_MUTANT(KM_MUTANT_NO_LEASE_WAIT))
-        return true;
-
     for (size_t i = 0; i < lease->n_members; i++) {
         const struct km_lease_member *member = &lease->members[i];
 
         if (member->id != lease->self && member->applied < wait->index &&
-            !has_expired(wait, latest_start_us(lease, member), now_us))
+            !has_expired(lease, wait, member->granted_us, now_us))
             return false;
     }
 
-    return has_expired(wait, lease->left_us, now_us);
+    return true;
+}
+
+bool km_lease_former_members_are_past(const struct km_lease *lease,
+                                      const struct km_lease_wait *wait, uint64_t now_us)
+{
+    return has_expired(lease, wait, lease->left_us, now_us) || KM_MUTANT(KM_MUTANT_REMOVED_GRANTS);
 }
 
 /* --- followers --- */

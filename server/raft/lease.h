@@ -31,6 +31,11 @@ struct km_lease_member {
     uint64_t received_us; /* when that acknowledgement arrived */
     uint64_t granted_us;  /* no lease that it was granted in this term starts later */
     uint64_t applied;     /* the applied index that it last reported */
+
+    /* Measures how long it takes to apply an entry. */
+    uint64_t awaited_index;
+    uint64_t awaited_since_us;
+    bool is_lagging;
 };
 
 struct km_lease {
@@ -38,6 +43,7 @@ struct km_lease {
     _Atomic uint64_t start_us; /* 0 if it has never had one */
     _Atomic uint64_t length_us;
     bool is_ended;
+    bool is_member;
 
     uint64_t self;
     uint64_t election_us;
@@ -47,7 +53,7 @@ struct km_lease {
     bool is_transferring;
     uint64_t elected_us;
 
-    /* No lease of a former member starts later; 0 if there is no former member. */
+    /* The latest start that this leader has granted to a server that has left since. */
     uint64_t left_us;
 
     /* The members of the latest configuration. */
@@ -75,13 +81,10 @@ void km_lease_init(struct km_lease *lease, uint64_t self);
  * applies to the current lease. */
 void km_lease_set_timers(struct km_lease *lease, unsigned election_ms, unsigned length_ms);
 
-/* Sets the `n` members of the latest configuration, whether it is committed or not. */
+/* Sets the `n` members of the latest configuration, whether it is committed or not. A server
+ * that is not among them has no lease. */
 void km_lease_set_members(struct km_lease *lease, const uint64_t *ids, const bool *is_voter,
                           size_t n, uint64_t now_us);
-
-/* Records that this server may have missed the removal of a member, because it has restarted or
- * installed a snapshot. */
-void km_lease_on_missed_entries(struct km_lease *lease, uint64_t now_us);
 
 /* Sets this server's term and role. The lease continues. */
 void km_lease_set_term(struct km_lease *lease, uint64_t term, bool is_leader, uint64_t now_us);
@@ -125,9 +128,9 @@ void km_lease_on_member_restart(struct km_lease *lease, uint64_t id);
 /* Records the applied index that member `id` reported. */
 void km_lease_on_member_applied(struct km_lease *lease, uint64_t id, uint64_t applied);
 
-/* Issues and records a grant for `id`. Returns the start of its lease by the member's clock, to be
- * sent with the current commit index, or 0 if no grant is possible. */
-uint64_t km_lease_grant(struct km_lease *lease, uint64_t id, uint64_t now_us);
+/* Issues and records a grant for `id`, to be sent with the current commit index `commit`. Returns
+ * the start of its lease by the member's clock, or 0 if no grant is possible. */
+uint64_t km_lease_grant(struct km_lease *lease, uint64_t id, uint64_t commit, uint64_t now_us);
 
 /* Returns true if this server has applied its barrier and no later term can have a leader. */
 bool km_lease_is_leading(const struct km_lease *lease, uint64_t now_us);
@@ -142,9 +145,14 @@ struct km_lease_wait {
     unsigned longest_ms; /* the longest lease length that a server may still be using */
 };
 
-/* Returns true once every server has applied the command or lost its lease. */
-bool km_lease_wait_is_over(const struct km_lease *lease, const struct km_lease_wait *wait,
-                           uint64_t now_us);
+/* Returns true once every member has applied the command or lost its lease. */
+bool km_lease_members_are_past(const struct km_lease *lease, const struct km_lease_wait *wait,
+                               uint64_t now_us);
+
+/* Returns true once every server that has left the configuration has lost any lease from before
+ * the command. */
+bool km_lease_former_members_are_past(const struct km_lease *lease,
+                                      const struct km_lease_wait *wait, uint64_t now_us);
 
 /* --- followers --- */
 

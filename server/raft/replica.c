@@ -211,11 +211,8 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
         return RAFT_CORRUPT;
     }
 
-    /* An installed snapshot replaces the whole log. */
-    if (replica->is_started) {
+    if (replica->is_started) /* an installed snapshot replaces the whole log */
         km_erasure_on_compacted(replica, km_store_index(replica->store));
-        km_lease_on_missed_entries(&replica->lease, km_replica_now_us(replica));
-    }
 
     raft_free(buf->base);
     buf->base = NULL;
@@ -467,6 +464,7 @@ void km_replica_on_tick(void *arg)
     }
 
     log_stall(replica);
+    km_settings_tick(replica);
     km_erasure_tick(replica);
     adjust_snapshot_threshold(replica);
 
@@ -554,8 +552,6 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     /* Start at a random id, so that replies to an earlier incarnation match no request. */
     replica->next_id = replica->incarnation;
     km_lease_init(&replica->lease, conf->id);
-    if (!conf->skip_boot_wait)
-        km_lease_on_missed_entries(&replica->lease, km_replica_now_us(replica));
 
     km_replica_update_clock(replica);
     replica->erasure.compacted = state.start_index - 1;

@@ -183,7 +183,7 @@ enum km_err km_replica_add(struct km_replica *replica, const struct km_member *m
 enum km_err km_replica_assign(struct km_replica *replica, uint64_t id, int role,
                               unsigned deadline_ms) KM_CHECKED;
 
-/* [worker] Removes a member and waits until its lease has expired. A leader transfers
+/* [worker] Removes a member. Later revocations wait until its lease has expired. A leader transfers
  * leadership before it is removed. */
 enum km_err km_replica_remove(struct km_replica *replica, uint64_t id,
                               unsigned deadline_ms) KM_CHECKED;
@@ -200,7 +200,7 @@ enum km_err km_replica_transfer(struct km_replica *replica, uint64_t id,
  * `ret`; `len` may be 0. */
 bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len);
 
-/* [any] Writes to `error`, which may be NULL, why this server has no lease. */
+/* [any] Writes to `error`, which may be NULL, why this server has no lease or no quorum. */
 void km_replica_explain_no_lease(struct km_replica *replica, struct km_error *error);
 
 struct km_replica_status {

@@ -239,8 +239,7 @@ static bool submit_next(struct km_replica *replica)
         return true;
     }
 
-    if (!replica->link->ops->get_keys ||
-        km_raft_uncommitted_configuration_index(replica->raft) != 0)
+    if (km_raft_uncommitted_configuration_index(replica->raft) != 0)
         return false;
 
     for (size_t i = 0; i < cluster->n_servers; i++)

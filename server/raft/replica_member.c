@@ -96,10 +96,7 @@ static void on_changed(struct raft_change *req, int status)
             peer->removal_index = km_raft_committed_configuration_index(replica->raft);
         }
 
-        change->wait =
-            km_replica_lease_wait(replica, km_raft_committed_configuration_index(replica->raft));
-        change->term = raft_current_term(replica->raft);
-        change->stage = KM_STAGE_LEASE_WAIT;
+        finish(change, KM_OK);
     }
 }
 
@@ -233,6 +230,13 @@ static void run_next_step(struct km_member_change *change, uint64_t now_us)
             start_transfer(change, 0 /* any voter */);
         else
             finish(change, KM_ERR_DENIED);
+        return;
+    }
+
+    /* Later revocations find a former member, whose lease they must outlast, by its record. */
+    if (change->operation == KM_MEMBER_REMOVE && server &&
+        !km_server_record(replica->keys.cluster, change->id)) {
+        change->retry_us = now_us + RETRY_US;
         return;
     }
 
@@ -437,12 +441,6 @@ void km_changes_run(struct km_replica *replica)
         break;
     case KM_STAGE_CHANGING:
         break; /* libraft calls on_changed, at the latest when leadership is lost */
-    case KM_STAGE_LEASE_WAIT:
-        if (!is_leader || raft_current_term(replica->raft) != change->term)
-            finish(change, KM_ERR_UNDECIDED);
-        else if (km_lease_wait_is_over(&replica->lease, &change->wait, now_us))
-            finish(change, KM_OK);
-        break;
     }
 }
 

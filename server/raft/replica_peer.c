@@ -314,7 +314,8 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
         header.echo_us = km_lease_echo(&replica->lease, ack_term);
     }
 
-    header.grant_start_us = km_lease_grant(&replica->lease, id, now_us);
+    header.grant_start_us =
+        km_lease_grant(&replica->lease, id, raft_commit_index(replica->raft), now_us);
     if (header.grant_start_us != 0) {
         header.grant_commit = raft_commit_index(replica->raft);
         header.grant_incarnation = km_peer_order_incarnation(&peer->order);

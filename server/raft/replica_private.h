@@ -105,7 +105,6 @@ enum km_member_stage {
     KM_STAGE_FORWARDED,
     KM_STAGE_DRAINING, /* new proposals wait, so that the next leader can catch up */
     KM_STAGE_CHANGING,
-    KM_STAGE_LEASE_WAIT
 };
 
 struct km_member_change {
@@ -126,7 +125,6 @@ struct km_member_change {
     uint64_t forward_id;
     uint64_t leader;
     uint64_t term;
-    struct km_lease_wait wait;
 };
 TAILQ_HEAD(km_member_changes, km_member_change);
 
@@ -224,6 +222,8 @@ struct km_replica {
     uint64_t settings_index;            /* of the settings in use; 0 until the store has them */
     struct km_lease_wait settings_wait; /* for those settings to take effect on all servers */
     uint64_t settings_retry_us;
+    uint64_t had_quorum_us;   /* the last tick with a quorum, or the start */
+    uint64_t fallback_end_us; /* until then the initial election timeout applies; or 0 */
 
     struct km_lease lease;
     _Atomic uint64_t applied;
@@ -405,16 +405,25 @@ void km_settings_init(struct km_replica *replica);
 /* Adopts the store's settings. Call it before publishing the applied index. */
 void km_settings_refresh(struct km_replica *replica);
 
+/* Lengthens the election timeout while the cluster cannot keep a leader. Call it on each tick. */
+void km_settings_tick(struct km_replica *replica);
+
 /* Returns the log index of the settings in use if they would survive a crash, otherwise 0. */
 uint64_t km_settings_durable_index(const struct km_replica *replica);
 
 /* Leader: submits the first settings of a history. They have no effect if the log has some. */
 void km_settings_submit_initial(struct km_replica *replica);
 
-/* Leader: records that a shorter lease has taken effect on all servers, once it has. */
+/* Leader: records when a shorter lease has taken effect on all servers, and when the lease of a
+ * removed server has expired. */
 void km_settings_run(struct km_replica *replica);
 
-/* Returns the argument of km_lease_wait_is_over for the applied entry at `index`. */
+/* Leader: returns true once every present or former member has applied the command of `wait` or
+ * lost its lease. */
+bool km_replica_lease_wait_is_over(const struct km_replica *replica,
+                                   const struct km_lease_wait *wait);
+
+/* Starts a wait for the applied entry at `index`. */
 struct km_lease_wait km_replica_lease_wait(const struct km_replica *replica, uint64_t index);
 
 /* --- replica_status.c --- */

@@ -420,6 +420,15 @@ refuse:
 
 /* --- on every server --- */
 
+/* A notice is about a removed server, so it only has to reach the remaining ones. */
+static bool is_wait_over(const struct km_proposal *proposal, uint64_t now_us)
+{
+    if (proposal->command->body_case == KML__COMMAND__BODY_SERVER_NOTICE)
+        return km_lease_members_are_past(&proposal->replica->lease, &proposal->wait, now_us);
+
+    return km_replica_lease_wait_is_over(proposal->replica, &proposal->wait);
+}
+
 static void run(struct km_proposal *proposal, uint64_t now_us)
 {
     struct km_replica *replica = proposal->replica;
@@ -451,7 +460,7 @@ static void run(struct km_proposal *proposal, uint64_t now_us)
             raft_current_term(replica->raft) != proposal->term)
             finish(proposal,
                    KM_ERR_UNDECIDED); /* this server does not know the next leader's grants */
-        else if (km_lease_wait_is_over(&replica->lease, &proposal->wait, now_us))
+        else if (is_wait_over(proposal, now_us))
             finish(proposal, KM_OK);
         else if (is_late) /* retries must not accumulate during a long lease */
             finish(proposal, KM_ERR_UNDECIDED);

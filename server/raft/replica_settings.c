@@ -3,7 +3,7 @@
  * Keeps libraft's timers and the lease in agreement with the cluster's settings in the store. The
  * servers need not change at the same moment; lease.c explains why that is safe. The leader also
  * writes the first settings of a history, and records when a shorter lease has taken effect
- * everywhere. Runs on the event loop.
+ * everywhere and when the lease of a removed server has expired. Runs on the event loop.
  */
 #include "server/raft/replica_private.h"
 
@@ -13,6 +13,8 @@
 
 #define HEARTBEAT_MAX_MS 50 /* also bounds how late a follower learns of a commit */
 #define RETRY_US 1000000
+#define FALLBACK_AFTER_US 5000000
+#define FALLBACK_FOR_US 60000000
 
 static void set_election_timeout(struct km_replica *replica, unsigned election_ms)
 {
@@ -32,6 +34,35 @@ void km_settings_init(struct km_replica *replica)
 
     set_election_timeout(replica,
                          on_disk ? on_disk->election_ms : replica->conf.initial_election_ms);
+    replica->had_quorum_us = km_replica_now_us(replica);
+}
+
+/* If the election timeout is too short for the network or the disks, no leader stays in office
+ * long enough for an operator to correct it. A longer timeout than the settings' is always safe. */
+void km_settings_tick(struct km_replica *replica)
+{
+    const Kml__Settings *settings = replica->keys.cluster->settings;
+    unsigned initial_ms = replica->conf.initial_election_ms;
+    uint64_t now_us = km_replica_now_us(replica);
+
+    if (km_replica_has_quorum(replica))
+        replica->had_quorum_us = now_us;
+    if (!settings || settings->election_ms >= initial_ms)
+        return;
+
+    if (now_us > replica->had_quorum_us + FALLBACK_AFTER_US) {
+        if (replica->election_ms < initial_ms)
+            km_log(KM_LOG_WARN,
+                   "raft: no stable leader with an election timeout of %u ms; using %u ms for now; "
+                   "if no server is down, raise it with `keymoot cluster set`",
+                   settings->election_ms, initial_ms);
+
+        replica->fallback_end_us = now_us + FALLBACK_FOR_US;
+        set_election_timeout(replica, initial_ms);
+    } else if (replica->fallback_end_us != 0 && now_us > replica->fallback_end_us) {
+        replica->fallback_end_us = 0;
+        set_election_timeout(replica, settings->election_ms);
+    }
 }
 
 void km_settings_refresh(struct km_replica *replica)
@@ -44,6 +75,7 @@ void km_settings_refresh(struct km_replica *replica)
     km_log(KM_LOG_INFO, "raft: election timeout %u ms, lease %u ms", settings->election_ms,
            settings->lease_ms);
     replica->settings_index = settings->index;
+    replica->fallback_end_us = 0;
     set_election_timeout(replica, settings->election_ms);
     km_lease_set_timers(&replica->lease, settings->election_ms, settings->lease_ms);
     replica->settings_wait = km_replica_lease_wait(replica, settings->index);
@@ -68,6 +100,32 @@ struct km_lease_wait km_replica_lease_wait(const struct km_replica *replica, uin
 
 /* --- the leader --- */
 
+/* Returns the record of a former member that may still hold a lease, or NULL. */
+static const Kml__ServerRecord *former_lease_holder(const struct km_replica *replica)
+{
+    const Kml__ClusterState *cluster = replica->keys.cluster;
+
+    for (size_t i = 0; i < cluster->n_servers; i++) {
+        const Kml__ServerRecord *record = cluster->servers[i];
+
+        if (record->id != 0 && !record->has_lease_expired &&
+            !km_replica_is_member(replica, record->id))
+            return record;
+    }
+
+    return NULL;
+}
+
+bool km_replica_lease_wait_is_over(const struct km_replica *replica,
+                                   const struct km_lease_wait *wait)
+{
+    uint64_t now_us = km_replica_now_us(replica);
+
+    return km_lease_members_are_past(&replica->lease, wait, now_us) &&
+           (!former_lease_holder(replica) ||
+            km_lease_former_members_are_past(&replica->lease, wait, now_us));
+}
+
 void km_settings_submit_initial(struct km_replica *replica)
 {
     Kml__Command command = KML__COMMAND__INIT;
@@ -78,6 +136,31 @@ void km_settings_submit_initial(struct km_replica *replica)
     body.lease_ms = km_recommended_lease_ms(body.election_ms);
     command.body_case = KML__COMMAND__BODY_SETTINGS_CHANGE;
     command.settings_change = &body;
+    km_proposals_submit(replica, &command, NULL);
+}
+
+/* Returns the id of a removed server whose lease has expired without that being recorded, or 0. */
+static uint64_t newly_expired_server(const struct km_replica *replica)
+{
+    const Kml__ServerRecord *record = former_lease_holder(replica);
+
+    if (!record || !record->is_removed)
+        return 0;
+
+    struct km_lease_wait wait = km_replica_lease_wait(replica, 0);
+    return km_lease_former_members_are_past(&replica->lease, &wait, wait.applied_us) ? record->id
+                                                                                     : 0;
+}
+
+static void submit_expired(struct km_replica *replica, uint64_t id)
+{
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__ServerRevoke body = KML__SERVER_REVOKE__INIT;
+
+    body.id = id;
+    body.has_lease_expired = true;
+    command.body_case = KML__COMMAND__BODY_SERVER_REVOKE;
+    command.server_revoke = &body;
     km_proposals_submit(replica, &command, NULL);
 }
 
@@ -101,10 +184,14 @@ void km_settings_run(struct km_replica *replica)
         replica->phase != KM_RUNNING || now_us < replica->settings_retry_us)
         return;
 
+    uint64_t expired = newly_expired_server(replica);
+
     if (!settings)
         km_settings_submit_initial(replica); /* the attempt before the barrier failed */
+    else if (expired != 0)
+        submit_expired(replica, expired);
     else if (settings->longest_lease_ms > settings->lease_ms &&
-             km_lease_wait_is_over(&replica->lease, &replica->settings_wait, now_us))
+             km_replica_lease_wait_is_over(replica, &replica->settings_wait))
         submit_settled(replica);
     else
         return;

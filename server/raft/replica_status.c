@@ -303,7 +303,8 @@ void km_replica_explain_no_lease(struct km_replica *replica, struct km_error *er
         pthread_mutex_unlock(&replica->lock);
     }
 
-    km_error_set(error, "this server has no lease: %s", cause.reason);
+    km_error_set(error, "%s%s",
+                 km_replica_has_lease(replica) ? "" : "this server has no lease: ", cause.reason);
 }
 
 void km_replica_log_quorum_change(struct km_replica *replica)

@@ -191,7 +191,8 @@ static enum km_flow synchronize(struct km_call *call)
     if (kind == KM_KIND_LOCAL)
         return KM_FLOW_CONTINUE;
 
-    if (!km_replica_has_lease(service->replica))
+    /* The settings must be correctable even if they prevent all leases. */
+    if (!km_replica_has_lease(service->replica) && call->action != KM_ACTION_CLUSTER_SET)
         return km_call_no_lease(call);
     if (call->in->change)
         KM_STEP(km_call_require_quorum(call));

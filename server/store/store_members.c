@@ -197,6 +197,7 @@ bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *bod
 
     Kml__ServerRecord record = *old;
     record.is_removed = true;
+    record.has_lease_expired |= body->has_lease_expired;
     put_record(state, old, &record);
     return true;
 }

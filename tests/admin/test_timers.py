@@ -3,11 +3,26 @@
 
 import json
 
-from fixture import ClusterTest, mechanism, reference, slow, wait_until
+from fixture import ClusterTest, is_ok, mechanism, reference, slow, wait_until
+from fixture.clock import Disk
+from fixture.members import replace, wait_until_bound
 
 
 def settings(cluster):
     return json.loads(cluster.run("cluster", "status", "--json"))["settings"]
+
+
+def set_timers(cluster, *options):
+    cluster.run("cluster", "set", *options)
+
+
+def with_slow_disks(cluster):
+    """Restarts the servers, and returns the controls of their disks by name."""
+    disks = {server.name: Disk(server) for server in cluster.servers}
+    cluster.stop()
+    for server in cluster.servers:
+        server.start()
+    return disks
 
 
 class Timers(ClusterTest):
@@ -28,6 +43,10 @@ class Timers(ClusterTest):
 
         # The client may have had a reply from a leader that told nobody else of its last commit.
         self.assert_ok(user.exchange(user.request(use=use, min_index=reply.index + 1000)))
+
+        # The other side of a partition may have newer keys.
+        backup = cluster.operator(server=a)
+        self.assertFalse(is_ok(backup.exchange(backup.request(backup={}, timeout_ms=500))))
 
     def test_invalid_settings_change_nothing(self):
         cluster = self.start_cluster()
@@ -64,3 +83,49 @@ class Timers(ClusterTest):
         for server in cluster.servers:
             wait_until(lambda: cluster.member_status(server)["serving"], f"{server.name} serves")
         self.assertEqual(settings(cluster), before)
+
+    @slow
+    def test_a_follower_with_a_hung_disk_does_not_block_revocations(self):
+        cluster = self.start_cluster(3, initial_election_ms=1500)
+        disks = with_slow_disks(cluster)
+        leader = cluster.leader()
+        user = cluster.new_token(server=leader)
+        key = user.generate_aes(LABEL=b"key")
+        follower = next(server for server in cluster.servers if server is not leader)
+
+        # Exceed the number of entries that the leader sends without an acknowledgement.
+        disks[follower.name].set_sync_delay(600000)
+        for _ in range(300):
+            user.generate_aes()
+
+        cluster.run("key", "suspend", "--token", "shared", "--label", "key", "--timeout", "60")
+        self.assert_refused(user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
+        follower.kill()
+
+    @slow
+    def test_timers_that_are_too_short_for_the_disks_can_be_corrected(self):
+        cluster = self.start_cluster(3, initial_election_ms=3000)
+        disks = with_slow_disks(cluster)
+        set_timers(cluster, "--election-timeout", "400ms", "--lease", "400ms")
+        for disk in disks.values():
+            disk.set_sync_delay(600)
+        for server in cluster.servers:
+            server.kill()
+            server.start()
+
+        set_timers(cluster, "--election-timeout", "3s", "--lease", "10s", "--timeout", "100")
+        self.assertEqual(settings(cluster)["election_ms"], 3000)
+        self.assertIn("no stable leader", "".join(s.log() for s in cluster.servers))
+
+    @slow
+    def test_a_long_lease_delays_nothing_while_all_servers_answer(self):
+        cluster = self.start_cluster(3)
+        set_timers(cluster, "--lease", "1h")
+        cluster.stop()
+        for server in cluster.servers:
+            server.start()
+
+        cluster.new_token()  # initializing a token waits like a revocation
+
+        wait_until_bound(cluster)
+        replace(cluster, cluster.servers[2])

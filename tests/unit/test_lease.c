@@ -55,9 +55,9 @@ static void assert_wait_ends(uint64_t applied_us, uint64_t end_us)
 {
     struct km_lease_wait wait = {50, applied_us, 1000};
 
-    assert_true(km_lease_wait_is_over(&lease, &wait, end_us));
+    assert_true(km_lease_members_are_past(&lease, &wait, end_us));
     if (end_us > applied_us)
-        assert_false(km_lease_wait_is_over(&lease, &wait, end_us - 1));
+        assert_false(km_lease_members_are_past(&lease, &wait, end_us - 1));
 }
 
 static void assert_lease_ends(uint64_t end_us)
@@ -115,10 +115,10 @@ static void a_leader_has_no_lease_before_its_barrier(void **state)
     start(1, true);
     ack(2, T0, T0 + 1);
     assert_false(km_lease_is_valid(&lease, T0 + 1));
-    assert_int_equal(km_lease_grant(&lease, 2, T0 + 1), 0);
+    assert_int_equal(km_lease_grant(&lease, 2, 0, T0 + 1), 0);
     km_lease_set_barrier(&lease, T0 + 2);
     assert_true(km_lease_is_valid(&lease, T0 + 2));
-    assert_int_equal(km_lease_grant(&lease, 2, T0 + 2), THEIRS);
+    assert_int_equal(km_lease_grant(&lease, 2, 0, T0 + 2), THEIRS);
 }
 
 static void a_sole_voter_renews_its_lease_on_each_tick(void **state)
@@ -155,7 +155,7 @@ static void an_ended_lease_is_never_renewed(void **state)
     km_lease_end(&lease);
     ack(2, T0 + 2, T0 + 3);
     assert_false(km_lease_is_valid(&lease, T0 + 3));
-    assert_int_equal(km_lease_grant(&lease, 2, T0 + 3), 0);
+    assert_int_equal(km_lease_grant(&lease, 2, 0, T0 + 3), 0);
 }
 
 static void reads_rely_only_on_members_with_the_same_settings(void **state)
@@ -177,12 +177,12 @@ static void a_grant_starts_no_later_than_the_leaders_lease(void **state)
     (void)state;
     lead();
     ack(2, T0, T0 + 300 * MS);
-    assert_int_equal(km_lease_grant(&lease, 2, T0 + 350 * MS), THEIRS);
-    assert_int_equal(km_lease_grant(&lease, 3, T0 + 350 * MS), 0); /* it has sent no timestamp */
+    assert_int_equal(km_lease_grant(&lease, 2, 0, T0 + 350 * MS), THEIRS);
+    assert_int_equal(km_lease_grant(&lease, 3, 0, T0 + 350 * MS), 0); /* it has sent no timestamp */
 
     /* Nor later than the member's own timestamp. */
     ack(3, T0 + 400 * MS, T0 + 410 * MS);
-    assert_int_equal(km_lease_grant(&lease, 2, T0 + 420 * MS), THEIRS + 300 * MS);
+    assert_int_equal(km_lease_grant(&lease, 2, 0, T0 + 420 * MS), THEIRS + 300 * MS);
 }
 
 static void a_grant_runs_from_its_start_and_outlasts_the_term(void **state)
@@ -244,13 +244,13 @@ static void a_revocation_waits_until_a_member_applies_it_or_loses_its_lease(void
     (void)state;
     lead();
     ack(2, now, now);
-    assert_true(km_lease_grant(&lease, 2, now));
+    assert_true(km_lease_grant(&lease, 2, 0, now));
     km_lease_on_member_applied(&lease, 2, 49);
     assert_wait_ends(now + 1, now + LENGTH + MARGIN);
 
     /* Later grants carry its index, so they do not prolong the wait. */
     ack(2, now + 500 * MS, now + 500 * MS);
-    assert_true(km_lease_grant(&lease, 2, now + 500 * MS));
+    assert_true(km_lease_grant(&lease, 2, 0, now + 500 * MS));
     assert_wait_ends(now + 1, now + 1 + LENGTH + MARGIN);
 
     km_lease_on_member_applied(&lease, 2, 50);
@@ -264,10 +264,13 @@ static void a_revocation_waits_for_removed_members_too(void **state)
     (void)state;
     lead();
     ack(3, now, now);
-    assert_true(km_lease_grant(&lease, 3, now));
+    assert_true(km_lease_grant(&lease, 3, 0, now));
     km_lease_set_members(&lease, ids, voters, 2, now + 1);
-    assert_int_equal(km_lease_grant(&lease, 3, now + 1), 0);
-    assert_wait_ends(now + 1, now + LENGTH + MARGIN);
+    assert_int_equal(km_lease_grant(&lease, 3, 0, now + 1), 0);
+
+    struct km_lease_wait wait = {50, now + 1, 1000};
+    assert_false(km_lease_former_members_are_past(&lease, &wait, now + LENGTH + MARGIN - 1));
+    assert_true(km_lease_former_members_are_past(&lease, &wait, now + LENGTH + MARGIN));
 }
 
 static void a_new_leader_waits_only_for_members_that_lag(void **state)
@@ -280,17 +283,36 @@ static void a_new_leader_waits_only_for_members_that_lag(void **state)
     assert_wait_ends(T0 + 1, T0 + 1);
 }
 
-static void a_new_leader_waits_for_members_that_left_or_may_have_left(void **state)
+static void a_server_that_sees_its_removal_has_no_lease(void **state)
 {
     (void)state;
     follow();
-    km_lease_set_members(&lease, ids, voters, 2, T0 + 10 * MS);
-    km_lease_set_term(&lease, 6, true, T0 + 20 * MS);
-    km_lease_on_member_applied(&lease, 1, 50);
-    assert_wait_ends(T0 + 30 * MS, T0 + 10 * MS + LENGTH + MARGIN);
+    km_lease_on_grant(&lease, 5, 10, T0, 10, T0 + 1);
+    km_lease_set_members(&lease, ids, voters, 1, T0 + 2);
+    km_lease_on_grant(&lease, 5, 10, T0 + 2, 10, T0 + 3);
+    assert_false(km_lease_is_valid(&lease, T0 + 3));
+}
 
-    km_lease_on_missed_entries(&lease, T0 + 15 * MS);
-    assert_wait_ends(T0 + 30 * MS, T0 + 15 * MS + LENGTH + MARGIN);
+/* Returns true if member 2, which has applied `applied`, gets a grant `ms` after T0. */
+static bool is_granted(uint64_t applied, uint64_t commit, uint64_t ms)
+{
+    ack(2, T0 + ms * MS, T0 + ms * MS);
+    km_lease_on_member_applied(&lease, 2, applied);
+    return km_lease_grant(&lease, 2, commit, T0 + ms * MS) != 0;
+}
+
+static void a_member_that_applies_entries_late_gets_no_grants(void **state)
+{
+    (void)state;
+    lead();
+    assert_true(is_granted(10, 20, 0));
+    assert_true(is_granted(10, 30, 2000));
+    assert_false(is_granted(10, 40, 2001));
+
+    /* Making progress is not enough. It must reach the commit index in time. */
+    assert_false(is_granted(20, 50, 6000));
+    assert_false(is_granted(50, 60, 12000));
+    assert_true(is_granted(60, 70, 12500));
 }
 
 static void a_restarted_member_gets_no_grant_for_an_old_timestamp(void **state)
@@ -301,9 +323,9 @@ static void a_restarted_member_gets_no_grant_for_an_old_timestamp(void **state)
     lead();
     ack(2, now, now);
     ack(3, now, now);
-    assert_true(km_lease_grant(&lease, 2, now));
+    assert_true(km_lease_grant(&lease, 2, 0, now));
     km_lease_on_member_restart(&lease, 2);
-    assert_int_equal(km_lease_grant(&lease, 2, now + 1), 0);
+    assert_int_equal(km_lease_grant(&lease, 2, 0, now + 1), 0);
     assert_wait_ends(now + 1, now + LENGTH + MARGIN);
 }
 
@@ -327,7 +349,8 @@ int main(void)
         cmocka_unit_test(a_revocation_waits_until_a_member_applies_it_or_loses_its_lease),
         cmocka_unit_test(a_revocation_waits_for_removed_members_too),
         cmocka_unit_test(a_new_leader_waits_only_for_members_that_lag),
-        cmocka_unit_test(a_new_leader_waits_for_members_that_left_or_may_have_left),
+        cmocka_unit_test(a_server_that_sees_its_removal_has_no_lease),
+        cmocka_unit_test(a_member_that_applies_entries_late_gets_no_grants),
         cmocka_unit_test(a_restarted_member_gets_no_grant_for_an_old_timestamp),
     };
 

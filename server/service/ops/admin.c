@@ -111,6 +111,7 @@ static Kmw__ClusterSettings *settings_of(struct km_call *call)
     kmw__cluster_settings__init(out);
     out->election_ms = settings->election_ms;
     out->lease_ms = settings->lease_ms;
+    out->longest_lease_ms = settings->longest_lease_ms;
     out->leader_zone = settings->leader_zone;
     return settings->election_ms != 0 ? out : NULL;
 }
