@@ -186,6 +186,7 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
 
 /* A file whose first certificate is renewed. The rest of it may be a chain and a private key. */
 struct cert_file {
+    struct km_file_edit edit;
     uint8_t *data;
     size_t len;
     size_t begin; /* the offset of PEM_BEGIN */
@@ -196,7 +197,8 @@ struct cert_file {
 /* The caller frees the content of `ret`, also after a failure. */
 static enum km_err read_cert_file(const char *path, struct cert_file *ret, struct km_error *error)
 {
-    enum km_err err = km_file_read(path, PEM_FILE_MAX, &ret->data, &ret->len, error);
+    enum km_err err =
+        km_file_edit_begin(&ret->edit, path, PEM_FILE_MAX, &ret->data, &ret->len, error);
     if (err)
         return err;
 
@@ -234,7 +236,7 @@ static enum km_err replace_cert(const char *path, const struct cert_file *old, X
         PEM_write_bio_X509(pem, cert) == 1 &&
         BIO_write(pem, old->data + rest, (int)(old->len - rest)) == (int)(old->len - rest)) {
         long len = BIO_get_mem_data(pem, &text);
-        err = km_file_rewrite(path, text, (size_t)len, error);
+        err = km_file_edit_commit(&old->edit, text, (size_t)len, error);
     } else {
         err = km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
     }
@@ -274,6 +276,7 @@ static enum km_err renew(const char *path, unsigned days, const struct km_issuer
     X509_free(old.cert);
     km_wipe(old.data, old.len);
     free(old.data);
+    km_file_edit_end(&old.edit);
     return err;
 }
 

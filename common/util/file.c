@@ -20,6 +20,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#define READ_FLAGS (O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK)
 #define PRIVATE_MODE 0600
 #define ACL_ATTRIBUTE "system.posix_acl_access"
 #define ACL_MAX 4096 /* bytes */
@@ -87,16 +88,16 @@ bool km_file_write_all(int fd, const void *data, size_t len)
     return true;
 }
 
-static bool copy_permissions(int fd, const char *from)
+static bool copy_permissions(int fd, int from)
 {
     uint8_t acl[ACL_MAX];
     struct stat st;
 
-    if (stat(from, &st) != 0 || fchown(fd, st.st_uid, st.st_gid) != 0)
+    if (fstat(from, &st) != 0 || fchown(fd, st.st_uid, st.st_gid) != 0)
         return false;
 
     /* The new file may have inherited an ACL from its directory. */
-    ssize_t len = getxattr(from, ACL_ATTRIBUTE, acl, sizeof(acl));
+    ssize_t len = fgetxattr(from, ACL_ATTRIBUTE, acl, sizeof(acl));
     if (len < 0 && errno != ENODATA && errno != ENOTSUP)
         return false;
     if (len < 0)
@@ -133,19 +134,21 @@ static bool publish(int fd, const char *temporary, const char *path, enum km_fil
     return errno == EINVAL && link(temporary, path) == 0 && unlink(temporary) == 0;
 }
 
-static enum km_err write_file(const char *path, mode_t mode, bool keeps_permissions,
+/* `original` is the file whose permissions the new one gets, or NULL. */
+static enum km_err write_file(const char *path, mode_t mode, const struct km_file_edit *original,
                               const void *data, size_t len, enum km_file_policy policy,
                               struct km_error *error)
 {
+    const char *name = original ? original->path : path;
     char temporary[PATH_MAX] = "";
     enum km_err err;
 
     int fd = open_temporary(path, policy, temporary);
 
     if (fd < 0)
-        return fail("create", path, error);
+        return fail("create", name, error);
 
-    bool is_permitted = !keeps_permissions || copy_permissions(fd, path);
+    bool is_permitted = !original || copy_permissions(fd, original->fd);
     if (is_permitted && fill(fd, mode, data, len) && publish(fd, temporary, path, policy)) {
         /* Drop the cached pages, so that a caller that reads the file back reads the medium. */
         posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
@@ -157,7 +160,7 @@ static enum km_err write_file(const char *path, mode_t mode, bool keeps_permissi
         km_error_set(error, "%s exists already and was left as it is; choose another name", path);
         err = KM_ERR_EXISTS;
     } else {
-        err = fail(is_permitted ? "write" : "keep the owner and permissions of", path, error);
+        err = fail(is_permitted ? "write" : "keep the owner and permissions of", name, error);
     }
 
     close(fd);
@@ -169,17 +172,7 @@ static enum km_err write_file(const char *path, mode_t mode, bool keeps_permissi
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
                           enum km_file_policy policy, struct km_error *error)
 {
-    return write_file(path, mode, false /* keeps_permissions */, data, len, policy, error);
-}
-
-enum km_err km_file_rewrite(const char *path, const void *data, size_t len, struct km_error *error)
-{
-    char target[PATH_MAX];
-
-    if (!realpath(path, target))
-        return fail("write", path, error);
-    return write_file(target, PRIVATE_MODE, true /* keeps_permissions */, data, len,
-                      KM_FILE_REPLACE, error);
+    return write_file(path, mode, NULL /* original */, data, len, policy, error);
 }
 
 static bool read_exactly(int fd, uint8_t *data, size_t len)
@@ -200,20 +193,20 @@ static bool read_exactly(int fd, uint8_t *data, size_t len)
     return true;
 }
 
-enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len,
-                         struct km_error *error)
+static enum km_err fail_to_open(const char *path, struct km_error *error)
+{
+    enum km_err err = errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO;
+
+    fail("read", path, error);
+    return err;
+}
+
+static enum km_err read_open_file(int fd, const char *path, size_t len_max, uint8_t **ret,
+                                  size_t *ret_len, struct km_error *error)
 {
     uint8_t *data = NULL;
     enum km_err err = KM_OK;
     struct stat st;
-
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
-
-    if (fd < 0) {
-        err = errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO;
-        fail("read", path, error);
-        return err;
-    }
 
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
         km_error_set(error, "cannot read %s: not a regular file", path);
@@ -240,8 +233,58 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
 
 out:
     free(data);
+    return err;
+}
+
+enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len,
+                         struct km_error *error)
+{
+    int fd = open(path, READ_FLAGS);
+
+    if (fd < 0)
+        return fail_to_open(path, error);
+
+    enum km_err err = read_open_file(fd, path, len_max, ret, ret_len, error);
     close(fd);
     return err;
+}
+
+enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
+                               uint8_t **ret, size_t *ret_len, struct km_error *error)
+{
+    char target[PATH_MAX];
+
+    *edit = (struct km_file_edit){.path = path, .dir_fd = -1, .fd = -1};
+    if (!realpath(path, target))
+        return fail_to_open(path, error);
+
+    snprintf(edit->name, sizeof(edit->name), "%s", strrchr(target, '/') + 1);
+    strrchr(target, '/')[1] = '\0';
+
+    edit->dir_fd = open(target, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    if (edit->dir_fd >= 0)
+        edit->fd = openat(edit->dir_fd, edit->name, READ_FLAGS | O_NOFOLLOW);
+    if (edit->fd < 0)
+        return fail_to_open(path, error);
+
+    return read_open_file(edit->fd, path, len_max, ret, ret_len, error);
+}
+
+enum km_err km_file_edit_commit(const struct km_file_edit *edit, const void *data, size_t len,
+                                struct km_error *error)
+{
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
+    return write_file(path, PRIVATE_MODE, edit, data, len, KM_FILE_REPLACE, error);
+}
+
+void km_file_edit_end(struct km_file_edit *edit)
+{
+    if (edit->fd >= 0)
+        close(edit->fd);
+    if (edit->dir_fd >= 0)
+        close(edit->dir_fd);
 }
 
 bool km_file_exists(const char *path)

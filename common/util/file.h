@@ -9,6 +9,7 @@
 #include "common/util/error.h"
 
 #include <limits.h>
+#include <limits.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -24,10 +25,27 @@ enum km_file_policy {
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
                           enum km_file_policy policy, struct km_error *error) KM_CHECKED;
 
-/* Replaces the content of the file that `path` leads to, as km_file_write does. Its owner, group,
- * mode and ACL are kept, or else the call fails. Errors: KM_ERR_IO. */
-enum km_err km_file_rewrite(const char *path, const void *data, size_t len,
-                            struct km_error *error) KM_CHECKED;
+/* A file that is read and then replaced. It is held open with its directory, so that a user who
+ * changes symbolic links in between cannot redirect the new content or choose its owner. */
+struct km_file_edit {
+    const char *path;
+    char name[NAME_MAX + 1];
+    int dir_fd;
+    int fd;
+};
+
+/* Opens the file that `path` leads to and reads it, with the results and errors of km_file_read.
+ * `path` is borrowed. Call km_file_edit_end afterwards, also after a failure. */
+enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
+                               uint8_t **ret, size_t *ret_len, struct km_error *error) KM_CHECKED;
+
+/* Replaces the file's content, as km_file_write does. Its owner, group, mode and ACL are kept, or
+ * else the call fails. Errors: KM_ERR_IO. */
+enum km_err km_file_edit_commit(const struct km_file_edit *edit, const void *data, size_t len,
+                                struct km_error *error) KM_CHECKED;
+
+/* Closes the file and its directory. */
+void km_file_edit_end(struct km_file_edit *edit);
 
 /* Repeats write(2) until all `len` bytes are written; does not sync. Returns false with errno set.
  */

@@ -16,7 +16,8 @@ unit_programs = tests/unit/test_access tests/unit/test_admission tests/unit/test
 	tests/unit/test_client_network \
 	tests/unit/test_codec tests/unit/test_conf tests/unit/test_decode tests/unit/test_dialer \
 	tests/unit/test_disk tests/unit/test_disk_crash tests/unit/test_disk_damage \
-	tests/unit/test_executor tests/unit/test_handle tests/unit/test_hsm_ceremony \
+	tests/unit/test_executor tests/unit/test_file \
+	tests/unit/test_handle tests/unit/test_hsm_ceremony \
 	tests/unit/test_hsm_faults tests/unit/test_hsm_presets tests/unit/test_identity \
 	tests/unit/test_key_cache tests/unit/test_lease tests/unit/test_listener \
 	tests/unit/test_log tests/unit/test_login \
@@ -135,6 +136,8 @@ tests_unit_test_disk_damage_SOURCES = tests/unit/test_disk_damage.c $(disk_fixtu
 tests_unit_test_disk_damage_LDADD = $(unit_libs)
 
 tests_unit_test_executor_LDADD = $(net_libs)
+
+tests_unit_test_file_LDADD = $(unit_libs)
 
 tests_unit_test_handle_SOURCES = tests/unit/test_handle.c tests/unit/fake_client.c \
 	tests/unit/fake_client.h
