@@ -13,7 +13,7 @@
 
 #include <openssl/sha.h>
 
-#define KM_BACKUP_VERSION 2
+#define KM_BACKUP_VERSION 3
 
 /* The encrypted part. All fields are borrowed. */
 struct km_backup_payload {
