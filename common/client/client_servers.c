@@ -183,6 +183,8 @@ static void apply_file(struct km_client *client, const struct km_client_conf *fi
     struct km_membership *known = &client->membership;
     const struct km_client_server *servers = file->servers;
 
+    /* The file takes precedence over a list, which may be hostile and may have filled the array. */
+    known->listed = 0;
     known->in_file = 0;
     for (size_t i = 0; i < file->n_servers; i++)
         known->in_file |= set_of(find_server(&client->conf, servers[i].name, servers[i].address));
