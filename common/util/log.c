@@ -160,7 +160,8 @@ static void write_whole(int fd, const char *line, size_t len)
     }
 }
 
-/* Neither an inherited descriptor nor one that dup2 has redirected is close-on-exec. */
+/* If descriptor 2 is close-on-exec, it was closed and reused: neither an inherited descriptor nor
+ * one that dup2 has redirected has that flag. */
 static bool is_stderr_a_log(void)
 {
     struct stat st;

@@ -669,7 +669,7 @@ static void warn_of_access(struct km_tls *tls, const char *path)
 {
     if (km_file_stamp(path) == 0 && errno == EACCES &&
         !atomic_exchange(&tls->has_warned_of_access, true))
-        km_log(KM_LOG_WARN, "cannot check %s for renewal: %s; let user %u enter its directories",
+        km_log(KM_LOG_WARN, "cannot check %s for renewal: %s; give user %u access to the directory",
                path, strerror(EACCES), (unsigned)geteuid());
 }
 

@@ -165,7 +165,8 @@ static enum km_err load_conf(const char *path, struct km_error *error)
     conf.path = strdup(path);
     conf.stamp = stamp;
 
-    /* The first configuration's log receives its errors. A later one must be accepted first. */
+    /* Open the log early the first time, so that it gets any error below. A configuration that
+     * replaces another changes the log only once it has been accepted. */
     if (!km_remote_client())
         err = open_log(path, log, log_level, error);
     if (!err)

@@ -41,11 +41,10 @@
  * Proof. Let X be the leader that completes the revocation at index i, and consider a server that
  * has not applied i. If its lease comes from an earlier term, it started before X's election, by
  * the lemma. If it comes from X, X recorded the grant, and issued it before committing i. A lease
- * from a later term needs i to be applied. The same holds for a server that has left
- * the configuration. X knows of it, because a server is recorded in the store before it is removed,
- * and counts until a leader has recorded that its lease has expired (replica_settings.c).
- * The server's L comes from a
- * committed entry before i, which X has applied too, so by rule 5 X waits at least that long.
+ * from a later term needs i to be applied. X waits for former members as well as present
+ * ones: a server is recorded in the store before it is removed, and counts until a leader has
+ * recorded that its lease has expired (replica_settings.c). The server's L comes from a committed
+ * entry before i, which X has applied too, so by rule 5 X waits at least that long.
  *
  * Theorem B: until 0.75 E after its confirmed time, no later term has a leader. For this purpose,
  * only echoes from members with the leader's own settings count. The leader then has every
