@@ -388,8 +388,6 @@ CK_RV km_session_check_writable(const struct km_session *session, bool is_on_tok
 
 void km_handles_after_fork(void)
 {
-    sessions.n_spare = 0;
-
     for (struct km_session *session = sessions.by_handle; session; session = session->hh.next) {
         session->lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
         session->refs = 0;
