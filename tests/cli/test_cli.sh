@@ -251,7 +251,7 @@ the_sample_configuration_parses() {
 }
 
 an_unreachable_cluster_exits_with_3() {
-    local advice="check that the servers are running"
+    local advice="check the addresses under"
     write_conf 'timeout_ms = 500' "${servers[@]}"
     expect 3 "$advice" cluster status --config "$conf"
     expect 3 "$advice" token list --config "$conf"

@@ -14,6 +14,7 @@
 #include <openssl/evp.h>
 #include <openssl/rsa.h>
 #include <openssl/x509.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -462,6 +463,8 @@ static void assert_logs(CK_ATTRIBUTE *template, CK_ULONG n, CK_RV rv, const char
     int saved = dup(STDERR_FILENO);
     char line[512] = "";
 
+    /* The module writes to a redirected standard error only if it looks like a log. */
+    assert_int_equal(fcntl(fileno(log), F_SETFL, O_APPEND), 0);
     assert_int_equal(dup2(fileno(log), STDERR_FILENO), STDERR_FILENO);
     CK_RV got = F->C_CreateObject(s, template, n, &(CK_OBJECT_HANDLE){0});
     assert_int_equal(dup2(saved, STDERR_FILENO), STDERR_FILENO);
