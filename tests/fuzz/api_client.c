@@ -27,13 +27,15 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
 
 void km_client_conf_fini(struct km_client_conf *conf)
 {
-    (void)conf;
+    free(conf->path);
+    conf->path = NULL;
 }
 
 enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previous,
                           struct km_client **ret, struct km_error *error)
 {
-    (void)conf, (void)error;
+    (void)error;
+    km_client_conf_fini(conf);
     if (identity.name[0] == '\0')
         assert(km_identity_parse("spiffe://loop/client/app", &identity) == KM_OK);
     (void)previous;

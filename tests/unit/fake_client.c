@@ -325,13 +325,14 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
 
 void km_client_conf_fini(struct km_client_conf *conf)
 {
-    (void)conf;
+    free(conf->path);
+    conf->path = NULL;
 }
 
 enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previous,
                           struct km_client **ret, struct km_error *error)
 {
-    (void)conf;
+    km_client_conf_fini(conf);
     (void)error->reason;
     (void)previous;
     *ret = &client;

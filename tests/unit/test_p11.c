@@ -773,7 +773,7 @@ static void unsupported_keys_are_refused_with_a_reason(void **state)
     (void)state;
 
     refuse(CKM_EC_EDWARDS_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, ED25519_OID)),
-           TMPL(A_BOOL(CKA_TOKEN, 1)), "CKR_KEY_NOT_WRAPPABLE");
+           TMPL(A_BOOL(CKA_TOKEN, 1)), "cannot wrap keys of this type");
     refuse(CKM_AES_KEY_GEN, NULL,
            TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1),
                 A_BOOL(CKA_TOKEN, 1)),
