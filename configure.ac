@@ -36,6 +36,8 @@ PKG_CHECK_MODULES([SECCOMP], [libseccomp >= 2.5])
 PKG_CHECK_MODULES([SMARTCOLS], [smartcols])
 PKG_CHECK_MODULES([GFSHARE], [libgfshare])
 PKG_CHECK_MODULES([JANSSON], [jansson >= 2.14])
+PKG_CHECK_MODULES([YAML], [yaml-0.1 >= 0.2.5])
+PKG_CHECK_MODULES([ZSTD], [libzstd >= 1.5])
 AC_CHECK_HEADER([uthash.h], [], [AC_MSG_ERROR([uthash.h not found: install uthash-dev])])
 
 dnl Needed only by the unit tests.

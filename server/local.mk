@@ -31,7 +31,7 @@ CLEANFILES += $(server_generated)
 EXTRA_DIST += $(server_protos)
 
 noinst_LTLIBRARIES += server/libkmserver.la
-server_libkmserver_la_LIBADD = $(SECCOMP_LIBS)
+server_libkmserver_la_LIBADD = $(SECCOMP_LIBS) $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS)
 nodist_server_libkmserver_la_SOURCES = $(server_generated)
 
 # The simulator compiles these a second time.
@@ -252,8 +252,10 @@ server_libkmserver_la_SOURCES = \
 	server/policy/access.c \
 	server/policy/access.h \
 	server/policy/actions.def \
+	server/policy/document.h \
 	server/policy/lineage.c \
 	server/policy/lineage.h \
+	server/policy/permissions.def \
 	server/policy/placement.c \
 	server/policy/placement.h \
 	server/policy/policy.c \

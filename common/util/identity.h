@@ -13,6 +13,7 @@
 
 #define KM_NAME_MAX 64      /* bytes of a cluster, role or member name, excluding the NUL */
 #define KM_IDENTITY_MAX 224 /* bytes of a URI, including the NUL */
+#define KM_ADDRESS_LEN 16   /* bytes of an IPv6 address; IPv4 addresses are mapped (RFC 4291) */
 #define KM_TLS_KEY_LEN 32   /* bytes of the fingerprint of a certificate's key */
 
 /* The roles of callers: the enum's suffix and the word in the URI. */
