@@ -3,8 +3,8 @@
 # Shell functions that create and control a cluster on loopback, for the quickstart, the tests and
 # the benchmarks. Set $bin to the directory of keymoot and keymootd before sourcing this file.
 #
-# A cluster is one directory. It holds pki/, client.conf, operator.conf, and for each server a
-# subdirectory with server.conf, data/, log and pid.
+# A cluster is one directory. It holds pki/, client.conf, operator.conf, officer.conf, auditor.conf,
+# and for each server a subdirectory with server.conf, data/, log and pid.
 
 cluster_die() {
     echo "cluster: $*" >&2
@@ -141,7 +141,7 @@ cluster_client_conf() {
 
 # cluster_make DIR N BASEPORT: creates certificates, configuration and data directories.
 cluster_make() {
-    local dir=$1 n=$2 port=$3 i name
+    local dir=$1 n=$2 port=$3 i name identity
     mkdir -p "$dir"
     "$bin/keymoot" pki init --dir "$dir/pki" --cluster quickstart >/dev/null || return 1
     "$bin/keymoot" pki master-key --out "$dir/pki/master.key" >/dev/null || return 1
@@ -152,11 +152,14 @@ cluster_make() {
         cluster_server_conf "$dir" "$n" "$i" "$port"
         "$bin/keymoot" cluster init --config "$dir/$name/server.conf" >/dev/null || return 1
     done
-    "$bin/keymoot" pki issue --dir "$dir/pki" --role client --name app >/dev/null || return 1
-    "$bin/keymoot" pki issue --dir "$dir/pki" --role client --name other >/dev/null || return 1
-    "$bin/keymoot" pki issue --dir "$dir/pki" --role operator --name ops >/dev/null || return 1
+    for identity in client/app client/other operator/ops officer/officer auditor/auditor; do
+        "$bin/keymoot" pki issue --dir "$dir/pki" --role "${identity%/*}" --name "${identity#*/}" \
+            >/dev/null || return 1
+    done
     cluster_client_conf "$dir" "$n" "$port" app "$dir/client.conf"
     cluster_client_conf "$dir" "$n" "$port" ops "$dir/operator.conf"
+    cluster_client_conf "$dir" "$n" "$port" officer "$dir/officer.conf"
+    cluster_client_conf "$dir" "$n" "$port" auditor "$dir/auditor.conf"
     echo "$n" >"$dir/size"
 }
 
@@ -195,6 +198,11 @@ cluster_is_up() { cluster_pid "$1" "$2" >/dev/null; }
 cluster_names() {
     local i
     for i in $(seq 1 "$(cat "$1/size")"); do cluster_name "$i"; done
+}
+
+# cluster_apply_policy DIR FILE: applies a policy as the officer.
+cluster_apply_policy() {
+    "$bin/keymoot" policy apply --config "$1/officer.conf" --timeout 120 --yes "$2" >/dev/null
 }
 
 cluster_status() { "$bin/keymoot" cluster status --config "$1/operator.conf" --json 2>/dev/null; }

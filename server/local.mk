@@ -371,6 +371,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_members.c \
 	server/store/store_members.h \
 	server/store/store_object.c \
+	server/store/store_policy.c \
+	server/store/store_policy.h \
 	server/store/store_quota.c \
 	server/store/store_restore.c \
 	server/store/store_settings.c \
@@ -378,11 +380,14 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_snapshot.c \
 	server/store/store_state.c \
 	server/store/store_state.h \
+	server/store/store_table.c \
+	server/store/store_table.h \
 	server/store/store_token.c \
 	server/store/store_tombstone.c \
 	server/store/store_tree.c \
 	server/store/store_tree.h \
 	server/store/store_walk.c \
+	server/store/tables.def \
 	server/util/arena.c \
 	server/util/arena.h \
 	server/util/bytes.h \

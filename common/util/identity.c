@@ -5,8 +5,10 @@
  * read different identities from one certificate. No state; any thread.
  */
 #include "common/util/identity.h"
+#include "common/util/hex.h"
 #include "common/util/sanitize.h"
 
+#include <arpa/inet.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
 #include <stdbool.h>
@@ -72,6 +74,7 @@ enum km_err km_identity_parse(const char *uri, struct km_identity *ret)
         return KM_ERR_IDENTITY;
 
     strcpy(id.uri, uri);
+    strcpy(id.who, uri + strlen(SCHEME) + strlen(id.cluster) + 1);
     *ret = id;
     return KM_OK;
 }
@@ -85,6 +88,15 @@ static bool seconds_of(const ASN1_TIME *time, long long *ret)
 
     *ret = (long long)timegm(&tm);
     return true;
+}
+
+/* A serial number that is longer than the standard allows is truncated. */
+static void format_serial(const X509 *cert, char ret[KM_SERIAL_MAX])
+{
+    const ASN1_INTEGER *serial = X509_get0_serialNumber(cert);
+
+    km_hex_encode(ASN1_STRING_get0_data(serial), (size_t)ASN1_STRING_length(serial), ret,
+                  KM_SERIAL_MAX);
 }
 
 enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
@@ -125,6 +137,7 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
     if (X509_pubkey_digest(cert, EVP_sha256(), id.tls_key, NULL) != 1)
         goto out;
 
+    format_serial(cert, id.serial);
     *ret = id;
     err = KM_OK;
 
@@ -132,4 +145,15 @@ out:
     GENERAL_NAMES_free(names);
     ERR_pop_to_mark();
     return err;
+}
+
+void km_address_format(const uint8_t address[KM_ADDRESS_LEN], char ret[KM_ADDRESS_TEXT_MAX])
+{
+    struct in6_addr v6;
+
+    memcpy(&v6, address, sizeof(v6));
+    if (IN6_IS_ADDR_V4MAPPED(&v6))
+        inet_ntop(AF_INET, address + 12, ret, KM_ADDRESS_TEXT_MAX);
+    else
+        inet_ntop(AF_INET6, &v6, ret, KM_ADDRESS_TEXT_MAX);
 }

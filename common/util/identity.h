@@ -14,7 +14,12 @@
 #define KM_NAME_MAX 64      /* bytes of a cluster, role or member name, excluding the NUL */
 #define KM_IDENTITY_MAX 224 /* bytes of a URI, including the NUL */
 #define KM_ADDRESS_LEN 16   /* bytes of an IPv6 address; IPv4 addresses are mapped (RFC 4291) */
-#define KM_TLS_KEY_LEN 32   /* bytes of the fingerprint of a certificate's key */
+#define KM_WHO_MAX 80       /* bytes of ROLE/NAME, including the NUL */
+#define KM_SERIAL_MAX                                                           \
+    41 /* bytes of a serial number in hex, including the NUL (RFC 5280 4.1.2.2) \
+        */
+#define KM_ADDRESS_TEXT_MAX 46 /* bytes of a formatted address, including the NUL */
+#define KM_TLS_KEY_LEN 32      /* bytes of the fingerprint of a certificate's key */
 
 /* The roles of callers: the enum's suffix and the word in the URI. */
 #define KM_ROLES(X)     \
@@ -32,6 +37,9 @@ struct km_identity {
     enum km_role role;
     char name[KM_NAME_MAX + 1];
     char uri[KM_IDENTITY_MAX];       /* the complete URI */
+    char who[KM_WHO_MAX];            /* the URI's path, such as "client/app" */
+    char serial[KM_SERIAL_MAX];      /* the certificate's serial number in hex, or empty */
+    uint8_t address[KM_ADDRESS_LEN]; /* the connection's source; zeros except on a server */
     long long not_before;            /* seconds since 1970; 0 if not from a certificate */
     long long not_after;             /* likewise */
     uint8_t tls_key[KM_TLS_KEY_LEN]; /* SHA-256 of the subjectPublicKey, or zeros */
@@ -49,5 +57,8 @@ const char *km_role_text(enum km_role role);
 
 /* Parses a role's word. Errors: KM_ERR_IDENTITY. */
 enum km_err km_role_parse(const char *text, enum km_role *ret) KM_CHECKED;
+
+/* Formats an address such as km_identity.address. A mapped IPv4 address gets the dotted form. */
+void km_address_format(const uint8_t address[KM_ADDRESS_LEN], char ret[KM_ADDRESS_TEXT_MAX]);
 
 #endif

@@ -71,6 +71,7 @@ struct km_client_listener {
 struct connection {
     struct km_admission_entry entry;
     struct km_client_listener *owner;
+    struct in6_addr host;
     char address[KM_REMOTE_ADDRESS_MAX];
     atomic_int refs; /* the pipe's until on_end, and the request in progress */
 
@@ -396,6 +397,7 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     if (is_done) {
         conn->is_authenticated = true;
         conn->identity = *km_channel_peer(conn->channel);
+        memcpy(conn->identity.address, &conn->host, KM_ADDRESS_LEN);
         if (!admit(conn)) {
             count_refusal(conn, connections_full);
             km_admission_mark_idle(&listener->admission, &conn->entry);
@@ -554,6 +556,7 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     conn->entry.opened_ms = km_now_ms();
     conn->entry.deadline_ms = conn->entry.opened_ms + listener->conf.handshake_ms;
     conn->entry.source = km_remote_source_of(from);
+    conn->host = km_remote_host_of(from);
     km_remote_address_format(from, conn->address);
 
     bool is_admitted = km_admission_add(&listener->admission, &conn->entry, &victim);

@@ -8,22 +8,34 @@
 #include <stdio.h>
 #include <string.h>
 
-struct km_remote_source km_remote_source_of(const struct sockaddr *address)
+struct in6_addr km_remote_host_of(const struct sockaddr *address)
 {
     const struct sockaddr_in *v4 = (const void *)address;
     const struct sockaddr_in6 *v6 = (const void *)address;
+    struct in6_addr host = IN6ADDR_ANY_INIT;
+
+    if (address->sa_family == AF_INET6) {
+        host = v6->sin6_addr;
+    } else if (address->sa_family == AF_INET) {
+        memset(host.s6_addr + 10, 0xff, 2);
+        memcpy(host.s6_addr + 12, &v4->sin_addr, 4);
+    }
+
+    return host;
+}
+
+struct km_remote_source km_remote_source_of(const struct sockaddr *address)
+{
+    struct in6_addr host = km_remote_host_of(address);
     struct km_remote_source source = {{0}};
 
-    if (address->sa_family == AF_INET) {
+    /* All mapped IPv4 addresses have the same /64 prefix. */
+    if (IN6_IS_ADDR_V4MAPPED(&host)) {
         source.bytes[0] = 4;
-        memcpy(source.bytes + 1, &v4->sin_addr, 4);
-    } else if (address->sa_family == AF_INET6 && IN6_IS_ADDR_V4MAPPED(&v6->sin6_addr)) {
-        /* An IPv4 client of a listener on [::]. All of these have the same /64 prefix. */
-        source.bytes[0] = 4;
-        memcpy(source.bytes + 1, v6->sin6_addr.s6_addr + 12, 4);
+        memcpy(source.bytes + 1, host.s6_addr + 12, 4);
     } else if (address->sa_family == AF_INET6) {
         source.bytes[0] = 6;
-        memcpy(source.bytes + 1, &v6->sin6_addr, 8);
+        memcpy(source.bytes + 1, host.s6_addr, 8);
     }
 
     return source;

@@ -5,6 +5,7 @@
 #ifndef KM_NET_REMOTE_ADDRESS_H
 #define KM_NET_REMOTE_ADDRESS_H
 
+#include <netinet/in.h>
 #include <stdint.h>
 #include <sys/socket.h>
 
@@ -17,6 +18,9 @@ struct km_remote_source {
 
 /* Returns the source of `address`. All addresses of other families have the same source. */
 struct km_remote_source km_remote_source_of(const struct sockaddr *address);
+
+/* Returns the host of `address` as an IPv6 address, mapping IPv4. Other families give zeros. */
+struct in6_addr km_remote_host_of(const struct sockaddr *address);
 
 /* Writes "host:port", "[host]:port" or "unknown address". */
 void km_remote_address_format(const struct sockaddr *address, char ret[KM_REMOTE_ADDRESS_MAX]);

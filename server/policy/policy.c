@@ -14,15 +14,19 @@
 #define CLIENT (1u << KM_ROLE_CLIENT)
 #define OPERATOR (1u << KM_ROLE_OPERATOR)
 #define OFFICER (1u << KM_ROLE_OFFICER)
+#define AUDITOR (1u << KM_ROLE_AUDITOR)
+#define ADMINS (OPERATOR | OFFICER | AUDITOR)
 #define SERVER (1u << KM_ROLE_SERVER)
 #define SELF (1u << 31)
 
 static const struct {
     const char *name;
     unsigned roles;
+    enum km_permission permission;
     CK_FLAGS function;
 } actions[] = {
-#define KM_ACTION(id, name, roles, function) {name, roles, function},
+#define KM_ACTION(id, name, roles, permission, function) \
+    {name, roles, KM_PERMISSION_##permission, function},
 #include "server/policy/actions.def"
 #undef KM_ACTION
 };
@@ -51,6 +55,11 @@ static const struct key_usage {
 const char *km_action_name(enum km_action action)
 {
     return actions[action].name;
+}
+
+enum km_permission km_action_permission(enum km_action action)
+{
+    return actions[action].permission;
 }
 
 CK_FLAGS km_action_function(enum km_action action)

@@ -10,6 +10,7 @@
 #include "common/util/identity.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/policy/access.h"
+#include "server/policy/document.h"
 #include "server/policy/separation_mode.h"
 #include "server/store/store.h"
 
@@ -73,6 +74,9 @@ struct km_decision km_policy_decide(const struct km_policy *policy,
 
 /* Returns the action's name in the audit log, such as "use.sign" (static). */
 const char *km_action_name(enum km_action action);
+
+/* Returns the permission that the action needs, or KM_PERMISSION_NONE. */
+enum km_permission km_action_permission(enum km_action action);
 
 /* Returns the CKF_ flag that a mechanism needs for the action, or 0 if it takes no mechanism. */
 CK_FLAGS km_action_function(enum km_action action);

@@ -79,15 +79,21 @@ void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal)
 
 static bool does_revoke(const Kml__Command *command)
 {
-    return command->body_case == KML__COMMAND__BODY_SERVER_NOTICE ||
-           command->body_case == KML__COMMAND__BODY_TOKEN_INIT ||
-           command->body_case == KML__COMMAND__BODY_PIN_CHANGE ||
-           (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE &&
-            !command->object_replace->skips_lease_wait) ||
-           command->body_case == KML__COMMAND__BODY_MASTER_KEY_UPDATE ||
-           command->body_case == KML__COMMAND__BODY_OBJECT_DESTROY ||
-           command->body_case == KML__COMMAND__BODY_KEY_STATE ||
-           command->body_case == KML__COMMAND__BODY_TOKEN_SET;
+    switch (command->body_case) {
+    case KML__COMMAND__BODY_OBJECT_REPLACE:
+        return !command->object_replace->skips_lease_wait;
+    case KML__COMMAND__BODY_KEY_STATE:
+    case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
+    case KML__COMMAND__BODY_OBJECT_DESTROY:
+    case KML__COMMAND__BODY_PIN_CHANGE:
+    case KML__COMMAND__BODY_POLICY_CHANGE:
+    case KML__COMMAND__BODY_SERVER_NOTICE:
+    case KML__COMMAND__BODY_TOKEN_INIT:
+    case KML__COMMAND__BODY_TOKEN_SET:
+        return true;
+    default:
+        return false;
+    }
 }
 
 /* --- at the leader --- */

@@ -245,6 +245,7 @@ static bool may_leave_secrets(const Kml__Command *command)
     case KML__COMMAND__BODY_HISTORY_BEGIN:
     case KML__COMMAND__BODY_MASTER_KEY_REPORT:
     case KML__COMMAND__BODY_PIN_ATTEMPT:
+    case KML__COMMAND__BODY_POLICY_CHANGE:
     case KML__COMMAND__BODY_SERVER_BIND:
     case KML__COMMAND__BODY_TICK:
         return false;

@@ -19,6 +19,8 @@ static void publish(struct km_store *store)
     atomic_store_explicit(&store->next_slot, store->state->next_slot, memory_order_relaxed);
     atomic_store_explicit(&store->feature_level, store->state->feature_level, memory_order_relaxed);
     atomic_store(&store->cluster_version, store->state->cluster_version);
+    for (enum km_table table = 0; table < KM_N_TABLES; table++)
+        atomic_store(&store->table_versions[table], store->state->tables[table].version);
     atomic_store_explicit(&store->index, store->state->index, memory_order_release);
 }
 
@@ -197,6 +199,8 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
     struct km_state *old = store->state;
     store->state = state;
     state->cluster_version = old->cluster_version + 1;
+    for (enum km_table table = 0; table < KM_N_TABLES; table++)
+        state->tables[table].version = old->tables[table].version + 1;
     state->obsolete_index = state->index;
     state->tracks_removed = old->tracks_removed;
     state->removed = old->removed;

@@ -237,6 +237,19 @@ static enum km_err restore_cluster(struct reader *r, const uint8_t *data, size_t
     return err;
 }
 
+static enum km_err restore_table_entry(struct reader *r, const uint8_t *data, size_t len)
+{
+    ProtobufCMessage *message;
+    enum km_err err = unpack(&kml__table_entry__descriptor, data, len, &message);
+
+    if (err)
+        return err;
+
+    err = km_tables_restore(r->state, (const Kml__TableEntry *)message);
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
+    return err;
+}
+
 static enum km_err restore_digest(struct reader *r, const uint8_t *data, size_t len)
 {
     if (len != KM_DIGEST_LEN)
@@ -284,6 +297,8 @@ static enum km_err restore_record(struct reader *r, uint64_t field, const uint8_
         return restore_digest(r, data, len);
     case KM_SNAPSHOT_CLUSTER:
         return restore_cluster(r, data, len);
+    case KM_SNAPSHOT_ENTRIES:
+        return restore_table_entry(r, data, len);
     default:
         return KM_ERR_CORRUPT;
     }
@@ -303,10 +318,11 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
             return KM_ERR_CORRUPT;
 
         uint64_t field = tag >> 3;
-        if (field > KM_SNAPSHOT_CLUSTER)
+        if (field > KM_SNAPSHOT_ENTRIES)
             return KM_ERR_VERSION;
 
-        bool is_list = field >= KM_SNAPSHOT_TOKENS && field <= KM_SNAPSHOT_AUDIT_HEADS;
+        bool is_list = (field >= KM_SNAPSHOT_TOKENS && field <= KM_SNAPSHOT_AUDIT_HEADS) ||
+                       field == KM_SNAPSHOT_ENTRIES;
         if ((last == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < last ||
             (field == last && !is_list))
             return KM_ERR_CORRUPT;

@@ -254,6 +254,11 @@ static void put_audit_heads(struct writer *w)
     }
 }
 
+static void put_table_entry(void *arg, const Kml__TableEntry *entry)
+{
+    put_message(arg, KM_SNAPSHOT_ENTRIES, &entry->base);
+}
+
 void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n)
 {
     for (size_t i = 1; i + 1 < n; i++) {
@@ -293,6 +298,7 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part *
     if (state->cluster_packed.len > 0)
         put_bytes(&after, KM_SNAPSHOT_CLUSTER, state->cluster_packed.data,
                   state->cluster_packed.len);
+    km_tables_encode(state, put_table_entry, &after);
 
     if (!list.parts || before.has_failed || after.has_failed) {
         free(list.parts);

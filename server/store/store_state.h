@@ -12,6 +12,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
+#include "server/store/store_table.h"
 #include "server/store/store_tree.h"
 
 #include <openssl/evp.h>
@@ -134,6 +135,13 @@ struct km_audit_head {
     uint8_t hash[KM_DIGEST_LEN];
 };
 
+/* One of the tables in tables.def. */
+struct km_table_state {
+    struct km_tree_node *entries;
+    size_t n;
+    uint64_t version; /* see km_store_table_version; not replicated */
+};
+
 /* The whole state. km_store_restore replaces it. */
 struct km_state {
     uint64_t index;
@@ -143,6 +151,7 @@ struct km_state {
     Kml__ClusterState *cluster; /* never NULL; changed only by km_cluster_put */
     ProtobufCBinaryData cluster_packed;
     uint64_t cluster_version;
+    struct km_table_state tables[KM_N_TABLES];
     struct km_tree_node *tokens;
     struct km_tree_node *slots;
     size_t n_tokens;
@@ -231,6 +240,38 @@ bool km_text_fits(const char *text, size_t len_max);
 /* Replaces state->cluster with a deep copy of `cluster`, which may point into the old record. Such
  * pointers are invalid afterwards. */
 void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster);
+
+/* --- store_table.c --- */
+
+/* Returns the value of `key`, or NULL. It is borrowed until that entry changes. */
+const void *km_table_get(const struct km_state *state, enum km_table table, const void *key,
+                         size_t key_len);
+
+/* Adds or replaces an entry. Copies `key` and `value`, which may point into the old entry. */
+void km_table_put(struct km_state *state, enum km_table table, const void *key, size_t key_len,
+                  const ProtobufCMessage *value);
+
+/* Removes an entry if it exists. `key` may point into it. */
+void km_table_remove(struct km_state *state, enum km_table table, const void *key, size_t key_len);
+
+/* Calls `visit` for each entry in order. It may replace or remove that entry, but no other. */
+void km_table_each(const struct km_state *state, enum km_table table, km_table_visit_fn *visit,
+                   void *arg);
+
+/* Calls `put` for each entry of each table, in the order of a snapshot. */
+void km_tables_encode(const struct km_state *state,
+                      void (*put)(void *arg, const Kml__TableEntry *entry), void *arg);
+
+/* Adds an entry from a snapshot. Errors: KM_ERR_CORRUPT, KM_ERR_VERSION. */
+enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *entry) KM_CHECKED;
+
+/* Frees all entries without updating the digest. */
+void km_tables_free(struct km_state *state);
+
+/* --- store_policy.c --- */
+
+/* km_store_policy_version for a caller that holds the lock. */
+uint64_t km_state_policy_version(const struct km_state *state);
 
 /* --- store_members.c --- */
 
@@ -520,6 +561,7 @@ struct km_store {
     _Atomic uint64_t next_slot;
     _Atomic uint32_t feature_level;
     _Atomic uint64_t cluster_version;
+    _Atomic uint64_t table_versions[KM_N_TABLES];
     void (*on_removed)(void *arg); /* protected by `lock`, like its argument */
     void *on_removed_arg;
 };

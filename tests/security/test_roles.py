@@ -15,10 +15,12 @@ PERMITTED = {
         backup backup_done master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
         cluster_move cluster_set cluster_transfer cluster_upgrade
-        hsm_retire hsm_reset hsm_survey""",
-    "officer": "token_list server_list client_register key_list key_state token_set",
+        hsm_retire hsm_reset hsm_survey policy_get""",
+    "officer": """token_list server_list client_register key_list key_state token_set
+        cluster_status master_key_status policy_get policy_apply""",
     "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove",
-    "auditor": "",
+    "auditor": """token_list server_list key_list cluster_status master_key_status
+        policy_get""",
     "custodian": "",
 }
 

@@ -1,0 +1,216 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The store's tables. An entry keeps its value both packed, for the digest and for snapshots, and
+ * unpacked, for readers. See store_state.h for the locking rules.
+ */
+#include "server/store/store_state.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+static const struct {
+    uint32_t number;
+    const ProtobufCMessageDescriptor *descriptor;
+} tables[] = {
+#define KM_TABLE(id, number, message) {number, &kml__##message##__descriptor},
+#include "server/store/tables.def"
+#undef KM_TABLE
+};
+
+struct entry {
+    struct km_tree_node node;
+    Kml__TableEntry packed; /* its key and value point into `bytes` */
+    ProtobufCMessage *value;
+    uint8_t bytes[];
+};
+
+static int compare_entries(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    return km_bytes_cmp(KM_TREE_OF(a, struct entry, node)->packed.key,
+                        KM_TREE_OF(b, struct entry, node)->packed.key);
+}
+
+static struct entry *find(const struct km_state *state, enum km_table table, const void *key,
+                          size_t key_len)
+{
+    const struct entry probe = {.packed.key = {key_len, (uint8_t *)(uintptr_t)key}};
+
+    return KM_TREE_OF(km_tree_find(state->tables[table].entries, &probe.node, compare_entries),
+                      struct entry, node);
+}
+
+static struct entry *next(const struct km_state *state, enum km_table table,
+                          const struct entry *entry)
+{
+    struct km_tree_node *root = state->tables[table].entries;
+
+    if (!entry)
+        return KM_TREE_OF(km_tree_first(root), struct entry, node);
+
+    return KM_TREE_OF(km_tree_above(root, &entry->node, false /* is_inclusive */, compare_entries),
+                      struct entry, node);
+}
+
+static ProtobufCMessage *unpack(enum km_table table, ProtobufCBinaryData value)
+{
+    return protobuf_c_message_unpack(tables[table].descriptor, &km_xallocator, value.len,
+                                     value.data);
+}
+
+static struct km_sum entry_sum(struct km_state *state, const struct entry *entry)
+{
+    km_hash_begin(state, 'E');
+    km_hash_u64(state, entry->packed.table);
+    km_hash_bytes(state, entry->packed.key.data, entry->packed.key.len);
+    km_hash_bytes(state, entry->packed.value.data, entry->packed.value.len);
+    return km_hash_end(state);
+}
+
+static void free_entry(void *arg, struct km_tree_node *node)
+{
+    struct entry *entry = KM_TREE_OF(node, struct entry, node);
+
+    (void)arg;
+    protobuf_c_message_free_unpacked(entry->value, &km_xallocator);
+    free(entry);
+}
+
+/* --- for commands --- */
+
+const void *km_table_get(const struct km_state *state, enum km_table table, const void *key,
+                         size_t key_len)
+{
+    const struct entry *entry = find(state, table, key, key_len);
+
+    return entry ? entry->value : NULL;
+}
+
+void km_table_put(struct km_state *state, enum km_table table, const void *key, size_t key_len,
+                  const ProtobufCMessage *value)
+{
+    size_t value_len = protobuf_c_message_get_packed_size(value);
+    struct entry *entry = km_xcalloc(sizeof(*entry) + key_len + value_len);
+
+    assert(value->descriptor == tables[table].descriptor);
+    if (key_len > 0)
+        memcpy(entry->bytes, key, key_len);
+    protobuf_c_message_pack(value, entry->bytes + key_len);
+
+    kml__table_entry__init(&entry->packed);
+    entry->packed.table = tables[table].number;
+    entry->packed.key = (ProtobufCBinaryData){key_len, entry->bytes};
+    entry->packed.value = (ProtobufCBinaryData){value_len, entry->bytes + key_len};
+    entry->value = unpack(table, entry->packed.value);
+
+    km_table_remove(state, table, entry->bytes, key_len);
+    km_tree_insert(&state->tables[table].entries, &entry->node, compare_entries);
+    state->tables[table].n++;
+    state->tables[table].version++;
+
+    struct km_sum sum = entry_sum(state, entry);
+    km_sum_add(&state->sum, &sum);
+}
+
+void km_table_remove(struct km_state *state, enum km_table table, const void *key, size_t key_len)
+{
+    struct entry *entry = find(state, table, key, key_len);
+    if (!entry)
+        return;
+
+    struct km_sum sum = entry_sum(state, entry);
+    km_sum_sub(&state->sum, &sum);
+
+    km_tree_remove(&state->tables[table].entries, &entry->node, compare_entries);
+    state->tables[table].n--;
+    state->tables[table].version++;
+    free_entry(NULL, &entry->node);
+}
+
+void km_table_each(const struct km_state *state, enum km_table table, km_table_visit_fn *visit,
+                   void *arg)
+{
+    const struct entry *entry = next(state, table, NULL);
+
+    while (entry) {
+        const struct entry *following = next(state, table, entry);
+
+        if (!visit(arg, entry->packed.key, entry->value))
+            return;
+        entry = following;
+    }
+}
+
+/* --- snapshots --- */
+
+void km_tables_encode(const struct km_state *state,
+                      void (*put)(void *arg, const Kml__TableEntry *entry), void *arg)
+{
+    for (enum km_table table = 0; table < KM_N_TABLES; table++)
+        for (const struct entry *e = next(state, table, NULL); e; e = next(state, table, e))
+            put(arg, &e->packed);
+}
+
+enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *entry)
+{
+    enum km_table table = 0;
+
+    while (table < KM_N_TABLES && tables[table].number != entry->table)
+        table++;
+    if (table == KM_N_TABLES)
+        return KM_ERR_VERSION;
+    if (find(state, table, entry->key.data, entry->key.len))
+        return KM_ERR_CORRUPT;
+
+    ProtobufCMessage *value = unpack(table, entry->value);
+    if (!value)
+        return KM_ERR_CORRUPT;
+
+    bool is_known = !km_has_unknown_fields(value);
+    if (is_known)
+        km_table_put(state, table, entry->key.data, entry->key.len, value);
+
+    protobuf_c_message_free_unpacked(value, &km_xallocator);
+    return is_known ? KM_OK : KM_ERR_VERSION;
+}
+
+void km_tables_free(struct km_state *state)
+{
+    for (enum km_table table = 0; table < KM_N_TABLES; table++)
+        km_tree_drain(&state->tables[table].entries, free_entry, NULL);
+}
+
+/* --- for readers --- */
+
+void *km_store_table_get(struct km_store *store, enum km_table table, const void *key,
+                         size_t key_len)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    const struct entry *entry = find(store->state, table, key, key_len);
+    void *value = entry ? unpack(table, entry->packed.value) : NULL;
+    pthread_rwlock_unlock(&store->lock);
+    return value;
+}
+
+bool km_store_table_peek(struct km_store *store, enum km_table table, const void *key,
+                         size_t key_len, km_table_visit_fn *visit, void *arg)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    const struct entry *entry = find(store->state, table, key, key_len);
+    bool result = entry && visit(arg, entry->packed.key, entry->value);
+    pthread_rwlock_unlock(&store->lock);
+    return result;
+}
+
+void km_store_table_each(struct km_store *store, enum km_table table, km_table_visit_fn *visit,
+                         void *arg)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    km_table_each(store->state, table, visit, arg);
+    pthread_rwlock_unlock(&store->lock);
+}
+
+uint64_t km_store_table_version(const struct km_store *store, enum km_table table)
+{
+    return atomic_load(&store->table_versions[table]);
+}
