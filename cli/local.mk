@@ -49,6 +49,7 @@ keymoot_SOURCES = \
 	cli/output.c \
 	cli/pki.c \
 	cli/pki.h \
+	cli/pki_csr.c \
 	cli/pki_init.c \
 	cli/pki_issue.c \
 	cli/pki_master_key.c \

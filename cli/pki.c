@@ -92,6 +92,17 @@ static enum km_err read_key(const char *path, EVP_PKEY **ret, struct km_error *e
     return KM_OK;
 }
 
+void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1])
+{
+    const X509_NAME *subject = X509_get_subject_name(cert);
+    char common_name[KM_NAME_MAX + 1];
+
+    ret[0] = '\0';
+    if (X509_NAME_get_text_by_NID(subject, NID_commonName, common_name, sizeof(common_name)) > 0 &&
+        strcmp(common_name, KM_CA_COMMON_NAME) == 0)
+        X509_NAME_get_text_by_NID(subject, NID_organizationName, ret, KM_NAME_MAX + 1);
+}
+
 enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error *error)
 {
     struct pki_paths paths;
@@ -109,11 +120,10 @@ enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error 
         return km_fail(error, KM_ERR_CRYPTO, "%s does not belong to %s", paths.key, paths.cert);
     }
 
-    if (X509_check_ca(ret->cert) != 1 ||
-        X509_NAME_get_text_by_NID(X509_get_subject_name(ret->cert), NID_organizationName,
-                                  ret->cluster, sizeof(ret->cluster)) <= 0)
-        return km_fail(error, KM_ERR_CRYPTO, "%s is not a CA certificate from `keymoot pki init`",
-                       paths.cert);
+    if (X509_check_ca(ret->cert) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "%s is not a CA certificate", paths.cert);
+
+    pki_ca_cluster(ret->cert, ret->cluster);
     return KM_OK;
 }
 

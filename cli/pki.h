@@ -25,9 +25,18 @@ struct pki_paths {
 enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *name,
                            struct km_error *error) KM_CHECKED;
 
-/* Reads DIR/ca.crt and DIR/ca.key into the zeroed `ret` and checks that they match. The caller
- * calls km_issuer_fini, also after a failure. Errors: KM_ERR_ARG, KM_ERR_IO, KM_ERR_CRYPTO. */
+/* Writes the cluster's name if `cert` is a CA from `keymoot pki init`, and else "". */
+void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1]);
+
+/* Reads DIR/ca.crt and DIR/ca.key into the zeroed `ret` and checks that they match. ret->cluster is
+ * as for pki_ca_cluster. The caller calls km_issuer_fini, also after a failure. Errors: KM_ERR_ARG,
+ * KM_ERR_IO, KM_ERR_CRYPTO. */
 enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error *error) KM_CHECKED;
+
+/* Returns the public key of the PEM certificate signing request in `path`, if the request's
+ * signature is valid and the key is strong and usable with TLS 1.3. Free it with EVP_PKEY_free.
+ * Errors: KM_ERR_IO, KM_ERR_CRYPTO. */
+enum km_err pki_csr_read_key(const char *path, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
 
 /* Writes a certificate and its key. An existing pair is replaced only if `is_forced`. The call can
  * be repeated after an interruption. Errors: KM_ERR_EXISTS, KM_ERR_IO, KM_ERR_CRYPTO. */

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot pki issue and renew: create a certificate whose only subject alternative name is the
- * identity's URI, for a new key or for that of an earlier certificate. Main thread.
+ * identity's URI, for a new key, or for that of a signing request or an earlier certificate. Main
+ * thread.
  */
 #include "config.h"
 
@@ -28,19 +29,20 @@ struct issue_options {
     const char *dir;
     const char *role;
     const char *name;
+    const char *cluster;
+    const char *csr;
     const char *out;
     unsigned days;
     bool is_forced;
 };
 
-/* For --force: generates a new key, unless that would overwrite one that is still needed. A
- * custodian's key decrypts the shares of existing backups. */
-static enum km_err choose_key(const struct km_identity *id, const struct pki_paths *paths,
-                              EVP_PKEY **ret, struct km_error *error)
+/* For --force: refuses to replace the certificate at `path` if its key is still needed. */
+static enum km_err check_replaceable(const struct km_identity *id, const char *path,
+                                     bool *ret_is_custodian, struct km_error *error)
 {
     struct km_identity old;
 
-    BIO *file = BIO_new_file(paths->cert, "re");
+    BIO *file = BIO_new_file(path, "re");
     X509 *cert = file ? PEM_read_bio_X509(file, NULL, NULL, NULL) : NULL;
     bool is_ca = cert && X509_check_ca(cert) == 1;
     bool is_custodian =
@@ -51,25 +53,31 @@ static enum km_err choose_key(const struct km_identity *id, const struct pki_pat
 
     if (is_ca || (is_custodian && strcmp(old.uri, id->uri) != 0))
         return km_fail(error, KM_ERR_EXISTS,
-                       "%s belongs to %s, whose key is still needed; choose another name",
-                       paths->cert, is_ca ? "a certificate authority" : old.uri);
-    if (!is_custodian)
-        return km_issuer_generate_key(ret, error);
+                       "%s belongs to %s, whose key is still needed; choose another name", path,
+                       is_ca ? "a certificate authority" : old.uri);
 
-    if (!km_file_exists(paths->key)) {
+    *ret_is_custodian = is_custodian;
+    return KM_OK;
+}
+
+/* A custodian's key decrypts the shares of existing backups, so it is never overwritten. */
+static enum km_err keep_custodian_key(const struct km_identity *id, const char *path,
+                                      EVP_PKEY **ret, struct km_error *error)
+{
+    if (!km_file_exists(path)) {
         km_log(KM_LOG_WARN, "%s gets a new key and must keep the old one to open earlier backups",
                id->uri);
         return km_issuer_generate_key(ret, error);
     }
 
-    file = BIO_new_file(paths->key, "re");
+    BIO *file = BIO_new_file(path, "re");
     *ret = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, (char *)"") : NULL;
     BIO_free(file);
     if (!*ret)
-        return km_fail(error, KM_ERR_IO, "cannot read %s: %s; keep it, and use --out", paths->key,
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s; keep it, and use --out", path,
                        km_openssl_reason());
 
-    printf("%s is kept, since it opens earlier backups; for a new key, use --out\n", paths->key);
+    printf("%s is kept, since it opens earlier backups; for a new key, use --out\n", path);
     return KM_OK;
 }
 
@@ -93,10 +101,57 @@ static enum km_err check_ca_lifetime(const struct km_issuer *ca, unsigned days,
                    expiry);
 }
 
+static enum km_err make_identity(const struct issue_options *opt, const struct km_issuer *ca,
+                                 struct km_identity *ret, struct km_error *error)
+{
+    const char *cluster = opt->cluster ? opt->cluster : ca->cluster;
+    char uri[KM_IDENTITY_MAX];
+
+    if (cluster[0] == '\0')
+        return km_fail(error, KM_ERR_IDENTITY,
+                       "%s/ca.crt is not from `keymoot pki init`; name the cluster with --cluster",
+                       opt->dir);
+    if (ca->cluster[0] != '\0' && strcmp(cluster, ca->cluster) != 0)
+        return km_fail(error, KM_ERR_IDENTITY, "%s/ca.crt is not the CA of cluster %s", opt->dir,
+                       cluster);
+
+    snprintf(uri, sizeof(uri), "spiffe://%s/%s/%s", cluster, opt->role, opt->name);
+    if (km_identity_parse(uri, ret) != KM_OK)
+        return km_fail(error, KM_ERR_IDENTITY, "%s/ca.crt has an invalid cluster name", opt->dir);
+    return KM_OK;
+}
+
+static enum km_err get_key(const struct issue_options *opt, const struct km_identity *id,
+                           const struct pki_paths *paths, EVP_PKEY **ret, struct km_error *error)
+{
+    bool is_custodian = false;
+
+    if (opt->is_forced) {
+        enum km_err err = check_replaceable(id, paths->cert, &is_custodian, error);
+        if (err)
+            return err;
+    }
+
+    if (opt->csr)
+        return pki_csr_read_key(opt->csr, ret, error);
+    if (is_custodian)
+        return keep_custodian_key(id, paths->key, ret, error);
+    return km_issuer_generate_key(ret, error);
+}
+
+static enum km_err write_files(const struct issue_options *opt, const struct pki_paths *paths,
+                               X509 *cert, EVP_PKEY *key, struct km_error *error)
+{
+    if (!opt->csr)
+        return pki_pair_write(paths, cert, key, opt->is_forced, error);
+
+    return km_pem_write_cert(paths->cert, cert, opt->is_forced ? KM_FILE_REPLACE : KM_FILE_CREATE,
+                             error);
+}
+
 static enum km_err issue(const struct issue_options *opt, const struct km_issuer *ca,
                          struct km_error *error)
 {
-    char uri[KM_IDENTITY_MAX];
     char expiry[PKI_TIME_SIZE];
     struct km_identity id;
     struct pki_paths paths;
@@ -104,33 +159,26 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
     X509 *cert = NULL;
     enum km_err err;
 
-    snprintf(uri, sizeof(uri), "spiffe://%s/%s/%s", ca->cluster, opt->role, opt->name);
-    if (km_identity_parse(uri, &id) != KM_OK)
-        return km_fail(error, KM_ERR_IDENTITY, "%s/ca.crt has an invalid cluster name", opt->dir);
-
     if (opt->out)
         err = pki_paths_init(&paths, NULL, opt->out, error);
     else
         err = pki_paths_init(&paths, opt->dir, opt->name, error);
     if (!err)
+        err = make_identity(opt, ca, &id, error);
+    if (!err)
         err = check_ca_lifetime(ca, opt->days, error);
-    if (err)
-        return err;
-
-    if (opt->is_forced)
-        err = choose_key(&id, &paths, &key, error);
-    else
-        err = km_issuer_generate_key(&key, error);
+    if (!err)
+        err = get_key(opt, &id, &paths, &key, error);
     if (!err)
         err = km_issuer_certify(ca, &id, key, (int)opt->days, &cert, error);
     if (!err)
-        err = pki_pair_write(&paths, cert, key, opt->is_forced, error);
+        err = write_files(opt, &paths, cert, key, error);
 
     if (!err)
-        printf("Issued %s, valid until %s.\n"
-               "  certificate: %s\n"
-               "  private key: %s (keep it secret)\n",
-               id.uri, pki_format_time(X509_get0_notAfter(cert), expiry), paths.cert, paths.key);
+        printf("Issued %s, valid until %s.\n  certificate: %s\n", id.uri,
+               pki_format_time(X509_get0_notAfter(cert), expiry), paths.cert);
+    if (!err && !opt->csr)
+        printf("  private key: %s (keep it secret)\n", paths.key);
 
     X509_free(cert);
     EVP_PKEY_free(key);
@@ -141,11 +189,15 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
 {
     struct issue_options opt = {.days = PKI_DAYS};
     const struct km_option options[] = {
-        {"dir", KM_OPT_TEXT, &opt.dir, "DIR", .help = "CA directory, from `keymoot pki init`",
+        {"dir", KM_OPT_TEXT, &opt.dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
          .is_required = true},
         {"role", KM_OPT_TEXT, &opt.role, "ROLE", .help = "one of:" ROLES_TEXT, .is_required = true},
         {"name", KM_OPT_TEXT, &opt.name, "NAME", .help = "name of the holder: " KM_NAME_SYNTAX,
          .is_required = true},
+        {"cluster", KM_OPT_TEXT, &opt.cluster, "NAME",
+         .help = "cluster name; needed if the CA is not from `keymoot pki init`"},
+        {"csr", KM_OPT_TEXT, &opt.csr, "FILE",
+         .help = "certify the public key of this signing request, and write no key"},
         {"days", KM_OPT_NUMBER, &opt.days, "DAYS", .help = "validity period (default: 365)",
          .min = 1, .max = PKI_CA_DAYS},
         {"out", KM_OPT_TEXT, &opt.out, "PREFIX",
@@ -156,8 +208,8 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
     const struct cli_usage usage = {
         options,
         "Use the role server for keymootd and client for an application. An operator administers "
-        "the cluster, an officer manages key states and token settings, and a custodian holds a "
-        "share of each backup's key. The role auditor is reserved and has no permissions yet.",
+        "the servers, an officer governs policy, identities, tokens and keys, an auditor only "
+        "reads, and a custodian holds a share of each backup's key.",
         "--dir pki --role client --name web-1 --days 90",
     };
     struct km_error error = {0};
@@ -172,6 +224,9 @@ enum cli_exit cli_pki_issue(const struct cli_command *self, int argc, char **arg
         return KM_LOG_FAILURE(CLI_USAGE, "unknown role '%s': expected one of" ROLES_TEXT, opt.role);
     if (!km_is_name(opt.name))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX, opt.name);
+    if (opt.cluster && !km_is_name(opt.cluster))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
+                              opt.cluster);
     if (!opt.out && strcmp(opt.name, "ca") == 0)
         return KM_LOG_FAILURE(
             CLI_USAGE, "ca.crt and ca.key are the CA's own files; use another name or --out");
@@ -288,7 +343,7 @@ enum cli_exit cli_pki_renew(const struct cli_command *self, int argc, char **arg
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &path, "FILE", .help = "the certificate, which is replaced",
          .is_required = true},
-        {"dir", KM_OPT_TEXT, &dir, "DIR", .help = "CA directory, from `keymoot pki init`",
+        {"dir", KM_OPT_TEXT, &dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
          .is_required = true},
         {"days", KM_OPT_NUMBER, &days, "DAYS", .help = "validity period (default: 365)", .min = 1,
          .max = PKI_CA_DAYS},

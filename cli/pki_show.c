@@ -40,7 +40,7 @@ static const struct cli_column json_columns[] = {
 
 static void describe_identity(X509 *cert, struct cert_info *info)
 {
-    char cluster[KM_NAME_MAX + 1] = "?";
+    char cluster[KM_NAME_MAX + 1];
     bool is_ca = X509_check_ca(cert) == 1;
     struct km_identity id;
 
@@ -51,11 +51,10 @@ static void describe_identity(X509 *cert, struct cert_info *info)
         km_hex_encode(id.tls_key, sizeof(id.tls_key), info->key, sizeof(info->key));
     } else if (is_ca) {
         info->kind = "authority";
-        X509_NAME_get_text_by_NID(X509_get_subject_name(cert), NID_organizationName, cluster,
-                                  sizeof(cluster));
+        pki_ca_cluster(cert, cluster);
         km_sanitize_text(cluster);
-        snprintf(info->identity, sizeof(info->identity), "certificate authority of cluster %s",
-                 cluster);
+        snprintf(info->identity, sizeof(info->identity), "certificate authority%s%s",
+                 cluster[0] != '\0' ? " of cluster " : "", cluster);
     } else {
         info->kind = "none";
         snprintf(info->identity, sizeof(info->identity),

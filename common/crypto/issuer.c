@@ -88,7 +88,7 @@ enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_na
                      X509_set_issuer_name(cert, X509_get_subject_name(signer)) == 1 &&
                      set_validity(cert, days) && X509_set_pubkey(cert, key) == 1 &&
                      add_extensions(cert, signer, extensions) &&
-                     X509_sign(cert, issuer->key, EVP_sha256()) > 0;
+                     X509_sign(cert, issuer->key, NULL /* the default digest */) > 0;
 
     if (!is_signed) {
         X509_free(cert);
@@ -105,7 +105,7 @@ enum km_err km_issuer_init(struct km_issuer *issuer, const char *cluster, int da
 {
     char constraint[KM_NAME_MAX + 32];
     const struct km_cert_extension extensions[] = {
-        {NID_basic_constraints, "critical,CA:TRUE,pathlen:0"},
+        {NID_basic_constraints, "critical,CA:TRUE,pathlen:1"},
         {NID_key_usage, "critical,keyCertSign,cRLSign"},
         {NID_subject_key_identifier, "hash"},
         {NID_name_constraints, constraint},
@@ -120,7 +120,7 @@ enum km_err km_issuer_init(struct km_issuer *issuer, const char *cluster, int da
     if (err)
         return err;
 
-    return km_issuer_sign(issuer, "keymoot CA", extensions, issuer->key, days, &issuer->cert,
+    return km_issuer_sign(issuer, KM_CA_COMMON_NAME, extensions, issuer->key, days, &issuer->cert,
                           error);
 }
 
@@ -134,6 +134,7 @@ void km_issuer_fini(struct km_issuer *issuer)
 enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_identity *id,
                               EVP_PKEY *key, int days, X509 **ret, struct km_error *error)
 {
+    struct km_issuer for_cluster = {issuer->cert, issuer->key, ""};
     char alt_name[KM_IDENTITY_MAX + 8];
     const struct km_cert_extension extensions[] = {
         {NID_basic_constraints, "critical,CA:FALSE"},
@@ -146,7 +147,8 @@ enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_id
     };
 
     snprintf(alt_name, sizeof(alt_name), "URI:%s", id->uri);
-    return km_issuer_sign(issuer, id->name, extensions, key, days, ret, error);
+    snprintf(for_cluster.cluster, sizeof(for_cluster.cluster), "%s", id->cluster);
+    return km_issuer_sign(&for_cluster, id->name, extensions, key, days, ret, error);
 }
 
 static enum km_err write_bio(const char *path, mode_t mode, BIO *pem, enum km_file_policy policy,

@@ -11,6 +11,8 @@
 #include <openssl/evp.h>
 #include <openssl/x509.h>
 
+#define KM_CA_COMMON_NAME "keymoot CA" /* of a CA from km_issuer_init */
+
 /* A cluster's certificate authority (CA). */
 struct km_issuer {
     X509 *cert;
@@ -25,8 +27,8 @@ struct km_cert_extension {
 };
 
 /* Creates a CA for `cluster` with a new key, valid for `days`. A name constraint makes its
- * certificates invalid for any other cluster. The caller calls km_issuer_fini, also after a
- * failure. Errors: KM_ERR_CRYPTO. */
+ * certificates invalid for any other cluster. One level of intermediate CAs is allowed below it.
+ * The caller calls km_issuer_fini, also after a failure. Errors: KM_ERR_CRYPTO. */
 enum km_err km_issuer_init(struct km_issuer *issuer, const char *cluster, int days,
                            struct km_error *error) KM_CHECKED;
 

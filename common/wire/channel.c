@@ -437,6 +437,11 @@ const struct km_identity *km_channel_peer(const struct km_channel *channel)
     return channel->state == KM_CH_OPEN ? &channel->peer : NULL;
 }
 
+unsigned km_channel_trust_epoch(const struct km_channel *channel)
+{
+    return channel->tls->trust_epoch;
+}
+
 const struct km_error *km_channel_error(const struct km_channel *channel)
 {
     return &channel->error;

@@ -71,6 +71,10 @@ void km_tls_unref(struct km_tls *tls);
 /* Returns the identity in this endpoint's own certificate. It lives as long as `tls`. */
 const struct km_identity *km_tls_self(const struct km_tls *tls);
 
+/* Returns how many reloads have removed a CA on the way to `tls`. A channel with a lower number
+ * than the endpoint's current one must be closed, because its peer may no longer be trusted. */
+unsigned km_tls_trust_epoch(const struct km_tls *tls);
+
 struct km_channel;
 
 /* Creates a channel that holds a reference to `tls`. A client passes `expect_server`, the name
@@ -110,6 +114,9 @@ enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, si
 /* Returns the authenticated peer, or NULL unless the channel is open. It lives as long as
  * `channel`. */
 const struct km_identity *km_channel_peer(const struct km_channel *channel);
+
+/* Returns km_tls_trust_epoch of the `tls` that the channel was created with. Any thread. */
+unsigned km_channel_trust_epoch(const struct km_channel *channel);
 
 #define KM_CHANNEL_BINDING_LEN 32
 

@@ -270,6 +270,9 @@ static enum km_err use_trust(struct km_tls *tls, struct km_error *error)
     STACK_OF(X509) *certs = sk_X509_new_null();
     enum km_err err = decode_pem(&tls->ca, certs, error);
 
+    /* Each certificate in the file is a trust anchor, even if it is not self-signed. */
+    X509_STORE_set_flags(SSL_CTX_get_cert_store(tls->ctx), X509_V_FLAG_PARTIAL_CHAIN);
+
     for (int i = 0; !err && i < sk_X509_num(certs); i++) {
         X509 *ca = sk_X509_value(certs, i);
 
@@ -553,6 +556,8 @@ enum km_err km_tls_new_client_side(const struct km_tls *tls, struct km_tls **ret
     if (!client)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
+    client->trust_epoch = tls->trust_epoch;
+
     enum km_err err = copy_pem(&tls->cert, &client->cert, error);
     if (!err)
         err = copy_pem(&tls->ca, &client->ca, error);
@@ -607,6 +612,12 @@ static enum km_err check_successor(const struct km_tls *tls, const struct km_tls
     return KM_OK;
 }
 
+/* True if the CA file has changed at most by additions at its start or end. */
+static bool keeps_cas(const struct km_tls *tls, const struct km_tls *old)
+{
+    return memmem(tls->ca.data, tls->ca.len, old->ca.data, old->ca.len) != NULL;
+}
+
 static enum km_err load_successor(const struct km_tls *old, bool may_change_identity,
                                   struct km_tls **ret, struct km_error *error)
 {
@@ -621,6 +632,8 @@ static enum km_err load_successor(const struct km_tls *old, bool may_change_iden
         err = set_up(tls, old, error);
     if (!err)
         err = check_successor(tls, old, may_change_identity, error);
+    if (!err)
+        tls->trust_epoch = old->trust_epoch + !keeps_cas(tls, old);
     return finish(tls, err, ret);
 }
 
@@ -636,10 +649,9 @@ static int chain_length(const struct km_tls *tls)
  * purpose. Only time tells them apart. */
 static bool may_be_half_written(const struct km_tls *tls, const struct km_tls *old)
 {
-    bool keeps_cas = memmem(tls->ca.data, tls->ca.len, old->ca.data, old->ca.len) != NULL;
     bool keeps_chain = chain_length(tls) >= chain_length(old);
 
-    return (!keeps_cas && km_file_is_recent(tls->ca.path, SETTLE_S)) ||
+    return (!keeps_cas(tls, old) && km_file_is_recent(tls->ca.path, SETTLE_S)) ||
            (!keeps_chain && km_file_is_recent(tls->cert.path, SETTLE_S));
 }
 
@@ -712,4 +724,9 @@ void km_tls_unref(struct km_tls *tls)
 const struct km_identity *km_tls_self(const struct km_tls *tls)
 {
     return &tls->self;
+}
+
+unsigned km_tls_trust_epoch(const struct km_tls *tls)
+{
+    return tls->trust_epoch;
 }

@@ -26,6 +26,7 @@ struct km_tls {
     bool is_server;
     struct km_pem_file cert;
     struct km_pem_file ca;
+    unsigned trust_epoch; /* see km_tls_trust_epoch */
     char *key_path;
     _Atomic uint64_t warned_stamp; /* of the last renewed files that could not be used */
     atomic_bool has_warned_of_access;

@@ -52,6 +52,7 @@ struct km_client_listener {
     void *arg;
     pthread_mutex_t tls_lock;
     struct km_tls *tls;
+    atomic_uint trust_epoch; /* of `tls`, for readers without the lock */
     struct km_admission admission;
     struct km_log_limiter limiter;
     struct km_fair_share *connections;
@@ -494,7 +495,8 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
 
     /* The client reconnects, and its certificate is then verified again. */
     if (km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
-        peer->not_after < km_certificate_time_s()) {
+        peer->not_after < km_certificate_time_s() ||
+        km_channel_trust_epoch(conn->channel) < conn->owner->trust_epoch) {
         close_connection(conn);
         return;
     }
@@ -673,6 +675,7 @@ void km_client_listener_set_tls(struct km_client_listener *listener, struct km_t
     pthread_mutex_lock(&listener->tls_lock);
     struct km_tls *old = listener->tls;
     listener->tls = tls;
+    listener->trust_epoch = km_tls_trust_epoch(tls);
     pthread_mutex_unlock(&listener->tls_lock);
 
     km_tls_unref(old);

@@ -50,7 +50,8 @@ bool km_client_listener_is_backlogged(const struct km_client_request *request);
  * names the limit. Any thread. */
 void km_client_listener_reply(struct km_client_request *request, const uint8_t *data, size_t len);
 
-/* Makes new connections use `tls`, and takes a reference to it. Any thread. */
+/* Makes new connections use `tls`, and takes a reference to it. If a CA was removed, open
+ * connections are closed at their next message. Any thread. */
 void km_client_listener_set_tls(struct km_client_listener *listener, struct km_tls *tls);
 
 /* Stops accepting, closes all connections and waits for the I/O threads. Requests in progress

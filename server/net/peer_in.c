@@ -131,8 +131,12 @@ static void on_tick(void *arg)
     pthread_mutex_lock(&peers->lock);
     for (struct inbound *conn = peers->inbound; conn; conn = conn->next) {
         int64_t age = now - conn->opened_ms;
-        if ((!conn->is_member && age > HANDSHAKE_MS) || age > KM_CHANNEL_AGE_MAX_S * 1000ll ||
-            (conn->not_after && conn->not_after < km_certificate_time_s()))
+        bool must_verify_again =
+            age > KM_CHANNEL_AGE_MAX_S * 1000ll ||
+            (conn->not_after && conn->not_after < km_certificate_time_s()) ||
+            km_channel_trust_epoch(conn->channel) < km_tls_trust_epoch(peers->server_tls);
+
+        if (must_verify_again || (!conn->is_member && age > HANDSHAKE_MS))
             inbound_close(conn);
     }
 

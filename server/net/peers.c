@@ -288,7 +288,8 @@ void km_peers_set_tls(struct km_link *link, struct km_tls *server_tls, struct km
     struct peers *peers = (struct peers *)link;
     const uint8_t *tls_key = km_tls_self(client_tls)->tls_key;
 
-    if (memcmp(tls_key, peers->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0)
+    if (memcmp(tls_key, peers->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0 ||
+        km_tls_trust_epoch(client_tls) != km_tls_trust_epoch(peers->client_tls))
         km_outbound_reconnect(peers);
 
     pthread_mutex_lock(&peers->lock);

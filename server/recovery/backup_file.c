@@ -166,7 +166,7 @@ enum km_err km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const 
     X509_STORE *trusted = X509_STORE_new();
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
     if (!trusted || !ctx || X509_STORE_load_file(trusted, ca) != 1 ||
-        X509_STORE_set_flags(trusted, X509_V_FLAG_NO_CHECK_TIME) != 1 ||
+        X509_STORE_set_flags(trusted, X509_V_FLAG_NO_CHECK_TIME | X509_V_FLAG_PARTIAL_CHAIN) != 1 ||
         X509_STORE_CTX_init(ctx, trusted, leaf, chain) != 1)
         err = km_fail(error, KM_ERR_IDENTITY, "cannot load the CA certificate");
     else if (X509_verify_cert(ctx) != 1)

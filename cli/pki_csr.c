@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads certificate signing requests (PKCS#10). Only the public key is used: the requester must not
+ * choose its own identity or extensions. Main thread.
+ */
+#include "cli/pki.h"
+
+#include <errno.h>
+#include <openssl/core_names.h>
+#include <openssl/pem.h>
+#include <stdio.h>
+#include <string.h>
+
+#define RSA_BITS_MIN 2048
+
+/* TLS 1.3 has signature schemes only for these curves, and only by name. */
+static bool has_tls_curve(const EVP_PKEY *key)
+{
+    char name[32];
+    int is_explicit = 1;
+
+    if (EVP_PKEY_get_group_name(key, name, sizeof(name), NULL) != 1 ||
+        EVP_PKEY_get_int_param(key, OSSL_PKEY_PARAM_EC_DECODED_FROM_EXPLICIT_PARAMS,
+                               &is_explicit) != 1)
+        return false;
+
+    int nid = OBJ_txt2nid(name);
+    return !is_explicit &&
+           (nid == NID_X9_62_prime256v1 || nid == NID_secp384r1 || nid == NID_secp521r1);
+}
+
+static bool is_acceptable(const EVP_PKEY *key)
+{
+    if (EVP_PKEY_is_a(key, "RSA"))
+        return EVP_PKEY_get_bits(key) >= RSA_BITS_MIN;
+    if (EVP_PKEY_is_a(key, "EC"))
+        return has_tls_curve(key);
+    return EVP_PKEY_is_a(key, "ED25519");
+}
+
+/* Finds defects such as an RSA exponent of 1, a small factor, or a point at infinity. */
+static bool is_well_formed(EVP_PKEY *key)
+{
+    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key, NULL);
+    bool is_valid = ctx && EVP_PKEY_public_check(ctx) == 1;
+
+    EVP_PKEY_CTX_free(ctx);
+    return is_valid;
+}
+
+static enum km_err check_request(const char *path, X509_REQ *request, struct km_error *error)
+{
+    EVP_PKEY *key = X509_REQ_get0_pubkey(request);
+
+    if (!key || !is_acceptable(key) || !is_well_formed(key))
+        return km_fail(error, KM_ERR_CRYPTO,
+                       "%s has a weak or unsupported key; use P-256, P-384, P-521, Ed25519, or RSA "
+                       "with at least %d bits",
+                       path, RSA_BITS_MIN);
+    if (X509_REQ_verify(request, key) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "%s has an invalid signature; ask for a new request",
+                       path);
+    return KM_OK;
+}
+
+enum km_err pki_csr_read_key(const char *path, EVP_PKEY **ret, struct km_error *error)
+{
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
+
+    X509_REQ *request = PEM_read_X509_REQ(file, NULL, NULL, (char *)"");
+    fclose(file);
+    if (!request)
+        return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate request: %s", path,
+                       km_openssl_reason());
+
+    enum km_err err = check_request(path, request, error);
+    if (!err)
+        *ret = X509_REQ_get_pubkey(request);
+
+    X509_REQ_free(request);
+    return err;
+}
