@@ -32,7 +32,18 @@ EXTRA_DIST += $(server_protos)
 
 noinst_LTLIBRARIES += server/libkmserver.la
 server_libkmserver_la_LIBADD = $(SECCOMP_LIBS) $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS)
-nodist_server_libkmserver_la_SOURCES = $(server_generated)
+nodist_server_libkmserver_la_SOURCES = $(server_generated) server/policy/starter.c
+
+# km_starter_policy is the text of starter.yaml as a C string.
+EXTRA_DIST += conf/policy/starter.yaml
+CLEANFILES += server/policy/starter.c
+server/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && { \
+	    echo '#include "server/policy/document.h"'; \
+	    echo 'const char km_starter_policy[] ='; \
+	    sed -e 's/[\\"?]/\\&/g' -e 's/.*/    "&\\n"/' $(srcdir)/conf/policy/starter.yaml; \
+	    echo ';'; \
+	} > $@.tmp && mv $@.tmp $@
 
 # The simulator compiles these a second time.
 server_raft_sources = \
@@ -252,7 +263,27 @@ server_libkmserver_la_SOURCES = \
 	server/policy/access.c \
 	server/policy/access.h \
 	server/policy/actions.def \
+	server/policy/document.c \
 	server/policy/document.h \
+	server/policy/document_check.c \
+	server/policy/document_check.h \
+	server/policy/document_lockout.c \
+	server/policy/document_private.h \
+	server/policy/parser.c \
+	server/policy/parser.h \
+	server/policy/parser_sections.c \
+	server/policy/parser_selector.c \
+	server/policy/parser_tests.c \
+	server/policy/permission.c \
+	server/policy/permission.h \
+	server/policy/rule_index.c \
+	server/policy/rule_index.h \
+	server/policy/selector.c \
+	server/policy/selector.h \
+	server/policy/syntax.c \
+	server/policy/syntax.h \
+	server/policy/yaml_tree.c \
+	server/policy/yaml_tree.h \
 	server/policy/lineage.c \
 	server/policy/lineage.h \
 	server/policy/permissions.def \

@@ -14,7 +14,7 @@
 static const struct {
     const char *name;
     uint64_t ms;
-} units[] = {{"h", 3600000}, {"m", 60000}, {"s", 1000}, {"ms", 1}};
+} units[] = {{"d", 86400000}, {"h", 3600000}, {"m", 60000}, {"s", 1000}, {"ms", 1}};
 
 bool km_duration_parse(const char *text, uint64_t *ret_ms)
 {

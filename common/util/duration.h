@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Durations as text: a whole number followed by ms, s, m or h. Any thread.
+ * Durations as text: a whole number followed by ms, s, m, h or d. Any thread.
  */
 #ifndef KM_COMMON_UTIL_DURATION_H
 #define KM_COMMON_UTIL_DURATION_H

@@ -16,6 +16,10 @@
 #define KM_DOCUMENT_MAX (256u * 1024) /* bytes of YAML text */
 #define KM_HOURS_PER_WEEK (7 * 24)
 
+/* The ids of the denials that no rule of a document causes. */
+#define KM_RULE_DEFAULT "default-deny" /* no rule allows the request */
+#define KM_RULE_ROLE "role"            /* the caller's role can never make it */
+
 enum km_permission {
 #define KM_PERMISSION(id, name) KM_PERMISSION_##id,
 #include "server/policy/permissions.def"
@@ -25,6 +29,12 @@ enum km_permission {
 };
 
 #define KM_PERMISSION_BIT(permission) (UINT64_C(1) << (permission))
+
+/* A place in the text. Both count from 1. */
+struct km_position {
+    unsigned line;
+    unsigned column;
+};
 
 /* Names in which * stands for any run of characters. Groups are already expanded. */
 struct km_patterns {
@@ -64,6 +74,7 @@ struct km_rule {
     struct km_selector selector;
     bool forbids;
     const char *reason; /* or NULL */
+    struct km_position position;
 };
 
 /* An entry of `classes`. A new object gets the first class that it matches, and keeps it. */
@@ -122,6 +133,7 @@ struct km_approval_rule {
     struct km_patterns by; /* only those that are also in `approvers` count */
     unsigned need;
     uint64_t within_ms;
+    struct km_position position;
 };
 
 enum km_alert_kind {
@@ -142,6 +154,7 @@ struct km_alert_rule {
     uint64_t count;              /* the threshold of the kinds that count, per `period_ms` */
     uint64_t period_ms;
     bool blocks; /* the identity is blocked until an officer clears the alert */
+    struct km_position position;
 };
 
 /* `audit`, with defaults filled in. The values apply to each server. */
@@ -191,7 +204,7 @@ struct km_query {
 extern const char km_starter_policy[];
 
 /* Parses `len` bytes of YAML. The caller frees `*ret`. This checks only what does not depend on the
- * time, so a text that was accepted once always is. Errors: KM_ERR_NOMEM; KM_ERR_CONFIG, with a
+ * time, so a text that was accepted once always is. Errors: KM_ERR_NOMEM; KM_ERR_CONF, with a
  * reason of the form "LINE:COLUMN: cause". */
 enum km_err km_document_parse(const char *text, size_t len, struct km_document **ret,
                               struct km_error *error) KM_CHECKED;
@@ -200,7 +213,7 @@ enum km_err km_document_parse(const char *text, size_t len, struct km_document *
 void km_document_free(struct km_document *document);
 
 /* Checks that a document may be applied at `now_ms`: its tests pass, and the officers can still
- * change the policy. Errors: KM_ERR_CONFIG, with a reason as for km_document_parse. */
+ * change the policy. Errors: KM_ERR_CONF, with a reason as for km_document_parse. */
 enum km_err km_document_check(const struct km_document *document, uint64_t now_ms,
                               struct km_error *error) KM_CHECKED;
 

@@ -1,0 +1,238 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Runs a policy's tests and finds entries without effect. Any thread.
+ */
+#include "server/policy/document_private.h"
+
+#include "server/policy/permission.h"
+#include "server/policy/syntax.h"
+#include "server/policy/yaml_tree.h"
+
+#include <stdio.h>
+#include <string.h>
+
+const char *const km_outcome_names[] = {[KM_OUTCOME_DENY] = "deny",
+                                        [KM_OUTCOME_ALLOW] = "allow",
+                                        [KM_OUTCOME_APPROVAL] = "approval",
+                                        NULL};
+
+/* --- evaluation --- */
+
+enum km_err km_query_complete(struct km_query *query, struct km_error *error)
+{
+    const char *action = km_permission_name(query->permission);
+    bool has_object = KM_PERMISSION_BIT(query->permission) & KM_PERMISSIONS_ON_OBJECT;
+    bool has_token = has_object || (KM_PERMISSION_BIT(query->permission) & KM_PERMISSIONS_ON_TOKEN);
+
+    if (has_token && !query->token)
+        return km_fail(error, KM_ERR_ARG, "the action %s applies to a token; name the token",
+                       action);
+    if (!has_token && (query->token || query->is_owner))
+        return km_fail(error, KM_ERR_ARG,
+                       "the action %s does not apply to a token; leave out token and owner",
+                       action);
+    if (!has_object && query->class)
+        return km_fail(error, KM_ERR_ARG,
+                       "the action %s does not apply to a key; leave out the class", action);
+
+    if (has_object && !query->class)
+        query->class = "";
+    if (query->permission == KM_PERMISSION_CREATE_TOKEN)
+        query->is_owner = true;
+    return KM_OK;
+}
+
+static bool is_token_hidden(const struct km_document *document, const struct km_query *query)
+{
+    struct km_query for_token = *query;
+
+    for_token.class = NULL;
+    const struct km_rule *rule = km_document_decide_visibility(document, &for_token);
+    return !rule || rule->forbids;
+}
+
+struct km_verdict km_document_evaluate(const struct km_document *document,
+                                       const struct km_query *query)
+{
+    enum km_role role;
+
+    if (!km_parse_who(query->who, &role) ||
+        !(km_role_permissions(role) & KM_PERMISSION_BIT(query->permission)))
+        return (struct km_verdict){.rule_id = KM_RULE_ROLE};
+
+    const struct km_rule *rule = km_document_decide(document, query);
+    if (!rule)
+        return (struct km_verdict){.rule_id = KM_RULE_DEFAULT};
+
+    struct km_verdict verdict = {.rule_id = rule->id, .rule = rule};
+    if (rule->forbids)
+        return verdict;
+    if (query->token && is_token_hidden(document, query))
+        return (struct km_verdict){.rule_id = KM_RULE_DEFAULT, .is_token_hidden = true};
+
+    for (size_t i = 0; i < document->n_approvals && !verdict.approval; i++)
+        if (km_selector_matches(&document->approvals[i].selector, query))
+            verdict.approval = &document->approvals[i];
+
+    verdict.outcome = verdict.approval ? KM_OUTCOME_APPROVAL : KM_OUTCOME_ALLOW;
+    return verdict;
+}
+
+/* --- errors --- */
+
+static enum km_err run_test(const struct km_document *document, const struct km_policy_test *test,
+                            uint64_t now_ms, struct km_error *error)
+{
+    struct km_query query = test->query;
+
+    if (query.now_ms == 0)
+        query.now_ms = now_ms;
+
+    struct km_verdict verdict = km_document_evaluate(document, &query);
+    bool is_expected_rule = !test->rule || strcmp(test->rule, verdict.rule_id) == 0 ||
+                            (verdict.approval && strcmp(test->rule, verdict.approval->id) == 0);
+    if (verdict.outcome == test->expected && is_expected_rule)
+        return KM_OK;
+
+    return km_fail_at(error, test->position,
+                      "test failed: %s %s: expected %s%s%s, got %s by rule %s; correct the rules "
+                      "or the test (keymoot policy explain gives details)",
+                      query.who, km_permission_name(query.permission),
+                      km_outcome_names[test->expected], test->rule ? " by rule " : "",
+                      test->rule ? test->rule : "", km_outcome_names[verdict.outcome],
+                      verdict.approval ? verdict.approval->id : verdict.rule_id);
+}
+
+size_t km_document_report_errors(const struct km_document *document, uint64_t now_ms,
+                                 km_finding_fn *report, void *context)
+{
+    struct km_error error = {0};
+    size_t n = 0;
+
+    if (km_document_check_lockout(document, now_ms, &error) != KM_OK) {
+        report(context, error.reason);
+        n++;
+    }
+
+    for (size_t i = 0; i < document->private->n_tests; i++) {
+        if (run_test(document, &document->private->tests[i], now_ms, &error) != KM_OK) {
+            report(context, error.reason);
+            n++;
+        }
+    }
+
+    return n;
+}
+
+enum km_err km_document_check(const struct km_document *document, uint64_t now_ms,
+                              struct km_error *error)
+{
+    enum km_err err = km_document_check_lockout(document, now_ms, error);
+
+    for (size_t i = 0; i < document->private->n_tests && err == KM_OK; i++)
+        err = run_test(document, &document->private->tests[i], now_ms, error);
+    return err;
+}
+
+size_t km_document_count_tests(const struct km_document *document)
+{
+    return document->private->n_tests;
+}
+
+/* --- warnings --- */
+
+/* Returns the actions that the role of at least one identity in `who` can perform. */
+static uint64_t permissions_of_roles(const struct km_patterns *who)
+{
+    uint64_t permissions = 0;
+
+    for (size_t i = 0; i < who->n; i++) {
+        char name[KM_NAME_MAX + 1];
+        enum km_role role;
+
+        snprintf(name, sizeof(name), "%.*s", (int)strcspn(who->items[i], "/"), who->items[i]);
+        if (km_role_parse(name, &role) != KM_OK)
+            return KM_PERMISSIONS_ALL; /* anyone */
+
+        permissions |= km_role_permissions(role);
+    }
+
+    return permissions;
+}
+
+/* Returns the actions whose requests can meet the selector's conditions on tokens and classes. */
+static uint64_t permissions_in_scope(const struct km_selector *selector)
+{
+    uint64_t on_object = KM_PERMISSIONS_ON_OBJECT | KM_PERMISSION_BIT(KM_PERMISSION_INSPECT);
+
+    if (selector->classes.n > 0)
+        return on_object;
+    if (selector->tokens.n > 0 || selector->is_owner_only)
+        return on_object | KM_PERMISSIONS_ON_TOKEN;
+    return KM_PERMISSIONS_ALL;
+}
+
+/* Returns the name of an action that the selector lists but that is not `possible`, or NULL. */
+static const char *impossible_action(const struct km_selector *selector, uint64_t possible)
+{
+    uint64_t impossible = selector->permissions & ~possible;
+
+    if (selector->permissions == KM_PERMISSIONS_ALL || impossible == 0)
+        return NULL;
+    return km_permission_name(__builtin_ctzll(impossible));
+}
+
+static enum km_err check_selector(const char *id, const struct km_selector *selector,
+                                  struct km_position position, uint64_t now_ms,
+                                  struct km_error *error)
+{
+    if (selector->until_ms != 0 && selector->until_ms <= now_ms)
+        return km_fail_at(error, position, "warning: %s has expired; remove it", id);
+
+    const char *action = impossible_action(selector, permissions_in_scope(selector));
+    if (action)
+        return km_fail_at(error, position,
+                          "warning: %s never applies to %s, which has no such token or class; move "
+                          "the action to an entry without token, owner_only and class",
+                          id, action);
+    return KM_OK;
+}
+
+static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struct km_error *error)
+{
+    const struct km_selector *selector = &rule->selector;
+    const char *action = impossible_action(selector, permissions_of_roles(&selector->who));
+
+    if (action && !rule->forbids)
+        return km_fail_at(error, rule->position,
+                          "warning: %s allows %s, which no role in its who can perform; remove the "
+                          "action, or name another role",
+                          rule->id, action);
+    return check_selector(rule->id, selector, rule->position, now_ms, error);
+}
+
+size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
+                                   km_finding_fn *report, void *context)
+{
+    struct km_error warning = {0};
+    size_t n = 0;
+
+    for (size_t i = 0; i < document->n_rules; i++) {
+        if (check_rule(&document->rules[i], now_ms, &warning) != KM_OK) {
+            report(context, warning.reason);
+            n++;
+        }
+    }
+
+    for (size_t i = 0; i < document->n_approvals; i++) {
+        const struct km_approval_rule *entry = &document->approvals[i];
+
+        if (check_selector(entry->id, &entry->selector, entry->position, now_ms, &warning) !=
+            KM_OK) {
+            report(context, warning.reason);
+            n++;
+        }
+    }
+
+    return n;
+}

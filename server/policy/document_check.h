@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Evaluates a policy without a request, for its tests and for `keymoot policy check` and
+ * `keymoot policy explain`. Any thread.
+ */
+#ifndef KM_POLICY_DOCUMENT_CHECK_H
+#define KM_POLICY_DOCUMENT_CHECK_H
+
+#include "server/policy/document.h"
+
+enum km_outcome { KM_OUTCOME_DENY, KM_OUTCOME_ALLOW, KM_OUTCOME_APPROVAL };
+
+/* The word for each outcome, followed by NULL. */
+extern const char *const km_outcome_names[];
+
+/* What the servers answer to a query. All pointers are borrowed from the document. */
+struct km_verdict {
+    enum km_outcome outcome;
+    const char *rule_id;                     /* of `rule`, or KM_RULE_DEFAULT or KM_RULE_ROLE */
+    const struct km_rule *rule;              /* or NULL */
+    const struct km_approval_rule *approval; /* the first that applies, or NULL */
+    bool is_token_hidden; /* a rule allows the action, but the caller cannot see the token */
+};
+
+/* Receives a message of the form "LINE:COLUMN: cause". */
+typedef void km_finding_fn(void *context, const char *message);
+
+/* Completes a query that a person wrote, so that it is one that a server could make. Errors:
+ * KM_ERR_ARG if it lacks a token that the action has, or has a token or class that it has not. */
+enum km_err km_query_complete(struct km_query *query, struct km_error *error) KM_CHECKED;
+
+/* Decides a completed query by the role's limits, the rules and the approvals. */
+struct km_verdict km_document_evaluate(const struct km_document *document,
+                                       const struct km_query *query);
+
+/* Like km_document_check, but reports every failure. Returns their number. */
+size_t km_document_report_errors(const struct km_document *document, uint64_t now_ms,
+                                 km_finding_fn *report, void *context);
+
+/* Reports entries that are valid but have no effect at `now_ms`. Returns their number. */
+size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
+                                   km_finding_fn *report, void *context);
+
+/* Returns the number of entries in `tests`. */
+size_t km_document_count_tests(const struct km_document *document);
+
+#endif

@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The parts of a document that only the parser, the lookups and the checks use.
+ */
+#ifndef KM_POLICY_DOCUMENT_PRIVATE_H
+#define KM_POLICY_DOCUMENT_PRIVATE_H
+
+#include "server/policy/document_check.h"
+#include "server/policy/rule_index.h"
+
+/* An entry of `tokens`. */
+struct km_token_entry {
+    struct km_patterns tokens;
+    struct km_token_settings settings;
+    bool has_separation;
+    bool has_backend;
+};
+
+/* An entry of `tests`. */
+struct km_policy_test {
+    struct km_position position;
+    struct km_query query; /* now_ms is 0 if the test has no `at` */
+    enum km_outcome expected;
+    const char *rule; /* or NULL */
+};
+
+struct km_document_private {
+    struct km_arena arena; /* all that the document points to */
+    struct km_position rules_position;
+    struct km_rule_index allow_index;
+    struct km_rule_index forbid_index;
+    struct km_token_entry *tokens;
+    size_t n_tokens;
+    struct km_policy_test *tests;
+    size_t n_tests;
+};
+
+/* Checks that some officer can change the policy from `now_ms` on. Errors: as km_document_check. */
+enum km_err km_document_check_lockout(const struct km_document *document, uint64_t now_ms,
+                                      struct km_error *error) KM_CHECKED;
+
+#endif

@@ -1,0 +1,556 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The sections of a policy, in the order in which they are read. docs/policy.md describes them.
+ * Nothing here may depend on the time or the machine: every server must accept the same texts. Any
+ * thread.
+ */
+#include "server/policy/parser.h"
+
+#include "common/util/hex.h"
+#include "server/policy/permission.h"
+#include "server/policy/syntax.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define DAY_MS (UINT64_C(24) * 3600 * 1000)
+#define FINGERPRINT_PREFIX "sha256:"
+
+/* Applications cannot wait for approval, an emergency stop must not, and approvers must read. */
+#define NEVER_APPROVED                                               \
+    (KM_PERMISSIONS_USE | KM_PERMISSION_BIT(KM_PERMISSION_SUSPEND) | \
+     KM_PERMISSION_BIT(KM_PERMISSION_INSPECT))
+
+static const char *default_algorithms[] = {"default"};
+
+static const struct km_document defaults = {
+    .algorithms = {default_algorithms, 1},
+    .quotas = {.tokens_per_identity = 64,
+               .objects_per_identity = 250000,
+               .mib_per_identity = 192,
+               .mib_total = 900},
+    .audit = {.retention_ms = 400 * DAY_MS, .quota_bytes = UINT64_C(10) << 30},
+};
+
+static bool read_format(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    (void)ret;
+    return strcmp(node->text, "1") == 0 ||
+           km_parser_expected(parser, node, "1, the only format that this version supports");
+}
+
+/* --- tokens --- */
+
+static bool read_separation(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const char *const words[] = {[KM_SEPARATION_OFF] = "off",
+                                        [KM_SEPARATION_LINEAGE] = "lineage",
+                                        [KM_SEPARATION_STRICT] = "strict",
+                                        NULL};
+    struct km_token_entry *entry = ret;
+    unsigned index = 0;
+
+    entry->has_separation = km_read_word(parser, node, words, &index);
+    entry->settings.separation = index;
+    return entry->has_separation;
+}
+
+static bool read_backend(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const char *const words[] = {[KM_BACKEND_DEFAULT] = "default",
+                                        [KM_BACKEND_BUILTIN] = "builtin",
+                                        [KM_BACKEND_HSM] = "hsm",
+                                        NULL};
+    struct km_token_entry *entry = ret;
+    unsigned index = 0;
+
+    entry->has_backend = km_read_word(parser, node, words, &index);
+    entry->settings.backend = index;
+    return entry->has_backend;
+}
+
+static bool read_token_entry(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_REQUIRED("token", km_read_tokens, struct km_token_entry, tokens),
+        {.key = "separation", .read = read_separation},
+        {.key = "backend", .read = read_backend},
+        KM_OPTIONAL("login_max_age", km_read_duration, struct km_token_entry,
+                    settings.login_max_age_ms),
+        {0},
+    };
+
+    return km_read_fields(parser, node, fields, ret);
+}
+
+static bool read_token_entries(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_document_private *private = ((struct km_document *)ret)->private;
+
+    private->tokens = km_read_entries(parser, node, KM_NODE_LIST, read_token_entry,
+                                      sizeof(*private->tokens), &private->n_tokens);
+    return private->tokens;
+}
+
+/* --- algorithms --- */
+
+static bool read_algorithm(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    return km_read_pattern(parser, node, ret);
+}
+
+static bool read_algorithm_list(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    return km_read_patterns(parser, node, read_algorithm, ret);
+}
+
+static bool read_retiring_entry(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_REQUIRED("name", read_algorithm, struct km_retiring_algorithm, pattern),
+        KM_REQUIRED("until", km_read_until, struct km_retiring_algorithm, until_ms),
+        {0},
+    };
+
+    return km_read_fields(parser, node, fields, ret);
+}
+
+static bool read_retiring(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_document *document = ret;
+
+    document->retiring = km_read_entries(parser, node, KM_NODE_LIST, read_retiring_entry,
+                                         sizeof(*document->retiring), &document->n_retiring);
+    return document->retiring;
+}
+
+static bool read_algorithms(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_OPTIONAL("allow", read_algorithm_list, struct km_document, algorithms),
+        {.key = "retiring", .read = read_retiring},
+        {0},
+    };
+
+    return km_read_fields(parser, node, fields, ret);
+}
+
+/* --- classes --- */
+
+static bool read_labels(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    return km_read_patterns(parser, node, km_read_pattern, ret);
+}
+
+static bool read_class(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_OPTIONAL("token", km_read_tokens, struct km_key_class, tokens),
+        KM_OPTIONAL("label", read_labels, struct km_key_class, labels),
+        KM_OPTIONAL("owner", km_read_text, struct km_key_class, owner),
+        KM_OPTIONAL("purpose", km_read_text, struct km_key_class, purpose),
+        KM_OPTIONAL("classification", km_read_text, struct km_key_class, classification),
+        KM_OPTIONAL("algorithms", read_algorithm_list, struct km_key_class, algorithms),
+        {0},
+    };
+    struct km_key_class *class = ret;
+
+    return km_read_name(parser, node->key, &class->name) &&
+           km_read_fields(parser, node, fields, class);
+}
+
+static bool read_classes(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_document *document = ret;
+
+    document->classes = km_read_entries(parser, node, KM_NODE_MAPPING, read_class,
+                                        sizeof(*document->classes), &document->n_classes);
+    return document->classes;
+}
+
+/* --- rules --- */
+
+static bool read_rule(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_REQUIRED("id", km_read_id, struct km_rule, id),
+        KM_OPTIONAL("allow", km_read_actions, struct km_rule, selector.permissions),
+        KM_OPTIONAL("forbid", km_read_actions, struct km_rule, selector.permissions),
+        KM_SELECTOR_FIELDS(struct km_rule),
+        KM_OPTIONAL("reason", km_read_text, struct km_rule, reason),
+        {0},
+    };
+    struct km_rule *rule = ret;
+
+    if (!km_read_fields(parser, node, fields, rule))
+        return false;
+
+    bool allows = km_node_get(node, "allow");
+    rule->forbids = km_node_get(node, "forbid");
+    rule->position = node->position;
+
+    if (allows == rule->forbids)
+        return km_parser_fail(parser, node, "%s must have either allow or forbid, and not both",
+                              rule->id);
+    if (rule->selector.who.n == 0)
+        return km_parser_fail(
+            parser, node, "%s has no who; add a group, ROLE/NAME, or \"who: anyone\"", rule->id);
+    if (rule->selector.until_ms != 0 && !rule->reason)
+        return km_parser_fail(parser, node, "%s has an end date but no reason; add a reason",
+                              rule->id);
+    return true;
+}
+
+static bool read_rules(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_document *document = ret;
+
+    document->private->rules_position = node->key->position;
+    document->rules = km_read_entries(parser, node, KM_NODE_LIST, read_rule,
+                                      sizeof(*document->rules), &document->n_rules);
+    return document->rules;
+}
+
+/* --- rate limits and quotas --- */
+
+static bool read_rate(struct km_parser *parser, const struct km_node *node, uint64_t *ret_count,
+                      uint64_t *ret_period_ms)
+{
+    if (!km_parse_rate(node->text, ret_count, ret_period_ms) || *ret_period_ms > DAY_MS)
+        return km_parser_expected(parser, node,
+                                  "a rate such as 100/s, 20/m or 5/10m, over at most one day");
+    return true;
+}
+
+static bool read_limit_rate(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_rate_limit *limit = ret;
+
+    return read_rate(parser, node, &limit->count, &limit->period_ms);
+}
+
+static bool read_rate_limit(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_REQUIRED("id", km_read_id, struct km_rate_limit, id),
+        KM_OPTIONAL("action", km_read_actions, struct km_rate_limit, selector.permissions),
+        KM_SELECTOR_FIELDS(struct km_rate_limit),
+        {.key = "rate", .read = read_limit_rate, .is_required = true},
+        {0},
+    };
+    struct km_rate_limit *limit = ret;
+
+    limit->selector.permissions = KM_PERMISSIONS_ALL;
+    return km_read_fields(parser, node, fields, limit);
+}
+
+static bool read_rate_limits(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_document *document = ret;
+
+    document->rate_limits =
+        km_read_entries(parser, node, KM_NODE_LIST, read_rate_limit, sizeof(*document->rate_limits),
+                        &document->n_rate_limits);
+    return document->rate_limits;
+}
+
+static bool read_quotas(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_OPTIONAL("tokens_per_identity", km_read_count, struct km_quotas, tokens_per_identity),
+        KM_OPTIONAL("objects_per_identity", km_read_count, struct km_quotas, objects_per_identity),
+        KM_OPTIONAL("mib_per_identity", km_read_count, struct km_quotas, mib_per_identity),
+        KM_OPTIONAL("mib_total", km_read_count, struct km_quotas, mib_total),
+        {0},
+    };
+
+    return km_read_fields(parser, node, fields, ret);
+}
+
+/* --- approvers and approvals --- */
+
+static bool parse_fingerprint(const char *text, uint8_t ret[KM_TLS_KEY_LEN])
+{
+    size_t prefix_len = strlen(FINGERPRINT_PREFIX);
+
+    return strlen(text) == prefix_len + 2 * KM_TLS_KEY_LEN &&
+           strncmp(text, FINGERPRINT_PREFIX, prefix_len) == 0 &&
+           km_hex_decode(text + prefix_len, ret, KM_TLS_KEY_LEN);
+}
+
+static bool read_approver(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_approver *approver = ret;
+    enum km_role role;
+
+    if (!km_parse_who(node->key->text, &role) || role != KM_ROLE_OFFICER)
+        return km_parser_expected(parser, node->key, "one officer, such as officer/ana");
+    if (!parse_fingerprint(node->text, approver->key))
+        return km_parser_expected(parser, node,
+                                  "the fingerprint of the officer's key: " FINGERPRINT_PREFIX
+                                  " and 64 hexadecimal digits");
+    return km_read_text(parser, node->key, &approver->who);
+}
+
+static bool read_approvers(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_document *document = ret;
+    struct km_approver *approvers = km_read_entries(parser, node, KM_NODE_MAPPING, read_approver,
+                                                    sizeof(*approvers), &document->n_approvers);
+    if (!approvers)
+        return false;
+
+    for (size_t i = 0; i < document->n_approvers; i++)
+        for (size_t j = 0; j < i; j++)
+            if (memcmp(approvers[i].key, approvers[j].key, KM_TLS_KEY_LEN) == 0)
+                return km_parser_fail(parser, km_node_get(node, approvers[i].who),
+                                      "%s has the same key; give each approver a separate key",
+                                      approvers[j].who);
+
+    document->approvers = approvers;
+    return true;
+}
+
+static bool read_approval(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_REQUIRED("id", km_read_id, struct km_approval_rule, id),
+        KM_REQUIRED("action", km_read_actions, struct km_approval_rule, selector.permissions),
+        KM_SELECTOR_FIELDS(struct km_approval_rule),
+        KM_REQUIRED("by", km_read_who, struct km_approval_rule, by),
+        KM_REQUIRED("need", km_read_count, struct km_approval_rule, need),
+        KM_OPTIONAL("within", km_read_duration, struct km_approval_rule, within_ms),
+        {0},
+    };
+    const struct km_document *document = parser->document;
+    struct km_approval_rule *approval = ret;
+
+    approval->position = node->position;
+    approval->within_ms = DAY_MS;
+    if (!km_read_fields(parser, node, fields, approval))
+        return false;
+
+    uint64_t refused = approval->selector.permissions & NEVER_APPROVED;
+    if (refused)
+        return km_parser_fail(parser, km_node_get(node, "action"),
+                              "%s can never need approval; list only other actions, or restrict it "
+                              "with a rule",
+                              km_permission_name(__builtin_ctzll(refused)));
+
+    unsigned n_approvers = 0;
+    for (size_t i = 0; i < document->n_approvers; i++)
+        n_approvers += km_patterns_match(&approval->by, document->approvers[i].who);
+
+    if (n_approvers < approval->need)
+        return km_parser_fail(parser, km_node_get(node, "need"),
+                              "%s needs %u approvals, but only %u of those in \"by\" have a key in "
+                              "approvers; add their keys, or need fewer",
+                              approval->id, approval->need, n_approvers);
+    return true;
+}
+
+static bool read_approvals(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_document *document = ret;
+
+    document->approvals = km_read_entries(parser, node, KM_NODE_LIST, read_approval,
+                                          sizeof(*document->approvals), &document->n_approvals);
+    return document->approvals;
+}
+
+/* --- alerts --- */
+
+static bool read_alert_kind(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const char *const words[] = {[KM_ALERT_OUTSIDE_HOURS] = "outside-hours",
+                                        [KM_ALERT_NEW_NETWORK] = "new-network",
+                                        [KM_ALERT_RATE] = "rate",
+                                        [KM_ALERT_FAILED_DECRYPTIONS] = "failed-decryptions",
+                                        [KM_ALERT_DENIALS] = "denials",
+                                        [KM_ALERT_EXPORT] = "export",
+                                        NULL};
+    unsigned index = 0;
+
+    if (!km_read_word(parser, node, words, &index))
+        return false;
+
+    *(enum km_alert_kind *)ret = index;
+    return true;
+}
+
+static bool read_alert_rate(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_alert_rule *alert = ret;
+
+    return read_rate(parser, node, &alert->count, &alert->period_ms);
+}
+
+/* Checks that an alert has `key` exactly if its kind uses it. */
+static bool check_alert_key(struct km_parser *parser, const struct km_node *node, const char *key,
+                            bool is_used)
+{
+    const struct km_node *value = km_node_get(node, key);
+    const char *kind = km_node_get(node, "when")->text;
+
+    if (is_used && !value)
+        return km_parser_fail(parser, node, "\"when: %s\" needs the key \"%s\"; add it", kind, key);
+    if (!is_used && value)
+        return km_parser_fail(parser, value, "has no effect with \"when: %s\"; remove it", kind);
+    return true;
+}
+
+static bool read_alert(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_REQUIRED("id", km_read_id, struct km_alert_rule, id),
+        KM_REQUIRED("when", read_alert_kind, struct km_alert_rule, kind),
+        KM_OPTIONAL("action", km_read_actions, struct km_alert_rule, selector.permissions),
+        KM_SELECTOR_FIELDS(struct km_alert_rule),
+        KM_OPTIONAL("usual_hours", km_read_hours, struct km_alert_rule, usual_hours),
+        {.key = "rate", .read = read_alert_rate},
+        KM_OPTIONAL("block", km_read_bool, struct km_alert_rule, blocks),
+        {0},
+    };
+    struct km_alert_rule *alert = ret;
+
+    alert->position = node->position;
+    alert->selector.permissions = KM_PERMISSIONS_ALL;
+    if (!km_read_fields(parser, node, fields, alert))
+        return false;
+
+    bool counts = alert->kind == KM_ALERT_RATE || alert->kind == KM_ALERT_FAILED_DECRYPTIONS ||
+                  alert->kind == KM_ALERT_DENIALS;
+    return check_alert_key(parser, node, "rate", counts) &&
+           check_alert_key(parser, node, "usual_hours", alert->kind == KM_ALERT_OUTSIDE_HOURS);
+}
+
+static bool read_alerts(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_document *document = ret;
+
+    document->alerts = km_read_entries(parser, node, KM_NODE_LIST, read_alert,
+                                       sizeof(*document->alerts), &document->n_alerts);
+    return document->alerts;
+}
+
+/* --- audit --- */
+
+static bool read_when_full(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const char *const words[] = {[false] = "drop-oldest", [true] = "stop", NULL};
+    unsigned index = 0;
+
+    if (!km_read_word(parser, node, words, &index))
+        return false;
+
+    *(bool *)ret = index;
+    return true;
+}
+
+static bool read_audit(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_OPTIONAL("retention", km_read_duration, struct km_audit_settings, retention_ms),
+        KM_OPTIONAL("quota", km_read_size, struct km_audit_settings, quota_bytes),
+        KM_OPTIONAL("when_full", read_when_full, struct km_audit_settings, stops_when_full),
+        {0},
+    };
+
+    return km_read_fields(parser, node, fields, ret);
+}
+
+/* --- the document --- */
+
+/* A section can refer to those above it. */
+static const struct km_field sections[] = {
+    {.key = "format", .read = read_format, .is_required = true},
+    KM_OPTIONAL("cluster", km_read_name, struct km_document, cluster),
+    {.key = "groups", .read = km_read_groups},
+    {.key = "tokens", .read = read_token_entries},
+    {.key = "algorithms", .read = read_algorithms},
+    {.key = "classes", .read = read_classes},
+    {.key = "rules", .read = read_rules, .is_required = true},
+    {.key = "rate_limits", .read = read_rate_limits},
+    KM_OPTIONAL("quotas", read_quotas, struct km_document, quotas),
+    {.key = "approvers", .read = read_approvers},
+    {.key = "approvals", .read = read_approvals},
+    {.key = "alerts", .read = read_alerts},
+    KM_OPTIONAL("audit", read_audit, struct km_document, audit),
+    {.key = "tests", .read = km_read_tests},
+    {0},
+};
+
+static struct km_document *document_new(void)
+{
+    struct km_document *document = malloc(sizeof(*document));
+    struct km_document_private *private = calloc(1, sizeof(*private));
+
+    if (!document || !private) {
+        free(document);
+        free(private);
+        return NULL;
+    }
+
+    *document = defaults;
+    document->private = private;
+    km_arena_init(&private->arena);
+    return document;
+}
+
+void km_document_free(struct km_document *document)
+{
+    if (!document)
+        return;
+
+    km_arena_fini(&document->private->arena);
+    free(document->private);
+    free(document);
+}
+
+static enum km_err read_document(struct km_parser *parser, const char *text, size_t len)
+{
+    struct km_document *document = parser->document;
+    struct km_document_private *private = document->private;
+    const struct km_node *root = NULL;
+
+    enum km_err err = km_yaml_parse(text, len, &parser->scratch, &root, parser->error);
+    if (err != KM_OK)
+        return err;
+    if (!km_read_fields(parser, root, sections, document))
+        return parser->err;
+
+    err = km_rule_index_init(&private->allow_index, document, false /* forbids */, &private->arena);
+    if (err != KM_OK)
+        return err;
+    return km_rule_index_init(&private->forbid_index, document, true /* forbids */,
+                              &private->arena);
+}
+
+enum km_err km_document_parse(const char *text, size_t len, struct km_document **ret,
+                              struct km_error *error)
+{
+    struct km_parser parser = {.error = error};
+    enum km_err err = KM_ERR_NOMEM;
+
+    if (len > KM_DOCUMENT_MAX)
+        return km_fail_at(error, (struct km_position){1, 1},
+                          "the policy is larger than %u KiB; combine rules with groups and "
+                          "patterns",
+                          KM_DOCUMENT_MAX / 1024);
+
+    km_arena_init(&parser.scratch);
+    parser.document = document_new();
+    if (parser.document)
+        err = read_document(&parser, text, len);
+    km_arena_fini(&parser.scratch);
+
+    if (err == KM_ERR_NOMEM)
+        km_error_set(error, "1:1: out of memory");
+    if (err != KM_OK) {
+        km_document_free(parser.document);
+        return err;
+    }
+
+    *ret = parser.document;
+    return KM_OK;
+}

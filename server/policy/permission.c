@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The names of the policy's actions, and the roles that can perform them. No state; any thread.
+ */
+#include "server/policy/permission.h"
+
+const char *km_permission_name(enum km_permission permission)
+{
+    static const char *const names[] = {
+#define KM_PERMISSION(id, name) name,
+#include "server/policy/permissions.def"
+#undef KM_PERMISSION
+        [KM_PERMISSION_NONE] = "none",
+    };
+
+    return names[permission];
+}
+
+/* The words in the roles column of actions.def. */
+enum {
+#define KM_ROLE_ROW(name, text) name = 1 << KM_ROLE_##name,
+    KM_ROLES(KM_ROLE_ROW)
+#undef KM_ROLE_ROW
+        SELF = SERVER,
+    ADMINS = OPERATOR | OFFICER | AUDITOR,
+};
+
+uint64_t km_role_permissions(enum km_role role)
+{
+    uint64_t permissions = 0;
+
+#define KM_ACTION(id, name, roles, permission, function) \
+    permissions |= (uint64_t)(((roles) >> role) & 1) << KM_PERMISSION_##permission;
+#include "server/policy/actions.def"
+#undef KM_ACTION
+
+    return permissions & KM_PERMISSIONS_ALL;
+}

@@ -1,0 +1,24 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Sets of the actions in permissions.def, as KM_PERMISSION_BIT values. Any thread.
+ */
+#ifndef KM_POLICY_PERMISSION_H
+#define KM_POLICY_PERMISSION_H
+
+#include "server/policy/document.h"
+
+/* The rows of permissions.def from `first` to `last`. */
+#define KM_PERMISSION_RANGE(first, last) \
+    (2 * KM_PERMISSION_BIT(KM_PERMISSION_##last) - KM_PERMISSION_BIT(KM_PERMISSION_##first))
+
+#define KM_PERMISSIONS_ALL (KM_PERMISSION_BIT(KM_N_PERMISSIONS) - 1)
+#define KM_PERMISSIONS_USE KM_PERMISSION_RANGE(SIGN, DERIVE)
+
+/* The actions on an object in a token, and those on a token itself. */
+#define KM_PERMISSIONS_ON_OBJECT KM_PERMISSION_RANGE(SIGN, REVOKE)
+#define KM_PERMISSIONS_ON_TOKEN KM_PERMISSION_RANGE(CREATE_TOKEN, RESET_PIN)
+
+/* Returns the actions that actions.def lets a role perform. No rule can add to them. */
+uint64_t km_role_permissions(enum km_role role);
+
+#endif
