@@ -103,6 +103,9 @@ void cli_table_label(struct cli_table *table, const void *data, size_t len);
 /* Adds an integer cell, which right-aligns its column. */
 void cli_table_number(struct cli_table *table, json_int_t number);
 
+/* Adds a UTC time, given in milliseconds since 1970, in RFC 3339 form. 0 gives an empty cell. */
+void cli_table_time(struct cli_table *table, uint64_t utc_ms);
+
 /* Adds a cell that reads "yes" or "no", and is a boolean in JSON. */
 void cli_table_bool(struct cli_table *table, bool value);
 

@@ -229,15 +229,10 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
         const char *state = (unsigned)key->state < sizeof(states) / sizeof(states[0])
                                 ? states[key->state]
                                 : "unknown";
-        time_t since = (time_t)(key->since_ms / 1000);
-        struct tm utc;
-        char date[32] = "";
-        if (gmtime_r(&since, &utc))
-            strftime(date, sizeof(date), "%Y-%m-%dT%H:%M:%SZ", &utc);
 
         key_name_cells(table, &key->cka_id, &key->label, key->class_, key->key_type);
         cli_table_cell(table, "%s%s", state, key->may_process ? ", may process" : "");
-        cli_table_cell(table, "%s", date);
+        cli_table_time(table, key->since_ms);
         cli_table_cell(table, "%s", key->backend);
         if (is_json || key->key_set > 0)
             cli_table_number(table, key->key_set);

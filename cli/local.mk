@@ -26,6 +26,8 @@ keymoot_SOURCES = \
 	cli/custodian.h \
 	cli/daemon.c \
 	cli/daemon.h \
+	cli/diff.c \
+	cli/diff.h \
 	cli/drill.c \
 	cli/drill.def \
 	cli/drill.h \
@@ -54,6 +56,9 @@ keymoot_SOURCES = \
 	cli/pki_issue.c \
 	cli/pki_master_key.c \
 	cli/pki_show.c \
+	cli/policy_apply.c \
+	cli/policy_fetch.h \
+	cli/policy_show.c \
 	cli/restore.c \
 	cli/token_list.c \
 	cli/token_set.c

@@ -14,6 +14,7 @@
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #define LABEL_SIZE 128
 
@@ -138,6 +139,17 @@ void cli_table_number(struct cli_table *table, json_int_t number)
 
     snprintf(text, sizeof(text), "%" JSON_INTEGER_FORMAT, number);
     add_cell(table, text, json_integer(number));
+}
+
+void cli_table_time(struct cli_table *table, uint64_t utc_ms)
+{
+    time_t seconds = (time_t)(utc_ms / 1000);
+    struct tm utc;
+    char text[32] = "";
+
+    if (utc_ms > 0 && gmtime_r(&seconds, &utc))
+        strftime(text, sizeof(text), "%Y-%m-%dT%H:%M:%SZ", &utc);
+    cli_table_cell(table, "%s", text);
 }
 
 void cli_table_bool(struct cli_table *table, bool value)

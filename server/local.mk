@@ -359,12 +359,15 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/login.h \
 	server/service/ops/master_key.c \
 	server/service/ops/object.c \
+	server/service/ops/policy.c \
 	server/service/ops/token.c \
 	server/service/ops/wrap.c \
 	server/service/peer_hsm_check.c \
 	server/service/peer_hsm_check.h \
 	server/service/pipeline.c \
 	server/service/pipeline.h \
+	server/service/policy_cache.c \
+	server/service/policy_cache.h \
 	server/service/progress.c \
 	server/service/progress.h \
 	server/service/record_counts.c \

@@ -8,6 +8,7 @@
 #include "common/util/clock.h"
 #include "server/backend/router.h"
 #include "server/service/call_memory.h"
+#include "server/service/call_result.h"
 #include "server/service/service_private.h"
 
 #include <stdlib.h>
@@ -103,6 +104,38 @@ void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Ke
 {
     call->named[role].key = key;
     call->named[role].invalid = invalid;
+}
+
+enum km_flow km_call_load_policy(struct km_call *call)
+{
+    struct km_policy_cache *cache = call->service->policy_cache;
+
+    if (call->policy && km_policy_cache_is_current(cache, call->policy))
+        return KM_FLOW_CONTINUE;
+
+    const struct km_active_policy *policy = km_policy_cache_get(cache, &call->error);
+    if (!policy)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
+    if (!km_call_own_policy(call, policy))
+        return km_call_err(call, KM_ERR_NOMEM, "loading the policy");
+
+    call->policy = policy;
+    call->document = policy->document;
+    return KM_FLOW_CONTINUE;
+}
+
+struct km_query km_call_query(const struct km_call *call, enum km_permission permission,
+                              const char *class)
+{
+    return (struct km_query){
+        .who = call->identity->who,
+        .permission = permission,
+        .token = call->has_token ? call->token.label : NULL,
+        .is_owner = call->has_token && strcmp(call->token.owner, call->identity->uri) == 0,
+        .class = class,
+        .address = call->identity->address,
+        .now_ms = km_replica_time_ms(call->service->replica),
+    };
 }
 
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)

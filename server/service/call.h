@@ -10,6 +10,7 @@
 #include "server/auth/login.h"
 #include "server/service/executor.h"
 #include "server/service/op_table.h"
+#include "server/service/policy_cache.h"
 #include "server/store/store.h"
 #include "server/util/arena.h"
 
@@ -80,6 +81,8 @@ struct km_call {
     bool is_audited;
 
     /* Verified by the pipeline: */
+    const struct km_active_policy *policy; /* set before the first stage; see km_call_load_policy */
+    const struct km_document *document;    /* policy->document */
     const struct km_mech *mech;
     bool has_token;
     struct km_token token;
@@ -153,6 +156,15 @@ bool km_call_has_hsm_key(const struct km_call *call);
 /* Names a key for the pipeline to resolve. `invalid` is the error if there is no such key. */
 void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key,
                       CK_RV invalid);
+
+/* Sets call->policy to the policy that the store has now. Pointers into the previous one stay valid
+ * as long as the call. Errors: RETRY_OTHER. */
+enum km_flow km_call_load_policy(struct km_call *call);
+
+/* Returns the query for the caller's use of `permission` in the call's token, if it has one.
+ * `class` is as in struct km_query. The result borrows from the call. */
+struct km_query km_call_query(const struct km_call *call, enum km_permission permission,
+                              const char *class);
 
 /* Completes `request` with the call's identity, login and (unless it has one) token, and asks the
  * policy. */

@@ -12,7 +12,14 @@
 
 #include <stdlib.h>
 
-enum cleanup_kind { FREE_BYTES, FREE_MESSAGE, UNREF_METADATA, UNREF_OBJECT, FREE_CALL };
+enum cleanup_kind {
+    FREE_BYTES,
+    FREE_MESSAGE,
+    UNREF_METADATA,
+    UNREF_OBJECT,
+    UNREF_POLICY,
+    FREE_CALL
+};
 
 struct km_cleanup {
     struct km_cleanup *next;
@@ -39,6 +46,8 @@ static void clean(const struct km_call *call, enum cleanup_kind kind, void *data
         if (object->seal_len > 0 && km_object_is_removed(object))
             km_service_evict_key(call->service, object);
         km_object_unref(object);
+    } else if (kind == UNREF_POLICY) {
+        km_active_policy_unref(data);
     } else if (kind == FREE_CALL) {
         km_call_free(data);
     } else if (data) {
@@ -63,6 +72,16 @@ static bool add_cleanup(struct km_call *call, enum cleanup_kind kind, void *data
 bool km_call_own(struct km_call *call, void *data, size_t len)
 {
     return add_cleanup(call, FREE_BYTES, data, len);
+}
+
+bool km_call_own_message(struct km_call *call, ProtobufCMessage *message)
+{
+    return add_cleanup(call, FREE_MESSAGE, message, 0);
+}
+
+bool km_call_own_policy(struct km_call *call, const struct km_active_policy *policy)
+{
+    return add_cleanup(call, UNREF_POLICY, (void *)(uintptr_t)policy, 0);
 }
 
 bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata)

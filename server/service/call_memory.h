@@ -7,6 +7,7 @@
 
 #include "server/object/metadata_cache.h"
 #include "server/service/flow.h"
+#include "server/service/policy_cache.h"
 #include "server/store/store.h"
 
 /* Returns zeroed memory for `n` elements of `size` bytes, which is wiped when the call ends. NULL:
@@ -18,6 +19,12 @@ void *km_call_alloc(struct km_call *call, size_t n, size_t size);
 
 /* Takes `len` malloc'ed bytes, to be wiped and freed. `data` may be NULL. */
 bool km_call_own(struct km_call *call, void *data, size_t len);
+
+/* Takes a message that was unpacked with the default allocator. */
+bool km_call_own_message(struct km_call *call, ProtobufCMessage *message);
+
+/* Takes a reference to a policy. */
+bool km_call_own_policy(struct km_call *call, const struct km_active_policy *policy);
 
 /* Takes metadata that was unpacked with the default allocator. */
 bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata);

@@ -71,13 +71,8 @@ static enum km_flow reply_with_result(struct km_call *call, const Kml__Result *r
                                        : km_call_done(call);
 }
 
-/* Waits until no server can use the state from before the change. The server that proposed it
- * may have crashed before the other servers' leases expired. */
-static enum km_flow await_revocation(struct km_call *call)
+enum km_flow km_change_await_revocations(struct km_call *call)
 {
-    if (!(call->row->flags & KM_ROW_REVOKES))
-        return KM_FLOW_CONTINUE;
-
     enum km_err err = km_replica_await_revocations(call->service->replica, km_call_left_ms(call));
     if (err)
         return km_call_err(call, err == KM_ERR_TIMEOUT ? KM_ERR_UNDECIDED : err,
@@ -126,8 +121,10 @@ enum km_flow km_change_replay(struct km_call *call)
 
     call->is_replay = true;
     km_call_audit_number(call, "replay", 1);
-    if (result->rv == CKR_OK)
-        KM_STEP(await_revocation(call));
+
+    /* The server that proposed the change may have crashed before the other leases expired. */
+    if (result->rv == CKR_OK && (call->row->flags & KM_ROW_REVOKES))
+        KM_STEP(km_change_await_revocations(call));
     return reply_with_result(call, result);
 }
 

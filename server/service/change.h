@@ -29,6 +29,10 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command);
 enum km_flow km_change_propose(struct km_call *call, Kml__Command *command,
                                const Kml__Result **ret);
 
+/* Waits until every server has applied the committed revocations or lost its lease. Errors:
+ * UNDECIDED on a timeout, RETRY_OTHER. */
+enum km_flow km_change_await_revocations(struct km_call *call);
+
 /* Proposes a command on the server's own behalf, without an audit record, and waits up to
  * `timeout_ms`. The caller frees `*ret` with kml__result__free_unpacked. Errors: as
  * km_replica_change. */

@@ -328,10 +328,12 @@ static enum km_flow run_stages(struct km_call *call)
 {
     km_call_reset(call);
 
+    KM_STEP(km_call_load_policy(call));
     KM_STEP(authenticate(call));
     KM_STEP(validate(call));
     KM_STEP(check_deadline(call));
     KM_STEP(synchronize(call));
+    KM_STEP(km_call_load_policy(call)); /* the lease covers only what is read after it */
     KM_STEP(resolve(call));
     KM_STEP(authorize(call));
 

@@ -187,6 +187,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->access = access;
     service->is_backend_up = true;
     service->concurrency = km_listener_threads();
+    service->policy_cache = km_policy_cache_new(store);
     service->pin_locks = km_pin_locks_new();
     service->metadata_cache = km_metadata_cache_new();
     service->master_keys =
@@ -197,7 +198,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->keyset_status = km_keyset_status_new();
     if (!service->progress || !service->keygen_queue || !service->pin_locks ||
         !service->metadata_cache || !service->master_keys || !service->uncommitted ||
-        !service->keyset_status)
+        !service->keyset_status || !service->policy_cache)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -248,6 +249,7 @@ void km_service_free(struct km_service *service)
     km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
     km_progress_free(service->progress);
+    km_policy_cache_free(service->policy_cache);
     km_pin_locks_free(service->pin_locks);
     km_fair_share_free(service->uncommitted);
     km_metadata_cache_free(service->metadata_cache);
@@ -256,6 +258,11 @@ void km_service_free(struct km_service *service)
 }
 
 /* --- for background jobs --- */
+
+const struct km_active_policy *km_service_policy(const struct km_service *service)
+{
+    return km_policy_cache_get(service->policy_cache, NULL);
+}
 
 struct km_master_keys *km_service_master_keys(const struct km_service *service)
 {

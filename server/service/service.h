@@ -11,6 +11,7 @@
 #include "server/net/client_listener.h"
 #include "server/raft/replica.h"
 #include "server/service/peer_hsm_check.h"
+#include "server/service/policy_cache.h"
 
 struct km_service;
 struct km_audit;
@@ -81,6 +82,10 @@ bool km_service_request_counts(const struct km_service *service, unsigned i,
                                struct km_request_counts *ret);
 
 /* --- for background jobs; any thread --- */
+
+/* Returns a reference to the policy in force, or NULL if it cannot be loaded. The caller releases
+ * it with km_active_policy_unref. */
+const struct km_active_policy *km_service_policy(const struct km_service *service);
 
 /* Returns the service's master keys, borrowed. */
 struct km_master_keys *km_service_master_keys(const struct km_service *service);

@@ -35,6 +35,7 @@ struct km_service {
 
     /* Owned: */
     struct km_master_keys *master_keys;
+    struct km_policy_cache *policy_cache;
     struct km_pin_locks *pin_locks;
     struct km_metadata_cache *metadata_cache;
     struct km_executor *executor;

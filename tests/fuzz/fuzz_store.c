@@ -139,6 +139,8 @@ static const char *const commands[] = {
     "auto_promote { voters: 3 after_s: 600 }",
     "origin { session: 1 number: 1 hash: 32 identity: " ALICE "} tick { }",
     "origin { session: 1 number: 2 acked: 1 hash: 32 identity: " ALICE "} tick { }",
+    "policy_change { policy { text: 'format: 1' author: 'officer/ana' } }",
+    "policy_change { policy { text: 'format: 1' } expect_version: 1 is_trial: 1 }",
     "token_init { " TOKEN "expect_instance: 1 }",
 };
 

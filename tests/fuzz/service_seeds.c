@@ -27,6 +27,7 @@
 #define AES "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_AES "
 #define GENERIC "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_GENERIC_SECRET "
 #define RSA_PUBLIC "CKA_KEY_TYPE: CKK_RSA CKA_MODULUS: $data.rsa_n CKA_PUBLIC_EXPONENT: <010001> "
+#define POLICY "'{format: 1, rules: [{id: officers, who: officer/*, allow: [all]}]}'"
 #define READABLE "CKA_SENSITIVE: 0 CKA_EXTRACTABLE: 1 "
 #define ALL_USES                                                                         \
     "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_VERIFY: 1 CKA_DERIVE: 1 CKA_WRAP: 1 " \
@@ -648,6 +649,13 @@ static void seed_administration(void)
     send_request(officer, CHANGE, "token_set { is_strict: 0 }");
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     send_request(officer, CHANGE | LAST, "token_set { }");
+
+    send_request(officer, CHANGE, "policy_apply { text: " POLICY " is_trial: 1 }");
+    use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+    send_request(officer, PLAIN, "policy_get { is_trial: 1 }");
+    send_request(officer, CHANGE, "policy_apply { text: " POLICY " comment: 'c' }");
+    use(MAY_FAIL, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+    send_request(officer, LAST, "policy_get { has_version: 1 version: 0 }");
 }
 
 /* --- mechanisms --- */

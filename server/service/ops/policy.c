@@ -1,0 +1,210 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reading and changing the policy. The server checks a new policy itself, because the command line
+ * is not trusted. Runs on threads that may block.
+ */
+#include "common/util/hex.h"
+#include "common/util/sanitize.h"
+#include "server/service/operations.h"
+#include "server/store/store_policy.h"
+
+#include <openssl/sha.h>
+#include <string.h>
+
+/* --- reading --- */
+
+/* Takes `stored`, which the result borrows from. */
+static enum km_flow describe(struct km_call *call, Kml__Policy *stored, Kmw__PolicyVersion **ret)
+{
+    Kmw__PolicyVersion *out = km_call_alloc(call, 1, sizeof(*out));
+    uint8_t *hash = km_call_alloc(call, SHA256_DIGEST_LENGTH, 1);
+
+    if (!km_call_own_message(call, &stored->base) || !out || !hash ||
+        !SHA256(stored->text.data, stored->text.len, hash))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+
+    kmw__policy_version__init(out);
+    out->version = stored->version;
+    out->author = stored->author;
+    out->comment = stored->comment;
+    out->time_ms = stored->time_ms;
+    out->sha256 = (ProtobufCBinaryData){SHA256_DIGEST_LENGTH, hash};
+    *ret = out;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow add_history(struct km_call *call, Kmw__PolicyReply *out)
+{
+    const Kmw__PolicyGet *in = call->in->policy_get;
+    uint64_t wanted = in->has_version ? in->version : out->version;
+    uint64_t oldest = out->version > KM_POLICY_HISTORY ? out->version - KM_POLICY_HISTORY + 1 : 1;
+
+    out->history = km_call_alloc(call, KM_POLICY_HISTORY, sizeof(*out->history));
+    if (!out->history)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+
+    if (wanted == 0)
+        out->text = (ProtobufCBinaryData){strlen(km_starter_policy),
+                                          (uint8_t *)(uintptr_t)km_starter_policy};
+
+    for (uint64_t version = oldest; version <= out->version; version++) {
+        Kml__Policy *stored = km_store_policy(call->service->store, version);
+        if (!stored)
+            continue;
+
+        KM_STEP(describe(call, stored, &out->history[out->n_history++]));
+        if (version == wanted)
+            out->text = stored->text;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_get(struct km_call *call)
+{
+    const Kmw__PolicyGet *in = call->in->policy_get;
+    Kmw__PolicyReply *out = km_call_alloc(call, 1, sizeof(*out));
+
+    if (!out)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the policy");
+
+    kmw__policy_reply__init(out);
+    out->version = km_store_policy_version(call->service->store);
+    KM_STEP(add_history(call, out));
+
+    Kml__Policy *trial = km_store_trial_policy(call->service->store);
+    if (trial)
+        KM_STEP(describe(call, trial, &out->trial));
+
+    if (in->is_trial && !trial)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "no policy is in report-only mode; see `keymoot policy apply --help`");
+    if (in->is_trial)
+        out->text = trial->text;
+    if (out->text.len == 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the cluster has no such version of the policy; see `keymoot policy "
+                          "history`");
+
+    /* The command that applied this policy may have been interrupted. */
+    KM_STEP(km_change_await_revocations(call));
+
+    call->out.result_case = KMW__REPLY__RESULT_POLICY;
+    call->out.policy = out;
+    return KM_FLOW_REPLY;
+}
+
+const struct km_op km_op_policy_get = {.execute = execute_get};
+
+/* --- changing --- */
+
+static enum km_flow parse_apply(struct km_call *call)
+{
+    const Kmw__PolicyApply *in = call->in->policy_apply;
+    uint8_t hash[SHA256_DIGEST_LENGTH];
+    size_t hex_size = 2 * sizeof(hash) + 1;
+    char *hex = km_call_alloc(call, hex_size, 1);
+
+    if (in->text.len > KM_DOCUMENT_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a policy has at most 256 KiB");
+    if (strlen(in->comment) > KM_POLICY_COMMENT_MAX || !km_is_printable(in->comment))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the comment must be one line of at most 200 bytes");
+    if (!hex || !SHA256(in->text.data, in->text.len, hash))
+        return km_call_err(call, KM_ERR_NOMEM, "hashing the policy");
+
+    if (in->is_trial)
+        call->action = KM_ACTION_POLICY_TRIAL;
+    km_call_audit_number(call, "replaces", in->expect_version);
+    km_call_audit_text(call, "sha256", km_hex_encode(hash, sizeof(hash), hex, hex_size));
+    km_call_audit_text(call, "comment", in->comment);
+    return KM_FLOW_CONTINUE;
+}
+
+/* The document allows some officer to change it. That officer may not exist, or may be unable to
+ * connect from the networks that it names, so the caller must keep the permission too. */
+static enum km_err check_caller(const struct km_call *call, const struct km_document *document,
+                                struct km_error *error)
+{
+    static const enum km_permission needed[] = {KM_PERMISSION_INSPECT, KM_PERMISSION_POLICY};
+
+    for (size_t i = 0; i < sizeof(needed) / sizeof(needed[0]); i++) {
+        struct km_query query = km_call_query(call, needed[i], NULL);
+        const struct km_rule *rule = km_document_decide(document, &query);
+
+        if (!rule || rule->forbids)
+            return km_fail(error, KM_ERR_CONF,
+                           "it would lock out %s, which needs \"%s\" from this address; let "
+                           "another officer remove your access",
+                           call->identity->who, km_permission_name(needed[i]));
+    }
+
+    return KM_OK;
+}
+
+static enum km_err check_document(const struct km_call *call, const struct km_document *document,
+                                  struct km_error *error)
+{
+    const char *cluster = call->service->conf.cluster;
+
+    if (document->cluster && strcmp(document->cluster, cluster) != 0)
+        return km_fail(error, KM_ERR_CONF, "it is for cluster %s, but this is %s",
+                       document->cluster, cluster);
+
+    enum km_err err =
+        km_document_check(document, km_replica_time_ms(call->service->replica), error);
+
+    return err ? err : check_caller(call, document, error);
+}
+
+/* This runs before authorization, so that nobody is asked to approve an invalid policy. */
+static enum km_flow prepare_apply(struct km_call *call)
+{
+    const Kmw__PolicyApply *in = call->in->policy_apply;
+    struct km_document *document = NULL;
+    struct km_error error = {.reason = "out of memory"};
+
+    if (in->is_trial && in->text.len == 0)
+        return KM_FLOW_CONTINUE;
+
+    enum km_err err =
+        km_document_parse((const char *)in->text.data, in->text.len, &document, &error);
+    if (!err)
+        err = check_document(call, document, &error);
+    km_document_free(document);
+
+    if (!err)
+        return KM_FLOW_CONTINUE;
+
+    km_error_set(&error, "policy not applied: %s", error.reason);
+    return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+}
+
+static enum km_flow execute_apply(struct km_call *call)
+{
+    const Kmw__PolicyApply *in = call->in->policy_apply;
+    Kml__Policy policy = KML__POLICY__INIT;
+    Kml__PolicyChange body = KML__POLICY_CHANGE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    /* The request was authorized by this version, so it must not replace a later one. */
+    if (in->expect_version > call->policy->version)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the version to be replaced is not in force; repeat the command");
+
+    policy.text = in->text;
+    policy.author = (char *)(uintptr_t)call->identity->who;
+    policy.comment = in->comment;
+    body.policy = in->text.len > 0 ? &policy : NULL;
+    body.expect_version = in->expect_version;
+    body.is_trial = in->is_trial;
+    command.body_case = KML__COMMAND__BODY_POLICY_CHANGE;
+    command.policy_change = &body;
+    return km_change_commit(call, &command);
+}
+
+const struct km_op km_op_policy_apply = {
+    .parse = parse_apply,
+    .prepare = prepare_apply,
+    .execute = execute_apply,
+};
