@@ -51,6 +51,7 @@ enum km_mutant {
     KM_MUTANT_KEPT_LEASE,         /* a leadership transfer keeps the lease */
 
     /* The replica */
+    KM_MUTANT_NO_POLICY_WAIT,         /* a policy change does not wait for older grants */
     KM_MUTANT_NO_ORIGIN,              /* retried commands are not deduplicated */
     KM_MUTANT_NO_BARRIER,             /* a leader serves requests before its barrier */
     KM_MUTANT_STALE_READ,             /* a leader serves reads without a lease */

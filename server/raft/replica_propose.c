@@ -82,11 +82,12 @@ static bool does_revoke(const Kml__Command *command)
     switch (command->body_case) {
     case KML__COMMAND__BODY_OBJECT_REPLACE:
         return !command->object_replace->skips_lease_wait;
+    case KML__COMMAND__BODY_POLICY_CHANGE:
+        return !KM_MUTANT(KM_MUTANT_NO_POLICY_WAIT);
     case KML__COMMAND__BODY_KEY_STATE:
     case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
     case KML__COMMAND__BODY_OBJECT_DESTROY:
     case KML__COMMAND__BODY_PIN_CHANGE:
-    case KML__COMMAND__BODY_POLICY_CHANGE:
     case KML__COMMAND__BODY_SERVER_NOTICE:
     case KML__COMMAND__BODY_TOKEN_INIT:
     case KML__COMMAND__BODY_TOKEN_SET:

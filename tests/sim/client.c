@@ -7,6 +7,7 @@
 #include "tests/sim/client.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "server/store/store_policy.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,6 +18,7 @@
 
 struct key keys[KEYS_MAX];
 static unsigned n_keys;
+struct policy policy;
 
 /* Identities that guess the token's PIN. They always fail, so their counters only grow. */
 static struct {
@@ -26,8 +28,11 @@ static struct {
     uint64_t acked_index;
 } guessers[GUESSERS];
 
-static const char *const op_names[] = {"register", "init token", "set token", "create", "replace",
-                                       "destroy",  "guess",      "use",       "read"};
+static const char *const op_names[] = {
+    [OP_REGISTER] = "register",    [OP_TOKEN] = "init token", [OP_CREATE] = "create",
+    [OP_REPLACE] = "replace",      [OP_DESTROY] = "destroy",  [OP_GUESS] = "guess",
+    [OP_POLICY] = "policy change", [OP_USE] = "use",          [OP_READ] = "read",
+};
 
 static struct client clients[CLIENTS];
 static bool is_token_created;
@@ -178,6 +183,15 @@ Kml__Command *command_of(const struct client *op)
         c->pin_attempt->expect_instance = 1;
         c->pin_attempt->expect_generation = 1;
         break;
+    case OP_POLICY:
+        c->body_case = KML__COMMAND__BODY_POLICY_CHANGE;
+        c->policy_change = malloc(sizeof(*c->policy_change));
+        kml__policy_change__init(c->policy_change);
+        c->policy_change->expect_version = op->policy_version;
+        c->policy_change->policy = malloc(sizeof(Kml__Policy));
+        kml__policy__init(c->policy_change->policy);
+        c->policy_change->policy->text = bytes_of("format: 1", 9);
+        break;
     case OP_USE:
     case OP_READ:
         abort();
@@ -213,7 +227,7 @@ const char *name_of(const struct client *client)
 
 bool does_revoke(enum op_kind kind)
 {
-    return kind == OP_TOKEN || kind == OP_REPLACE || kind == OP_DESTROY;
+    return kind == OP_TOKEN || kind == OP_REPLACE || kind == OP_DESTROY || kind == OP_POLICY;
 }
 
 static void check_change(struct client *client, const struct attempt *a)
@@ -256,6 +270,9 @@ static void check_change(struct client *client, const struct attempt *a)
         guessers[client->key].is_busy = false;
         guessers[client->key].acked = client->guesses;
         guessers[client->key].acked_index = a->index;
+        break;
+    case OP_POLICY:
+        policy = (struct policy){.version = client->policy_version + 1, .index = a->index};
         break;
     default:
         break;
@@ -402,6 +419,11 @@ static enum op_kind choose_operation(struct client *client)
         return OP_REPLACE;
     }
 
+    if (roll == 37 && !policy.is_busy) {
+        policy.is_busy = true;
+        return OP_POLICY;
+    }
+
     if (roll < 38) {
         unsigned g = (unsigned)rnd_below(GUESSERS);
 
@@ -444,6 +466,7 @@ static void next_op(void *arg)
     client->began_us = sim.now;
     client->version = client->kind != OP_GUESS ? keys[client->key].version : 0;
     client->key_state = client->kind != OP_GUESS ? keys[client->key].state : UNUSED;
+    client->policy_version = policy.version;
     client->attempt++;
     client->has_operation = true;
     send_op(client);
@@ -511,6 +534,12 @@ void clients_check(struct node *node)
                  (unsigned long long)node->id, (unsigned long long)index, key,
                  (unsigned long long)keys[key].destroyed_index);
     }
+
+    if (index >= policy.index && km_store_policy_version(store) < policy.version)
+        fail("server %llu, index %llu: policy version %llu is missing; it was acknowledged at "
+             "index %llu",
+             (unsigned long long)node->id, (unsigned long long)index,
+             (unsigned long long)policy.version, (unsigned long long)policy.index);
 
     if (guessers[guesser].acked > 0 && index >= guessers[guesser].acked_index) {
         char identity[64];

@@ -21,6 +21,14 @@ struct key {
 };
 extern struct key keys[KEYS_MAX];
 
+/* The policy, which one client at a time changes. */
+struct policy {
+    bool is_busy;
+    uint64_t version; /* the latest acknowledged version */
+    uint64_t index;   /* at which it was acknowledged */
+};
+extern struct policy policy;
+
 enum op_kind {
     OP_REGISTER,
     OP_TOKEN,
@@ -28,6 +36,7 @@ enum op_kind {
     OP_REPLACE,
     OP_DESTROY,
     OP_GUESS,
+    OP_POLICY,
     OP_USE,
     OP_READ
 };
@@ -43,6 +52,7 @@ struct client {
 
     /* The latest version acknowledged when the operation began. It must not see an older one. */
     uint64_t version;
+    uint64_t policy_version;
     uint32_t guesses;
     enum key_state key_state;
     uint64_t last_server;
@@ -62,6 +72,7 @@ struct attempt {
     uint64_t session;
     uint64_t index;
     uint64_t version;
+    uint64_t policy_version; /* by which the server decided */
     uint64_t failed;
     bool was_retried;
     bool is_found;

@@ -7,6 +7,7 @@
 #include "tests/sim/client.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "server/store/store_policy.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -112,6 +113,7 @@ static bool look_up(struct attempt *a)
     uint8_t id[KM_ID_LEN];
     const struct km_object *object;
 
+    a->policy_version = km_store_policy_version(a->incarnation->store);
     id_bytes(key_id(a->op.key), id);
     object = km_store_object(a->incarnation->store, id);
     if (object == NULL)
@@ -150,6 +152,13 @@ static void check_use(const struct attempt *a)
              (unsigned long long)a->incarnation->node->id, a->op.key,
              (unsigned long long)a->version, (double)a->op.began_us / 1000,
              (unsigned long long)a->op.version);
+
+    uint64_t required = sim.is_strict ? a->op.policy_version : policy.version;
+    if (a->policy_version < required)
+        fail("server %llu used key %u under policy version %llu, after version %llu had been "
+             "acknowledged",
+             (unsigned long long)a->incarnation->node->id, a->op.key,
+             (unsigned long long)a->policy_version, (unsigned long long)required);
 }
 
 static void check_absence(const struct attempt *a)
