@@ -105,11 +105,14 @@ enum cli_exit cli_recover(const struct cli_command *self, int argc, char **argv)
     struct km_confirm_options confirm = {0};
     const char *config = NULL;
     bool ignore_running = false;
+    bool reset_policy = false;
     const struct km_option options[] = {
         {"config", KM_OPT_TEXT, &config, "FILE",
          .help = "server.conf of the surviving server, which must be stopped", .is_required = true},
         {"ignore-running", KM_OPT_FLAG, &ignore_running,
          .help = "proceed although another member is running"},
+        {"reset-policy", KM_OPT_FLAG, &reset_policy,
+         .help = "also return to the starter policy, if no officer can change the policy any more"},
         CLI_CONFIRM_OPTIONS(&confirm),
         {0},
     };

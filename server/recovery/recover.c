@@ -15,6 +15,8 @@
 #include "common/wire/sp.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/old_log.h"
+#include "server/policy/document.h"
+#include "server/store/store_policy.h"
 
 #include <inttypes.h>
 #include <netdb.h>
@@ -27,8 +29,7 @@
 
 struct recovery {
     const struct km_server_conf *conf;
-    const struct km_confirm_options *options;
-    bool ignore_running;
+    const struct km_recover_options *options;
     struct km_data_dir dir;
     struct km_disk_state disk;
     struct raft_configuration members; /* storage for old_members */
@@ -83,7 +84,7 @@ static enum km_err skip_entry(struct recovery *recovery, uint64_t index)
 {
     char answer[32];
 
-    if (!recovery->options->dry_run) {
+    if (!recovery->options->confirm.dry_run) {
         snprintf(answer, sizeof(answer), "skip %" PRIu64, index);
         printf("To skip it, type \"%s\": ", answer);
         if (!read_answer(answer))
@@ -225,7 +226,7 @@ static bool find_running(const struct recovery *recovery, const struct raft_serv
 static enum km_err check_others_are_stopped(struct recovery *recovery)
 {
     const struct raft_configuration *members = old_members(recovery);
-    bool is_allowed = recovery->ignore_running || recovery->options->dry_run;
+    bool is_allowed = recovery->options->ignore_running || recovery->options->confirm.dry_run;
     struct km_member member;
 
     for (unsigned i = 0; i < members->n; i++) {
@@ -277,6 +278,8 @@ static void print_losses(struct recovery *recovery)
     if (recovery->n_skipped > 0)
         printf("  - log entries that cannot be applied: %zu\n", recovery->n_skipped);
     print_lost_members(recovery);
+    if (recovery->options->reset_policy)
+        printf("  - the policy in force, which the starter policy replaces\n");
     printf("  - all logins\n"
            "If several servers survive, recover only the one with the highest index. The others\n"
            "must stay stopped until they rejoin with a new id and an empty data directory.\n");
@@ -285,7 +288,7 @@ static void print_losses(struct recovery *recovery)
 /* A script may send the cluster's name after its "skip" answers instead of passing --yes. */
 static enum km_confirmation confirm(const struct recovery *recovery)
 {
-    struct km_confirm_options options = *recovery->options;
+    struct km_confirm_options options = recovery->options->confirm;
 
     if (!options.yes && !options.dry_run && !isatty(STDIN_FILENO))
         options.yes = read_answer(recovery->conf->cluster);
@@ -306,6 +309,13 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
     else
         printf("It is kept because it has entries that were skipped. Destroyed keys are not\n"
                "erased from it, so remove it when you no longer need it.\n");
+}
+
+static void reset_policy(struct km_store *store)
+{
+    ProtobufCBinaryData text = {strlen(km_starter_policy), (uint8_t *)(uintptr_t)km_starter_policy};
+
+    km_store_replace_policy(store, text, "reset by keymoot recover");
 }
 
 static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
@@ -333,6 +343,11 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
                  "; skipped entries: %zu, from index %" PRIu64 " to %" PRIu64, recovery->n_skipped,
                  recovery->first_skipped, recovery->last_skipped);
 
+    if (recovery->options->reset_policy) {
+        reset_policy(recovery->store);
+        snprintf(summary + strlen(summary), sizeof(summary) - strlen(summary), "; policy reset");
+    }
+
     km_store_end_history(recovery->store, true /* is_recovery */);
     log.store = recovery->store;
     log.summary = summary;
@@ -348,7 +363,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
 /* The operator confirmed this recovery before it was interrupted. */
 static enum km_err finish(struct recovery *recovery)
 {
-    if (recovery->options->dry_run) {
+    if (recovery->options->confirm.dry_run) {
         printf("An interrupted recovery would be completed. Dry run: nothing was changed.\n");
         return KM_OK;
     }
@@ -385,16 +400,15 @@ static enum km_err run(struct recovery *recovery)
         return replace_log(recovery, log);
 
     print_ready(recovery, "already recovered");
+    if (recovery->options->reset_policy)
+        printf("If that recovery did not reset the policy, start and stop keymootd and repeat this "
+               "command.\n");
     return KM_OK;
 }
 
-enum km_err km_recover(const struct km_server_conf *conf, const struct km_confirm_options *options,
-                       bool ignore_running)
+enum km_err km_recover(const struct km_server_conf *conf, const struct km_recover_options *options)
 {
-    struct recovery recovery = {.conf = conf,
-                                .options = options,
-                                .ignore_running = ignore_running,
-                                .store = km_store_new()};
+    struct recovery recovery = {.conf = conf, .options = options, .store = km_store_new()};
 
     if (!recovery.store)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");

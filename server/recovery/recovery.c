@@ -19,8 +19,7 @@ enum { EXIT_USAGE = 2, EXIT_CONF = 5 }; /* as in cli/cli.h */
 struct arguments {
     const char *config;
     struct km_restore_options restore;
-    struct km_confirm_options confirm;
-    bool ignore_running;
+    struct km_recover_options recover;
 };
 
 bool km_recovery_is_command(const char *argument)
@@ -39,9 +38,10 @@ static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km
         {"master-key", KM_OPT_TEXT, &ret->restore.master_key, .placeholder = "FILE"},
         {"allow-unusable-keys", KM_OPT_FLAG, .target = &ret->restore.allow_unusable_keys},
         {"header-only", KM_OPT_FLAG, .target = &ret->restore.header_only},
-        {"ignore-running", KM_OPT_FLAG, .target = &ret->ignore_running},
-        {"yes", KM_OPT_FLAG, .target = &ret->confirm.yes},
-        {"dry-run", KM_OPT_FLAG, .target = &ret->confirm.dry_run},
+        {"ignore-running", KM_OPT_FLAG, .target = &ret->recover.ignore_running},
+        {"reset-policy", KM_OPT_FLAG, .target = &ret->recover.reset_policy},
+        {"yes", KM_OPT_FLAG, .target = &ret->recover.confirm.yes},
+        {"dry-run", KM_OPT_FLAG, .target = &ret->recover.confirm.dry_run},
         {0},
     };
 
@@ -54,11 +54,11 @@ static enum km_err run(const char *command, const struct km_server_conf *conf,
     const struct km_restore_options *options = &arguments->restore;
 
     if (strcmp(command, "--recover") == 0 && conf)
-        return km_recover(conf, &arguments->confirm, arguments->ignore_running);
+        return km_recover(conf, &arguments->recover);
     if (strcmp(command, "--verify") == 0 && options->from && !options->allow_unusable_keys)
         return km_verify_backup(conf, options);
     if (strcmp(command, "--restore") == 0 && conf && options->from && !options->header_only &&
-        !arguments->confirm.dry_run)
+        !arguments->recover.confirm.dry_run)
         return km_restore(conf, options);
 
     return KM_LOG_FAILURE(KM_ERR_ARG, "missing or unsuitable options for %s; see `keymoot --help`",

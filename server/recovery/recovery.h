@@ -20,6 +20,13 @@ struct km_restore_options {
     bool header_only;
 };
 
+/* The command-line options of `keymoot recover`. */
+struct km_recover_options {
+    struct km_confirm_options confirm;
+    bool ignore_running;
+    bool reset_policy;
+};
+
 /* True for keymootd's options --restore, --verify and --recover. */
 bool km_recovery_is_command(const char *argument);
 
@@ -39,7 +46,7 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
 /* Makes the stopped server of `conf` the only member of its cluster, with everything that is in its
  * log. Errors: KM_ERR_BUSY if another member is running, unless `ignore_running` is set;
  * KM_ERR_DENIED if the operator declines; and those of data_dir.h. */
-enum km_err km_recover(const struct km_server_conf *conf, const struct km_confirm_options *options,
-                       bool ignore_running) KM_CHECKED;
+enum km_err km_recover(const struct km_server_conf *conf,
+                       const struct km_recover_options *options) KM_CHECKED;
 
 #endif

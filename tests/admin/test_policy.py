@@ -1,0 +1,154 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Applying, comparing and rolling back the policy, and report-only mode."""
+
+import json
+
+from fixture import ClusterTest, slow
+
+ADMINISTRATORS = """\
+format: 1
+rules:
+  - {id: admins, who: [officer/*, operator/*, auditor/*], allow: [all]}
+"""
+EVERYTHING = ADMINISTRATORS + "  - {id: app, who: client/app, allow: [all]}\n"
+NO_ENCRYPTION = EVERYTHING + "  - {id: no-encryption, who: client/app, forbid: [encrypt]}\n"
+
+
+class Policy(ClusterTest):
+    def start(self, size=1):
+        self.cluster = self.start_cluster(size)
+        self.user = self.cluster.new_token()
+        self.key = self.user.generate_aes()
+
+    def policy(self, *arguments, text=None, identity="officer/officer"):
+        """Runs `keymoot policy`, with `text` in a file as its last argument."""
+        if text is not None:
+            path = self.cluster.directory / "new.yaml"
+            path.write_text(text)
+            arguments = (*arguments, path)
+        return self.cluster.keymoot("policy", *arguments, config=self.cluster.config(identity))
+
+    def succeed(self, *arguments, **options):
+        process = self.policy(*arguments, **options)
+        self.assertEqual(process.returncode, 0, process.stderr)
+        return process.stdout
+
+    def history(self):
+        return json.loads(self.succeed("history", "--json"))["policies"]
+
+    def test_versions_can_be_shown_compared_and_restored(self):
+        self.start()
+        starter = self.succeed("show")
+        self.succeed("apply", "--yes", "--comment", "first", text=EVERYTHING)
+        self.assertIn("already in force", self.succeed("apply", "--yes", text=EVERYTHING))
+        self.assertEqual(self.succeed("diff", text=EVERYTHING, identity="auditor/auditor"), "")
+
+        drift = self.policy("diff", text=NO_ENCRYPTION)
+        self.assertEqual(drift.returncode, 1)
+        self.assertIn("\n+  - {id: no-encryption", drift.stdout)
+
+        self.succeed("apply", "--yes", text=NO_ENCRYPTION)
+        self.assert_refused(self.user.encrypt(self.key), "FUNCTION_REJECTED", "no-encryption")
+        self.succeed("rollback", "--yes", "1")
+        self.assert_ok(self.user.encrypt(self.key))
+
+        self.assertEqual(self.succeed("show"), EVERYTHING)
+        self.assertEqual(self.succeed("show", "--version", "0"), starter)
+        self.assertEqual(
+            [(row["version"], row["author"], row["comment"]) for row in self.history()[1:]],
+            [
+                (1, "officer/officer", "first"),
+                (2, "officer/officer", None),
+                (3, "officer/officer", "rollback to version 1"),
+            ],
+        )
+
+    def test_a_refused_policy_changes_nothing(self):
+        self.start()
+        failing_test = "tests: [{who: client/web, action: sign, token: web, expect: allow}]\n"
+        others_only = "format: 1\nrules: [{id: ana, who: officer/ana, allow: [all]}]\n"
+        no_officers = "format: 1\nrules: [{id: app, who: client/app, allow: [all]}]\n"
+
+        for text, cause in [
+            (EVERYTHING.replace("allow", "alow", 1), "new.yaml:3:"),
+            (EVERYTHING + "cluster: prod\n", "it is for cluster prod"),
+            (EVERYTHING + failing_test, "client/web"),
+            (others_only, "lock out officer/officer"),
+            (no_officers, "officer"),
+        ]:
+            process = self.policy("apply", "--yes", text=text)
+            self.assertNotEqual(process.returncode, 0, text)
+            self.assertIn(cause, process.stderr)
+
+        for identity in ("operator/ops", "auditor/auditor", "client/app"):
+            process = self.policy("apply", "--yes", text=EVERYTHING, identity=identity)
+            self.assertEqual(process.returncode, 4, process.stderr)
+
+        self.assertNotEqual(self.policy("apply", text=EVERYTHING).returncode, 0)
+        self.succeed("apply", "--dry-run", text=EVERYTHING)
+        self.assertEqual(len(self.history()), 1)
+
+    def test_the_server_does_not_rely_on_the_command_line(self):
+        self.start()
+        officer = self.cluster.officer()
+        text = EVERYTHING.encode()
+
+        self.assert_refused(officer.call(policy_apply={"text": b"rules: ["}), "ARGUMENTS_BAD")
+        self.assert_refused(officer.call(policy_apply={}), "ARGUMENTS_BAD")
+        self.assert_ok(officer.call(policy_apply={"text": text}))
+        for version in (0, 2):
+            request = {"text": text, "expect_version": version}
+            self.assert_refused(officer.call(policy_apply=request), "ARGUMENTS_BAD", "version")
+
+    def test_report_only_mode_audits_what_would_be_denied(self):
+        self.start()
+        self.succeed("apply", "--report-only", text=NO_ENCRYPTION)
+        self.assertEqual(self.succeed("show", "--report-only"), NO_ENCRYPTION)
+        self.assert_ok(self.user.encrypt(self.key))
+
+        self.succeed("rollback", "--report-only")
+        self.assert_ok(self.user.encrypt(self.key))
+
+        records = self.cluster.final_audit_records("use.encrypt")
+        self.assertEqual([record.get("would_deny") for record in records], ["no-encryption", None])
+
+    @slow
+    def test_a_change_applies_to_a_server_that_was_paused_and_survives_restarts(self):
+        self.start(3)
+        leader = self.cluster.leader()
+        follower = next(server for server in self.cluster.servers if server is not leader)
+        user = self.user.clone(server=follower)
+        self.assert_ok(user.encrypt(self.key))
+
+        with follower.paused():
+            self.succeed("apply", "--yes", text=NO_ENCRYPTION)
+        self.assert_refused(user.encrypt(self.key), "FUNCTION_REJECTED", "no-encryption")
+
+        self.cluster.restart()
+        self.assertEqual(self.succeed("show"), NO_ENCRYPTION)
+
+    @slow
+    def test_the_history_is_bounded(self):
+        self.start()
+        officer = self.cluster.officer()
+
+        for version in range(66):
+            request = {"text": EVERYTHING.encode(), "expect_version": version}
+            self.assert_ok(officer.call(policy_apply=request))
+
+        self.assertEqual([row["version"] for row in self.history()], [0, *range(3, 67)])
+        self.assertIn("no such version", self.policy("rollback", "--yes", "2").stderr)
+
+    @slow
+    def test_a_recovery_keeps_the_policy_unless_it_is_told_to_reset_it(self):
+        self.start()
+        starter = self.succeed("show")
+        self.succeed("apply", "--yes", text=NO_ENCRYPTION)
+
+        for options, expected in [([], NO_ENCRYPTION), (["--reset-policy"], starter)]:
+            self.cluster.stop()
+            self.cluster.run("recover", "--yes", *options, config=self.cluster.servers[0].config)
+            self.cluster.start()
+            self.assertEqual(self.succeed("show"), expected)
+
+        self.assertEqual(self.history()[-1]["comment"], "reset by keymoot recover")
