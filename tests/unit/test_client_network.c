@@ -335,11 +335,12 @@ static void a_client_starts_while_the_name_server_is_silent(void **state)
 /* Gives this process its own network and an /etc in which a lookup could take 150 seconds. */
 static bool isolate(void)
 {
-    if (unshare(CLONE_NEWNET | CLONE_NEWNS) != 0)
+    /* The mount fails in a chroot whose root is not a mount point. */
+    if (unshare(CLONE_NEWNS) != 0 || mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
+        unshare(CLONE_NEWNET) != 0)
         return false;
 
     assert_int_equal(system("ip link set lo up"), 0);
-    assert_int_equal(mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL), 0);
     assert_int_equal(mount("none", "/etc", "tmpfs", 0, NULL), 0);
     write_file("/etc/nsswitch.conf", "hosts: files dns\n");
     write_file("/etc/host.conf", "multi on\n");
