@@ -476,8 +476,7 @@ static enum km_flow check_leader_zone(struct km_call *call, const char *zone)
     return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
 }
 
-/* Refuses an election timeout with which no leader could stay in office, because there would then
- * be no way to correct it. */
+/* Refuses an election timeout with which no leader would last long enough to commit a change. */
 static enum km_flow check_election_timeout(struct km_call *call, unsigned election_ms)
 {
     struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
