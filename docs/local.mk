@@ -10,4 +10,4 @@ dist_check_SCRIPTS += docs/check
 TESTS += docs/check
 EXTRA_DIST += ARCHITECTURE.md CONTRIBUTING.md PROTOCOL.md SECURITY.md docs/hsm.md docs/internals \
 	docs/certificates.md docs/limits.md docs/mechanisms.md docs/monitoring.md docs/network.md \
-	docs/regions.md
+	docs/policy.md docs/regions.md

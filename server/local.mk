@@ -35,7 +35,7 @@ server_libkmserver_la_LIBADD = $(SECCOMP_LIBS) $(JANSSON_LIBS) $(YAML_LIBS) $(ZS
 nodist_server_libkmserver_la_SOURCES = $(server_generated) server/policy/starter.c
 
 # km_starter_policy is the text of starter.yaml as a C string.
-EXTRA_DIST += conf/policy/starter.yaml
+EXTRA_DIST += conf/policy
 CLEANFILES += server/policy/starter.c
 server/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
 	$(AM_V_GEN)$(MKDIR_P) $(@D) && { \

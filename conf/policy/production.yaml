@@ -1,0 +1,104 @@
+# Web servers and a payment service, governed by three officers. Before you apply this file,
+# replace the cluster's name, the identities, the networks and the approvers' fingerprints.
+format: 1
+cluster: prod
+
+groups:
+  web: [client/web-*]
+  officers: [officer/ana, officer/ben, officer/chi]
+
+tokens:
+  - {token: pay, separation: strict, backend: hsm, login_max_age: 12h}
+
+algorithms:
+  allow: [default]
+  retiring:
+    - {name: rsa-2048, until: 2030-12-31}
+
+classes:
+  tls:
+    token: web
+    owner: web team
+    purpose: TLS server keys
+    classification: confidential
+  cardholder:
+    token: pay
+    label: card-*
+    owner: payments team
+    purpose: encryption of card numbers
+    classification: restricted
+    algorithms: [aes-256]
+
+rules:
+  # Administration
+  - {id: officers, who: officers, allow: all}
+  - {id: operators, who: operator/*, allow: all}
+  - {id: auditors, who: auditor/*, allow: all}
+
+  # The web servers can only sign. The deployment job manages their keys.
+  - {id: web-sign, who: web, allow: [sign], class: tls, from: [192.0.2.0/24]}
+  - {id: web-deploy, who: client/deploy, allow: [create, modify, destroy, sign], token: web}
+
+  # The shop stores card numbers, but only the settlement job reads them.
+  - {id: pay-keys, who: client/pay-admin, allow: [create, destroy], class: cardholder}
+  - {id: checkout, who: client/shop, allow: [encrypt], class: cardholder}
+  - id: settlement
+    who: client/settlement
+    allow: [decrypt]
+    class: cardholder
+    from: [198.51.100.0/24]
+    hours: Mon-Fri 06-20 UTC
+
+  # An exception has an end date and a reason.
+  - id: case-4711
+    who: client/forensics
+    allow: [decrypt]
+    class: cardholder
+    until: 2030-01-15
+    reason: chargeback inquiry
+
+  - {id: no-export, who: anyone, forbid: [export], class: [tls, cardholder]}
+
+rate_limits:
+  - {id: forensics-rate, who: client/forensics, action: [decrypt], rate: 100/h}
+
+approvers:
+  officer/ana: sha256:1111111111111111111111111111111111111111111111111111111111111111
+  officer/ben: sha256:2222222222222222222222222222222222222222222222222222222222222222
+  officer/chi: sha256:3333333333333333333333333333333333333333333333333333333333333333
+
+approvals:
+  - id: two-officers
+    action: [policy, backup, membership, resume, delete-token, reset-pin]
+    by: officers
+    need: 2
+    within: 24h
+  - {id: destroy-card-key, action: [destroy], class: cardholder, by: officers, need: 2}
+
+alerts:
+  - id: night
+    when: outside-hours
+    usual_hours: Mon-Fri 06-20 UTC
+    action: [decrypt]
+    class: cardholder
+  - {id: oracle, when: failed-decryptions, class: cardholder, rate: 20/m, block: true}
+  - {id: moved, when: new-network, who: client/*}
+  - {id: probing, when: denials, rate: 10/m}
+  - {id: export-attempt, when: export}
+
+audit: {retention: 400d, quota: 50GiB, when_full: drop-oldest}
+
+tests:
+  - {who: client/web-1, action: sign, token: web, class: tls, from: 192.0.2.7, expect: allow}
+  - {who: client/web-1, action: sign, token: web, class: tls, from: 203.0.113.9, expect: deny}
+  - {who: client/shop, action: encrypt, token: pay, class: cardholder, expect: allow}
+  - {who: client/shop, action: decrypt, token: pay, class: cardholder, expect: deny}
+  - {who: client/settlement, action: decrypt, token: pay, class: cardholder, from: 198.51.100.4,
+     at: 2030-01-07T10:00:00Z, expect: allow, rule: settlement}
+  - {who: client/forensics, action: decrypt, token: pay, class: cardholder, at: 2030-01-16,
+     expect: deny}
+  - {who: client/pay-admin, action: destroy, token: pay, class: cardholder, expect: approval}
+  - {who: client/deploy, action: export, token: web, class: tls, expect: deny, rule: no-export}
+  - {who: officer/ana, action: policy, expect: approval, rule: two-officers}
+  - {who: operator/ops, action: suspend, token: pay, class: cardholder, expect: allow}
+  - {who: operator/ops, action: policy, expect: deny, rule: role}
