@@ -21,6 +21,7 @@ static const struct cli_column columns[] = {
     {"LABEL", "label"},
     {"CLASS", "class"},
     {"TYPE", "type"},
+    {"POLICY CLASS", "policy_class"},
     {"STATE", "state"},
     {"SINCE", "since"},
     {"BACK END", "backend"},
@@ -231,6 +232,7 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
                                 : "unknown";
 
         key_name_cells(table, &key->cka_id, &key->label, key->class_, key->key_type);
+        cli_table_label(table, (const uint8_t *)key->key_class, strlen(key->key_class));
         cli_table_cell(table, "%s%s", state, key->may_process ? ", may process" : "");
         cli_table_time(table, key->since_ms);
         cli_table_cell(table, "%s", key->backend);

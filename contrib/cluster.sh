@@ -44,10 +44,6 @@ cluster_server_conf() {
             echo "$j = $(cluster_name "$j") $(cluster_name "$j")" \
                 "$(cluster_host "$j"):$((port + j)) $(cluster_host "$j"):$((port + 50 + j))"
         done
-        echo "[access]"
-        echo "app = create"
-        echo "other = token:shared"
-        [ -z "${cluster_hsms:-}" ] || printf '[backend]\ndefault = hsm\nplain = builtin\n'
         if [[ " ${cluster_hsms:-} " == *" $name "* ]]; then
             cluster_softhsm "$dir" "$name" || return 1
         fi

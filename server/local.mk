@@ -260,15 +260,20 @@ server_libkmserver_la_SOURCES = \
 	server/object/metadata_cache.h \
 	server/object/pubkey.c \
 	server/object/pubkey.h \
-	server/policy/access.c \
-	server/policy/access.h \
 	server/policy/actions.def \
+	server/policy/algorithm.c \
+	server/policy/algorithm.def \
+	server/policy/algorithm.h \
 	server/policy/document.c \
 	server/policy/document.h \
 	server/policy/document_check.c \
 	server/policy/document_check.h \
 	server/policy/document_lockout.c \
 	server/policy/document_private.h \
+	server/policy/key_class.c \
+	server/policy/key_class.h \
+	server/policy/lineage.c \
+	server/policy/lineage.h \
 	server/policy/parser.c \
 	server/policy/parser.h \
 	server/policy/parser_sections.c \
@@ -276,27 +281,21 @@ server_libkmserver_la_SOURCES = \
 	server/policy/parser_tests.c \
 	server/policy/permission.c \
 	server/policy/permission.h \
+	server/policy/permissions.def \
+	server/policy/policy.c \
+	server/policy/policy.h \
+	server/policy/query.c \
 	server/policy/rule_index.c \
 	server/policy/rule_index.h \
+	server/policy/rules.h \
 	server/policy/selector.c \
 	server/policy/selector.h \
+	server/policy/separation.c \
+	server/policy/separation_mode.h \
 	server/policy/syntax.c \
 	server/policy/syntax.h \
 	server/policy/yaml_tree.c \
 	server/policy/yaml_tree.h \
-	server/policy/lineage.c \
-	server/policy/lineage.h \
-	server/policy/permissions.def \
-	server/policy/placement.c \
-	server/policy/placement.h \
-	server/policy/policy.c \
-	server/policy/policy.h \
-	server/policy/rules.h \
-	server/policy/separation.c \
-	server/policy/separation_mode.c \
-	server/policy/separation_mode.h \
-	server/policy/token_setting.c \
-	server/policy/token_setting.h \
 	server/recovery/backup_file.c \
 	server/recovery/backup_file.h \
 	server/recovery/contents.c \
@@ -311,6 +310,8 @@ server_libkmserver_la_SOURCES = \
 	server/recovery/restore.c \
 	server/recovery/shares.c \
 	server/recovery/shares.h \
+	server/service/authorize.c \
+	server/service/authorize.h \
 	server/service/call.c \
 	server/service/call.h \
 	server/service/call_audit.c \

@@ -318,8 +318,6 @@ int main(int argc, char **argv)
         return EXIT_CONF;
     }
 
-    km_mech_allow_sha1_signatures(daemon.conf.sha1_signatures);
-
     int code = EXIT_SUCCESS;
     if (args.check)
         printf("%s: configuration is valid\n%s", daemon.conf_path,

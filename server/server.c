@@ -374,8 +374,6 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .keygen_threads = keygen_threads(conf, cores),
         .queue_max = conf->queue_max,
         .request_timeout_ms = conf->request_timeout_ms,
-        .key_separation = conf->key_separation,
-        .placement = conf->placement,
         .min_hsms = conf->hsm.min_hsms,
         .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
         .credentials = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
@@ -387,7 +385,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
                                                .connections_max = conf->connections_max,
                                                .buffer_bytes_max = KM_CLIENT_BUFFER_BYTES};
     enum km_err err = km_service_new(&service, server->store, server->replica, server->backend,
-                                     server->audit, conf->access, &server->service);
+                                     server->audit, &server->service);
 
     if (err) {
         km_error_set(error, "the service cannot start: %s", km_err_text(err));

@@ -223,6 +223,12 @@ make_token() {
         --init-pin --new-pin "$PIN" >/dev/null
 }
 
+# apply_test_policy [TEXT]: applies tests/fixture/policy.yaml, followed by TEXT, to $scratch/c.
+apply_test_policy() {
+    printf '%s\n' "${1:-}" | cat "$src/tests/fixture/policy.yaml" - >"$scratch/policy.yaml"
+    cluster_apply_policy "$scratch/c" "$scratch/policy.yaml"
+}
+
 # new_cluster N BASEPORT: starts a cluster in $scratch/c and creates the token "shared".
 new_cluster() {
     cluster_make "$scratch/c" "$1" "$2"

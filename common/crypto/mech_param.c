@@ -126,10 +126,6 @@ static bool check_pss(const struct check *check, const Kmw__Mechanism *param)
 {
     if (check->mech->md && param->hash != check->mech->digest)
         return refuse(check, "hash must be %s", check->mech->md);
-    if (check->function == CKF_SIGN && param->hash == CKM_SHA_1 &&
-        !km_mech_allows_sha1_signatures())
-        return refuse(check, "hash SHA-1 is for verification only; use SHA-256, or set "
-                             "sha1_signatures in server.conf");
 
     return check_rsa_hashes(check, param);
 }

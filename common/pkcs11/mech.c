@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The tables of mechanisms, hashes and secret key types. They are constant once the configuration
- * has been read. Any thread.
+ * The tables of mechanisms, hashes and secret key types. Constant; any thread.
  */
 #include "common/pkcs11/mech.h"
 
@@ -11,7 +10,7 @@
 #include <string.h>
 
 /* clang-format off */
-static struct km_mech table[] = {
+static const struct km_mech table[] = {
 #define KM_MECH(type, key_type, flags, min, max, scheme, param, digest, md) \
     {type, #type, key_type, flags, min, max, KM_MS_##scheme, KM_MP_##param, digest, md},
 #include "common/pkcs11/mech.def"
@@ -26,18 +25,6 @@ const struct km_hash km_hashes[KM_HASHES] = {
 };
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
-
-void km_mech_allow_sha1_signatures(bool is_allowed)
-{
-    for (size_t i = 0; i < COUNT(table); i++)
-        if ((table[i].flags & CKF_VERIFY) && table[i].digest == CKM_SHA_1)
-            table[i].flags = is_allowed ? table[i].flags | CKF_SIGN : table[i].flags & ~CKF_SIGN;
-}
-
-bool km_mech_allows_sha1_signatures(void)
-{
-    return km_mech(CKM_SHA1_RSA_PKCS)->flags & CKF_SIGN;
-}
 
 const struct km_mech *km_mech(CK_MECHANISM_TYPE type)
 {

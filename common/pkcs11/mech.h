@@ -119,13 +119,6 @@ struct km_mech {
 /* Returns the row for `type`, or NULL if the mechanism is not supported. */
 const struct km_mech *km_mech(CK_MECHANISM_TYPE type);
 
-/* Sets whether the SHA-1 mechanisms may sign (sha1_signatures; by default not). No other thread
- * may be using the table. */
-void km_mech_allow_sha1_signatures(bool is_allowed);
-
-/* Returns that setting. */
-bool km_mech_allows_sha1_signatures(void);
-
 /* Returns the whole table, which has `*ret_n` rows. */
 const struct km_mech *km_mechs(size_t *ret_n);
 

@@ -394,6 +394,8 @@ static enum km_err set_value(struct reader *r, const struct km_conf_row *row, co
         enum km_err err = row->each(r->target, e->name, value, r->error);
         return err == KM_ERR_CONF ? locate_value(r, e, value) : err;
     }
+    case KM_CONF_POLICY: /* set_given refuses it */
+        break;
     }
 
     assert(!"unknown km_conf_kind");
@@ -423,6 +425,9 @@ static enum km_err fail_unknown(struct reader *r, const struct entry *e)
 
     for (const struct km_conf_row *row = r->rows; row->section; row++) {
         bool is_new = row == r->rows || strcmp(row->section, row[-1].section) != 0;
+
+        if (row->kind == KM_CONF_POLICY)
+            continue;
         if (is_section_known && strcmp(row->section, e->section) == 0)
             list_add(known, sizeof(known), row->key, strlen(row->key));
         if (!is_section_known && is_new && strcmp(row->section, default_section) != 0) {
@@ -498,6 +503,9 @@ static enum km_err set_given(struct reader *r)
             continue;
         if (!row || !row->section)
             return fail_unknown(r, e);
+        if (row->kind == KM_CONF_POLICY)
+            return fail(r, e->line, e->section, e->name, "a setting of the cluster's policy",
+                        "none in this file; use `keymoot policy apply` (docs/policy.md)");
         if (is_header)
             continue;
 
@@ -517,9 +525,13 @@ static enum km_err set_given(struct reader *r)
 static size_t field_size(enum km_conf_kind kind)
 {
     static const size_t sizes[] = {
-        [KM_CONF_STRING] = sizeof(char *), [KM_CONF_PATH] = sizeof(char *),
-        [KM_CONF_UINT] = sizeof(unsigned), [KM_CONF_BOOL] = sizeof(bool),
-        [KM_CONF_CHOICE] = sizeof(int),    [KM_CONF_SECTION] = 0,
+        [KM_CONF_STRING] = sizeof(char *),
+        [KM_CONF_PATH] = sizeof(char *),
+        [KM_CONF_UINT] = sizeof(unsigned),
+        [KM_CONF_BOOL] = sizeof(bool),
+        [KM_CONF_CHOICE] = sizeof(int),
+        [KM_CONF_SECTION] = 0,
+        [KM_CONF_POLICY] = 0,
     };
 
     return sizes[kind];

@@ -94,7 +94,8 @@ static CK_RV copy_with_secrets(struct km_session *session, const struct km_cache
 
     rv = km_remote_get_secrets(session, cached, &reply);
 
-    /* A suspended or revoked key is treated as sensitive. */
+    /* A suspended or revoked key is treated as sensitive, and so is a value that the policy
+     * withholds. */
     if (rv == CKR_KEY_FUNCTION_NOT_PERMITTED) {
         rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template,
                              count);

@@ -103,6 +103,11 @@ CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList
     KM_ENTER();
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
     KM_TRY(km_tokens_get(slotID, &token));
+
+    /* The policy may have changed the list. If no server answers, the previous one is used. */
+    if (!pMechanismList)
+        km_tokens_refresh(LIST_AGE_MS);
+
     km_mechs(&n);
     types = calloc(n, sizeof(*types));
     KM_REQUIRE(types, CKR_HOST_MEMORY);

@@ -15,6 +15,7 @@
 #include "module/core/message_param.h"
 #include "module/core/remote.h"
 #include "module/core/supported_mechanisms.h"
+#include "module/core/token_list.h"
 
 #include <time.h>
 
@@ -89,11 +90,33 @@ static CK_RV prepare_param(struct km_operation *op, const CK_MECHANISM *mechanis
     return km_mechanism_read(op->mech, mechanism, &op->param);
 }
 
+static bool is_supported(const struct km_mech *mech, CK_FLAGS function)
+{
+    CK_MECHANISM_INFO info;
+
+    return km_supported_mechanism_info(NULL, mech, &info) == CKR_OK && (info.flags & function);
+}
+
+/* The policy may have changed since the servers listed their mechanisms. */
+static CK_RV require_support(const struct km_mech *mech, CK_FLAGS function)
+{
+    if (!is_supported(mech, function))
+        KM_TRY(km_tokens_refresh(0));
+    if (is_supported(mech, function))
+        return CKR_OK;
+
+    if (mech->digest == CKM_SHA_1)
+        km_log(KM_LOG_WARN,
+               "%s: the policy does not allow the algorithm sha1-signatures "
+               "(rule algorithms.allow)",
+               mech->name);
+    return CKR_MECHANISM_INVALID;
+}
+
 static CK_RV prepare(struct km_session *session, struct km_operation *op,
                      const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE handle)
 {
     const struct km_operation_row *row = &km_operation_rows[op->kind];
-    CK_MECHANISM_INFO info;
     bool is_local;
     bool is_signature = row->base_kind == KM_OP_SIGN || row->base_kind == KM_OP_VERIFY;
     CK_RV rv;
@@ -104,9 +127,8 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
         return prepare_digest(op, mechanism);
 
     is_local = km_local_computes(op->mech, row->base_kind);
-    KM_REQUIRE(is_local || (km_supported_mechanism_info(NULL, op->mech, &info) == CKR_OK &&
-                            (info.flags & row->flag)),
-               CKR_MECHANISM_INVALID);
+    if (!is_local)
+        KM_TRY(require_support(op->mech, row->flag));
     rv = km_remote_get_object(session, handle, !is_local, &op->key);
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);

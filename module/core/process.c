@@ -158,7 +158,6 @@ static enum km_err load_conf(const char *path, struct km_error *error)
     if (err)
         return err;
 
-    bool allows_sha1 = conf.sha1_signatures;
     const char *log = conf.log ? conf.log : "stderr"; /* the client takes it over */
     int log_level = conf.log_level;
 
@@ -180,7 +179,6 @@ static enum km_err load_conf(const char *path, struct km_error *error)
     }
 
     km_remote_set_client(client);
-    km_mech_allow_sha1_signatures(allows_sha1);
     conf_stamp = stamp;
 
     km_module_lock();

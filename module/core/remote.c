@@ -98,7 +98,7 @@ static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__
                       request->op_case == KMW__REQUEST__OP_KEY_GENERATE ||
                       request->op_case == KMW__REQUEST__OP_KEY_PAIR_GENERATE;
 
-    if (reply->has_login_ended)
+    if (reply->has_login_ended || reply->is_policy_denial)
         return KM_LOG_WARN;
 
     switch (rv) {

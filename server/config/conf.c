@@ -55,25 +55,6 @@ static enum km_err each_member(void *target, const char *name, const char *value
     return KM_OK;
 }
 
-static enum km_err each_access(void *target, const char *name, const char *value,
-                               struct km_error *error)
-{
-    return km_access_add(((struct km_server_conf *)target)->access, name, value, error);
-}
-
-static enum km_err each_key_separation(void *target, const char *name, const char *value,
-                                       struct km_error *error)
-{
-    return km_token_setting_add(((struct km_server_conf *)target)->key_separation, name, value,
-                                error);
-}
-
-static enum km_err each_placement(void *target, const char *name, const char *value,
-                                  struct km_error *error)
-{
-    return km_token_setting_add(((struct km_server_conf *)target)->placement, name, value, error);
-}
-
 static enum km_err each_hsm(void *target, const char *name, const char *value,
                             struct km_error *error)
 {
@@ -111,6 +92,7 @@ static enum km_err each_hsm(void *target, const char *name, const char *value,
      .min = 1,                  \
      .max = high,               \
      .init = text}
+#define IN_POLICY(where, name) {.section = where, .key = name, .kind = KM_CONF_POLICY}
 static const struct km_conf_row rows[] = {
     TEXT(cluster),
     TEXT(name),
@@ -159,11 +141,7 @@ static const struct km_conf_row rows[] = {
     NUMBER(blocking_workers, 4, 1024, "64"),
     NUMBER(queue_max, 16, 1000000, "4096"),
     NUMBER(request_timeout_ms, 100, 60000, "5000"),
-    {.section = "default",
-     .key = "sha1_signatures",
-     .kind = KM_CONF_BOOL,
-     .offset = AT(sha1_signatures),
-     .init = "no"},
+    IN_POLICY("default", "sha1_signatures"),
     NUMBER(erase_within_s, 1, 3600, "600"),
     NUMBER(connections_max, 1, 1000000, "65536"),
     NUMBER(unauthenticated_max, 1, 65536, "256"),
@@ -174,9 +152,9 @@ static const struct km_conf_row rows[] = {
     QUOTA(mib_per_identity, 65536, "192"),
     QUOTA(mib_total, 65536, "900"), /* leaves a margin below KM_CODEC_SNAPSHOT_MAX */
     {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
-    {.section = "access", .kind = KM_CONF_SECTION, .each = each_access},
-    {.section = "key_separation", .kind = KM_CONF_SECTION, .each = each_key_separation},
-    {.section = "backend", .kind = KM_CONF_SECTION, .each = each_placement},
+    IN_POLICY("access", NULL),
+    IN_POLICY("key_separation", NULL),
+    IN_POLICY("backend", NULL),
     {.section = "hsm", .kind = KM_CONF_SECTION, .each = each_hsm},
     {0},
 };
@@ -338,18 +316,12 @@ static bool list_protected_paths(const char *conf_path, struct km_server_conf *c
 enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
                                 struct km_error *error)
 {
-    enum km_err err = KM_ERR_NOMEM;
-
     memset(ret, 0, sizeof(*ret));
     kml__quota__init(&ret->quota);
-    ret->access = km_access_new();
-    ret->key_separation = km_separation_setting_new();
-    ret->placement = km_placement_setting_new();
-    km_error_set(error, "%s", km_err_text(err));
-    if (ret->access && ret->key_separation && ret->placement)
-        err = km_conf_read(path, rows, ret, error);
+
+    enum km_err err = km_conf_read(path, rows, ret, error);
     if (!err && !(set_defaults(ret) && list_protected_paths(path, ret)))
-        err = KM_ERR_NOMEM;
+        err = km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
     if (!err)
         err = validate(path, ret, error);
 
@@ -362,9 +334,6 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
 void km_server_conf_fini(struct km_server_conf *conf)
 {
     km_conf_fini(rows, conf);
-    km_access_free(conf->access);
-    km_token_setting_free(conf->key_separation);
-    km_token_setting_free(conf->placement);
     km_conf_hsm_fini(&conf->hsm);
     memset(conf, 0, sizeof(*conf));
 }

@@ -7,9 +7,6 @@
 
 #include "common/client/client.h"
 #include "server/config/conf_hsm.h"
-#include "server/policy/access.h"
-#include "server/policy/placement.h"
-#include "server/policy/separation_mode.h"
 #include "server/raft/replica.h"
 
 struct km_server_conf {
@@ -38,7 +35,6 @@ struct km_server_conf {
     unsigned queue_max;
     unsigned request_timeout_ms;
     unsigned erase_within_s;
-    bool sha1_signatures; /* see km_mech_allow_sha1_signatures */
     unsigned connections_max;
     unsigned unauthenticated_max;
     unsigned unauthenticated_per_source;
@@ -46,10 +42,7 @@ struct km_server_conf {
     Kml__Quota quota;                         /* [limits] */
     struct km_member members[KM_SERVERS_MAX]; /* the initial members, sorted by id */
     size_t n_members;
-    const char *model;                       /* not from the file: "keymoot", or "DEV" with --dev */
-    struct km_access *access;                /* [access]; never NULL */
-    struct km_token_setting *key_separation; /* [key_separation]; never NULL */
-    struct km_token_setting *placement;      /* [backend]; never NULL */
+    const char *model; /* not from the file: "keymoot", or "DEV" with --dev */
     struct km_conf_hsm hsm;
 };
 

@@ -198,6 +198,10 @@ struct km_query {
     const char *class;      /* NULL: the request has no object; "": the object has no class */
     const uint8_t *address; /* KM_ADDRESS_LEN bytes */
     uint64_t now_ms;
+
+    /* The object is a session key from a derivation that the rules allowed. The access then needs
+     * no allow rule of its own, but forbid rules apply. The lookup functions ignore this. */
+    bool is_implied;
 };
 
 /* The text of the policy that a new cluster has. */

@@ -7,6 +7,7 @@
 #include "server/policy/parser.h"
 
 #include "common/util/hex.h"
+#include "server/policy/algorithm.h"
 #include "server/policy/permission.h"
 #include "server/policy/syntax.h"
 
@@ -96,7 +97,16 @@ static bool read_token_entries(struct km_parser *parser, const struct km_node *n
 
 static bool read_algorithm(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    return km_read_pattern(parser, node, ret);
+    const char **pattern = ret;
+
+    if (!km_read_pattern(parser, node, pattern))
+        return false;
+    if (!km_algorithm_pattern_is_valid(*pattern))
+        return km_parser_fail(parser, node,
+                              "unknown algorithm; use default, or a name such as ec-p256, "
+                              "rsa-3072 or aes-256 (see docs/policy.md)");
+
+    return true;
 }
 
 static bool read_algorithm_list(struct km_parser *parser, const struct km_node *node, void *ret)

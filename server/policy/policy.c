@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The authorization rules: certificate roles, token access, logins, object attributes and key
- * states. The key separation rules are in separation.c. The first rule that denies decides. No
- * state; any thread.
+ * The authorization decision, and its built-in rules: certificate roles, logins, object attributes
+ * and key states. The document's rules are applied in query.c, its algorithms in algorithm.c, and
+ * key separation in separation.c. The first rule that denies decides. No state; any thread.
  */
 #include "server/policy/rules.h"
 
 #include "common/pkcs11/attr.h"
+#include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
@@ -86,29 +87,6 @@ static struct km_decision check_role(const struct km_policy_request *request)
 
     /* The pipeline prefixes the reason with the operation and the role. */
     return KM_DENY(CKR_FUNCTION_REJECTED, "role", "SECURITY.md lists what each role may do");
-}
-
-static struct km_decision check_token_access(const struct km_policy *policy,
-                                             const struct km_policy_request *request)
-{
-    const struct km_identity *identity = request->identity;
-    const struct km_token *token = request->token;
-
-    if (request->action == KM_ACTION_TOKEN_CREATE &&
-        !km_access_may_create(policy->access, identity))
-        return KM_DENY(CKR_SLOT_ID_INVALID, "access",
-                       "this identity may not create tokens; see [access] in server.conf");
-    if (request->label && !km_access_may_use_label(policy->access, identity, request->label,
-                                                   token ? token->label : NULL))
-        return KM_DENY(CKR_ARGUMENTS_BAD, "access",
-                       "this identity may not use this label; see [access] in server.conf");
-
-    /* Administrators see every token, but their roles cannot use its keys. */
-    if (token && identity->role == KM_ROLE_CLIENT &&
-        !km_access_may_see(policy->access, identity, token->label, token->owner))
-        return KM_DENY(CKR_TOKEN_NOT_PRESENT, "access", "there is no such token for this identity");
-
-    return KM_ALLOW;
 }
 
 static bool is_private(const struct km_policy_object *object)
@@ -288,29 +266,70 @@ static struct km_decision check_object(const struct km_policy_request *request)
     }
 }
 
-struct km_decision km_policy_decide(const struct km_policy *policy,
+/* --- classes --- */
+
+/* A key must not get into a second class, whose rules may be weaker. */
+static struct km_decision check_classes(const struct km_document *document,
+                                        const struct km_policy_request *request)
+{
+    const struct km_token *token = request->token;
+
+    if (request->duplicate && km_class_of(document, token, request->duplicate) !=
+                                  km_class_of(document, token, request->made))
+        return KM_POLICY_DENY(
+            CKR_TEMPLATE_INCONSISTENT, "classes",
+            "the token already has this key in another class; use or copy that key", NULL);
+
+    if (!request->other)
+        return KM_ALLOW;
+
+    const struct km_key_class *first = km_class_of(document, token, request->key->metadata);
+    const struct km_key_class *second = km_class_of(document, token, request->other->metadata);
+    if (first && second && first != second)
+        return KM_POLICY_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "classes",
+                              "a key cannot be derived from keys of two classes", NULL);
+
+    return KM_ALLOW;
+}
+
+/* --- the decision --- */
+
+static struct km_decision check_keys(const struct km_document *document,
+                                     const struct km_policy_request *request, uint64_t now_ms)
+{
+    const struct key_usage *usage = usage_of(request->action);
+
+    if (usage)
+        KM_REQUIRE(check_usage(request->key, usage, request->mech, now_ms));
+    if (usage && request->other)
+        KM_REQUIRE(check_usage(request->other, usage, request->mech, now_ms));
+    if (usage)
+        KM_REQUIRE(km_algorithm_decide_use(document, request, usage->applies_protection, now_ms));
+
+    KM_REQUIRE(check_object(request));
+    if (!usage && request->n_drafts == 0)
+        return KM_ALLOW;
+
+    KM_REQUIRE(km_algorithm_decide_drafts(document, request, now_ms));
+    KM_REQUIRE(check_classes(document, request));
+    return km_separation_decide(
+        km_document_token_settings(document, request->token->label).separation, request);
+}
+
+struct km_decision km_policy_decide(const struct km_document *document,
                                     const struct km_policy_request *request, uint64_t now_ms)
 {
     KM_REQUIRE(check_role(request));
     if (request->is_preliminary)
         return KM_ALLOW;
 
-    KM_REQUIRE(check_token_access(policy, request));
     KM_REQUIRE(check_login(request));
 
-    const struct key_usage *usage = usage_of(request->action);
-    if (usage)
-        KM_REQUIRE(check_usage(request->key, usage, request->mech, now_ms));
-    if (usage && request->other)
-        KM_REQUIRE(check_usage(request->other, usage, request->mech, now_ms));
+    struct km_decision decision = km_rules_decide(document, request, now_ms);
+    KM_REQUIRE(decision);
+    KM_REQUIRE(check_keys(document, request, now_ms));
 
-    KM_REQUIRE(check_object(request));
-    if (request->token)
-        KM_REQUIRE(km_separation_decide(
-            km_separation_mode_of(policy->key_separation, request->token->label), request));
-
-    struct km_decision decision = KM_ALLOW;
-    decision.needs_pin =
-        usage && km_metadata_bool(request->key->metadata, CKA_ALWAYS_AUTHENTICATE, false);
+    decision.needs_pin = usage_of(request->action) &&
+                         km_metadata_bool(request->key->metadata, CKA_ALWAYS_AUTHENTICATE, false);
     return decision;
 }

@@ -9,9 +9,7 @@
 #include "common/pkcs11/mech.h"
 #include "common/util/identity.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/policy/access.h"
 #include "server/policy/document.h"
-#include "server/policy/separation_mode.h"
 #include "server/store/store.h"
 
 enum km_action {
@@ -22,11 +20,8 @@ enum km_action {
 
 enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
 
-/* The configured rules. Both are borrowed. */
-struct km_policy {
-    const struct km_access *access;                /* [access] */
-    const struct km_token_setting *key_separation; /* [key_separation]; NULL: the default mode */
-};
+/* The most queries of one request: two for each of its keys, and one for each new object. */
+#define KM_QUERIES_MAX 24
 
 /* An existing object whose authenticity has been established. */
 struct km_policy_object {
@@ -58,19 +53,45 @@ struct km_policy_request {
 
     Kml__Metadata *const *drafts; /* the objects as they would be after the request */
     size_t n_drafts;
+
+    /* For a second decision, once the back end has made a key from one of the drafts: */
+    const Kml__Metadata *made;
+    const Kml__Metadata *duplicate; /* a key in the token with the same secret */
 };
 
 struct km_decision {
-    CK_RV rv;           /* CKR_OK: allowed; otherwise the error for the application */
-    const char *rule;   /* denied: the rule's name for the audit log (static) */
-    const char *reason; /* denied: cause and remedy (static) */
-    bool needs_pin;     /* allowed only if the request proves the user PIN */
+    CK_RV rv; /* CKR_OK: allowed; otherwise the error for the application */
+
+    /* The rule that denied, or the document's rule that allowed (NULL if none was needed). It is
+     * static or belongs to the document. */
+    const char *rule;
+
+    const char *reason;  /* denied: cause and remedy (static) */
+    const char *subject; /* denied: a name that completes the reason (static), or NULL */
+    bool is_by_document; /* denied by the document, and not by a built-in rule */
+    bool needs_pin;      /* allowed only if the request proves the user PIN */
 };
 
-/* Decides `request` at the time `now_ms` (UTC, milliseconds). Cannot fail; lack of memory denies
- * with CKR_HOST_MEMORY. PKCS#11 v3.2 section 4 and 5.18; NIST SP 800-57 part 1 section 7. */
-struct km_decision km_policy_decide(const struct km_policy *policy,
+/* Decides `request` under `document` at the time `now_ms` (UTC, milliseconds). Cannot fail; lack of
+ * memory denies with CKR_HOST_MEMORY. PKCS#11 v3.2 section 4 and 5.18; NIST SP 800-57 part 1
+ * section 7. */
+struct km_decision km_policy_decide(const struct km_document *document,
                                     const struct km_policy_request *request, uint64_t now_ms);
+
+/* Writes the distinct accesses that `request` makes to `ret`, and returns their number. The
+ * request's own action comes first. There are none for servers, for temporary keys, and for
+ * requests that only need to see a token or an object. The queries borrow from `document` and from
+ * the request's identity, token and label. */
+size_t km_policy_queries(const struct km_document *document,
+                         const struct km_policy_request *request, uint64_t now_ms,
+                         struct km_query ret[KM_QUERIES_MAX]);
+
+/* True if two queries of one request are equal. */
+bool km_query_is_same_access(const struct km_query *a, const struct km_query *b);
+
+/* True if the rules let `identity` create a token with some label. */
+bool km_policy_may_create_token(const struct km_document *document,
+                                const struct km_identity *identity, uint64_t now_ms);
 
 /* Returns the action's name in the audit log, such as "use.sign" (static). */
 const char *km_action_name(enum km_action action);

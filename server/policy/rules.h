@@ -11,6 +11,14 @@
 #define KM_DENY(code, name, text) \
     ((struct km_decision){.rv = (code), .rule = (name), .reason = (text)})
 
+/* A denial by the policy document. */
+#define KM_POLICY_DENY(code, name, text, what) \
+    ((struct km_decision){.rv = (code),        \
+                          .rule = (name),      \
+                          .reason = (text),    \
+                          .subject = (what),   \
+                          .is_by_document = true})
+
 /* Returns from the calling function if `check` denies. */
 #define KM_REQUIRE(check)                       \
     do {                                        \
@@ -18,6 +26,20 @@
         if (decision_.rv != CKR_OK)             \
             return decision_;                   \
     } while (0)
+
+/* Applies the document's `rules`. An allowing decision names the rule. */
+struct km_decision km_rules_decide(const struct km_document *document,
+                                   const struct km_policy_request *request, uint64_t now_ms);
+
+/* Applies the document's algorithms to a use of the request's keys. */
+struct km_decision km_algorithm_decide_use(const struct km_document *document,
+                                           const struct km_policy_request *request,
+                                           bool applies_protection, uint64_t now_ms);
+
+/* Applies the document's algorithms to the request's new keys, as far as their sizes are known. */
+struct km_decision km_algorithm_decide_drafts(const struct km_document *document,
+                                              const struct km_policy_request *request,
+                                              uint64_t now_ms);
 
 /* Applies the key separation rules of `mode` to a request that the PKCS#11 rules allow. */
 struct km_decision km_separation_decide(enum km_separation_mode mode,

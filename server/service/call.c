@@ -138,10 +138,8 @@ struct km_query km_call_query(const struct km_call *call, enum km_permission per
     };
 }
 
-struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
+void km_call_complete_request(const struct km_call *call, struct km_policy_request *request)
 {
-    const struct km_policy policy = {.access = call->service->access,
-                                     .key_separation = call->service->conf.key_separation};
     const char *self = call->service->conf.server_name;
 
     request->identity = call->identity;
@@ -151,8 +149,12 @@ struct km_decision km_call_decide(const struct km_call *call, struct km_policy_r
         request->token = &call->token;
     if (call->has_ticket)
         request->login = km_call_is_so(call) ? KM_LOGIN_SO : KM_LOGIN_USER;
+}
 
-    return km_policy_decide(&policy, request, km_replica_time_ms(call->service->replica));
+struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
+{
+    km_call_complete_request(call, request);
+    return km_policy_decide(call->document, request, km_replica_time_ms(call->service->replica));
 }
 
 bool km_call_may(const struct km_call *call, enum km_action action,

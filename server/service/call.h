@@ -97,7 +97,15 @@ struct km_call {
     size_t n_drafts;
     Kml__Attr **secrets; /* to be sealed with the first draft */
     size_t n_secrets;
+    /* Objects that the request changes without naming them. They are authorized too. */
+    struct km_resolved_object *affected;
+    size_t n_affected;
     size_t data_len; /* bytes of a derived data object; 0: the mechanism's default */
+
+    /* Set by the authorize stage: */
+    struct km_query *queries; /* see km_policy_queries; also if the request is denied */
+    size_t n_queries;
+    const char *allowing_rule; /* the document's rule that allowed the request, or NULL */
 
     /* Progress: */
     uint8_t hash[32]; /* identifies the content of a change */
@@ -166,8 +174,10 @@ enum km_flow km_call_load_policy(struct km_call *call);
 struct km_query km_call_query(const struct km_call *call, enum km_permission permission,
                               const char *class);
 
-/* Completes `request` with the call's identity, login and (unless it has one) token, and asks the
- * policy. */
+/* Completes `request` with the call's identity, login and (unless it has one) token. */
+void km_call_complete_request(const struct km_call *call, struct km_policy_request *request);
+
+/* Completes `request` and asks the policy in force. */
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request);
 
 /* True if the policy allows `action` on `object` (NULL: none). For filtering lists. */

@@ -91,8 +91,17 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
 
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision)
 {
+    struct km_error error = {0};
+
+    if (decision->subject)
+        km_error_set(&error, "%s %s (rule %s)", decision->reason, decision->subject,
+                     decision->rule);
+    else
+        km_error_set(&error, "%s (rule %s)", decision->reason, decision->rule);
+
     call->rule = decision->rule;
-    return km_call_rv(call, decision->rv, decision->reason);
+    call->out.is_policy_denial = decision->is_by_document;
+    return km_call_rv(call, decision->rv, error.reason);
 }
 
 static bool has_session_key(const struct km_call *call)

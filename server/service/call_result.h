@@ -11,7 +11,7 @@
 #include "server/policy/policy.h"
 #include "server/service/flow.h"
 
-#define KM_REPLY_REASON_MAX 200 /* bytes, including the terminating NUL */
+#define KM_REPLY_REASON_MAX 240 /* bytes, including the terminating NUL */
 
 /* Replies with the return value `rv` for the application. `reason` may be NULL. */
 enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason);

@@ -7,12 +7,15 @@
 
 #include "common/util/clock.h"
 #include "server/backend/router.h"
+#include "server/object/keyset_list.h"
+#include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
-#include "server/policy/placement.h"
+#include "server/service/authorize.h"
 #include "server/service/call.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
 #include "server/service/change.h"
+#include "server/service/hsm_keys.h"
 #include "server/service/hsm_objects.h"
 #include "server/service/progress.h"
 #include "server/service/reply.h"
@@ -91,12 +94,75 @@ static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
     return check_memory(call, err);
 }
 
+/* --- classes --- */
+
+static bool is_temporary(const struct km_resolved_object *key)
+{
+    return !key || key->policy_object.metadata->scope == KML__METADATA__SCOPE__TEMPORARY;
+}
+
+/* An unwrapped key may be one that the rules cover, whichever key unwraps it. */
+static Kml__Metadata__Scope scope_of(const struct km_call *call, const Kml__Metadata *draft)
+{
+    if (!draft->is_session || call->action == KM_ACTION_UNWRAP)
+        return KML__METADATA__SCOPE__FULL;
+    if (is_temporary(call->keys[KM_KEY_MAIN]) && is_temporary(call->keys[KM_KEY_OTHER]))
+        return KML__METADATA__SCOPE__TEMPORARY;
+
+    return KML__METADATA__SCOPE__DERIVED;
+}
+
+/* A new object has the class of a key that it is made from, or else the one that its label matches.
+ */
+static enum km_err classify_new(const struct km_call *call, Kml__Metadata *draft)
+{
+    draft->scope = scope_of(call, draft);
+
+    for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++) {
+        const Kml__Metadata *source =
+            call->keys[role] ? call->keys[role]->policy_object.metadata : NULL;
+
+        if (source && km_class_of(call->document, &call->token, source))
+            return km_class_inherit(source, draft);
+    }
+
+    return km_class_assign(call->document, &call->token, draft);
+}
+
+/* A copy or a new version is the same key, so it keeps even the absence of a class. */
+static enum km_err classify_changed(const struct km_call *call, Kml__Metadata *draft)
+{
+    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+
+    if (!draft->is_session)
+        draft->scope = KML__METADATA__SCOPE__FULL;
+    if (is_temporary(source))
+        return km_class_assign(call->document, &call->token, draft);
+
+    return km_class_inherit(source->policy_object.metadata, draft);
+}
+
 /* --- drafting --- */
 
-const char *km_service_backend_for(const struct km_service *service, const char *label)
+static bool cluster_has_hsms(const struct km_service *service)
 {
-    return km_placement_backend_of(service->conf.placement, label,
-                                   km_router_hsm(service->backend) != NULL);
+    struct km_keyset_list sets;
+
+    if (km_router_hsm(service->backend))
+        return true;
+
+    km_store_keysets(service->store, &sets);
+    return sets.n > 0;
+}
+
+const char *km_call_backend_for(const struct km_call *call, const char *label)
+{
+    enum km_backend_choice choice = km_document_token_settings(call->document, label).backend;
+
+    if (choice == KM_BACKEND_DEFAULT)
+        return cluster_has_hsms(call->service) ? "hsm" : "builtin";
+
+    return choice == KM_BACKEND_HSM ? "hsm" : "builtin";
 }
 
 /* Takes `metadata`. */
@@ -157,11 +223,13 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
 
     /* A key that applications may read gains nothing from being in an HSM. */
     const char *backend = km_lineage_is_protected(metadata)
-                              ? km_service_backend_for(call->service, call->token.label)
+                              ? km_call_backend_for(call, call->token.label)
                               : "builtin";
     KM_STEP(check_memory(call, km_metadata_string(&metadata->backend, backend)));
     if (phase != KM_PHASE_ADOPT && km_lineage_is_protected(metadata))
         KM_STEP(check_memory(call, km_hsm_mark_draft(call->service, metadata)));
+
+    KM_STEP(check_memory(call, classify_new(call, metadata)));
     return bind_to_call(call, metadata);
 }
 
@@ -207,7 +275,7 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
                             Kml__Metadata *metadata)
 {
     enum km_separation_mode mode =
-        km_separation_mode_of(call->service->conf.key_separation, call->token.label);
+        km_document_token_settings(call->document, call->token.label).separation;
     const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->policy_object.metadata;
     const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
 
@@ -272,6 +340,7 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
         return km_call_fail(call, &error);
 
     KM_STEP(append(call, metadata, template));
+    KM_STEP(check_memory(call, classify_changed(call, metadata)));
 
     if (km_template_take_secrets(metadata, &call->secrets, &call->n_secrets) != CKR_OK)
         return check_memory(call, KM_ERR_NOMEM);
@@ -334,8 +403,27 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     return km_change_commit(call, &command);
 }
 
+/* Removes from the HSM what the back end made for `records`. */
+static void discard(struct km_call *call, Kml__Object *records)
+{
+    Kml__Object *stored[KM_DRAFTS_MAX];
+    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
+
+    body.objects = stored;
+    for (size_t i = 0; i < call->n_drafts; i++)
+        if (!call->drafts[i]->is_session)
+            stored[body.n_objects++] = &records[i];
+
+    km_hsm_discard_uncommitted(call->service, &body, NULL, 0);
+}
+
 enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records)
 {
+    if (km_authorize_records(call, records) != KM_FLOW_CONTINUE) {
+        discard(call, records);
+        return KM_FLOW_REPLY;
+    }
+
     for (size_t i = 0; i < call->n_drafts; i++)
         if (!call->drafts[i]->is_session)
             return commit(call, records);

@@ -36,10 +36,11 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
                                   const Kml__Object *records, const struct km_error *error);
 
 /* Commits the token objects among `records`, one for each draft, and answers with all of them. Only
- * a key pair may mix token and session objects. The records must live as long as the call. */
+ * a key pair may mix token and session objects. The records must live as long as the call. Errors:
+ * also those of km_authorize_records. */
 enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records);
 
 /* Returns the back end ("builtin" or "hsm", static) for new keys of the token `label`. */
-const char *km_service_backend_for(const struct km_service *service, const char *label);
+const char *km_call_backend_for(const struct km_call *call, const char *label);
 
 #endif

@@ -23,6 +23,7 @@
 #include "common/util/clock.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
+#include "server/service/authorize.h"
 #include "server/service/health.h"
 #include "server/service/operations.h"
 #include "server/service/ops/login.h"
@@ -267,11 +268,6 @@ static enum km_flow resolve(struct km_call *call)
 
 /* --- authorize --- */
 
-static const struct km_policy_object *facts_of(const struct km_resolved_object *object)
-{
-    return object ? &object->policy_object : NULL;
-}
-
 /* CKA_ALWAYS_AUTHENTICATE (PKCS#11 v3.2 5.6.8). Only a CryptoRequest can carry the PIN. */
 static enum km_flow verify_context_pin(struct km_call *call)
 {
@@ -283,34 +279,16 @@ static enum km_flow verify_context_pin(struct km_call *call)
     return km_pin_verify(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
 }
 
-static enum km_flow authorize_key(struct km_call *call, const struct km_resolved_object *key)
-{
-    struct km_policy_request request = {
-        .action = call->action,
-        .label = call->label,
-        .mech = call->mech,
-        .param = call->param,
-        .key = facts_of(key),
-        .other = facts_of(call->keys[KM_KEY_OTHER]),
-        .target = facts_of(call->keys[KM_KEY_TARGET]),
-        .drafts = call->drafts,
-        .n_drafts = call->n_drafts,
-    };
-    struct km_decision decision = km_call_decide(call, &request);
-
-    if (decision.rv != CKR_OK)
-        return km_call_deny(call, &decision);
-    return decision.needs_pin ? verify_context_pin(call) : KM_FLOW_CONTINUE;
-}
-
 static enum km_flow authorize(struct km_call *call)
 {
-    if (call->n_listed == 0)
-        return authorize_key(call, call->keys[KM_KEY_MAIN]);
+    KM_STEP(km_authorize_collect_queries(call));
 
-    for (size_t i = 0; i < call->n_listed; i++)
-        KM_STEP(authorize_key(call, &call->listed[i]));
-    return KM_FLOW_CONTINUE;
+    struct km_decision decision = km_authorize_under(call, call->document);
+    if (decision.rv != CKR_OK)
+        return km_call_deny(call, &decision);
+
+    call->allowing_rule = decision.rule;
+    return decision.needs_pin ? verify_context_pin(call) : KM_FLOW_CONTINUE;
 }
 
 /* --- execute --- */
@@ -375,6 +353,18 @@ static bool uses_secrets(const struct km_call *call)
                                        call->action == KM_ACTION_OBJECT_COPY);
 }
 
+/* The client repeats the request, which the new policy then decides. What an operation of kind
+ * BLOCKING has proposed is not deduplicated, so it stands. */
+static enum km_flow recheck_policy(struct km_call *call)
+{
+    if (km_policy_cache_is_current(call->service->policy_cache, call->policy) ||
+        (call->row->kind == KM_KIND_BLOCKING && call->is_proposed))
+        return KM_FLOW_CONTINUE;
+
+    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                           "the policy changed during the request");
+}
+
 /* The lease is read first, because it guarantees only that later reads of the store are current. */
 static enum km_flow recheck_locally(struct km_call *call)
 {
@@ -385,6 +375,7 @@ static enum km_flow recheck_locally(struct km_call *call)
     if (!has_lease)
         return km_call_no_lease(call);
 
+    KM_STEP(recheck_policy(call));
     return uses_secrets(call) ? km_recheck_keys(call) : KM_FLOW_CONTINUE;
 }
 
@@ -450,8 +441,10 @@ void km_pipeline_finish(struct km_call *call)
         recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
 
+    /* A new policy can hide objects, so it invalidates the module's cache too. */
     if (call->has_token && km_store_token(service->store, call->token.id, &call->token))
-        call->out.token_version = call->token.version;
+        call->out.token_version = call->token.version + call->policy->version;
+
     call->out.version = KM_WIRE_VERSION;
     call->out.index = km_store_index(service->store);
     call->out.members_version = km_replica_members_version(service->replica);

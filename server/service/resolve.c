@@ -44,11 +44,15 @@ enum km_flow km_resolve_token(struct km_call *call)
         if (decision.rv == CKR_OK)
             break;
 
-        if (is_synced) {
-            call->rule = decision.rule;
+        /* Token ids are random, so only a caller that once saw the token learns the rule. */
+        if (is_synced && decision.rule) {
+            decision.rv = CKR_TOKEN_NOT_PRESENT;
+            return km_call_deny(call, &decision);
+        }
+
+        if (is_synced)
             return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
                               "there is no such token for this identity");
-        }
 
         KM_STEP(km_call_sync(call));
     }
@@ -157,6 +161,11 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
         struct km_decision decision = km_call_decide(call, &request);
         if (decision.rv == CKR_OK)
             return KM_FLOW_CONTINUE;
+
+        /* The module would drop a handle that is called invalid, but the rules may allow the object
+         * again, for example at another hour. */
+        if (decision.is_by_document)
+            return km_call_deny(call, &decision);
         call->rule = decision.rule;
     }
 
@@ -164,6 +173,24 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
         return km_call_rv(call, invalid,
                           "the token has no such object; name the key by its fingerprint");
     return km_call_rv(call, invalid, "there is no such object, or this login may not see it");
+}
+
+enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint fingerprint,
+                                    struct km_resolved_object *ret)
+{
+    struct km_store *store = call->service->store;
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *found = NULL;
+    const struct km_object *next;
+
+    while ((!found || found->class == CKO_PUBLIC_KEY) &&
+           (next = km_store_next_copy(store, call->token.id, fingerprint, &cursor))) {
+        km_object_unref(found);
+        found = next;
+    }
+
+    *ret = (struct km_resolved_object){0};
+    return found ? km_resolve_stored(call, found, ret) : KM_FLOW_CONTINUE;
 }
 
 /* --- session objects --- */
@@ -301,6 +328,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
     if (!km_call_own_metadata(call, metadata))
         return km_call_err(call, KM_ERR_NOMEM, "reading the public key");
 
+    metadata->scope = KML__METADATA__SCOPE__TEMPORARY;
     kml__object__init(&ret->record);
     KM_STEP(km_call_encode(call, &metadata->base, &ret->record.metadata));
 

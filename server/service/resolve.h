@@ -33,6 +33,11 @@ enum km_flow km_recheck_keys(struct km_call *call);
 enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
                                struct km_resolved_object *ret);
 
+/* Resolves one key of the call's token that has this fingerprint: a public key only if there is no
+ * other. ret->stored is NULL if there is none. Errors: out of memory. */
+enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint fingerprint,
+                                    struct km_resolved_object *ret);
+
 /* Encodes and authenticates a session object for the client to keep. The call owns `*ret`. This is
  * the only source of blobs that km_resolve_keys accepts. Errors: out of memory. */
 enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object,

@@ -170,8 +170,7 @@ void km_service_call(struct km_service *service, const struct km_identity *ident
 
 enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *store,
                            struct km_replica *replica, struct km_backend *backend,
-                           struct km_audit *audit, const struct km_access *access,
-                           struct km_service **ret)
+                           struct km_audit *audit, struct km_service **ret)
 {
     enum km_err err = KM_ERR_NOMEM;
     struct km_service *service = calloc(1, sizeof(*service));
@@ -184,7 +183,6 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->replica = replica;
     service->backend = backend;
     service->audit = audit;
-    service->access = access;
     service->is_backend_up = true;
     service->concurrency = km_listener_threads();
     service->policy_cache = km_policy_cache_new(store);

@@ -15,8 +15,6 @@
 
 struct km_service;
 struct km_audit;
-struct km_access;
-struct km_token_setting;
 
 /* All pointers are borrowed as long as the service exists. */
 struct km_service_conf {
@@ -33,11 +31,6 @@ struct km_service_conf {
     unsigned queue_max;        /* queued and running requests, before the reply is BUSY */
     unsigned request_timeout_ms;
 
-    const struct km_token_setting
-        *key_separation; /* key separation mode of each token; NULL: the default */
-    const struct km_token_setting
-        *placement; /* back end for each token's new keys; NULL: the default */
-
     /* For a server with an HSM: */
     unsigned min_hsms;    /* HSMs, including this one, on which a new key must work */
     const char *hsm_mode; /* "wrap" or "native" */
@@ -48,8 +41,7 @@ struct km_service_conf {
  * until km_service_free. Errors: KM_ERR_NOMEM. */
 enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *store,
                            struct km_replica *replica, struct km_backend *backend,
-                           struct km_audit *audit, const struct km_access *access,
-                           struct km_service **ret) KM_CHECKED;
+                           struct km_audit *audit, struct km_service **ret) KM_CHECKED;
 
 /* Prepares for shutdown: cancels slow requests, and shortens every wait for the HSM from now on.
  * Does not block. NULL is allowed. */

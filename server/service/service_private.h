@@ -31,7 +31,6 @@ struct km_service {
     struct km_replica *replica;
     struct km_backend *backend;
     struct km_audit *audit;
-    const struct km_access *access;
 
     /* Owned: */
     struct km_master_keys *master_keys;

@@ -163,9 +163,7 @@ static enum km_err write_server_conf(struct dev *dev)
                       "master_key = file:%s/master.key\n"
                       "log_level = warn\n"
                       "[members]\n"
-                      "1 = dev dev 127.0.0.1:%u 127.0.0.1:%u\n"
-                      "[access]\n"
-                      "app = create, token:*\n",
+                      "1 = dev dev 127.0.0.1:%u 127.0.0.1:%u\n",
                       dev->port, dev->peer_port, dev->dir, dev->port, dev->peer_port);
 }
 

@@ -30,6 +30,7 @@
 static ino_t inodes[N_FDS];
 static CK_FUNCTION_LIST *p11;
 static CK_SESSION_HANDLE session;
+static CK_OBJECT_HANDLE private_key; /* from generate-pair */
 static char *pin;
 
 static CK_RV log_in(void)
@@ -67,6 +68,39 @@ static CK_RV generate(void)
     CK_OBJECT_HANDLE key;
 
     return p11->C_GenerateKey(session, &mechanism, template, 2, &key);
+}
+
+static CK_RV generate_pair(void)
+{
+    static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
+    CK_MECHANISM mechanism = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
+    CK_BBOOL yes = CK_TRUE;
+    CK_ATTRIBUTE template[] = {{CKA_TOKEN, &yes, sizeof(yes)}, {CKA_EC_PARAMS, p256, sizeof(p256)}};
+    CK_OBJECT_HANDLE public_key;
+
+    return p11->C_GenerateKeyPair(session, &mechanism, template, 2, template, 1, &public_key,
+                                  &private_key);
+}
+
+static CK_RV sign_with(CK_MECHANISM_TYPE type)
+{
+    CK_MECHANISM mechanism = {type, NULL, 0};
+    CK_BYTE text[] = "text";
+    CK_BYTE signature[64];
+    CK_ULONG len = sizeof(signature);
+
+    CK_RV rv = p11->C_SignInit(session, &mechanism, private_key);
+    return rv != CKR_OK ? rv : p11->C_Sign(session, text, sizeof(text), signature, &len);
+}
+
+static CK_RV sign(void)
+{
+    return sign_with(CKM_ECDSA_SHA256);
+}
+
+static CK_RV sign_sha1(void)
+{
+    return sign_with(CKM_ECDSA_SHA1);
 }
 
 static CK_RV list(void)
@@ -213,6 +247,9 @@ static const struct {
     {"login", log_in},
     {"child-login", log_in_from_child},
     {"generate", generate},
+    {"generate-pair", generate_pair},
+    {"sign", sign},
+    {"sign-sha1", sign_sha1},
     {"initialize", initialize},
     {"finalize", finalize},
     {"reinitialize", reinitialize},

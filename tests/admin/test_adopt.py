@@ -5,7 +5,7 @@ import hmac
 import json
 import subprocess
 
-from fixture import ClusterTest, attribute, ck, made, mechanism, slow, wait_until, wire
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, slow, wait_until, wire
 from fixture.backup import restore, take_backup, verify
 from fixture.client import P256_OID
 from fixture.hsm_objects import Hsm, adopt, adopt_new_key, remove_orphans, try_adopt
@@ -158,6 +158,7 @@ class Adopt(ClusterTest):
         hsm.create_ec(value(6), LABEL=b"pin", ALWAYS_AUTHENTICATE=True)
         self.assert_not_adopted(cluster, "CKA_ALWAYS_AUTHENTICATE", "--label", "pin")
         hsm.create_secret(value(7), LABEL=b"two purposes")
+        cluster.apply_policy(TEST_POLICY)
         cluster.new_token("strict")
         self.assert_not_adopted(cluster, "one purpose", "--label", "two purposes", token="strict")
 

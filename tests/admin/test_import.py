@@ -27,7 +27,8 @@ INVALID = "ATTRIBUTE_VALUE_INVALID"
 INCONSISTENT = "TEMPLATE_INCONSISTENT"
 
 REFUSED_TEMPLATES = [
-    (rsa(MODULUS=P), "KEY_SIZE_RANGE", "CKA_MODULUS has 1024 bits; use an RSA key of 2048 to 4096"),
+    (rsa(MODULUS=P), "KEY_SIZE_RANGE", "the policy does not allow the algorithm rsa-1024"),
+    (rsa(MODULUS=P >> 8), "KEY_SIZE_RANGE", "has 1016 bits; use an RSA key of 1024 to 4096"),
     (rsa(MODULUS=P * Q + 1), INVALID, "CKA_MODULUS is even"),
     (rsa(PUBLIC_EXPONENT=0), "TEMPLATE_INCOMPLETE", "CKA_PUBLIC_EXPONENT is missing"),
     (rsa(PUBLIC_EXPONENT=1), INVALID, "CKA_PUBLIC_EXPONENT must be odd, at least 3"),
@@ -71,7 +72,7 @@ class Import(ClusterTest):
         reply = pkcs8.unwrap(user, generate("EC", "ec_paramgen_curve:P-224"), ck.CKK_EC)
         self.assert_refused(reply, "CURVE_NOT_SUPPORTED", "one of: prime256v1")
         reply = pkcs8.unwrap(user, generate("RSA", "rsa_keygen_bits:1024"), ck.CKK_RSA)
-        self.assert_refused(reply, "WRAPPED_KEY_LEN_RANGE", "CKA_MODULUS has 1024 bits")
+        self.assert_refused(reply, "WRAPPED_KEY_LEN_RANGE", "the algorithm rsa-1024")
         reply = pkcs8.unwrap(user, bytes(40), ck.CKK_AES, CLASS=ck.CKO_SECRET_KEY)
         self.assert_refused(reply, "WRAPPED_KEY_LEN_RANGE", "CKA_VALUE has 40 bytes")
 

@@ -14,7 +14,7 @@ import os
 import random
 from dataclasses import dataclass
 
-from fixture import BUILD, ClusterTest, attribute, backup, ck, hsm_objects, keyset, made
+from fixture import TEST_POLICY, BUILD, ClusterTest, attribute, backup, ck, hsm_objects, keyset, made
 from fixture import master_key, members, outcome, require_ok, slow, wait_until
 from fixture.interrupt import FAULTS, Interruption
 
@@ -264,6 +264,7 @@ class RandomSequences(ClusterTest):
         is_native = mode == "native"
         size = 1 if is_native else 3
         cluster = self.start_cluster(size, hsm=True, sections=f"[hsm]\nmode = {mode}\n")
+        cluster.apply_policy(TEST_POLICY)
         sequence = Sequence(cluster, seed, is_native)
 
         try:

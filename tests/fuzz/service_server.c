@@ -10,8 +10,7 @@
 #include "server/audit/audit.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/jobs/master_key_rotation.h"
-#include "server/policy/access.h"
-#include "server/policy/separation_mode.h"
+#include "server/policy/document.h"
 #include "server/service/health.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/fuzz/service_replica.h"
@@ -34,8 +33,7 @@ static struct {
     const struct km_backend_ops *builtin_ops;
     struct km_backend_ops failing_ops;
     struct km_audit *audit;
-    struct km_access *access;
-    struct km_token_setting *key_separation;
+    const char *separation;
     struct km_service *service;
     bool uses_threads;
 } server;
@@ -199,17 +197,34 @@ static enum km_backend_result failing_mac(struct km_backend *backend, const char
 
 /* --- the server --- */
 
+/* Replaces the starter policy, so that each input can choose its own key separation mode. */
+WRAP(km_document_parse);
+enum km_err __wrap_km_document_parse(const char *text, size_t len, struct km_document **ret,
+                                     struct km_error *error)
+{
+    char policy[512];
+
+    if (len != strlen(km_starter_policy) || memcmp(text, km_starter_policy, len) != 0)
+        return __real_km_document_parse(text, len, ret, error);
+
+    snprintf(policy, sizeof(policy),
+             "format: 1\n"
+             "tokens: [{token: '*', separation: '%s'}]\n"
+             "rules:\n"
+             "  - {id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}\n"
+             "  - {id: own, who: [client/owner, client/grantee], allow: all, owner_only: true}\n"
+             "  - {id: main, who: client/grantee, allow: all, token: main}\n",
+             server.separation);
+    return __real_km_document_parse(policy, strlen(policy), ret, error);
+}
+
 static void configure(const Kmf__Script *script)
 {
-    server.access = km_access_new();
-    assert(km_access_add(server.access, "owner", "create", NULL) == KM_OK);
-    assert(km_access_add(server.access, "grantee", "create, token:main", NULL) == KM_OK);
-
-    server.key_separation = km_separation_setting_new();
+    server.separation = "lineage";
     if (script->separation == KMF__SCRIPT__SEPARATION__STRICT)
-        assert(km_token_setting_add(server.key_separation, "default", "strict", NULL) == KM_OK);
+        server.separation = "strict";
     if (script->separation == KMF__SCRIPT__SEPARATION__OFF)
-        assert(km_token_setting_add(server.key_separation, "default", "off", NULL) == KM_OK);
+        server.separation = "off";
 }
 
 void server_start(const Kmf__Script *script)
@@ -248,10 +263,9 @@ void server_start(const Kmf__Script *script)
         .blocking_workers = 1,
         .queue_max = 64,
         .request_timeout_ms = 5000,
-        .key_separation = server.key_separation,
     };
     server.uses_threads = script->uses_threads;
-    assert(km_service_new(&conf, server.store, replica, server.backend, server.audit, server.access,
+    assert(km_service_new(&conf, server.store, replica, server.backend, server.audit,
                           &server.service) == KM_OK);
 
     /* Background jobs would consume the faults meant for requests, so none is started. One round
@@ -286,8 +300,6 @@ void server_stop(void)
     km_audit_close(server.audit);
     server.backend->ops->close(server.backend);
     km_store_free(server.store);
-    km_token_setting_free(server.key_separation);
-    km_access_free(server.access);
     sem_destroy(&has_reply);
     memset(&server, 0, sizeof(server));
 }

@@ -93,6 +93,18 @@ nginx_with_the_provider_loses_no_handshake() {
     nginx_scenario provider off
 }
 
+nginx_needs_only_the_action_sign() {
+    needs nginx-light nginx
+    needs_provider
+
+    apply_test_policy '  - {id: only-sign, who: client/app, token: shared, forbid: [verify, encrypt,
+     decrypt, wrap, unwrap, derive, create, modify, destroy, export]}'
+    trap 'nginx_stop; apply_test_policy' EXIT
+
+    nginx_start provider off
+    nginx_handshakes 2>"$scratch/handshakes" || fail_with_log "$scratch/handshakes" "no handshake"
+}
+
 # By default the provider makes a session copy of the key in each worker.
 nginx_as_a_daemon_with_a_key_cache_loses_no_handshake() {
     needs nginx-light nginx
@@ -188,6 +200,7 @@ nginx_with_the_engine_survives_certificate_renewals() {
 
 tests_nginx=(
     nginx_with_the_provider_loses_no_handshake
+    nginx_needs_only_the_action_sign
     nginx_as_a_daemon_with_a_key_cache_loses_no_handshake
     nginx_with_the_engine_loses_no_handshake
     nginx_with_the_provider_survives_certificate_renewals

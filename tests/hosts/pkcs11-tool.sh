@@ -28,13 +28,15 @@ pkcs11_tool_test_finds_no_errors() {
     }
 }
 
-# This self-test signs with SHA-1. The servers allow it here, and client.conf must enable it too.
+# This self-test signs with SHA-1, which the policy must allow.
 pkcs11_tool_test_ec_passes() {
     ! run_snip pkcs11-tool-test-ec.sh ID=7d >"$scratch/tool.out" 2>&1 ||
-        fail "SHA-1 signing works although client.conf does not enable it"
+        fail "SHA-1 signing works although the policy does not allow it"
     grep -q 'C_SignInit failed: rv = CKR_MECHANISM_INVALID' "$scratch/tool.out"
-    sed 's/^cluster = /sha1_signatures = yes\n&/' "$scratch/c/client.conf" >"$scratch/c/sha1.conf"
-    KEYMOOT_CONF=$scratch/c/sha1.conf tool_prints '==> OK' pkcs11-tool-test-ec.sh ID=7e
+
+    apply_test_policy 'algorithms: {allow: [default, sha1-signatures]}'
+    trap apply_test_policy EXIT
+    tool_prints '==> OK' pkcs11-tool-test-ec.sh ID=7e
 }
 pkcs11_tool_test_fork_passes() {
     run_snip pkcs11-tool-test-fork.sh >"$scratch/tool.out" 2>&1 || {

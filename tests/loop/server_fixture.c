@@ -36,7 +36,6 @@ static struct {
     struct km_backend *backend;
     struct km_audit *audit;
     struct km_jobs *jobs;
-    struct km_access *access;
 } fixture;
 
 static const struct km_backend_ops *builtin;
@@ -168,14 +167,8 @@ int fixture_setup(void **state)
     fixture.backend->ops = &counting;
     snprintf(dir, sizeof(dir), "%s/audit", fixture_dir);
     assert_int_equal(km_audit_open(dir, 1, KM_AUDIT_BATCHED, &fixture.audit, &error), KM_OK);
-    fixture.access = km_access_new();
-    assert_int_equal(km_access_add(fixture.access, "app", "create", NULL), KM_OK);
-    assert_int_equal(km_access_add(fixture.access, "friend",
-                                   "token:shared, token:attempts, token:tickets", NULL),
-                     KM_OK);
-    assert_int_equal(km_access_add(fixture.access, "holder", "create:reserved", NULL), KM_OK);
     assert_int_equal(km_service_new(&conf, fixture_store, fixture.replica, fixture.backend,
-                                    fixture.audit, fixture.access, &fixture_service),
+                                    fixture.audit, &fixture_service),
                      KM_OK);
 
     const struct km_job_env env = {
@@ -213,7 +206,6 @@ int fixture_teardown(void **state)
     pthread_join(fixture.thread, NULL);
     km_audit_close(fixture.audit);
     fixture.backend->ops->close(fixture.backend);
-    km_access_free(fixture.access);
     km_store_free(fixture_store);
     return nftw(fixture_dir, remove_one, 16, FTW_DEPTH | FTW_PHYS);
 }
@@ -319,6 +311,28 @@ void caller_init(struct caller *caller, const char *role_and_name)
     assert_int_equal(reply->rv, CKR_OK);
     caller->session = reply->client_register->session;
     kmw__reply__free_unpacked(reply, NULL);
+}
+
+void fixture_apply_test_policy(void)
+{
+    static const char text[] =
+        "format: 1\n"
+        "rules:\n"
+        "  - {id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}\n"
+        "  - {id: app, who: client/app, allow: all, owner_only: true}\n"
+        "  - {id: friend, who: client/friend, allow: [use, create, modify, destroy, export],\n"
+        "     token: [shared, attempts, tickets]}\n"
+        "  - {id: holder, who: client/holder, allow: all, token: reserved, owner_only: true}\n"
+        "  - {id: reserved, who: client/app, forbid: [create-token], token: reserved}\n";
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__PolicyApply body = KMW__POLICY_APPLY__INIT;
+    struct caller officer;
+
+    caller_init(&officer, "officer/fixture");
+    body.text = (ProtobufCBinaryData){strlen(text), (uint8_t *)(uintptr_t)text};
+    request.op_case = KMW__REQUEST__OP_POLICY_APPLY;
+    request.policy_apply = &body;
+    EXPECT_RV(&officer, &request, true /* is_change */, CKR_OK);
 }
 
 static ProtobufCBinaryData text_data(const char *text)

@@ -14,7 +14,6 @@
 #include "common/client/client.h"
 #include "common/pkcs11/attr.h"
 #include "server/audit/audit.h"
-#include "server/policy/access.h"
 #include "server/service/service.h"
 
 #include <string.h>
@@ -31,6 +30,10 @@ extern atomic_bool fixture_is_out_of_memory; /* makes the back end's imports fai
 
 /* Starts the server; a cmocka group setup. */
 int fixture_setup(void **state);
+
+/* Replaces the starter policy. client/app may then create any token but "reserved", client/holder
+ * only that one, and client/friend may work in "shared", "attempts" and "tickets". */
+void fixture_apply_test_policy(void);
 
 /* Stops the server and removes its files; a cmocka group teardown. */
 int fixture_teardown(void **state);

@@ -40,14 +40,14 @@ static void set_key_state(Kmw__KeyState state)
     EXPECT_RV(&admin, &request, true /* is_change */, CKR_OK);
 }
 
-struct km_decision __real_km_policy_decide(const struct km_policy *policy,
+struct km_decision __real_km_policy_decide(const struct km_document *document,
                                            const struct km_policy_request *request,
                                            uint64_t now_ms);
-struct km_decision __wrap_km_policy_decide(const struct km_policy *policy,
+struct km_decision __wrap_km_policy_decide(const struct km_document *document,
                                            const struct km_policy_request *request,
                                            uint64_t now_ms);
 
-struct km_decision __wrap_km_policy_decide(const struct km_policy *policy,
+struct km_decision __wrap_km_policy_decide(const struct km_document *document,
                                            const struct km_policy_request *request, uint64_t now_ms)
 {
     bool is_lookup =
@@ -63,7 +63,7 @@ struct km_decision __wrap_km_policy_decide(const struct km_policy *policy,
         (mode == DENY_VISIBILITY && request->action == KM_ACTION_OBJECT_SEE))
         return (struct km_decision){
             .rv = DENIED, .rule = "deny-all", .reason = "denied by the test"};
-    return __real_km_policy_decide(policy, request, now_ms);
+    return __real_km_policy_decide(document, request, now_ms);
 }
 
 /* The tests count denial records, so the audit log's rate limit is disabled. */

@@ -15,6 +15,7 @@ static int setup(void **state)
 {
     int rc = fixture_setup(state);
 
+    fixture_apply_test_policy();
     caller_init(&app, "client/app");
     caller_init(&friend, "client/friend");
     make_token(&app, "shared");

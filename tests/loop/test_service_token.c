@@ -15,6 +15,7 @@ static int setup(void **state)
 {
     int rc = fixture_setup(state);
 
+    fixture_apply_test_policy();
     caller_init(&app, "client/app");
     caller_init(&friend, "client/friend");
     caller_init(&outsider, "client/outsider");
@@ -76,7 +77,7 @@ static void the_token_list_has_the_supported_mechanisms(void **state)
         const Kmw__MechanismInfo *info = reply->token_list->mechanisms[i];
         const struct km_mech *mech = km_mech(info->type);
         assert_non_null(mech);
-        assert_int_equal(info->flags, mech->flags);
+        assert_int_equal(info->flags, mech->flags & ~(mech->digest == CKM_SHA_1 ? CKF_SIGN : 0));
         has_digest |= info->type == CKM_SHA256;
         if (info->type != CKM_AES_GCM)
             continue;
@@ -137,7 +138,7 @@ static void a_token_is_visible_only_to_permitted_identities(void **state)
     assert_true(tokens_of(&app, &free_slot) > 0 && free_slot == km_store_free_slot(fixture_store));
     assert_int_equal(login(&friend, CKU_USER, USER_PIN), CKR_OK);
     assert_int_equal(login(&outsider, CKU_USER, USER_PIN), CKR_TOKEN_NOT_PRESENT);
-    EXPECT_RV(&outsider, req_token_init(free_slot, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
+    EXPECT_RV(&outsider, req_token_init(free_slot, SO_PIN, "mine"), true, CKR_ARGUMENTS_BAD);
     EXPECT_RV(&app, req_token_init(free_slot + 1, SO_PIN, "mine"), true, CKR_SLOT_ID_INVALID);
     EXPECT_RV(&app, req_token_init(free_slot, "abc", "mine"), true, CKR_PIN_LEN_RANGE);
     EXPECT_RV(&app, req_token_init(free_slot, SO_PIN, "a label of more than thirty-two bytes"),

@@ -70,9 +70,9 @@ is_refused() {
 new_key RSA rsa_keygen_bits:2049 rsa_keygen_pubexp:17
 signs SHA256-RSA-PKCS
 new_key RSA rsa_keygen_bits:1024
-is_refused "CKA_MODULUS has 1024 bits; use an RSA key of 2048 to 4096 bits"
+is_refused "the policy does not allow the algorithm rsa-1024"
 new_key RSA rsa_keygen_bits:2047
-is_refused "CKA_MODULUS has 2047 bits"
+is_refused "the policy does not allow the algorithm rsa-1024"
 new_key RSA rsa_keygen_bits:2048 rsa_keygen_primes:3
 is_refused "CKA_MODULUS has more than two prime factors"
 

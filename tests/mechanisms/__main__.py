@@ -27,7 +27,15 @@ HSM_SETTINGS = {
 }
 
 # The rules of key separation have their own tests, and would forbid keys with all uses.
-SECTIONS = "[key_separation]\nplain = off\nshared = off\n"
+POLICY = """
+format: 1
+tokens:
+  - {token: "*", separation: "off"}
+  - {token: plain, backend: builtin}
+algorithms: {allow: [default, sha1-signatures]}
+rules:
+  - {id: everything, who: anyone, allow: all}
+"""
 
 SLOW_MECHANISMS = "RSA_PKCS_KEY_PAIR_GEN|SLH_DSA"
 
@@ -43,14 +51,15 @@ def start(stack, mode):
     cluster = Cluster(1)
     stack.callback(cluster.close)
     hsm_settings = f"min_hsms = 1\n{HSM_SETTINGS[mode]}"
-    cluster.configure(True, {"sha1_signatures": "yes"}, SECTIONS, hsm_settings)
+    cluster.configure(True, {}, "", hsm_settings)
     cluster.start()
+    cluster.apply_policy(POLICY)
     for label in ("plain", "shared"):
         cluster.new_token(label)
 
     log = cluster.directory / "module.log"
     config = cluster.directory / "client.conf"
-    settings = f"sha1_signatures = yes\nlog = {log}\nlog_level = debug\n"
+    settings = f"log = {log}\nlog_level = debug\n"
     settings += "timeout_ms = 120000\nattempt_timeout_ms = 60000\n"
     config.write_text(settings + config.read_text())
     os.environ["KEYMOOT_CONF"] = str(config)

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Access control for tokens and their private objects."""
 
-from fixture import ClusterTest, ck, mechanism, outcome, reference, wait_until, wire
+from fixture import TEST_POLICY, ClusterTest, ck, mechanism, outcome, reference, wait_until, wire
 
 
 class PrivateObjects(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster()
+        self.cluster = self.start_cluster(policy=TEST_POLICY)
         self.user = self.cluster.new_token()
         self.key = self.user.generate_aes(LABEL=b"private")
 
@@ -30,7 +30,7 @@ class PrivateObjects(ClusterTest):
     def test_a_key_cannot_be_reached_through_another_token(self):
         self.assert_key_is_out_of_reach(self.cluster.new_token("second"))
 
-    def test_a_client_without_a_grant_does_not_see_the_token(self):
+    def test_a_client_without_a_rule_does_not_see_the_token(self):
         attacker = self.cluster.connect("client/nobody", self.user.token)
 
         self.assertFalse(attacker.list_tokens().tokens)
@@ -54,15 +54,15 @@ class PrivateObjects(ClusterTest):
 
 class Tokens(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster()
+        self.cluster = self.start_cluster(policy=TEST_POLICY)
         self.owner = self.cluster.new_token()
         self.rival = self.cluster.connect("client/rival")
 
-    def test_creating_a_token_needs_a_grant(self):
+    def test_creating_a_token_needs_a_rule(self):
         slot = self.owner.list_tokens().free_slot
         other = self.cluster.connect("client/other")
 
-        self.assert_refused(other.init_token("new", slot), "SLOT_ID_INVALID")
+        self.assert_refused(other.init_token("new", slot), "ARGUMENTS_BAD", "default-deny")
         self.assert_ok(self.rival.init_token("new", slot))
 
     def test_reinitializing_a_token_needs_access_and_the_so_pin(self):

@@ -6,7 +6,7 @@ These tests use the default limits. test_fair_share.py tests how the limits are 
 
 import contextlib
 
-from fixture import USER_PIN, ClusterTest, ck, is_ok, made, mechanism, wire
+from fixture import TEST_POLICY, USER_PIN, ClusterTest, ck, is_ok, made, mechanism, wire
 
 LARGE_VALUE = bytes(64 * 1024)
 
@@ -24,7 +24,7 @@ def create_large_objects(client, count):
 
 class Exhaustion(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster()
+        self.cluster = self.start_cluster(policy=TEST_POLICY)
         self.user = self.cluster.new_token()
         self.attacker = self.cluster.connect("client/other", self.user.token)
 

@@ -3,7 +3,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, ck, keyset, made, mechanism, pkcs8
+from fixture import TEST_POLICY, ClusterTest, ck, keyset, made, mechanism, pkcs8
 
 
 def slow_rsa_key():
@@ -15,7 +15,7 @@ def slow_rsa_key():
 
 class HsmInput(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster(hsm=True)
+        self.cluster = self.start_cluster(hsm=True, policy=TEST_POLICY)
         self.user = self.cluster.new_token()
 
     def test_short_gcm_tags_are_refused(self):

@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import ClusterTest, attribute, ck, made, mechanism, reference, template
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference, template
 
 DERIVE_ONLY = {"DERIVE": True, "ENCRYPT": False, "DECRYPT": False, "SIGN": False, "VERIFY": False}
 READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
@@ -13,7 +13,7 @@ HKDF = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True, shared_data=b"
 
 class Derivation(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster()
+        self.cluster = self.start_cluster(policy=TEST_POLICY)
 
     def test_a_stray_second_key_cannot_truncate_a_concatenation(self):
         # Truncated to 64 bytes, the result would have one unknown byte, which one MAC reveals.
@@ -165,7 +165,7 @@ class PaddingOracle(ClusterTest):
     def test_pkcs1_unwrapping_does_not_tell_good_padding_from_bad(self):
         for hsm in (False, True):
             with self.subTest(hsm=hsm):
-                cluster = self.start_cluster(hsm=hsm)
+                cluster = self.start_cluster(hsm=hsm, policy=TEST_POLICY)
                 good, _ = self.unwrap_with_good_and_bad_padding(cluster.new_token("off"))
                 self.assert_ok(good)
 

@@ -3,12 +3,12 @@
 
 import json
 
-from fixture import ClusterTest, made
+from fixture import TEST_POLICY, ClusterTest, made
 
 
 class KeySelection(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster()
+        self.cluster = self.start_cluster(policy=TEST_POLICY)
         self.user = self.cluster.new_token()
         self.without_pin = self.cluster.connect("client/other", self.user.token)
         self.public, self.private = self.user.generate_ec({"LABEL": b"prod"}, LABEL=b"prod")

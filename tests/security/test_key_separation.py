@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import ClusterTest, attribute, ck, made, mechanism, reference, template
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference, template
 
 DERIVE_ONLY = {"DERIVE": True, "ENCRYPT": False, "DECRYPT": False, "SIGN": False, "VERIFY": False}
 HKDF = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True, shared_data=b"info")
@@ -13,7 +13,7 @@ RSA_AES = mechanism("RSA_AES_KEY_WRAP", hash=ck.CKM_SHA256, mgf=ck.CKG_MGF1_SHA2
 
 class Separation(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster()
+        self.cluster = self.start_cluster(policy=TEST_POLICY)
         self.user = self.cluster.new_token()
 
     def test_a_salt_key_imposes_its_derive_template(self):

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """PINs, tickets, and replays of changes."""
 
-from fixture import SO_PIN, USER_PIN, ClusterTest, ck, is_ok, made, outcome, single_bit_errors
+from fixture import TEST_POLICY, SO_PIN, USER_PIN, ClusterTest, ck, is_ok, made, outcome, single_bit_errors
 from fixture import template, wait_until
 
 PIN_ATTEMPTS_MAX = 10
@@ -9,7 +9,7 @@ PIN_ATTEMPTS_MAX = 10
 
 class Logins(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster()
+        self.cluster = self.start_cluster(policy=TEST_POLICY)
         self.user = self.cluster.new_token()
         self.other = self.cluster.connect("client/other", self.user.token)
 
@@ -94,7 +94,7 @@ class Logins(ClusterTest):
 class PendingAttempts(ClusterTest):
     def test_a_wrong_pin_counts_before_it_is_committed(self):
         # The leader's lease has to outlast the second for which it waits for a commit.
-        cluster = self.start_cluster(size=3, initial_election_ms=3000)
+        cluster = self.start_cluster(size=3, initial_election_ms=3000, policy=TEST_POLICY)
         attacker = cluster.new_token(server=cluster.leader())
         for number in range(PIN_ATTEMPTS_MAX - 1):
             self.assert_refused(attacker.try_pin(b"guess %d" % number), "PIN_INCORRECT")

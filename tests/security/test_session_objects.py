@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import ClusterTest, attribute, ck, log, made, mechanism, reference, template, wire
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, log, made, mechanism, reference, template, wire
 from fixture import single_bit_errors
 
 # Field 999 with the varint value 1.
@@ -184,7 +184,7 @@ class ForgeriesWithHsm(Forgeries):
 
 class SessionObjects(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster()
+        self.cluster = self.start_cluster(policy=TEST_POLICY)
         self.user = self.cluster.new_token()
 
     def test_invented_metadata_cannot_poison_the_log(self):

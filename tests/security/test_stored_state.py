@@ -4,7 +4,7 @@
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, ck, made, mechanism, outcome, template, wait_until
+from fixture import TEST_POLICY, ClusterTest, ck, made, mechanism, outcome, template, wait_until
 
 DATA = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": False}
 
@@ -38,6 +38,7 @@ class StoredState(ClusterTest):
         cluster.restart()
         refusal = user.clone().create(**DATA)
         self.assert_refused(refusal, "DEVICE_MEMORY", "objects_per_identity = 25")
+        cluster.apply_policy(TEST_POLICY)
         self.assert_ok(cluster.connect("client/other", user.token).create(**DATA))
 
     def test_large_commands_do_not_pile_up_in_the_log(self):

@@ -7,7 +7,7 @@ TESTS += tests/unit/cryptoki-headers tests/unit/nng-linkage
 EXTRA_DIST += tests/unit/wait.h tests/unit/unit.h
 
 if HAVE_TEST_LIBS
-unit_programs = tests/unit/test_access tests/unit/test_admission tests/unit/test_attr \
+unit_programs = tests/unit/test_admission tests/unit/test_attr \
 	tests/unit/test_audit tests/unit/test_backend_input tests/unit/test_batch \
 	tests/unit/test_builtin tests/unit/test_builtin_ec tests/unit/test_builtin_pqc \
 	tests/unit/test_builtin_rsa tests/unit/test_builtin_secret \
@@ -63,8 +63,6 @@ tests_unit_strict_hsm_la_SOURCES = tests/unit/strict_hsm.c
 tests_unit_strict_hsm_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared -rpath \
 	/nowhere
 tests_unit_strict_hsm_la_LIBADD = -ldl
-
-tests_unit_test_access_LDADD = $(unit_libs)
 
 tests_unit_test_admission_LDADD = $(net_libs)
 

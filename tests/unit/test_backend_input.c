@@ -331,7 +331,7 @@ static EVP_PKEY *generate_rsa(int bits, const char *exponent_hex)
 static void unsupported_private_keys_are_refused(void **state)
 {
     static const CK_KEY_TYPE types[] = {CKK_RSA, CKK_EC, CKK_EC_EDWARDS, CKK_EC_MONTGOMERY};
-    EVP_PKEY *keys[] = {generate_rsa(1024, "10001"), generate_rsa(2048, "10000000000000001"),
+    EVP_PKEY *keys[] = {generate_rsa(1016, "10001"), generate_rsa(2048, "10000000000000001"),
                         EVP_EC_gen("P-224")};
 
     (void)state;

@@ -20,8 +20,8 @@ static void ecdsa_signs_on_every_curve(void **state)
         Kml__Object private = KML__OBJECT__INIT;
         struct call raw = {
             .type = CKM_ECDSA, .op = SIGN, .data = TEXT("01234567890123456789012345678901")};
-        struct call sha1;
         make_ec(curves[i].oid, curves[i].oid_len, &public, &private);
+        check_signature(&public, &private, CKM_ECDSA_SHA1, 0, 0, -1);
         check_signature(&public, &private, CKM_ECDSA_SHA224, 0, 0, -1);
         check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
         check_signature(&public, &private, CKM_ECDSA_SHA384, 0, 0, -1);
@@ -39,8 +39,6 @@ static void ecdsa_signs_on_every_curve(void **state)
         raw = (struct call){.type = CKM_ECDSA, .op = SIGN};
         assert_int_equal(use_key(&private, &raw), CKR_OK);
         free(raw.out);
-        sha1 = (struct call){.type = CKM_ECDSA_SHA1, .op = SIGN, .data = TEXT("x")};
-        assert_int_equal(use_key(&private, &sha1), CKR_MECHANISM_INVALID);
         object_free(&public);
         object_free(&private);
     }

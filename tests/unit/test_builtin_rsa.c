@@ -59,10 +59,6 @@ static void rsa_signs_in_every_padding(void **state)
     c.mechanism.hash = CKM_SHA256;
     c.mechanism.salt_len = 250;
     assert_int_equal(use_key(&private, &c), CKR_MECHANISM_PARAM_INVALID);
-    c = (struct call){.type = CKM_RSA_PKCS_PSS, .op = SIGN, .data = TEXT("01234567890123456789")};
-    c.mechanism.hash = CKM_SHA_1;
-    c.mechanism.mgf = CKG_MGF1_SHA1;
-    assert_int_equal(use_key(&private, &c), CKR_MECHANISM_PARAM_INVALID);
     c = (struct call){.type = CKM_ECDSA, .op = SIGN, .data = TEXT("x")};
     assert_int_equal(use_key(&private, &c), CKR_KEY_TYPE_INCONSISTENT);
     c = (struct call){.type = CKM_RSA_PKCS, .op = SIGN, .data = TEXT("x")};
@@ -302,9 +298,9 @@ static void inconsistent_rsa_keys_are_refused(void **state)
                                  A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len)),
                             &object),
                      CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, 128),
+    assert_int_equal(import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, 127),
                                  A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
-                                 A_BYTES(CKA_PRIVATE_EXPONENT, b.d, 128)),
+                                 A_BYTES(CKA_PRIVATE_EXPONENT, b.d, 127)),
                             &object),
                      CKR_KEY_SIZE_RANGE);
     assert_int_equal(import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len),

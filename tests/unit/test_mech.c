@@ -53,8 +53,6 @@ static void every_row_is_consistent(void **state)
             assert_true((m->md != NULL) ==
                         (m->scheme == KM_MS_HMAC ||
                          (m->scheme == KM_MS_PREHASH && m->param == KM_MP_CONTEXT)));
-        if (m->digest == CKM_SHA_1)
-            assert_true((m->flags & CKF_SIGN) == 0);
     }
 }
 
@@ -88,28 +86,12 @@ static void the_hash_table_agrees_with_openssl(void **state)
     assert_null(km_mech_mgf_md(77, NULL));
 }
 
-/* This test must run last, because it changes the table permanently. */
-static void sha1_signs_only_when_allowed(void **state)
-{
-    (void)state;
-
-    assert_int_equal(km_mech(CKM_ECDSA_SHA1)->flags & (CKF_SIGN | CKF_VERIFY), CKF_VERIFY);
-    km_mech_allow_sha1_signatures(true);
-    assert_true(km_mech(CKM_ECDSA_SHA1)->flags & km_mech(CKM_SHA1_RSA_PKCS)->flags &
-                km_mech(CKM_SHA1_RSA_PKCS_PSS)->flags & CKF_SIGN);
-    assert_false(km_mech(CKM_SHA_1)->flags & CKF_SIGN);
-
-    km_mech_allow_sha1_signatures(false);
-    assert_int_equal(km_mech(CKM_ECDSA_SHA1)->flags & (CKF_SIGN | CKF_VERIFY), CKF_VERIFY);
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_mechanism_has_exactly_one_row),
         cmocka_unit_test(every_row_is_consistent),
         cmocka_unit_test(the_hash_table_agrees_with_openssl),
-        cmocka_unit_test(sha1_signs_only_when_allowed),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -32,8 +32,11 @@ static bool is_true(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__Metadata *draft,
                     const struct km_mech *mech, uint64_t now_ms)
 {
+    struct km_identity identity;
+    struct km_document *document = NULL;
     const struct km_policy_request request = {
-        .identity = &(struct km_identity){.role = KM_ROLE_CLIENT},
+        .identity = &identity,
+        .token = &(struct km_token){.label = "test", .owner = "spiffe://unit/client/app"},
         .action = action,
         .login = KM_LOGIN_USER,
         .mech = mech,
@@ -41,7 +44,13 @@ static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__M
         .drafts = &draft,
         .n_drafts = draft != NULL,
     };
-    struct km_decision decision = km_policy_decide(&(struct km_policy){0}, &request, now_ms);
+
+    assert_int_equal(km_identity_parse(request.token->owner, &identity), KM_OK);
+    assert_int_equal(
+        km_document_parse(km_starter_policy, strlen(km_starter_policy), &document, NULL), KM_OK);
+
+    struct km_decision decision = km_policy_decide(document, &request, now_ms);
+    km_document_free(document);
 
     assert_true(decision.rv == CKR_OK || (decision.rule && decision.reason));
     return decision.rv;
@@ -369,7 +378,7 @@ static void invalid_generation_templates_get_specific_errors(void **state)
     assert_int_equal(
         generate(TMPL(A_STR(CKA_LABEL, "x")), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
         CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_MODULUS_BITS, 1024)), CKM_RSA_PKCS_KEY_PAIR_GEN,
+    assert_int_equal(generate(TMPL(A_ULONG(CKA_MODULUS_BITS, 1022)), CKM_RSA_PKCS_KEY_PAIR_GEN,
                               CKO_PUBLIC_KEY, NULL),
                      CKR_KEY_SIZE_RANGE);
     assert_int_equal(

@@ -15,7 +15,7 @@
 
 /* OSSL_PKEY_PARAM_ML_KEM_SEED and OSSL_PKEY_PARAM_ML_DSA_SEED, which OpenSSL 3.0 lacks. */
 #define KM_PKEY_PARAM_SEED "seed"
-#define KM_RSA_BITS_MIN 2048 /* of a private key's modulus */
+#define KM_RSA_BITS_MIN 1024 /* of a private key's modulus; the policy usually requires more */
 #define KM_RSA_BITS_MAX 4096
 
 /* Returns the input of the key operation: the data, or its hash if the mechanism hashes and the

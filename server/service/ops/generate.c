@@ -5,6 +5,7 @@
  * block.
  */
 #include "common/util/clock.h"
+#include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/service/keygen_queue.h"
 #include "server/service/operations.h"
@@ -96,6 +97,8 @@ static enum km_flow prepare_pair(struct km_call *call)
     KM_STEP(km_draft_new(call, in->private_template, KM_PHASE_GENERATE, CKO_PRIVATE_KEY));
     km_lineage_pair(call->drafts[0], call->drafts[1]);
 
+    if (km_class_pair(call->drafts[0], call->drafts[1]) != KM_OK)
+        return km_call_err(call, KM_ERR_NOMEM, "generating the key pair");
     if (km_store_feature_level(call->service->store) >= 4 &&
         km_lineage_share_template(call->drafts[0], call->drafts[1]) != KM_OK)
         return km_call_err(call, KM_ERR_NOMEM, "generating the key pair");

@@ -8,6 +8,7 @@
 #include "common/util/hex.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
+#include "server/policy/key_class.h"
 #include "server/service/hsm_objects.h"
 #include "server/service/operations.h"
 
@@ -156,8 +157,11 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     KM_STEP(km_call_local_hsm_result(
         call, km_hsm_describe(hsm, in, &call->arena.allocator, &description, &error), &error));
     KM_STEP(draft_described(call, description->object, in->object->class_));
-    if (in->object->class_ == CKO_PRIVATE_KEY)
+    if (in->object->class_ == CKO_PRIVATE_KEY) {
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
+        if (km_class_pair(call->drafts[1], call->drafts[0]) != KM_OK)
+            return no_memory(call);
+    }
 
     /* A recovered native key gets its former object id back, by which `hsm orphans` recognizes
      * it. */

@@ -14,6 +14,7 @@
 #include "common/util/hex.h"
 #include "server/backend/hsm.h"
 #include "server/object/metadata.h"
+#include "server/policy/key_class.h"
 #include "server/service/operations.h"
 #include "server/service/resolve.h"
 #include "server/service/search.h"
@@ -58,6 +59,7 @@ static enum km_flow put_key(struct km_call *call, const struct km_resolved_objec
     info->key_type = object->key_type;
     info->label = value_of(metadata, CKA_LABEL);
     info->cka_id = value_of(metadata, CKA_ID);
+    info->key_class = (char *)(uintptr_t)km_class_name_of(call->document, &call->token, metadata);
     info->state = (Kmw__KeyState)object->state;
     info->may_process = object->may_process;
 
@@ -148,11 +150,36 @@ static enum km_flow parse_state(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* The change reaches every key with the fingerprint, so the rules must see their class. Those that
+ * have a secret all have the same. */
+static enum km_flow add_affected(struct km_call *call, struct km_fingerprint fingerprint)
+{
+    struct km_resolved_object *key = &call->affected[call->n_affected];
+
+    KM_STEP(km_resolve_fingerprint(call, fingerprint, key));
+    if (key->stored)
+        call->n_affected++;
+
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow prepare_state(struct km_call *call)
 {
-    for (size_t i = 0; i < call->n_listed; i++)
+    call->affected = km_call_alloc(call, call->n_listed + 1, sizeof(*call->affected));
+    if (!call->affected)
+        return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
+
+    if (call->n_listed == 0) {
+        KM_STEP(km_call_sync(call));
+        return add_affected(call, km_fingerprint_from(call->in->key_state->fingerprint));
+    }
+
+    for (size_t i = 0; i < call->n_listed; i++) {
         if (!is_key(call->listed[i].stored->class))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
+        KM_STEP(add_affected(call, call->listed[i].stored->fingerprint));
+    }
+
     return KM_FLOW_CONTINUE;
 }
 

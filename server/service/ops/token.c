@@ -6,6 +6,7 @@
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "server/backend/router.h"
+#include "server/policy/algorithm.h"
 #include "server/service/operations.h"
 #include "server/service/ops/login.h"
 
@@ -55,7 +56,7 @@ static void put_info(struct km_call *call, const struct km_token *token, Kmw__To
     info->is_strict = token->is_strict;
     info->user_pin = token->user_generation;
     info->so_pin = token->so_generation;
-    info->in_hsm = !strcmp(km_service_backend_for(call->service, token->label), "hsm");
+    info->in_hsm = !strcmp(km_call_backend_for(call, token->label), "hsm");
 }
 
 static bool is_visible(const struct km_call *call, const struct km_token *token)
@@ -88,6 +89,7 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
     const struct km_mech *mechs = km_mechs(&n);
     Kmw__MechanismInfo **list = km_call_alloc(call, n, sizeof(*list));
     Kmw__MechanismInfo *infos = km_call_alloc(call, n, sizeof(*infos));
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
     CK_MECHANISM_INFO info;
 
     if (!list || !infos)
@@ -97,6 +99,8 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
     for (size_t i = 0; i < n; i++) {
         if (!offers(backend, &mechs[i], &info))
             continue;
+
+        km_algorithm_limit_mechanism(call->document, &mechs[i], now_ms, &info);
 
         Kmw__MechanismInfo *next = &infos[out->n_mechanisms];
         kmw__mechanism_info__init(next);
@@ -108,6 +112,13 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
     }
 
     return true;
+}
+
+static bool may_create_token(const struct km_call *call)
+{
+    return km_call_may(call, KM_ACTION_TOKEN_CREATE, NULL) &&
+           km_policy_may_create_token(call->document, call->identity,
+                                      km_replica_time_ms(call->service->replica));
 }
 
 static enum km_flow execute_list(struct km_call *call)
@@ -135,7 +146,7 @@ static enum km_flow execute_list(struct km_call *call)
         out->n_tokens++;
     }
 
-    if (km_call_may(call, KM_ACTION_TOKEN_CREATE, NULL))
+    if (may_create_token(call))
         out->free_slot = km_store_free_slot(call->service->store);
 
     struct km_backend *backend = call->service->backend;
@@ -251,6 +262,10 @@ static enum km_flow init_again(struct km_call *call)
 static enum km_flow parse_init(struct km_call *call)
 {
     const Kmw__TokenInit *in = call->in->token_init;
+
+    /* PKCS#11 pads labels with spaces, so the rules must not tell "pay " from "pay". */
+    for (size_t len = strlen(in->label); len > 0 && in->label[len - 1] == ' '; len--)
+        in->label[len - 1] = '\0';
 
     call->label = in->label;
     km_call_audit_number(call, "slot", in->slot);

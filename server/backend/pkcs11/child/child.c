@@ -306,7 +306,6 @@ int km_hsm_child(char **argv)
         return 2;
     }
 
-    km_mech_allow_sha1_signatures(true); /* the parent applies the setting */
     unblock_signals();
     signal(SIGPIPE, SIG_IGN);
     signal(SIGINT, SIG_IGN); /* ^C at a terminal is for the parent */

@@ -247,11 +247,7 @@ static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__
 static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
                                CK_MECHANISM_INFO *ret)
 {
-    if (!km_supervisor_mechanism_info(of(backend)->supervisor, mech->type, ret))
-        return false;
-
-    ret->flags &= mech->flags; /* the child does not know sha1_signatures */
-    return true;
+    return km_supervisor_mechanism_info(of(backend)->supervisor, mech->type, ret);
 }
 
 static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Object *object,

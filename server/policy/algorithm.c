@@ -1,0 +1,247 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Applies the policy's `algorithms` section and the algorithms of classes. No state; any thread.
+ */
+#include "server/policy/algorithm.h"
+
+#include "server/object/pubkey.h"
+#include "server/policy/key_class.h"
+#include "server/policy/rules.h"
+
+#include <string.h>
+#include <sys/param.h>
+
+#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+
+#define RSA_LEGACY_BITS 1024
+#define RSA_MODERN_BITS 2048
+
+struct algorithm {
+    const char *name;
+    CK_KEY_TYPE key_type;
+    size_t bits_min;
+    const char *param_set;
+    bool is_legacy;
+};
+
+static const struct algorithm key_algorithms[] = {
+#define KM_ALGORITHM(...) {__VA_ARGS__},
+#include "server/policy/algorithm.def"
+#undef KM_ALGORITHM
+};
+
+static const struct algorithm sha1_signatures = {.name = "sha1-signatures", .is_legacy = true};
+
+/* What a request does with an algorithm. A retiring algorithm loses these in this order. */
+enum purpose {
+    NEW_KEY,
+    PROTECT, /* sign, encrypt, wrap, derive */
+    PROCESS, /* verify, decrypt, unwrap */
+};
+
+/* --- names --- */
+
+static bool is_named_by(const struct algorithm *algorithm, const char *pattern)
+{
+    const struct km_patterns patterns = {&pattern, 1};
+
+    if (algorithm->is_legacy)
+        return strcmp(pattern, algorithm->name) == 0;
+
+    return strcmp(pattern, "default") == 0 || km_patterns_match(&patterns, algorithm->name);
+}
+
+static bool is_listed(const struct algorithm *algorithm, const struct km_patterns *list)
+{
+    for (size_t i = 0; i < list->n; i++)
+        if (is_named_by(algorithm, list->items[i]))
+            return true;
+
+    return false;
+}
+
+bool km_algorithm_pattern_is_valid(const char *pattern)
+{
+    for (size_t i = 0; i < COUNT(key_algorithms); i++)
+        if (is_named_by(&key_algorithms[i], pattern))
+            return true;
+
+    return is_named_by(&sha1_signatures, pattern);
+}
+
+/* --- keys --- */
+
+static const struct algorithm *find(CK_KEY_TYPE key_type, size_t bits, const char *param_set)
+{
+    for (size_t i = 0; i < COUNT(key_algorithms); i++) {
+        const struct algorithm *row = &key_algorithms[i];
+
+        if (row->key_type == key_type && bits >= row->bits_min &&
+            (!row->param_set || strcmp(row->param_set, param_set) == 0))
+            return row;
+    }
+
+    return NULL;
+}
+
+static size_t modulus_bits(const Kml__Metadata *key)
+{
+    const ProtobufCBinaryData *modulus = km_metadata_value(key, CKA_MODULUS);
+
+    for (size_t i = 0; modulus && i < modulus->len; i++) {
+        size_t bits = 8 * (modulus->len - i - 1);
+
+        for (unsigned top = modulus->data[i]; top != 0; top >>= 1)
+            bits++;
+        if (modulus->data[i] != 0)
+            return bits;
+    }
+
+    return km_metadata_ulong(key, CKA_MODULUS_BITS, 0);
+}
+
+/* Returns NULL for an object that is not a key, and for a draft whose size only the back end will
+ * know. */
+static const struct algorithm *algorithm_of(const Kml__Metadata *key)
+{
+    CK_KEY_TYPE type = key->key_type;
+
+    if (key->class_ == CKO_SECRET_KEY) {
+        bool is_cipher = type == CKK_AES || type == CKK_AES_XTS || type == CKK_CHACHA20;
+
+        return find(is_cipher ? type : CKK_GENERIC_SECRET,
+                    8 * km_metadata_ulong(key, CKA_VALUE_LEN, 0), "");
+    }
+
+    if (key->class_ != CKO_PRIVATE_KEY && key->class_ != CKO_PUBLIC_KEY)
+        return NULL;
+    if (type == CKK_RSA)
+        return find(type, modulus_bits(key), "");
+
+    const struct km_param_set *param_set = km_metadata_param_set(key);
+    return param_set ? find(type, 0, param_set->name) : NULL;
+}
+
+/* --- decisions --- */
+
+static struct km_decision deny(const struct algorithm *algorithm, CK_RV rv, const char *rule,
+                               const char *reason)
+{
+    return KM_POLICY_DENY(rv, rule, reason, algorithm->name);
+}
+
+static struct km_decision check(const struct km_document *document,
+                                const struct algorithm *algorithm, enum purpose purpose,
+                                uint64_t now_ms, CK_RV rv)
+{
+    for (size_t i = 0; i < document->n_retiring; i++) {
+        if (!is_named_by(algorithm, document->retiring[i].pattern))
+            continue;
+
+        if (purpose == NEW_KEY)
+            return deny(algorithm, rv, "algorithms.retiring",
+                        "the policy allows no new keys of the algorithm");
+        if (purpose == PROTECT && now_ms >= document->retiring[i].until_ms)
+            return deny(algorithm, rv, "algorithms.retiring",
+                        "the policy allows only old data to be processed with the algorithm");
+
+        return KM_ALLOW;
+    }
+
+    if (!is_listed(algorithm, &document->algorithms))
+        return deny(algorithm, rv, "algorithms.allow", "the policy does not allow the algorithm");
+
+    return KM_ALLOW;
+}
+
+static struct km_decision check_key(const struct km_document *document,
+                                    const struct km_policy_request *request,
+                                    const Kml__Metadata *key, enum purpose purpose, uint64_t now_ms)
+{
+    const struct algorithm *algorithm = algorithm_of(key);
+    CK_RV rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
+
+    if (!algorithm)
+        return KM_ALLOW;
+    if (purpose == NEW_KEY)
+        rv = request->action == KM_ACTION_UNWRAP ? CKR_WRAPPED_KEY_LEN_RANGE : CKR_KEY_SIZE_RANGE;
+
+    KM_REQUIRE(check(document, algorithm, purpose, now_ms, rv));
+
+    /* A class of EC keys need not list the session keys that ECDH derives from them. */
+    if (key->is_session)
+        return KM_ALLOW;
+
+    const struct km_key_class *class = km_class_of(document, request->token, key);
+    if (class && class->algorithms.n > 0 && !is_listed(algorithm, &class->algorithms))
+        return deny(algorithm, rv, "classes.algorithms",
+                    "the key's class does not allow the algorithm");
+
+    return KM_ALLOW;
+}
+
+static bool signs_with_sha1(const struct km_policy_request *request)
+{
+    if (km_action_function(request->action) != CKF_SIGN)
+        return false;
+
+    return request->mech->digest == CKM_SHA_1 ||
+           (request->mech->scheme == KM_MS_PSS && request->param->hash == CKM_SHA_1);
+}
+
+struct km_decision km_algorithm_decide_use(const struct km_document *document,
+                                           const struct km_policy_request *request,
+                                           bool applies_protection, uint64_t now_ms)
+{
+    enum purpose purpose = applies_protection ? PROTECT : PROCESS;
+
+    /* Applications verify the signatures of old certificates. */
+    if (request->action == KM_ACTION_VERIFY && request->key->metadata->class_ == CKO_PUBLIC_KEY)
+        return KM_ALLOW;
+
+    if (signs_with_sha1(request))
+        KM_REQUIRE(check(document, &sha1_signatures, PROTECT, now_ms,
+                         request->mech->digest == CKM_SHA_1 ? CKR_MECHANISM_INVALID
+                                                            : CKR_MECHANISM_PARAM_INVALID));
+    if (request->other)
+        KM_REQUIRE(check_key(document, request, request->other->metadata, purpose, now_ms));
+
+    return check_key(document, request, request->key->metadata, purpose, now_ms);
+}
+
+struct km_decision km_algorithm_decide_drafts(const struct km_document *document,
+                                              const struct km_policy_request *request,
+                                              uint64_t now_ms)
+{
+    bool is_copy = request->action == KM_ACTION_OBJECT_COPY;
+
+    if (request->action == KM_ACTION_OBJECT_SET || (is_copy && !request->key->metadata->is_session))
+        return KM_ALLOW;
+    if (request->made)
+        return check_key(document, request, request->made, NEW_KEY, now_ms);
+
+    for (size_t i = 0; i < request->n_drafts; i++) {
+        const Kml__Metadata *draft = request->drafts[i];
+
+        /* Until a pair is generated, only its public key has a size. */
+        if (km_metadata_has_secret(draft) || request->action == KM_ACTION_GENERATE_PAIR)
+            KM_REQUIRE(check_key(document, request, draft, NEW_KEY, now_ms));
+    }
+
+    return KM_ALLOW;
+}
+
+void km_algorithm_limit_mechanism(const struct km_document *document, const struct km_mech *mech,
+                                  uint64_t now_ms, CK_MECHANISM_INFO *info)
+{
+    const struct algorithm *small_rsa = find(CKK_RSA, RSA_LEGACY_BITS, "");
+    enum purpose purpose = (mech->flags & CKF_GENERATE_KEY_PAIR) ? NEW_KEY : PROTECT;
+
+    if (mech->digest == CKM_SHA_1 &&
+        check(document, &sha1_signatures, PROTECT, now_ms, CKR_MECHANISM_INVALID).rv != CKR_OK)
+        info->flags &= ~CKF_SIGN;
+
+    if (mech->key_type == CKK_RSA &&
+        check(document, small_rsa, purpose, now_ms, CKR_KEY_SIZE_RANGE).rv != CKR_OK)
+        info->ulMinKeySize = MAX(info->ulMinKeySize, RSA_MODERN_BITS);
+}

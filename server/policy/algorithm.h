@@ -1,0 +1,20 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The algorithms that a policy can allow and retire: the key types and sizes in algorithm.def, and
+ * SHA-1 signatures. No state; any thread.
+ */
+#ifndef KM_POLICY_ALGORITHM_H
+#define KM_POLICY_ALGORITHM_H
+
+#include "common/pkcs11/mech.h"
+#include "server/policy/document.h"
+
+/* True if `pattern` is "default", an algorithm's name, or matches a name that is not legacy. */
+bool km_algorithm_pattern_is_valid(const char *pattern);
+
+/* Removes from `info` what the policy rules out for `mech` at `now_ms`: SHA-1 signatures, and RSA
+ * keys of less than 2048 bits. */
+void km_algorithm_limit_mechanism(const struct km_document *document, const struct km_mech *mech,
+                                  uint64_t now_ms, CK_MECHANISM_INFO *info);
+
+#endif

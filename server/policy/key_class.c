@@ -1,0 +1,80 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Records the class of a new object and looks up that of an existing one. No state; any thread.
+ */
+#include "server/policy/key_class.h"
+
+#include <string.h>
+
+static const ProtobufCBinaryData no_label = {0, NULL};
+
+static const ProtobufCBinaryData *current_label(const Kml__Metadata *object)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
+
+    return label ? label : &no_label;
+}
+
+static const ProtobufCBinaryData *first_label(const Kml__Metadata *object)
+{
+    return object->has_first_label ? &object->first_label : current_label(object);
+}
+
+const struct km_key_class *km_class_of(const struct km_document *document,
+                                       const struct km_token *token, const Kml__Metadata *object)
+{
+    const ProtobufCBinaryData *label = first_label(object);
+
+    if (object->scope == KML__METADATA__SCOPE__TEMPORARY)
+        return NULL;
+
+    for (size_t i = 0; i < document->n_classes; i++)
+        if (strcmp(document->classes[i].name, object->key_class) == 0)
+            return &document->classes[i];
+
+    return km_document_classify(document, token->label, label->len > 0 ? label->data : (void *)"",
+                                label->len);
+}
+
+const char *km_class_name_of(const struct km_document *document, const struct km_token *token,
+                             const Kml__Metadata *object)
+{
+    const struct km_key_class *class = km_class_of(document, token, object);
+
+    return class ? class->name : "";
+}
+
+enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
+                            Kml__Metadata *draft)
+{
+    return km_metadata_string(&draft->key_class, km_class_name_of(document, token, draft));
+}
+
+enum km_err km_class_inherit(const Kml__Metadata *source, Kml__Metadata *draft)
+{
+    const ProtobufCBinaryData *label = first_label(source);
+
+    draft->has_first_label = !km_bytes_are_equal(label, current_label(draft));
+    if (!draft->has_first_label)
+        label = &no_label;
+
+    enum km_err err = km_metadata_bytes(&draft->first_label, label->data, label->len);
+    return err ? err : km_metadata_string(&draft->key_class, source->key_class);
+}
+
+enum km_err km_class_pair(Kml__Metadata *public_key, Kml__Metadata *private_key)
+{
+    bool has_only_public_label =
+        current_label(private_key)->len == 0 && current_label(public_key)->len > 0;
+    bool has_only_public_class =
+        private_key->key_class[0] == '\0' && public_key->key_class[0] != '\0';
+
+    /* If one key is a token object, the other is not temporary either. */
+    if (public_key->scope != private_key->scope)
+        public_key->scope = private_key->scope = KML__METADATA__SCOPE__FULL;
+
+    if (has_only_public_label || has_only_public_class)
+        return km_class_inherit(public_key, private_key);
+
+    return km_class_inherit(private_key, public_key);
+}

@@ -1,0 +1,34 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The class of an object. It depends only on the policy and on two sealed facts that never change:
+ * the class that the object got when it was created, and its label at that time. An object that
+ * got no class, or whose class the policy no longer defines, has the first class that matches that
+ * label now. No state; any thread.
+ */
+#ifndef KM_POLICY_KEY_CLASS_H
+#define KM_POLICY_KEY_CLASS_H
+
+#include "server/object/metadata.h"
+#include "server/policy/document.h"
+#include "server/store/store.h"
+
+/* Returns the class (borrowed) of an object in `token`, or NULL if it has none. */
+const struct km_key_class *km_class_of(const struct km_document *document,
+                                       const struct km_token *token, const Kml__Metadata *object);
+
+/* Like km_class_of, but returns the name of the class, or "". */
+const char *km_class_name_of(const struct km_document *document, const struct km_token *token,
+                             const Kml__Metadata *object);
+
+/* Gives `draft` the class that matches its label. Errors: KM_ERR_NOMEM. */
+enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
+                            Kml__Metadata *draft) KM_CHECKED;
+
+/* Gives `draft` the class of `source`, under this and every later policy. Errors: KM_ERR_NOMEM. */
+enum km_err km_class_inherit(const Kml__Metadata *source, Kml__Metadata *draft) KM_CHECKED;
+
+/* Gives both drafts of a pair the same class: that of the private key, or else that of the public
+ * key. Errors: KM_ERR_NOMEM. */
+enum km_err km_class_pair(Kml__Metadata *public_key, Kml__Metadata *private_key) KM_CHECKED;
+
+#endif

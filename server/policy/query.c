@@ -1,0 +1,288 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Turns a request into the queries that the policy's rules decide on, and asks the rules. This is
+ * the only place that knows which permissions a request needs. No state; any thread.
+ */
+#include "server/policy/rules.h"
+
+#include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
+
+#include <assert.h>
+#include <string.h>
+
+#define DEFAULT_RULE "default-deny"
+
+/* The queries of one request, while they are collected. */
+struct queries {
+    const struct km_document *document;
+    const struct km_policy_request *request;
+    uint64_t now_ms;
+    struct km_query *items;
+    size_t n;
+};
+
+/* Returns a query about the request's token, without an object. */
+static struct km_query query_of(const struct km_policy_request *request,
+                                enum km_permission permission, uint64_t now_ms)
+{
+    const struct km_token *token = request->token;
+
+    return (struct km_query){
+        .who = request->identity->who,
+        .permission = permission,
+        .token = token ? token->label : NULL,
+        .is_owner = token && strcmp(token->owner, request->identity->uri) == 0,
+        .address = request->identity->address,
+        .now_ms = now_ms,
+    };
+}
+
+/* Servers have the whole state anyway, and must work under every policy. */
+static bool is_exempt(const struct km_policy_request *request)
+{
+    return request->identity->role == KM_ROLE_SERVER;
+}
+
+/* --- the queries of a request --- */
+
+static void add(struct queries *queries, struct km_query query)
+{
+    assert(queries->n < KM_QUERIES_MAX);
+    queries->items[queries->n++] = query;
+}
+
+static void add_object(struct queries *queries, enum km_permission permission,
+                       const Kml__Metadata *object)
+{
+    struct km_query query = query_of(queries->request, permission, queries->now_ms);
+
+    if (object->scope == KML__METADATA__SCOPE__TEMPORARY)
+        return;
+
+    query.class = km_class_name_of(queries->document, queries->request->token, object);
+    query.is_implied = object->scope == KML__METADATA__SCOPE__DERIVED;
+
+    for (size_t i = 0; i < queries->n; i++)
+        if (km_query_is_same_access(&queries->items[i], &query))
+            return;
+    add(queries, query);
+}
+
+static void add_keys(struct queries *queries, enum km_permission permission)
+{
+    add_object(queries, permission, queries->request->key->metadata);
+    if (queries->request->other)
+        add_object(queries, permission, queries->request->other->metadata);
+}
+
+/* True for keys with a secret, and for data objects with a sealed value. */
+static bool has_secret_value(const Kml__Metadata *object)
+{
+    return km_metadata_has_secret(object) ||
+           (object->class_ == CKO_DATA && !km_metadata_find(object, CKA_VALUE));
+}
+
+static void add_own_permission(struct queries *queries, enum km_permission permission)
+{
+    const struct km_policy_request *request = queries->request;
+
+    /* These two are needed for the drafts and for the new label. */
+    if (permission == KM_PERMISSION_CREATE || permission == KM_PERMISSION_CREATE_TOKEN)
+        return;
+
+    if (!request->key) {
+        add(queries, query_of(request, permission, queries->now_ms));
+        return;
+    }
+
+    if (permission == KM_PERMISSION_MODIFY && request->key->metadata->is_session)
+        return;
+    if (permission == KM_PERMISSION_EXPORT && !has_secret_value(request->key->metadata))
+        return;
+
+    add_keys(queries, permission);
+}
+
+static void add_new_label(struct queries *queries)
+{
+    const struct km_policy_request *request = queries->request;
+    struct km_query query = query_of(request, KM_PERMISSION_CREATE_TOKEN, queries->now_ms);
+
+    if (request->token && km_token_label_equal(request->token->label, request->label))
+        return;
+
+    query.token = request->label;
+    query.is_owner |= !request->token;
+    add(queries, query);
+}
+
+size_t km_policy_queries(const struct km_document *document,
+                         const struct km_policy_request *request, uint64_t now_ms,
+                         struct km_query ret[KM_QUERIES_MAX])
+{
+    struct queries queries = {document, request, now_ms, ret, 0};
+    enum km_permission permission = km_action_permission(request->action);
+
+    if (is_exempt(request))
+        return 0;
+
+    if (permission != KM_PERMISSION_NONE)
+        add_own_permission(&queries, permission);
+    if (request->label)
+        add_new_label(&queries);
+    if (request->target)
+        add_object(&queries, KM_PERMISSION_EXPORT, request->target->metadata);
+
+    /* Such a derivation can isolate a few bytes of a key, which are then easy to guess. */
+    if (request->action == KM_ACTION_DERIVE && km_lineage_keeps_bytes(request->mech))
+        add_keys(&queries, KM_PERMISSION_EXPORT);
+
+    for (size_t i = 0; i < request->n_drafts && request->action != KM_ACTION_OBJECT_SET; i++)
+        if (!request->drafts[i]->is_session)
+            add_object(&queries, KM_PERMISSION_CREATE, request->drafts[i]);
+
+    return queries.n;
+}
+
+bool km_query_is_same_access(const struct km_query *a, const struct km_query *b)
+{
+    bool is_same_class = a->class && b->class ? !strcmp(a->class, b->class) : a->class == b->class;
+
+    return is_same_class && a->permission == b->permission && a->is_implied == b->is_implied;
+}
+
+/* --- decisions --- */
+
+static bool allows(const struct km_rule *rule)
+{
+    return rule && !rule->forbids;
+}
+
+static const char *name_of(const struct km_rule *rule)
+{
+    return rule ? rule->id : DEFAULT_RULE;
+}
+
+static struct km_decision allow_by(const struct km_rule *rule)
+{
+    return (struct km_decision){.rv = CKR_OK, .rule = rule->id};
+}
+
+static struct km_decision deny(const struct km_policy_request *request,
+                               const struct km_query *query, const struct km_rule *rule)
+{
+    CK_RV rv = CKR_ACTION_PROHIBITED;
+
+    if (query->permission == KM_PERMISSION_CREATE_TOKEN)
+        rv = CKR_ARGUMENTS_BAD; /* of C_InitToken: the label */
+    else if (request->target && query->permission == KM_PERMISSION_EXPORT)
+        rv = CKR_KEY_NOT_WRAPPABLE;
+    else if (query->permission == KM_PERMISSION_EXPORT ||
+             (request->mech && query->permission != KM_PERMISSION_CREATE))
+        rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
+
+    return KM_POLICY_DENY(rv, name_of(rule), "the policy denies this identity the action",
+                          km_permission_name(query->permission));
+}
+
+/* Decides whether the caller may see the request's token object or, without one, its token. */
+static struct km_decision check_visible(const struct km_document *document,
+                                        const struct km_policy_request *request, uint64_t now_ms)
+{
+    struct km_query query = query_of(request, KM_PERMISSION_NONE, now_ms);
+
+    if (request->key && !request->key->metadata->is_session)
+        query.class = km_class_name_of(document, request->token, request->key->metadata);
+
+    const struct km_rule *rule = km_document_decide_visibility(document, &query);
+    if (allows(rule))
+        return allow_by(rule);
+    if (query.class)
+        return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, name_of(rule),
+                              "the policy allows this identity no action on the object", NULL);
+
+    return KM_POLICY_DENY(CKR_TOKEN_NOT_PRESENT, name_of(rule),
+                          "there is no such token for this identity", NULL);
+}
+
+/* Erasing a token needs no permission for its objects, but must not get around a rule that forbids
+ * destroying them. Every class that the token can contain counts. */
+static struct km_decision check_erasure(const struct km_document *document,
+                                        const struct km_policy_request *request, uint64_t now_ms)
+{
+    struct km_query query = query_of(request, KM_PERMISSION_DESTROY, now_ms);
+
+    for (size_t i = 0; i <= document->n_classes && request->token->objects > 0; i++) {
+        const struct km_key_class *class = i < document->n_classes ? &document->classes[i] : NULL;
+
+        if (class && class->tokens.n > 0 && !km_patterns_match(&class->tokens, query.token))
+            continue;
+
+        query.class = class ? class->name : "";
+        const struct km_rule *rule = km_document_decide(document, &query);
+        if (rule && rule->forbids)
+            return deny(request, &query, rule);
+    }
+
+    return KM_ALLOW;
+}
+
+struct km_decision km_rules_decide(const struct km_document *document,
+                                   const struct km_policy_request *request, uint64_t now_ms)
+{
+    struct km_query queries[KM_QUERIES_MAX];
+    size_t n = km_policy_queries(document, request, now_ms, queries);
+    const struct km_rule *allowing = NULL;
+
+    if (is_exempt(request))
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < n; i++) {
+        const struct km_rule *rule = km_document_decide(document, &queries[i]);
+
+        if (!rule && queries[i].is_implied)
+            continue;
+        if (!allows(rule))
+            return deny(request, &queries[i], rule);
+
+        if (queries[i].permission == KM_PERMISSION_DELETE_TOKEN && request->token)
+            KM_REQUIRE(check_erasure(document, request, now_ms));
+        if (!allowing)
+            allowing = rule;
+    }
+
+    if (allowing)
+        return allow_by(allowing);
+
+    return request->token ? check_visible(document, request, now_ms) : KM_ALLOW;
+}
+
+bool km_policy_may_create_token(const struct km_document *document,
+                                const struct km_identity *identity, uint64_t now_ms)
+{
+    const struct km_policy_request request = {.identity = identity};
+    struct km_query query = query_of(&request, KM_PERMISSION_CREATE_TOKEN, now_ms);
+
+    /* A pattern matches its own text, so it can stand for the labels that its rule allows. */
+    query.is_owner = true;
+    query.token = "*";
+    if (allows(km_document_decide(document, &query)))
+        return true;
+
+    for (size_t i = 0; i < document->n_rules; i++) {
+        const struct km_selector *selector = &document->rules[i].selector;
+
+        if (!(selector->permissions & KM_PERMISSION_BIT(KM_PERMISSION_CREATE_TOKEN)))
+            continue;
+
+        for (size_t j = 0; j < selector->tokens.n; j++) {
+            query.token = selector->tokens.items[j];
+            if (km_selector_matches(selector, &query) &&
+                allows(km_document_decide(document, &query)))
+                return true;
+        }
+    }
+
+    return false;
+}
