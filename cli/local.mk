@@ -57,6 +57,9 @@ keymoot_SOURCES = \
 	cli/pki_master_key.c \
 	cli/pki_show.c \
 	cli/policy_apply.c \
+	cli/policy_check.c \
+	cli/policy_explain.c \
+	cli/policy_file.h \
 	cli/policy_fetch.h \
 	cli/policy_show.c \
 	cli/restore.c \

@@ -5,10 +5,9 @@
  */
 #include "cli/diff.h"
 #include "cli/policy_fetch.h"
+#include "cli/policy_file.h"
 
-#include "common/util/file.h"
 #include "common/util/log.h"
-#include "server/policy/document.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -49,26 +48,13 @@ static void end(struct change *change)
     km_client_free(change->client);
 }
 
-/* The caller frees `ret->data`. */
-static enum cli_exit read_file(const char *path, ProtobufCBinaryData *ret)
-{
-    struct km_error error = {0};
-
-    if (km_file_read(path, KM_DOCUMENT_MAX, &ret->data, &ret->len, &error))
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
-    return CLI_OK;
-}
-
 static enum cli_exit check_text(struct cli_text text)
 {
-    struct km_error error = {.reason = " out of memory"};
     struct km_document *document = NULL;
+    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &document);
 
-    enum km_err err =
-        km_document_parse((const char *)text.data.data, text.data.len, &document, &error);
     km_document_free(document);
-
-    return err ? KM_LOG_FAILURE(CLI_CONF, "%s:%s", text.name, error.reason) : CLI_OK;
+    return code;
 }
 
 static bool is_in_force(const struct change *change, ProtobufCBinaryData text)
@@ -159,7 +145,7 @@ enum cli_exit cli_policy_diff(const struct cli_command *self, int argc, char **a
     if (code != CLI_PROCEED)
         return code;
 
-    code = read_file(text.name, &text.data);
+    code = policy_file_read(text.name, &text.data.data, &text.data.len);
     if (code == CLI_OK)
         code = begin(&change);
     if (code == CLI_OK)
@@ -195,7 +181,7 @@ enum cli_exit cli_policy_apply(const struct cli_command *self, int argc, char **
     if (code != CLI_PROCEED)
         return code;
 
-    code = read_file(text.name, &text.data);
+    code = policy_file_read(text.name, &text.data.data, &text.data.len);
     if (code == CLI_OK)
         code = check_text(text);
     if (code == CLI_OK)

@@ -30,7 +30,7 @@ classes:
     algorithms: [aes-256]
 
 rules:
-  # Administration
+  # Administration. The officers create the tokens, with `keymoot token create`.
   - {id: officers, who: officers, allow: all}
   - {id: operators, who: operator/*, allow: all}
   - {id: auditors, who: auditor/*, allow: all}

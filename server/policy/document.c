@@ -86,6 +86,25 @@ const struct km_rule *km_document_decide_visibility(const struct km_document *do
     return rule;
 }
 
+const struct km_rule *km_document_forbids_erasure(const struct km_document *document,
+                                                  const struct km_query *query)
+{
+    const struct km_rule_index *index = &document->private->forbid_index;
+    uint64_t destroy = KM_PERMISSION_BIT(KM_PERMISSION_DESTROY);
+    struct km_query for_class = *query;
+
+    for_class.class = "";
+    const struct km_rule *rule = km_rule_index_find(index, &for_class, destroy);
+
+    for (size_t i = 0; i < document->n_classes && !rule; i++) {
+        for_class.class = document->classes[i].name;
+        if (class_covers_token(&document->classes[i], query->token))
+            rule = km_rule_index_find(index, &for_class, destroy);
+    }
+
+    return rule;
+}
+
 const struct km_key_class *km_document_classify(const struct km_document *document,
                                                 const char *token, const void *label,
                                                 size_t label_len)

@@ -232,6 +232,11 @@ const struct km_rule *km_document_decide(const struct km_document *document,
 const struct km_rule *km_document_decide_visibility(const struct km_document *document,
                                                     const struct km_query *query);
 
+/* Returns a rule that forbids the caller to destroy some class of objects that the token of `query`
+ * can contain (borrowed), or NULL. Erasing a token must not get around such a rule. */
+const struct km_rule *km_document_forbids_erasure(const struct km_document *document,
+                                                  const struct km_query *query);
+
 /* Returns the class of a new object (borrowed), or NULL. `label` has `label_len` arbitrary bytes.
  */
 const struct km_key_class *km_document_classify(const struct km_document *document,

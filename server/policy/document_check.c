@@ -51,6 +51,11 @@ static bool is_token_hidden(const struct km_document *document, const struct km_
     return !rule || rule->forbids;
 }
 
+static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, const char *cause)
+{
+    return (struct km_verdict){.rule_id = rule_id, .rule = rule, .cause = cause};
+}
+
 struct km_verdict km_document_evaluate(const struct km_document *document,
                                        const struct km_query *query)
 {
@@ -58,18 +63,25 @@ struct km_verdict km_document_evaluate(const struct km_document *document,
 
     if (!km_parse_who(query->who, &role) ||
         !(km_role_permissions(role) & KM_PERMISSION_BIT(query->permission)))
-        return (struct km_verdict){.rule_id = KM_RULE_ROLE};
+        return deny(KM_RULE_ROLE, NULL, "this role can never perform the action");
 
     const struct km_rule *rule = km_document_decide(document, query);
     if (!rule)
-        return (struct km_verdict){.rule_id = KM_RULE_DEFAULT};
+        return deny(KM_RULE_DEFAULT, NULL, "no rule allows the request");
+    if (rule->forbids)
+        return deny(rule->id, rule, NULL);
+    if (query->token && is_token_hidden(document, query))
+        return deny(KM_RULE_DEFAULT, NULL,
+                    "the class is not for this token, so the token is hidden");
+
+    if (query->permission == KM_PERMISSION_DELETE_TOKEN) {
+        const struct km_rule *forbid = km_document_forbids_erasure(document, query);
+
+        if (forbid)
+            return deny(forbid->id, forbid, "it forbids destroying the token's objects");
+    }
 
     struct km_verdict verdict = {.rule_id = rule->id, .rule = rule};
-    if (rule->forbids)
-        return verdict;
-    if (query->token && is_token_hidden(document, query))
-        return (struct km_verdict){.rule_id = KM_RULE_DEFAULT, .is_token_hidden = true};
-
     for (size_t i = 0; i < document->n_approvals && !verdict.approval; i++)
         if (km_selector_matches(&document->approvals[i].selector, query))
             verdict.approval = &document->approvals[i];

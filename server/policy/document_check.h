@@ -19,7 +19,7 @@ struct km_verdict {
     const char *rule_id;                     /* of `rule`, or KM_RULE_DEFAULT or KM_RULE_ROLE */
     const struct km_rule *rule;              /* or NULL */
     const struct km_approval_rule *approval; /* the first that applies, or NULL */
-    bool is_token_hidden; /* a rule allows the action, but the caller cannot see the token */
+    const char *cause; /* of a denial that `rule` alone does not explain, or NULL */
 };
 
 /* Receives a message of the form "LINE:COLUMN: cause". */
@@ -29,7 +29,8 @@ typedef void km_finding_fn(void *context, const char *message);
  * KM_ERR_ARG if it lacks a token that the action has, or has a token or class that it has not. */
 enum km_err km_query_complete(struct km_query *query, struct km_error *error) KM_CHECKED;
 
-/* Decides a completed query by the role's limits, the rules and the approvals. */
+/* Decides a completed query by the role's limits, the rules and the approvals. Assumes that a
+ * token has objects. */
 struct km_verdict km_document_evaluate(const struct km_document *document,
                                        const struct km_query *query);
 

@@ -6,8 +6,8 @@
 
 #include "server/policy/syntax.h"
 
-/* A test can compare each pattern of the document, and servers run the tests. */
-#define TEST_WORK_MAX 10000000
+/* A test can compare each pattern of the document once for each class, and servers run tests. */
+#define TEST_WORK_MAX 100000000
 
 static bool read_identity(struct km_parser *parser, const struct km_node *node, void *ret)
 {
@@ -84,13 +84,13 @@ static bool read_test(struct km_parser *parser, const struct km_node *node, void
 bool km_read_tests(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     struct km_document_private *private = ((struct km_document *)ret)->private;
-    size_t n_max = TEST_WORK_MAX / (parser->n_patterns + 1);
+    size_t n_max = TEST_WORK_MAX / (parser->n_patterns + 1) / (parser->document->n_classes + 1);
 
     if (node->n_children > n_max)
         return km_parser_fail(parser, node,
-                              "a policy with %zu names can have at most %zu tests; remove tests, "
+                              "a policy of this size can have at most %zu tests; remove tests, "
                               "or replace long lists with patterns",
-                              parser->n_patterns, n_max);
+                              n_max);
 
     private->tests = km_read_entries(parser, node, KM_NODE_LIST, read_test, sizeof(*private->tests),
                                      &private->n_tests);

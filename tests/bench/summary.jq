@@ -42,6 +42,8 @@ map(select(.op == "leader-kill")) as $kills
             ratio("keymoot-hsm"; "softhsm"; "rsa"; 16; "per_s"); ">= 0.85"),
         row("P-256, 16 threads: servers backed by SoftHSMv2 / in process";
             ratio("keymoot-hsm"; "softhsm"; "ecdsa"; 16; "per_s"); ">= 0.6"),
+        row("P-256, 16 threads, throughput: policy of 1,000 rules / of one rule";
+            ratio("1000-rules"; "one-rule"; "ecdsa"; 16; "per_s"); ">= 0.95"),
         row("nginx TLS 1.3 handshakes: keymoot / SoftHSMv2";
             ratio("keymoot-3"; "softhsm"; "handshake"; 4; "per_s"); ">= 0.9"),
         row("AES-256-GCM, 16 KiB, readable session key, p50: openssl speed / keymoot";

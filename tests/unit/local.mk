@@ -16,7 +16,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr \
 	tests/unit/test_client_network \
 	tests/unit/test_codec tests/unit/test_conf tests/unit/test_decode tests/unit/test_dialer \
 	tests/unit/test_disk tests/unit/test_disk_crash tests/unit/test_disk_damage \
-	tests/unit/test_executor tests/unit/test_file \
+	tests/unit/test_document tests/unit/test_executor tests/unit/test_file \
 	tests/unit/test_handle tests/unit/test_hsm_ceremony \
 	tests/unit/test_hsm_faults tests/unit/test_hsm_presets tests/unit/test_identity \
 	tests/unit/test_key_cache tests/unit/test_lease tests/unit/test_listener \
@@ -152,6 +152,8 @@ EXTRA_tests_unit_test_hsm_faults_DEPENDENCIES = tests/unit/bad_hsm.la
 tests_unit_test_hsm_presets_SOURCES = tests/unit/test_hsm_presets.c $(hsm_fixture)
 tests_unit_test_hsm_presets_LDADD = $(unit_libs)
 EXTRA_tests_unit_test_hsm_presets_DEPENDENCIES = tests/unit/strict_hsm.la
+
+tests_unit_test_document_LDADD = $(store_libs)
 
 tests_unit_test_identity_LDADD = $(common_libs)
 

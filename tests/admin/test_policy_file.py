@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""keymoot policy check and explain, the example policies, and the reference for the file."""
+
+import re
+import subprocess
+import tempfile
+import textwrap
+from pathlib import Path
+
+from fixture import BUILD, ClusterTest
+from fixture.environment import SOURCE
+
+EXAMPLES = SOURCE / "conf" / "policy"
+HEAD = """\
+format: 1
+rules:
+  - {id: admins, who: [officer/*, operator/*], allow: all}
+"""
+
+
+def policy(*arguments):
+    command = [BUILD / "keymoot", "policy", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+class Offline(ClusterTest):
+    def check(self, text):
+        with tempfile.TemporaryDirectory() as directory:
+            path = Path(directory) / "p.yaml"
+            path.write_text(text)
+            return policy("check", path)
+
+    def explain(self, arguments):
+        process = policy("explain", "--file", EXAMPLES / "production.yaml", *arguments.split())
+        self.assertEqual(process.returncode, 0, process.stderr)
+        return process.stdout
+
+    def test_the_examples_are_valid(self):
+        texts = [path.read_text() for path in EXAMPLES.glob("*.yaml")]
+        self.assertGreaterEqual(len(texts), 3)
+
+        starter = (EXAMPLES / "starter.yaml").read_text()
+        texts.append(re.sub(r"(?m)^( *)#(?=[a-z-]|  [a-z-])(?!  keymoot)", r"\1", starter))
+        self.assertIn("\ntests:", texts[-1])
+
+        reference = (SOURCE / "docs" / "policy.md").read_text()
+        texts.append(textwrap.dedent(re.search(r"    format: 1\n(    .*\n)+", reference)[0]))
+
+        for text in texts:
+            process = self.check(text)
+            self.assertEqual(process.returncode, 0, process.stderr)
+            self.assertNotRegex(process.stderr, "never applies|no role")
+
+    def test_check_gives_the_position_of_a_mistake(self):
+        process = self.check(HEAD + "  - {id: web, who: client/web, alow: [sign]}\n")
+        self.assertEqual(process.returncode, 5)
+        self.assertIn('/p.yaml:4:32: rules: unknown key "alow"', process.stderr)
+
+    def test_check_reports_every_failing_test(self):
+        test = "  - {who: client/web, action: sign, token: web, expect: %s}\n"
+        process = self.check(HEAD + "tests:\n" + test % "allow" + test % "deny" + test % "approval")
+        self.assertEqual(process.returncode, 1)
+        self.assertEqual(re.findall(r":(\d+):5: test failed", process.stderr), ["5", "7"])
+
+    def test_check_warns_of_rules_without_effect(self):
+        process = self.check(
+            HEAD
+            + "  - {id: old, who: client/a, allow: sign, until: 2020-01-01, reason: test}\n"
+            + "  - {id: odd, who: client/a, allow: [sign, backup]}\n"
+            + "  - {id: wide, who: anyone, forbid: backup, token: pay}\n"
+        )
+        self.assertEqual(process.returncode, 0, process.stderr)
+        self.assertIn(":4:5: warning: old has expired", process.stderr)
+        self.assertIn(":5:5: warning: odd allows backup", process.stderr)
+        self.assertIn(":6:5: warning: wide never applies to backup", process.stderr)
+
+    def test_explain_says_why_a_rule_does_not_match(self):
+        output = self.explain(
+            "--who client/settlement --action decrypt --token pay --class cardholder "
+            "--from 192.0.2.1 --at 2030-01-06T10:00:00Z"
+        )
+        self.assertIn("Decision:  deny\nRule:      default-deny", output)
+        self.assertRegex(output, r"settlement \(line \d+\): .*other networks; .*other hours")
+
+    def test_explain_names_the_approval(self):
+        output = self.explain("--who operator/ops --action backup")
+        self.assertRegex(output, "Approval:  two-officers .* 2 of officer/ana officer/ben")
