@@ -10,6 +10,7 @@
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "server/policy/document_check.h"
+#include "server/policy/permission.h"
 #include "server/policy/selector.h"
 #include "server/policy/syntax.h"
 
@@ -164,6 +165,8 @@ static void add_near_rules(const struct km_document *document, const struct km_q
 
         if (rule->forbids == is_denied ||
             km_condition_holds(KM_CONDITION_WHO, &rule->selector, query) != names_caller)
+            continue;
+        if (!(km_who_permissions(&rule->selector.who) & KM_PERMISSION_BIT(query->permission)))
             continue;
 
         bool names_action = km_condition_holds(KM_CONDITION_ACTION, &rule->selector, query);

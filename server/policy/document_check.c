@@ -8,7 +8,6 @@
 #include "server/policy/syntax.h"
 #include "server/policy/yaml_tree.h"
 
-#include <stdio.h>
 #include <string.h>
 
 const char *const km_outcome_names[] = {[KM_OUTCOME_DENY] = "deny",
@@ -153,25 +152,6 @@ size_t km_document_count_tests(const struct km_document *document)
 
 /* --- warnings --- */
 
-/* Returns the actions that the role of at least one identity in `who` can perform. */
-static uint64_t permissions_of_roles(const struct km_patterns *who)
-{
-    uint64_t permissions = 0;
-
-    for (size_t i = 0; i < who->n; i++) {
-        char name[KM_NAME_MAX + 1];
-        enum km_role role;
-
-        snprintf(name, sizeof(name), "%.*s", (int)strcspn(who->items[i], "/"), who->items[i]);
-        if (km_role_parse(name, &role) != KM_OK)
-            return KM_PERMISSIONS_ALL; /* anyone */
-
-        permissions |= km_role_permissions(role);
-    }
-
-    return permissions;
-}
-
 /* Returns the actions whose requests can meet the selector's conditions on tokens and classes. */
 static uint64_t permissions_in_scope(const struct km_selector *selector)
 {
@@ -213,7 +193,7 @@ static enum km_err check_selector(const char *id, const struct km_selector *sele
 static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struct km_error *error)
 {
     const struct km_selector *selector = &rule->selector;
-    const char *action = impossible_action(selector, permissions_of_roles(&selector->who));
+    const char *action = impossible_action(selector, km_who_permissions(&selector->who));
 
     if (action && !rule->forbids)
         return km_fail_at(error, rule->position,

@@ -4,6 +4,9 @@
  */
 #include "server/policy/permission.h"
 
+#include <stdio.h>
+#include <string.h>
+
 const char *km_permission_name(enum km_permission permission)
 {
     static const char *const names[] = {
@@ -35,4 +38,22 @@ uint64_t km_role_permissions(enum km_role role)
 #undef KM_ACTION
 
     return permissions & KM_PERMISSIONS_ALL;
+}
+
+uint64_t km_who_permissions(const struct km_patterns *who)
+{
+    uint64_t permissions = 0;
+
+    for (size_t i = 0; i < who->n; i++) {
+        char name[KM_NAME_MAX + 1];
+        enum km_role role;
+
+        snprintf(name, sizeof(name), "%.*s", (int)strcspn(who->items[i], "/"), who->items[i]);
+        if (km_role_parse(name, &role) != KM_OK)
+            return KM_PERMISSIONS_ALL; /* anyone */
+
+        permissions |= km_role_permissions(role);
+    }
+
+    return permissions;
 }

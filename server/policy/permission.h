@@ -21,4 +21,7 @@
 /* Returns the actions that actions.def lets a role perform. No rule can add to them. */
 uint64_t km_role_permissions(enum km_role role);
 
+/* Returns the actions that the role of at least one identity in `who` can perform. */
+uint64_t km_who_permissions(const struct km_patterns *who);
+
 #endif

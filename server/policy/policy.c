@@ -86,7 +86,7 @@ static struct km_decision check_role(const struct km_policy_request *request)
         return KM_ALLOW;
 
     /* The pipeline prefixes the reason with the operation and the role. */
-    return KM_DENY(CKR_FUNCTION_REJECTED, "role", "SECURITY.md lists what each role may do");
+    return KM_DENY(CKR_FUNCTION_REJECTED, KM_RULE_ROLE, "SECURITY.md lists what each role may do");
 }
 
 static bool is_private(const struct km_policy_object *object)

@@ -11,8 +11,6 @@
 #include <assert.h>
 #include <string.h>
 
-#define DEFAULT_RULE "default-deny"
-
 /* The queries of one request, while they are collected. */
 struct queries {
     const struct km_document *document;
@@ -161,7 +159,7 @@ static bool allows(const struct km_rule *rule)
 
 static const char *name_of(const struct km_rule *rule)
 {
-    return rule ? rule->id : DEFAULT_RULE;
+    return rule ? rule->id : KM_RULE_DEFAULT;
 }
 
 static struct km_decision allow_by(const struct km_rule *rule)
@@ -213,19 +211,11 @@ static struct km_decision check_erasure(const struct km_document *document,
 {
     struct km_query query = query_of(request, KM_PERMISSION_DESTROY, now_ms);
 
-    for (size_t i = 0; i <= document->n_classes && request->token->objects > 0; i++) {
-        const struct km_key_class *class = i < document->n_classes ? &document->classes[i] : NULL;
+    if (request->token->objects == 0)
+        return KM_ALLOW;
 
-        if (class && class->tokens.n > 0 && !km_patterns_match(&class->tokens, query.token))
-            continue;
-
-        query.class = class ? class->name : "";
-        const struct km_rule *rule = km_document_decide(document, &query);
-        if (rule && rule->forbids)
-            return deny(request, &query, rule);
-    }
-
-    return KM_ALLOW;
+    const struct km_rule *rule = km_document_forbids_erasure(document, &query);
+    return rule ? deny(request, &query, rule) : KM_ALLOW;
 }
 
 struct km_decision km_rules_decide(const struct km_document *document,

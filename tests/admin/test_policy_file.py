@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """keymoot policy check and explain, the example policies, and the reference for the file."""
 
+import json
 import re
 import subprocess
 import tempfile
@@ -85,3 +86,35 @@ class Offline(ClusterTest):
     def test_explain_names_the_approval(self):
         output = self.explain("--who operator/ops --action backup")
         self.assertRegex(output, "Approval:  two-officers .* 2 of officer/ana officer/ben")
+
+
+class Online(ClusterTest):
+    def test_explain_agrees_with_the_server(self):
+        cluster = self.start_cluster()
+        user = cluster.new_token()
+        plain = user.generate_aes()
+        cluster.apply_policy(
+            HEAD
+            + "  - {id: own, who: client/app, allow: [create, delete-token], owner_only: true}\n"
+            + "  - {id: local, who: client/app, allow: encrypt, class: card, from: 127.0.0.0/8}\n"
+            + "  - {id: keep, who: anyone, forbid: destroy, class: card}\n"
+            + "classes: {card: {label: card-*}}\n"
+        )
+        card = user.generate_aes(LABEL=b"card-1")
+        slot = user.list_tokens().tokens[0].slot
+
+        def explain(action, *options):
+            query = ["--who", "client/app", "--token", "shared", "--owner", "--from", "127.0.0.1"]
+            query += ["--action", action, *options]
+            return json.loads(cluster.run("policy", "explain", "--json", *query))
+
+        self.assertEqual(explain("encrypt", "--class", "card")["decision"], "allow")
+        self.assert_ok(user.encrypt(card))
+
+        for explanation, reply, rule in [
+            (explain("encrypt"), user.encrypt(plain), "default-deny"),
+            (explain("destroy", "--class", "card"), user.destroy(card), "keep"),
+            (explain("delete-token"), user.init_token("shared", slot), "keep"),
+        ]:
+            self.assertEqual((explanation["decision"], explanation["rule"]), ("deny", rule))
+            self.assertIn(rule, reply.reason)
