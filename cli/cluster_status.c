@@ -265,6 +265,15 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
         puts("warning: the last backup needs an earlier master key; take a new backup");
 }
 
+static void print_alerts(const Kmw__ClusterStatusReply *status)
+{
+    if (status->open_alerts == 0)
+        puts("open alerts: none");
+    else
+        printf("open alerts: %" PRIu64 "; blocked identities: %" PRIu64 "; see `keymoot alerts`\n",
+               status->open_alerts, status->blocked_identities);
+}
+
 static void print_history(const Kmw__ClusterStatusReply *status)
 {
     char hex[KM_HEX_SIZE(16)];
@@ -313,7 +322,8 @@ static void print_json(const struct report *report, struct cli_table *table)
 
     /* clang-format off */
     cli_json_print(json_pack(
-        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:b, s:I, s:O}",
+        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:b, s:I, "
+        "s:I, s:I, s:O}",
         "cluster", status->cluster,
         "term", (json_int_t)status->term,
         "commit_index", (json_int_t)status->commit_index,
@@ -330,6 +340,8 @@ static void print_json(const struct report *report, struct cli_table *table)
         "last_backup", last_backup_json(status),
         "backup_needs_old_master_key", status->backup_needs_old_master_key,
         "keys_since_backup", (json_int_t)status->keys_since_backup,
+        "open_alerts", (json_int_t)status->open_alerts,
+        "blocked_identities", (json_int_t)status->blocked_identities,
         "servers", cli_table_get_json(table)));
     /* clang-format on */
 }
@@ -382,6 +394,7 @@ static void print_text(const struct report *report, struct cli_table *table)
     if (status->settings)
         cluster_print_settings(status->settings);
     print_backup(status);
+    print_alerts(status);
     print_history(status);
     if (status->auto_promote_voters > 0)
         printf("automatic promotion: target of %u voters, each replaced if down for %u s\n",

@@ -9,6 +9,7 @@ keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la
 EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/master-key.md docs/upgrade.md
 
 keymoot_SOURCES = \
+	cli/alerts.c \
 	cli/backup.c \
 	cli/cli.h \
 	cli/cluster.c \

@@ -11,3 +11,4 @@ TESTS += docs/check
 EXTRA_DIST += ARCHITECTURE.md CONTRIBUTING.md PROTOCOL.md SECURITY.md docs/hsm.md docs/internals \
 	docs/certificates.md docs/limits.md docs/mechanisms.md docs/monitoring.md docs/network.md \
 	docs/policy.md docs/regions.md
+EXTRA_DIST += docs/alerts.md

@@ -210,6 +210,8 @@ server_libkmserver_la_SOURCES = \
 	server/disk/sql.h \
 	server/disk/watermark.c \
 	server/disk/watermark.h \
+	server/jobs/alert_commit.c \
+	server/jobs/alert_commit.h \
 	server/jobs/environment.h \
 	server/jobs/housekeeping.c \
 	server/jobs/housekeeping.h \
@@ -310,6 +312,10 @@ server_libkmserver_la_SOURCES = \
 	server/recovery/restore.c \
 	server/recovery/shares.c \
 	server/recovery/shares.h \
+	server/service/alert_queue.c \
+	server/service/alert_queue.h \
+	server/service/alert_rules.c \
+	server/service/alert_rules.h \
 	server/service/authorize.c \
 	server/service/authorize.h \
 	server/service/call.c \
@@ -343,6 +349,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/operations.h \
 	server/service/ops/admin.c \
 	server/service/ops/admin.h \
+	server/service/ops/alerts.c \
 	server/service/ops/backup.c \
 	server/service/ops/batch.c \
 	server/service/ops/batch.h \
@@ -371,6 +378,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/policy_cache.h \
 	server/service/progress.c \
 	server/service/progress.h \
+	server/service/rate_limit.c \
+	server/service/rate_limit.h \
 	server/service/record_counts.c \
 	server/service/record_counts.h \
 	server/service/reply.c \
@@ -397,6 +406,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/command_token.c \
 	server/store/store.c \
 	server/store/store.h \
+	server/store/store_alerts.c \
+	server/store/store_alerts.h \
 	server/store/store_backup.c \
 	server/store/store_bytes.h \
 	server/store/store_client.c \
@@ -430,5 +441,7 @@ server_libkmserver_la_SOURCES = \
 	server/util/log_limiter.h \
 	server/util/fair_share.c \
 	server/util/fair_share.h \
+	server/util/rate_counters.c \
+	server/util/rate_counters.h \
 	server/util/thread.c \
 	server/util/thread.h

@@ -10,7 +10,9 @@
 
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
+#include "server/service/alert_queue.h"
 #include "server/service/health.h"
+#include "server/store/store_alerts.h"
 
 #include <inttypes.h>
 
@@ -43,6 +45,24 @@ static void put_requests(const struct km_metrics *metrics, FILE *out)
         put_request_count(out, counts.operation, "error", counts.failed);
         put_request_count(out, counts.operation, "retry", counts.retried);
     }
+}
+
+static void put_alerts(const struct km_metrics *metrics, FILE *out)
+{
+    struct km_alert_queue *queue = km_service_alert_queue(metrics->service);
+    struct km_alert_totals totals = km_store_alert_totals(metrics->store);
+
+    put(out, "alerts_open", "gauge", "Alerts in the cluster that no officer has cleared",
+        totals.open);
+    put(out, "identities_blocked", "gauge", "Identities that an open alert blocks", totals.blocked);
+    put(out, "rate_limited_total", "counter", "Requests that a rate limit of the policy refused",
+        km_service_rate_limited(metrics->service));
+
+    begin(out, "alert_events_total", "counter", "Requests that raised an alert or added to one");
+
+    for (enum km_alert_kind kind = 0; kind < KM_N_ALERT_KINDS; kind++)
+        fprintf(out, "keymoot_alert_events_total{kind=\"%s\"} %" PRIu64 "\n", km_alert_kinds[kind],
+                km_alert_queue_total(queue, kind));
 }
 
 static void put_connections(const struct km_metrics *metrics, FILE *out)
@@ -143,6 +163,7 @@ static bool write_metrics(void *arg, FILE *out)
     put_hsm(metrics, out);
     put_connections(metrics, out);
     put_requests(metrics, out);
+    put_alerts(metrics, out);
     return true;
 }
 

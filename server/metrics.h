@@ -16,6 +16,7 @@
 struct km_metrics {
     const struct km_server_conf *conf;
     struct km_service *service;
+    struct km_store *store;
     struct km_replica *replica;
     const struct km_client_listener *listener;
     struct km_backend *backend;

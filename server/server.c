@@ -332,8 +332,7 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start,
                                       .erase_period_ms = erase_period_ms(conf),
                                       .skip_boot_wait = is_first_start,
                                       .peers = conf->members,
-                                      .n_peers = conf->n_members,
-                                      .quota = &conf->quota};
+                                      .n_peers = conf->n_members};
     return km_replica_start(&replica, server->platform, server->disk, server->link, server->store,
                             on_fatal, server, &server->replica, error);
 }
@@ -424,6 +423,7 @@ static enum km_err start_http(struct km_server *server, struct km_error *error)
 
     server->metrics =
         (struct km_metrics){.conf = server->conf,
+                            .store = server->store,
                             .service = server->service,
                             .replica = server->replica,
                             .listener = server->listener,

@@ -12,7 +12,7 @@
  * an old master key would allow guessing a later PIN with forged tickets, which are not counted.
  *
  * Servers do not store tickets. They check a ticket against the store on every use, so it becomes
- * invalid when the PIN changes or the token is reinitialized. It does not expire.
+ * invalid when the PIN changes or the token is reinitialized. The policy can limit its age.
  *
  * All functions may run on any thread.
  */
@@ -76,7 +76,7 @@ struct km_ticket {
     uint64_t instance;
     uint64_t generation;
     uint64_t user_type;
-    uint64_t issued_ms; /* UTC */
+    uint64_t issued_ms; /* of C_Login; UTC */
     uint64_t epoch;     /* random id of the login */
     uint8_t history[KM_HISTORY_LEN];
     struct km_pin_proof proof;

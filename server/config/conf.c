@@ -84,14 +84,6 @@ static enum km_err each_hsm(void *target, const char *name, const char *value,
      .min = low,                      \
      .max = high,                     \
      .init = text}
-#define QUOTA(name, high, text) \
-    {.section = "limits",       \
-     .key = #name,              \
-     .kind = KM_CONF_UINT,      \
-     .offset = AT(quota.name),  \
-     .min = 1,                  \
-     .max = high,               \
-     .init = text}
 #define IN_POLICY(where, name) {.section = where, .key = name, .kind = KM_CONF_POLICY}
 static const struct km_conf_row rows[] = {
     TEXT(cluster),
@@ -147,14 +139,11 @@ static const struct km_conf_row rows[] = {
     NUMBER(unauthenticated_max, 1, 65536, "256"),
     NUMBER(unauthenticated_per_source, 1, 65536, "32"),
     NUMBER(handshake_ms, 100, 60000, "5000"),
-    QUOTA(tokens_per_identity, 4096, "64"),
-    QUOTA(objects_per_identity, 100000000, "250000"),
-    QUOTA(mib_per_identity, 65536, "192"),
-    QUOTA(mib_total, 65536, "900"), /* leaves a margin below KM_CODEC_SNAPSHOT_MAX */
     {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
     IN_POLICY("access", NULL),
     IN_POLICY("key_separation", NULL),
     IN_POLICY("backend", NULL),
+    IN_POLICY("limits", NULL),
     {.section = "hsm", .kind = KM_CONF_SECTION, .each = each_hsm},
     {0},
 };
@@ -317,7 +306,6 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
                                 struct km_error *error)
 {
     memset(ret, 0, sizeof(*ret));
-    kml__quota__init(&ret->quota);
 
     enum km_err err = km_conf_read(path, rows, ret, error);
     if (!err && !(set_defaults(ret) && list_protected_paths(path, ret)))

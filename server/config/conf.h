@@ -39,7 +39,6 @@ struct km_server_conf {
     unsigned unauthenticated_max;
     unsigned unauthenticated_per_source;
     unsigned handshake_ms;
-    Kml__Quota quota;                         /* [limits] */
     struct km_member members[KM_SERVERS_MAX]; /* the initial members, sorted by id */
     size_t n_members;
     const char *model; /* not from the file: "keymoot", or "DEV" with --dev */

@@ -6,6 +6,7 @@
 #include "server/jobs/jobs.h"
 
 #include "server/backend/router.h"
+#include "server/jobs/alert_commit.h"
 #include "server/jobs/housekeeping.h"
 #include "server/jobs/keyset_rotation.h"
 #include "server/jobs/leader_zone.h"
@@ -22,6 +23,7 @@ enum job_index {
     JOB_AUDIT_HEAD,
     JOB_CLUSTER_TIME,
     JOB_OLD_LOG,
+    JOB_ALERTS,
     JOB_VOTERS,
     JOB_LEADER_ZONE,
     JOB_MASTER_KEY,
@@ -32,6 +34,7 @@ enum job_index {
 struct km_jobs {
     struct km_job_env env;
     struct km_housekeeping housekeeping;
+    struct km_alert_commit alerts;
     struct km_voter_promotion voters;
     struct km_leader_zone leader_zone;
     struct km_master_key_rotation master_key;
@@ -47,6 +50,7 @@ static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
         [JOB_AUDIT_HEAD] = {"km-job-audit", km_job_commit_audit_head, &jobs->housekeeping},
         [JOB_CLUSTER_TIME] = {"km-job-time", km_job_advance_time, &jobs->housekeeping},
         [JOB_OLD_LOG] = {"km-job-old-log", km_job_remove_old_log, &jobs->housekeeping},
+        [JOB_ALERTS] = {"km-job-alerts", km_job_commit_alerts, &jobs->alerts},
         [JOB_VOTERS] = {"km-job-voters", km_job_promote_voters, &jobs->voters},
         [JOB_LEADER_ZONE] = {"km-job-leader", km_job_follow_leader_zone, &jobs->leader_zone},
         [JOB_MASTER_KEY] = {"km-job-master", km_job_rotate_master_key, &jobs->master_key},
@@ -77,6 +81,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
 
     jobs->env = *env;
     jobs->housekeeping.env = &jobs->env;
+    jobs->alerts.env = &jobs->env;
     jobs->voters.env = &jobs->env;
     jobs->leader_zone.env = &jobs->env;
     jobs->master_key.env = &jobs->env;

@@ -145,6 +145,11 @@ enum km_alert_kind {
     KM_ALERT_EXPORT,
 };
 
+#define KM_N_ALERT_KINDS (KM_ALERT_EXPORT + 1)
+
+/* The word for each kind in the policy, followed by NULL. */
+extern const char *const km_alert_kinds[KM_N_ALERT_KINDS + 1];
+
 /* An entry of `alerts`. */
 struct km_alert_rule {
     const char *id;

@@ -370,18 +370,20 @@ static bool read_approvals(struct km_parser *parser, const struct km_node *node,
 
 /* --- alerts --- */
 
+const char *const km_alert_kinds[KM_N_ALERT_KINDS + 1] = {
+    [KM_ALERT_OUTSIDE_HOURS] = "outside-hours",
+    [KM_ALERT_NEW_NETWORK] = "new-network",
+    [KM_ALERT_RATE] = "rate",
+    [KM_ALERT_FAILED_DECRYPTIONS] = "failed-decryptions",
+    [KM_ALERT_DENIALS] = "denials",
+    [KM_ALERT_EXPORT] = "export",
+};
+
 static bool read_alert_kind(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    static const char *const words[] = {[KM_ALERT_OUTSIDE_HOURS] = "outside-hours",
-                                        [KM_ALERT_NEW_NETWORK] = "new-network",
-                                        [KM_ALERT_RATE] = "rate",
-                                        [KM_ALERT_FAILED_DECRYPTIONS] = "failed-decryptions",
-                                        [KM_ALERT_DENIALS] = "denials",
-                                        [KM_ALERT_EXPORT] = "export",
-                                        NULL};
     unsigned index = 0;
 
-    if (!km_read_word(parser, node, words, &index))
+    if (!km_read_word(parser, node, km_alert_kinds, &index))
         return false;
 
     *(enum km_alert_kind *)ret = index;

@@ -52,9 +52,6 @@ struct km_replica_conf {
      * a joining server accepts them until it appears in a configuration. */
     const struct km_member *peers;
     size_t n_peers;
-
-    /* Added to clients' commands while this server leads. Borrowed; NULL means no limits. */
-    const Kml__Quota *quota;
 };
 
 /* A cluster member. libraft stores its name, zone and addresses in one string: "name;zone;client

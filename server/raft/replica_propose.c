@@ -84,6 +84,7 @@ static bool does_revoke(const Kml__Command *command)
         return !command->object_replace->skips_lease_wait;
     case KML__COMMAND__BODY_POLICY_CHANGE:
         return !KM_MUTANT(KM_MUTANT_NO_POLICY_WAIT);
+    case KML__COMMAND__BODY_ALERT_CLEAR:
     case KML__COMMAND__BODY_KEY_STATE:
     case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
     case KML__COMMAND__BODY_OBJECT_DESTROY:
@@ -241,12 +242,7 @@ static void propose(struct km_proposal *proposal)
         proposal->command->origin = NULL;
     }
 
-    Kml__Command command = *proposal->command;
-    command.quota = NULL;
-    if (command.origin && km_store_feature_level(replica->store) >= KM_FEATURE_LEVEL_QUOTAS)
-        command.quota = (Kml__Quota *)(uintptr_t)replica->conf.quota;
-
-    enum km_err err = encode_checked(replica, &command, &buf);
+    enum km_err err = encode_checked(replica, proposal->command, &buf);
     if (err) {
         finish(proposal, err);
         return;

@@ -108,8 +108,13 @@ struct km_call {
     const char *allowing_rule; /* the document's rule that allowed the request, or NULL */
 
     /* Progress: */
-    uint8_t hash[32]; /* identifies the content of a change */
-    const char *rule; /* the policy rule that denied the request */
+    uint8_t hash[32];                    /* identifies the content of a change */
+    const char *rule;                    /* the policy rule that denied the request */
+    char blocking_rule[KM_NAME_MAX + 1]; /* of the alert that blocks the identity, or empty */
+    bool is_token_hidden; /* `token` is set, but the document does not let the caller see it */
+    const Kml__Metadata *hidden_object; /* likewise, or NULL */
+    size_t n_limits_charged; /* the document's rate limits that km_rate_limit_charge has passed */
+    bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
     bool is_authenticated;
     bool is_behind;    /* the store lacks entries that the client has seen */
     bool is_executed;  /* the handler was called */

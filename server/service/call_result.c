@@ -48,6 +48,12 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
                       verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR, reason);
 }
 
+bool km_call_was_deferred(const struct km_call *call)
+{
+    return call->out.verdict == KMW__REPLY__VERDICT__BUSY ||
+           call->out.verdict == KMW__REPLY__VERDICT__RETRY_OTHER;
+}
+
 enum km_flow km_call_done(struct km_call *call)
 {
     static Kmw__Empty empty = KMW__EMPTY__INIT;

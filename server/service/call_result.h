@@ -25,6 +25,9 @@ enum km_flow km_call_login_ended(struct km_call *call, const char *reason);
 /* Replies without a result, so that the client retries on this server or another. */
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason);
 
+/* True if the verdict says that the request was not executed and should be sent again. */
+bool km_call_was_deferred(const struct km_call *call);
+
 /* Replies with an empty success. */
 enum km_flow km_call_done(struct km_call *call);
 

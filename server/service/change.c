@@ -244,11 +244,23 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
     return flow;
 }
 
+static Kml__Quota quota_of(const struct km_quotas *quotas)
+{
+    Kml__Quota quota = KML__QUOTA__INIT;
+
+    quota.tokens_per_identity = quotas->tokens_per_identity;
+    quota.objects_per_identity = quotas->objects_per_identity;
+    quota.mib_per_identity = quotas->mib_per_identity;
+    quota.mib_total = quotas->mib_total;
+    return quota;
+}
+
 enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
 {
     bool creates_objects = command->body_case == KML__COMMAND__BODY_OBJECT_CREATE;
     Kml__Command numbered = *command;
     Kml__Origin origin = KML__ORIGIN__INIT;
+    Kml__Quota quota = quota_of(&call->document->quotas);
     const Kml__Result *result = NULL;
     size_t charge = 0;
 
@@ -265,6 +277,8 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
     origin.hash = (ProtobufCBinaryData){sizeof(call->hash), call->hash};
     origin.identity = (char *)(uintptr_t)call->identity->uri;
     numbered.origin = &origin;
+    if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
+        numbered.quota = &quota;
 
     enum km_flow flow = submit(call, &numbered, &result);
     km_fair_share_release(call->service->uncommitted, call->identity, charge);

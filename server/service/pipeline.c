@@ -9,9 +9,10 @@
  *   synchronize   this server has a lease and is as up to date as the request requires
  *   resolve       token, login and keys are looked up and verified; new objects are drafted
  *   authorize     km_policy_decide, on everything that was resolved
+ *   limit         the policy's rate limits
  *   execute       the operation's handler
  *   recheck       nothing was revoked in the meantime
- *   audit         the outcome that the client will get
+ *   audit         the outcome that the client will get; it may also raise an alert
  *
  * No stage before authorize uses a key or changes anything. A stage that must block on a thread
  * that may not returns KM_FLOW_NEEDS_BLOCKING, and the request starts again on another thread.
@@ -23,11 +24,13 @@
 #include "common/util/clock.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
+#include "server/service/alert_rules.h"
 #include "server/service/authorize.h"
 #include "server/service/health.h"
 #include "server/service/operations.h"
 #include "server/service/ops/login.h"
 #include "server/service/progress.h"
+#include "server/service/rate_limit.h"
 
 #include <string.h>
 
@@ -98,6 +101,8 @@ static enum km_flow authenticate(struct km_call *call)
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
                           "no member uses this server certificate; if it was just renewed, see "
                           "its server's log");
+
+    call->has_valid_certificate = true;
 
     struct km_policy_request request = {.action = call->action, .is_preliminary = true};
     struct km_decision decision = km_call_decide(call, &request);
@@ -304,6 +309,7 @@ static enum km_flow check_deadline(struct km_call *call)
 
 static enum km_flow run_stages(struct km_call *call)
 {
+    km_rate_limit_refund(call);
     km_call_reset(call);
 
     KM_STEP(km_call_load_policy(call));
@@ -312,8 +318,10 @@ static enum km_flow run_stages(struct km_call *call)
     KM_STEP(check_deadline(call));
     KM_STEP(synchronize(call));
     KM_STEP(km_call_load_policy(call)); /* the lease covers only what is read after it */
+    KM_STEP(km_alerts_check_block(call));
     KM_STEP(resolve(call));
     KM_STEP(authorize(call));
+    KM_STEP(km_rate_limit_charge(call));
 
     call->is_executed = true;
     return call->row->functions->execute(call);
@@ -440,6 +448,10 @@ void km_pipeline_finish(struct km_call *call)
     if (!is_withheld && km_audit_is_synchronous(service->audit) && needs_recheck(call) &&
         recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
+
+    if (km_call_was_deferred(call))
+        km_rate_limit_refund(call);
+    km_alerts_observe(call);
 
     /* A new policy can hide objects, so it invalidates the module's cache too. */
     if (call->has_token && km_store_token(service->store, call->token.id, &call->token))

@@ -13,6 +13,7 @@
 #include "server/service/resolve.h"
 
 #include "common/util/clock.h"
+#include "common/util/duration.h"
 #include "server/object/metadata.h"
 #include "server/service/call.h"
 #include "server/service/call_memory.h"
@@ -46,6 +47,7 @@ enum km_flow km_resolve_token(struct km_call *call)
 
         /* Token ids are random, so only a caller that once saw the token learns the rule. */
         if (is_synced && decision.rule) {
+            call->is_token_hidden = true;
             decision.rv = CKR_TOKEN_NOT_PRESENT;
             return km_call_deny(call, &decision);
         }
@@ -65,6 +67,21 @@ static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, stru
 {
     return km_ticket_is_valid(&call->ticket, &call->token, call->identity->uri, ret_is_ahead,
                               error);
+}
+
+static bool has_login_expired(const struct km_call *call, struct km_error *error)
+{
+    uint64_t max_age_ms =
+        km_document_token_settings(call->document, call->token.label).login_max_age_ms;
+    char max_age[KM_DURATION_TEXT_MAX];
+
+    if (max_age_ms == 0 ||
+        km_replica_time_ms(call->service->replica) < call->ticket.issued_ms + max_age_ms)
+        return false;
+
+    km_error_set(error, "the login is older than the policy's login_max_age of %s; log in again",
+                 km_duration_text(max_age_ms, max_age));
+    return true;
 }
 
 enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
@@ -89,7 +106,7 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
         KM_STEP(km_resolve_token(call));
     }
 
-    call->has_ticket = is_ticket_valid(call, &is_ahead, error);
+    call->has_ticket = is_ticket_valid(call, &is_ahead, error) && !has_login_expired(call, error);
     return KM_FLOW_CONTINUE;
 }
 
@@ -164,8 +181,11 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
 
         /* The module would drop a handle that is called invalid, but the rules may allow the object
          * again, for example at another hour. */
-        if (decision.is_by_document)
+        if (decision.is_by_document) {
+            call->hidden_object = ret->policy_object.metadata;
             return km_call_deny(call, &decision);
+        }
+
         call->rule = decision.rule;
     }
 

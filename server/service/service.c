@@ -9,6 +9,7 @@
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/net/listener.h"
+#include "server/service/alert_queue.h"
 #include "server/service/call.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
@@ -194,9 +195,12 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->progress = km_progress_new();
     service->keygen_queue = km_keygen_queue_new();
     service->keyset_status = km_keyset_status_new();
+    service->rate_counters = km_rate_counters_new();
+    service->alert_queue = km_alert_queue_new();
     if (!service->progress || !service->keygen_queue || !service->pin_locks ||
         !service->metadata_cache || !service->master_keys || !service->uncommitted ||
-        !service->keyset_status || !service->policy_cache)
+        !service->keyset_status || !service->rate_counters || !service->alert_queue ||
+        !service->policy_cache)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -244,6 +248,8 @@ void km_service_free(struct km_service *service)
         km_hsm_follow_log(km_router_hsm(service->backend), NULL);
 
     km_peer_checker_free(service->peer_checker);
+    km_alert_queue_free(service->alert_queue);
+    km_rate_counters_free(service->rate_counters);
     km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
     km_progress_free(service->progress);
@@ -253,6 +259,11 @@ void km_service_free(struct km_service *service)
     km_metadata_cache_free(service->metadata_cache);
     km_master_keys_free(service->master_keys);
     free(service);
+}
+
+uint64_t km_service_rate_limited(const struct km_service *service)
+{
+    return service->n_rate_limited;
 }
 
 /* --- for background jobs --- */
@@ -275,6 +286,11 @@ struct km_peer_checker *km_service_peer_checker(const struct km_service *service
 struct km_keyset_status *km_service_keyset_status(const struct km_service *service)
 {
     return service->keyset_status;
+}
+
+struct km_alert_queue *km_service_alert_queue(const struct km_service *service)
+{
+    return service->alert_queue;
 }
 
 void km_service_evict_key(struct km_service *service, const struct km_object *object)

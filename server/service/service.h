@@ -73,6 +73,9 @@ struct km_request_counts {
 bool km_service_request_counts(const struct km_service *service, unsigned i,
                                struct km_request_counts *ret);
 
+/* Returns how many requests the policy's rate limits have refused. Any thread. */
+uint64_t km_service_rate_limited(const struct km_service *service);
+
 /* --- for background jobs; any thread --- */
 
 /* Returns a reference to the policy in force, or NULL if it cannot be loaded. The caller releases
@@ -87,6 +90,9 @@ struct km_peer_checker *km_service_peer_checker(const struct km_service *service
 
 /* Returns the service's key set status, borrowed. */
 struct km_keyset_status *km_service_keyset_status(const struct km_service *service);
+
+/* Returns the service's alert queue, borrowed. */
+struct km_alert_queue *km_service_alert_queue(const struct km_service *service);
 
 /* Makes the back end wipe its cached key for an object that has left the store. */
 void km_service_evict_key(struct km_service *service, const struct km_object *object);

@@ -12,6 +12,7 @@
 #include "server/service/call.h"
 #include "server/service/master_keys.h"
 #include "server/service/service.h"
+#include "server/util/rate_counters.h"
 
 #include <stdatomic.h>
 
@@ -41,10 +42,13 @@ struct km_service {
     struct km_progress *progress;
     struct km_keygen_queue *keygen_queue;
     struct km_keyset_status *keyset_status;
+    struct km_rate_counters *rate_counters; /* of rate limits and alert rules */
+    struct km_alert_queue *alert_queue;
     struct km_fair_share *uncommitted;    /* bytes of changes that are being replicated */
     struct km_peer_checker *peer_checker; /* NULL: the service has no certificate */
 
     atomic_bool is_backend_up;
+    atomic_ullong n_rate_limited;
     struct km_op_counters counters[KM_N_OPS];
 };
 

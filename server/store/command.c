@@ -239,6 +239,7 @@ static void set_time(struct km_state *state, uint64_t time_ms)
 static bool may_leave_secrets(const Kml__Command *command)
 {
     switch (command->body_case) {
+    case KML__COMMAND__BODY_ALERT_RAISE:
     case KML__COMMAND__BODY_AUDIT_HEAD:
     case KML__COMMAND__BODY_CLIENT_REGISTER:
     case KML__COMMAND__BODY_FEATURE_LEVEL:

@@ -91,8 +91,8 @@ static bool is_within(uint64_t used, uint32_t limit, const char *name, struct km
         return true;
 
     return km_refuse(ret, CKR_DEVICE_MEMORY,
-                     "quota exceeded: %s = %" PRIu32 "; raise it under [limits] in server.conf",
-                     name, limit);
+                     "quota exceeded: %s = %" PRIu32 "; raise it in the policy's quotas", name,
+                     limit);
 }
 
 bool km_quota_allows_token(const struct km_state *state, const char *owner, struct km_outcome *ret)

@@ -114,6 +114,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 #define TOKEN "id: 16 slot: 1 label: 'main' serial: 'serial' owner: " ALICE "so { verifier: 32 } "
 #define IN_TOKEN "token: 16 token_instance: 1 "
 #define KEY "class: CKO_SECRET_KEY CKA_LABEL: 'key' CKA_ID: 2 owner: " ALICE "secret_id: 16 "
+#define ALERT "who: 'client/alice' rule: 'r' kind: 'rate' blocks: 1 count: 1 source: 16 key: 16 "
 #define ATTEMPT                                                                          \
     "token: 16 user_type: CKU_USER attempt: 16 expect_instance: 1 expect_generation: 1 " \
     "identity: " ALICE
@@ -141,6 +142,8 @@ static const char *const commands[] = {
     "origin { session: 1 number: 2 acked: 1 hash: 32 identity: " ALICE "} tick { }",
     "policy_change { policy { text: 'format: 1' author: 'officer/ana' } }",
     "policy_change { policy { text: 'format: 1' } expect_version: 1 is_trial: 1 }",
+    "alert_raise { reports { alert { " ALERT "} networks: 32 } reports { alert { " ALERT "} } }",
+    "alert_clear { who: 'client/alice' id: 1 }",
     "token_init { " TOKEN "expect_instance: 1 }",
 };
 

@@ -28,6 +28,11 @@
 #define GENERIC "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_GENERIC_SECRET "
 #define RSA_PUBLIC "CKA_KEY_TYPE: CKK_RSA CKA_MODULUS: $data.rsa_n CKA_PUBLIC_EXPONENT: <010001> "
 #define POLICY "'{format: 1, rules: [{id: officers, who: officer/*, allow: [all]}]}'"
+#define ALERT_POLICY                                               \
+    "'{format: 1, rules: [{id: all, who: anyone, allow: [all]}], " \
+    "rate_limits: [{id: limit, action: [sign], rate: 1/d}], "      \
+    "alerts: [{id: a, when: new-network}, {id: b, when: export}, " \
+    "{id: c, when: denials, rate: 1/d}, {id: d, when: rate, rate: 3/d, block: true}]}'"
 #define READABLE "CKA_SENSITIVE: 0 CKA_EXTRACTABLE: 1 "
 #define ALL_USES                                                                         \
     "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_VERIFY: 1 CKA_DERIVE: 1 CKA_WRAP: 1 " \
@@ -649,6 +654,12 @@ static void seed_administration(void)
     send_request(officer, CHANGE, "token_set { is_strict: 0 }");
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     send_request(officer, CHANGE | LAST, "token_set { }");
+
+    send_request(officer, CHANGE, "policy_apply { text: " ALERT_POLICY " }");
+    use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+    use(MAY_FAIL, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+    send_request(officer, PLAIN, "alert_list { }");
+    send_request(officer, CHANGE | MAY_FAIL | LAST, "alert_clear { id: 1 }");
 
     send_request(officer, CHANGE, "policy_apply { text: " POLICY " is_trial: 1 }");
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");

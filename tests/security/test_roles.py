@@ -15,12 +15,14 @@ PERMITTED = {
         backup backup_done master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
         cluster_move cluster_set cluster_transfer cluster_upgrade
-        hsm_retire hsm_reset hsm_survey policy_get""",
+        hsm_retire hsm_reset hsm_survey policy_get
+        alert_list""",
     "officer": """token_list server_list client_register key_list key_state token_set
-        cluster_status master_key_status policy_get policy_apply""",
+        cluster_status master_key_status policy_get policy_apply
+        alert_list alert_clear""",
     "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove",
     "auditor": """token_list server_list key_list cluster_status master_key_status
-        policy_get""",
+        policy_get alert_list""",
     "custodian": "",
 }
 

@@ -24,7 +24,8 @@ class StoredState(ClusterTest):
             self.assert_refused(client.init_token(label), "ARGUMENTS_BAD", "control characters")
 
     def test_a_quota_is_exact_across_servers(self):
-        cluster = self.start_cluster(size=3, sections="[limits]\nobjects_per_identity = 25\n")
+        policy = TEST_POLICY + "quotas: {objects_per_identity: 25}\n"
+        cluster = self.start_cluster(size=3, policy=policy)
         user = cluster.new_token()
         clients = [cluster.connect(token=user.token, server=s) for s in cluster.servers * 2]
 
@@ -38,7 +39,6 @@ class StoredState(ClusterTest):
         cluster.restart()
         refusal = user.clone().create(**DATA)
         self.assert_refused(refusal, "DEVICE_MEMORY", "objects_per_identity = 25")
-        cluster.apply_policy(TEST_POLICY)
         self.assert_ok(cluster.connect("client/other", user.token).create(**DATA))
 
     def test_large_commands_do_not_pile_up_in_the_log(self):

@@ -113,6 +113,7 @@ static void errors_name_the_problem(void **state)
         {"[key_separation]\nshared = loose\n", "keymoot policy"},
         {"[backend]\ndefault = here\n", "keymoot policy"},
         {"sha1_signatures = yes\n", "keymoot policy"},
+        {"[limits]\nmib_total = 900\n", "keymoot policy"},
         {"[hsm]\ntoken = t\n", "library"},
         {"[hsm]\nlibrary = libhsm.so\n", "absolute path"},
         {"[hsm]\npin = 1234\n", "file:/path"},

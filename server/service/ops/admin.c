@@ -10,6 +10,7 @@
 #include "server/service/health.h"
 #include "server/service/operations.h"
 #include "server/service/ops/hsm.h"
+#include "server/store/store_alerts.h"
 
 #include <raft.h>
 #include <string.h>
@@ -151,6 +152,10 @@ static enum km_flow execute_status(struct km_call *call)
         out->problem = problem->reason;
     if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))
         out->master_key_warning = (char *)(uintptr_t)KM_MASTER_KEY_ONLY_IN_MEMORY;
+
+    struct km_alert_totals alerts = km_store_alert_totals(service->store);
+    out->open_alerts = alerts.open;
+    out->blocked_identities = alerts.blocked;
 
     out->servers = list;
     out->n_servers = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;

@@ -12,6 +12,7 @@
 #include "common/client/client.h"
 #include "server/service/operations.h"
 #include "server/service/pipeline.h"
+#include "server/service/rate_limit.h"
 
 #include <string.h>
 
@@ -110,6 +111,8 @@ static enum km_flow execute_batch(struct km_call *call)
         batch->members[i] = member;
         if (start_member(member, &in->messages[i]) && call->request)
             pending[n_pending++] = member;
+        else if (member->packed_len == 0) /* the client will send it alone */
+            km_rate_limit_refund(member);
     }
 
     if (n_pending == 0)

@@ -191,11 +191,11 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
 
 /* --- tickets --- */
 
-/* Replies with the ticket of a new login as `user_type`. */
+/* Replies with the ticket of a new login as `user_type`, whose age counts from `issued_ms`. */
 static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
-                                 const struct km_pin_proof *proof)
+                                 const struct km_pin_proof *proof, uint64_t issued_ms)
 {
-    struct km_ticket ticket = {.proof = *proof};
+    struct km_ticket ticket = {.proof = *proof, .issued_ms = issued_ms};
 
     while (ticket.epoch == 0) /* 0 stands for no login */
         if (RAND_bytes((unsigned char *)&ticket.epoch, sizeof(ticket.epoch)) != 1)
@@ -213,7 +213,6 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
     ticket.instance = pin_id.instance;
     ticket.generation = pin_id.generation;
     ticket.user_type = user_type;
-    ticket.issued_ms = km_replica_time_ms(call->service->replica);
     memcpy(ticket.history, call->token.history, KM_HISTORY_LEN);
     strcpy(ticket.identity, call->identity->uri);
 
@@ -253,7 +252,7 @@ static enum km_flow execute_login(struct km_call *call)
     if (err)
         return km_call_err(call, err, "issuing the ticket");
 
-    return reply_ticket(call, in->user_type, &proof);
+    return reply_ticket(call, in->user_type, &proof, km_replica_time_ms(call->service->replica));
 }
 
 const struct km_op km_op_login = {.parse = parse_login, .execute = execute_login};
@@ -342,7 +341,7 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
     if (!km_ticket_is_valid(&next, &call->token, call->identity->uri, &is_ahead, NULL))
         return km_call_done(call);
 
-    return reply_ticket(call, next.user_type, &next.proof);
+    return reply_ticket(call, next.user_type, &next.proof, next.issued_ms);
 }
 
 const struct km_op km_op_pin_set = {

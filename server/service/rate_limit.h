@@ -1,0 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The policy's `rate_limits`. Each server counts the requests that it executes itself.
+ */
+#ifndef KM_SERVICE_RATE_LIMIT_H
+#define KM_SERVICE_RATE_LIMIT_H
+
+#include "server/service/flow.h"
+
+/* Counts an authorized call once against each limit that it matches. Errors, after which it counts
+ * against none: CKR_FUNCTION_FAILED, with the limit as the rule that denied. */
+enum km_flow km_rate_limit_charge(struct km_call *call);
+
+/* Undoes km_rate_limit_charge, if that was called, for a call that will start or be sent again. */
+void km_rate_limit_refund(struct km_call *call);
+
+#endif
