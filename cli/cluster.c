@@ -30,8 +30,9 @@ static const struct {
     const char *advice;
 } refusals[] = {
     {CKR_FUNCTION_REJECTED, CLI_REFUSED, "CKR_FUNCTION_REJECTED",
-     "; use a certificate with the required role (see `keymoot pki issue --role operator`)"},
+     "; use --config with a certificate of the required role"},
     {CKR_ACTION_PROHIBITED, CLI_REFUSED, "CKR_ACTION_PROHIBITED", ""},
+    {CKR_TOKEN_NOT_PRESENT, CLI_REFUSED, "CKR_TOKEN_NOT_PRESENT", ""},
     {CKR_ARGUMENTS_BAD, CLI_REFUSED, "CKR_ARGUMENTS_BAD", ""},
     {CKR_FUNCTION_NOT_SUPPORTED, CLI_REFUSED, "CKR_FUNCTION_NOT_SUPPORTED",
      "; the server may be older than this command"},

@@ -19,7 +19,7 @@ enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv
     };
     const struct cli_usage usage = {
         options,
-        "The command requires an operator or officer certificate.",
+        "The command requires an operator, officer or auditor certificate.",
         "--token web --config operator.conf",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);

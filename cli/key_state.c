@@ -13,14 +13,14 @@
 #define FINGERPRINT_LEN 16
 #define KEYS_MAX 64 /* object ids in one request */
 
-#define ROLE_TEXT "The command requires an operator or officer certificate."
+#define ROLE_TEXT "The command requires an officer certificate."
 #define STATE_TEXT                                                                              \
     "All objects on the token with the same key material are affected and listed: both halves " \
     "of a key pair, and any copies. Session keys derived from the key stop working too. The "   \
     "command returns once no server uses the key.\n"                                            \
     "With --process, the key can still process data that it protected earlier (NIST SP "        \
     "800-57): it can verify, decrypt and unwrap, but not sign, encrypt, wrap or "               \
-    "derive.\n" ROLE_TEXT
+    "derive. Adding --process to a key's current state counts as resuming it.\n"
 
 struct options {
     struct key_selector selector;
@@ -261,7 +261,9 @@ enum cli_exit cli_key_suspend(const struct cli_command *self, int argc, char **a
 {
     struct options opt = {0};
     const struct km_option options[] = {STATE_OPTIONS, PROCESS_OPTION, {0}};
-    const struct cli_usage usage = {options, "Undo this with `keymoot key resume`.\n" STATE_TEXT,
+    const struct cli_usage usage = {options,
+                                    "Undo this with `keymoot key resume`.\n" STATE_TEXT
+                                    "The command requires an operator or officer certificate.",
                                     "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
@@ -291,7 +293,7 @@ enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **ar
         CLI_CONFIRM_OPTIONS(&opt.confirm),
         {0},
     };
-    const struct cli_usage usage = {options, "This cannot be undone.\n" STATE_TEXT,
+    const struct cli_usage usage = {options, "This cannot be undone.\n" STATE_TEXT ROLE_TEXT,
                                     "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     Kmw__KeyState state =

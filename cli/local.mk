@@ -50,6 +50,8 @@ keymoot_SOURCES = \
 	cli/master_key.c \
 	cli/options.c \
 	cli/output.c \
+	cli/pin.c \
+	cli/pin.h \
 	cli/pki.c \
 	cli/pki.h \
 	cli/pki_csr.c \
@@ -64,5 +66,9 @@ keymoot_SOURCES = \
 	cli/policy_fetch.h \
 	cli/policy_show.c \
 	cli/restore.c \
+	cli/token_create.c \
+	cli/token_delete.c \
 	cli/token_list.c \
-	cli/token_set.c
+	cli/token_reset_pin.c \
+	cli/token_set.c \
+	cli/token_unlock.c

@@ -36,7 +36,7 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
     };
     const struct cli_usage usage = {
         options,
-        "The command requires an operator or officer certificate. A strict token does not rely on "
+        "The command requires an officer certificate. A strict token does not rely on "
         "clocks, but each use takes a round trip, and its keys are unusable during an election.",
         "--token web --consistency strict",
     };

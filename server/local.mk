@@ -369,6 +369,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/object.c \
 	server/service/ops/policy.c \
 	server/service/ops/token.c \
+	server/service/ops/token.h \
+	server/service/ops/token_admin.c \
 	server/service/ops/wrap.c \
 	server/service/peer_hsm_check.c \
 	server/service/peer_hsm_check.h \

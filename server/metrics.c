@@ -134,6 +134,20 @@ static void put_hsm(const struct km_metrics *metrics, FILE *out)
         status.restarts);
 }
 
+static void count_lockout(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
+{
+    (void)identity, (void)user_type;
+    *(uint64_t *)arg += failed >= KM_PIN_TRIES;
+}
+
+static void put_lockouts(const struct km_metrics *metrics, FILE *out)
+{
+    uint64_t n = 0;
+
+    km_store_each_pin_failures(metrics->store, NULL /* all tokens */, count_lockout, &n);
+    put(out, "pin_lockouts", "gauge", "Pairs of a PIN and an identity for which it is locked", n);
+}
+
 /* A server whose certificate seems invalid reaches nobody, so only these pages can report it. */
 static bool check_health(const struct km_metrics *metrics, struct km_error *error)
 {
@@ -161,6 +175,7 @@ static bool write_metrics(void *arg, FILE *out)
 
     put_cluster(metrics, out);
     put_hsm(metrics, out);
+    put_lockouts(metrics, out);
     put_connections(metrics, out);
     put_requests(metrics, out);
     put_alerts(metrics, out);

@@ -11,6 +11,7 @@ static CK_RV open_session(struct km_token_entry *token, CK_FLAGS flags, CK_SESSI
     struct km_session *session;
 
     KM_REQUIRE(!token->is_free, CKR_TOKEN_NOT_RECOGNIZED);
+    KM_REQUIRE(!km_token_entry_is_absent(token), CKR_TOKEN_NOT_PRESENT);
     KM_REQUIRE((flags & CKF_RW_SESSION) || token->login.user != CKU_SO,
                CKR_SESSION_READ_WRITE_SO_EXISTS);
     session = km_session_new(token, flags & (CKF_RW_SESSION | CKF_SERIAL_SESSION));
@@ -27,14 +28,18 @@ CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication,
 
     KM_ENTER();
 
-    /* Notify is never called: no function can be canceled and no token is removable. */
+    /* Notify is never called: no function can be canceled. */
     (void)pApplication;
     (void)Notify;
     KM_REQUIRE(phSession, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(flags & CKF_SERIAL_SESSION, CKR_SESSION_PARALLEL_NOT_SUPPORTED);
     KM_REQUIRE(!(flags & CKF_ASYNC_SESSION), CKR_SESSION_ASYNC_NOT_SUPPORTED);
     KM_TRY(km_tokens_get(slotID, &token));
-    if (token->is_free) /* the token may have been initialized meanwhile */
+
+    km_module_lock();
+    bool is_usable = !token->is_free && !km_token_entry_is_absent(token);
+    km_module_unlock();
+    if (!is_usable) /* it may have been initialized, or made visible, meanwhile */
         KM_TRY(km_tokens_refresh(0));
 
     km_module_lock();

@@ -23,7 +23,7 @@ CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PT
     CK_ULONG capacity;
 
     KM_ENTER();
-    (void)tokenPresent; /* every slot contains a token */
+    (void)tokenPresent; /* every listed slot contains a token */
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
     KM_TRY(km_tokens_refresh(!pSlotList ? 0 : LIST_AGE_MS));
     capacity = *pulCount;
@@ -52,7 +52,10 @@ CK_RV C_GetSlotInfo(CK_SLOT_ID slotID, CK_SLOT_INFO *pInfo)
     memset(pInfo, 0, sizeof(*pInfo));
     km_text_pad(pInfo->slotDescription, sizeof(pInfo->slotDescription), "keymoot cluster");
     km_text_pad(pInfo->manufacturerID, sizeof(pInfo->manufacturerID), "keymoot");
-    pInfo->flags = CKF_TOKEN_PRESENT;
+
+    km_module_lock();
+    pInfo->flags = km_token_entry_is_absent(token) ? CKF_REMOVABLE_DEVICE : CKF_TOKEN_PRESENT;
+    km_module_unlock();
     return CKR_OK;
 }
 
@@ -86,10 +89,13 @@ CK_RV C_GetTokenInfo(CK_SLOT_ID slotID, CK_TOKEN_INFO *pInfo)
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
     KM_TRY(km_tokens_refresh(LIST_AGE_MS));
     KM_TRY(km_tokens_get(slotID, &token));
+
     km_module_lock();
-    fill_token_info(token, pInfo);
+    bool is_absent = km_token_entry_is_absent(token);
+    if (!is_absent)
+        fill_token_info(token, pInfo);
     km_module_unlock();
-    return CKR_OK;
+    return is_absent ? CKR_TOKEN_NOT_PRESENT : CKR_OK;
 }
 
 CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList,

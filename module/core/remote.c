@@ -114,6 +114,8 @@ static enum km_log_level level_of(const Kmw__Reply *reply, CK_RV rv, const Kmw__
     /* The module checks usage attributes itself, so the cause is the key's dates or state. */
     case CKR_KEY_FUNCTION_NOT_PERMITTED:
     case CKR_PIN_LOCKED:
+    case CKR_TOKEN_NOT_PRESENT:
+    case CKR_TOKEN_WRITE_PROTECTED:
     /* Also means that an HSM cannot store the key, which may be a derived one. */
     case CKR_TEMPLATE_INCONSISTENT:
         return KM_LOG_WARN;
@@ -184,7 +186,9 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
     if (token && reply->has_login_ended)
         note_login_ended(token, request);
 
-    rv = sanitize_rv(reply->rv);
+    /* The wrong role must not be mistaken for an expired registration. */
+    rv = reply->is_wrong_role && request->change ? CKR_TOKEN_WRITE_PROTECTED
+                                                 : sanitize_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
         km_log(level_of(reply, rv, request), "refused with 0x%lx: %s", rv, reply->reason);
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {

@@ -65,6 +65,11 @@ struct km_token_entry *km_token_table_find(CK_SLOT_ID slot)
     return NULL;
 }
 
+bool km_token_entry_is_absent(const struct km_token_entry *token)
+{
+    return km_token_table.listed_ms != INT64_MIN && !token->is_listed && !token->is_free;
+}
+
 /* Returns the entry for `slot`, adding one if necessary; NULL if out of memory. */
 static struct km_token_entry *put_slot(CK_SLOT_ID slot)
 {

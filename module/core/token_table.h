@@ -68,6 +68,10 @@ extern struct km_token_table km_token_table;
 /* Returns the entry for `slot`, or NULL. */
 struct km_token_entry *km_token_table_find(CK_SLOT_ID slot);
 
+/* True if the token was listed before, but is not in the latest list: it has been deleted, or this
+ * identity may no longer see it. */
+bool km_token_entry_is_absent(const struct km_token_entry *token);
+
 /* Updates the table from a server's list, takes ownership of the TokenInfos in `list`, and records
  * slot events. Errors: CKR_DEVICE_ERROR for a malformed list, CKR_HOST_MEMORY. */
 CK_RV km_token_table_merge(Kmw__TokenListReply *list);

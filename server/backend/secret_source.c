@@ -272,8 +272,8 @@ static enum km_err read_terminal(const char *prompt, struct km_secret *ret, stru
     } else {
         hidden = old;
         hidden.c_lflag &= ~(tcflag_t)ECHO;
+        tcsetattr(fd, TCSAFLUSH, &hidden); /* first, because it discards what has been typed */
         dprintf(fd, "%s: ", prompt);
-        tcsetattr(fd, TCSAFLUSH, &hidden);
         n = read(fd, typed.data, typed.len);
         tcsetattr(fd, TCSAFLUSH, &old);
         dprintf(fd, "\n");

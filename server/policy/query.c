@@ -111,7 +111,7 @@ static void add_new_label(struct queries *queries)
         return;
 
     query.token = request->label;
-    query.is_owner |= !request->token;
+    query.is_owner |= request->action == KM_ACTION_TOKEN_CREATE;
     add(queries, query);
 }
 

@@ -236,10 +236,14 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
     KM_STEP(km_call_audit_proposal(call, command));
     enum km_flow flow = km_pipeline_recheck(call);
 
-    /* An earlier attempt at this same change may have ended the login. A retry gets its result. */
+    /* An earlier attempt at this same change may have ended the login or deleted the token. A retry
+     * gets its result. */
     if (flow == KM_FLOW_REPLY && call->out.rv == CKR_USER_NOT_LOGGED_IN)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the login ended during the request");
+    if (flow == KM_FLOW_REPLY && call->out.rv == CKR_TOKEN_NOT_PRESENT)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the token was deleted during the request");
 
     return flow;
 }

@@ -86,6 +86,25 @@ bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
 
 /* --- authenticate --- */
 
+/* `what` names the request in a denial. */
+static enum km_flow check_role(struct km_call *call, const char *what)
+{
+    struct km_policy_request request = {.action = call->action, .is_preliminary = true};
+    struct km_decision decision = km_call_decide(call, &request);
+    struct km_error error = {0};
+
+    if (decision.rv == CKR_OK)
+        return KM_FLOW_CONTINUE;
+
+    km_error_set(&error, "%s is not for a certificate of role %s; %s", what,
+                 km_role_text(call->identity->role), decision.reason);
+    decision.reason = error.reason;
+
+    enum km_flow flow = km_call_deny(call, &decision);
+    call->out.is_wrong_role = true;
+    return flow;
+}
+
 static enum km_flow authenticate(struct km_call *call)
 {
     const struct km_identity *identity = call->identity;
@@ -104,17 +123,9 @@ static enum km_flow authenticate(struct km_call *call)
 
     call->has_valid_certificate = true;
 
-    struct km_policy_request request = {.action = call->action, .is_preliminary = true};
-    struct km_decision decision = km_call_decide(call, &request);
-    call->is_authenticated = decision.rv == CKR_OK;
-    if (call->is_authenticated)
-        return KM_FLOW_CONTINUE;
-
-    struct km_error error = {0};
-    km_error_set(&error, "%s is not for a certificate of role %s; %s", call->row->name,
-                 km_role_text(identity->role), decision.reason);
-    decision.reason = error.reason;
-    return km_call_deny(call, &decision);
+    KM_STEP(check_role(call, call->row->name));
+    call->is_authenticated = true;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- validate --- */
@@ -267,6 +278,8 @@ static enum km_flow resolve(struct km_call *call)
         KM_STEP(check_master_key(call)); /* the keys may be newer than the keyring */
     if (call->row->functions->prepare)
         KM_STEP(call->row->functions->prepare(call));
+    if (call->action != call->row->action)
+        KM_STEP(check_role(call, km_action_name(call->action)));
 
     return call->mech ? check_work(call) : KM_FLOW_CONTINUE;
 }

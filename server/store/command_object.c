@@ -278,6 +278,21 @@ static void add_tombstone(struct km_state *state, struct km_token_state *token,
         km_tombstone_put(state, token, key->fingerprint, &status);
 }
 
+/* Without the second rule, suspending or revoking could undo part of an earlier suspension. */
+static bool check_transition(Kml__KeyStatus now, const Kml__KeyState *body, struct km_outcome *ret)
+{
+    bool is_disabled = now.state != KML__KEY_STATUS__STATE__ACTIVE && !now.may_process;
+
+    if (!is_transition_allowed(now.state, body->status->state))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the key is revoked and cannot return to a less restrictive state");
+    if (is_disabled && body->status->may_process && !body->is_resumption)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the key may not process data now; leave out --process, or first repeat "
+                         "its current state with --process");
+    return true;
+}
+
 static bool check_fingerprints(const struct km_token_state *token, const Kml__KeyState *body,
                                struct km_outcome *ret)
 {
@@ -286,10 +301,8 @@ static bool check_fingerprints(const struct km_token_state *token, const Kml__Ke
 
         if (fingerprint.len == 0)
             return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key fingerprint must have 16 bytes");
-        if (!is_transition_allowed(km_fingerprint_status(token, fingerprint).state,
-                                   body->status->state))
-            return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                             "the key is revoked and cannot return to a less restrictive state");
+        if (!check_transition(km_fingerprint_status(token, fingerprint), body, ret))
+            return false;
     }
 
     return true;
@@ -333,9 +346,8 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
             continue;
         if (!records[i] || memcmp(records[i]->object.token, token->token.id, KM_ID_LEN) != 0)
             return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such key");
-        if (!is_transition_allowed(records[i]->object.state, body->status->state))
-            return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                             "the key is revoked and cannot return to a less restrictive state");
+        if (!check_transition(km_object_status(&records[i]->object), body, ret))
+            return false;
 
         for (size_t j = 0; j < i; j++)
             if (records[j] == records[i])

@@ -70,13 +70,15 @@ static bool is_label_free(const struct km_state *state, const char *label,
 
 static bool token_create(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
-    if (body->slot != state->next_slot)
+    if (body->slot != 0 && body->slot != state->next_slot)
         return km_refuse(ret, CKR_SLOT_ID_INVALID,
                          "another token has taken this slot; list the slots again");
     if (body->id.len != KM_ID_LEN || km_token_find(state, body->id.data, body->id.len))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the token id is invalid or already in use");
     if (!km_text_fits(body->serial, sizeof(((struct km_token *)0)->serial) - 1))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "serial number empty or too long");
+    if (body->user_verifier.len != 0 && body->user_verifier.len != KM_VERIFIER_LEN)
+        return km_refuse(ret, CKR_PIN_INVALID, "the user PIN has no verifier");
     if (state->n_tokens >= KM_TOKENS_MAX)
         return km_refuse(ret, CKR_DEVICE_MEMORY, "too many tokens");
     if (!is_label_free(state, body->label, NULL, ret) ||
@@ -93,7 +95,15 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     set_label(state, &token->token, body->label);
     set_text(token->token.serial, sizeof(token->token.serial), body->serial);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
+
+    if (body->user_verifier.len > 0) {
+        token->token.has_user_pin = true;
+        token->token.user_generation = 1;
+        memcpy(token->token.user_verifier, body->user_verifier.data, KM_VERIFIER_LEN);
+    }
+
     km_token_add(state, token);
+    km_tombstones_inherit(state, token);
     km_outcome_add_id(ret, token->token.id);
     return true;
 }
@@ -123,6 +133,7 @@ static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, str
     set_label(state, &token->token, body->label);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
     km_token_digest_add(state, token);
+    km_tombstones_inherit(state, token);
     km_outcome_add_id(ret, token->token.id);
     return true;
 }
@@ -138,6 +149,20 @@ bool km_apply_token_init(struct km_state *state, const Kml__TokenInit *body, str
 
     return body->expect_instance == 0 ? token_create(state, body, ret)
                                       : token_reinit(state, body, ret);
+}
+
+/* The slot is never used again, so an application cannot mistake another token for this one. */
+bool km_apply_token_delete(struct km_state *state, const Kml__TokenDelete *body,
+                           struct km_outcome *ret)
+{
+    struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
+    if (!token)
+        return false;
+
+    km_token_clear(state, token);
+    km_tombstones_set_aside(state, token);
+    km_token_drop(state, token);
+    return true;
 }
 
 bool km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struct km_outcome *ret)
@@ -212,6 +237,31 @@ static void token_changed(struct km_state *state, struct km_token_state *token)
     km_token_digest_remove(state, token);
     token->token.version++;
     km_token_digest_add(state, token);
+}
+
+/* `identity` is empty for all identities. */
+static void unlock_pin(struct km_state *state, struct km_token_state *token, uint64_t user_type,
+                       const char *identity)
+{
+    struct km_pin_attempts *attempts = km_pin_attempts_find(token, identity, user_type);
+
+    if (identity[0] == '\0')
+        clear_attempts(state, token, user_type);
+    else if (attempts)
+        km_pin_attempts_drop(state, token, attempts);
+}
+
+bool km_apply_token_unlock(struct km_state *state, const Kml__TokenUnlock *body,
+                           struct km_outcome *ret)
+{
+    struct km_token_state *token = km_token_find(state, body->token.data, body->token.len);
+    if (!token)
+        return km_refuse(ret, CKR_TOKEN_NOT_PRESENT, "no such token");
+
+    unlock_pin(state, token, CKU_USER, body->identity);
+    unlock_pin(state, token, CKU_SO, body->identity);
+    token_changed(state, token);
+    return true;
 }
 
 /* Replaces `old` (may be NULL) with an entry of `failed` attempts, the latest of which is

@@ -272,6 +272,15 @@ uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token[KM_ID_L
                              uint64_t user_type, const char *identity,
                              uint8_t ret_last_attempt[16]);
 
+/* Receives the number of failed attempts by `identity` (a URI, borrowed) at one PIN. */
+typedef void km_pin_failures_fn(void *arg, const char *identity, uint64_t user_type,
+                                uint32_t failed);
+
+/* Calls `visit` for each identity and PIN with failed attempts in `token`, or in all tokens if that
+ * is NULL. `visit` runs under the store's read lock and must not call the store. */
+void km_store_each_pin_failures(struct km_store *store, const uint8_t *token,
+                                km_pin_failures_fn *visit, void *arg);
+
 /* Returns the position of `attempt` among those failed attempts, starting at 1, or 0 if it has
  * not been counted. */
 uint32_t km_store_pin_counted(struct km_store *store, const uint8_t token[KM_ID_LEN],
@@ -329,6 +338,10 @@ const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t
                                            struct km_fingerprint fingerprint,
                                            struct km_copy_cursor *cursor);
 
+/* Returns the most restrictive state that keys with this fingerprint have or had on the token. */
+Kml__KeyStatus km_store_fingerprint_status(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                                           struct km_fingerprint fingerprint);
+
 /* Returns false if a key with this fingerprint is suspended or revoked on the token, or was when
  * it was destroyed. */
 bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token[KM_ID_LEN],
@@ -336,7 +349,7 @@ bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token[
 
 /* A token that contains a given key, or has suspended or revoked it. */
 struct km_key_location {
-    struct km_token token;
+    struct km_token token; /* only the label, if the token has been deleted */
     bool is_revoked;       /* revoked or suspended; the object may no longer exist */
     uint8_t id[KM_ID_LEN]; /* of the private or secret key, unless `is_revoked` */
 };

@@ -66,7 +66,7 @@ static const struct km_record *next_with_fingerprint(const struct km_token_state
     return is_match ? record : NULL;
 }
 
-static bool is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
+bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
 {
     if (a->state != b->state)
         return a->state > b->state;
@@ -82,20 +82,30 @@ Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
 
     if (worst)
         status = km_object_status(&worst->object);
-    if (tombstone && is_stricter(&tombstone->status, &status))
+    if (tombstone && km_status_is_stricter(&tombstone->status, &status))
         status = tombstone->status;
+    return status;
+}
+
+Kml__KeyStatus km_store_fingerprint_status(struct km_store *store,
+                                           const uint8_t token_id[KM_ID_LEN],
+                                           struct km_fingerprint fingerprint)
+{
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    pthread_rwlock_rdlock(&store->lock);
+    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
+    if (token)
+        status = km_fingerprint_status(token, fingerprint);
+    pthread_rwlock_unlock(&store->lock);
     return status;
 }
 
 bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
                                     struct km_fingerprint fingerprint)
 {
-    pthread_rwlock_rdlock(&store->lock);
-    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-    bool is_in_use =
-        !token || km_fingerprint_status(token, fingerprint).state == KML__KEY_STATUS__STATE__ACTIVE;
-    pthread_rwlock_unlock(&store->lock);
-    return is_in_use;
+    return km_store_fingerprint_status(store, token_id, fingerprint).state ==
+           KML__KEY_STATUS__STATE__ACTIVE;
 }
 
 const struct km_object *km_store_next_copy(struct km_store *store,
@@ -131,6 +141,9 @@ bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fin
                          struct km_key_location *ret)
 {
     bool is_found = false;
+
+    if (km_tombstones_locate_deleted(state, fingerprint, ret))
+        return true;
 
     for (const struct km_token_state *token = km_token_next(state, NULL); token;
          token = km_token_next(state, token)) {

@@ -306,6 +306,9 @@ const struct km_token_state *km_token_next(const struct km_state *state,
 /* Adds a token whose id and slot are unused. Takes ownership. */
 void km_token_add(struct km_state *state, struct km_token_state *token);
 
+/* Removes and frees a token that has no objects, PIN attempts or tombstones. */
+void km_token_drop(struct km_state *state, struct km_token_state *token);
+
 /* Every change to token->token must be enclosed by these two calls, which update the digest. */
 void km_token_digest_remove(struct km_state *state, const struct km_token_state *token);
 void km_token_digest_add(struct km_state *state, const struct km_token_state *token);
@@ -407,6 +410,9 @@ void km_backup_recount(struct km_state *state);
 void km_fingerprint_index_add(struct km_token_state *token, struct km_record *record);
 void km_fingerprint_index_remove(struct km_token_state *token, struct km_record *record);
 
+/* True if `a` restricts a key more than `b`. */
+bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b);
+
 /* Returns the most restrictive state among the token's keys and tombstones with this
  * fingerprint, or active if there are none. */
 Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
@@ -429,6 +435,16 @@ void km_tombstone_put(struct km_state *state, struct km_token_state *token,
 /* Removes and frees a tombstone. */
 void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
                        struct km_tombstone *tombstone);
+
+/* Moves the tombstones of a token that is being deleted to the table DELETED_TOMBSTONES. */
+void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token);
+
+/* Moves the tombstones of a deleted token with the same label to `token`, which has no objects. */
+void km_tombstones_inherit(struct km_state *state, struct km_token_state *token);
+
+/* Returns true, and fills `ret`, if a deleted token has left a tombstone for `fingerprint`. */
+bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
+                                  struct km_key_location *ret);
 
 /* Frees all tombstones of the token. The caller updates the digest. */
 void km_tombstone_free_all(struct km_token_state *token);

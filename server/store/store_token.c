@@ -125,6 +125,15 @@ void km_token_add(struct km_state *state, struct km_token_state *token)
     km_token_digest_add(state, token);
 }
 
+void km_token_drop(struct km_state *state, struct km_token_state *token)
+{
+    km_token_digest_remove(state, token);
+    km_tree_remove(&state->tokens, &token->by_id, cmp_id);
+    km_tree_remove(&state->slots, &token->by_slot, cmp_slot);
+    state->n_tokens--;
+    km_token_free(token);
+}
+
 struct km_pin_attempts *km_pin_attempts_find(const struct km_token_state *token,
                                              const char *identity, uint64_t user_type)
 {
@@ -143,6 +152,42 @@ struct km_pin_attempts *km_pin_attempts_first(const struct km_token_state *token
     struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
 
     return attempts && attempts->user_type == user_type ? attempts : NULL;
+}
+
+struct failures_visitor {
+    km_pin_failures_fn *visit;
+    void *arg;
+};
+
+static void visit_attempts(void *arg, struct km_tree_node *node)
+{
+    const struct failures_visitor *visitor = arg;
+    const struct km_pin_attempts *attempts = KM_TREE_OF(node, struct km_pin_attempts, node);
+
+    visitor->visit(visitor->arg, attempts->identity, attempts->user_type, attempts->failed);
+}
+
+static void visit_token(void *arg, struct km_tree_node *node)
+{
+    km_tree_each(KM_TREE_OF(node, struct km_token_state, by_id)->attempts, visit_attempts, arg);
+}
+
+void km_store_each_pin_failures(struct km_store *store, const uint8_t *token_id,
+                                km_pin_failures_fn *visit, void *arg)
+{
+    struct failures_visitor visitor = {visit, arg};
+
+    pthread_rwlock_rdlock(&store->lock);
+    if (token_id) {
+        struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
+
+        if (token)
+            visit_token(&visitor, &token->by_id);
+    } else {
+        km_tree_each(store->state->tokens, visit_token, &visitor);
+    }
+
+    pthread_rwlock_unlock(&store->lock);
 }
 
 uint32_t km_pin_attempts_counted(const struct km_pin_attempts *attempts,

@@ -5,6 +5,8 @@
  * has at most one for each fingerprint that an operator or officer has suspended or revoked, so
  * clients cannot create an unbounded number.
  *
+ * When a token is deleted, its tombstones wait in a table for the next token with the same label.
+ *
  * Modified on the event loop thread under the store's write lock; looked up under the read lock.
  */
 #include "server/store/store_state.h"
@@ -78,4 +80,104 @@ static void free_tombstone(void *arg, struct km_tree_node *node)
 void km_tombstone_free_all(struct km_token_state *token)
 {
     km_tree_drain(&token->tombstones, free_tombstone, NULL);
+}
+
+/* --- deleted tokens --- */
+
+/* A key of the table DELETED_TOMBSTONES. */
+struct deleted_key {
+    uint8_t fingerprint[KM_FINGERPRINT_LEN];
+    char label[sizeof(((struct km_token *)0)->label) - 1]; /* padded with zeros */
+};
+
+static struct deleted_key deleted_key_of(const struct km_token_state *token,
+                                         const uint8_t fingerprint[KM_FINGERPRINT_LEN])
+{
+    struct deleted_key key = {0};
+
+    memcpy(key.fingerprint, fingerprint, sizeof(key.fingerprint));
+    memcpy(key.label, token->token.label, km_token_label_len(token->token.label));
+    return key;
+}
+
+void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token)
+{
+    while (token->tombstones) {
+        struct km_tombstone *tombstone = KM_TREE_OF(token->tombstones, struct km_tombstone, node);
+        struct deleted_key key = deleted_key_of(token, tombstone->fingerprint);
+
+        km_table_put(state, KM_TABLE_DELETED_TOMBSTONES, &key, sizeof(key),
+                     &tombstone->message.base);
+        km_tombstone_drop(state, token, tombstone);
+    }
+}
+
+/* Entries from a snapshot have not been validated. */
+static bool is_valid_entry(ProtobufCBinaryData key, const Kml__Tombstone *tombstone)
+{
+    return key.len == sizeof(struct deleted_key) &&
+           tombstone->fingerprint.len == KM_FINGERPRINT_LEN && tombstone->status &&
+           km_status_is_valid(tombstone->status);
+}
+
+struct inheritance {
+    struct km_state *state;
+    struct km_token_state *token;
+};
+
+static bool inherit_entry(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    const struct inheritance *to = arg;
+    const Kml__Tombstone *tombstone = value;
+
+    if (!is_valid_entry(key, tombstone))
+        return true;
+
+    struct km_fingerprint fingerprint = km_fingerprint_from(tombstone->fingerprint);
+    struct deleted_key own = deleted_key_of(to->token, fingerprint.data);
+    if (memcmp(key.data, &own, sizeof(own)) != 0)
+        return true;
+
+    Kml__KeyStatus status = km_fingerprint_status(to->token, fingerprint);
+    if (km_status_is_stricter(tombstone->status, &status))
+        km_tombstone_put(to->state, to->token, fingerprint, tombstone->status);
+
+    km_table_remove(to->state, KM_TABLE_DELETED_TOMBSTONES, &own, sizeof(own));
+    return true;
+}
+
+void km_tombstones_inherit(struct km_state *state, struct km_token_state *token)
+{
+    km_table_each(state, KM_TABLE_DELETED_TOMBSTONES, inherit_entry,
+                  &(struct inheritance){state, token});
+}
+
+struct search {
+    struct km_fingerprint fingerprint;
+    const struct deleted_key *found;
+};
+
+static bool search_entry(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct search *search = arg;
+
+    if (is_valid_entry(key, value) &&
+        memcmp(key.data, search->fingerprint.data, KM_FINGERPRINT_LEN) == 0)
+        search->found = (const struct deleted_key *)key.data;
+    return !search->found;
+}
+
+bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
+                                  struct km_key_location *ret)
+{
+    struct search search = {.fingerprint = fingerprint};
+
+    if (fingerprint.len > 0)
+        km_table_each(state, KM_TABLE_DELETED_TOMBSTONES, search_entry, &search);
+    if (!search.found)
+        return false;
+
+    *ret = (struct km_key_location){.is_revoked = true};
+    memcpy(ret->token.label, search.found->label, sizeof(search.found->label));
+    return true;
 }

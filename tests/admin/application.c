@@ -31,6 +31,7 @@ static ino_t inodes[N_FDS];
 static CK_FUNCTION_LIST *p11;
 static CK_SESSION_HANDLE session;
 static CK_OBJECT_HANDLE private_key; /* from generate-pair */
+static CK_SLOT_ID slot;              /* of the last login */
 static char *pin;
 
 static CK_RV log_in(void)
@@ -43,8 +44,9 @@ static CK_RV log_in(void)
     if (rv != CKR_OK || n == 0)
         return rv != CKR_OK ? rv : CKR_TOKEN_NOT_PRESENT;
 
-    p11->C_CloseAllSessions(slots[0]);
-    rv = p11->C_OpenSession(slots[0], CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session);
+    slot = slots[0];
+    p11->C_CloseAllSessions(slot);
+    rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session);
     return rv != CKR_OK ? rv : p11->C_Login(session, CKU_USER, (CK_UTF8CHAR *)pin, strlen(pin));
 }
 
@@ -108,6 +110,26 @@ static CK_RV list(void)
     CK_ULONG n;
 
     return p11->C_GetSlotList(CK_TRUE, NULL, &n);
+}
+
+static CK_RV get_token_info(void)
+{
+    CK_TOKEN_INFO info;
+
+    return p11->C_GetTokenInfo(slot, &info);
+}
+
+static CK_RV open_session(void)
+{
+    return p11->C_OpenSession(slot, CKF_SERIAL_SESSION, NULL, NULL, &session);
+}
+
+static CK_RV init_first_token(void)
+{
+    CK_UTF8CHAR label[32];
+
+    memset(label, 'x', sizeof(label));
+    return p11->C_InitToken(1, (CK_UTF8CHAR *)pin, strlen(pin), label);
 }
 
 static CK_RV initialize(void)
@@ -250,6 +272,9 @@ static const struct {
     {"generate-pair", generate_pair},
     {"sign", sign},
     {"sign-sha1", sign_sha1},
+    {"token-info", get_token_info},
+    {"open-session", open_session},
+    {"init-token", init_first_token},
     {"initialize", initialize},
     {"finalize", finalize},
     {"reinitialize", reinitialize},

@@ -16,14 +16,15 @@ class Confirmation(ClusterTest):
         self.assert_ok(user.copy(key, LABEL=b"duplicate"))
         user.generate_aes(LABEL=b"unrelated")
         revoke = ["key", "revoke", "--token", "shared", "--label", "original"]
+        officer = cluster.directory / "officer.conf"
 
-        self.assertEqual(cluster.keymoot(*revoke, stdin="yes\n").returncode, 1)
-        preview = cluster.run(*revoke, "--yes", "--dry-run")
+        self.assertEqual(cluster.keymoot(*revoke, config=officer, stdin="yes\n").returncode, 1)
+        preview = cluster.run(*revoke, "--yes", "--dry-run", config=officer)
         self.assertIn("duplicate", preview)
         self.assertNotIn("unrelated", preview)
         self.assert_ok(user.encrypt(key))
 
-        cluster.run(*revoke, "--yes")
+        cluster.run(*revoke, "--yes", config=officer)
         self.assert_refused(user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
 
     def test_replacing_a_ca_key_needs_consent(self):

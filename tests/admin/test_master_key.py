@@ -242,7 +242,7 @@ class Rotation(MasterKeyTest):
         user = self.app.user
         value = os.urandom(32)
         revoked = user.import_secret(value)
-        self.assert_ok(self.cluster.operator(user.token).set_state("KEY_COMPROMISED", revoked))
+        self.assert_ok(self.cluster.officer(user.token).set_state("KEY_COMPROMISED", revoked))
         destroy = user.request(object_destroy={"id": revoked.id})
         self.assert_ok(user.submit(destroy))
 

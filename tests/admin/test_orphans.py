@@ -59,7 +59,7 @@ class Orphans(ClusterTest):
         value = os.urandom(32)
         key = self.user.import_secret(value)
         (label,) = self.hsm.read("LABEL", ID=key.id)
-        self.assert_ok(self.cluster.operator(self.user.token).set_state("KEY_COMPROMISED", key))
+        self.assert_ok(self.cluster.officer(self.user.token).set_state("KEY_COMPROMISED", key))
         self.assert_ok(self.user.destroy(key))
         self.restore(take_backup(self.cluster))
 

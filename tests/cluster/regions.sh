@@ -51,7 +51,7 @@ link_all_regions() {
     link_regions a c "$3" "${@:4}"
 }
 
-# region_conf REGION client|operator: prints the path of a configuration for that region.
+# region_conf REGION client|operator|officer: prints the path of a configuration for that region.
 region_conf() { echo "$c/$2.$1.conf"; }
 
 # in_region REGION COMMAND...: runs an application there.
@@ -62,6 +62,9 @@ bench_in() { in_region "$1" "$bench" --module "$module" --token shared --pin "$P
 
 # keymoot_in REGION ARGUMENT...: runs an operator's command there.
 keymoot_in() { in_region "$1" "$bin/keymoot" "${@:2}" --config "$(region_conf "$1" operator)"; }
+
+# officer_in REGION ARGUMENT...: runs an officer's command there.
+officer_in() { in_region "$1" "$bin/keymoot" "${@:2}" --config "$(region_conf "$1" officer)"; }
 
 all_serve() { cluster_status "$c" | jq -e '[.servers[].serving] | all'; }
 
@@ -75,7 +78,7 @@ new_regional_cluster() {
     new_cluster 3 "$port"
 
     for name in a b c; do
-        for role in client operator; do
+        for role in client operator officer; do
             sed "s/^zone = .*/zone = $name/" "$c/$role.conf" >"$(region_conf $name $role)"
         done
     done

@@ -145,6 +145,10 @@ static const char *const commands[] = {
     "alert_raise { reports { alert { " ALERT "} networks: 32 } reports { alert { " ALERT "} } }",
     "alert_clear { who: 'client/alice' id: 1 }",
     "token_init { " TOKEN "expect_instance: 1 }",
+    "token_unlock { token: 16 identity: " ALICE "}",
+    "token_delete { token: 16 expect_instance: 2 }",
+    "token_init { id: 16 label: 'main' serial: 'serial' owner: " ALICE
+    "so { verifier: 32 } user_verifier: 32 }",
 };
 
 /* Each prefix of the commands above is a seed. */

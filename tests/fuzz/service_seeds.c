@@ -661,6 +661,15 @@ static void seed_administration(void)
     send_request(officer, PLAIN, "alert_list { }");
     send_request(officer, CHANGE | MAY_FAIL | LAST, "alert_clear { id: 1 }");
 
+    send_request(officer, CHANGE | LAST,
+                 "token_create { label: 'new' owner: 'client/new' so_pin: 'so-secret' "
+                 "user_pin: 'user-secret' }");
+    send_request(officer, CHANGE | LAST, "token_unlock { identity: 'client/new' }");
+    send_request(officer, CHANGE | LAST,
+                 "pin_reset { user_type: CKU_USER pin: 'new-secret' instance: 1 }");
+    send_request(officer, CHANGE, "token_delete { token: $token.main instance: 1 }");
+    use(MAY_FAIL | LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+
     send_request(officer, CHANGE, "policy_apply { text: " POLICY " is_trial: 1 }");
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     send_request(officer, PLAIN, "policy_get { is_trial: 1 }");

@@ -24,6 +24,7 @@ static enum {
 
 static struct caller app;
 static struct caller admin;
+static struct caller officer;
 static struct caller server;
 static Kmw__Reply *created; /* an AES key that permits every operation */
 
@@ -37,7 +38,7 @@ static void set_key_state(Kmw__KeyState state)
     body.state = state;
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
-    EXPECT_RV(&admin, &request, true /* is_change */, CKR_OK);
+    EXPECT_RV(&officer, &request, true /* is_change */, CKR_OK);
 }
 
 struct km_decision __real_km_policy_decide(const struct km_document *document,
@@ -97,10 +98,12 @@ static int setup(void **state)
     fixture_setup(state);
     caller_init(&app, "client/app");
     caller_init(&admin, "operator/ops");
+    caller_init(&officer, "officer/eve");
     caller_init(&server, "server/a");
 
     make_token(&app, "shared");
     memcpy(admin.token, app.token, KM_ID_LEN);
+    memcpy(officer.token, app.token, KM_ID_LEN);
     memcpy(server.token, app.token, KM_ID_LEN);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
 
@@ -200,6 +203,27 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->key_state->state = KMW__KEY_STATE__KEY_COMPROMISED;
         return request;
 
+    case KMW__REQUEST__OP_POLICY_APPLY:
+        request->policy_apply->is_trial = true; /* without a text, this ends a trial */
+        return request;
+
+    case KMW__REQUEST__OP_TOKEN_CREATE:
+        request->token_create->label = (char *)(uintptr_t)"new";
+        request->token_create->owner = (char *)(uintptr_t)"client/app";
+        request->token_create->so_pin = key.id;
+        request->token_create->user_pin = key.id;
+        return request;
+
+    case KMW__REQUEST__OP_TOKEN_DELETE:
+        request->token_delete->token = (ProtobufCBinaryData){KM_ID_LEN, app.token};
+        request->token_delete->instance = 1;
+        return request;
+
+    case KMW__REQUEST__OP_PIN_RESET:
+        request->pin_reset->pin = key.id;
+        request->pin_reset->instance = 1;
+        return request;
+
     case KMW__REQUEST__OP_HSM_ADOPT:
         request->hsm_adopt->object = &hsm_object;
         return request;
@@ -222,7 +246,7 @@ static Kmw__Request *make_valid(Kmw__Request *request)
 static size_t expect_denial(const ProtobufCFieldDescriptor *field)
 {
     const ProtobufCMessageDescriptor *descriptor = field->descriptor;
-    struct caller *callers[] = {&app, &admin, &server};
+    struct caller *callers[] = {&app, &admin, &officer, &server};
     Kmw__Request empty = KMW__REQUEST__INIT;
     void *body = malloc(descriptor->sizeof_message);
     CK_RV rv = CKR_FUNCTION_REJECTED;
@@ -232,7 +256,7 @@ static size_t expect_denial(const ProtobufCFieldDescriptor *field)
     empty.token_list = body; /* any member of the union */
 
     Kmw__Request *request = make_valid(&empty);
-    for (size_t i = 0; request && i < 3 && rv == CKR_FUNCTION_REJECTED; i++)
+    for (size_t i = 0; request && i < 4 && rv == CKR_FUNCTION_REJECTED; i++)
         rv = rv_of(send_request(callers[i], request, true /* is_change */));
     free(body);
 

@@ -170,7 +170,7 @@ static void revoke_copies(const char *token, size_t n, size_t label_len)
     body.state = KMW__KEY_STATE__KEY_COMPROMISED;
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
-    caller_init(&other, "operator/ops");
+    caller_init(&other, "officer/eve");
     memcpy(other.token, app.token, sizeof(other.token));
 
     work = (struct work){0};

@@ -55,7 +55,7 @@ class Records(ClusterTest):
         self.assertIn(copy.id.hex(), json.dumps(self.cluster.final_audit_records("key.suspend")))
 
     def test_a_record_has_the_arguments_of_an_administrative_request(self):
-        self.assert_ok(self.operator.call(token_set={"is_strict": True}))
+        self.assert_ok(self.cluster.officer(self.user.token).call(token_set={"is_strict": True}))
         self.assert_ok(self.operator.call(cluster_set={"lease_ms": 4321}))
         self.assert_ok(self.operator.call(cluster_auto_promote={"voters": 1, "after_s": 567}))
         self.assert_ok(self.operator.call(cluster_assign={"id": 1, "role": "voter"}))

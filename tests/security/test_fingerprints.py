@@ -79,8 +79,8 @@ class BuiltinFingerprints(ClusterTest):
                 self.assertEqual(attribute(key, name), attribute(original, name))
             self.assert_ok(self.user.sign(key))
 
-        operator = self.cluster.operator(self.user.token)
-        self.assert_ok(operator.set_state("KEY_COMPROMISED", original))
+        officer = self.cluster.officer(self.user.token)
+        self.assert_ok(officer.set_state("KEY_COMPROMISED", original))
         for encoding in encodings:
             key = made(pkcs8.unwrap(self.user, encoding, ck.CKK_EC))
             self.assert_refused(self.user.sign(key), "KEY_FUNCTION_NOT_PERMITTED")

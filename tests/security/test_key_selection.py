@@ -14,7 +14,9 @@ class KeySelection(ClusterTest):
         self.public, self.private = self.user.generate_ec({"LABEL": b"prod"}, LABEL=b"prod")
 
     def key_command(self, command, *arguments, succeeds=True):
-        result = self.cluster.keymoot("key", command, "--token", "shared", *arguments)
+        config = self.cluster.directory / "officer.conf"
+        arguments = ["key", command, "--token", "shared", *arguments]
+        result = self.cluster.keymoot(*arguments, config=config)
         self.assertEqual(result.returncode == 0, succeeds, result.stdout + result.stderr)
         return result
 
@@ -35,7 +37,7 @@ class KeySelection(ClusterTest):
             "state": "KEY_COMPROMISED",
         }
 
-        self.assert_ok(self.cluster.operator(self.user.token).call(key_state=request))
+        self.assert_ok(self.cluster.officer(self.user.token).call(key_state=request))
         self.assert_stopped(self.user.sign(moved))
 
         records = json.dumps(self.cluster.final_audit_records("key.revoke"))

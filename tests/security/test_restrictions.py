@@ -124,7 +124,7 @@ class Restrictions(ClusterTest):
 
         self.assertEqual(count_usable_duplicates(), 3)
 
-        self.assert_ok(self.cluster.operator(self.user.token).set_state("KEY_COMPROMISED", key))
+        self.assert_ok(self.cluster.officer(self.user.token).set_state("KEY_COMPROMISED", key))
         self.assert_ok(self.user.destroy(key))
         self.assertEqual(count_usable_duplicates(), 0)
 

@@ -22,8 +22,8 @@ class RevocationInFlight(ClusterTest):
             self.user.send(request)
             # The request has the time of a handshake and two commits to reach the HSM. If it takes
             # longer, the first check refuses it, which is also correct.
-            operator = self.cluster.operator(self.user.token)
-            self.assert_ok(operator.set_state("KEY_COMPROMISED", self.key))
+            officer = self.cluster.officer(self.user.token)
+            self.assert_ok(officer.set_state("KEY_COMPROMISED", self.key))
         return self.user.receive()
 
     def assert_withheld(self, reply):

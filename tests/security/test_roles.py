@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import SO_PIN, USER_PIN, ClusterTest, ck, outcome, wire
+from fixture import SO_PIN, USER_PIN, ClusterTest, ck, mechanism, outcome, wire
 
 # Deliberately not read from the server's table: widening that table must fail a test.
 PERMITTED = {
@@ -11,13 +11,14 @@ PERMITTED = {
         object_create object_copy object_destroy object_set object_get object_find
         key_generate key_pair_generate key_derive key_wrap key_unwrap key_encapsulate
         key_decapsulate use batch progress random""",
-    "operator": """token_list server_list client_register key_list key_state token_set
+    "operator": """token_list server_list client_register key_list key_state
         backup backup_done master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
         cluster_move cluster_set cluster_transfer cluster_upgrade
         hsm_retire hsm_reset hsm_survey policy_get
         alert_list""",
     "officer": """token_list server_list client_register key_list key_state token_set
+        token_create token_delete token_unlock pin_reset
         cluster_status master_key_status policy_get policy_apply
         alert_list alert_clear""",
     "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove",
@@ -48,19 +49,58 @@ class Roles(ClusterTest):
             with self.subTest(role=role):
                 self.assertEqual(permitted, set(expected.split()))
 
-    def test_operators_and_officers_can_suspend_but_not_undo_a_revocation(self):
-        for identity in ("operator/ops", "officer/officer"):
-            admin = self.cluster.connect(identity, self.user.token)
-            key = self.user.generate_aes()
+    def test_an_operator_can_only_suspend_and_nobody_can_undo_a_revocation(self):
+        operator = self.cluster.operator(self.user.token)
+        officer = self.cluster.officer(self.user.token)
+        key = self.user.generate_aes()
 
-            self.assert_ok(admin.set_state("KEY_SUSPENDED", key))
-            self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
-            self.assert_ok(admin.set_state("KEY_ACTIVE", key))
-            self.assert_ok(self.user.encrypt(key))
+        self.assert_ok(operator.set_state("KEY_SUSPENDED", key))
+        for state in ("KEY_ACTIVE", "KEY_DEACTIVATED", "KEY_COMPROMISED"):
+            reply = operator.set_state(state, key)
+            self.assert_refused(reply, "FUNCTION_REJECTED", "role operator")
+        self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
 
-            self.assert_ok(admin.set_state("KEY_COMPROMISED", key))
-            self.assert_refused(admin.set_state("KEY_ACTIVE", key), "ACTION_PROHIBITED")
-            self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
+        self.assert_ok(officer.set_state("KEY_ACTIVE", key))
+        self.assert_ok(self.user.encrypt(key))
+
+        self.assert_ok(officer.set_state("KEY_COMPROMISED", key))
+        self.assert_refused(officer.set_state("KEY_ACTIVE", key), "ACTION_PROHIBITED")
+        self.assert_refused(operator.set_state("KEY_SUSPENDED", key), "ACTION_PROHIBITED")
+        self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
+
+    def test_only_a_resumption_lets_a_disabled_key_process_data(self):
+        operator = self.cluster.operator(self.user.token)
+        officer = self.cluster.officer(self.user.token)
+        key, active = self.user.generate_aes(), self.user.generate_aes()
+
+        def decrypt():
+            return self.user.use("DECRYPT", key, mechanism("AES_ECB"), bytes(16))
+
+        def allow_processing(admin, state, *keys, **fields):
+            return admin.set_state(state, *keys, may_process=True, **fields)
+
+        for _ in range(2):
+            self.assert_ok(allow_processing(operator, "KEY_SUSPENDED", key))
+            self.assert_ok(decrypt())
+
+        (info,) = self.assert_ok(officer.set_state("KEY_SUSPENDED", key)).key_list.keys
+        for reply, expected in (
+            (allow_processing(operator, "KEY_SUSPENDED", key), "FUNCTION_REJECTED"),
+            (
+                allow_processing(operator, "KEY_SUSPENDED", fingerprint=info.fingerprint),
+                "FUNCTION_REJECTED",
+            ),
+            (allow_processing(operator, "KEY_SUSPENDED", active, key), "ACTION_PROHIBITED"),
+            (allow_processing(officer, "KEY_DEACTIVATED", key), "ACTION_PROHIBITED"),
+        ):
+            self.assert_refused(reply, expected)
+        self.assert_refused(decrypt(), "KEY_FUNCTION_NOT_PERMITTED")
+
+        self.assert_ok(officer.set_state("KEY_COMPROMISED", key))
+        self.assert_ok(allow_processing(officer, "KEY_COMPROMISED", fingerprint=info.fingerprint))
+        self.assert_ok(decrypt())
+        self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
+        self.assertEqual(self.cluster.final_audit_records("key.resume")[-1]["rv"], 0)
 
     def test_a_key_list_shows_labels_but_no_values(self):
         value = os.urandom(32)

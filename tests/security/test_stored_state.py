@@ -72,7 +72,7 @@ class StoredState(ClusterTest):
             padded = mechanism("AES_KEY_WRAP_KWP")
             wrapped = self.assert_ok(user.wrap(wrapping_key, private, padded)).use.data
 
-            self.assert_ok(cluster.operator(user.token).set_state("KEY_COMPROMISED", private))
+            self.assert_ok(cluster.officer(user.token).set_state("KEY_COMPROMISED", private))
             self.assert_ok(user.destroy(private))
             self.assert_ok(user.destroy(public))
 

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lists keys and changes their states (NIST SP 800-57 part 1 rev. 5, section 7). Operators and
- * officers suspend, resume and revoke keys. A key that is not active applies no protection: it
- * does not sign, encrypt, wrap or derive. The standard leaves open whether it may still process
- * data that was protected earlier (verify, decrypt, unwrap). A server cannot tell when data was
- * protected, so it refuses unless the state has may_process.
+ * Lists keys and changes their states (NIST SP 800-57 part 1 rev. 5, section 7). Officers
+ * suspend, resume and revoke keys; operators only suspend them. A key that is not active applies no
+ * protection: it does not sign, encrypt, wrap or derive. The standard leaves open whether it may
+ * still process data that was protected earlier (verify, decrypt, unwrap). A server cannot tell
+ * when data was protected, so it refuses unless the state has may_process.
  *
  * The state is not part of the sealed metadata, so a key can be disabled while its HSM is
  * unavailable. Runs on a thread that may block.
@@ -163,6 +163,32 @@ static enum km_flow add_affected(struct km_call *call, struct km_fingerprint fin
     return KM_FLOW_CONTINUE;
 }
 
+/* True if the request keeps the state of its keys, and sets may_process where it was not set. */
+static bool only_allows_processing(const struct km_call *call)
+{
+    const Kmw__KeySetState *in = call->in->key_state;
+    Kml__KeyStatus__State state = (Kml__KeyStatus__State)in->state;
+    bool is_disabled = false;
+
+    if (!in->may_process)
+        return false;
+
+    if (call->n_listed == 0) {
+        Kml__KeyStatus now = km_store_fingerprint_status(call->service->store, call->token.id,
+                                                         km_fingerprint_from(in->fingerprint));
+
+        return now.state == state && !now.may_process;
+    }
+
+    for (size_t i = 0; i < call->n_listed; i++) {
+        if (call->listed[i].stored->state != state)
+            return false;
+        is_disabled |= !call->listed[i].stored->may_process;
+    }
+
+    return is_disabled;
+}
+
 static enum km_flow prepare_state(struct km_call *call)
 {
     call->affected = km_call_alloc(call, call->n_listed + 1, sizeof(*call->affected));
@@ -171,7 +197,7 @@ static enum km_flow prepare_state(struct km_call *call)
 
     if (call->n_listed == 0) {
         KM_STEP(km_call_sync(call));
-        return add_affected(call, km_fingerprint_from(call->in->key_state->fingerprint));
+        KM_STEP(add_affected(call, km_fingerprint_from(call->in->key_state->fingerprint)));
     }
 
     for (size_t i = 0; i < call->n_listed; i++) {
@@ -180,6 +206,8 @@ static enum km_flow prepare_state(struct km_call *call)
         KM_STEP(add_affected(call, call->listed[i].stored->fingerprint));
     }
 
+    if (only_allows_processing(call))
+        call->action = KM_ACTION_KEY_RESUME;
     return KM_FLOW_CONTINUE;
 }
 
@@ -299,6 +327,7 @@ static enum km_flow execute_state(struct km_call *call)
     status.may_process = in->may_process && in->state != KMW__KEY_STATE__KEY_ACTIVE;
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.status = &status;
+    body.is_resumption = call->action == KM_ACTION_KEY_RESUME;
     body.ids = call->listed_ids;
     body.n_ids = call->n_listed;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;

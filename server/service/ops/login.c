@@ -49,7 +49,7 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
     return km_change_propose(call, &command, ret);
 }
 
-/* The failure stays pending unless the store has counted it or the PIN has changed. */
+/* The failure stays pending unless the store has counted it, or the PIN has changed or is gone. */
 static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *failure,
                                   const Kml__Result **ret)
 {
@@ -57,8 +57,17 @@ static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *f
     KM_STEP(propose_attempt(call, failure, false /* is_good */, ret));
 
     CK_RV rv = (*ret)->rv;
+    if (rv == CKR_TOKEN_NOT_PRESENT)
+        failure->is_pending = false;
     if (rv != CKR_PIN_INCORRECT && rv != CKR_PIN_LOCKED && rv != CKR_FUNCTION_REJECTED)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, (*ret)->reason);
+
+    if (rv == CKR_PIN_LOCKED)
+        km_log(KM_LOG_WARN,
+               "login: the %s PIN of token '%s' is locked for %s after %d failed attempts; see "
+               "`keymoot token unlock`",
+               failure->user_type == CKU_SO ? "SO" : "user", call->token.label, call->identity->who,
+               KM_PIN_TRIES);
 
     failure->is_pending = false;
     return KM_FLOW_CONTINUE;
@@ -83,7 +92,8 @@ static enum km_flow answer_failed(struct km_call *call, uint32_t failed)
     return failed < KM_PIN_TRIES
                ? km_call_rv(call, CKR_PIN_INCORRECT, "PIN incorrect")
                : km_call_rv(call, CKR_PIN_LOCKED,
-                            "PIN locked for this identity after too many failed attempts");
+                            "PIN locked for this identity after too many failed attempts; an "
+                            "officer can run `keymoot token unlock`");
 }
 
 static uint32_t failures_of(struct km_call *call, uint64_t user_type)
@@ -103,13 +113,13 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
 
     if (failure->is_pending)
         KM_STEP(count_failure(call, failure, &result));
-    if (failures_of(call, user_type) >= KM_PIN_TRIES) /* the SO may just have set a new PIN */
+    if (failures_of(call, user_type) >= KM_PIN_TRIES) /* it may just have been unlocked */
         KM_STEP(km_call_sync(call));
 
     if (!km_store_token(call->service->store, call->token.id, &call->token) ||
         call->token.instance != instance)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the token was initialized during the request");
+                               "the token was initialized or deleted during the request");
     if (user_type == CKU_USER && !call->token.has_user_pin)
         return km_call_rv(call, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN yet");
 
@@ -227,7 +237,7 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-static enum km_flow check_user_type(struct km_call *call, uint64_t user_type)
+enum km_flow km_pin_check_user_type(struct km_call *call, uint64_t user_type)
 {
     if (user_type != CKU_USER && user_type != CKU_SO)
         return km_call_rv(call, CKR_USER_TYPE_INVALID, "the user type must be CKU_USER or CKU_SO");
@@ -238,7 +248,7 @@ static enum km_flow parse_login(struct km_call *call)
 {
     if (call->in->login->user_type == CKU_SO)
         call->action = KM_ACTION_LOGIN_SO;
-    return check_user_type(call, call->in->login->user_type);
+    return km_pin_check_user_type(call, call->in->login->user_type);
 }
 
 static enum km_flow execute_login(struct km_call *call)
@@ -259,8 +269,7 @@ const struct km_op km_op_login = {.parse = parse_login, .execute = execute_login
 
 /* --- PINs --- */
 
-static enum km_flow change_pin(struct km_call *call, uint64_t user_type,
-                               const ProtobufCBinaryData *pin)
+enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin)
 {
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -297,7 +306,7 @@ static enum km_flow parse_pin_init(struct km_call *call)
 
 static enum km_flow execute_pin_init(struct km_call *call)
 {
-    return change_pin(call, CKU_USER, &call->in->pin_init->pin);
+    return km_pin_change(call, CKU_USER, &call->in->pin_init->pin);
 }
 
 const struct km_op km_op_pin_init = {.parse = parse_pin_init, .execute = execute_pin_init};
@@ -306,7 +315,7 @@ static enum km_flow parse_pin_set(struct km_call *call)
 {
     const Kmw__PinSet *in = call->in->pin_set;
 
-    KM_STEP(check_user_type(call, in->user_type));
+    KM_STEP(km_pin_check_user_type(call, in->user_type));
     km_call_audit_text(call, "user_type", in->user_type == CKU_SO ? "so" : "user");
     return km_pin_check_len(call, &in->new_pin);
 }
@@ -316,7 +325,7 @@ static enum km_flow execute_pin_set(struct km_call *call)
     const Kmw__PinSet *in = call->in->pin_set;
 
     KM_STEP(km_pin_verify(call, in->user_type, &in->old_pin, &in->attempt, in->generation));
-    return change_pin(call, in->user_type, &in->new_pin);
+    return km_pin_change(call, in->user_type, &in->new_pin);
 }
 
 /* A login that changes its own PIN gets a ticket for the new one. The change's hash covers the

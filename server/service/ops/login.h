@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * PIN checks that other operations share with C_Login.
+ * PIN checks and changes that other operations share with C_Login and C_SetPIN.
  */
 #ifndef KM_SERVICE_OPS_LOGIN_H
 #define KM_SERVICE_OPS_LOGIN_H
@@ -10,6 +10,13 @@
 
 /* Checks the length of a new PIN. Errors: CKR_PIN_LEN_RANGE. */
 enum km_flow km_pin_check_len(struct km_call *call, const ProtobufCBinaryData *pin);
+
+/* Checks that `user_type` has a PIN. Errors: CKR_USER_TYPE_INVALID. */
+enum km_flow km_pin_check_user_type(struct km_call *call, uint64_t user_type);
+
+/* Sets the PIN of `user_type` in the call's token, and replies. Errors: as km_change_commit. */
+enum km_flow km_pin_change(struct km_call *call, uint64_t user_type,
+                           const ProtobufCBinaryData *pin);
 
 /* Checks `pin` against the PIN of `user_type` (CKU_USER or CKU_SO) in the call's token. A wrong PIN
  * is counted in the log, once per `attempt` id. `generation`: the PIN generation that the client

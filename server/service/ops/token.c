@@ -3,6 +3,8 @@
  * Lists, creates, reinitializes and configures tokens, and registers the client sessions under
  * which changes are numbered. Runs on a thread that may block.
  */
+#include "server/service/ops/token.h"
+
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "server/backend/router.h"
@@ -57,6 +59,72 @@ static void put_info(struct km_call *call, const struct km_token *token, Kmw__To
     info->user_pin = token->user_generation;
     info->so_pin = token->so_generation;
     info->in_hsm = !strcmp(km_call_backend_for(call, token->label), "hsm");
+}
+
+/* Returns "client/app" for "spiffe://prod/client/app", in memory that the call owns, or NULL. */
+static char *who_of(struct km_call *call, const char *uri)
+{
+    struct km_identity identity;
+    const char *text = km_identity_parse(uri, &identity) == KM_OK ? identity.who : uri;
+    char *copy = km_call_alloc(call, strlen(text) + 1, 1);
+
+    return copy ? strcpy(copy, text) : NULL;
+}
+
+struct failure_list {
+    struct km_call *call;
+    Kmw__TokenInfo *info;
+    size_t capacity;
+    bool has_failed;
+};
+
+static void count_failures(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
+{
+    (void)identity, (void)user_type, (void)failed;
+    ((struct failure_list *)arg)->capacity++;
+}
+
+static void add_failures(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
+{
+    struct failure_list *list = arg;
+
+    if (list->info->n_pin_failures == list->capacity) /* there are more than were counted */
+        return;
+
+    Kmw__PinFailures *failures = km_call_alloc(list->call, 1, sizeof(*failures));
+    char *who = who_of(list->call, identity);
+    if (!failures || !who) {
+        list->has_failed = true;
+        return;
+    }
+
+    kmw__pin_failures__init(failures);
+    failures->identity = who;
+    failures->user_type = user_type;
+    failures->failed = failed;
+    failures->is_locked = failed >= KM_PIN_TRIES;
+    list->info->pin_failures[list->info->n_pin_failures++] = failures;
+}
+
+/* Adds what only administrators may know, because it names other identities. */
+static enum km_flow put_identities(struct km_call *call, const struct km_token *token,
+                                   Kmw__TokenInfo *info)
+{
+    struct km_policy_request request = {.action = KM_ACTION_KEY_LIST, .token = token};
+    struct failure_list list = {.call = call, .info = info};
+
+    if (km_call_decide(call, &request).rv != CKR_OK)
+        return KM_FLOW_CONTINUE;
+
+    km_store_each_pin_failures(call->service->store, token->id, count_failures, &list);
+    info->owner = who_of(call, token->owner);
+    info->pin_failures = km_call_alloc(call, list.capacity + 1, sizeof(*info->pin_failures));
+    if (info->pin_failures)
+        km_store_each_pin_failures(call->service->store, token->id, add_failures, &list);
+
+    if (!info->owner || !info->pin_failures || list.has_failed)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the tokens");
+    return KM_FLOW_CONTINUE;
 }
 
 static bool is_visible(const struct km_call *call, const struct km_token *token)
@@ -142,6 +210,7 @@ static enum km_flow execute_list(struct km_call *call)
             continue;
 
         put_info(call, &tokens[i], &infos[out->n_tokens]);
+        KM_STEP(put_identities(call, &tokens[i], &infos[out->n_tokens]));
         list[out->n_tokens] = &infos[out->n_tokens];
         out->n_tokens++;
     }
@@ -200,44 +269,56 @@ static enum km_flow execute_register(struct km_call *call)
 
 const struct km_op km_op_client_register = {.execute = execute_register};
 
-static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body, uint64_t instance,
-                                uint64_t generation)
+/* `pin_id` names the token's instance and the SO PIN's generation after the change. */
+static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
+                                const struct km_pin_binding *pin_id,
+                                const ProtobufCBinaryData *so_pin)
 {
-    const Kmw__TokenInit *in = call->in->token_init;
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
-    struct km_pin_binding pin_id = {body->id.data, instance, CKU_SO, generation};
-    enum km_err err =
-        km_pin_verifier(call->service->backend, &pin_id, in->so_pin.data, in->so_pin.len, verifier);
 
+    enum km_err err =
+        km_pin_verifier(call->service->backend, pin_id, so_pin->data, so_pin->len, verifier);
     if (err)
         return km_call_err(call, err, "initializing the token");
 
     so.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
-    so.generation = generation;
+    so.generation = pin_id->generation;
     body->so = &so;
-    body->slot = in->slot;
-    body->label = in->label;
+    body->label = (char *)(uintptr_t)call->label;
     command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
     command.token_init = body;
     return km_change_commit(call, &command);
 }
 
-static enum km_flow init_new(struct km_call *call)
+enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *owner,
+                             const ProtobufCBinaryData *so_pin, const ProtobufCBinaryData *user_pin)
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     uint8_t id[KM_ID_LEN];
+    uint8_t user_verifier[32];
     char serial[17];
 
     if (RAND_bytes(id, sizeof(id)) != 1)
         return km_call_err(call, KM_ERR_CRYPTO, "initializing the token");
 
+    if (user_pin) {
+        enum km_err err =
+            km_pin_verifier(call->service->backend, &(struct km_pin_binding){id, 1, CKU_USER, 1},
+                            user_pin->data, user_pin->len, user_verifier);
+        if (err)
+            return km_call_err(call, err, "initializing the token");
+
+        body.user_verifier = (ProtobufCBinaryData){sizeof(user_verifier), user_verifier};
+    }
+
     km_hex_encode(id, 8, serial, sizeof(serial));
     body.id = (ProtobufCBinaryData){sizeof(id), id};
+    body.slot = slot;
     body.serial = serial;
-    body.owner = (char *)(uintptr_t)call->identity->uri;
-    return commit_init(call, &body, 1, 1);
+    body.owner = (char *)(uintptr_t)owner;
+    return commit_init(call, &body, &(struct km_pin_binding){id, 1, CKU_SO, 1}, so_pin);
 }
 
 /* Reinitializing a token requires its SO PIN. The change's number serves as the id of the PIN
@@ -256,29 +337,38 @@ static enum km_flow init_again(struct km_call *call)
     body.serial = call->token.serial;
     body.owner = call->token.owner;
     body.expect_instance = call->token.instance;
-    return commit_init(call, &body, call->token.instance + 1, call->token.so_generation + 1);
+    body.slot = call->token.slot;
+
+    const struct km_pin_binding pin_id = {call->token.id, call->token.instance + 1, CKU_SO,
+                                          call->token.so_generation + 1};
+    return commit_init(call, &body, &pin_id, &call->in->token_init->so_pin);
+}
+
+enum km_flow km_token_parse_label(struct km_call *call, char *label)
+{
+    /* PKCS#11 pads labels with spaces, so the rules must not tell "pay " from "pay". */
+    for (size_t len = strlen(label); len > 0 && label[len - 1] == ' '; len--)
+        label[len - 1] = '\0';
+
+    call->label = label;
+    km_call_audit_text(call, "label", label);
+
+    if (strlen(label) > LABEL_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label has at most 32 bytes");
+    if (!km_is_printable(label))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a token's label must be UTF-8 without control characters");
+
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow parse_init(struct km_call *call)
 {
     const Kmw__TokenInit *in = call->in->token_init;
 
-    /* PKCS#11 pads labels with spaces, so the rules must not tell "pay " from "pay". */
-    for (size_t len = strlen(in->label); len > 0 && in->label[len - 1] == ' '; len--)
-        in->label[len - 1] = '\0';
-
-    call->label = in->label;
     km_call_audit_number(call, "slot", in->slot);
-    km_call_audit_text(call, "label", in->label);
-
-    KM_STEP(km_pin_check_len(call, &in->so_pin));
-    if (strlen(in->label) > LABEL_MAX)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label has at most 32 bytes");
-    if (!km_is_printable(in->label))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "a token's label must be UTF-8 without control characters");
-
-    return KM_FLOW_CONTINUE;
+    KM_STEP(km_token_parse_label(call, in->label));
+    return km_pin_check_len(call, &in->so_pin);
 }
 
 /* C_InitToken names a slot: that of an existing token, or the free one. */
@@ -308,10 +398,15 @@ static enum km_flow prepare_init(struct km_call *call)
 
 static enum km_flow execute_init(struct km_call *call)
 {
-    return call->action == KM_ACTION_TOKEN_CREATE ? init_new(call) : init_again(call);
+    const Kmw__TokenInit *in = call->in->token_init;
+
+    if (call->action != KM_ACTION_TOKEN_CREATE)
+        return init_again(call);
+
+    return km_token_create(call, in->slot, call->identity->uri, &in->so_pin, NULL /* user_pin */);
 }
 
-static enum km_flow reply_token(struct km_call *call, const Kml__Result *result)
+enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
 {
     Kmw__TokenInitReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__TokenInfo *info = km_call_alloc(call, 1, sizeof(*info));
@@ -319,10 +414,13 @@ static enum km_flow reply_token(struct km_call *call, const Kml__Result *result)
     if (!out || !info)
         return km_call_err(call, KM_ERR_NOMEM, "building the reply");
 
-    call->has_token = result->n_ids == 1 && result->ids[0].len == KM_ID_LEN &&
-                      km_store_token(call->service->store, result->ids[0].data, &call->token);
-    if (!call->has_token)
+    if (result->n_ids != 1 || result->ids[0].len != KM_ID_LEN)
         return km_call_err(call, KM_ERR_CORRUPT, "reading the new token");
+
+    call->has_token = km_store_token(call->service->store, result->ids[0].data, &call->token);
+    if (!call->has_token)
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
+                          "the change was made, but the token has been deleted since");
     if (call->is_replay && !is_visible(call, &call->token))
         return km_call_rv(
             call, CKR_TOKEN_NOT_PRESENT,
@@ -340,7 +438,7 @@ const struct km_op km_op_token_init = {
     .parse = parse_init,
     .prepare = prepare_init,
     .execute = execute_init,
-    .reply = reply_token,
+    .reply = km_token_reply,
 };
 
 /* --- consistency settings --- */
@@ -368,5 +466,5 @@ static enum km_flow execute_set(struct km_call *call)
 const struct km_op km_op_token_set = {
     .parse = parse_set,
     .execute = execute_set,
-    .reply = reply_token,
+    .reply = km_token_reply,
 };

@@ -1,0 +1,157 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * An officer's requests to create, delete and unlock tokens, and to reset their PINs. None of them
+ * needs a PIN. Runs on a thread that may block.
+ */
+#include "server/service/operations.h"
+#include "server/service/ops/login.h"
+#include "server/service/ops/token.h"
+
+#include <stdio.h>
+
+/* Parses "client/NAME". Only clients own tokens and try PINs. */
+static enum km_flow parse_client(struct km_call *call, const char *who, struct km_identity *ret)
+{
+    char uri[KM_IDENTITY_MAX];
+    int len = snprintf(uri, sizeof(uri), "spiffe://%s/%s", call->service->conf.cluster, who);
+
+    if (len >= (int)sizeof(uri) || km_identity_parse(uri, ret) != KM_OK ||
+        ret->role != KM_ROLE_CLIENT)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the identity must have the form client/NAME");
+    return KM_FLOW_CONTINUE;
+}
+
+/* The officer has confirmed the request for the contents that the token had then. */
+static enum km_flow check_instance(struct km_call *call, uint64_t instance)
+{
+    if (call->token.instance != instance)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the token was initialized again after it was shown; repeat the command");
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- creating --- */
+
+static enum km_flow parse_create(struct km_call *call)
+{
+    const Kmw__TokenCreate *in = call->in->token_create;
+    struct km_identity owner;
+
+    KM_STEP(km_token_parse_label(call, in->label));
+    if (in->label[0] == '\0')
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the token needs a label");
+
+    KM_STEP(parse_client(call, in->owner, &owner));
+    km_call_audit_text(call, "owner", in->owner);
+
+    KM_STEP(km_pin_check_len(call, &in->so_pin));
+    return km_pin_check_len(call, &in->user_pin);
+}
+
+static enum km_flow execute_create(struct km_call *call)
+{
+    const Kmw__TokenCreate *in = call->in->token_create;
+    struct km_identity owner;
+
+    KM_STEP(parse_client(call, in->owner, &owner));
+    return km_token_create(call, 0 /* the free slot */, owner.uri, &in->so_pin, &in->user_pin);
+}
+
+const struct km_op km_op_token_create = {
+    .parse = parse_create,
+    .execute = execute_create,
+    .reply = km_token_reply,
+};
+
+/* --- deleting --- */
+
+static enum km_flow prepare_delete(struct km_call *call)
+{
+    const Kmw__TokenDelete *in = call->in->token_delete;
+
+    KM_STEP(km_call_sync(call));
+    call->has_token = in->token.len == KM_ID_LEN &&
+                      km_store_token(call->service->store, in->token.data, &call->token);
+
+    if (!call->has_token) {
+        KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "there is no such token");
+    }
+
+    km_call_audit_number(call, "destroyed_objects", call->token.objects);
+    return check_instance(call, in->instance);
+}
+
+static enum km_flow execute_delete(struct km_call *call)
+{
+    Kml__TokenDelete body = KML__TOKEN_DELETE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.token = call->in->token_delete->token;
+    body.expect_instance = call->in->token_delete->instance;
+    command.body_case = KML__COMMAND__BODY_TOKEN_DELETE;
+    command.token_delete = &body;
+    return km_change_commit(call, &command);
+}
+
+const struct km_op km_op_token_delete = {.prepare = prepare_delete, .execute = execute_delete};
+
+/* --- unlocking --- */
+
+static enum km_flow parse_unlock(struct km_call *call)
+{
+    const char *who = call->in->token_unlock->identity;
+    struct km_identity identity;
+
+    if (who[0] != '\0')
+        KM_STEP(parse_client(call, who, &identity));
+
+    km_call_audit_text(call, "unlocked", who[0] != '\0' ? who : "all");
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_unlock(struct km_call *call)
+{
+    const char *who = call->in->token_unlock->identity;
+    struct km_identity identity = {0};
+    Kml__TokenUnlock body = KML__TOKEN_UNLOCK__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (who[0] != '\0')
+        KM_STEP(parse_client(call, who, &identity));
+
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.identity = identity.uri;
+    command.body_case = KML__COMMAND__BODY_TOKEN_UNLOCK;
+    command.token_unlock = &body;
+    return km_change_commit(call, &command);
+}
+
+const struct km_op km_op_token_unlock = {.parse = parse_unlock, .execute = execute_unlock};
+
+/* --- resetting a PIN --- */
+
+static enum km_flow parse_reset(struct km_call *call)
+{
+    const Kmw__PinReset *in = call->in->pin_reset;
+
+    KM_STEP(km_pin_check_user_type(call, in->user_type));
+    km_call_audit_text(call, "user_type", in->user_type == CKU_SO ? "so" : "user");
+    return km_pin_check_len(call, &in->pin);
+}
+
+static enum km_flow prepare_reset(struct km_call *call)
+{
+    return check_instance(call, call->in->pin_reset->instance);
+}
+
+static enum km_flow execute_reset(struct km_call *call)
+{
+    return km_pin_change(call, call->in->pin_reset->user_type, &call->in->pin_reset->pin);
+}
+
+const struct km_op km_op_pin_reset = {
+    .parse = parse_reset,
+    .prepare = prepare_reset,
+    .execute = execute_reset,
+};
