@@ -7,7 +7,6 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
-#include "server/auth/login.h"
 #include "server/backend/secret_source.h"
 
 #include <openssl/rand.h>
@@ -82,11 +81,5 @@ enum cli_exit pin_obtain(const char *name, const char *path, bool generates, str
 
     enum km_err err =
         path ? read_file(name, path, generates, ret, &error) : read_terminal(name, ret, &error);
-    if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
-
-    if (ret->len < KM_PIN_LEN_MIN || ret->len > KM_PIN_LEN_MAX)
-        return KM_LOG_FAILURE(CLI_FAILED, "the %s must have %d to %d bytes", name, KM_PIN_LEN_MIN,
-                              KM_PIN_LEN_MAX);
-    return CLI_OK;
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
