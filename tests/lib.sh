@@ -223,9 +223,9 @@ make_token() {
         --init-pin --new-pin "$PIN" >/dev/null
 }
 
-# apply_test_policy [TEXT]: applies tests/fixture/policy.yaml, followed by TEXT, to $scratch/c.
+# apply_test_policy TEXT: applies tests/fixture/policy.yaml, followed by TEXT, to $scratch/c.
 apply_test_policy() {
-    printf '%s\n' "${1:-}" | cat "$src/tests/fixture/policy.yaml" - >"$scratch/policy.yaml"
+    printf '%s\n' "$1" | cat "$src/tests/fixture/policy.yaml" - >"$scratch/policy.yaml"
     cluster_apply_policy "$scratch/c" "$scratch/policy.yaml"
 }
 

@@ -14,7 +14,8 @@ import os
 import random
 from dataclasses import dataclass
 
-from fixture import TEST_POLICY, BUILD, ClusterTest, attribute, backup, ck, hsm_objects, keyset, made
+from fixture import BUILD, TEST_POLICY, ClusterTest, attribute, backup, ck, hsm_objects, keyset
+from fixture import made
 from fixture import master_key, members, outcome, require_ok, slow, wait_until
 from fixture.interrupt import FAULTS, Interruption
 

@@ -99,7 +99,7 @@ nginx_needs_only_the_action_sign() {
 
     apply_test_policy '  - {id: only-sign, who: client/app, token: shared, forbid: [verify, encrypt,
      decrypt, wrap, unwrap, derive, create, modify, destroy, export]}'
-    trap 'nginx_stop; apply_test_policy' EXIT
+    trap 'nginx_stop; apply_test_policy ""' EXIT
 
     nginx_start provider off
     nginx_handshakes 2>"$scratch/handshakes" || fail_with_log "$scratch/handshakes" "no handshake"

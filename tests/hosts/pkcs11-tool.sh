@@ -35,7 +35,7 @@ pkcs11_tool_test_ec_passes() {
     grep -q 'C_SignInit failed: rv = CKR_MECHANISM_INVALID' "$scratch/tool.out"
 
     apply_test_policy 'algorithms: {allow: [default, sha1-signatures]}'
-    trap apply_test_policy EXIT
+    trap 'apply_test_policy ""' EXIT
     tool_prints '==> OK' pkcs11-tool-test-ec.sh ID=7e
 }
 pkcs11_tool_test_fork_passes() {

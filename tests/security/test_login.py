@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """PINs, tickets, and replays of changes."""
 
-from fixture import TEST_POLICY, SO_PIN, USER_PIN, ClusterTest, ck, is_ok, made, outcome, single_bit_errors
+from fixture import SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, is_ok, made, outcome
+from fixture import single_bit_errors
 from fixture import template, wait_until
 
 PIN_ATTEMPTS_MAX = 10

@@ -3,7 +3,8 @@
 
 import os
 
-from fixture import TEST_POLICY, ClusterTest, attribute, ck, log, made, mechanism, reference, template, wire
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, log, made, mechanism, reference
+from fixture import template, wire
 from fixture import single_bit_errors
 
 # Field 999 with the varint value 1.
