@@ -6,7 +6,8 @@ keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) \
 keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SMARTCOLS_LIBS) $(GFSHARE_LIBS) \
 	-lpthread -ldl
-EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/master-key.md docs/upgrade.md
+EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/identities.md \
+	docs/master-key.md docs/upgrade.md
 
 keymoot_SOURCES = \
 	cli/alerts.c \
@@ -34,12 +35,18 @@ keymoot_SOURCES = \
 	cli/drill.h \
 	cli/drill_load.c \
 	cli/drill_report.c \
+	cli/enroll.c \
 	cli/hsm.c \
 	cli/hsm_adopt.c \
 	cli/hsm_objects.c \
 	cli/hsm_objects.h \
 	cli/hsm_orphans.c \
 	cli/hsm_retire.c \
+	cli/identity.c \
+	cli/identity.h \
+	cli/identity_invite.c \
+	cli/identity_list.c \
+	cli/identity_revoke.c \
 	cli/key.c \
 	cli/key.h \
 	cli/key_list.c \
@@ -65,6 +72,7 @@ keymoot_SOURCES = \
 	cli/policy_file.h \
 	cli/policy_fetch.h \
 	cli/policy_show.c \
+	cli/renew.c \
 	cli/restore.c \
 	cli/token_create.c \
 	cli/token_delete.c \

@@ -68,6 +68,14 @@ static const struct cli_command *find_command(const char *group, const char *nam
     return NULL;
 }
 
+static bool has_subcommands(const char *group)
+{
+    for (size_t i = 0; i < N_COMMANDS; i++)
+        if (strcmp(commands[i].group, group) == 0 && commands[i].name[0] != '\0')
+            return true;
+    return false;
+}
+
 /* Turns a write error on standard output, such as a full disk, into a failure. */
 static enum cli_exit check_output(enum cli_exit code)
 {
@@ -101,7 +109,7 @@ static enum cli_exit run(int argc, char **argv)
 
     /* A command of one word, such as `keymoot restore`. */
     const struct cli_command *command = find_command(group, "");
-    if (command && (argc < 3 || argv[2][0] == '-'))
+    if (command && (argc < 3 || argv[2][0] == '-' || !has_subcommands(group)))
         return command->run(command, argc - 1, argv + 1);
 
     if (argc < 3) {

@@ -78,7 +78,7 @@ static enum km_err read_cert(const char *path, X509 **ret, struct km_error *erro
     return KM_OK;
 }
 
-static enum km_err read_key(const char *path, EVP_PKEY **ret, struct km_error *error)
+enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *error)
 {
     FILE *file = open_pem(path, true /* is_private */, error);
     if (!file)
@@ -111,7 +111,7 @@ enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error 
     if (!err)
         err = read_cert(paths.cert, &ret->cert, error);
     if (!err)
-        err = read_key(paths.key, &ret->key, error);
+        err = pki_read_key(paths.key, &ret->key, error);
     if (err)
         return err;
 

@@ -28,6 +28,10 @@ enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *n
 /* Writes the cluster's name if `cert` is a CA from `keymoot pki init`, and else "". */
 void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1]);
 
+/* Reads a PEM private key that only its owner may access. Free it with EVP_PKEY_free. Errors:
+ * KM_ERR_IO, KM_ERR_CRYPTO. */
+enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
+
 /* Reads DIR/ca.crt and DIR/ca.key into the zeroed `ret` and checks that they match. ret->cluster is
  * as for pki_ca_cluster. The caller calls km_issuer_fini, also after a failure. Errors: KM_ERR_ARG,
  * KM_ERR_IO, KM_ERR_CRYPTO. */

@@ -13,6 +13,8 @@ EXTRA_DIST += common/wire/wire.proto
 # Code for keymoot and keymootd only. It is a separate library to keep it out of the module.
 noinst_LTLIBRARIES += common/libkmtools.la
 common_libkmtools_la_SOURCES = \
+	common/crypto/invitation.c \
+	common/crypto/invitation.h \
 	common/crypto/issuer.c \
 	common/crypto/issuer.h \
 	common/util/options.c \

@@ -90,6 +90,8 @@ server_libkmserver_la_SOURCES = \
 	server/audit/audit_event.h \
 	server/audit/audit_file.c \
 	server/audit/audit_file.h \
+	server/auth/enrollment.c \
+	server/auth/enrollment.h \
 	server/auth/login.c \
 	server/auth/login.h \
 	server/auth/pin_lock.c \
@@ -328,6 +330,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/call_result.h \
 	server/service/call_sync.c \
 	server/service/call_sync.h \
+	server/service/caller.c \
+	server/service/caller.h \
 	server/service/change.c \
 	server/service/change.h \
 	server/service/dispatch.def \
@@ -361,6 +365,9 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/hsm.h \
 	server/service/ops/hsm_adopt.c \
 	server/service/ops/hsm_objects.c \
+	server/service/ops/identity_enroll.c \
+	server/service/ops/identity_list.c \
+	server/service/ops/identity_revoke.c \
 	server/service/ops/key_state.c \
 	server/service/ops/keyset.c \
 	server/service/ops/login.c \
@@ -395,6 +402,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/service.c \
 	server/service/service.h \
 	server/service/service_private.h \
+	server/service/sightings.c \
+	server/service/sightings.h \
 	server/service/template.c \
 	server/service/template.h \
 	server/service/template_change.c \
@@ -403,6 +412,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/thread_pool.h \
 	server/store/command.c \
 	server/store/command.def \
+	server/store/command_identity.c \
 	server/store/command_master_key.c \
 	server/store/command_object.c \
 	server/store/command_token.c \
@@ -415,6 +425,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_client.c \
 	server/store/store_cluster.c \
 	server/store/store_fingerprint.c \
+	server/store/store_identity.c \
+	server/store/store_identity.h \
 	server/store/store_keyset.c \
 	server/store/store_members.c \
 	server/store/store_members.h \

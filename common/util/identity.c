@@ -12,6 +12,7 @@
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
 #include <stdbool.h>
+#include <stdio.h>
 #include <string.h>
 #include <time.h>
 
@@ -79,6 +80,15 @@ enum km_err km_identity_parse(const char *uri, struct km_identity *ret)
     return KM_OK;
 }
 
+enum km_err km_identity_parse_who(const char *cluster, const char *who, struct km_identity *ret)
+{
+    char uri[KM_IDENTITY_MAX];
+
+    if (snprintf(uri, sizeof(uri), SCHEME "%s/%s", cluster, who) >= (int)sizeof(uri))
+        return KM_ERR_IDENTITY;
+    return km_identity_parse(uri, ret);
+}
+
 static bool seconds_of(const ASN1_TIME *time, long long *ret)
 {
     struct tm tm;
@@ -97,6 +107,15 @@ static void format_serial(const X509 *cert, char ret[KM_SERIAL_MAX])
 
     km_hex_encode(ASN1_STRING_get0_data(serial), (size_t)ASN1_STRING_length(serial), ret,
                   KM_SERIAL_MAX);
+}
+
+static bool names_enrollment_issuer(const X509 *cert)
+{
+    char name[sizeof(KM_ENROLLMENT_ISSUER) + 1];
+    int len =
+        X509_NAME_get_text_by_NID(X509_get_issuer_name(cert), NID_commonName, name, sizeof(name));
+
+    return len > 0 && strcmp(name, KM_ENROLLMENT_ISSUER) == 0;
 }
 
 enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
@@ -138,6 +157,7 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
         goto out;
 
     format_serial(cert, id.serial);
+    id.is_enrolled = names_enrollment_issuer(cert);
     *ret = id;
     err = KM_OK;
 

@@ -9,6 +9,7 @@
 #include "common/util/error.h"
 
 #include <openssl/x509.h>
+#include <stdbool.h>
 #include <stdint.h>
 
 #define KM_NAME_MAX 64      /* bytes of a cluster, role or member name, excluding the NUL */
@@ -20,6 +21,9 @@
         */
 #define KM_ADDRESS_TEXT_MAX 46 /* bytes of a formatted address, including the NUL */
 #define KM_TLS_KEY_LEN 32      /* bytes of the fingerprint of a certificate's key */
+
+/* The common name of the issuer of the certificates that the cluster itself issues. */
+#define KM_ENROLLMENT_ISSUER "keymoot enrollment"
 
 /* The roles of callers: the enum's suffix and the word in the URI. */
 #define KM_ROLES(X)     \
@@ -43,10 +47,15 @@ struct km_identity {
     long long not_before;            /* seconds since 1970; 0 if not from a certificate */
     long long not_after;             /* likewise */
     uint8_t tls_key[KM_TLS_KEY_LEN]; /* SHA-256 of the subjectPublicKey, or zeros */
+    bool is_enrolled;                /* the certificate names KM_ENROLLMENT_ISSUER */
 };
 
 /* Parses `uri`. Each name must satisfy km_is_name. Errors: KM_ERR_IDENTITY. */
 enum km_err km_identity_parse(const char *uri, struct km_identity *ret) KM_CHECKED;
+
+/* Parses ROLE/NAME as an identity of `cluster`. Errors: KM_ERR_IDENTITY. */
+enum km_err km_identity_parse_who(const char *cluster, const char *who,
+                                  struct km_identity *ret) KM_CHECKED;
 
 /* Reads the identity in `cert`. Errors: KM_ERR_IDENTITY unless it has exactly one URI, of the
  * right form. */

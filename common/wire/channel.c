@@ -78,6 +78,12 @@ enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
         return refuse(channel, KM_ERR_IDENTITY, "certificate of another cluster");
     if (id.not_after < km_certificate_time_s())
         return refuse(channel, KM_ERR_IDENTITY, "certificate has expired");
+    if (id.is_enrolled && (id.role != KM_ROLE_CLIENT || !channel->is_issued))
+        return refuse(channel, KM_ERR_IDENTITY, "only clients can use an enrolled certificate");
+    if (id.is_enrolled && !channel->is_issued(channel->is_issued_arg, cert))
+        return refuse(channel, KM_ERR_IDENTITY,
+                      "certificate that this cluster did not issue, unless this server lacks the "
+                      "master key");
     if (!channel->tls->is_server && id.role != KM_ROLE_SERVER)
         return refuse(channel, KM_ERR_IDENTITY, "not a server's certificate");
     if (!channel->tls->is_server && strcmp(id.name, channel->expect) != 0)
@@ -157,6 +163,12 @@ void km_channel_free(struct km_channel *channel)
     free(channel->io.out);
     km_tls_unref(channel->tls);
     free(channel);
+}
+
+void km_channel_accept_enrolled(struct km_channel *channel, km_issuer_check is_issued, void *arg)
+{
+    channel->is_issued = is_issued;
+    channel->is_issued_arg = arg;
 }
 
 void km_channel_keep_buffers(struct km_channel *channel)

@@ -86,6 +86,13 @@ enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SE
 /* Wipes and frees a channel, which may be NULL. Nothing is sent to the peer. */
 void km_channel_free(struct km_channel *channel);
 
+/* Returns true if the cluster's own issuer has signed `cert`. */
+typedef bool (*km_issuer_check)(void *arg, X509 *cert);
+
+/* Makes a server's channel accept the certificates of enrolled clients that pass `is_issued`, which
+ * runs during the handshake. No channel accepts such a certificate with another role. */
+void km_channel_accept_enrolled(struct km_channel *channel, km_issuer_check is_issued, void *arg);
+
 /* By default a server's channel releases its record buffers (34 KB) after each message. This
  * makes it keep them, which is faster for a busy connection. */
 void km_channel_keep_buffers(struct km_channel *channel);

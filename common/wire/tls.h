@@ -56,6 +56,8 @@ struct km_channel {
     char expect[KM_NAME_MAX + 1];      /* on a client, the expected name of the server */
     char claimed_uri[KM_IDENTITY_MAX]; /* the peer's URI, possibly unverified; only for messages */
     struct km_error error;             /* why the channel failed */
+    km_issuer_check is_issued;         /* NULL: enrolled certificates are refused */
+    void *is_issued_arg;
 };
 
 /* Checks the identity in the peer's certificate and stores it in channel->peer. It runs during

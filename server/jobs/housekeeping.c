@@ -137,6 +137,14 @@ unsigned km_job_advance_time(void *arg)
     return PERIOD_MS;
 }
 
+unsigned km_job_record_sightings(void *arg)
+{
+    const struct km_housekeeping *state = arg;
+
+    km_service_record_sightings(state->env->service);
+    return PERIOD_MS;
+}
+
 unsigned km_job_remove_old_log(void *arg)
 {
     struct km_housekeeping *state = arg;

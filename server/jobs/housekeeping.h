@@ -41,6 +41,9 @@ unsigned km_job_commit_audit_head(void *housekeeping);
  * copies of session keys expire. */
 unsigned km_job_advance_time(void *housekeeping);
 
+/* Records newly seen certificates for `keymoot identity list`. */
+unsigned km_job_record_sightings(void *housekeeping);
+
 /* Removes the Raft log that a recovery replaced, once this server is in service. */
 unsigned km_job_remove_old_log(void *housekeeping);
 

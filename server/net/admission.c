@@ -229,6 +229,16 @@ void km_admission_close(struct km_admission *admission, uint32_t id)
     pthread_mutex_unlock(&admission->lock);
 }
 
+void km_admission_close_if(struct km_admission *admission,
+                           bool (*matches)(const struct km_admission_entry *entry))
+{
+    pthread_mutex_lock(&admission->lock);
+    for (struct km_admission_entry *entry = admission->entries; entry; entry = entry->hh.next)
+        if (matches(entry))
+            km_pipe_close(entry->pipe);
+    pthread_mutex_unlock(&admission->lock);
+}
+
 void km_admission_close_all(struct km_admission *admission)
 {
     pthread_mutex_lock(&admission->lock);

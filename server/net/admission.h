@@ -80,6 +80,10 @@ size_t km_admission_take_expired(struct km_admission *admission, int64_t now_ms,
 /* Closes the pipe of connection `id`, unless it has been removed. */
 void km_admission_close(struct km_admission *admission, uint32_t id);
 
+/* Closes the pipes of the entries for which `matches`, which runs under the lock, returns true. */
+void km_admission_close_if(struct km_admission *admission,
+                           bool (*matches)(const struct km_admission_entry *entry));
+
 /* Closes all pipes, and waits until every entry is removed. No entry may be added meanwhile. */
 void km_admission_close_all(struct km_admission *admission);
 

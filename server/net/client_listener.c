@@ -58,6 +58,7 @@ struct km_client_listener {
     struct km_fair_share *connections;
     struct km_fair_share *buffers; /* bytes of multi-part requests and replies */
     atomic_uint n_admitted;
+    int64_t next_sweep_ms; /* for the connections of revoked certificates; used by on_tick */
 
     /* See struct km_client_listener_counts. */
     atomic_ullong accepted;
@@ -70,7 +71,7 @@ struct km_client_listener {
 };
 
 struct connection {
-    struct km_admission_entry entry;
+    struct km_admission_entry entry; /* first, so that a pointer to it is one to the connection */
     struct km_client_listener *owner;
     struct in6_addr host;
     char address[KM_REMOTE_ADDRESS_MAX];
@@ -82,7 +83,8 @@ struct connection {
     bool is_closing;
     bool is_authenticated;
     struct km_identity identity; /* valid once is_authenticated is set */
-    bool is_admitted;            /* charged to the identity's share of the connections */
+    bool is_revoked;             /* at the time of the handshake */
+    atomic_bool is_admitted;     /* charged to the identity's share of the connections */
     const char *refusal;         /* why the current request is being discarded, or NULL */
 
     /* The parts of a multi-part request that have arrived. */
@@ -346,7 +348,16 @@ static enum km_err new_channel(struct km_client_listener *listener, struct km_ch
 
     enum km_err err = km_channel_new(tls, NULL, NULL, ret);
     km_tls_unref(tls);
+    if (!err)
+        km_channel_accept_enrolled(*ret, listener->conf.is_issued, listener->arg);
     return err;
+}
+
+static bool is_revoked(const struct connection *conn)
+{
+    const struct km_client_listener *listener = conn->owner;
+
+    return listener->conf.is_revoked && listener->conf.is_revoked(listener->arg, &conn->identity);
 }
 
 /* Charges an authenticated connection to its identity, unless that is done already. Beyond the
@@ -399,7 +410,10 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         conn->is_authenticated = true;
         conn->identity = *km_channel_peer(conn->channel);
         memcpy(conn->identity.address, &conn->host, KM_ADDRESS_LEN);
-        if (!admit(conn)) {
+        conn->is_revoked = is_revoked(conn);
+        if (conn->is_revoked) {
+            km_admission_mark_idle(&listener->admission, &conn->entry);
+        } else if (!admit(conn)) {
             count_refusal(conn, connections_full);
             km_admission_mark_idle(&listener->admission, &conn->entry);
         }
@@ -462,7 +476,9 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
     struct km_client_listener *listener = conn->owner;
     bool is_multipart = has_more || conn->request_data || conn->refusal;
 
-    if (!admit(conn))
+    if (conn->is_revoked && is_multipart)
+        conn->refusal = "this certificate is revoked";
+    if (!conn->is_revoked && !admit(conn))
         conn->refusal = connections_full;
     if (is_multipart && !conn->refusal && !append_part(conn, data, len)) {
         conn->refusal = buffers_full;
@@ -578,6 +594,14 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     return NULL;
 }
 
+/* The identity of an admitted connection no longer changes, so any thread may read it. */
+static bool was_revoked_since_admission(const struct km_admission_entry *entry)
+{
+    const struct connection *conn = (const struct connection *)entry;
+
+    return conn->is_admitted && is_revoked(conn);
+}
+
 static void on_tick(void *arg)
 {
     struct km_client_listener *listener = arg;
@@ -597,6 +621,11 @@ static void on_tick(void *arg)
         for (size_t i = 0; i < n; i++)
             km_admission_close(&listener->admission, expired[i]);
     } while (n == sizeof(expired) / sizeof(expired[0]));
+
+    if (km_now_ms() >= listener->next_sweep_ms) {
+        km_admission_close_if(&listener->admission, was_revoked_since_admission);
+        listener->next_sweep_ms = km_now_ms() + listener->conf.handshake_ms;
+    }
 
     km_log_limiter_flush(&listener->limiter);
 }

@@ -26,6 +26,13 @@ struct km_client_listener_conf {
     /* Shared by all applications. connections_max is reduced to fit RLIMIT_NOFILE. */
     unsigned connections_max;
     size_t buffer_bytes_max; /* for multi-part messages; normally KM_CLIENT_BUFFER_BYTES */
+
+    /* These get the handler's argument and must not block. Both may be NULL. */
+    km_issuer_check is_issued; /* see km_channel_accept_enrolled */
+
+    /* The connections of a revoked certificate get no share, and last at most handshake_ms. Their
+     * requests still reach the handler, which must refuse them. */
+    bool (*is_revoked)(void *arg, const struct km_identity *identity);
 };
 
 /* Handles a request. Runs on an I/O thread, so it must not block. `identity` and `data` are

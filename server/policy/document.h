@@ -226,6 +226,13 @@ void km_document_free(struct km_document *document);
 enum km_err km_document_check(const struct km_document *document, uint64_t now_ms,
                               struct km_error *error) KM_CHECKED;
 
+/* True if the officer `who` is revoked: the key with the fingerprint `key`, or the name if NULL. */
+typedef bool km_is_revoked_fn(void *arg, const char *who, const uint8_t *key);
+
+/* True if officers who are not revoked can change the policy from `now_ms` on. */
+bool km_document_is_changeable(const struct km_document *document, uint64_t now_ms,
+                               km_is_revoked_fn *is_revoked, void *arg);
+
 /* Returns the rule that decides `query` (borrowed): a matching forbid rule if there is one, else a
  * matching allow rule. NULL means that no rule matches, which denies. */
 const struct km_rule *km_document_decide(const struct km_document *document,

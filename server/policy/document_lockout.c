@@ -25,6 +25,8 @@ struct search {
     const struct km_document *document;
     uint64_t now_ms;
     size_t work;
+    km_is_revoked_fn *is_revoked; /* NULL: nobody is */
+    void *arg;
     struct km_error obstacle; /* what stopped the last officer who was tried, if anything did */
 };
 
@@ -33,6 +35,11 @@ static bool spend(struct search *search, const struct km_selector *selector)
 {
     search->work += 1 + selector->who.n + selector->except.n + selector->n_networks;
     return search->work <= WORK_MAX;
+}
+
+static bool is_revoked(const struct search *search, const char *who, const uint8_t *key)
+{
+    return search->is_revoked && search->is_revoked(search->arg, who, key);
 }
 
 /* True if the selector has not ended, and can match `query` at some address and time. */
@@ -169,6 +176,7 @@ static bool is_quorum_reachable(struct search *search, const struct km_approval_
 
         search->work += approval->by.n;
         n += km_patterns_match(&approval->by, who) &&
+             !is_revoked(search, who, document->approvers[i].key) &&
              is_permanently_allowed(search, who, KM_PERMISSION_INSPECT);
     }
 
@@ -211,6 +219,9 @@ static bool try_officers(struct search *search, const struct km_patterns *patter
         if (strncmp(pattern, OFFICER_PREFIX, strlen(OFFICER_PREFIX)) != 0)
             continue;
 
+        if (!strchr(pattern, '*') && is_revoked(search, pattern, NULL /* key */))
+            continue;
+
         snprintf(who, sizeof(who), "%s", pattern);
         for (char *star = who; (star = strchr(star, '*'));)
             *star = '0';
@@ -222,18 +233,39 @@ static bool try_officers(struct search *search, const struct km_patterns *patter
     return false;
 }
 
+static bool find_officer(struct search *search)
+{
+    for (size_t i = 0; i < search->document->n_rules; i++) {
+        const struct km_selector *selector = &search->document->rules[i].selector;
+
+        if (try_officers(search, &selector->who) || try_officers(search, &selector->except))
+            return true;
+    }
+
+    return false;
+}
+
+bool km_document_is_changeable(const struct km_document *document, uint64_t now_ms,
+                               km_is_revoked_fn *is_revoked_cb, void *arg)
+{
+    struct search search = {
+        .document = document,
+        .now_ms = now_ms,
+        .is_revoked = is_revoked_cb,
+        .arg = arg,
+    };
+
+    return find_officer(&search);
+}
+
 enum km_err km_document_check_lockout(const struct km_document *document, uint64_t now_ms,
                                       struct km_error *error)
 {
     struct search search = {.document = document, .now_ms = now_ms};
     struct km_position position = document->private->rules_position;
 
-    for (size_t i = 0; i < document->n_rules; i++) {
-        const struct km_selector *selector = &document->rules[i].selector;
-
-        if (try_officers(&search, &selector->who) || try_officers(&search, &selector->except))
-            return KM_OK;
-    }
+    if (find_officer(&search))
+        return KM_OK;
 
     if (search.work > WORK_MAX)
         return km_fail_at(error, position,

@@ -56,6 +56,7 @@ enum km_mutant {
     KM_MUTANT_NO_BARRIER,             /* a leader serves requests before its barrier */
     KM_MUTANT_STALE_READ,             /* a leader serves reads without a lease */
     KM_MUTANT_DROP_COMMITTED_MEMBERS, /* an uncommitted change disconnects members */
+    KM_MUTANT_NO_IDENTITY_WAIT,       /* revoking an identity does not wait for older grants */
     KM_MUTANT_NO_ERASURE,             /* the log is compacted only when it is long */
     KM_MUTANT_NO_ROUND,               /* a strict read relies on the lease */
     KM_MUTANT_NO_GOSSIP,              /* a lagging server is not told of new members */

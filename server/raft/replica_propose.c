@@ -84,7 +84,11 @@ static bool does_revoke(const Kml__Command *command)
         return !command->object_replace->skips_lease_wait;
     case KML__COMMAND__BODY_POLICY_CHANGE:
         return !KM_MUTANT(KM_MUTANT_NO_POLICY_WAIT);
+    case KML__COMMAND__BODY_IDENTITY_REVOKE:
+        return !KM_MUTANT(KM_MUTANT_NO_IDENTITY_WAIT);
     case KML__COMMAND__BODY_ALERT_CLEAR:
+    case KML__COMMAND__BODY_IDENTITY_ENROLL:
+    case KML__COMMAND__BODY_IDENTITY_INVITE:
     case KML__COMMAND__BODY_KEY_STATE:
     case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
     case KML__COMMAND__BODY_OBJECT_DESTROY:

@@ -336,6 +336,8 @@ static void print_result(struct job *job, bool is_repeat)
     printf("%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir,
            is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name,
            conf->n_members);
+    puts("Identities that were revoked after the backup are valid again; revoke them again at "
+         "once.");
 }
 
 static enum km_err restore_authentic(struct job *job)

@@ -9,6 +9,7 @@
 #include "server/service/call.h"
 #include "server/service/call_result.h"
 #include "server/service/call_sync.h"
+#include "server/service/caller.h"
 #include "server/service/service_private.h"
 
 #include <assert.h>
@@ -167,7 +168,8 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
         return km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED,
                            "writing the audit log");
 
-    return KM_FLOW_CONTINUE;
+    /* The write may have taken long, and not every change is a command that names its actor. */
+    return km_caller_check_standing(call);
 }
 
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)

@@ -11,6 +11,7 @@
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
 #include "server/service/call_sync.h"
+#include "server/service/caller.h"
 #include "server/service/hsm_keys.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
@@ -174,8 +175,11 @@ static enum km_err replicate(struct km_call *call, Kml__Command *command, Kml__R
 static enum km_flow submit(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
 {
     Kml__Result *result = NULL;
+    Kml__Credential actor = km_credential_of(call->identity);
+    Kml__Command attributed = *command;
 
-    enum km_err err = replicate(call, command, &result);
+    attributed.actor = &actor;
+    enum km_err err = replicate(call, &attributed, &result);
 
     if (!err && !km_call_own_result(call, result))
         err = KM_ERR_UNDECIDED;

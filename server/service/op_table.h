@@ -11,7 +11,7 @@
 #include "server/store/log.pb-c.h"
 
 enum km_op_kind {
-    KM_KIND_LOCAL,    /* reports this server's own state; needs no lease */
+    KM_KIND_LOCAL,    /* uses only this server's own state */
     KM_KIND_READ,     /* reads the store after catching up with the leader */
     KM_KIND_USE,      /* uses a key or a login; needs a lease before and after; rarely blocks */
     KM_KIND_BLOCKING, /* may write to the log, but is not deduplicated */
@@ -23,6 +23,10 @@ enum km_row_flag {
     KM_ROW_TICKET = 1 << 1,  /* takes the request's login into account */
     KM_ROW_AUDITED = 1 << 2, /* every outcome is audited, not only denials */
     KM_ROW_REVOKES = 1 << 3, /* replies only when no server can still use the old state */
+
+    /* Is served without a lease, and so possibly to an identity that has been revoked. Only for
+     * what is needed to diagnose and end an outage; SECURITY.md lists these operations. */
+    KM_ROW_NO_LEASE = 1 << 8,
 };
 
 /* The index of each operation in dispatch.def. */

@@ -4,7 +4,7 @@
  * route:
  *
  *   decode        bounded and strict
- *   authenticate  the certificate, and whether its role may ask for the operation at all
+ *   authenticate  the certificate is not revoked, and its role may ask for the operation at all
  *   validate      the operation's fields and the mechanism's parameters
  *   synchronize   this server has a lease and is as up to date as the request requires
  *   resolve       token, login and keys are looked up and verified; new objects are drafted
@@ -26,6 +26,7 @@
 #include "server/object/metadata.h"
 #include "server/service/alert_rules.h"
 #include "server/service/authorize.h"
+#include "server/service/caller.h"
 #include "server/service/health.h"
 #include "server/service/operations.h"
 #include "server/service/ops/login.h"
@@ -40,6 +41,7 @@
 #define SESSION (KM_ROW_TOKEN | KM_ROW_TICKET)
 #define AUDITED KM_ROW_AUDITED
 #define REVOKES KM_ROW_REVOKES
+#define NO_LEASE KM_ROW_NO_LEASE
 static const struct km_op_row rows[] = {
 #define KM_OP(op, name, action, kind, flags, functions) \
     {KMW__REQUEST__OP_##op, name, KM_ACTION_##action, KM_KIND_##kind, flags, &functions},
@@ -121,6 +123,8 @@ static enum km_flow authenticate(struct km_call *call)
                           "no member uses this server certificate; if it was just renewed, see "
                           "its server's log");
 
+    /* A revoked key must not raise alerts, which could block its successor. */
+    KM_STEP(km_caller_authenticate(call));
     call->has_valid_certificate = true;
 
     KM_STEP(check_role(call, call->row->name));
@@ -205,12 +209,10 @@ static enum km_flow synchronize(struct km_call *call)
     struct km_service *service = call->service;
     enum km_op_kind kind = call->row->kind;
 
+    KM_STEP(km_caller_check(call));
     if (kind == KM_KIND_LOCAL)
         return KM_FLOW_CONTINUE;
 
-    /* The settings must be correctable even if they prevent all leases. */
-    if (!km_replica_has_lease(service->replica) && call->action != KM_ACTION_CLUSTER_SET)
-        return km_call_no_lease(call);
     if (call->in->change)
         KM_STEP(km_call_require_quorum(call));
 
@@ -396,6 +398,7 @@ static enum km_flow recheck_locally(struct km_call *call)
     if (!has_lease)
         return km_call_no_lease(call);
 
+    KM_STEP(km_caller_check(call));
     KM_STEP(recheck_policy(call));
     return uses_secrets(call) ? km_recheck_keys(call) : KM_FLOW_CONTINUE;
 }
@@ -411,7 +414,7 @@ enum km_flow km_pipeline_recheck(struct km_call *call)
  * change cannot be withheld. */
 static bool needs_recheck(const struct km_call *call)
 {
-    if (!call->is_executed || call->is_committed || call->row->kind == KM_KIND_LOCAL)
+    if (!call->is_executed || call->is_committed || (call->row->flags & KM_ROW_NO_LEASE))
         return false;
     return call->out.verdict == KMW__REPLY__VERDICT__ANSWER &&
            (call->out.rv == CKR_OK || uses_secrets(call));

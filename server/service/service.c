@@ -20,6 +20,7 @@
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
 #include "server/service/service_private.h"
+#include "server/service/sightings.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>
@@ -193,13 +194,14 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
         km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
     service->uncommitted = km_fair_share_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
     service->progress = km_progress_new();
+    service->sightings = km_sightings_new();
     service->keygen_queue = km_keygen_queue_new();
     service->keyset_status = km_keyset_status_new();
     service->rate_counters = km_rate_counters_new();
     service->alert_queue = km_alert_queue_new();
-    if (!service->progress || !service->keygen_queue || !service->pin_locks ||
-        !service->metadata_cache || !service->master_keys || !service->uncommitted ||
-        !service->keyset_status || !service->rate_counters || !service->alert_queue ||
+    if (!service->sightings || !service->progress || !service->keygen_queue ||
+        !service->pin_locks || !service->metadata_cache || !service->master_keys ||
+        !service->uncommitted || !service->keyset_status || !service->rate_counters || !service->alert_queue ||
         !service->policy_cache)
         goto out;
 
@@ -252,6 +254,7 @@ void km_service_free(struct km_service *service)
     km_rate_counters_free(service->rate_counters);
     km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
+    km_sightings_free(service->sightings);
     km_progress_free(service->progress);
     km_policy_cache_free(service->policy_cache);
     km_pin_locks_free(service->pin_locks);

@@ -56,6 +56,10 @@ void km_service_free(struct km_service *service);
 void km_service_on_request(void *service, struct km_client_request *request,
                            const struct km_identity *identity, const uint8_t *data, size_t len);
 
+/* The functions for struct km_client_listener_conf; `service` is a struct km_service. */
+bool km_service_is_issued(void *service, X509 *cert);
+bool km_service_is_revoked(void *service, const struct km_identity *identity);
+
 /* Processes one request on the calling thread, without a network. The caller frees the encoded
  * reply `*ret`, which is NULL when out of memory. Blocks. */
 void km_service_call(struct km_service *service, const struct km_identity *identity,
@@ -87,6 +91,9 @@ struct km_master_keys *km_service_master_keys(const struct km_service *service);
 
 /* Returns the service's peer checker, borrowed. Never NULL on a server with an HSM. */
 struct km_peer_checker *km_service_peer_checker(const struct km_service *service);
+
+/* Writes the certificates that this server has seen for the first time to the log. Blocks. */
+void km_service_record_sightings(struct km_service *service);
 
 /* Returns the service's key set status, borrowed. */
 struct km_keyset_status *km_service_keyset_status(const struct km_service *service);

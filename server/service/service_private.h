@@ -40,6 +40,7 @@ struct km_service {
     struct km_metadata_cache *metadata_cache;
     struct km_executor *executor;
     struct km_progress *progress;
+    struct km_sightings *sightings;
     struct km_keygen_queue *keygen_queue;
     struct km_keyset_status *keyset_status;
     struct km_rate_counters *rate_counters; /* of rate limits and alert rules */

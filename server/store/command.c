@@ -244,6 +244,10 @@ static bool may_leave_secrets(const Kml__Command *command)
     case KML__COMMAND__BODY_CLIENT_REGISTER:
     case KML__COMMAND__BODY_FEATURE_LEVEL:
     case KML__COMMAND__BODY_HISTORY_BEGIN:
+    case KML__COMMAND__BODY_IDENTITY_ENROLL:
+    case KML__COMMAND__BODY_IDENTITY_INVITE:
+    case KML__COMMAND__BODY_IDENTITY_REVOKE:
+    case KML__COMMAND__BODY_IDENTITY_SEEN:
     case KML__COMMAND__BODY_MASTER_KEY_REPORT:
     case KML__COMMAND__BODY_PIN_ATTEMPT:
     case KML__COMMAND__BODY_POLICY_CHANGE:
@@ -270,7 +274,8 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
         return;
 
     state->command = command;
-    row_of(command)->run(state, command, &outcome);
+    if (km_identity_check_actor(state, &outcome))
+        row_of(command)->run(state, command, &outcome);
     state->command = NULL;
 
     *ret = result_new(&outcome);

@@ -12,6 +12,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
+#include "server/store/store_identity.h"
 #include "server/store/store_table.h"
 #include "server/store/store_tree.h"
 
@@ -234,6 +235,25 @@ int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
 
 /* True if `text` has 1 to `len_max` bytes. */
 bool km_text_fits(const char *text, size_t len_max);
+
+/* --- store_identity.c, command_identity.c --- */
+
+/* Returns the record of the identity `who` (borrowed), or NULL. */
+const Kml__Identity *km_identity_find(const struct km_state *state, const char *who);
+
+/* As km_store_standing. */
+enum km_standing km_identity_standing(const struct km_state *state,
+                                      const Kml__Credential *credential);
+
+/* Returns the position in `record` for another key: its end, or that of a key that can be forgotten
+ * without admitting anyone. Returns -1 if there is none. */
+int km_identity_free_position(const Kml__Identity *record);
+
+/* As km_store_is_sighting_new. */
+bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighting *sighting);
+
+/* Refuses the current command, and returns false, if its actor has been revoked. */
+bool km_identity_check_actor(const struct km_state *state, struct km_outcome *ret);
 
 /* --- store_cluster.c --- */
 

@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Fuzzes identity parsing. Each input is tried as a URI and as a DER certificate. An accepted
- * identity must format back to the same URI.
+ * Fuzzes identity parsing. Each input is tried as a URI, as a DER certificate, and as the text and
+ * the content of an invitation file. An accepted identity must format back to the same URI.
  */
 #include "tests/fuzz/fuzz.h"
 
+#include "common/crypto/invitation.h"
 #include "common/util/identity.h"
 
 #include <openssl/evp.h>
+#include <openssl/pem.h>
 #include <openssl/x509v3.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -44,6 +46,62 @@ static void add_certificate(void (*add)(const void *data, size_t len), const cha
     X509_free(cert);
 }
 
+static void add_invitation(void (*add)(const void *data, size_t len))
+{
+    Kmw__InvitationFile invitation = KMW__INVITATION_FILE__INIT;
+    Kmw__Server server = KMW__SERVER__INIT;
+    Kmw__Server *servers[] = {&server};
+    uint8_t packed[256];
+    char *text;
+
+    server.name = server.zone = invitation.cluster = (char *)"a";
+    server.address = (char *)"[::1]:7000";
+    invitation.servers = servers;
+    invitation.n_servers = 1;
+    invitation.ca = invitation.certificate = invitation.key =
+        (ProtobufCBinaryData){3, (void *)"PEM"};
+    add(packed, kmw__invitation_file__pack(&invitation, packed));
+
+    BIO *pem = BIO_new(BIO_s_mem());
+    assert(pem != NULL && km_invitation_encode(&invitation, pem) == KM_OK);
+
+    long len = BIO_get_mem_data(pem, &text);
+    add(text, (size_t)len);
+    BIO_free(pem);
+}
+
+/* Nothing in an accepted invitation may add a line to client.conf. */
+static void check_invitation(const void *text, size_t len)
+{
+    Kmw__InvitationFile *invitation = NULL;
+
+    if (km_invitation_decode(text, len, &invitation) != KM_OK)
+        return;
+
+    assert(!strchr(invitation->cluster, '\n'));
+    for (size_t i = 0; i < invitation->n_servers; i++) {
+        const Kmw__Server *server = invitation->servers[i];
+
+        assert(!strchr(server->name, '\n') && !strchr(server->zone, '\n') &&
+               !strchr(server->address, '\n'));
+    }
+
+    km_invitation_free(invitation);
+}
+
+static void check_invitation_content(const uint8_t *data, size_t len)
+{
+    BIO *pem = BIO_new(BIO_s_mem());
+    char *text;
+
+    if (pem != NULL && PEM_write_bio(pem, "KEYMOOT INVITATION", "", data, (long)len) > 0) {
+        long text_len = BIO_get_mem_data(pem, &text);
+        check_invitation(text, (size_t)text_len);
+    }
+
+    BIO_free(pem);
+}
+
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     static const char *const uris[] = {"spiffe://prod/server/a",
@@ -52,6 +110,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
     for (size_t i = 0; i < sizeof(uris) / sizeof(uris[0]); i++)
         add(uris[i], strlen(uris[i]));
+    add_invitation(add);
     add_certificate(add, "URI:spiffe://prod/server/a");
     add_certificate(add, "URI:spiffe://prod/server/a,URI:spiffe://prod/server/b");
     add_certificate(add, "DNS:a.example,email:a@example,IP:127.0.0.1,URI:spiffe://prod/client/a");
@@ -76,5 +135,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         check(&id, id.uri);
 
     X509_free(cert);
+
+    check_invitation(data, len);
+    check_invitation_content(data, len);
     return 0;
 }

@@ -110,6 +110,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 /* --- seeds --- */
 
 #define ALICE "'spiffe://fuzz/client/alice' "
+#define ANA "who: 'officer/ana' key: 32 "
+#define INVITED "'the fingerprint of an invitation' "
 #define KEY_ID "'the id of a key.' "
 #define TOKEN "id: 16 slot: 1 label: 'main' serial: 'serial' owner: " ALICE "so { verifier: 32 } "
 #define IN_TOKEN "token: 16 token_instance: 1 "
@@ -144,6 +146,12 @@ static const char *const commands[] = {
     "policy_change { policy { text: 'format: 1' } expect_version: 1 is_trial: 1 }",
     "alert_raise { reports { alert { " ALERT "} networks: 32 } reports { alert { " ALERT "} } }",
     "alert_clear { who: 'client/alice' id: 1 }",
+    "identity_seen { sightings { credential { " ANA "} serial: '01' not_after_s: 9 } }",
+    "actor { " ANA "} identity_invite { who: 'client/web' key: " INVITED "valid_s: 60 days: 1 }",
+    "actor { who: 'client/web' key: " INVITED "is_enrolled: 1 } "
+    "identity_enroll { key: 32 serial: '02' not_after_s: 9 }",
+    "actor { " ANA "} identity_revoke { who: 'client/web' key: 32 needed { " ANA "} }",
+    "actor { " ANA "} identity_revoke { who: 'client/web' reason: 'stolen' }",
     "token_init { " TOKEN "expect_instance: 1 }",
     "token_unlock { token: 16 identity: " ALICE "}",
     "token_delete { token: 16 expect_instance: 2 }",

@@ -33,6 +33,10 @@
     "rate_limits: [{id: limit, action: [sign], rate: 1/d}], "      \
     "alerts: [{id: a, when: new-network}, {id: b, when: export}, " \
     "{id: c, when: denials, rate: 1/d}, {id: d, when: rate, rate: 3/d, block: true}]}'"
+#define PUBLIC_KEY /* the generator of P-256 */                           \
+    "public_key: <3059301306072a8648ce3d020106082a8648ce3d03010703420004" \
+    "6b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c296"    \
+    "4fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5> "
 #define READABLE "CKA_SENSITIVE: 0 CKA_EXTRACTABLE: 1 "
 #define ALL_USES                                                                         \
     "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_VERIFY: 1 CKA_DERIVE: 1 CKA_WRAP: 1 " \
@@ -615,6 +619,16 @@ static void seed_administration(void)
     send_request(admin, LAST, "cluster_auto_promote { voters: 3 after_s: 600 }");
     send_request(admin, LAST, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
     send_request(officer, LAST, "key_list { template { CKA_TOKEN: 1 } }");
+
+    send_request(officer, CHANGE,
+                 "identity_invite { who: 'client/web' valid_s: 60 days: 1 " PUBLIC_KEY "}");
+    send_request(officer, CHANGE, "identity_revoke { who: 'client/web' key: 32 }");
+    send_request(officer, CHANGE, "identity_revoke { who: 'officer/eve' reason: 'stolen' }");
+    send_request(admin, LAST, "identity_list { after: 'client/a' }");
+
+    /* No sender has a certificate that the cluster issued. */
+    send_request(client, MAY_FAIL, "identity_enroll { " PUBLIC_KEY "}");
+    send_request(client, MAY_FAIL | LAST, "identity_renew { " PUBLIC_KEY "}");
 
     send_request(admin, LAST, "master_key_status { reads_files: 1 }");
     send_request(admin, MAY_FAIL | LAST,

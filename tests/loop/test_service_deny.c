@@ -224,6 +224,16 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->pin_reset->instance = 1;
         return request;
 
+    case KMW__REQUEST__OP_IDENTITY_REVOKE:
+        request->identity_revoke->who = (char *)"client/app";
+        return request;
+
+    case KMW__REQUEST__OP_IDENTITY_INVITE:
+        request->identity_invite->who = (char *)"client/app";
+        request->identity_invite->valid_s = 60;
+        request->identity_invite->days = 1;
+        return request;
+
     case KMW__REQUEST__OP_HSM_ADOPT:
         request->hsm_adopt->object = &hsm_object;
         return request;

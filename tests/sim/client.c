@@ -7,6 +7,7 @@
 #include "tests/sim/client.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "server/store/store_identity.h"
 #include "server/store/store_policy.h"
 
 #include <stdio.h>
@@ -19,6 +20,7 @@
 struct key keys[KEYS_MAX];
 static unsigned n_keys;
 struct policy policy;
+struct users users;
 
 /* Identities that guess the token's PIN. They always fail, so their counters only grow. */
 static struct {
@@ -29,9 +31,16 @@ static struct {
 } guessers[GUESSERS];
 
 static const char *const op_names[] = {
-    [OP_REGISTER] = "register",    [OP_TOKEN] = "init token", [OP_CREATE] = "create",
-    [OP_REPLACE] = "replace",      [OP_DESTROY] = "destroy",  [OP_GUESS] = "guess",
-    [OP_POLICY] = "policy change", [OP_USE] = "use",          [OP_READ] = "read",
+    [OP_REGISTER] = "register",
+    [OP_TOKEN] = "init token",
+    [OP_CREATE] = "create",
+    [OP_REPLACE] = "replace",
+    [OP_DESTROY] = "destroy",
+    [OP_GUESS] = "guess",
+    [OP_POLICY] = "policy change",
+    [OP_REVOKE] = "revocation",
+    [OP_USE] = "use",
+    [OP_READ] = "read",
 };
 
 static struct client clients[CLIENTS];
@@ -78,6 +87,19 @@ void identity_of(const struct client *op, char ret[64])
         snprintf(ret, 64, "spiffe://sim/client/g%u", op->key);
     else
         snprintf(ret, 64, "spiffe://sim/client/c%u", op->id);
+}
+
+static char *name_user(unsigned user, char ret[64])
+{
+    snprintf(ret, 64, "client/u%u", user);
+    return ret;
+}
+
+bool is_user_revoked(struct km_store *store, unsigned user)
+{
+    char who[64];
+
+    return km_store_is_revoked(store, name_user(user, who), NULL /* key */);
 }
 
 void hash_of(const struct client *op, uint8_t hash[32])
@@ -192,6 +214,17 @@ Kml__Command *command_of(const struct client *op)
         kml__policy__init(c->policy_change->policy);
         c->policy_change->policy->text = bytes_of("format: 1", 9);
         break;
+    case OP_REVOKE:
+        memset(fill, 0x44, sizeof(fill));
+        c->actor = malloc(sizeof(*c->actor));
+        kml__credential__init(c->actor);
+        c->actor->who = strdup("officer/sim");
+        c->actor->key = bytes_of(fill, 32);
+        c->body_case = KML__COMMAND__BODY_IDENTITY_REVOKE;
+        c->identity_revoke = malloc(sizeof(*c->identity_revoke));
+        kml__identity_revoke__init(c->identity_revoke);
+        c->identity_revoke->who = strdup(name_user(op->user, identity));
+        break;
     case OP_USE:
     case OP_READ:
         abort();
@@ -227,7 +260,8 @@ const char *name_of(const struct client *client)
 
 bool does_revoke(enum op_kind kind)
 {
-    return kind == OP_TOKEN || kind == OP_REPLACE || kind == OP_DESTROY || kind == OP_POLICY;
+    return kind == OP_TOKEN || kind == OP_REPLACE || kind == OP_DESTROY || kind == OP_POLICY ||
+           kind == OP_REVOKE;
 }
 
 static void check_change(struct client *client, const struct attempt *a)
@@ -273,6 +307,9 @@ static void check_change(struct client *client, const struct attempt *a)
         break;
     case OP_POLICY:
         policy = (struct policy){.version = client->policy_version + 1, .index = a->index};
+        break;
+    case OP_REVOKE:
+        users = (struct users){.n_revoked = client->user + 1, .index = a->index};
         break;
     default:
         break;
@@ -424,6 +461,11 @@ static enum op_kind choose_operation(struct client *client)
         return OP_POLICY;
     }
 
+    if (roll == 36 && !users.is_busy) {
+        users.is_busy = true;
+        return OP_REVOKE;
+    }
+
     if (roll < 38) {
         unsigned g = (unsigned)rnd_below(GUESSERS);
 
@@ -467,6 +509,10 @@ static void next_op(void *arg)
     client->version = client->kind != OP_GUESS ? keys[client->key].version : 0;
     client->key_state = client->kind != OP_GUESS ? keys[client->key].state : UNUSED;
     client->policy_version = policy.version;
+
+    /* Some uses are by the user who was revoked last, and the others by the next one. */
+    client->was_user_revoked = client->kind == OP_USE && users.n_revoked > 0 && chance(0.25);
+    client->user = users.n_revoked - client->was_user_revoked;
     client->attempt++;
     client->has_operation = true;
     send_op(client);
@@ -540,6 +586,11 @@ void clients_check(struct node *node)
              "index %llu",
              (unsigned long long)node->id, (unsigned long long)index,
              (unsigned long long)policy.version, (unsigned long long)policy.index);
+
+    if (users.n_revoked > 0 && index >= users.index &&
+        !is_user_revoked(store, (unsigned)(index % users.n_revoked)))
+        fail("server %llu, index %llu: an acknowledged revocation of an identity is missing",
+             (unsigned long long)node->id, (unsigned long long)index);
 
     if (guessers[guesser].acked > 0 && index >= guessers[guesser].acked_index) {
         char identity[64];

@@ -29,6 +29,14 @@ struct policy {
 };
 extern struct policy policy;
 
+/* The identities that use keys. One client at a time revokes the oldest that is left. */
+struct users {
+    bool is_busy;
+    unsigned n_revoked; /* acknowledged revocations */
+    uint64_t index;     /* at which the last one was acknowledged */
+};
+extern struct users users;
+
 enum op_kind {
     OP_REGISTER,
     OP_TOKEN,
@@ -37,6 +45,7 @@ enum op_kind {
     OP_DESTROY,
     OP_GUESS,
     OP_POLICY,
+    OP_REVOKE,
     OP_USE,
     OP_READ
 };
@@ -53,6 +62,8 @@ struct client {
     /* The latest version acknowledged when the operation began. It must not see an older one. */
     uint64_t version;
     uint64_t policy_version;
+    unsigned user;         /* who uses the key, or is to be revoked */
+    bool was_user_revoked; /* when the operation began */
     uint32_t guesses;
     enum key_state key_state;
     uint64_t last_server;
@@ -87,6 +98,9 @@ uint64_t key_id(unsigned key);
 /* Get the client identity and the request hash of an operation. */
 void identity_of(const struct client *op, char ret[64]);
 void hash_of(const struct client *op, uint8_t hash[32]);
+
+/* True if `store` has the revocation of a user. */
+bool is_user_revoked(struct km_store *store, unsigned user);
 
 /* Returns the operation's command, malloc'ed for km_replica_propose. */
 Kml__Command *command_of(const struct client *op);

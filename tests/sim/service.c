@@ -130,10 +130,16 @@ static bool may_use(const struct incarnation *incarnation)
     return sim.is_strict || km_replica_has_lease(incarnation->replica);
 }
 
-/* Checks a key use whose reply is leaving the server now. */
+/* Checks a key use whose reply is leaving the server now. The server refuses a user whose
+ * revocation is in its store. */
 static void check_use(const struct attempt *a)
 {
     const struct key *key = &keys[a->op.key];
+
+    if (!is_user_revoked(a->incarnation->store, a->op.user) &&
+        (sim.is_strict ? a->op.was_user_revoked : a->op.user < users.n_revoked))
+        fail("server %llu served user %u after its revocation had been acknowledged",
+             (unsigned long long)a->incarnation->node->id, a->op.user);
 
     sim.uses++;
 

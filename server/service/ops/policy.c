@@ -5,6 +5,7 @@
  */
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "server/service/caller.h"
 #include "server/service/operations.h"
 #include "server/store/store_policy.h"
 
@@ -153,6 +154,12 @@ static enum km_err check_document(const struct km_call *call, const struct km_do
 
     enum km_err err =
         km_document_check(document, km_replica_time_ms(call->service->replica), error);
+
+    if (!err && !km_call_is_changeable(call, document))
+        err =
+            km_fail(error, KM_ERR_CONF,
+                    "only revoked officers could change it again; compare its rules and approvers "
+                    "with `keymoot identity list`");
 
     return err ? err : check_caller(call, document, error);
 }

@@ -1,0 +1,398 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot enroll: exchanges an invitation for a certificate, and writes a client's files.
+ *
+ * An invitation enrolls only one key. So the new key is written under a pending name before the
+ * request is sent, and a repeated command continues with it. No other file changes until the
+ * cluster has answered, and client.conf is written last. Main thread.
+ */
+#include "config.h"
+
+#include "cli/identity.h"
+#include "cli/pki.h"
+
+#include "common/crypto/invitation.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "common/util/secret.h"
+
+#include <errno.h>
+#include <openssl/pem.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#define DIR_MAX (PATH_MAX - 64)
+#define FILE_MAX (4 * 1024 * 1024)
+
+enum file { KEY, CERTIFICATE, CA, CONFIG, N_FILES };
+
+static const char *const file_names[N_FILES] = {"client.key", "client.crt", "ca.crt",
+                                                "client.conf"};
+
+struct enrollment {
+    /* The options: */
+    const char *source;
+    const char *dir;
+    const char *zone;
+    unsigned timeout_s;
+    bool is_forced;
+
+    Kmw__InvitationFile *invitation;
+    struct km_identity identity; /* of the invitation */
+    char paths[N_FILES][PATH_MAX];
+    char pending[PATH_MAX]; /* the new key, until all files are written */
+    EVP_PKEY *key;
+    bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
+    X509 *cert;
+};
+
+/* --- the invitation --- */
+
+static enum cli_exit read_invitation(struct enrollment *job)
+{
+    bool is_stdin = strcmp(job->source, "-") == 0;
+    const char *name = is_stdin ? "standard input" : job->source;
+    FILE *file = is_stdin ? stdin : fopen(job->source, "re");
+
+    if (!file)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", name, strerror(errno));
+
+    char *text = malloc(KM_INVITATION_TEXT_MAX);
+    cli_check_allocation(text != NULL);
+
+    setbuf(file, NULL);
+    size_t len = fread(text, 1, KM_INVITATION_TEXT_MAX, file);
+    enum km_err err = km_invitation_decode(text, len, &job->invitation);
+
+    km_wipe(text, len);
+    free(text);
+    if (!is_stdin)
+        fclose(file);
+
+    if (!err) {
+        const ProtobufCBinaryData *pem = &job->invitation->certificate;
+        BIO *bio = BIO_new_mem_buf(pem->data, (int)pem->len);
+        X509 *cert = bio ? PEM_read_bio_X509(bio, NULL, NULL, (char *)"") : NULL;
+
+        err = cert ? km_identity_of(cert, &job->identity) : KM_ERR_PROTO;
+        X509_free(cert);
+        BIO_free(bio);
+    }
+
+    if (err)
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "%s is not a complete invitation from `keymoot identity invite`", name);
+    if (job->identity.not_after < (long long)time(NULL))
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the invitation has expired; ask an officer for a new one");
+    return CLI_OK;
+}
+
+/* Returns the text of a client.conf with these names for its files. Free it with BIO_free. */
+static BIO *format_conf(const struct enrollment *job, const char *const names[N_FILES])
+{
+    const Kmw__InvitationFile *invitation = job->invitation;
+    BIO *text = BIO_new(BIO_s_mem());
+
+    cli_check_allocation(text != NULL);
+    bool is_written = BIO_printf(text,
+                                 "# Written by `keymoot enroll` for %s.\n"
+                                 "cluster = %s\ncertificate = %s\nkey = %s\nca = %s\n",
+                                 job->identity.who, invitation->cluster, names[CERTIFICATE],
+                                 names[KEY], names[CA]) > 0;
+
+    if (job->zone)
+        is_written &= BIO_printf(text, "zone = %s\n", job->zone) > 0;
+
+    is_written &= BIO_puts(text, "\n[servers]\n") > 0;
+    for (size_t i = 0; i < invitation->n_servers; i++) {
+        const Kmw__Server *server = invitation->servers[i];
+
+        is_written &=
+            BIO_printf(text, "%s = %s %s\n", server->name, server->zone, server->address) > 0;
+    }
+
+    cli_check_allocation(is_written);
+    return text;
+}
+
+/* --- the key --- */
+
+static enum cli_exit prepare_directory(struct enrollment *job)
+{
+    struct km_error error = {0};
+    char tag[KM_HEX_SIZE(8)];
+
+    if (strlen(job->dir) > DIR_MAX)
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --dir is too long");
+
+    km_hex_encode(job->identity.tls_key, KM_TLS_KEY_LEN, tag, sizeof(tag));
+    snprintf(job->pending, PATH_MAX, "%.*s/pending-%s.key", DIR_MAX, job->dir, tag);
+    for (enum file file = 0; file < N_FILES; file++)
+        snprintf(job->paths[file], PATH_MAX, "%.*s/%s", DIR_MAX, job->dir, file_names[file]);
+
+    /* Processes that have dropped their privileges must be able to read a renewed certificate. */
+    if (mkdir(job->dir, 0755) != 0 && errno != EEXIST)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", job->dir,
+                              strerror(errno));
+    if (km_file_sync_parent(job->dir, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    return CLI_OK;
+}
+
+static bool has_content(const char *path, ProtobufCBinaryData expected)
+{
+    uint8_t *data = NULL;
+    size_t len = 0;
+    bool is_equal = km_file_read(path, FILE_MAX, &data, &len, NULL) == KM_OK &&
+                    len == expected.len && memcmp(data, expected.data, len) == 0;
+
+    free(data);
+    return is_equal;
+}
+
+static enum cli_exit refuse_to_replace(const char *path)
+{
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s exists already and was left as it is; choose another --dir, or add "
+                          "--force to replace this machine's identity",
+                          path);
+}
+
+/* Without --force, existing files must be from an earlier run with this invitation. That run wrote
+ * the key first, and only the cluster knows whether the invitation enrolled it. */
+static enum cli_exit choose_key(struct enrollment *job)
+{
+    struct km_error error = {0};
+
+    job->is_retry = !job->is_forced && km_file_exists(job->paths[KEY]);
+    if (job->is_retry)
+        return pki_read_key(job->paths[KEY], &job->key, NULL) == KM_OK
+                   ? CLI_OK
+                   : refuse_to_replace(job->paths[KEY]);
+
+    for (enum file file = CERTIFICATE; !job->is_forced && file < N_FILES; file++)
+        if (km_file_exists(job->paths[file]) &&
+            !(file == CA && has_content(job->paths[CA], job->invitation->ca)))
+            return refuse_to_replace(job->paths[file]);
+
+    enum km_err err;
+    if (km_file_exists(job->pending)) {
+        err = pki_read_key(job->pending, &job->key, &error);
+    } else {
+        err = km_issuer_generate_key(&job->key, &error);
+        if (!err)
+            err = km_pem_write_key(job->pending, job->key, KM_FILE_CREATE, &error);
+    }
+
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+/* --- the request --- */
+
+/* A file that only this process can open, so that the invitation's key does not reach a disk. */
+struct memory_file {
+    int fd;
+    char path[32];
+};
+
+static bool open_memory_file(ProtobufCBinaryData content, struct memory_file *ret)
+{
+    ret->fd = memfd_create("invitation", MFD_CLOEXEC);
+    snprintf(ret->path, sizeof(ret->path), "/proc/self/fd/%d", ret->fd);
+
+    return ret->fd >= 0 && fchmod(ret->fd, 0600) == 0 &&
+           km_file_write_all(ret->fd, content.data, content.len);
+}
+
+/* The client trusts only the invitation's CA, and accepts only the servers that it names. */
+static enum cli_exit open_client(const struct enrollment *job, struct memory_file files[N_FILES],
+                                 struct km_client **ret)
+{
+    const char *const names[N_FILES] = {files[KEY].path, files[CERTIFICATE].path, files[CA].path};
+    bool is_open = open_memory_file(job->invitation->key, &files[KEY]) &&
+                   open_memory_file(job->invitation->certificate, &files[CERTIFICATE]) &&
+                   open_memory_file(job->invitation->ca, &files[CA]);
+
+    if (is_open) {
+        BIO *conf = format_conf(job, names);
+
+        is_open = open_memory_file(identity_bio_bytes(conf), &files[CONFIG]);
+        BIO_free(conf);
+    }
+
+    if (!is_open)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create a file in memory: %s", strerror(errno));
+    return cluster_open(files[CONFIG].path, job->timeout_s, ret);
+}
+
+static enum cli_exit request_certificate(struct enrollment *job)
+{
+    struct memory_file files[N_FILES] = {{.fd = -1}, {.fd = -1}, {.fd = -1}, {.fd = -1}};
+    Kmw__IdentityEnroll body = KMW__IDENTITY_ENROLL__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct km_error error = {0};
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
+    body.public_key = identity_public_key(job->key);
+    body.is_retry = job->is_retry;
+    request.op_case = KMW__REQUEST__OP_IDENTITY_ENROLL;
+    request.identity_enroll = &body;
+
+    enum cli_exit code = open_client(job, files, &client);
+    if (code != CLI_OK)
+        goto out;
+
+    code = cluster_try_call(client, &request, &reply, &error);
+    if (code == CLI_OK)
+        code = identity_take_certificate(reply, job->identity.who, job->key, &job->cert);
+    else if (code == CLI_REFUSED && job->is_retry)
+        code = refuse_to_replace(job->paths[KEY]);
+    else
+        km_log(KM_LOG_ERROR, "%s", error.reason);
+
+    /* After any other failure, the cluster may have enrolled the key. */
+    if (code == CLI_REFUSED)
+        unlink(job->pending);
+
+out:
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    OPENSSL_free(body.public_key.data);
+    for (enum file file = 0; file < N_FILES; file++)
+        if (files[file].fd >= 0)
+            close(files[file].fd);
+    return code;
+}
+
+/* --- the files --- */
+
+/* An existing file keeps its owner and mode, so that the application can still read it. */
+static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData content,
+                           struct km_error *error)
+{
+    struct km_file_edit edit;
+    uint8_t *old = NULL;
+    size_t old_len = 0;
+
+    if (!km_file_exists(path))
+        return km_file_write(path, mode, content.data, content.len, KM_FILE_CREATE, error);
+
+    enum km_err err = km_file_edit_begin(&edit, path, FILE_MAX, &old, &old_len, error);
+    if (!err)
+        err = km_file_edit_commit(&edit, content.data, content.len, error);
+
+    km_wipe(old, old_len);
+    free(old);
+    km_file_edit_end(&edit);
+    return err;
+}
+
+static bool is_same_file(const char *a, const char *b)
+{
+    return km_file_stamp(a) != 0 && km_file_stamp(a) == km_file_stamp(b);
+}
+
+/* True if an existing client.conf uses the files already. It may have other settings. */
+static bool conf_fits(const struct enrollment *job)
+{
+    struct km_client_conf conf;
+
+    if (km_client_conf_read(job->paths[CONFIG], &conf, NULL) != KM_OK)
+        return false;
+
+    bool fits = strcmp(conf.cluster, job->invitation->cluster) == 0 &&
+                is_same_file(conf.key, job->paths[KEY]) &&
+                is_same_file(conf.certificate, job->paths[CERTIFICATE]) &&
+                is_same_file(conf.ca, job->paths[CA]);
+
+    km_client_conf_fini(&conf);
+    return fits;
+}
+
+static enum cli_exit write_files(const struct enrollment *job)
+{
+    struct km_error error = {0};
+    char expiry[PKI_TIME_SIZE];
+    BIO *key = identity_key_pem(job->key);
+    BIO *cert = identity_certificate_pem(job->cert);
+    BIO *conf = format_conf(job, file_names);
+
+    enum km_err err = install(job->paths[KEY], 0600, identity_bio_bytes(key), &error);
+    if (!err)
+        err = install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), &error);
+    if (!err && !has_content(job->paths[CA], job->invitation->ca))
+        err = install(job->paths[CA], 0644, job->invitation->ca, &error);
+
+    bool keeps_conf = !err && conf_fits(job);
+    if (!err && !keeps_conf)
+        err = install(job->paths[CONFIG], 0644, identity_bio_bytes(conf), &error);
+
+    BIO_free(conf);
+    BIO_free(cert);
+    BIO_free(key);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
+
+    unlink(job->pending);
+    printf("Enrolled %s, valid until %s.\n"
+           "  configuration: %s%s\n"
+           "  private key:   %s (the application's user must be able to read it)\n"
+           "Run `keymoot renew --config %s` from a timer, or the certificate will expire.\n",
+           job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
+           job->paths[CONFIG], keeps_conf ? " (unchanged)" : "", job->paths[KEY],
+           job->paths[CONFIG]);
+    return CLI_OK;
+}
+
+enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
+{
+    struct enrollment job = {.source = "-", .dir = "/etc/keymoot"};
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &job.source, "FILE",
+         .help = "the invitation, from `keymoot identity invite` (default: standard input)"},
+        {"dir", KM_OPT_TEXT, &job.dir, "DIR",
+         .help = "where to write the files (default: /etc/keymoot)"},
+        {"zone", KM_OPT_TEXT, &job.zone, "ZONE",
+         .help = "this machine's zone, whose servers are preferred"},
+        {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace existing files"},
+        {"timeout", KM_OPT_NUMBER, &job.timeout_s, "SECONDS",
+         .help = "time to wait for a reply (default: 15)", .min = 1, .max = 86400},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Run it on the application's machine. It creates a private key, has the cluster certify "
+        "it, and writes client.key, client.crt, ca.crt and client.conf. Repeat the command if it "
+        "is interrupted.",
+        "web-1.invitation --zone a",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+    if (job.zone && !km_is_name(job.zone))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid zone '%s': expected " KM_NAME_SYNTAX, job.zone);
+
+    code = read_invitation(&job);
+    if (code == CLI_OK)
+        code = prepare_directory(&job);
+    if (code == CLI_OK)
+        code = choose_key(&job);
+    if (code == CLI_OK)
+        code = request_certificate(&job);
+    if (code == CLI_OK)
+        code = write_files(&job);
+
+    X509_free(job.cert);
+    EVP_PKEY_free(job.key);
+    km_invitation_free(job.invitation);
+    return code;
+}

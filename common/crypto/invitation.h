@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The text of an invitation file: one PEM block that holds a kmw.InvitationFile. Any thread.
+ */
+#ifndef KM_COMMON_CRYPTO_INVITATION_H
+#define KM_COMMON_CRYPTO_INVITATION_H
+
+#include "common/util/error.h"
+#include "common/wire/wire.pb-c.h"
+
+#include <openssl/bio.h>
+
+#define KM_INVITATION_TEXT_MAX (1024 * 1024) /* bytes */
+
+/* Appends the text of `invitation`, which contains a private key, to `out`. Errors: KM_ERR_NOMEM.
+ */
+enum km_err km_invitation_encode(const Kmw__InvitationFile *invitation, BIO *out) KM_CHECKED;
+
+/* Decodes the first PEM block in `text`. The result has a valid cluster name and 1 to 32 servers
+ * with valid names, zones and addresses. Free it with km_invitation_free. Errors: KM_ERR_PROTO. */
+enum km_err km_invitation_decode(const void *text, size_t len,
+                                 Kmw__InvitationFile **ret) KM_CHECKED;
+
+/* Wipes and frees a decoded invitation. NULL is allowed. */
+void km_invitation_free(Kmw__InvitationFile *invitation);
+
+#endif

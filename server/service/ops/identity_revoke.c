@@ -1,0 +1,131 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Revokes an identity or one of its keys. A revocation is permanent, so one that would leave nobody
+ * who can change the policy is refused. Runs on a thread that may block.
+ */
+#include "common/util/hex.h"
+#include "common/util/sanitize.h"
+#include "server/policy/document.h"
+#include "server/service/caller.h"
+#include "server/service/operations.h"
+#include "server/store/store_identity.h"
+
+#include <string.h>
+
+#define NEEDED_MAX 256
+
+static enum km_flow parse_revoke(struct km_call *call)
+{
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+    struct km_identity target;
+
+    if (km_identity_parse_who(call->service->conf.cluster, in->who, &target) != KM_OK)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
+    if (target.role == KM_ROLE_SERVER)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a server is revoked by removing it; see `keymoot cluster remove`");
+    if (in->key.len != 0 && in->key.len != KM_TLS_KEY_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 32 bytes");
+    if (strlen(in->reason) > KM_REVOCATION_REASON_MAX || !km_is_printable(in->reason))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the reason must be one line of at most 200 bytes of UTF-8");
+
+    km_call_audit_text(call, "target", in->who);
+    km_call_audit_text(call, "reason", in->reason);
+    if (in->key.len == 0)
+        return KM_FLOW_CONTINUE;
+
+    char *key = km_call_alloc(call, KM_HEX_SIZE(KM_TLS_KEY_LEN), 1);
+    if (!key)
+        return km_call_err(call, KM_ERR_NOMEM, "revoking the identity");
+
+    km_hex_encode(in->key.data, in->key.len, key, KM_HEX_SIZE(KM_TLS_KEY_LEN));
+    km_call_audit_text(call, "fingerprint", key);
+    return KM_FLOW_CONTINUE;
+}
+
+/* True if the request would revoke the certificates of `who` for `key`. A NULL `key` stands for
+ * the name. */
+static bool covers(const Kmw__IdentityRevoke *in, const char *who, const uint8_t *key)
+{
+    return strcmp(in->who, who) == 0 &&
+           (in->key.len == 0 || (key && memcmp(in->key.data, key, KM_TLS_KEY_LEN) == 0));
+}
+
+/* The officers on whom a later policy change would rely. */
+struct remaining {
+    struct km_call *call;
+    Kml__Credential credentials[NEEDED_MAX];
+    Kml__Credential *pointers[NEEDED_MAX];
+    size_t n;
+};
+
+/* Also collects those who are not revoked, so that two concurrent revocations cannot together do
+ * what neither may. `who` and `key` belong to the call's policy. */
+static bool is_revoked_afterwards(void *arg, const char *who, const uint8_t *key)
+{
+    struct remaining *remaining = arg;
+    const struct km_call *call = remaining->call;
+
+    if (covers(call->in->identity_revoke, who, key) ||
+        km_store_is_revoked(call->service->store, who, key))
+        return true;
+
+    if (remaining->n < NEEDED_MAX) {
+        Kml__Credential *credential = &remaining->credentials[remaining->n];
+
+        kml__credential__init(credential);
+        credential->who = (char *)(uintptr_t)who;
+        credential->key =
+            (ProtobufCBinaryData){key ? KM_TLS_KEY_LEN : 0, (uint8_t *)(uintptr_t)key};
+        remaining->pointers[remaining->n++] = credential;
+    }
+
+    return false;
+}
+
+static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *body)
+{
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+
+    if (covers(call->in->identity_revoke, call->identity->who, call->identity->tls_key))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "this would revoke your own certificate; use another officer's, or get a "
+                          "new one and revoke only the old key (--key)");
+
+    if (strncmp(body->who, "officer/", strlen("officer/")) != 0 ||
+        !km_call_is_changeable(call, call->document))
+        return KM_FLOW_CONTINUE;
+
+    struct remaining *remaining = km_call_alloc(call, 1, sizeof(*remaining));
+    if (!remaining)
+        return km_call_err(call, KM_ERR_NOMEM, "revoking the identity");
+
+    remaining->call = call;
+    if (!km_document_is_changeable(call->document, now_ms, is_revoked_afterwards, remaining))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "too few officers would remain to change the policy; first apply one "
+                          "that allows another officer to, or pins another approver");
+
+    body->needed = remaining->pointers;
+    body->n_needed = remaining->n;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_revoke(struct km_call *call)
+{
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+    Kml__IdentityRevoke body = KML__IDENTITY_REVOKE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.who = in->who;
+    body.key = in->key;
+    body.reason = in->reason;
+    KM_STEP(check_lockout(call, &body));
+
+    command.body_case = KML__COMMAND__BODY_IDENTITY_REVOKE;
+    command.identity_revoke = &body;
+    return km_change_commit(call, &command);
+}
+
+const struct km_op km_op_identity_revoke = {.parse = parse_revoke, .execute = execute_revoke};

@@ -1,0 +1,50 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The table of identities: which are revoked, which keys are enrolled, and which certificates have
+ * been seen. docs/identities.md describes the rules. These functions read; they take microseconds
+ * and allocate nothing. Any thread.
+ */
+#ifndef KM_STORE_STORE_IDENTITY_H
+#define KM_STORE_STORE_IDENTITY_H
+
+#include "common/util/identity.h"
+#include "server/store/store.h"
+
+/* Limits on the table's size. Each kind of entry has room that the ones before it cannot take, so
+ * that an administrator who has filled the table can still be revoked. */
+#define KM_IDENTITIES_MAX 20000                /* for clients that are invited or seen */
+#define KM_IDENTITIES_REVOKED_MAX 30000        /* for names that are unknown when revoked */
+#define KM_IDENTITIES_ADMINISTRATORS_MAX 31000 /* for administrators that are seen */
+#define KM_IDENTITY_KEYS_MAX 16
+
+#define KM_REVOCATION_REASON_MAX 200 /* bytes */
+#define KM_INVITATION_MAX_S (7 * 24 * 3600)
+#define KM_ENROLLED_DAYS_MAX 365
+
+/* What the holder of a valid certificate may do. */
+enum km_standing {
+    KM_STANDING_ACTIVE,  /* what its role and the policy allow */
+    KM_STANDING_INVITED, /* enroll */
+    KM_STANDING_REVOKED, /* nothing */
+    KM_STANDING_UNKNOWN, /* nothing: the cluster issued it, but its key is not enrolled or invited
+                          */
+};
+
+/* Returns the credential of a caller. It borrows from `identity`. */
+Kml__Credential km_credential_of(const struct km_identity *identity);
+
+/* Returns the standing of a certificate as of the last applied command. */
+enum km_standing km_store_standing(struct km_store *store, const Kml__Credential *credential);
+
+/* True if the certificates of `who` (ROLE/NAME) for the key with the fingerprint `key` are revoked,
+ * by name or by key. With a NULL `key`, true if the name is revoked. */
+bool km_store_is_revoked(struct km_store *store, const char *who,
+                         const uint8_t key[KM_TLS_KEY_LEN]);
+
+/* True if an IdentitySeen command with `sighting` would change the table. */
+bool km_store_is_sighting_new(struct km_store *store, const Kml__Sighting *sighting);
+
+/* Returns the entry for `key` in `record` (borrowed), or NULL. `record` may be NULL. */
+Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryData key);
+
+#endif

@@ -1,0 +1,330 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Invitations, `keymoot enroll` and `keymoot renew`."""
+
+import base64
+import os
+import ssl
+import subprocess
+import uuid
+from types import SimpleNamespace
+
+from fixture import BUILD, ClusterTest, backup, master_key, slow, wait_until, wire
+from fixture.application import Application
+from fixture.channel import Channel
+from fixture.clock import DAY, Clock
+from fixture.enrollment import as_officer, connect_enrolled, connect_with, enroll, enroll_command
+from fixture.enrollment import entries, fingerprint, invite, read_invitation, revoke, succeeded
+from fixture.enrollment import try_enroll
+from fixture.environment import TIMEOUT_S
+from fixture.interrupt import interruptions
+
+FILES = ["ca.crt", "client.conf", "client.crt", "client.key"]
+OPERATIONS = [field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields]
+
+
+def contents(directory):
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+def openssl(*arguments, stdin=None):
+    options = {"input": stdin, "capture_output": True, "check": True, "timeout": TIMEOUT_S}
+    return subprocess.run(["openssl", *arguments], **options).stdout
+
+
+def public_key(key_pem):
+    return openssl("pkey", "-pubout", "-outform", "DER", stdin=key_pem)
+
+
+class EnrollmentTest(ClusterTest):
+    def start(self, size=1, **options):
+        self.cluster = self.start_cluster(size, **options)
+
+    def new_directory(self):
+        return self.cluster.directory / uuid.uuid4().hex
+
+    def application(self, directory):
+        names = {"certificate": "client.crt", "key": "client.key", "ca": "ca.crt"}
+        application = Application(self.cluster, **{k: directory / v for k, v in names.items()})
+        self.addCleanup(application.close)
+        return application
+
+    def use(self, directory):
+        return self.cluster.keymoot("token", "list", config=directory / "client.conf")
+
+    def renew(self, directory, *options):
+        return self.cluster.keymoot("renew", *options, config=directory / "client.conf")
+
+    def assert_fails(self, process, text):
+        self.assertNotEqual(process.returncode, 0, process.stdout)
+        self.assertIn(text, process.stderr)
+
+
+class Enrollment(EnrollmentTest):
+    def test_an_application_is_enrolled_renewed_revoked_and_enrolled_again(self):
+        self.start(3)
+        self.cluster.new_token()
+        directory = self.new_directory()
+        invitation = invite(self.cluster, "client/app")
+        self.assertEqual(invitation.stat().st_mode & 0o777, 0o600)
+
+        succeeded(try_enroll("-", directory, "--zone", "b", stdin=invitation.read_text()))
+        self.assertEqual(sorted(contents(directory)), FILES)
+        self.assertEqual((directory / "client.key").stat().st_mode & 0o777, 0o600)
+        self.assert_fails(try_enroll(invitation, self.new_directory()), "has been used")
+
+        application = self.application(directory)
+        application.run("login", "generate")
+        (entry,) = [e for e in entries(self.cluster, "client/app") if e["issuer"] == "cluster"]
+        self.assertEqual((entry["state"], entry["invited_by"]), ("active", "officer/officer"))
+        self.assertEqual(entry["key"], fingerprint(directory / "client.crt"))
+
+        first = contents(directory)
+        early = succeeded(self.renew(directory))
+        self.assertEqual((early.stdout, early.stderr, contents(directory)), ("", "", first))
+        succeeded(self.renew(directory, "--force"))
+        changed = [name for name, data in contents(directory).items() if data != first[name]]
+        self.assertEqual(changed, ["client.crt"])
+
+        stolen = [connect_enrolled(self.cluster, directory, server=s) for s in self.cluster.servers]
+        succeeded(revoke(self.cluster, "client/app"))
+        self.assertFalse(application.succeeds("generate"))
+        self.assert_fails(self.renew(directory, "--force"), "revoked")
+
+        invitation = invite(self.cluster, "client/app")
+        self.assert_fails(try_enroll(invitation, directory), "--force")
+        succeeded(try_enroll(invitation, directory, "--force"))
+        self.assertEqual(contents(directory)["client.conf"], first["client.conf"])
+
+        application.run("reinitialize", "login", "generate")
+        for thief in [*stolen, self.cluster.connect("client/app")]:
+            self.assert_refused(thief.call(token_list={}), "FUNCTION_REJECTED", "revoked")
+
+    @slow
+    def test_renewal_begins_at_half_life(self):
+        self.start()
+        directory = enroll(self.cluster, "client/app", "--days", "4")
+
+        def renew_on(day):
+            command = SimpleNamespace(directory=self.cluster.directory, environment=dict(os.environ))
+            for process in (command, *self.cluster.servers):
+                Clock(process).set_offset(day * DAY)
+            self.cluster.restart()
+
+            arguments = [BUILD / "keymoot", "renew", "--config", directory / "client.conf"]
+            options = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
+            return subprocess.run(arguments, env=command.environment, **options)
+
+        self.assertEqual(succeeded(renew_on(1)).stdout, "")
+        self.assertIn("Renewed client/app", succeeded(renew_on(3)).stdout)
+        self.assert_fails(renew_on(8), "has expired; ask an officer")
+
+    @slow
+    def test_a_running_application_uses_the_renewed_certificate(self):
+        self.start()
+        self.cluster.new_token()
+        directory = enroll(self.cluster, "client/app")
+        application = self.application(directory)
+        application.run("login", "generate")
+
+        succeeded(self.renew(directory, "--force"))
+        wait_until(
+            lambda: application.run("generate") or "reloaded the certificates" in application.log(),
+            "the application reads the new certificate",
+        )
+        application.run("generate")
+
+    @slow
+    def test_an_interrupted_enrollment_can_be_repeated(self):
+        self.start()
+
+        for number, run in enumerate(interruptions()):
+            invitation = invite(self.cluster, f"client/app-{number}")
+            directory = self.new_directory()
+            run(enroll_command(invitation, directory))
+
+            with self.subTest(str(run)):
+                succeeded(try_enroll(invitation, directory))
+                succeeded(self.use(directory))
+                self.assertFalse(list(directory.glob("pending-*.key")))
+
+    @slow
+    def test_nothing_is_replaced_without_force(self):
+        self.start()
+        directory = enroll(self.cluster, "client/one")
+        before = contents(directory)
+        invitation = invite(self.cluster, "client/two")
+
+        self.assert_fails(try_enroll(invitation, directory), "exists already")
+        self.assert_fails(as_officer(self.cluster, "invite", "client/x", "--out", invitation), "exists")
+        self.assertEqual(contents(directory), before)
+        succeeded(try_enroll(invitation, self.new_directory()))
+
+        self.assert_fails(try_enroll(invitation, directory, "--force"), "has been used")
+        self.assertEqual(contents(directory), before)
+
+    @slow
+    def test_an_enrolled_key_is_replaced_only_on_request(self):
+        self.start()
+        old = enroll(self.cluster, "client/app")
+        self.assertRaisesRegex(AssertionError, "--replace", invite, self.cluster, "client/app")
+
+        invitation = invite(self.cluster, "client/app", "--replace")
+        succeeded(self.use(old))
+        new = self.new_directory()
+        succeeded(try_enroll(invitation, new))
+
+        succeeded(self.use(new))
+        self.assert_fails(self.use(old), "revoked")
+
+    @slow
+    def test_an_invitation_expires_and_can_be_withdrawn(self):
+        self.start()
+        expired = invite(self.cluster, "client/expired", "--valid", "1s")
+        superseded = invite(self.cluster, "client/superseded")
+        latest = invite(self.cluster, "client/superseded")
+        revoked = invite(self.cluster, "client/revoked")
+        orphaned = invite(self.cluster, "client/orphaned", officer="officer/thief")
+        succeeded(revoke(self.cluster, "client/revoked"))
+        succeeded(revoke(self.cluster, "officer/thief"))
+        wait_until(
+            lambda: entries(self.cluster, "client/expired")[0]["state"] == "expired", "it expires"
+        )
+
+        for invitation in (expired, superseded, revoked, orphaned):
+            directory = self.new_directory()
+            self.assert_fails(try_enroll(invitation, directory), "expired")
+            self.assertEqual(contents(directory), {})
+        succeeded(try_enroll(latest, self.new_directory()))
+
+    @slow
+    def test_certificates_outlive_a_master_key_rotation_and_a_restore_with_an_hsm(self):
+        self.start(hsm=True)
+        self.cluster.new_token()
+        directory = enroll(self.cluster, "client/app")
+
+        master_key.rotate(self.cluster)
+        self.cluster.run("master-key", "retire", "--yes")
+        self.cluster.restart()
+        succeeded(self.renew(directory, "--force"))
+
+        saved = backup.take_backup(self.cluster)
+        later = enroll(self.cluster, "client/later")
+        backup.restore(self.cluster, saved)
+
+        succeeded(self.renew(directory, "--force"))
+        self.application(directory).run("login", "generate")
+        self.assert_fails(self.use(later), "not enrolled")
+
+    @slow
+    def test_enrollment_and_revocation_go_on_after_the_leader_is_killed(self):
+        self.start(3)
+        invitation = invite(self.cluster, "client/app")
+        directory = self.new_directory()
+
+        self.cluster.leader().kill()
+        succeeded(try_enroll(invitation, directory))
+        succeeded(self.use(directory))
+        succeeded(revoke(self.cluster, "client/app"))
+        self.assert_fails(self.use(directory), "revoked")
+
+    @slow
+    def test_the_list_has_certificates_of_the_ca_and_spans_pages(self):
+        self.start()
+        self.cluster.connect("auditor/eve").list_tokens()
+        (seen,) = wait_until(lambda: entries(self.cluster, "auditor/eve"), "it is listed")
+        self.assertEqual((seen["state"], seen["issuer"]), ("active", "ca"))
+        self.assertEqual(seen["key"], fingerprint(self.cluster.directory / "pki/eve.crt"))
+
+        names = [f"client/n{number}" for number in range(300)]
+        officer = self.cluster.officer()
+        for name in names:
+            self.assert_ok(officer.call(identity_revoke={"who": name}))
+
+        listed = [e["identity"] for e in entries(self.cluster) if e["state"] == "revoked"]
+        self.assertEqual(listed, sorted(names))
+
+
+class HostileHolders(EnrollmentTest):
+    @slow
+    def test_an_invitation_can_do_nothing_but_enroll_a_new_key(self):
+        self.start()
+        old_key = contents(enroll(self.cluster, "client/app"))["client.key"]
+        succeeded(revoke(self.cluster, "client/app"))
+        invitation = read_invitation(invite(self.cluster, "client/app"))
+        holder = connect_with(self.cluster, invitation.certificate, invitation.key)
+
+        for operation in set(OPERATIONS) - {"identity_enroll", "server_list"}:
+            reply = holder.call(change=None, **{operation: {}})
+            self.assert_refused(reply, "FUNCTION_REJECTED", "an invitation can only")
+
+        def try_key(key):
+            return holder.call(identity_enroll={"public_key": key})
+
+        new_key = public_key(openssl("ecparam", "-genkey", "-name", "P-256", "-noout"))
+        off_curve = new_key[:-1] + bytes([new_key[-1] ^ 1])
+        for key in (b"", off_curve, public_key(openssl("genpkey", "-algorithm", "ed25519"))):
+            self.assert_refused(try_key(key), "ARGUMENTS_BAD", "P-256")
+        for key in (old_key, invitation.key):
+            self.assert_refused(try_key(public_key(key)), "ACTION_PROHIBITED", "has been used")
+        self.assert_ok(try_key(new_key))
+
+    @slow
+    def test_the_cluster_certifies_only_invited_clients_and_their_own_keys(self):
+        self.start()
+        directory = enroll(self.cluster, "client/app")
+        own_key = public_key(contents(directory)["client.key"])
+        other_key = public_key((self.cluster.directory / "pki/app.key").read_bytes())
+        enrolled = connect_enrolled(self.cluster, directory)
+        offline = self.cluster.connect("client/app")
+
+        self.assert_fails(as_officer(self.cluster, "invite", "officer/eve"), "offline CA")
+        for role in ("officer", "operator", "auditor", "custodian", "server"):
+            body = {"who": f"{role}/a", "public_key": other_key, "valid_s": 60, "days": 1}
+            reply = self.cluster.officer().call(identity_invite=body)
+            self.assert_refused(reply, "ARGUMENTS_BAD", "offline CA")
+
+        for client in (enrolled, offline):
+            reply = client.call(identity_enroll={"public_key": other_key})
+            self.assert_refused(reply, "ACTION_PROHIBITED", "requires an invitation")
+
+        renewal = {"identity_renew": {"public_key": other_key}}
+        self.assert_refused(offline.call(**renewal), "ACTION_PROHIBITED", "pki renew")
+        self.assert_refused(enrolled.call(**renewal), "ARGUMENTS_BAD", "keeps the key")
+        self.assert_ok(enrolled.call(identity_renew={"public_key": own_key}))
+
+    @slow
+    def test_a_certificate_that_only_names_the_issuer_fails_the_handshake(self):
+        self.start()
+        directory = enroll(self.cluster, "client/app")
+        server = self.cluster.servers[0]
+        forged = self.cluster.directory / "forged.crt"
+
+        for who, message in (("client/app", "did not issue"), ("officer/officer", "only clients")):
+            name = f"subjectAltName=URI:spiffe://quickstart/{who}"
+            subject = ["-subj", "/O=quickstart/CN=keymoot enrollment", "-addext", name]
+            openssl("req", "-x509", "-key", directory / "client.key", *subject, "-out", forged)
+
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname = False
+            context.load_verify_locations(directory / "ca.crt")
+            context.load_cert_chain(forged, directory / "client.key")
+            self.addCleanup(Channel(server.address, context).close)
+            wait_until(lambda: message in server.log(), "the server refuses the certificate")
+
+    @slow
+    def test_enroll_does_not_talk_to_a_server_of_another_ca(self):
+        self.start()
+        path = invite(self.cluster, "client/app")
+        genuine = path.read_text()
+        other = self.new_directory()
+        self.cluster.run_offline("pki", "init", "--dir", other, "--cluster", "quickstart")
+
+        invitation = read_invitation(path)
+        invitation.ca = (other / "ca.crt").read_bytes()
+        parts = genuine.split("-----")
+        parts[2] = "\n" + base64.encodebytes(invitation.SerializeToString()).decode()
+
+        directory = self.new_directory()
+        self.assert_fails(try_enroll("-", directory, stdin="-----".join(parts)), "certificate")
+        self.assert_fails(try_enroll("-", directory, stdin=genuine[:-100]), "not a complete")
+        succeeded(try_enroll(path, directory))
