@@ -181,11 +181,22 @@ static bool is_refused_by_all(const struct km_client *client,
     return true;
 }
 
+/* True if a server may still be working on the request. A revocation waits for the lease of a
+ * server that is cut off, which can take longer than one attempt. */
+static bool may_be_in_progress(const struct km_outgoing_request *call)
+{
+    for (size_t i = 0; call->may_have_executed && i < KM_SERVERS_MAX; i++)
+        if (call->failures.n[i] > 0 && call->failures.err[i] == KM_ERR_TIMEOUT)
+            return true;
+    return false;
+}
+
 /* True if the request is a change and every reachable server has lost the quorum. The change
  * then fails at once, whereas a key operation is retried until its deadline. */
 static bool has_lost_quorum(const struct km_outgoing_request *call, const Kmw__Request *request)
 {
-    return request->change && call->without_quorum != 0 && call->without_quorum == call->replied;
+    return request->change && call->without_quorum != 0 && call->without_quorum == call->replied &&
+           !may_be_in_progress(call);
 }
 
 /* True if the request asks for the HSMs' mechanisms and no reachable server has an HSM. Unlike a

@@ -201,8 +201,8 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->alert_queue = km_alert_queue_new();
     if (!service->sightings || !service->progress || !service->keygen_queue ||
         !service->pin_locks || !service->metadata_cache || !service->master_keys ||
-        !service->uncommitted || !service->keyset_status || !service->rate_counters || !service->alert_queue ||
-        !service->policy_cache)
+        !service->uncommitted || !service->keyset_status || !service->rate_counters ||
+        !service->alert_queue || !service->policy_cache)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
