@@ -10,6 +10,7 @@
 #include "common/util/log.h"
 #include "server/service/change.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #define POLL_MS 200
@@ -33,11 +34,18 @@ static bool is_news(const struct km_job_env *env, const struct km_alert_report *
 static void log_alert(const struct km_alert_event *event)
 {
     char source[KM_ADDRESS_TEXT_MAX];
+    char token[KM_REPORT_LABEL_MAX + 16] = "";
+    char key[KM_REPORT_LABEL_MAX + 16] = "";
 
     km_address_format(event->identity.address, source);
-    km_log(KM_LOG_WARN, "alert %s (%s): %s from %s: %s, token \"%s\", key \"%s\"%s", event->rule,
-           km_alert_kinds[event->kind], event->identity.who, source, event->operation,
-           event->token_label, event->key_label, event->blocks ? "; the identity is blocked" : "");
+    if (event->has_token)
+        snprintf(token, sizeof(token), ", token \"%s\"", event->token_label);
+    if (event->has_key)
+        snprintf(key, sizeof(key), ", key \"%s\"", event->key_label);
+
+    km_log(KM_LOG_WARN, "alert %s (%s): %s from %s: %s%s%s%s", event->rule,
+           km_alert_kinds[event->kind], event->identity.who, source, event->operation, token, key,
+           event->blocks ? "; the identity is blocked" : "");
 }
 
 static void audit_alert(struct km_audit *audit, const struct km_alert_event *event)

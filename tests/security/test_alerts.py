@@ -210,6 +210,7 @@ alerts:
             timeout=TIMEOUT_S,
         )
         self.assertIn("card-1", listing.stdout)
+        self.assertIn("CKR_ATTRIBUTE_SENSITIVE", listing.stderr)
         self.assertEqual(self.counts(), {})
 
     def test_a_new_network_alerts_once(self):
