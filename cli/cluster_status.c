@@ -127,8 +127,31 @@ static bool print_reasons(const struct report *report, size_t i)
         len += printf("HSM of %s: %s: %s\n", server->name, own->hsm->state, own->hsm->reason);
     if (own && own->master_key_warning[0] != '\0')
         len += printf("warning: %s: %s\n", server->name, own->master_key_warning);
+    for (size_t j = 0; own && own->audit && j < own->audit->n_warnings; j++)
+        len += printf("warning: %s: %s\n", server->name, own->audit->warnings[j]);
 
     return len > 0;
+}
+
+static json_t *audit_json(const Kmw__ClusterStatusReply *own)
+{
+    if (!own || !own->audit)
+        return json_null();
+
+    const Kmw__AuditStatus *audit = own->audit;
+    json_t *warnings = json_array();
+    for (size_t i = 0; i < audit->n_warnings; i++)
+        json_array_append_new(warnings, json_string(audit->warnings[i]));
+
+    /* clang-format off */
+    return json_pack("{s:I, s:I, s:I, s:I, s:o, s:o}",
+        "bytes", (json_int_t)audit->bytes,
+        "limit_bytes", (json_int_t)audit->limit_bytes,
+        "copy_bytes", (json_int_t)audit->copy_bytes,
+        "disk_free_bytes", (json_int_t)audit->free_bytes,
+        "damage_ms", audit->damage_ms ? json_integer((json_int_t)audit->damage_ms) : json_null(),
+        "warnings", warnings);
+    /* clang-format on */
 }
 
 /* --- round trips --- */
@@ -316,9 +339,12 @@ static void print_json(const struct report *report, struct cli_table *table)
     km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest));
     km_hex_encode(status->history.data, status->history.len, history, sizeof(history));
 
-    for (size_t i = 0; i < status->n_servers; i++)
-        json_object_set_new(json_array_get(cli_table_get_json(table), i), "round_trips_ms",
-                            round_trips_json(report, i));
+    for (size_t i = 0; i < status->n_servers; i++) {
+        json_t *server = json_array_get(cli_table_get_json(table), i);
+
+        json_object_set_new(server, "round_trips_ms", round_trips_json(report, i));
+        json_object_set_new(server, "audit", audit_json(own_status(report, i)));
+    }
 
     /* clang-format off */
     cli_json_print(json_pack(

@@ -86,10 +86,24 @@ server_libkmserver_la_SOURCES = \
 	$(server_raft_sources) \
 	server/audit/audit.c \
 	server/audit/audit.h \
+	server/audit/audit_compress.c \
+	server/audit/audit_copy.c \
+	server/audit/audit_copy.h \
+	server/audit/audit_damage.c \
 	server/audit/audit_event.c \
 	server/audit/audit_event.h \
-	server/audit/audit_file.c \
-	server/audit/audit_file.h \
+	server/audit/audit_line.c \
+	server/audit/audit_line.h \
+	server/audit/audit_log.c \
+	server/audit/audit_log.h \
+	server/audit/audit_private.h \
+	server/audit/audit_reader.c \
+	server/audit/audit_reader.h \
+	server/audit/audit_refusals.c \
+	server/audit/audit_refusals.h \
+	server/audit/audit_segment.c \
+	server/audit/audit_segment.h \
+	server/audit/audit_space.c \
 	server/auth/enrollment.c \
 	server/auth/enrollment.h \
 	server/auth/login.c \
@@ -214,6 +228,8 @@ server_libkmserver_la_SOURCES = \
 	server/disk/watermark.h \
 	server/jobs/alert_commit.c \
 	server/jobs/alert_commit.h \
+	server/jobs/audit_upkeep.c \
+	server/jobs/audit_upkeep.h \
 	server/jobs/environment.h \
 	server/jobs/housekeeping.c \
 	server/jobs/housekeeping.h \

@@ -6,6 +6,7 @@
  */
 #include "server/tools/ceremony.h"
 #include "server/config/conf.h"
+#include "server/disk/disk_full.h"
 #include "server/tools/dev.h"
 #include "server/backend/pkcs11/child/child.h"
 #include "server/recovery/data_dir.h"
@@ -155,6 +156,26 @@ static void watch(struct daemon *daemon, uv_signal_t *handle, uv_signal_cb cb, i
     uv_signal_start(handle, cb, signal);
 }
 
+static void (*libuv_signal_handler)(int signal);
+
+/* The event loop itself may be waiting for disk space, to store a vote. */
+static void stop_waiting_for_space(int signal)
+{
+    km_disk_full_stop_waiting();
+    libuv_signal_handler(signal);
+}
+
+static void watch_termination(struct daemon *daemon, uv_signal_t *handle, int signal)
+{
+    struct sigaction action;
+
+    watch(daemon, handle, on_terminate, signal);
+    sigaction(signal, NULL, &action);
+    libuv_signal_handler = action.sa_handler;
+    action.sa_handler = stop_waiting_for_space;
+    sigaction(signal, &action, NULL);
+}
+
 /* This process holds plaintext keys. Disable core dumps, and access through ptrace or
  * /proc/PID/mem by unprivileged processes. */
 static void disable_core_dumps(void)
@@ -204,8 +225,8 @@ static int run(struct daemon *daemon)
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
 
-    watch(daemon, &daemon->terminate, on_terminate, SIGTERM);
-    watch(daemon, &daemon->interrupt, on_terminate, SIGINT);
+    watch_termination(daemon, &daemon->terminate, SIGTERM);
+    watch_termination(daemon, &daemon->interrupt, SIGINT);
     watch(daemon, &daemon->hangup, on_hangup, SIGHUP);
     km_log(KM_LOG_INFO,
            "server %u (%s) of cluster %s listens at %s for clients and at %s for peers", conf->id,

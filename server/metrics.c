@@ -8,6 +8,7 @@
 #include "common/util/clock.h"
 #include "config.h"
 
+#include "server/audit/audit.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/service/alert_queue.h"
@@ -148,6 +149,29 @@ static void put_lockouts(const struct km_metrics *metrics, FILE *out)
     put(out, "pin_lockouts", "gauge", "Pairs of a PIN and an identity for which it is locked", n);
 }
 
+static void put_audit(const struct km_metrics *metrics, FILE *out)
+{
+    struct km_audit_status status;
+
+    km_audit_status(metrics->audit, &status);
+    put(out, "audit_bytes", "gauge", "Size of this server's audit log", status.bytes);
+    put(out, "audit_limit_bytes", "gauge", "Size that the quota and the disk allow the audit log",
+        status.limit_bytes);
+    put(out, "audit_copy_bytes", "gauge", "Size of the copies of other servers' audit logs",
+        status.copy_bytes);
+    put(out, "audit_disk_free_bytes", "gauge", "Free space on the disk of the audit log",
+        status.free_bytes);
+    put(out, "audit_disk_reserve_bytes", "gauge", "Free space below which applications are refused",
+        status.reserve_bytes);
+    put(out, "audit_early_drops_total", "counter",
+        "Segments of the audit log that were dropped before their retention ended",
+        status.early_drops);
+    put(out, "audit_damage_timestamp_seconds", "gauge",
+        "When the audit log was last found damaged, as a Unix time, or 0", status.damage_ms / 1000);
+    put(out, "audit_warnings", "gauge", "Warnings about the audit log; see /health",
+        status.n_warnings);
+}
+
 /* A server whose certificate seems invalid reaches nobody, so only these pages can report it. */
 static bool check_health(const struct km_metrics *metrics, struct km_error *error)
 {
@@ -176,6 +200,7 @@ static bool write_metrics(void *arg, FILE *out)
     put_cluster(metrics, out);
     put_hsm(metrics, out);
     put_lockouts(metrics, out);
+    put_audit(metrics, out);
     put_connections(metrics, out);
     put_requests(metrics, out);
     put_alerts(metrics, out);
@@ -186,9 +211,14 @@ static bool write_health(void *arg, FILE *out)
 {
     const struct km_metrics *metrics = arg;
     struct km_error error = {0};
+    struct km_audit_status audit;
     bool is_healthy = check_health(metrics, &error);
 
     fprintf(out, "%s\n", is_healthy ? "ok" : error.reason);
+
+    km_audit_status(metrics->audit, &audit);
+    for (size_t i = 0; i < audit.n_warnings; i++)
+        fprintf(out, "warning: %s\n", audit.warnings[i].reason);
     return is_healthy;
 }
 

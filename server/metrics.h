@@ -20,6 +20,7 @@ struct km_metrics {
     struct km_replica *replica;
     const struct km_client_listener *listener;
     struct km_backend *backend;
+    struct km_audit *audit;
     atomic_llong certificate_start; /* Unix times */
     atomic_llong certificate_end;
 };

@@ -430,6 +430,7 @@ static enum km_err start_http(struct km_server *server, struct km_error *error)
                             .replica = server->replica,
                             .listener = server->listener,
                             .backend = server->backend,
+                            .audit = server->audit,
                             .certificate_start = km_tls_self(server->server_tls)->not_before,
                             .certificate_end = km_tls_self(server->server_tls)->not_after};
     return km_http_open(server->conf->http_address, km_metrics_pages, &server->metrics,

@@ -136,9 +136,14 @@ wait_until() {
     done
 }
 
+# audit_lines DATA_DIR: prints the records of a server's own audit log.
+audit_lines() {
+    find "$1/audit" -maxdepth 1 -name '*.jsonl' -o -name '*.jsonl.zst' | sort | xargs -r zstd -dcf
+}
+
 # audit_has DATA_DIR CONDITION: succeeds if a record in the audit log satisfies the jq CONDITION.
 audit_has() {
-    jq -es "any($2)" "$1"/audit/*.jsonl >/dev/null
+    audit_lines "$1" | jq -es "any($2)" >/dev/null
 }
 
 is_listening() { prints . ss -Hltn "sport = $1"; }

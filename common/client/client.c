@@ -253,7 +253,7 @@ static void log_attempts(enum km_log_level level, const struct km_client *client
         at += n > 0 ? (size_t)n : 0;
     }
 
-    km_log(level, "%s: %s: %s", name_of(request), what, text);
+    km_log(level, "%s: %s: %s (request %016" PRIx64 ")", name_of(request), what, text, request->id);
 }
 
 /* Logs a failed call. During an outage an application may retry very often, so at most one
@@ -307,6 +307,7 @@ static enum km_err pack(struct km_client *client, struct km_outgoing_request *ca
     request->program = client->program;
     request->uid = (uint32_t)getuid();
     request->progress_id = call->progress_id;
+    arc4random_buf(&request->id, sizeof(request->id));
 
     /* The timeout depends on the length, so measure with its longest encoding. */
     request->timeout_ms = UINT32_MAX;

@@ -80,7 +80,7 @@ void km_client_disconnect(struct km_client *client);
 void km_client_free(struct km_client *client);
 
 /* Sends `request` and returns the reply, which the caller frees with kmw__reply__free_unpacked.
- * The client fills in version, min_index, program and uid. request->timeout_ms limits the
+ * The client fills in version, id, min_index, program and uid. request->timeout_ms limits the
  * attempt on one server; 0 selects the configured value.
  *
  * After RETRY_OTHER, BUSY, UNDECIDED or a broken connection, the same bytes go to another server

@@ -2,26 +2,20 @@
  *
  * The audit log writer. Callers on any thread append events as JSON to a queue. The writer
  * thread takes the whole queue, chains the records, writes and syncs them as one batch, and only
- * then advances the head.
- *
- * Invariant: the first `good_bytes` of the file are complete, chained records. After a failed
- * write the file is truncated to that length and the write is retried. The log is out of service
- * until it succeeds.
+ * then advances the head. A failed write is retried, and the log is out of service until it
+ * succeeds.
  */
-#include "server/audit/audit_event.h"
-#include "server/audit/audit_file.h"
 #include "common/util/clock.h"
-#include "common/util/file.h"
 #include "common/util/log.h"
+#include "server/audit/audit_event.h"
+#include "server/audit/audit_private.h"
 #include "server/util/thread.h"
 
 #include <errno.h>
-#include <fcntl.h>
-#include <pthread.h>
-#include <stdatomic.h>
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -29,44 +23,8 @@
 #define LOSS_MS 10                   /* the most that a power loss can lose in batched mode */
 #define RETRY_MS 200
 #define WAIT_MAX_MS 2000
-
-struct buffer {
-    uint8_t *data; /* records: 32-bit length, then the JSON */
-    size_t len;
-    size_t cap;
-    uint64_t n;
-};
-
-struct km_audit {
-    char dir[3800];
-    uint64_t server_id;
-    enum km_audit_class class;
-    pthread_t thread;
-    pthread_mutex_t lock;
-    pthread_cond_t has_work;
-    pthread_cond_t is_durable;
-
-    /* Protected by `lock`. */
-    bool is_closing;
-    struct buffer queue; /* records not yet taken by the writer thread */
-    uint64_t queued;     /* records queued since the log was opened */
-    uint64_t durable;    /* how many of them are on disk */
-    uint64_t awaited;    /* the newest record that a caller waits for */
-    struct km_audit_refusals refusals;
-    int64_t refusals_ms;        /* when `refusals` was last flushed */
-    struct km_audit_chain head; /* the last durable record */
-
-    atomic_int write_errno; /* why the last write failed, or 0 */
-    atomic_llong since_ms;  /* when the oldest record that is not durable was queued, or 0 */
-
-    /* Used only by the writer thread. */
-    struct buffer batch; /* the records being written */
-    int64_t took_ms;     /* how long the last batch took to write and sync */
-    int fd;
-    long good_bytes;
-    char *lines;
-    size_t lines_cap;
-};
+#define SUMMARY_MS 1000
+#define SUMMARY_WHEN_FULL_MS 60000
 
 static void wait_until(struct km_audit *audit, pthread_cond_t *cond, int64_t until_ms)
 {
@@ -77,7 +35,7 @@ static void wait_until(struct km_audit *audit, pthread_cond_t *cond, int64_t unt
 /* Appends a record to the queue. Returns false if it is full. Called with the lock held. */
 static bool put_record(struct km_audit *audit, const char *json, uint32_t len)
 {
-    struct buffer *b = &audit->queue;
+    struct km_audit_buffer *b = &audit->queue;
 
     while (b->len + sizeof(len) + len > b->cap) {
         size_t cap = b->cap ? 2 * b->cap : 64 * 1024;
@@ -107,19 +65,23 @@ static bool put_event(struct km_audit *audit, const struct km_audit_event *event
                       (uint32_t)km_audit_event_json(audit->server_id, event, count, json));
 }
 
-/* Once per second, queues a summary of the suppressed refusals. Called with the lock held. */
+/* Periodically queues a summary of the suppressed refusals. Called with the lock held. */
 static void put_refusals(struct km_audit *audit)
 {
-    size_t i = 0;
-    uint64_t count;
+    bool is_full = !km_audit_has_space(audit, KM_AUDIT_APPLICATION, NULL);
+    int64_t due_ms = audit->refusals_ms + (is_full ? SUMMARY_WHEN_FULL_MS : SUMMARY_MS);
+    struct km_audit_object key;
     struct km_audit_event event;
+    uint64_t count;
 
-    if (km_now_ms() < audit->refusals_ms + 1000 && !audit->is_closing)
+    if (km_now_ms() < due_ms && !audit->is_closing)
+        return;
+    if (!km_audit_has_space(audit, KM_AUDIT_ADMINISTRATION, NULL))
         return;
 
-    while (km_audit_refusals_next(&audit->refusals, &i, &event, &count)) {
+    for (size_t i = 0; km_audit_refusals_next(&audit->refusals, &i, &event, &key, &count);) {
         event.utc_ms = km_utc_ms();
-        event.reason = "rate limit exceeded; `count` similar records were suppressed";
+        event.reason = "`count` similar refusals were not recorded individually";
         if (!put_event(audit, &event, count))
             break;
     }
@@ -128,56 +90,10 @@ static void put_refusals(struct km_audit *audit)
     audit->refusals_ms = km_now_ms();
 }
 
-/* Opens or creates the file whose first record is `first`, and syncs the directory. */
-static bool open_file(struct km_audit *audit, uint64_t first)
-{
-    char path[4096];
-
-    km_audit_file_name(audit->dir, first, path, sizeof(path));
-    int fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
-    int dir = open(audit->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    struct stat st;
-    bool is_ok = fd >= 0 && dir >= 0 && fsync(dir) == 0 && fstat(fd, &st) == 0;
-
-    if (dir >= 0)
-        close(dir);
-    if (!is_ok) {
-        if (fd >= 0)
-            close(fd);
-        return false;
-    }
-
-    if (audit->fd >= 0)
-        close(audit->fd);
-    audit->fd = fd;
-    audit->good_bytes = st.st_size;
-    return true;
-}
-
-/* Writes and syncs one batch. On failure, removes any part of it from the file. */
-static bool write_batch(struct km_audit *audit, size_t len, uint64_t first)
-{
-    if (audit->good_bytes > (long)KM_AUDIT_FILE_MAX && !open_file(audit, first))
-        return false;
-    if (km_file_write_all(audit->fd, audit->lines, len) && fdatasync(audit->fd) == 0) {
-        audit->good_bytes += (long)len;
-        return true;
-    }
-
-    int error = errno;
-
-    /* The file is opened with O_APPEND, so the next attempt starts at the truncated end. */
-    if (ftruncate(audit->fd, audit->good_bytes))
-        km_log(KM_LOG_ERROR, "audit: cannot truncate the log in %s after a failed write: %s",
-               audit->dir, strerror(errno));
-    errno = error;
-    return false;
-}
-
 /* Formats `batch` as chained lines. Returns their length, or 0 if out of memory. */
 static size_t chain_batch(struct km_audit *audit, struct km_audit_chain *chain)
 {
-    const struct buffer *b = &audit->batch;
+    const struct km_audit_buffer *b = &audit->batch;
     size_t need = b->len + b->n * 256; /* each line adds a sequence number and two hashes */
 
     if (need > audit->lines_cap) {
@@ -193,32 +109,50 @@ static size_t chain_batch(struct km_audit *audit, struct km_audit_chain *chain)
     for (size_t at = 0; at < b->len;) {
         uint32_t body_len;
         memcpy(&body_len, b->data + at, sizeof(body_len));
-        len += km_audit_line(chain, (const char *)b->data + at + sizeof(body_len), body_len,
-                             audit->lines + len);
+        len += km_audit_line_make(chain, (const char *)b->data + at + sizeof(body_len), body_len,
+                                  audit->lines + len);
         at += sizeof(body_len) + body_len;
     }
 
     return len;
 }
 
+/* Writes the record of any damage, and then `batch`. Returns false with errno set. */
+static bool write_batch(struct km_audit *audit, struct km_audit_chain *ret_head)
+{
+    struct km_error damage = {0};
+
+    if (!km_audit_log_check_open(audit->log, &damage))
+        km_audit_report_damage(audit, damage.reason, NULL);
+    if (!km_audit_write_damage(audit))
+        return false;
+
+    *ret_head = audit->head;
+    if (audit->batch.n == 0)
+        return true;
+
+    size_t len = chain_batch(audit, ret_head);
+    errno = ENOMEM;
+    return len > 0 && km_audit_log_append(audit->log, audit->lines, len);
+}
+
 /* Writes `batch`, retrying until that succeeds. Returns false if the log is closed first. Called
  * without the lock. */
-static bool commit_batch(struct km_audit *audit, struct km_audit_chain *chain)
+static bool commit_batch(struct km_audit *audit, struct km_audit_chain *ret_head)
 {
-    for (uint64_t first = chain->sequence + 1;;) {
-        *chain = audit->head;
-        size_t len = chain_batch(audit, chain);
-        if (len > 0 && write_batch(audit, len, first)) {
+    for (;;) {
+        if (write_batch(audit, ret_head)) {
+            km_audit_measure_disk(audit);
             if (atomic_exchange(&audit->write_errno, 0) != 0)
-                km_log(KM_LOG_WARN, "audit: %s can be written again", audit->dir);
+                km_log(KM_LOG_WARN, "audit: %s can be written again", audit->log->dir);
             return true;
         }
 
-        int cause = len > 0 ? errno : ENOMEM;
+        int cause = errno;
         if (atomic_exchange(&audit->write_errno, cause != 0 ? cause : EIO) == 0)
             km_log(KM_LOG_ERROR,
                    "audit: cannot write %s: %s; this server refuses key use until it can",
-                   audit->dir, strerror(audit->write_errno));
+                   audit->log->dir, strerror(audit->write_errno));
         usleep(RETRY_MS * 1000);
         pthread_mutex_lock(&audit->lock);
         bool is_closing = audit->is_closing;
@@ -237,6 +171,17 @@ static int64_t gather_ms(const struct km_audit *audit)
     return ms > 1 ? ms : 1;
 }
 
+/* Until the log has been compared with the committed head, its next sequence number may be one that
+ * was used before someone cut the log. Called with the lock held. */
+static bool may_write(const struct km_audit *audit)
+{
+    if (audit->queue.n == 0 && !audit->reported.is_pending)
+        return false;
+
+    return audit->is_compared || audit->is_closing || audit->awaited > audit->durable ||
+           audit->queue.len > QUEUE_MAX / 2;
+}
+
 static void *writer_main(void *arg)
 {
     struct km_audit *audit = arg;
@@ -244,7 +189,7 @@ static void *writer_main(void *arg)
     pthread_mutex_lock(&audit->lock);
     for (;;) {
         put_refusals(audit);
-        if (audit->queue.n == 0) {
+        if (!may_write(audit)) {
             if (audit->is_closing)
                 break;
 
@@ -256,21 +201,25 @@ static void *writer_main(void *arg)
         while (km_now_ms() < end && audit->awaited <= audit->durable && !audit->is_closing)
             wait_until(audit, &audit->has_work, end);
 
-        struct buffer empty = audit->batch;
+        struct km_audit_buffer empty = audit->batch;
         int64_t begun_ms = km_now_ms();
         audit->batch = audit->queue;
         audit->queue = empty;
         pthread_mutex_unlock(&audit->lock);
 
-        struct km_audit_chain chain = audit->head;
+        struct km_audit_chain chain;
         bool is_ok = commit_batch(audit, &chain);
 
         pthread_mutex_lock(&audit->lock);
-        if (!is_ok)
+        if (!is_ok) {
+            km_log(KM_LOG_ERROR, "audit: %" PRIu64 " records could not be written and are lost",
+                   audit->queued - audit->durable);
             break;
+        }
 
         audit->took_ms = km_now_ms() - begun_ms;
         audit->head = chain;
+        km_audit_publish_head(audit);
         audit->durable += audit->batch.n;
         audit->batch.len = 0;
         audit->batch.n = 0;
@@ -282,143 +231,102 @@ static void *writer_main(void *arg)
     return NULL;
 }
 
-/* Moves everything after the first `good` bytes of `path` to `path`.torn. */
-static bool move_torn_tail(const char *path, long good, long *ret_torn)
+static void free_audit(struct km_audit *audit)
 {
-    char torn[4200];
-    char block[65536];
-    bool is_ok = false;
-
-    snprintf(torn, sizeof(torn), "%s.torn", path);
-    int from = open(path, O_RDWR | O_CLOEXEC);
-    int to = open(torn, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
-    *ret_torn = 0;
-    if (from < 0 || to < 0 || lseek(from, good, SEEK_SET) < 0)
-        goto out;
-
-    for (ssize_t n; (n = read(from, block, sizeof(block))) != 0; *ret_torn += n)
-        if (n < 0 || !km_file_write_all(to, block, (size_t)n))
-            goto out;
-
-    is_ok = fsync(to) == 0 && ftruncate(from, good) == 0 && fsync(from) == 0;
-
-out:
-    if (from >= 0)
-        close(from);
-    if (to >= 0)
-        close(to);
-    return is_ok;
+    km_audit_copies_close(audit);
+    km_audit_reader_close(audit->verifier.reader);
+    km_audit_log_close(audit->log);
+    pthread_cond_destroy(&audit->has_work);
+    pthread_cond_destroy(&audit->is_durable);
+    pthread_mutex_destroy(&audit->lock);
+    pthread_mutex_destroy(&audit->copies_lock);
+    free(audit->queue.data);
+    free(audit->batch.data);
+    free(audit->lines);
+    free(audit);
 }
 
-/* Finds the end of the chain in the newest files and opens the newest for appending. */
-static enum km_err resume(struct km_audit *audit, long *ret_torn, struct km_error *error)
+static void report_torn_tail(struct km_audit *audit, uint64_t torn_bytes)
 {
-    uint64_t *files = NULL;
-    size_t n = 0;
-    char path[4096];
-    struct km_error cause = {0};
-    enum km_err err = km_audit_files(audit->dir, &files, &n);
+    char reason[120];
+    const struct km_audit_event event = {
+        .utc_ms = km_utc_ms(),
+        .identity = "system",
+        .operation = "audit.open",
+        .outcome = "answer",
+        .reason = reason,
+    };
 
-    if (err) {
-        return km_fail(error, err, "cannot list the audit directory %s: %s", audit->dir,
-                       strerror(errno));
+    snprintf(reason, sizeof(reason),
+             "moved %" PRIu64 " bytes of incomplete records at the end of the log to a .torn file",
+             torn_bytes);
+    put_event(audit, &event, 0);
+    km_log(KM_LOG_WARN, "audit: %s: %s", audit->log->dir, reason);
+}
+
+/* Opens this server's own log and finds its head. */
+static enum km_err resume(struct km_audit *audit, const char *dir, struct km_error *error)
+{
+    struct km_audit_log_end end;
+
+    enum km_err err = km_audit_log_open(dir, false /* is_copy */, &audit->log, &end, error);
+    if (err)
+        return err;
+
+    /* A server that was rebuilt under a new id keeps the log of the old one as a copy. */
+    if (end.last.self.sequence != 0 && end.last.server != audit->server_id) {
+        err = km_audit_make_copy(audit, end.last.server, error);
+        km_audit_log_close(audit->log);
+        audit->log = NULL;
+        if (!err)
+            err = km_audit_log_open(dir, false /* is_copy */, &audit->log, &end, error);
+        if (err)
+            return err;
     }
 
-    for (size_t i = n; i-- > 0 && audit->head.sequence == 0;) {
-        long good;
-        km_audit_file_name(audit->dir, files[i], path, sizeof(path));
-        FILE *file = fopen(path, "re");
-        bool is_ok = file && km_audit_verify_file(file, &audit->head, false /* first known */,
-                                                  &good, &cause);
-        if (file)
-            fclose(file);
-        if (!file || (!is_ok && (i + 1 < n || !move_torn_tail(path, good, ret_torn)))) {
-            km_error_set(error, "%s: %s", path, file ? cause.reason : strerror(errno));
-            err = file ? KM_ERR_CORRUPT : KM_ERR_IO;
-            goto out;
-        }
-    }
-
-    if (!open_file(audit, n > 0 ? files[n - 1] : 1)) {
-        km_error_set(error, "cannot open the audit log in %s: %s", audit->dir, strerror(errno));
-        err = KM_ERR_IO;
-    }
-
-out:
-    free(files);
-    return err;
+    audit->head = end.last.self;
+    km_audit_load_damage(audit);
+    if (end.torn_bytes > 0)
+        report_torn_tail(audit, end.torn_bytes);
+    if (end.damage.reason[0] != '\0')
+        km_audit_report_damage(audit, end.damage.reason, NULL);
+    return KM_OK;
 }
 
 enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_class class,
                           struct km_audit **ret, struct km_error *error)
 {
-    enum km_err err;
-    long torn = 0;
     pthread_condattr_t attr;
+
+    if (strlen(dir) > KM_AUDIT_DIR_LEN_MAX)
+        return km_fail(error, KM_ERR_IO, "the path of the audit directory is too long");
+
     struct km_audit *audit = calloc(1, sizeof(*audit));
+    if (!audit)
+        return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
 
-    if (!audit) {
-        km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
-        return KM_ERR_NOMEM;
-    }
-
-    audit->fd = -1;
     audit->server_id = server_id;
     audit->class = class;
-    if (strlen(dir) >= sizeof(audit->dir)) {
-        km_error_set(error, "the path of the audit directory is too long");
-        err = KM_ERR_IO;
-        goto out;
-    }
-
-    strcpy(audit->dir, dir);
-    if (mkdir(dir, 0700) && errno != EEXIST) {
-        km_error_set(error, "cannot create the audit directory %s: %s", dir, strerror(errno));
-        err = KM_ERR_IO;
-        goto out;
-    }
-
-    err = resume(audit, &torn, error);
-    if (err)
-        goto out;
-
+    audit->free_bytes = UINT64_MAX;
+    audit->stop_bytes = UINT64_MAX;
     pthread_mutex_init(&audit->lock, NULL);
+    pthread_mutex_init(&audit->copies_lock, NULL);
     pthread_condattr_init(&attr);
     pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
     pthread_cond_init(&audit->has_work, &attr);
     pthread_cond_init(&audit->is_durable, &attr);
     pthread_condattr_destroy(&attr);
-    if (torn > 0) {
-        char reason[120];
-        snprintf(reason, sizeof(reason),
-                 "moved %ld bytes of incomplete records at the end of the log to a .torn file",
-                 torn);
-        struct km_audit_event event = {.utc_ms = km_utc_ms(),
-                                       .operation = "audit.open",
-                                       .outcome = "answer",
-                                       .reason = reason};
-        put_event(audit, &event, 1);
-        km_log(KM_LOG_WARN, "audit: %s: %s", dir, reason);
-    }
 
-    if (!km_thread_start(&audit->thread, NULL, "km-audit", writer_main, audit)) {
-        km_error_set(error, "cannot start the audit log writer thread");
-        err = KM_ERR_NOMEM;
-        goto out;
-    }
+    enum km_err err = resume(audit, dir, error);
+    if (!err)
+        km_audit_copies_open(audit);
+    if (!err && !km_thread_start(&audit->thread, NULL, "km-audit", writer_main, audit))
+        err = km_fail(error, KM_ERR_NOMEM, "cannot start the audit log writer thread");
 
-    *ret = audit;
-    audit = NULL;
-
-out:
-    if (audit) {
-        if (audit->fd >= 0)
-            close(audit->fd);
-
-        free(audit->queue.data);
-        free(audit);
-    }
-
+    if (err)
+        free_audit(audit);
+    else
+        *ret = audit;
     return err;
 }
 
@@ -433,14 +341,7 @@ void km_audit_close(struct km_audit *audit)
     pthread_cond_broadcast(&audit->is_durable);
     pthread_mutex_unlock(&audit->lock);
     pthread_join(audit->thread, NULL);
-    close(audit->fd);
-    pthread_cond_destroy(&audit->has_work);
-    pthread_cond_destroy(&audit->is_durable);
-    pthread_mutex_destroy(&audit->lock);
-    free(audit->queue.data);
-    free(audit->batch.data);
-    free(audit->lines);
-    free(audit);
+    free_audit(audit);
 }
 
 bool km_audit_is_synchronous(const struct km_audit *audit)
@@ -448,9 +349,9 @@ bool km_audit_is_synchronous(const struct km_audit *audit)
     return audit->class == KM_AUDIT_EACH;
 }
 
-bool km_audit_is_ok(const struct km_audit *audit, struct km_error *error)
+static bool is_writable(const struct km_audit *audit, struct km_error *error)
 {
-    int64_t since = audit->since_ms;
+    int64_t since = audit->is_compared ? audit->since_ms : 0;
     int cause = audit->write_errno;
 
     if (cause == 0 && (since == 0 || km_now_ms() < since + KM_AUDIT_STUCK_MS))
@@ -461,24 +362,47 @@ bool km_audit_is_ok(const struct km_audit *audit, struct km_error *error)
     return false;
 }
 
+bool km_audit_admits(const struct km_audit *audit, enum km_audit_priority priority,
+                     struct km_error *error)
+{
+    if (!audit->is_compared) {
+        km_error_set(error, "this server is starting and has not checked its audit log yet");
+        return false;
+    }
+
+    return priority == KM_AUDIT_EMERGENCY ||
+           (is_writable(audit, error) && km_audit_has_space(audit, priority, error));
+}
+
 static bool is_refusal(const struct km_audit_event *event)
 {
     return event->rv != 0 || (event->outcome && strcmp(event->outcome, "answer"));
+}
+
+/* Returns true if a refusal is only counted. Called with the lock held. */
+static bool is_suppressed(struct km_audit *audit, const struct km_audit_event *event)
+{
+    bool is_application = event->priority == KM_AUDIT_APPLICATION;
+    bool has_space = km_audit_has_space(
+        audit, is_application ? KM_AUDIT_APPLICATION : KM_AUDIT_ADMINISTRATION, NULL);
+
+    return !km_audit_refusals_note(&audit->refusals, event, has_space);
 }
 
 enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event)
 {
     enum km_err err = KM_OK;
     char json[KM_AUDIT_BODY_MAX];
+    bool is_emergency = event->priority == KM_AUDIT_EMERGENCY;
+    bool is_stuck = !is_writable(audit, NULL);
 
-    if (!km_audit_is_ok(audit, NULL))
+    if (is_stuck && !is_emergency)
         return KM_ERR_IO;
 
     /* Format the event before taking the lock, which all threads contend for. */
-    uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 1, json);
+    uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 0, json);
     pthread_mutex_lock(&audit->lock);
-    if (!event->is_mandatory && is_refusal(event) &&
-        !km_audit_refusals_note(&audit->refusals, event))
+    if (!event->is_mandatory && is_refusal(event) && is_suppressed(audit, event))
         goto out;
 
     bool was_empty = audit->queue.n == 0;
@@ -488,13 +412,13 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     }
 
     uint64_t position = audit->queued;
-    int64_t until = km_now_ms() + WAIT_MAX_MS;
+    int64_t until = is_stuck ? 0 : km_now_ms() + WAIT_MAX_MS;
     bool waits = event->wait == KM_AUDIT_WAIT_ALWAYS ||
                  (event->wait == KM_AUDIT_WAIT_BY_CLASS && audit->class == KM_AUDIT_EACH);
 
     if (was_empty || waits)
         pthread_cond_signal(&audit->has_work);
-    if (!waits)
+    if (!waits && !is_stuck)
         goto out;
 
     audit->awaited = position;
@@ -505,14 +429,24 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
 
 out:
     pthread_mutex_unlock(&audit->lock);
-    return err;
+    if (!err || !is_emergency)
+        return err;
+
+    km_log(KM_LOG_ERROR, "audit: proceeding without a durable record: {%.*s}", (int)len, json);
+    return KM_OK;
+}
+
+void km_audit_publish_head(struct km_audit *audit)
+{
+    if (audit->is_compared && !audit->reported.is_pending)
+        audit->published = audit->head;
 }
 
 void km_audit_head(struct km_audit *audit, uint64_t *ret_sequence,
                    uint8_t ret_hash[KM_AUDIT_HASH_LEN])
 {
     pthread_mutex_lock(&audit->lock);
-    *ret_sequence = audit->head.sequence;
-    memcpy(ret_hash, audit->head.hash, KM_AUDIT_HASH_LEN);
+    *ret_sequence = audit->published.sequence;
+    memcpy(ret_hash, audit->published.hash, KM_AUDIT_HASH_LEN);
     pthread_mutex_unlock(&audit->lock);
 }

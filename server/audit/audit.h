@@ -1,25 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * This server's append-only audit log. Records are JSON lines, each chained to the previous one
- * by a SHA-256 hash. The files are in data_dir/audit and are named after the sequence number of
- * their first record; PROTOCOL.md specifies the format. A record never contains a PIN, a secret
- * or a plaintext.
+ * by a SHA-256 hash. docs/audit.md describes the records, their storage and the detection of
+ * damage. A record never contains a PIN, a secret or a plaintext.
  *
- * All functions may run on any thread. km_audit_close must not run concurrently with another
- * one.
+ * All functions may run on any thread, unless they say otherwise. km_audit_close must not run
+ * concurrently with another one.
  */
 #ifndef KM_AUDIT_AUDIT_H
 #define KM_AUDIT_AUDIT_H
 
 #include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
+#include "server/audit/audit_line.h"
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
-
-#define KM_AUDIT_HASH_LEN 32
-#define KM_AUDIT_FILE_MAX (16u * 1024 * 1024) /* bytes after which a new file is started */
 
 /* The log is out of service while a record has waited this long to become durable. */
 #define KM_AUDIT_STUCK_MS 1500
@@ -39,10 +36,19 @@ enum km_audit_wait {
     KM_AUDIT_WAIT_NEVER,    /* a refusal on a thread that must not block */
 };
 
+/* What a record is about. As space runs out, the server refuses these in this order. */
+enum km_audit_priority {
+    KM_AUDIT_APPLICATION,    /* a request of an application */
+    KM_AUDIT_ADMINISTRATION, /* any other request, or an action of the server itself */
+    KM_AUDIT_EMERGENCY,      /* it stops a misuse or ends the shortage, and is never refused */
+};
+
 /* An object that a request involves. */
 struct km_audit_object {
     const char *role; /* "key", "other", "target", "copy" or "new" */
     uint8_t id[16];
+    ProtobufCBinaryData label;       /* CKA_LABEL; empty if unknown */
+    const char *class;               /* the key class of the policy, or NULL */
     const Kmw__Template *attributes; /* as requested, or NULL; secret values are never written */
 };
 
@@ -57,10 +63,14 @@ struct km_audit_arg {
 struct km_audit_event {
     uint64_t utc_ms;
     const char *identity;                  /* from the certificate */
+    const char *serial;                    /* of the certificate, in hex */
+    const uint8_t *address;                /* the connection's source; KM_ADDRESS_LEN bytes */
+    uint64_t request_id;                   /* as claimed by the client, or 0 */
     const char *program;                   /* as claimed by the client; not verified */
     uint32_t uid;                          /* as claimed by the client; not verified */
     const char *operation;                 /* such as "use.sign" */
     const uint8_t *token;                  /* 16 bytes */
+    const char *token_label;               /* trailing blanks are left out */
     const char *user;                      /* "user", "so" or NULL */
     const struct km_audit_object *objects; /* the main object first */
     size_t n_objects;
@@ -71,17 +81,22 @@ struct km_audit_event {
     uint64_t number;     /* the request's number in that session */
     const char *outcome; /* "answer", "retry_other", "undecided", "busy", "proposed" */
     uint64_t rv;
-    const char *rule; /* the policy rule that denied the request */
+    const char *rule; /* the policy rule that decided on the request */
+    bool has_policy_version;
+    uint64_t policy_version;
     const char *reason;
     bool is_mandatory; /* exempt from the rate limit on refusals */
     enum km_audit_wait wait;
+    enum km_audit_priority priority;
 };
 
 struct km_audit;
 
-/* Opens the log in the directory `dir`, creating it if necessary, verifies the newest file and
- * starts the writer thread. An incomplete tail, as left by a power loss, is moved to FILE.torn,
- * and a record reports that. Errors: KM_ERR_IO, KM_ERR_CORRUPT, KM_ERR_NOMEM. */
+/* Opens the log in the directory `dir`, creating it if necessary, verifies the newest segment and
+ * starts the writer thread. An incomplete tail, as left by a power loss, is moved to FILE.torn, and
+ * a record reports that. Damage is reported but is not an error. Until km_audit_compare has been
+ * called, records stay in the queue unless a caller waits for one. Errors: KM_ERR_IO,
+ * KM_ERR_NOMEM. */
 enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_class class,
                           struct km_audit **ret, struct km_error *error) KM_CHECKED;
 
@@ -92,24 +107,65 @@ void km_audit_close(struct km_audit *audit);
  * called on an I/O thread. */
 bool km_audit_is_synchronous(const struct km_audit *audit);
 
-/* Returns false within 2 s after the log became unwritable. The server must then refuse to use
- * keys. `error`, which may be NULL, gets the cause. Lock-free. */
-bool km_audit_is_ok(const struct km_audit *audit, struct km_error *error);
+/* Returns false, with the cause, if the server must refuse an action of this priority: the log has
+ * not been compared with the committed head yet, has no space for it, or has been unwritable for up
+ * to 2 s. `error` may be NULL. Lock-free. */
+bool km_audit_admits(const struct km_audit *audit, enum km_audit_priority priority,
+                     struct km_error *error);
 
 /* Queues one record, and waits until it is durable if event->wait requires that. A refusal is an
  * event whose rv is not CKR_OK or whose outcome is not "answer". Refusals of one kind beyond
- * KM_AUDIT_DENIALS_PER_S are only counted, and the count is logged once per second. Errors:
- * KM_ERR_IO (the log is out of service), KM_ERR_BUSY (the queue is full). */
+ * KM_AUDIT_DENIALS_PER_S are only counted, and the count is logged once per second; while
+ * the log is full, all are counted, and the count is logged once per minute. Errors: KM_ERR_IO (the
+ * log is unwritable), KM_ERR_BUSY (the queue is full). An emergency never fails: if its record is
+ * not durable, it is also written to the server's log. */
 enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event) KM_CHECKED;
 
-/* Returns the sequence number (0: the log is empty) and hash of the last durable record. */
+/* Returns the sequence number and hash of the last durable record. The number is 0 while the log is
+ * empty or has not been found to continue the committed head. */
 void km_audit_head(struct km_audit *audit, uint64_t *ret_sequence,
                    uint8_t ret_hash[KM_AUDIT_HASH_LEN]);
 
-/* Verifies the sequence numbers and the hash chain of all files in `dir`, and returns the number
- * and hash of the last record. Errors: KM_ERR_IO, KM_ERR_NOMEM, KM_ERR_CORRUPT (the reason names
- * the file and the record). */
-enum km_err km_audit_verify(const char *dir, uint64_t *ret_sequence,
-                            uint8_t ret_hash[KM_AUDIT_HASH_LEN], struct km_error *error) KM_CHECKED;
+/* --- maintenance; one thread only, which these functions block --- */
+
+/* The settings of the policy. */
+struct km_audit_limits {
+    uint64_t retention_ms;
+    uint64_t quota_bytes; /* for this server's log and its copies of others */
+    bool stops_when_full; /* false: the oldest records are dropped */
+};
+
+/* Compares the log with the head that the cluster has committed for this server (zeros: none), and
+ * reports damage if the log does not continue it. Call it at the start, as soon as the store is
+ * current, and then with each round of maintenance. Returns false if the log could not be read. */
+bool km_audit_compare(struct km_audit *audit, const struct km_audit_chain *committed);
+
+/* Measures the disk's free space, of which a reserve and `raft_bytes` more are kept free. */
+void km_audit_watch_disk(struct km_audit *audit, uint64_t raft_bytes);
+
+/* Does one short round of maintenance: compresses, drops what exceeds `limits`, and looks for
+ * damage. `utc_ms` is a time that can be trusted to expire records, or 0. Requires a successful
+ * km_audit_compare. */
+void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *limits,
+                       uint64_t utc_ms);
+
+/* --- monitoring --- */
+
+#define KM_AUDIT_WARNINGS_MAX 2
+
+struct km_audit_status {
+    uint64_t bytes;       /* of this server's own log */
+    uint64_t limit_bytes; /* what the quota and the disk allow it; 0: not known yet */
+    uint64_t copy_bytes;
+    uint64_t free_bytes;    /* on the disk */
+    uint64_t reserve_bytes; /* applications are refused below this much free space */
+    uint64_t early_drops;   /* segments dropped before their retention ended, since the start */
+    uint64_t damage_ms;     /* when damage was last found (UTC), or 0 */
+    size_t n_warnings;
+    struct km_error warnings[KM_AUDIT_WARNINGS_MAX]; /* about space and about damage */
+};
+
+/* Reads the state of the log. Does not wait for the disk. */
+void km_audit_status(struct km_audit *audit, struct km_audit_status *ret);
 
 #endif

@@ -1,21 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Formats audit events as JSON without allocating memory, and rate-limits refusals. Text is
- * truncated and escaped, so a record is one line of valid JSON whatever a client sends. No
- * state; any thread.
+ * Formats audit events as JSON without allocating memory. Text is truncated and escaped, so a
+ * record is one line of valid JSON whatever a client sends. No state; any thread.
  */
 #include "server/audit/audit_event.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/hex.h"
+#include "common/util/identity.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
-#define TEXT_MAX 256  /* longer strings are truncated */
-#define VALUE_MAX 128 /* longer attribute values are truncated */
-#define ID_LEN 16
+#define TEXT_MAX 256 /* longer strings are truncated */
+
+/* Labels are left out once less room remains, which only a change of many keys with long labels
+ * needs. The rest of a record is longest for the ids of 128 keys, and for the attributes of 16
+ * derived keys, which follow at most three labels. */
+#define ROOM_FOR_LABELS (24 * 1024)
 
 struct out {
     char *at;
@@ -93,7 +97,7 @@ static void put_attribute(struct out *out, const char *name, const Kmw__Attr *at
 {
     const ProtobufCBinaryData *value = &attr->value;
     enum km_attr_kind kind = km_attr_kind(attr->type);
-    size_t len = value->len < VALUE_MAX ? value->len : VALUE_MAX;
+    size_t len = MIN(value->len, KM_AUDIT_VALUE_MAX);
 
     if (kind == KM_ATTR_BOOL && len == 1)
         put_number(out, name, value->data[0]);
@@ -124,6 +128,17 @@ static void put_attributes(struct out *out, const Kmw__Template *template)
     put(out, "}", 1);
 }
 
+static void put_label_and_class(struct out *out, const struct km_audit_object *object)
+{
+    if (out->end - out->at < ROOM_FOR_LABELS)
+        return;
+
+    if (object->label.len > 0)
+        put_string(out, "label", (const char *)object->label.data,
+                   MIN(object->label.len, KM_AUDIT_VALUE_MAX));
+    put_text(out, "class", object->class);
+}
+
 static void put_objects(struct out *out, const struct km_audit_object *objects, size_t n)
 {
     if (n == 0)
@@ -134,7 +149,8 @@ static void put_objects(struct out *out, const struct km_audit_object *objects, 
     for (size_t i = 0; i < n; i++) {
         put(out, i == 0 ? "[{" : ",{", 2);
         put_text(out, "role", objects[i].role);
-        put_hex(out, "id", objects[i].id, ID_LEN);
+        put_hex(out, "id", objects[i].id, KM_AUDIT_ID_LEN);
+        put_label_and_class(out, &objects[i]);
         if (objects[i].attributes)
             put_attributes(out, objects[i].attributes);
         put(out, "}", 1);
@@ -161,6 +177,36 @@ static void put_args(struct out *out, const struct km_audit_arg *args, size_t n)
     put(out, "}", 1);
 }
 
+static void put_caller(struct out *out, const struct km_audit_event *event)
+{
+    static const uint8_t no_address[KM_ADDRESS_LEN];
+    char address[KM_ADDRESS_TEXT_MAX] = "";
+
+    if (event->address && memcmp(event->address, no_address, KM_ADDRESS_LEN) != 0)
+        km_address_format(event->address, address);
+
+    put_text(out, "identity", event->identity);
+    put_text(out, "serial", event->serial);
+    put_text(out, "address", address);
+    put_text(out, "user", event->user);
+    put_text(out, "program", event->program);
+    if (event->program)
+        put_number(out, "uid", event->uid);
+}
+
+static void put_token(struct out *out, const struct km_audit_event *event)
+{
+    size_t len = event->token_label ? strnlen(event->token_label, KM_AUDIT_VALUE_MAX) : 0;
+
+    while (len > 0 && event->token_label[len - 1] == ' ')
+        len--;
+
+    if (event->token)
+        put_hex(out, "token", event->token, KM_AUDIT_ID_LEN);
+    if (len > 0)
+        put_string(out, "token_label", event->token_label, len);
+}
+
 size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *event, uint64_t count,
                            char *ret)
 {
@@ -170,14 +216,13 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
     put(&out, text, (size_t)snprintf(text, sizeof(text), "\"server\":%" PRIu64, server_id));
     put_number(&out, "time_ms", event->utc_ms);
     put_text(&out, "op", event->operation);
-    put_text(&out, "identity", event->identity);
-    put_text(&out, "user", event->user);
-    put_text(&out, "program", event->program);
-    if (event->program)
-        put_number(&out, "uid", event->uid);
-    if (event->token)
-        put_hex(&out, "token", event->token, ID_LEN);
+    if (event->request_id != 0) {
+        snprintf(text, sizeof(text), "%016" PRIx64, event->request_id);
+        put_text(&out, "request", text);
+    }
 
+    put_caller(&out, event);
+    put_token(&out, event);
     put_objects(&out, event->objects, event->n_objects);
     put_args(&out, event->args, event->n_args);
     put_text(&out, "mechanism", event->mechanism);
@@ -189,68 +234,10 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
     put_text(&out, "outcome", event->outcome);
     put_number(&out, "rv", event->rv);
     put_text(&out, "rule", event->rule);
+    if (event->has_policy_version)
+        put_number(&out, "policy", event->policy_version);
     put_text(&out, "reason", event->reason);
-    if (count > 1)
+    if (count > 0)
         put_number(&out, "count", count);
     return (size_t)(out.at - ret);
-}
-
-static const char *or_empty(const char *text)
-{
-    return text ? text : "";
-}
-
-static bool is_of_kind(const struct km_audit_event *event, const struct km_audit_refusal_kind *kind)
-{
-    return kind->rv == event->rv && strcmp(kind->identity, or_empty(event->identity)) == 0 &&
-           strcmp(kind->operation, or_empty(event->operation)) == 0 &&
-           strcmp(kind->outcome, or_empty(event->outcome)) == 0;
-}
-
-static struct km_audit_refusal_kind *find_or_add_kind(struct km_audit_refusals *refusals,
-                                                      const struct km_audit_event *event)
-{
-    static const struct km_audit_event overflow = {
-        .identity = "*", .operation = "*", .outcome = "*"};
-
-    for (size_t i = 0; i < refusals->n; i++)
-        if (is_of_kind(event, &refusals->kinds[i]))
-            return &refusals->kinds[i];
-
-    if (refusals->n == KM_AUDIT_KINDS)
-        return &refusals->kinds[KM_AUDIT_KINDS - 1];
-    if (refusals->n == KM_AUDIT_KINDS - 1)
-        event = &overflow;
-
-    struct km_audit_refusal_kind *kind = &refusals->kinds[refusals->n++];
-    *kind = (struct km_audit_refusal_kind){.rv = event->rv};
-    snprintf(kind->identity, sizeof(kind->identity), "%s", or_empty(event->identity));
-    snprintf(kind->operation, sizeof(kind->operation), "%s", or_empty(event->operation));
-    snprintf(kind->outcome, sizeof(kind->outcome), "%s", or_empty(event->outcome));
-    return kind;
-}
-
-bool km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_audit_event *event)
-{
-    struct km_audit_refusal_kind *kind = find_or_add_kind(refusals, event);
-
-    kind->seen++;
-    return kind->seen <= KM_AUDIT_DENIALS_PER_S;
-}
-
-bool km_audit_refusals_next(const struct km_audit_refusals *refusals, size_t *i,
-                            struct km_audit_event *ret, uint64_t *ret_count)
-{
-    while (*i < refusals->n && refusals->kinds[*i].seen <= KM_AUDIT_DENIALS_PER_S)
-        ++*i;
-    if (*i >= refusals->n)
-        return false;
-
-    *ret = (struct km_audit_event){.identity = refusals->kinds[*i].identity,
-                                   .operation = refusals->kinds[*i].operation,
-                                   .outcome = refusals->kinds[*i].outcome,
-                                   .rv = refusals->kinds[*i].rv};
-    *ret_count = refusals->kinds[*i].seen - KM_AUDIT_DENIALS_PER_S;
-    ++*i;
-    return true;
 }

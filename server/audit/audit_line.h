@@ -18,6 +18,9 @@
 #define KM_AUDIT_HASH_LEN 32
 #define KM_AUDIT_LINE_MAX (64 * 1024) /* bytes, including the newline */
 
+/* Bytes of a record without its braces, `seq`, `prev` and `hash`. */
+#define KM_AUDIT_BODY_MAX (63 * 1024)
+
 /* The last record of a hash chain. All zeros for an empty chain. */
 struct km_audit_chain {
     uint64_t sequence;
@@ -41,6 +44,25 @@ enum km_err km_audit_line_parse(const char *line, size_t len, struct km_audit_li
  * `chain` to it. Errors: KM_ERR_CORRUPT. */
 enum km_err km_audit_line_check(const char *line, size_t len, struct km_audit_chain *chain,
                                 struct km_error *error) KM_CHECKED;
+
+/* Writes the next record of `chain`, with the JSON members in `body`, to `line`
+ * (KM_AUDIT_LINE_MAX bytes) and advances `chain`. Returns the length, including the newline. */
+size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t body_len,
+                          char *line);
+
+/* Returns the sequence number with which a line begins, or 0. Verifies nothing else. */
+uint64_t km_audit_line_sequence(const char *line, size_t len);
+
+/* Removes `prev` and `hash` from a line that km_audit_line_parse accepts. Returns the new length.
+ */
+size_t km_audit_line_shorten(char *line, size_t len);
+
+/* If `line` is a shortened line that follows `chain`, writes its full form to `ret`
+ * (KM_AUDIT_LINE_MAX bytes), advances `chain` and returns the length. Otherwise returns 0. */
+size_t km_audit_line_expand(const char *line, size_t len, struct km_audit_chain *chain, char *ret);
+
+/* True if the record, which a NUL follows, has this `op`. */
+bool km_audit_line_has_op(const char *line, const char *op);
 
 /* True if both have the same sequence number and hash. */
 bool km_audit_chain_equal(const struct km_audit_chain *a, const struct km_audit_chain *b);

@@ -14,7 +14,7 @@
  * tests and provisioning, a full disk terminates the process. */
 void km_disk_full_enable_waiting(void);
 
-/* Lets waiting and future writes fail, so that the server can shut down. */
+/* Lets waiting and future writes fail, so that the server can shut down. Async-signal-safe. */
 void km_disk_full_stop_waiting(void);
 
 /* Like pwrite(2), but waits for space if waiting is enabled. */

@@ -65,29 +65,6 @@ unsigned km_job_probe_backend(void *arg)
     return PERIOD_MS;
 }
 
-unsigned km_job_commit_audit_head(void *arg)
-{
-    struct km_housekeeping *state = arg;
-    Kml__AuditHead body = KML__AUDIT_HEAD__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-    uint8_t hash[KM_AUDIT_HASH_LEN];
-    uint64_t sequence;
-
-    km_audit_head(state->env->audit, &sequence, hash);
-    if (sequence == 0 || sequence == state->committed_sequence)
-        return PERIOD_MS;
-
-    body.server = state->env->server_id;
-    body.sequence = sequence;
-    body.hash = (ProtobufCBinaryData){sizeof(hash), hash};
-    command.body_case = KML__COMMAND__BODY_AUDIT_HEAD;
-    command.audit_head = &body;
-
-    if (propose(state->env, &command))
-        state->committed_sequence = sequence;
-    return PERIOD_MS;
-}
-
 static bool propose_tick(const struct km_job_env *env, unsigned session_half_age_ms)
 {
     Kml__Tick body = KML__TICK__INIT;

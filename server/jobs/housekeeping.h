@@ -15,9 +15,6 @@ struct km_housekeeping {
     /* km_job_wipe_keys: */
     bool has_replayed_log;
 
-    /* km_job_commit_audit_head: */
-    uint64_t committed_sequence;
-
     /* km_job_advance_time; times are from km_now_ms: */
     uint64_t last_index;
     int64_t last_index_ms; /* when the log last grew; 0: not observed yet */
@@ -32,10 +29,6 @@ unsigned km_job_wipe_keys(void *housekeeping);
 
 /* Checks that the back end works, and takes the server out of service while it does not. */
 unsigned km_job_probe_backend(void *housekeeping);
-
-/* Commits this server's audit head to the replicated log. The audit head is the sequence number
- * and hash of the newest record in its hash-chained audit log. */
-unsigned km_job_commit_audit_head(void *housekeeping);
 
 /* On the leader, advances the cluster's time while the log is idle, so that client sessions and
  * copies of session keys expire. */

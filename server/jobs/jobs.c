@@ -7,6 +7,7 @@
 
 #include "server/backend/router.h"
 #include "server/jobs/alert_commit.h"
+#include "server/jobs/audit_upkeep.h"
 #include "server/jobs/housekeeping.h"
 #include "server/jobs/keyset_rotation.h"
 #include "server/jobs/leader_zone.h"
@@ -21,6 +22,7 @@ enum job_index {
     JOB_WIPE_KEYS,
     JOB_PROBE_BACKEND,
     JOB_AUDIT_HEAD,
+    JOB_AUDIT_FILES,
     JOB_CLUSTER_TIME,
     JOB_SIGHTINGS,
     JOB_OLD_LOG,
@@ -36,6 +38,7 @@ struct km_jobs {
     struct km_job_env env;
     struct km_housekeeping housekeeping;
     struct km_alert_commit alerts;
+    struct km_audit_upkeep audit;
     struct km_voter_promotion voters;
     struct km_leader_zone leader_zone;
     struct km_master_key_rotation master_key;
@@ -48,7 +51,8 @@ static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
     const struct km_job table[N_JOBS] = {
         [JOB_WIPE_KEYS] = {"km-job-wipe", km_job_wipe_keys, &jobs->housekeeping},
         [JOB_PROBE_BACKEND] = {"km-job-probe", km_job_probe_backend, &jobs->housekeeping},
-        [JOB_AUDIT_HEAD] = {"km-job-audit", km_job_commit_audit_head, &jobs->housekeeping},
+        [JOB_AUDIT_HEAD] = {"km-job-audit", km_job_commit_audit_head, &jobs->audit},
+        [JOB_AUDIT_FILES] = {"km-job-segments", km_job_maintain_audit, &jobs->audit},
         [JOB_CLUSTER_TIME] = {"km-job-time", km_job_advance_time, &jobs->housekeeping},
         [JOB_SIGHTINGS] = {"km-job-seen", km_job_record_sightings, &jobs->housekeeping},
         [JOB_OLD_LOG] = {"km-job-old-log", km_job_remove_old_log, &jobs->housekeeping},
@@ -84,6 +88,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     jobs->env = *env;
     jobs->housekeeping.env = &jobs->env;
     jobs->alerts.env = &jobs->env;
+    jobs->audit.env = &jobs->env;
     jobs->voters.env = &jobs->env;
     jobs->leader_zone.env = &jobs->env;
     jobs->master_key.env = &jobs->env;

@@ -459,11 +459,24 @@ static bool read_when_full(struct km_parser *parser, const struct km_node *node,
     return true;
 }
 
+/* A change of the policy must not be a way to erase recent evidence. */
+static bool read_retention(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    return km_read_duration(parser, node, ret) &&
+           (*(uint64_t *)ret >= 7 * DAY_MS || km_parser_expected(parser, node, "at least 7d"));
+}
+
+static bool read_audit_quota(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    return km_read_size(parser, node, ret) &&
+           (*(uint64_t *)ret >= 1024 * 1024 || km_parser_expected(parser, node, "at least 1MiB"));
+}
+
 static bool read_audit(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
-        KM_OPTIONAL("retention", km_read_duration, struct km_audit_settings, retention_ms),
-        KM_OPTIONAL("quota", km_read_size, struct km_audit_settings, quota_bytes),
+        KM_OPTIONAL("retention", read_retention, struct km_audit_settings, retention_ms),
+        KM_OPTIONAL("quota", read_audit_quota, struct km_audit_settings, quota_bytes),
         KM_OPTIONAL("when_full", read_when_full, struct km_audit_settings, stops_when_full),
         {0},
     };

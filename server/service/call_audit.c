@@ -6,6 +6,7 @@
 #include "server/service/call_audit.h"
 
 #include "common/util/clock.h"
+#include "server/object/metadata.h"
 #include "server/service/call.h"
 #include "server/service/call_result.h"
 #include "server/service/call_sync.h"
@@ -39,8 +40,23 @@ void km_call_audit_text(struct km_call *call, const char *name, const char *valu
     add_arg(call, (struct km_audit_arg){.name = name, .text = value});
 }
 
+enum km_audit_priority km_call_audit_priority(const struct km_call *call)
+{
+    if (call->identity->role == KM_ROLE_CLIENT)
+        return KM_AUDIT_APPLICATION;
+
+    /* A registration precedes every change. */
+    enum km_permission permission = km_action_permission(call->action);
+    bool is_emergency = permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
+                        permission == KM_PERMISSION_REVOKE_IDENTITY ||
+                        call->action == KM_ACTION_CLIENT_REGISTER;
+
+    return is_emergency ? KM_AUDIT_EMERGENCY : KM_AUDIT_ADMINISTRATION;
+}
+
+/* `metadata` is NULL if the object has not been resolved. */
 static void add_object(struct record *record, const char *role, const ProtobufCBinaryData *id,
-                       const Kmw__Template *attributes)
+                       const Kml__Metadata *metadata, const Kmw__Template *attributes)
 {
     if (id->len != KM_ID_LEN)
         return;
@@ -49,6 +65,13 @@ static void add_object(struct record *record, const char *role, const ProtobufCB
     struct km_audit_object *object = &record->objects[record->event.n_objects++];
     *object = (struct km_audit_object){.role = role, .attributes = attributes};
     memcpy(object->id, id->data, KM_ID_LEN);
+    if (!metadata)
+        return;
+
+    const Kml__Attr *label = km_metadata_find(metadata, CKA_LABEL);
+    if (label)
+        object->label = label->value;
+    object->class = metadata->key_class;
 }
 
 static void add_named_keys(struct record *record, const struct km_call *call)
@@ -58,14 +81,18 @@ static void add_named_keys(struct record *record, const struct km_call *call)
     const Kmw__Template *changes = call->action == KM_ACTION_OBJECT_SET ? call->templates[0] : NULL;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
-        if (call->keys[role])
-            add_object(record, roles[role], &call->keys[role]->policy_object.metadata->id, changes);
+        const Kml__Metadata *key =
+            call->keys[role] ? call->keys[role]->policy_object.metadata : NULL;
+
+        if (key)
+            add_object(record, roles[role], &key->id, key, changes);
         else if (call->named[role].key)
-            add_object(record, roles[role], &call->named[role].key->id, NULL);
+            add_object(record, roles[role], &call->named[role].key->id, NULL, NULL);
     }
 
     for (size_t i = 0; i < call->n_listed; i++)
-        add_object(record, "key", &call->listed_ids[i], NULL);
+        add_object(record, "key", &call->listed_ids[i],
+                   call->listed ? call->listed[i].policy_object.metadata : NULL, NULL);
 }
 
 /* The ids come from the reply if there is one, because a retry gets the objects that the first
@@ -79,10 +106,11 @@ static void add_new_objects(struct record *record, const struct km_call *call)
 
     if (call->out.result_case == KMW__REPLY__RESULT_OBJECTS) {
         for (size_t i = 0; i < call->out.objects->n_objects && i < KM_DRAFTS_MAX; i++)
-            add_object(record, "new", &call->out.objects->objects[i]->id, call->templates[i]);
+            add_object(record, "new", &call->out.objects->objects[i]->id,
+                       i < call->n_drafts ? call->drafts[i] : NULL, call->templates[i]);
     } else if (call->is_proposed) {
         for (size_t i = 0; i < call->n_drafts; i++)
-            add_object(record, "new", &call->drafts[i]->id, call->templates[i]);
+            add_object(record, "new", &call->drafts[i]->id, call->drafts[i], call->templates[i]);
     }
 }
 
@@ -93,15 +121,22 @@ static void describe(const struct km_call *call, struct record *ret)
     *event = (struct km_audit_event){
         .utc_ms = km_utc_ms(),
         .identity = call->identity->uri,
+        .serial = call->identity->serial,
+        .address = call->identity->address,
         .operation = "malformed",
         .objects = ret->objects,
         .args = call->args,
         .n_args = call->n_args,
+        .has_policy_version = call->policy != NULL,
+        .policy_version = call->policy ? call->policy->version : 0,
+        .priority = km_call_audit_priority(call),
     };
     if (!call->row)
         return;
 
     event->operation = call->is_authenticated ? km_action_name(call->action) : call->row->name;
+    event->request_id = call->in->id;
+    event->token_label = call->has_token ? call->token.label : NULL;
     event->program = call->in->program;
     event->uid = call->in->uid;
 
@@ -132,7 +167,11 @@ static enum km_err write_proposal(struct km_service *service, struct km_audit_ev
 
 enum km_err km_service_audit_proposal(struct km_service *service, struct km_audit_event event)
 {
+    if (!km_audit_admits(service->audit, KM_AUDIT_ADMINISTRATION, NULL))
+        return KM_ERR_BUSY;
+
     event.utc_ms = km_utc_ms();
+    event.priority = KM_AUDIT_ADMINISTRATION;
     event.identity = "system";
     return write_proposal(service, &event);
 }
@@ -141,8 +180,10 @@ enum km_err km_service_audit_proposal(struct km_service *service, struct km_audi
 static void describe_command(struct record *record, const struct km_call *call,
                              const Kml__Command *command)
 {
-    if (command->body_case == KML__COMMAND__BODY_TOKEN_INIT)
+    if (command->body_case == KML__COMMAND__BODY_TOKEN_INIT) {
         record->event.token = command->token_init->id.data;
+        record->event.token_label = command->token_init->label;
+    }
 
     if (command->body_case == KML__COMMAND__BODY_PIN_ATTEMPT)
         record->event.operation =
@@ -151,7 +192,7 @@ static void describe_command(struct record *record, const struct km_call *call,
     if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
         command->key_state->ids != call->listed_ids)
         for (size_t i = 0; i < command->key_state->n_ids; i++)
-            add_object(record, "copy", &command->key_state->ids[i], NULL);
+            add_object(record, "copy", &command->key_state->ids[i], NULL, NULL);
 }
 
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command)

@@ -17,6 +17,9 @@ void km_call_audit_number(struct km_call *call, const char *name, uint64_t value
 /* Adds a text argument, which is borrowed until the call ends and must not be a secret. */
 void km_call_audit_text(struct km_call *call, const char *name, const char *value);
 
+/* Returns how much the call matters when the audit log is short of space. */
+enum km_audit_priority km_call_audit_priority(const struct km_call *call);
+
 /* Records that the call is about to change something, and blocks until the record is on disk.
  * `command` is the log command, or NULL for a change without one. Errors: RETRY_OTHER or BUSY if
  * the record cannot be written; the change must not be made then. */
@@ -27,7 +30,8 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory) KM_CHECKED;
 
 /* Records a change that a background job is about to propose, and blocks until the record is on
- * disk. `event` needs only the operation and its details. Errors: as km_audit_write. */
+ * disk. `event` needs only the operation and its details. Errors: KM_ERR_BUSY if the log does
+ * not admit it now; as km_audit_write. */
 enum km_err km_service_audit_proposal(struct km_service *service,
                                       struct km_audit_event event) KM_CHECKED;
 

@@ -16,8 +16,6 @@ bool km_service_is_operational(struct km_service *service, struct km_error *erro
         return false;
     if (!km_replica_check_clock(service->replica, error))
         return false;
-    if (!km_audit_is_ok(service->audit, error))
-        return false;
 
     if (!service->is_backend_up) {
         km_error_set(error, "this server's back end is unavailable");
@@ -51,7 +49,9 @@ bool km_service_is_healthy(struct km_service *service, struct km_error *error)
         return false;
     }
 
-    return km_service_is_operational(service, error) && (!hsm || is_hsm_up(hsm, error));
+    return km_service_is_operational(service, error) &&
+           km_audit_admits(service->audit, KM_AUDIT_APPLICATION, error) &&
+           (!hsm || is_hsm_up(hsm, error));
 }
 
 void km_service_set_backend_up(struct km_service *service, bool is_up)

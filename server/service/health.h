@@ -15,8 +15,8 @@ struct km_service;
  * gets the reason. This is what /health and `keymoot cluster status` report. */
 bool km_service_is_healthy(struct km_service *service, struct km_error *error);
 
-/* As km_service_is_healthy, but ignores the lease and the HSM: checks only the master key, the
- * clock, the audit log and the built-in back end. */
+/* As km_service_is_healthy, but ignores the lease, the audit log and the HSM: checks only the
+ * master key, the clock and the built-in back end. */
 bool km_service_is_operational(struct km_service *service, struct km_error *error);
 
 /* Records the result of probing the back end, and logs it if it has changed. */

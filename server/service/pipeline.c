@@ -180,6 +180,11 @@ static enum km_flow check_master_key(struct km_call *call)
 /* An audited request needs every part of the server. Others only need a correct clock. */
 static enum km_flow check_health(struct km_call *call)
 {
+    /* Without a lease, the audit log has not been compared with the committed head either. */
+    if (call->is_audited && call->action != KM_ACTION_CLUSTER_SET &&
+        !km_audit_admits(call->service->audit, km_call_audit_priority(call), &call->error))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
+
     if (call->is_audited && needs_master_key(call)) {
         if (km_service_is_operational(call->service, &call->error))
             return KM_FLOW_CONTINUE;

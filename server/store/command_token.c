@@ -401,6 +401,21 @@ void km_audit_heads_clear(struct km_state *state)
     state->n_audit_heads = 0;
 }
 
+void km_store_audit_head(struct km_store *store, uint64_t server, uint64_t *ret_sequence,
+                         uint8_t ret_hash[32])
+{
+    struct km_audit_head head = {0};
+
+    pthread_rwlock_rdlock(&store->lock);
+    size_t i = audit_position(store->state, server);
+    if (has_audit_head(store->state, i, server))
+        head = store->state->audit_heads[i];
+    pthread_rwlock_unlock(&store->lock);
+
+    *ret_sequence = head.sequence;
+    memcpy(ret_hash, head.hash, sizeof(head.hash));
+}
+
 bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, struct km_outcome *ret)
 {
     size_t i = audit_position(state, body->server);

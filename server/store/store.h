@@ -210,6 +210,11 @@ uint64_t km_store_obsolete_index(const struct km_store *store);
 /* Returns true if a cached result contains the session half of a key pair. */
 bool km_store_has_session_halves(struct km_store *store);
 
+/* Returns the committed head of a server's audit log: the sequence number and the hash of a record,
+ * or zeros. */
+void km_store_audit_head(struct km_store *store, uint64_t server, uint64_t *ret_sequence,
+                         uint8_t ret_hash[32]);
+
 /* Returns the cluster's committed feature level. Lock-free. */
 uint32_t km_store_feature_level(const struct km_store *store);
 

@@ -54,6 +54,8 @@ map(select(.op == "leader-kill")) as $kills
             ratio("keymoot-3"; "softhsm"; "change"; 1; "p50_us"); "-"),
         row("C_Initialize, login and search, p50 in microseconds";
             value("keymoot-3"; "start"; 1; "p50_us") | rounded(1); "-"),
+        row("audit bytes per signature, once compressed";
+            value("keymoot-1"; "audit"; 16; "bytes") | rounded(1); "<= 64"),
         row("P-256, p50: regions 150 ms apart / one site";
             ratio("regions"; "one-site"; "regions"; 1; "p50_us"); "<= 1.2"),
         row("process start to first signature, in round trips between regions";

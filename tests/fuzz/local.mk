@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Fuzz harnesses; see README.md. An ordinary build makes programs that only replay inputs.
 fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_template \
+	tests/fuzz/fuzz_segment \
 	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
 	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
 	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile tests/fuzz/fuzz_policy
@@ -46,6 +47,8 @@ tests_fuzz_fuzz_store_LDADD = $(unit_libs)
 
 tests_fuzz_fuzz_template_SOURCES = tests/fuzz/fuzz_template.c $(fuzz_main)
 tests_fuzz_fuzz_template_LDADD = $(unit_libs)
+tests_fuzz_fuzz_segment_SOURCES = tests/fuzz/fuzz_segment.c $(fuzz_main)
+tests_fuzz_fuzz_segment_LDADD = $(unit_libs)
 tests_fuzz_fuzz_peer_SOURCES = tests/fuzz/fuzz_peer.c $(fuzz_main)
 tests_fuzz_fuzz_peer_LDADD = $(unit_libs)
 tests_fuzz_fuzz_backup_SOURCES = tests/fuzz/fuzz_backup.c $(fuzz_main)

@@ -253,6 +253,7 @@ void server_start(const Kmf__Script *script)
     /* The audit log gets no writer thread: records are formatted and queued, but never written. */
     if (km_audit_open(fuzz_directory(), 1, KM_AUDIT_BATCHED, &server.audit, &error))
         fuzz_fail("cannot open the audit log: %s", error.reason);
+    assert(km_audit_compare(server.audit, &(struct km_audit_chain){0}));
 
     const struct km_service_conf conf = {
         .cluster = "fuzz",

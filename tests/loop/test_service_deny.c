@@ -6,7 +6,8 @@
  */
 #include "tests/loop/server_fixture.h"
 
-#include "server/audit/audit_event.h"
+#include "server/audit/audit_reader.h"
+#include "server/audit/audit_refusals.h"
 #include "server/service/service_private.h"
 #include "tests/unit/wait.h"
 
@@ -69,12 +70,12 @@ struct km_decision __wrap_km_policy_decide(const struct km_document *document,
 
 /* The tests count denial records, so the audit log's rate limit is disabled. */
 bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals,
-                                   const struct km_audit_event *event);
+                                   const struct km_audit_event *event, bool may_record);
 bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals,
-                                   const struct km_audit_event *event)
+                                   const struct km_audit_event *event, bool may_record)
 {
     (void)refusals, (void)event;
-    return true;
+    return may_record;
 }
 
 static Kmw__Template *aes_template(void)
@@ -277,17 +278,17 @@ static size_t expect_denial(const ProtobufCFieldDescriptor *field)
 
 static size_t count_records(const char *text)
 {
-    char path[128];
-    char line[4096];
+    char dir[128];
+    struct km_audit_reader *reader = NULL;
+    struct km_audit_record record;
     size_t n = 0;
 
-    snprintf(path, sizeof(path), "%s/audit/%020d.jsonl", fixture_dir, 1);
-    FILE *file = fopen(path, "r");
-    assert_non_null(file);
+    snprintf(dir, sizeof(dir), "%s/audit", fixture_dir);
+    assert_int_equal(km_audit_reader_open(dir, 0, &reader, NULL), KM_OK);
 
-    while (fgets(line, sizeof(line), file))
-        n += strstr(line, text) != NULL;
-    fclose(file);
+    while (km_audit_reader_next(reader, &record, NULL) == KM_OK)
+        n += strstr(record.line, text) != NULL;
+    km_audit_reader_close(reader);
     return n;
 }
 

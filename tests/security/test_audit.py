@@ -2,6 +2,7 @@
 """The audit log names every change, its keys and arguments, and the outcome that the client got."""
 
 import json
+import subprocess
 
 from fixture import SO_PIN, USER_PIN, ClusterTest, ck, is_ok, made, mechanism, reference
 
@@ -45,6 +46,23 @@ class Records(ClusterTest):
         for operation, objects in expected.items():
             with self.subTest(operation):
                 self.assertEqual(objects_of(self.last_record(operation)), objects)
+
+    def test_a_record_names_the_caller_the_request_and_the_labels(self):
+        key = self.user.generate_aes(LABEL=b"payments")
+        use = {"operation": "ENCRYPT", "key": reference(key), "mechanism": mechanism("AES_ECB")}
+        self.assert_ok(self.user.call(use=use | {"data": bytes(16)}, id=0xABC))
+
+        record = self.last_record("use.encrypt")
+        certificate = self.cluster.directory / "pki/app.crt"
+        command = ["openssl", "x509", "-noout", "-serial", "-in", certificate]
+        serial = subprocess.check_output(command, text=True).partition("=")[2]
+
+        self.assertEqual(int(record["serial"], 16), int(serial, 16))
+        self.assertRegex(record["address"], r"^127\.")
+        self.assertEqual(record["request"], "0000000000000abc")
+        self.assertEqual(record["token_label"], "shared")
+        self.assertEqual(record["objects"][0]["label"], "payments")
+        self.assertIn("policy", record)
 
     def test_copies_that_are_suspended_with_a_key_are_named(self):
         key = self.user.generate_aes()

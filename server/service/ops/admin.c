@@ -117,6 +117,31 @@ static Kmw__ClusterSettings *settings_of(struct km_call *call)
     return settings->election_ms != 0 ? out : NULL;
 }
 
+/* Returns the audit log's state in the call's arena, or NULL if memory is short. */
+static Kmw__AuditStatus *audit_status_of(struct km_call *call)
+{
+    struct km_audit_status *status = km_call_alloc(call, 1, sizeof(*status));
+    Kmw__AuditStatus *out = km_call_alloc(call, 1, sizeof(*out));
+    char **warnings = km_call_alloc(call, KM_AUDIT_WARNINGS_MAX, sizeof(*warnings));
+
+    if (!status || !out || !warnings)
+        return NULL;
+
+    km_audit_status(call->service->audit, status);
+    kmw__audit_status__init(out);
+    out->bytes = status->bytes;
+    out->limit_bytes = status->limit_bytes;
+    out->copy_bytes = status->copy_bytes;
+    out->free_bytes = status->free_bytes;
+    out->damage_ms = status->damage_ms;
+
+    out->warnings = warnings;
+    out->n_warnings = status->n_warnings;
+    for (size_t i = 0; i < status->n_warnings; i++)
+        warnings[i] = status->warnings[i].reason;
+    return out;
+}
+
 static enum km_flow execute_status(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -148,6 +173,7 @@ static enum km_flow execute_status(struct km_call *call)
         km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
     out->digest = (ProtobufCBinaryData){32, digest};
     out->hsm = km_hsm_report(call);
+    out->audit = audit_status_of(call);
     if (!km_service_is_healthy(service, problem))
         out->problem = problem->reason;
     if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))

@@ -1,0 +1,151 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The state that the files of server/audit share: audit.c writes the records, audit_damage.c looks
+ * for damage, audit_space.c applies the limits, and audit_copy.c keeps other servers' records.
+ */
+#ifndef KM_AUDIT_AUDIT_PRIVATE_H
+#define KM_AUDIT_AUDIT_PRIVATE_H
+
+#include "server/audit/audit_copy.h"
+#include "server/audit/audit_log.h"
+#include "server/audit/audit_refusals.h"
+
+#define KM_AUDIT_DIR_LEN_MAX 3800
+
+struct km_audit_buffer {
+    uint8_t *data; /* records: 32-bit length, then the JSON */
+    size_t len;
+    size_t cap;
+    uint64_t n;
+};
+
+/* Damage whose record has not been written yet. */
+struct km_audit_report {
+    bool is_pending;
+    struct km_error cause;
+    struct km_audit_chain last; /* the last true record; zeros: the head */
+};
+
+/* The newest "audit.damage" record. */
+struct km_audit_damage {
+    uint64_t sequence; /* 0: there is none */
+    uint64_t utc_ms;
+    struct km_error cause;
+};
+
+/* A verification of the whole log, in small steps. */
+struct km_audit_verifier {
+    struct km_audit_reader *reader; /* NULL: none is in progress */
+    int64_t next_ms;                /* when the next one is due */
+    uint64_t from;                  /* the damage record at which it began, or 0 */
+    struct km_audit_chain chain;    /* the last record that was read */
+    struct km_audit_chain target;   /* the head when it began */
+    uint64_t unexplained; /* the records up to this one are absent, without an "audit.drop" yet */
+};
+
+struct km_audit_copy {
+    uint64_t server;
+    struct km_audit_log *log;
+    pthread_mutex_t lock; /* held while appending; protects `head` */
+    struct km_audit_chain head;
+};
+
+struct km_audit {
+    uint64_t server_id;
+    enum km_audit_class class;
+    struct km_audit_log *log;
+    pthread_t thread;
+    pthread_mutex_t lock;
+    pthread_cond_t has_work;
+    pthread_cond_t is_durable;
+
+    /* Protected by `lock`. */
+    bool is_closing;
+    struct km_audit_buffer queue; /* records not yet taken by the writer thread */
+    uint64_t queued;              /* records queued since the log was opened */
+    uint64_t durable;             /* how many of them are on disk */
+    uint64_t awaited;             /* the newest record that a caller waits for */
+    struct km_audit_refusals refusals;
+    int64_t refusals_ms;             /* when `refusals` was last flushed */
+    struct km_audit_chain head;      /* the last durable record; only the writer changes it */
+    struct km_audit_chain published; /* the last head that is known to be true */
+    struct km_audit_report reported;
+    struct km_audit_damage damage;
+    struct km_audit_limits limits; /* zeros before the first maintenance */
+
+    atomic_bool is_compared; /* with the committed head; set with the lock held */
+    atomic_int write_errno;  /* why the last write failed, or 0 */
+    atomic_llong since_ms;   /* when the oldest record that is not durable was queued, or 0 */
+    atomic_ullong disk_bytes;
+    atomic_ullong free_bytes;
+    atomic_ullong reserve_bytes;
+    atomic_ullong stop_bytes; /* the size of the log at which applications are refused */
+    atomic_ullong early_drops;
+
+    /* Entries are added with `copies_lock` held, and never removed. */
+    pthread_mutex_t copies_lock;
+    struct km_audit_copy copies[KM_AUDIT_COPIES_MAX];
+    atomic_size_t n_copies;
+
+    /* Used only by the writer thread. */
+    struct km_audit_buffer batch; /* the records being written */
+    int64_t took_ms;              /* how long the last batch took to write and sync */
+    char *lines;
+    size_t lines_cap;
+
+    /* Used only by the maintenance. */
+    uint64_t committed; /* the sequence number of the committed head */
+    uint64_t dropped;   /* the last record that this process has dropped */
+    struct km_audit_verifier verifier;
+    int64_t next_file_check_ms;
+    int64_t next_warning_ms[2]; /* that space is short, and that it has run out */
+    int64_t next_error_ms;
+};
+
+/* --- audit.c --- */
+
+/* Lets km_audit_head return the head, if it is known to be true. The caller holds the lock. */
+void km_audit_publish_head(struct km_audit *audit);
+
+/* --- audit_damage.c --- */
+
+/* Finds the newest damage record in a log that has just been opened. */
+void km_audit_load_damage(struct km_audit *audit);
+
+/* Logs damage, and makes the writer record it before any other record. `last` is the last record
+ * that is known to be true, or NULL for the head. The caller does not hold the lock. */
+void km_audit_report_damage(struct km_audit *audit, const char *reason,
+                            const struct km_audit_chain *last);
+
+/* Writes the record of any reported damage. Returns false with errno set. Writer thread. */
+bool km_audit_write_damage(struct km_audit *audit);
+
+/* Checks the files for changes, and continues the verification of the whole log. Maintenance. */
+void km_audit_look_for_damage(struct km_audit *audit);
+
+/* --- audit_space.c --- */
+
+/* Updates the disk's size and free space. */
+void km_audit_measure_disk(struct km_audit *audit);
+
+/* Returns false, with the cause, if the quota or the disk has no space for this priority. */
+bool km_audit_has_space(const struct km_audit *audit, enum km_audit_priority priority,
+                        struct km_error *error);
+
+/* --- audit_copy.c --- */
+
+/* Opens the copies that exist. One that cannot be opened is logged and left out. */
+void km_audit_copies_open(struct km_audit *audit);
+
+/* Logs an error for each copy whose files another process has removed or changed. Maintenance. */
+void km_audit_copies_check(struct km_audit *audit);
+
+/* Closes all copies. */
+void km_audit_copies_close(struct km_audit *audit);
+
+/* Moves the segments of the own log, which `server` wrote, to the directory of its copy. The log
+ * must be opened again afterwards. Errors: KM_ERR_IO. */
+enum km_err km_audit_make_copy(struct km_audit *audit, uint64_t server,
+                               struct km_error *error) KM_CHECKED;
+
+#endif

@@ -1,0 +1,24 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The jobs that connect this server's audit log with the replicated state. Each function is the
+ * `run` function of a struct km_job and takes a struct km_audit_upkeep.
+ */
+#ifndef KM_JOBS_AUDIT_UPKEEP_H
+#define KM_JOBS_AUDIT_UPKEEP_H
+
+#include "server/jobs/environment.h"
+
+/* Zeroed at first, except for `env`. */
+struct km_audit_upkeep {
+    const struct km_job_env *env;
+    bool is_compared; /* used only by km_job_maintain_audit */
+};
+
+/* Commits this server's audit head to the replicated log. The audit head is the sequence number
+ * and hash of the newest record in its hash-chained audit log. */
+unsigned km_job_commit_audit_head(void *upkeep);
+
+/* Compares the audit log with the committed head, and applies the policy's retention and quota. */
+unsigned km_job_maintain_audit(void *upkeep);
+
+#endif

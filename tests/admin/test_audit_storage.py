@@ -1,0 +1,230 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A server reports a damaged audit log and a shortage of space, and stays manageable."""
+
+import contextlib
+import secrets
+import shutil
+import subprocess
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+from fixture import ClusterTest, is_ok, mechanism, slow, wait_until
+from fixture.network import Network
+
+HTTP_PORT = 6499
+MIB = 1024 * 1024
+
+
+class AuditTest(ClusterTest):
+    def start(self, tmpfs_mib=0, **settings):
+        """Starts a cluster. The first server's data directory is on a tmpfs if that has a size."""
+        if tmpfs_mib:
+            Network(self)  # for its mount namespace
+        self.cluster = self.start_cluster(**settings)
+        self.server = server = self.cluster.servers[0]
+        self.data = server.directory / "data"
+
+        self.cluster.stop()
+        setting = f"http_address = {server.address[0]}:{HTTP_PORT}\n"
+        server.config.write_text(setting + server.config.read_text())
+        if tmpfs_mib:
+            self.move_data_to_tmpfs(tmpfs_mib)
+        self.cluster.start()
+
+        self.user = self.cluster.new_token()
+        self.key = self.user.generate_aes()
+
+    def move_data_to_tmpfs(self, mib):
+        kept = self.data.rename(self.data.with_name("kept"))
+        (kept / "audit/reserve").unlink(missing_ok=True)
+        self.data.mkdir()
+
+        options = f"size={mib}m,mode=700"
+        subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", self.data], check=True)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", self.data], check=True)
+        shutil.copytree(kept, self.data, dirs_exist_ok=True)
+
+    def page(self, path):
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            response = opener.open(f"http://{self.server.address[0]}:{HTTP_PORT}{path}")
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            return response.read().decode()
+
+    def assert_reported(self, text):
+        wait_until(lambda: text in self.page("/health"), f"/health says: {text}")
+        self.assertIn(text, self.cluster.run("cluster", "status"))
+
+    def set_limits(self, limits):
+        """Applies the current policy with other audit settings."""
+        lines = self.cluster.run("policy", "show").splitlines()
+        kept = [line for line in lines if not line.startswith("audit:")]
+        self.cluster.apply_policy("\n".join([*kept, f"audit: {{{limits}}}\n"]))
+
+    def key_use(self):
+        """A request whose record does not compress well."""
+        use = {"operation": "ENCRYPT", "key": {"id": self.key.id}, "data": bytes(16)}
+        use["mechanism"] = mechanism("AES_ECB")
+        return self.user.request(use=use, program=secrets.token_urlsafe(192))
+
+    def try_key(self):
+        """Uses the key without repeating a refused request."""
+        return self.user.exchange(self.key_use())
+
+    def metric(self, name):
+        lines = self.page("/metrics").splitlines()
+        return next(int(line.split()[1]) for line in lines if line.startswith(f"keymoot_{name} "))
+
+    def suspend_key(self):
+        options = ["--token", "shared", "--object", self.key.id.hex()]
+        self.cluster.run("key", "suspend", *options, config=self.cluster.directory / "officer.conf")
+
+
+class Damage(AuditTest):
+    def test_a_deleted_log_is_reported_and_service_continues(self):
+        self.start()
+        index = self.cluster.status().commit_index
+        self.assert_ok(self.try_key())
+        wait_until(lambda: self.cluster.status().commit_index > index, "the head is committed")
+        self.server.stop()
+        used = self.server.audit_records()[-1]["seq"]
+
+        shutil.rmtree(self.data / "audit")
+        self.cluster.start()
+        self.assert_ok(self.user.clone().encrypt(self.key))
+        self.assertIn("is damaged: it ends with record 0, but record", self.server.log())
+
+        self.cluster.restart()
+        self.assert_reported("the audit log was found damaged")
+        self.assertRegex(self.page("/metrics"), r"keymoot_audit_damage_timestamp_seconds [1-9]")
+
+        records = self.server.audit_records()
+        self.assertEqual([record["op"] for record in records], ["audit.damage", "use.encrypt"])
+        self.assertGreater(records[0]["seq"], used)
+
+    @slow
+    def test_crashes_are_not_damage(self):
+        self.start()
+        for _ in range(5):
+            user = self.user.clone()
+            for _ in range(200):
+                self.assert_ok(user.encrypt(self.key))
+            self.server.kill()
+            self.cluster.start()
+
+        self.assert_ok(self.user.clone().encrypt(self.key))
+        self.assertEqual(self.cluster.final_audit_records("audit.damage"), [])
+
+
+class Space(AuditTest):
+    def fill_disk(self):
+        with contextlib.suppress(OSError), open(self.data / "filler", "ab", buffering=0) as file:
+            while True:
+                file.write(bytes(4096))
+
+    def leave_free(self, mib):
+        """Fills the disk until this much is free beyond the reserve."""
+        wait_until(lambda: self.metric("audit_limit_bytes"), "the server has measured its disk")
+        free = shutil.disk_usage(self.data).free - self.metric("audit_disk_reserve_bytes")
+        (self.data / "filler").write_bytes(bytes(free - int(mib * MIB)))
+
+    def is_compressed(self):
+        """True if no segment is complete but not yet compressed, with a quota of 1 MiB."""
+        with contextlib.suppress(FileNotFoundError):
+            return all(path.stat().st_size < 64 * 1024 for path in self.data.glob("audit/*.jsonl"))
+
+    @slow
+    def test_a_full_quota_stops_key_use_but_not_administration(self):
+        self.start(tmpfs_mib=64, audit="each")
+        self.set_limits("quota: 1MiB, when_full: stop")
+        self.assertEqual(self.page("/health"), "ok\n")
+
+        while "warning" not in self.page("/health"):
+            for _ in range(50):
+                self.assert_ok(self.try_key())
+            wait_until(self.is_compressed, "the segments are compressed")
+        self.assertRegex(self.page("/health"), "^ok\nwarning: .* this server stops serving keys")
+
+        while not self.is_compressed() or is_ok(self.try_key()) or is_ok(self.try_key()):
+            wait_until(self.is_compressed, "compression has made all the room that it can")
+        self.assert_refused(self.try_key(), "RETRY_OTHER", "raise `audit.quota`")
+        self.assert_reported("has filled its 1.0 MiB of the quota")
+        self.assertIn("refusing applications", self.server.log())
+
+        self.suspend_key()
+        self.set_limits("quota: 10MiB, when_full: stop")
+        self.assert_refused(self.user.encrypt(self.key), "KEY_FUNCTION_NOT_PERMITTED")
+
+        self.assertTrue(self.cluster.final_audit_records("key.suspend"))
+        self.assertEqual(self.server.audit_records()[0]["seq"], 1)
+
+    @slow
+    def test_the_log_leaves_space_to_raft_whatever_the_quota(self):
+        self.start(tmpfs_mib=16)
+        self.set_limits("quota: 1TiB, when_full: stop")
+        self.leave_free(0.5)
+        self.assert_reported("warning")
+
+        while is_ok(self.try_key()):
+            pass
+        for _ in range(10000):
+            self.try_key()
+
+        self.assertGreater(shutil.disk_usage(self.data).free, 7 * MIB)
+        self.suspend_key()
+        self.assertTrue(self.cluster.final_audit_records("key.suspend"))
+
+    @slow
+    def test_a_small_disk_drops_the_oldest_records_and_key_use_continues(self):
+        self.start(tmpfs_mib=16)
+        self.leave_free(4)
+
+        while not self.metric("audit_early_drops_total"):
+            for _ in range(500):
+                self.assert_ok(self.user.submit(self.key_use()))
+        self.assert_reported("records are dropped before their retention ends")
+
+        drop = self.cluster.final_audit_records("audit.drop")[-1]["args"]
+        first = self.server.audit_records()[0]
+        self.assertEqual(drop["cause"], "disk")
+        self.assertEqual((drop["last"] + 1, drop["last_hash"]), (first["seq"], first["prev"]))
+
+    @slow
+    def test_emergency_commands_work_and_are_recorded_on_a_full_disk(self):
+        self.start(tmpfs_mib=48)
+        wait_until((self.data / "audit/reserve").exists, "space is reserved")
+
+        with self.server.paused():
+            self.fill_disk()
+        self.assert_reported("this server's disk is almost full")
+        self.assert_refused(self.try_key(), "RETRY_OTHER", "free some space")
+
+        self.suspend_key()
+        self.set_limits("quota: 20GiB")
+
+        self.fill_disk()
+        self.server.stop()
+        recorded = {record["op"] for record in self.server.audit_records()}
+        self.assertLessEqual({"key.suspend", "policy.apply"}, recorded)
+
+    @slow
+    def test_a_server_that_waits_for_space_to_vote_stops_on_sigterm(self):
+        self.start(tmpfs_mib=48, size=3)
+        self.cluster.run("cluster", "transfer-leader", "--id", "2")
+        wait_until((self.data / "audit/reserve").exists, "space is reserved")
+        self.fill_disk()
+        wait_until(lambda: "the disk is full" in self.server.log(), "the reserve is freed")
+        self.fill_disk()
+
+        other = self.cluster.new_token("other", server=self.cluster.servers[1])
+        wait_until(lambda: other.generate_aes() and "is paused" in self.server.log(), "Raft waits")
+        self.cluster.leader().kill()
+        wchan = Path(f"/proc/{self.server.process.pid}/wchan")
+        wait_until(lambda: "futex" in wchan.read_text(), "the event loop waits for the disk")
+
+        self.server.process.terminate()
+        wait_until(lambda: self.server.process.poll() is not None, "the server has stopped")
+        self.server.process = None
