@@ -15,7 +15,7 @@
 
 #define POLL_MS 200
 #define PAUSE_MS 1000 /* after a proposal */
-#define PROPOSAL_TIMEOUT_MS 2000
+#define PROPOSAL_TIMEOUT_MS 5000
 
 /* False for a report that only increases the count of an open alert. */
 static bool is_news(const struct km_job_env *env, const struct km_alert_report *report)
@@ -55,12 +55,18 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
         {"request", .text = event->operation},
         {"blocks", .number = event->blocks},
     };
-    struct km_audit_object key = {.role = "key"};
+    struct km_audit_object key = {
+        .role = "key",
+        .label = {strlen(event->key_label), (uint8_t *)(uintptr_t)event->key_label},
+    };
     const struct km_audit_event record = {
         .utc_ms = km_utc_ms(),
         .identity = event->identity.uri,
+        .serial = event->identity.serial,
+        .address = event->identity.address,
         .operation = "alert.raise",
         .token = event->has_token ? event->token : NULL,
+        .token_label = event->has_token ? event->token_label : NULL,
         .objects = &key,
         .n_objects = event->has_key,
         .args = args,
@@ -69,6 +75,7 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
         .rule = event->rule,
         .is_mandatory = true,
         .wait = KM_AUDIT_WAIT_NEVER,
+        .priority = KM_AUDIT_ADMINISTRATION,
     };
 
     memcpy(key.id, event->key, sizeof(key.id));

@@ -65,7 +65,7 @@ enum km_flow km_alerts_check_block(struct km_call *call)
 /* True for a denial by the document or because of the role. */
 static bool is_denial(const struct km_call *call)
 {
-    return call->out.is_policy_denial || !call->is_authenticated;
+    return call->out.is_policy_denial || call->out.is_wrong_role;
 }
 
 /* Returns the token that the request is about, even if the policy hides it, or NULL. */
@@ -285,6 +285,10 @@ void km_alerts_observe(struct km_call *call)
 {
     if (!call->has_valid_certificate || call->identity->role == KM_ROLE_SERVER ||
         call->blocking_rule[0] != '\0' || call->document->n_alerts == 0)
+        return;
+
+    /* Whoever holds an invitation for the identity's name can make these requests. */
+    if (call->action == KM_ACTION_IDENTITY_ENROLL || call->action == KM_ACTION_SERVER_LIST)
         return;
 
     /* A request that will be sent again counts then. Without a lease, the rules and the known

@@ -10,6 +10,7 @@ import urllib.request
 
 from fixture import BUILD, USER_PIN, ClusterTest, ck, made, mechanism, slow, wait_until
 from fixture.application import Application
+from fixture.enrollment import connect_enrolled, enroll
 from fixture.environment import TIMEOUT_S
 from fixture.network import Network
 
@@ -22,7 +23,7 @@ format: 1
 classes:
   cardholder: {label: card-*}
 rules:
-  - {id: govern, who: officer/*, allow: [policy, inspect, clear-alert, suspend]}
+  - {id: govern, who: officer/*, allow: [policy, inspect, clear-alert, suspend, invite]}
   - {id: inspect, who: [operator/*, auditor/*], allow: [inspect]}
   - {id: work, who: client/*, allow: [use, create, export, create-token]}
   - {id: keep-cards, who: anyone, forbid: [export], class: cardholder}
@@ -109,7 +110,7 @@ class Alerts(ClusterTest):
         self.assert_ok(self.user.encrypt(self.key))
 
         (record,) = self.cluster.final_audit_records("alert.raise")
-        self.assertEqual(record["rule"], "oracle")
+        self.assertEqual((record["rule"], record["address"]), ("oracle", "127.0.0.1"))
         rules = [record["rule"] for record in self.cluster.final_audit_records("use.encrypt")]
         self.assertEqual(rules.count("oracle"), 2)
         self.assertIn("alert oracle (failed-decryptions): client/app", self.user.server.log())
@@ -310,6 +311,22 @@ alerts:
         (alert,) = self.settled().values()
         self.assertEqual((alert.who, alert.blocks), ("officer/officer", False))
         self.assert_ok(self.user.encrypt(self.key))
+
+    @slow
+    def test_neither_an_invitation_nor_a_replaced_key_gets_an_identity_blocked(self):
+        self.start(
+            "id: moved, when: new-network, who: client/web, block: true",
+            "id: probing, when: denials, rate: 1/d, who: client/web, block: true",
+        )
+        old = connect_enrolled(self.cluster, enroll(self.cluster, "client/web"), source="127.0.8.1")
+        old.list_tokens()
+        successor = enroll(self.cluster, "client/web", "--replace")
+
+        for _ in range(3):
+            self.assert_refused(old.call(cluster_status={}), "FUNCTION_REJECTED", "revoked")
+
+        connect_enrolled(self.cluster, successor, source="127.0.8.2").list_tokens()
+        self.assertEqual(self.counts(), {})
 
     @slow
     def test_a_flood_displaces_no_alert_and_adds_few_log_entries(self):
