@@ -21,6 +21,7 @@ static enum {
     DENY_AFTER_RESOLVING, /* the role check and the lookups pass; the last decision denies */
     DENY_VISIBILITY,
     SUSPEND_AFTER_DECIDING,
+    CHANGE_POLICY_AFTER_DECIDING,
 } mode;
 
 static struct caller app;
@@ -58,6 +59,11 @@ struct km_decision __wrap_km_policy_decide(const struct km_document *document,
     if (mode == SUSPEND_AFTER_DECIDING && !is_lookup && !request->is_preliminary) {
         mode = DENY_NOTHING;
         set_key_state(KMW__KEY_STATE__KEY_SUSPENDED); /* `request` still has the old state */
+    }
+
+    if (mode == CHANGE_POLICY_AFTER_DECIDING && !is_lookup && !request->is_preliminary) {
+        mode = DENY_NOTHING;
+        fixture_apply_test_policy();
     }
 
     if (mode == DENY_EVERYTHING ||
@@ -392,6 +398,22 @@ static void a_result_is_withheld_if_its_key_is_suspended_after_the_decision(void
     expect_withheld(&request);
 }
 
+static void a_result_is_withheld_if_the_policy_changes_after_the_decision(void **state)
+{
+    const ProtobufCBinaryData *id = &created->objects->objects[0]->id;
+
+    (void)state;
+
+    mode = CHANGE_POLICY_AFTER_DECIDING;
+    Kmw__Reply *reply =
+        send_request(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, id, NULL), false);
+    assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__BUSY);
+    assert_int_equal(reply->result_case, KMW__REPLY__RESULT__NOT_SET);
+    kmw__reply__free_unpacked(reply, NULL);
+
+    EXPECT_RV(&app, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, id, NULL), false, CKR_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -399,6 +421,7 @@ int main(void)
         cmocka_unit_test(the_last_decision_alone_stops_every_operation),
         cmocka_unit_test(searches_show_only_what_the_policy_allows),
         cmocka_unit_test(a_result_is_withheld_if_its_key_is_suspended_after_the_decision),
+        cmocka_unit_test(a_result_is_withheld_if_the_policy_changes_after_the_decision),
     };
 
     return cmocka_run_group_tests(tests, setup, teardown);
