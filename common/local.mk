@@ -110,6 +110,8 @@ common_libkmcommon_la_SOURCES = \
 	common/wire/revocation.h \
 	common/wire/sp.c \
 	common/wire/sp.h \
+	common/wire/statement.c \
+	common/wire/statement.h \
 	common/wire/timers.h \
 	common/wire/tls.c \
 	common/wire/tls.h

@@ -6,11 +6,9 @@
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
 #include "common/wire/revocation.h"
+#include "common/wire/statement.h"
 #include "common/wire/tls.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
-
-#include <openssl/err.h>
-#include <openssl/x509.h>
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -32,145 +30,62 @@ enum km_err km_signed_load_credentials(const struct km_hsm_conf *conf,
     return err;
 }
 
-/* Returns the bytes that are signed: the purpose, a NUL and the body. The caller frees them. */
-static uint8_t *signed_text(const char *purpose, const ProtobufCBinaryData *body, size_t *ret_len)
+static enum km_err pack_file(struct km_statement *statement, ProtobufCBinaryData *ret)
 {
-    size_t purpose_len = strlen(purpose) + 1;
-    uint8_t *text = malloc(purpose_len + body->len);
+    Kmh__Signed file = KMH__SIGNED__INIT;
 
-    if (!text)
-        return NULL;
+    file.body = statement->data;
+    file.signature = statement->signature;
+    file.certificate = statement->certificates[0];
+    file.intermediates = statement->certificates + 1;
+    file.n_intermediates = statement->n_certificates - 1;
 
-    memcpy(text, purpose, purpose_len);
-    if (body->len > 0)
-        memcpy(text + purpose_len, body->data, body->len);
-    *ret_len = purpose_len + body->len;
-    return text;
-}
+    ret->data = malloc(kmh__signed__get_packed_size(&file));
+    if (!ret->data)
+        return KM_ERR_NOMEM;
 
-/* Sets file->signature, which the caller frees, also on failure. */
-static bool sign(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose, Kmh__Signed *file)
-{
-    ProtobufCBinaryData *signature = &file->signature;
-    size_t len = 0;
-    uint8_t *text = signed_text(purpose, &file->body, &len);
-
-    if (text && EVP_DigestSignInit(ctx, NULL, NULL, NULL, key) == 1 &&
-        EVP_DigestSign(ctx, NULL, &signature->len, text, len) == 1)
-        signature->data = malloc(signature->len);
-    bool is_done =
-        signature->data && EVP_DigestSign(ctx, signature->data, &signature->len, text, len) == 1;
-
-    free(text);
-    ERR_clear_error();
-    return is_done;
-}
-
-static bool verify(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose, const Kmh__Signed *file)
-{
-    size_t len = 0;
-    uint8_t *text = signed_text(purpose, &file->body, &len);
-    bool is_valid =
-        text && EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, key) == 1 &&
-        EVP_DigestVerify(ctx, file->signature.data, file->signature.len, text, len) == 1;
-
-    free(text);
-    return is_valid;
-}
-
-/* Adds the intermediate certificates from this server's certificate file. The caller frees them,
- * also on failure. */
-static bool add_intermediates(struct km_tls *self, Kmh__Signed *file)
-{
-    STACK_OF(X509) *chain = NULL;
-
-    SSL_CTX_get0_chain_certs(self->ctx, &chain);
-    int n = sk_X509_num(chain);
-    if (n <= 0)
-        return true;
-
-    file->intermediates = calloc((size_t)n, sizeof(*file->intermediates));
-    if (!file->intermediates)
-        return false;
-
-    for (int i = 0; i < n; i++) {
-        int len = i2d_X509(sk_X509_value(chain, i), &file->intermediates[i].data);
-        if (len <= 0)
-            return false;
-        file->intermediates[file->n_intermediates++].len = (size_t)len;
-    }
-
-    return true;
+    ret->len = kmh__signed__pack(&file, ret->data);
+    return KM_OK;
 }
 
 enum km_err km_signed_make(struct km_tls *self, const char *purpose, const ProtobufCMessage *body,
                            ProtobufCBinaryData *ret, struct km_error *error)
 {
-    Kmh__Signed file = KMH__SIGNED__INIT;
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
-    int len = i2d_X509(SSL_CTX_get0_certificate(self->ctx), &file.certificate.data);
+    uint8_t *packed = malloc(protobuf_c_message_get_packed_size(body));
+    struct km_statement statement = {.purpose = purpose};
     enum km_err err = KM_ERR_NOMEM;
 
-    file.certificate.len = len > 0 ? (size_t)len : 0;
-    file.body.len = protobuf_c_message_get_packed_size(body);
-    file.body.data = malloc(file.body.len);
-    if (ctx && len > 0 && file.body.data && add_intermediates(self, &file)) {
-        protobuf_c_message_pack(body, file.body.data);
-        err = sign(ctx, SSL_CTX_get0_privatekey(self->ctx), purpose, &file) ? KM_OK : KM_ERR_CRYPTO;
-    }
-
-    if (err == KM_OK) {
-        ret->len = kmh__signed__get_packed_size(&file);
-        ret->data = malloc(ret->len);
-        err = ret->data ? KM_OK : KM_ERR_NOMEM;
+    if (packed) {
+        statement.data = (ProtobufCBinaryData){protobuf_c_message_pack(body, packed), packed};
+        err = km_statement_sign(&statement, self);
     }
 
     if (err == KM_OK)
-        kmh__signed__pack(&file, ret->data);
-    else
-        km_fail(error, err, "signing the file: %s", km_err_text(err));
+        err = pack_file(&statement, ret);
+    if (err != KM_OK)
+        km_error_set(error, "signing the file: %s", km_err_text(err));
 
-    EVP_MD_CTX_free(ctx);
-    OPENSSL_free(file.certificate.data);
-
-    for (size_t i = 0; i < file.n_intermediates; i++)
-        OPENSSL_free(file.intermediates[i].data);
-    free(file.intermediates);
-    free(file.body.data);
-    free(file.signature.data);
+    km_statement_fini(&statement);
+    free(packed);
     return err;
 }
 
-/* Skips certificates that cannot be read; the verification then fails if it needs them. */
-static STACK_OF(X509) * read_intermediates(const Kmh__Signed *file)
+static enum km_err verify_file(struct km_tls *self, const char *purpose, const Kmh__Signed *file,
+                               struct km_identity *ret_signer)
 {
-    STACK_OF(X509) *chain = sk_X509_new_null();
+    struct km_statement statement = {.purpose = purpose,
+                                     .data = file->body,
+                                     .signature = file->signature,
+                                     .certificates = {file->certificate},
+                                     .n_certificates = 1};
 
-    for (size_t i = 0; chain && i < file->n_intermediates; i++) {
-        const uint8_t *der = file->intermediates[i].data;
-        X509 *cert = der ? d2i_X509(NULL, &der, (long)file->intermediates[i].len) : NULL;
+    if (file->n_intermediates >= KM_STATEMENT_CERTIFICATES_MAX)
+        return KM_ERR_CORRUPT;
 
-        if (cert && sk_X509_push(chain, cert) <= 0)
-            X509_free(cert);
-    }
+    for (size_t i = 0; i < file->n_intermediates; i++)
+        statement.certificates[statement.n_certificates++] = file->intermediates[i];
 
-    return chain;
-}
-
-static bool is_of_cluster(struct km_tls *self, X509 *cert, const Kmh__Signed *file,
-                          struct km_identity *ret)
-{
-    STACK_OF(X509) *untrusted = read_intermediates(file);
-    X509_STORE_CTX *ctx = X509_STORE_CTX_new();
-    bool is_good =
-        ctx && X509_STORE_CTX_init(ctx, SSL_CTX_get_cert_store(self->ctx), cert, untrusted) == 1 &&
-        X509_verify_cert(ctx) == 1 && km_identity_of(cert, ret) == KM_OK &&
-        ret->role == KM_ROLE_SERVER && strcmp(ret->cluster, self->cluster) == 0;
-
-    X509_STORE_CTX_free(ctx);
-    sk_X509_pop_free(untrusted, X509_free);
-    ERR_clear_error();
-    return is_good;
+    return km_statement_verify(&statement, SSL_CTX_get_cert_store(self->ctx), 0, ret_signer);
 }
 
 enum km_err km_signed_read(struct km_tls *self, const char *purpose,
@@ -178,15 +93,12 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
                            ProtobufCBinaryData *ret_body, struct km_error *error)
 {
     Kmh__Signed *file = kmh__signed__unpack(NULL, data->len, data->data);
-    const uint8_t *der = file ? file->certificate.data : NULL;
-    X509 *cert = der ? d2i_X509(NULL, &der, (long)file->certificate.len) : NULL;
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
-    enum km_err err = KM_OK;
+    enum km_err err = file ? verify_file(self, purpose, file, ret_signer) : KM_ERR_CORRUPT;
 
-    if (!cert || !ctx || file->signature.len == 0)
-        err = km_fail(error, KM_ERR_CORRUPT,
-                      "the file is not a request or grant made by keymoot hsm");
-    else if (!is_of_cluster(self, cert, file, ret_signer))
+    if (err == KM_ERR_CORRUPT)
+        km_error_set(error, "the file is not a request or grant made by keymoot hsm");
+    else if (err == KM_ERR_IDENTITY || ret_signer->role != KM_ROLE_SERVER ||
+             strcmp(ret_signer->cluster, self->cluster) != 0)
         err = km_fail(error, KM_ERR_DENIED, "the file was not signed by a server of cluster %s",
                       self->cluster);
     else if (km_is_revoked(ret_signer->name, ret_signer->tls_key))
@@ -194,22 +106,19 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
                       "the file was signed with the revoked key of the removed server %s; a "
                       "successor needs a new key",
                       ret_signer->name);
-    else if (!verify(ctx, X509_get0_pubkey(cert), purpose, file))
-        err = km_fail(
-            error, KM_ERR_DENIED,
+    else if (err != KM_OK)
+        km_error_set(
+            error,
             "the file was modified after %s signed it, or belongs to another step of the ceremony",
             ret_signer->uri);
+
     if (err == KM_OK) {
         *ret_body = file->body;
         file->body = (ProtobufCBinaryData){0, NULL};
     }
 
-    EVP_MD_CTX_free(ctx);
-    X509_free(cert);
     if (file)
         kmh__signed__free_unpacked(file, NULL);
-
-    ERR_clear_error();
     return err;
 }
 

@@ -1,0 +1,149 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Signs and verifies statements with OpenSSL.
+ */
+#include "common/wire/statement.h"
+
+#include "common/wire/tls.h"
+
+#include <openssl/err.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* Returns the bytes that the signature covers, or NULL. The caller frees them. */
+static uint8_t *signed_bytes(const struct km_statement *statement, size_t *ret_len)
+{
+    size_t purpose_size = strlen(statement->purpose) + 1;
+    uint8_t *bytes = malloc(purpose_size + statement->data.len);
+
+    if (!bytes)
+        return NULL;
+
+    memcpy(bytes, statement->purpose, purpose_size);
+    if (statement->data.len > 0)
+        memcpy(bytes + purpose_size, statement->data.data, statement->data.len);
+    *ret_len = purpose_size + statement->data.len;
+    return bytes;
+}
+
+static bool add_certificate(struct km_statement *statement, X509 *cert)
+{
+    int len = i2d_X509(cert, NULL);
+    if (len <= 0 || statement->n_certificates == KM_STATEMENT_CERTIFICATES_MAX)
+        return false;
+
+    uint8_t *der = malloc((size_t)len);
+    if (!der)
+        return false;
+
+    statement->certificates[statement->n_certificates++] = (ProtobufCBinaryData){(size_t)len, der};
+    return i2d_X509(cert, &der) == len;
+}
+
+static bool add_certificates(struct km_statement *statement, const struct km_tls *tls)
+{
+    STACK_OF(X509) *chain = NULL;
+
+    if (!add_certificate(statement, SSL_CTX_get0_certificate(tls->ctx)) ||
+        !SSL_CTX_get0_chain_certs(tls->ctx, &chain))
+        return false;
+
+    for (int i = 0; i < sk_X509_num(chain); i++)
+        if (!add_certificate(statement, sk_X509_value(chain, i)))
+            return false;
+    return true;
+}
+
+enum km_err km_statement_sign(struct km_statement *statement, const struct km_tls *tls)
+{
+    ProtobufCBinaryData *signature = &statement->signature;
+    EVP_PKEY *key = SSL_CTX_get0_privatekey(tls->ctx);
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+    size_t len = 0;
+    uint8_t *bytes = signed_bytes(statement, &len);
+
+    signature->len = (size_t)EVP_PKEY_get_size(key);
+    signature->data = malloc(signature->len);
+
+    bool is_done = md && bytes && signature->data &&
+                   EVP_DigestSignInit(md, NULL, NULL, NULL, key) == 1 &&
+                   EVP_DigestSign(md, signature->data, &signature->len, bytes, len) == 1 &&
+                   add_certificates(statement, tls);
+
+    free(bytes);
+    EVP_MD_CTX_free(md);
+    ERR_clear_error();
+    return is_done ? KM_OK : KM_ERR_CRYPTO;
+}
+
+void km_statement_fini(struct km_statement *statement)
+{
+    for (size_t i = 0; i < statement->n_certificates; i++)
+        free(statement->certificates[i].data);
+    free(statement->signature.data);
+    *statement = (struct km_statement){0};
+}
+
+static bool decode_certificates(const struct km_statement *statement, STACK_OF(X509) * chain)
+{
+    for (size_t i = 0; i < statement->n_certificates; i++) {
+        const uint8_t *der = statement->certificates[i].data;
+        X509 *cert = der ? d2i_X509(NULL, &der, (long)statement->certificates[i].len) : NULL;
+
+        if (!cert || sk_X509_push(chain, cert) <= 0) {
+            X509_free(cert);
+            return false;
+        }
+    }
+
+    return statement->n_certificates > 0;
+}
+
+static bool is_trusted(STACK_OF(X509) * chain, X509_STORE *trusted, unsigned long flags)
+{
+    X509_STORE_CTX *ctx = X509_STORE_CTX_new();
+    bool is_valid = ctx && X509_STORE_CTX_init(ctx, trusted, sk_X509_value(chain, 0), chain) == 1;
+
+    if (is_valid) {
+        X509_STORE_CTX_set_flags(ctx, flags);
+        is_valid = X509_verify_cert(ctx) == 1;
+    }
+
+    X509_STORE_CTX_free(ctx);
+    return is_valid;
+}
+
+static bool is_signed_by(const struct km_statement *statement, X509 *signer)
+{
+    const ProtobufCBinaryData *signature = &statement->signature;
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+    size_t len = 0;
+    uint8_t *bytes = signed_bytes(statement, &len);
+
+    bool is_valid = md && bytes &&
+                    EVP_DigestVerifyInit(md, NULL, NULL, NULL, X509_get0_pubkey(signer)) == 1 &&
+                    EVP_DigestVerify(md, signature->data, signature->len, bytes, len) == 1;
+
+    free(bytes);
+    EVP_MD_CTX_free(md);
+    return is_valid;
+}
+
+enum km_err km_statement_verify(const struct km_statement *statement, X509_STORE *trusted,
+                                unsigned long flags, struct km_identity *ret_signer)
+{
+    STACK_OF(X509) *chain = sk_X509_new_null();
+    enum km_err err = KM_OK;
+
+    if (!chain || statement->signature.len == 0 || !decode_certificates(statement, chain))
+        err = KM_ERR_CORRUPT;
+    else if (!is_trusted(chain, trusted, flags) ||
+             km_identity_of(sk_X509_value(chain, 0), ret_signer) != KM_OK)
+        err = KM_ERR_IDENTITY;
+    else if (!is_signed_by(statement, sk_X509_value(chain, 0)))
+        err = KM_ERR_DENIED;
+
+    sk_X509_pop_free(chain, X509_free);
+    ERR_clear_error();
+    return err;
+}

@@ -1,0 +1,40 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Statements that are signed with the key of a TLS certificate, and that anyone with the CA
+ * certificate can verify later. A signature covers a purpose string, a NUL and the data, so one
+ * kind of statement cannot pass for another. No state; any thread.
+ */
+#ifndef KM_COMMON_WIRE_STATEMENT_H
+#define KM_COMMON_WIRE_STATEMENT_H
+
+#include "common/wire/channel.h"
+
+#include <protobuf-c/protobuf-c.h>
+
+#define KM_STATEMENT_CERTIFICATES_MAX 8
+
+struct km_statement {
+    const char *purpose;
+    ProtobufCBinaryData data;
+    ProtobufCBinaryData signature;
+    size_t n_certificates;
+
+    /* DER: the signer's, then any intermediates. */
+    ProtobufCBinaryData certificates[KM_STATEMENT_CERTIFICATES_MAX];
+};
+
+/* Sets the signature and the certificates of a statement that has only a purpose and data. Call
+ * km_statement_fini afterwards, also after a failure. Errors: KM_ERR_CRYPTO. */
+enum km_err km_statement_sign(struct km_statement *statement, const struct km_tls *tls) KM_CHECKED;
+
+/* Frees the signature and the certificates, which must come from malloc. */
+void km_statement_fini(struct km_statement *statement);
+
+/* Verifies the certificates against `trusted`, with the additional X509_V_FLAG_ `flags`, and then
+ * the signature. The caller must check the role and cluster in `*ret_signer`, which is also set
+ * with KM_ERR_DENIED. Errors: KM_ERR_CORRUPT (a part is missing or unreadable), KM_ERR_IDENTITY
+ * (the signer is not trusted), KM_ERR_DENIED (the signature is wrong). */
+enum km_err km_statement_verify(const struct km_statement *statement, X509_STORE *trusted,
+                                unsigned long flags, struct km_identity *ret_signer) KM_CHECKED;
+
+#endif
