@@ -10,6 +10,12 @@ BUILT_SOURCES += $(common_generated)
 CLEANFILES += $(common_generated)
 EXTRA_DIST += common/wire/wire.proto
 
+# The names of the return values, as NAME(CKR_OK) and so on.
+BUILT_SOURCES += common/pkcs11/rv.inc
+CLEANFILES += common/pkcs11/rv.inc
+common/pkcs11/rv.inc: common/pkcs11/cryptoki_const.h
+	$(AM_V_GEN)mkdir -p $(@D) && sed -n 's/^#define \(CKR_[A-Z0-9_]*\) .*/NAME(\1)/p' $< >$@
+
 # Code for keymoot and keymootd only. It is a separate library to keep it out of the module.
 noinst_LTLIBRARIES += common/libkmtools.la
 common_libkmtools_la_SOURCES = \

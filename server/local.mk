@@ -86,16 +86,24 @@ server_libkmserver_la_SOURCES = \
 	$(server_raft_sources) \
 	server/audit/audit.c \
 	server/audit/audit.h \
+	server/audit/audit_anchor.c \
+	server/audit/audit_anchor.h \
+	server/audit/audit_checkpoint.c \
+	server/audit/audit_checkpoint.h \
 	server/audit/audit_compress.c \
 	server/audit/audit_copy.c \
 	server/audit/audit_copy.h \
 	server/audit/audit_damage.c \
 	server/audit/audit_event.c \
 	server/audit/audit_event.h \
+	server/audit/audit_fields.c \
+	server/audit/audit_fields.h \
 	server/audit/audit_line.c \
 	server/audit/audit_line.h \
 	server/audit/audit_log.c \
 	server/audit/audit_log.h \
+	server/audit/audit_page.c \
+	server/audit/audit_page.h \
 	server/audit/audit_private.h \
 	server/audit/audit_reader.c \
 	server/audit/audit_reader.h \
@@ -106,6 +114,8 @@ server_libkmserver_la_SOURCES = \
 	server/audit/audit_space.c \
 	server/auth/enrollment.c \
 	server/auth/enrollment.h \
+	server/audit/audit_verifier.c \
+	server/audit/audit_verifier.h \
 	server/auth/login.c \
 	server/auth/login.h \
 	server/auth/pin_lock.c \
@@ -228,6 +238,8 @@ server_libkmserver_la_SOURCES = \
 	server/disk/watermark.h \
 	server/jobs/alert_commit.c \
 	server/jobs/alert_commit.h \
+	server/jobs/audit_copier.c \
+	server/jobs/audit_copier.h \
 	server/jobs/audit_upkeep.c \
 	server/jobs/audit_upkeep.h \
 	server/jobs/environment.h \
@@ -370,6 +382,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/admin.c \
 	server/service/ops/admin.h \
 	server/service/ops/alerts.c \
+	server/service/ops/audit.c \
 	server/service/ops/backup.c \
 	server/service/ops/batch.c \
 	server/service/ops/batch.h \
@@ -405,6 +418,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/progress.h \
 	server/service/rate_limit.c \
 	server/service/rate_limit.h \
+	server/service/recent_reads.c \
+	server/service/recent_reads.h \
 	server/service/record_counts.c \
 	server/service/record_counts.h \
 	server/service/reply.c \

@@ -218,7 +218,8 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
             return outcome;
 
         bool is_pointless = call->is_optional || is_refused_by_all(client, call) ||
-                            has_lost_quorum(call, request) || has_no_hsm_to_query(call, request);
+                            has_lost_quorum(call, request) || has_no_hsm_to_query(call, request) ||
+                            (client->conf.is_pinned && call->tried == 0);
         if (is_pointless && !km_connector_is_pending(&call->connector))
             return outcome;
 
@@ -518,7 +519,8 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
             }
         }
 
-        if (call.replied) /* not if the reply came in another thread's batch */
+        /* Nobody has replied if the reply came in another thread's batch. */
+        if (call.replied && !client->conf.is_pinned)
             km_client_update_servers(client, &call, reply->members_version);
         *ret = reply;
         return KM_OK;

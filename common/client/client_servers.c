@@ -213,7 +213,7 @@ static void add_servers_from_file(struct km_client *client)
 
 void km_client_reload_servers(struct km_client *client)
 {
-    if (!client->conf.path || !begin_update(&client->membership))
+    if (!client->conf.path || client->conf.is_pinned || !begin_update(&client->membership))
         return;
 
     uint64_t stamp = km_file_stamp(client->conf.path);

@@ -5,6 +5,7 @@
 #include "common/util/clock.h"
 
 #include <stdatomic.h>
+#include <stdio.h>
 
 /* The certificate time minus CLOCK_BOOTTIME, or 0 if it is not set. */
 static _Atomic int64_t certificate_offset_ms;
@@ -29,6 +30,18 @@ int64_t km_boot_ms(void)
 uint64_t km_utc_ms(void)
 {
     return (uint64_t)read_ms(CLOCK_REALTIME);
+}
+
+const char *km_utc_format(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX])
+{
+    time_t seconds = (time_t)(utc_ms / 1000);
+    struct tm utc;
+    size_t len = 0;
+
+    if (gmtime_r(&seconds, &utc))
+        len = strftime(ret, KM_UTC_TEXT_MAX, "%Y-%m-%dT%H:%M:%S", &utc);
+    snprintf(ret + len, KM_UTC_TEXT_MAX - len, ".%03uZ", (unsigned)(utc_ms % 1000));
+    return ret;
 }
 
 long long km_certificate_time_s(void)

@@ -17,6 +17,11 @@ int64_t km_boot_ms(void);
 /* Returns CLOCK_REALTIME, the time since 1970, which can jump. Use it for timestamps. */
 uint64_t km_utc_ms(void);
 
+#define KM_UTC_TEXT_MAX 40
+
+/* Writes a time as 2027-01-15T18:00:00.000Z to `ret`, and returns `ret`. */
+const char *km_utc_format(uint64_t utc_ms, char ret[KM_UTC_TEXT_MAX]);
+
 /* Returns the time at which certificates are verified, in seconds since 1970. It is CLOCK_REALTIME
  * unless km_certificate_time_set has replaced it. */
 long long km_certificate_time_s(void);

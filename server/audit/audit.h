@@ -82,6 +82,7 @@ struct km_audit_event {
     const char *outcome; /* "answer", "retry_other", "undecided", "busy", "proposed" */
     uint64_t rv;
     const char *rule; /* the policy rule that decided on the request */
+    bool is_denied;   /* `rule` denied it */
     bool has_policy_version;
     uint64_t policy_version;
     const char *reason;
@@ -161,6 +162,7 @@ struct km_audit_status {
     uint64_t reserve_bytes; /* applications are refused below this much free space */
     uint64_t early_drops;   /* segments dropped before their retention ended, since the start */
     uint64_t damage_ms;     /* when damage was last found (UTC), or 0 */
+    uint64_t damage_record; /* the newest "audit.damage" record, or 0 */
     size_t n_warnings;
     struct km_error warnings[KM_AUDIT_WARNINGS_MAX]; /* about space and about damage */
 };

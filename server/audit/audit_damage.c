@@ -124,7 +124,8 @@ static void load_damage_record(struct km_audit *audit, uint64_t sequence)
     if (km_segment_open(audit->log->dir, sequence, 0, &reader, NULL) == KM_OK &&
         km_segment_next(reader, true /* is_closed */, &record, NULL) == KM_OK &&
         km_audit_line_parse(record.line, record.len, &link, NULL) == KM_OK &&
-        link.self.sequence == sequence && km_audit_line_has_op(record.line, DAMAGE_OP)) {
+        link.self.sequence == sequence &&
+        km_audit_line_has_op(record.line, record.len, DAMAGE_OP)) {
         const char *reason = strstr(record.line, member);
         int len = 0;
 
@@ -232,7 +233,8 @@ static void note_drop(struct km_audit_verifier *verifier, const struct km_audit_
 {
     static const char member[] = ",\"last\":";
 
-    if (verifier->unexplained == 0 || !km_audit_line_has_op(record->line, "audit.drop"))
+    if (verifier->unexplained == 0 ||
+        !km_audit_line_has_op(record->line, record->len, "audit.drop"))
         return;
 
     const char *last = strstr(record->line, member);

@@ -4,6 +4,8 @@
  * record, so changing, removing or inserting a record changes all later hashes. Lines come from
  * disks and from other servers, and are not trusted. No state; any thread.
  */
+#include "config.h"
+
 #include "server/audit/audit_line.h"
 
 #include "common/util/hex.h"
@@ -168,12 +170,13 @@ size_t km_audit_line_expand(const char *line, size_t len, struct km_audit_chain 
 }
 
 /* Quotation marks in text are escaped, so the first match is the record's own member. */
-bool km_audit_line_has_op(const char *line, const char *op)
+bool km_audit_line_has_op(const char *line, size_t len, const char *op)
 {
-    const char *member = strstr(line, ",\"op\":\"");
-    size_t len = strlen(op);
+    static const char name[] = ",\"op\":\"";
+    struct cursor cursor = {memmem(line, len, name, strlen(name)), line + len};
 
-    return member && strncmp(member + 7, op, len) == 0 && member[7 + len] == '"';
+    return cursor.at && take_text(&cursor, name) && take_text(&cursor, op) &&
+           take_text(&cursor, "\"");
 }
 
 bool km_audit_chain_equal(const struct km_audit_chain *a, const struct km_audit_chain *b)

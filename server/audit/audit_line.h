@@ -61,8 +61,8 @@ size_t km_audit_line_shorten(char *line, size_t len);
  * (KM_AUDIT_LINE_MAX bytes), advances `chain` and returns the length. Otherwise returns 0. */
 size_t km_audit_line_expand(const char *line, size_t len, struct km_audit_chain *chain, char *ret);
 
-/* True if the record, which a NUL follows, has this `op`. */
-bool km_audit_line_has_op(const char *line, const char *op);
+/* True if the record has this `op`. */
+bool km_audit_line_has_op(const char *line, size_t len, const char *op);
 
 /* True if both have the same sequence number and hash. */
 bool km_audit_chain_equal(const struct km_audit_chain *a, const struct km_audit_chain *b);

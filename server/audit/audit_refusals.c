@@ -38,6 +38,7 @@ static void describe(const struct km_audit_event *event, struct km_audit_refusal
     COPY_TEXT(ret->outcome, event->outcome);
     COPY_TEXT(ret->rule, event->rule);
     ret->rv = event->rv;
+    ret->is_denied = event->is_denied;
     ret->has_policy_version = event->has_policy_version;
     ret->policy_version = event->policy_version;
     ret->has_token = event->token != NULL;
@@ -81,7 +82,10 @@ static struct km_audit_refusal_kind *find_or_add(struct km_audit_refusals *refus
 static struct km_audit_refusal_kind *kind_of(struct km_audit_refusals *refusals,
                                              const struct km_audit_event *event)
 {
-    struct km_audit_event vague = {.identity = event->identity, .operation = "*", .outcome = "*"};
+    struct km_audit_event vague = {.identity = event->identity,
+                                   .operation = "*",
+                                   .outcome = "*",
+                                   .is_denied = event->is_denied};
     struct km_audit_refusal_kind *kind;
     struct km_audit_refusal refusal;
 
@@ -96,6 +100,7 @@ static struct km_audit_refusal_kind *kind_of(struct km_audit_refusals *refusals,
         return kind;
 
     vague.identity = "*";
+    vague.is_denied = false;
     describe(&vague, &refusal);
     return find_or_add(refusals, &refusal, SIZE_MAX, KM_AUDIT_KINDS);
 }
@@ -140,6 +145,7 @@ bool km_audit_refusals_next(struct km_audit_refusals *refusals, size_t *i,
         .outcome = refusal->outcome,
         .rv = refusal->rv,
         .rule = refusal->rule,
+        .is_denied = refusal->is_denied,
         .has_policy_version = refusal->has_policy_version,
         .policy_version = refusal->policy_version,
     };

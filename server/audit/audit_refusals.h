@@ -29,6 +29,7 @@ struct km_audit_refusal {
     char outcome[12];
     uint64_t rv;
     char rule[2 * KM_NAME_MAX];
+    bool is_denied;
     bool has_policy_version;
     uint64_t policy_version;
 };

@@ -446,6 +446,7 @@ void km_audit_status(struct km_audit *audit, struct km_audit_status *ret)
         .reserve_bytes = audit->reserve_bytes,
         .early_drops = audit->early_drops,
         .damage_ms = damage.utc_ms,
+        .damage_record = damage.sequence,
     };
 
     /* Once the space has run out, km_audit_admits gives the reason. */

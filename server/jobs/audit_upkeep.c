@@ -28,15 +28,22 @@ static struct km_audit_chain committed_head(const struct km_job_env *env)
 
 unsigned km_job_commit_audit_head(void *arg)
 {
-    const struct km_job_env *env = ((const struct km_audit_upkeep *)arg)->env;
+    struct km_audit_upkeep *upkeep = arg;
+    const struct km_job_env *env = upkeep->env;
     Kml__AuditHead body = KML__AUDIT_HEAD__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Result *result = NULL;
     uint8_t hash[KM_AUDIT_HASH_LEN];
 
     km_audit_head(env->audit, &body.sequence, hash);
+
+    /* Copying comes first, so that the loss of this disk normally leaves no committed record
+     * missing. */
+    bool is_copied = km_audit_copier_run(&upkeep->copier, body.sequence);
+    unsigned period_ms = is_copied ? COMMIT_PERIOD_MS : 0;
+
     if (body.sequence <= committed_head(env).sequence)
-        return COMMIT_PERIOD_MS;
+        return period_ms;
 
     body.server = env->server_id;
     body.hash = (ProtobufCBinaryData){sizeof(hash), hash};
@@ -45,7 +52,7 @@ unsigned km_job_commit_audit_head(void *arg)
 
     if (km_service_propose(env->service, &command, TIMEOUT_MS, &result) == KM_OK)
         kml__result__free_unpacked(result, NULL);
-    return COMMIT_PERIOD_MS;
+    return period_ms;
 }
 
 /* Raft may need this much space once more, for a new snapshot. */

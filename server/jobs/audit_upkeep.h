@@ -6,16 +6,17 @@
 #ifndef KM_JOBS_AUDIT_UPKEEP_H
 #define KM_JOBS_AUDIT_UPKEEP_H
 
-#include "server/jobs/environment.h"
+#include "server/jobs/audit_copier.h"
 
-/* Zeroed at first, except for `env`. */
+/* Zeroed at first, except for `env` here and in `copier`. */
 struct km_audit_upkeep {
     const struct km_job_env *env;
-    bool is_compared; /* used only by km_job_maintain_audit */
+    struct km_audit_copier copier; /* used only by km_job_commit_audit_head */
+    bool is_compared;              /* used only by km_job_maintain_audit */
 };
 
-/* Commits this server's audit head to the replicated log. The audit head is the sequence number
- * and hash of the newest record in its hash-chained audit log. */
+/* Copies this server's new audit records to other members, and commits its audit head to the
+ * replicated log. The audit head is the sequence number and hash of the newest record. */
 unsigned km_job_commit_audit_head(void *upkeep);
 
 /* Compares the audit log with the committed head, and applies the policy's retention and quota. */

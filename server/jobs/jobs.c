@@ -89,6 +89,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     jobs->housekeeping.env = &jobs->env;
     jobs->alerts.env = &jobs->env;
     jobs->audit.env = &jobs->env;
+    jobs->audit.copier.env = &jobs->env;
     jobs->voters.env = &jobs->env;
     jobs->leader_zone.env = &jobs->env;
     jobs->master_key.env = &jobs->env;
@@ -119,5 +120,6 @@ void km_jobs_stop(struct km_jobs *jobs)
 
     jobs->keysets.is_stopping = true;
     km_scheduler_stop(jobs->scheduler);
+    km_audit_copier_fini(&jobs->audit.copier);
     free(jobs);
 }

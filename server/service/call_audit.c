@@ -231,6 +231,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->outcome = outcomes[call->out.verdict];
     event->rv = call->out.rv;
     event->rule = call->rule ? call->rule : call->allowing_rule;
+    event->is_denied = call->rule != NULL;
     event->reason = call->error.reason;
     event->is_mandatory = is_mandatory;
     event->wait =

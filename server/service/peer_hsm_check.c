@@ -80,7 +80,8 @@ static void add_address(struct km_client_conf *conf, const char *name, const cha
 
 /* `preferred` is another address of the same server, or NULL. */
 static struct km_client *client_new(const struct km_server_credentials *conf, const char *name,
-                                    const char *preferred, const char *address, unsigned timeout_ms)
+                                    const char *preferred, const char *address, unsigned timeout_ms,
+                                    bool is_pinned)
 {
     struct km_client_conf client = {.timeout_ms = timeout_ms,
                                     .connect_timeout_ms = timeout_ms,
@@ -89,7 +90,8 @@ static struct km_client *client_new(const struct km_server_credentials *conf, co
                                     .certificate = strdup(conf->certificate),
                                     .key = strdup(conf->key),
                                     .ca = strdup(conf->ca),
-                                    .is_failure_expected = true};
+                                    .is_failure_expected = true,
+                                    .is_pinned = is_pinned};
     struct km_client *ret = NULL;
     struct km_error error = {0};
 
@@ -106,7 +108,7 @@ static struct km_client *client_new(const struct km_server_credentials *conf, co
 struct km_client *km_server_client_new(const struct km_server_credentials *conf, const char *name,
                                        const char *address, unsigned timeout_ms)
 {
-    return client_new(conf, name, NULL /* preferred */, address, timeout_ms);
+    return client_new(conf, name, NULL /* preferred */, address, timeout_ms, false /* is_pinned */);
 }
 
 /* A request on a new connection takes four round trips, and more if packets are lost. A longer
@@ -116,6 +118,21 @@ static unsigned timeout_for(const struct km_member *member)
     return REQUEST_MS * (1 + MIN(member->round_trip_us / 150000, 4));
 }
 
+static struct km_client *member_client_new(const struct km_peer_checker *checker,
+                                           const struct km_member *member, bool is_pinned)
+{
+    const struct km_member *configured = km_replica_configured_member(checker->replica, member);
+
+    return client_new(&checker->conf, member->name, configured ? configured->address : NULL,
+                      member->address, timeout_for(member), is_pinned);
+}
+
+struct km_client *km_peer_client_new(const struct km_peer_checker *checker,
+                                     const struct km_member *member)
+{
+    return member_client_new(checker, member, true /* is_pinned */);
+}
+
 /* The caller holds the lock. Returns NULL if the client cannot be created. */
 static struct peer *add_peer(struct km_peer_checker *checker, const struct km_member *member)
 {
@@ -123,10 +140,7 @@ static struct peer *add_peer(struct km_peer_checker *checker, const struct km_me
     if (!peer)
         return NULL;
 
-    const struct km_member *configured = km_replica_configured_member(checker->replica, member);
-
-    peer->client = client_new(&checker->conf, member->name, configured ? configured->address : NULL,
-                              member->address, timeout_for(member));
+    peer->client = member_client_new(checker, member, false /* is_pinned */);
     if (!peer->client) {
         free(peer);
         return NULL;

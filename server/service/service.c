@@ -19,6 +19,7 @@
 #include "server/service/ops/batch.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
+#include "server/service/recent_reads.h"
 #include "server/service/service_private.h"
 #include "server/service/sightings.h"
 #include "server/util/fair_share.h"
@@ -193,6 +194,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->master_keys =
         km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
     service->uncommitted = km_fair_share_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
+    service->recent_reads = km_recent_reads_new();
     service->progress = km_progress_new();
     service->sightings = km_sightings_new();
     service->keygen_queue = km_keygen_queue_new();
@@ -202,7 +204,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     if (!service->sightings || !service->progress || !service->keygen_queue ||
         !service->pin_locks || !service->metadata_cache || !service->master_keys ||
         !service->uncommitted || !service->keyset_status || !service->rate_counters ||
-        !service->alert_queue || !service->policy_cache)
+        !service->alert_queue || !service->policy_cache || !service->recent_reads)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -255,6 +257,7 @@ void km_service_free(struct km_service *service)
     km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
     km_sightings_free(service->sightings);
+    km_recent_reads_free(service->recent_reads);
     km_progress_free(service->progress);
     km_policy_cache_free(service->policy_cache);
     km_pin_locks_free(service->pin_locks);

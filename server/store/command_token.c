@@ -401,6 +401,16 @@ void km_audit_heads_clear(struct km_state *state)
     state->n_audit_heads = 0;
 }
 
+size_t km_store_audit_servers(struct km_store *store, uint64_t ret[KM_AUDIT_HEADS_MAX])
+{
+    pthread_rwlock_rdlock(&store->lock);
+    size_t n = store->state->n_audit_heads;
+    for (size_t i = 0; i < n; i++)
+        ret[i] = store->state->audit_heads[i].server;
+    pthread_rwlock_unlock(&store->lock);
+    return n;
+}
+
 void km_store_audit_head(struct km_store *store, uint64_t server, uint64_t *ret_sequence,
                          uint8_t ret_hash[32])
 {

@@ -210,6 +210,13 @@ uint64_t km_store_obsolete_index(const struct km_store *store);
 /* Returns true if a cached result contains the session half of a key pair. */
 bool km_store_has_session_halves(struct km_store *store);
 
+#define KM_AUDIT_HEADS_MAX 1024 /* servers that have ever reported an audit log head */
+
+/* Stores the ids of the servers that have a committed audit head in `ret`, and returns their
+ * number.
+ */
+size_t km_store_audit_servers(struct km_store *store, uint64_t ret[KM_AUDIT_HEADS_MAX]);
+
 /* Returns the committed head of a server's audit log: the sequence number and the hash of a record,
  * or zeros. */
 void km_store_audit_head(struct km_store *store, uint64_t server, uint64_t *ret_sequence,

@@ -24,7 +24,6 @@
 #define KM_VERIFIER_LEN 32
 #define KM_ATTEMPT_LEN 16
 #define KM_TOKENS_MAX 4096
-#define KM_AUDIT_HEADS_MAX 1024 /* servers that have ever reported an audit log head */
 
 /* The longest identity, in bytes without the terminating NUL. */
 #define KM_STORE_IDENTITY_MAX (sizeof(((struct km_token *)0)->owner) - 1)

@@ -22,11 +22,6 @@ tests_conform_kat_SOURCES = tests/conform/kat.c tests/conform/kat.h tests/confor
 	tests/conform/fixture.c tests/conform/keys.c
 tests_conform_kat_LDADD = -ldl -lpthread
 
-CLEANFILES += tests/conform/rv.inc
-tests/conform/names.$(OBJEXT): tests/conform/rv.inc
-tests/conform/rv.inc: common/pkcs11/cryptoki_const.h
-	$(AM_V_GEN)mkdir -p $(@D) && sed -n 's/^#define \(CKR_[A-Z0-9_]*\) .*/NAME(\1)/p' $< >$@
-
 # All known answers, instead of three from each file.
 .PHONY: check-kat
 check-kat: all

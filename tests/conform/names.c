@@ -11,7 +11,7 @@ static const struct {
     const char *name;
 } names[] = {
 #define NAME(rv) {rv, #rv},
-#include "tests/conform/rv.inc"
+#include "common/pkcs11/rv.inc"
 #undef NAME
 };
 

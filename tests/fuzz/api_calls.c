@@ -55,7 +55,7 @@ static CK_RV check_rv(CK_RV rv)
 {
     static const CK_RV known[] = {
 #define NAME(name) name,
-#include "tests/conform/rv.inc"
+#include "common/pkcs11/rv.inc"
 #undef NAME
     };
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Fuzz harnesses; see README.md. An ordinary build makes programs that only replay inputs.
 fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_template \
-	tests/fuzz/fuzz_segment \
+	tests/fuzz/fuzz_segment tests/fuzz/fuzz_audit \
 	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
 	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
 	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile tests/fuzz/fuzz_policy
@@ -49,6 +49,8 @@ tests_fuzz_fuzz_template_SOURCES = tests/fuzz/fuzz_template.c $(fuzz_main)
 tests_fuzz_fuzz_template_LDADD = $(unit_libs)
 tests_fuzz_fuzz_segment_SOURCES = tests/fuzz/fuzz_segment.c $(fuzz_main)
 tests_fuzz_fuzz_segment_LDADD = $(unit_libs)
+tests_fuzz_fuzz_audit_SOURCES = tests/fuzz/fuzz_audit.c tests/unit/pki.c $(fuzz_main)
+tests_fuzz_fuzz_audit_LDADD = $(unit_libs)
 tests_fuzz_fuzz_peer_SOURCES = tests/fuzz/fuzz_peer.c $(fuzz_main)
 tests_fuzz_fuzz_peer_LDADD = $(unit_libs)
 tests_fuzz_fuzz_backup_SOURCES = tests/fuzz/fuzz_backup.c $(fuzz_main)
@@ -71,7 +73,6 @@ tests_fuzz_fuzz_sp_LDADD = $(fuzz_libs)
 # The module's C_* functions, against an honest server and against one that tampers with replies.
 fuzz_api_calls = tests/fuzz/api_calls.c tests/fuzz/api_calls.h tests/fuzz/api_args.c \
 	tests/fuzz/api_args.h tests/fuzz/api_calls_v3.c tests/fuzz/api_client.c $(server_fixture)
-tests/fuzz/api_calls.$(OBJEXT): tests/conform/rv.inc
 tests_fuzz_fuzz_module_SOURCES = tests/fuzz/fuzz_module.c $(fuzz_api_calls) $(fuzz_main)
 tests_fuzz_fuzz_module_LDADD = module/libkmmodule.la $(unit_libs)
 tests_fuzz_fuzz_hostile_SOURCES = tests/fuzz/fuzz_hostile.c $(fuzz_api_calls) $(fuzz_main)

@@ -630,6 +630,12 @@ static void seed_administration(void)
     send_request(client, MAY_FAIL, "identity_enroll { " PUBLIC_KEY "}");
     send_request(client, MAY_FAIL | LAST, "identity_renew { " PUBLIC_KEY "}");
 
+    send_request(officer, LAST, "audit_heads { }");
+    send_request(officer, MAY_FAIL | LAST, "audit_heads { wants_checkpoint: 1 }");
+    send_request(officer, LAST,
+                 "audit_read { server: 1 from: 1 to: 9 filter { keys: 'aes' token: 'main' } }");
+    send_request(peer, MAY_FAIL | LAST, "audit_copy { server: 2 lines: 'x' }");
+
     send_request(admin, LAST, "master_key_status { reads_files: 1 }");
     send_request(admin, MAY_FAIL | LAST,
                  "master_key_change { step: SWITCH check: '0123456789abcdef' }");

@@ -22,11 +22,11 @@ PERMITTED = {
     "officer": """token_list server_list client_register key_list key_state token_set
         token_create token_delete token_unlock pin_reset
         cluster_status master_key_status policy_get policy_apply
-        alert_list alert_clear
+        alert_list alert_clear audit_heads audit_read
         identity_list identity_invite identity_revoke""",
-    "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove",
+    "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove audit_copy",
     "auditor": """token_list server_list key_list cluster_status master_key_status
-        policy_get alert_list
+        policy_get alert_list audit_heads audit_read
         identity_list""",
     "custodian": "",
 }
