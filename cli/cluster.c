@@ -155,6 +155,8 @@ static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *
 
     km_error_set(error, "request %s: %.300s (%s)%s", code == CLI_REFUSED ? "refused" : "failed",
                  reply->reason[0] != '\0' ? reply->reason : "no reason given", name, advice);
+    if (error)
+        error->rv = reply->rv;
     return code;
 }
 
@@ -309,9 +311,8 @@ static void keep_only(struct km_client_conf *conf, const struct km_client_server
     conf->n_servers = n + 1;
 }
 
-/* Creates a client that connects only to `server`. Logs the reason and returns NULL on failure. */
-static struct km_client *
-open_single_server(const char *config, const struct km_client_server *server, unsigned timeout_ms)
+struct km_client *cluster_open_server(const char *config, const struct km_client_server *server,
+                                      unsigned timeout_ms, bool is_pinned)
 {
     struct km_client_conf conf;
     struct km_client *client = NULL;
@@ -321,6 +322,7 @@ open_single_server(const char *config, const struct km_client_server *server, un
 
     keep_only(&conf, server);
     conf.is_failure_expected = true;
+    conf.is_pinned = is_pinned;
     conf.timeout_ms = conf.connect_timeout_ms = conf.attempt_timeout_ms = timeout_ms;
     return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;
 }
@@ -328,7 +330,8 @@ open_single_server(const char *config, const struct km_client_server *server, un
 /* Fetches the status from `server` only. Returns NULL if it does not reply. */
 static Kmw__Reply *fetch_single_status(const char *config, const struct km_client_server *server)
 {
-    struct km_client *client = open_single_server(config, server, single_server_timeout_ms());
+    struct km_client *client =
+        cluster_open_server(config, server, single_server_timeout_ms(), false /* is_pinned */);
     Kmw__Reply *reply = NULL;
 
     if (!client || cluster_try_status(client, &reply, NULL) != CLI_OK)
@@ -351,7 +354,7 @@ static void improve_status(const char *config, const struct km_client_server *se
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static struct km_client_server address_of(const Kmw__Server *server)
+struct km_client_server cluster_address_of(const Kmw__Server *server)
 {
     struct km_client_server entry = {0};
 
@@ -363,7 +366,7 @@ static struct km_client_server address_of(const Kmw__Server *server)
 
 Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *server)
 {
-    struct km_client_server entry = address_of(server);
+    struct km_client_server entry = cluster_address_of(server);
 
     return fetch_single_status(config, &entry);
 }
@@ -372,9 +375,10 @@ enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *ser
                                       Kmw__Request *request, Kmw__Reply **ret,
                                       struct km_error *error)
 {
-    struct km_client_server entry = address_of(server);
+    struct km_client_server entry = cluster_address_of(server);
     unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : single_server_timeout_ms();
-    struct km_client *client = open_single_server(config, &entry, timeout_ms);
+    struct km_client *client =
+        cluster_open_server(config, &entry, timeout_ms, false /* is_pinned */);
 
     if (!client) {
         km_error_set(error, "cannot create a client for server %s", server->name);

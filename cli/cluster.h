@@ -47,6 +47,14 @@ enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_cli
 enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_s,
                                            struct km_client **ret);
 
+/* Creates a client that connects only to `server`; see km_client_conf for `is_pinned`. Logs the
+ * reason and returns NULL on failure. */
+struct km_client *cluster_open_server(const char *config, const struct km_client_server *server,
+                                      unsigned timeout_ms, bool is_pinned);
+
+/* Returns the name, zone and address of `server` as a line of client.conf. */
+struct km_client_server cluster_address_of(const Kmw__Server *server);
+
 /* --- requests --- */
 
 /* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK. */

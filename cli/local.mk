@@ -11,6 +11,23 @@ EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/identities.md \
 
 keymoot_SOURCES = \
 	cli/alerts.c \
+	cli/audit_checkpoint.c \
+	cli/audit_cluster.c \
+	cli/audit_cluster.h \
+	cli/audit_cursor.c \
+	cli/audit_cursor.h \
+	cli/audit_export.c \
+	cli/audit_file.c \
+	cli/audit_file.h \
+	cli/audit_search.c \
+	cli/audit_stream.c \
+	cli/audit_stream.h \
+	cli/audit_summary.c \
+	cli/audit_summary.h \
+	cli/audit_tail.c \
+	cli/audit_text.c \
+	cli/audit_text.h \
+	cli/audit_verify.c \
 	cli/backup.c \
 	cli/cli.h \
 	cli/cluster.c \

@@ -1,0 +1,495 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`keymoot audit` finds the records of all servers, and every change to them."""
+
+import json
+import secrets
+import shutil
+import subprocess
+
+from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, mechanism, slow, wait_until
+from fixture.audit import ALL_RECORDS, Auditor, encode, failures, parse, rechain
+from fixture.backup import restore, take_backup
+from fixture.impostor import Impostor
+from fixture.members import reissue, replace, wait_until_bound
+
+USES = 5  # of the key on each server
+
+
+class AuditTest(ClusterTest):
+    def start(self, size=3, policy=None):
+        """Starts a cluster in which client/app has used the key "card" on every server."""
+        self.cluster = self.start_cluster(size, policy=policy)
+        self.auditor = Auditor(self.cluster)
+        self.user = self.cluster.new_token()
+        self.key = self.user.generate_aes(LABEL=b"card")
+        for server in self.cluster.servers:
+            self.use_key(server)
+            self.auditor.wait_for_record(server, "use.encrypt", USES)
+
+    def use_key(self, server, times=USES):
+        user = self.cluster.connect("client/app", self.user.token, self.user.ticket, server)
+        for _ in range(times):
+            self.assert_ok(user.encrypt(self.key))
+
+    def uses(self, *options):
+        records = self.auditor.search(*options)
+        return [record for record in records if (record["op"], record["rv"]) == ("use.encrypt", 0)]
+
+    def exported_lines(self):
+        return self.auditor.export_file.read_text().splitlines(keepends=True)
+
+    def assert_complete(self, records):
+        """Asserts that each server's records are there once and in order."""
+        for server in {record["server"] for record in records}:
+            numbers = [record["seq"] for record in records if record["server"] == server]
+            self.assertEqual(numbers, list(range(1, len(numbers) + 1)))
+
+
+class Offline(AuditTest):
+    def test_verification_names_each_kind_of_tampering(self):
+        self.start()
+        self.auditor.checkpoint()
+        self.auditor.export()
+        self.cluster.stop()
+
+        findings = self.auditor.verify_offline()
+        intact = {row["server"] for row in findings if row["result"] == "intact"}
+        self.assertEqual(intact, {1, 2, 3})
+        end = next(row["last"] for row in findings if row["server"] == 2)
+
+        others = [line for line in self.exported_lines() if json.loads(line)["server"] != 2]
+        log = [line for line in self.exported_lines() if line not in others][:end]
+        records = parse("".join(log))
+        forged = records[2] | {"identity": "spiffe://test/client/other"}
+        drop = records[-1] | {"op": "audit.drop", "args": {"first": 1, "last": 2, "cause": "quota"}}
+        stranger = encode(records[0] | {"server": 9})
+
+        cases = {
+            "edited": ([*log[:2], log[2].replace('"rv":0', '"rv":5'), *log[3:]], "changed", 3, 3),
+            "rehashed": ([*log[:2], encode(forged), *log[3:]], "changed", 3, 4),
+            "removed": ([*log[:2], *log[3:]], "missing", 3, 3),
+            "start removed": (log[2:], "missing", 1, 2),
+            "swapped": ([*log[:2], log[3], log[2], *log[4:]], "misplaced", 3, 3),
+            "repeated": ([*log[:3], *log[2:]], "misplaced", 3, 3),
+            "inserted": ([*log[:2], encode(forged), *log[2:]], "misplaced", 3, 3),
+            "truncated": (log[:-1], "missing", end, end),
+            "cut in a line": ([*log[:-1], log[-1][:-10]], "missing", end, end),
+            "server removed": ([], "missing", 1, end),
+            "forged drop": ([*log[2:-1], *rechain([records[-1], drop])], "missing", 1, 2),
+        }
+        for name, (lines, result, first, last) in cases.items():
+            with self.subTest(name):
+                found = failures(self.auditor.verify_offline(others + lines, status=1))
+                self.assertEqual([row for row in found if row[1]], [(result, 2, first, last)])
+
+        with self.subTest("recomputed"):
+            lines = rechain([*records[:2], forged, *records[3:]])
+            (found,) = failures(self.auditor.verify_offline(others + lines, status=1))
+            self.assertEqual(found[:2], ("changed", 2))
+            self.assertIn(3, range(found[2], found[3] + 1))
+
+        with self.subTest("server inserted"):
+            found = failures(self.auditor.verify_offline([*others, *log, stranger], status=1))
+            self.assertEqual(found, [("misplaced", 9, 1, 1)])
+
+        with self.subTest("appended"):
+            lines = log[:-1] + rechain([records[-1], forged])
+            findings = self.auditor.verify_offline(others + lines)
+            rows = [(row["result"], row["last"]) for row in findings if row["server"] == 2]
+            self.assertEqual(rows, [("intact", end), ("uncovered", end + 1)])
+
+        with self.subTest("checkpoint edited"):
+            path = self.auditor.checkpoint_file
+            path.write_text(path.read_text().replace(f'"seq":{end},', f'"seq":{end - 1},'))
+            findings = self.auditor.verify_offline(status=1)
+            self.assertIn("changed after it was signed", findings[0]["details"])
+
+    @slow
+    def test_only_servers_of_the_cluster_can_sign_checkpoints(self):
+        self.start(size=1)
+        self.auditor.checkpoint()
+        self.auditor.export()
+        self.auditor.verify_offline()
+
+        other = Auditor(self.start_cluster())
+        other.checkpoint()
+        self.auditor.checkpoint_file = other.checkpoint_file
+        findings = self.auditor.verify_offline(status=1)
+        self.assertIn("no certificate from this CA", findings[0]["details"])
+
+    @slow
+    def test_checkpoints_span_a_new_certificate_and_a_restore(self):
+        self.start()
+        directory = self.auditor.checkpoint_file = self.cluster.directory / "checkpoints"
+        directory.mkdir()
+        backup = take_backup(self.cluster)
+        self.auditor.checkpoint()
+
+        reissue(self.cluster, self.cluster.servers[0])
+        wait_until_bound(self.cluster)
+        self.auditor.checkpoint()
+        self.auditor.export()
+        before = self.exported_lines()
+        checkpoints = parse("".join(path.read_text() for path in directory.iterdir()))
+        self.assertEqual(len({line["certificates"][0] for line in checkpoints}), 4)
+
+        restore(self.cluster, backup)
+        self.user = self.user.without_login().login()
+        for server in self.cluster.servers:
+            self.use_key(server, times=40)
+        self.auditor.checkpoint()
+        self.assertIn("has begun again", self.auditor.export().stderr)
+
+        results = [row["result"] for row in self.auditor.verify_offline()]
+        self.assertEqual((results.count("restored"), results.count("intact")), (3, 6))
+        after = self.exported_lines()[len(before) :]
+        self.assert_complete(parse("".join(after)))
+        for half in (before, after):
+            found = failures(self.auditor.verify_offline(half, status=1))
+            self.assertEqual({row[1] for row in found}, {1, 2, 3})
+        self.auditor.verify_online()
+
+
+class Searching(AuditTest):
+    @slow
+    def test_a_search_shows_who_used_a_key_and_what_else_they_touched(self):
+        self.start(policy=TEST_POLICY)
+        a, b, _ = self.cluster.servers
+        thief = self.cluster.connect("client/other", self.user.token, server=b).login()
+        second = self.user.generate_aes(LABEL=b"backup key")
+        self.assert_ok(thief.set(self.key, LABEL=b"harmless"))
+        self.assert_ok(thief.encrypt(self.key))
+        self.assert_ok(thief.encrypt(second))
+        self.assert_refused(thief.wrap(second, self.key), "KEY_FUNCTION_NOT_PERMITTED")
+        self.auditor.wait_for_record(b, "key.wrap")
+
+        uses = self.uses("--key", "card")
+        self.assertEqual(len(uses), 3 * USES + 1)
+        self.assertEqual(uses, self.uses("--key", self.key.id.hex()))
+        self.assertEqual(uses, sorted(uses, key=lambda record: record["time_ms"]))
+        self.assertEqual(len(self.uses("--identity", "client/other")), 2)
+        self.assertEqual(len(self.uses("--token", "shared", "--since", "1d")), 3 * USES + 2)
+        for options in (["--token", "none"], ["--until", "1d"], ["--since", "2099-01-01"]):
+            self.assertEqual(self.uses(*options), [])
+        self.assertEqual([record["op"] for record in self.auditor.search("--denied")], ["key.wrap"])
+
+        use = {"operation": "ENCRYPT", "key": {"id": second.id}, "data": bytes(16)}
+        self.assert_ok(self.user.call(id=0xABC, use=use | {"mechanism": mechanism("AES_ECB")}))
+        self.auditor.wait_for_record(a, "use.encrypt", USES + 1)
+        self.assertEqual(len(self.uses("--request", f"{0xABC:016x}")), 1)
+
+        options = ["search", "--key", "card", "--summary"]
+        summary = json.loads(self.auditor.run(*options, "--json").stdout)
+        columns = ("identity", "key", "operation", "count", "denied")
+        matches, others = ([tuple(map(row.get, columns)) for row in t] for t in summary.values())
+        self.assertIn(("client/app", "card", "use.encrypt", 3 * USES, 0), matches)
+        self.assertIn(("client/other", "harmless", "use.encrypt", 1, 0), matches)
+        self.assertIn(("client/other", "backup key", "key.wrap", 1, 1), others)
+        self.assertRegex(self.auditor.run(*options).stdout, r"(?s)What else.*backup key")
+
+        text = self.auditor.run("search", "--denied").stdout
+        self.assertRegex(text, r'Z 2:\d+ client/other key.wrap denied .* key="backup key" ')
+
+    @slow
+    def test_following_shows_new_records_and_does_not_feed_itself(self):
+        self.start()
+        self.assertEqual(len(self.auditor.run("tail", "--lines", "7").stdout.splitlines()), 7)
+
+        output = self.cluster.directory / "followed"
+        command = [BUILD / "keymoot", "audit", "tail", "--follow", "--lines", "1000", "--json"]
+        with open(output, "w") as file:
+            process = subprocess.Popen([*command, "--config", self.auditor.config], stdout=file)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+
+        for done, server in enumerate(self.cluster.servers * 2, start=3 * USES + 1):
+            self.use_key(server, times=1)
+            wait_until(lambda: output.read_text().count("use.encrypt") == done, "it is printed")
+
+        records = parse(output.read_text().rpartition("\n")[0])
+        self.assert_complete(records)
+        reads = [record["server"] for record in records if record["op"] == "audit.read"]
+        self.assertEqual(sorted(reads), [1, 2, 3])
+
+    @slow
+    def test_labels_and_hostile_servers_cannot_write_to_the_terminal(self):
+        self.start()
+        a, _, c = self.cluster.servers
+        self.user.generate_aes(LABEL='é\x1b[2J\n" ok'.encode())
+        self.auditor.wait_for_record(a, "key.generate", 4)
+        self.assertIn(''' new="é?[2J?' ok"''', self.auditor.run("tail").stdout)
+
+        self.auditor.wait_for_copies()
+        heads = self.cluster.auditor(server=c).call(audit_heads={}).audit_heads
+        line = encode({"seq": 1, "prev": "0" * 64, "server": 3, "time_ms": 1, "op": "X"})
+        impostor = Impostor(self.cluster, c)
+        self.addCleanup(impostor.close)
+
+        for lines in (line.replace("X", "\x1b[2J"), line * 2, "\n"):
+            page = {"first": 1, "last": 1, "lines": lines.encode()}
+            impostor.answer = lambda request: (
+                {"audit_read": page} if request.HasField("audit_read") else {"audit_heads": heads}
+            )
+            process = self.auditor.run("search", "--json", "--key", self.key.id.hex())
+            self.assertIn("server c: it sent invalid records", process.stderr)
+            self.assertEqual(process.stdout.count("use.encrypt"), 3 * USES)
+
+        heads.checkpoint = b'{"checkpoint":1,"signature":"AAAA"}\n'
+        self.auditor.checkpoint(status=3)
+        self.assertEqual(len(parse(self.auditor.checkpoint_file.read_text())), 2)
+
+    @slow
+    def test_only_auditors_and_officers_read_and_only_with_a_lease(self):
+        self.start()
+        self.cluster.run("audit", "tail", config=self.cluster.directory / "officer.conf")
+        self.assertEqual(self.cluster.keymoot("audit", "tail").returncode, 4)
+
+        self.cluster.run("audit", "tail", config=self.cluster.config("auditor/eve"))
+        officer = self.cluster.directory / "officer.conf"
+        self.cluster.run("identity", "revoke", "auditor/eve", "--yes", config=officer)
+        process = self.cluster.keymoot("audit", "tail", config=self.cluster.config("auditor/eve"))
+        self.assertEqual((process.returncode, process.stdout), (4, ""))
+
+        a, b, c = self.cluster.servers
+        b.stop()
+        c.stop()
+        reader = self.cluster.auditor(server=a)
+        read = {"server": a.id, "to": ALL_RECORDS}
+        wait_until(lambda: not is_ok(reader.call_once(audit_read=read)), "the lease has ended")
+        self.auditor.run("tail", "--timeout", "1", status=3)
+
+
+class Exporting(AuditTest):
+    @slow
+    def test_an_interrupted_export_neither_loses_nor_repeats_records(self):
+        self.start()
+        path, cursor = self.auditor.export_file, self.auditor.cursor_file
+        self.auditor.export()
+
+        # Interrupted in a line, after a line, and just before the cursor was saved.
+        for lost_bytes in (10, None, 0):
+            old_cursor = cursor.read_bytes()
+            for server in self.cluster.servers:
+                self.use_key(server)
+            self.auditor.export()
+
+            lost_bytes = len(self.exported_lines()[-1]) if lost_bytes is None else lost_bytes
+            with open(path, "r+") as file:
+                file.truncate(path.stat().st_size - lost_bytes)
+            cursor.write_bytes(old_cursor)
+            self.auditor.export()
+
+        cursor.unlink()
+        self.auditor.export()
+        rotated = path.rename(path.with_name("rotated"))
+
+        a = self.cluster.servers[0]
+        self.use_key(a, times=3000)  # more than a page
+        self.auditor.wait_for_record(a, "use.encrypt", 3000 + 4 * USES)
+        self.auditor.checkpoint()
+        self.auditor.export()
+
+        text = rotated.read_text() + path.read_text()
+        self.assert_complete(parse(text))
+        self.auditor.verify_offline([text])
+
+    @slow
+    def test_a_mistyped_path_damages_nothing(self):
+        self.start(size=1)
+        key = self.cluster.directory / "pki/ca.key"
+        content = key.read_bytes()
+
+        for arguments in (["export", "--out"], ["export", "--cursor"], ["checkpoint", "--out"]):
+            self.auditor.run(*arguments, key, status=1)
+        self.assertEqual(key.read_bytes(), content)
+
+
+class Copies(AuditTest):
+    def lose_disk(self, server):
+        server.kill()
+        shutil.rmtree(server.directory / "data")
+
+    @slow
+    def test_records_survive_the_loss_of_every_disk_in_turn(self):
+        self.start()
+        wait_until_bound(self.cluster)
+        expected = self.uses()
+
+        for server in self.cluster.servers:
+            self.auditor.wait_for_copies()
+            self.lose_disk(server)
+
+            process = self.auditor.run("search", "--json")
+            self.assertIn(f"server {server.name}: it is down", process.stderr)
+            self.assertEqual(process.stdout.count("use.encrypt"), len(expected))
+            self.auditor.checkpoint(status=3)
+            self.auditor.verify_online(status=3)
+
+            (server.directory / "data").mkdir()
+            replace(self.cluster, server)
+
+        self.auditor.wait_for_copies()
+        self.assertEqual(self.uses(), expected)
+        self.auditor.checkpoint()
+        self.auditor.export()
+        self.auditor.verify_offline()
+        self.auditor.verify_online()
+
+    @slow
+    def test_a_holder_catches_up_and_missing_records_are_reported(self):
+        self.start()
+        a, b, c = self.cluster.servers
+        b.stop()
+        self.use_key(a, times=3000)
+        self.auditor.wait_for_record(a, "use.encrypt", 3000 + USES)
+        b.start()
+        self.auditor.wait_for_copies()
+
+        c.stop()
+        shutil.rmtree(c.directory / "data/audit/copies")
+        a.stop()
+        c.start()
+        self.cluster.operator(server=c).list_tokens()
+        self.assertEqual(len(self.uses()), 3000 + 3 * USES)
+
+        b.stop()
+        shutil.rmtree(b.directory / "data/audit/copies")
+        b.start()
+        self.cluster.operator(server=b).list_tokens()
+        self.assertRegex(self.auditor.run("search", status=3).stderr, "of server 1 are missing")
+        self.auditor.export(status=3)
+
+        a.start()
+        self.cluster.operator(server=a).list_tokens()
+        self.auditor.checkpoint()
+        self.auditor.export()
+        self.auditor.verify_offline()
+
+    @slow
+    def test_another_member_stands_in_while_both_holders_are_down(self):
+        self.start(size=5)
+        a, b, c, d, _ = self.cluster.servers
+        b.stop()
+        c.stop()
+        self.use_key(a)
+        self.auditor.wait_for_record(a, "use.encrypt", 2 * USES)
+        end = self.cluster.auditor(server=a).call(audit_heads={}).audit_heads.own.sequence
+
+        reader = self.cluster.auditor(server=d)
+        read = {"server": a.id, "from": 1, "to": end}
+        wait_until(lambda: reader.call(audit_read=read).audit_read.last == end, "d has a copy")
+
+    @slow
+    def test_a_copy_outlasts_a_rewritten_original(self):
+        self.start()
+        c = self.cluster.servers[2]
+        expected = self.uses()
+        self.auditor.wait_for_copies()
+        self.auditor.verify_online()
+        self.auditor.wait_for_copies()
+
+        c.stop()
+        (path,) = c.directory.glob("data/audit/*.jsonl")
+        records = parse(path.read_text())
+        innocent = [record | {"op": "login.user"} for record in records]
+        path.write_text("".join(rechain(innocent)))
+        c.start()
+        self.use_key(c, times=1)
+        self.auditor.wait_for_record(c, "audit.damage")
+        self.auditor.wait_for_copies()
+
+        findings = self.auditor.verify_online(status=1)
+        self.assertEqual({row[1] for row in failures(findings)}, {3})
+
+        self.assertEqual(self.uses()[: len(expected)], expected)
+
+    @slow
+    def test_a_search_fills_an_edited_record_from_a_copy(self):
+        self.start()
+        c = self.cluster.servers[2]
+        expected = self.uses()
+        self.auditor.wait_for_copies()
+
+        (path,) = c.directory.glob("data/audit/*.jsonl")
+        with open(path, "r+b") as file:
+            file.seek(path.read_bytes().index(b"client/app"))
+            file.write(b"client/bob")
+
+        self.assertEqual(self.uses("--identity", "client/app"), expected)
+        first = next(record["seq"] for record in expected if record["server"] == 3)
+        self.assertIn(("missing", 3, first, first), failures(self.auditor.verify_online(status=1)))
+
+    @slow
+    def test_a_server_can_append_only_to_the_copy_of_its_own_log(self):
+        self.start()
+        self.auditor.wait_for_copies()
+        a, b, c = self.cluster.servers
+        b.stop()
+        hostile = self.cluster.connect("server/b", server=a)
+
+        def append(server_id, **members):
+            head = self.assert_ok(hostile.call(audit_copy={"server": server_id})).audit_copy
+            record = {"seq": head.sequence + 1, "prev": head.hash.hex(), "server": server_id}
+            line = encode(record | {"time_ms": 1} | members)
+            return hostile.call(audit_copy={"server": server_id, "lines": line.encode()})
+
+        for other in (a.id, c.id, 99):
+            self.assert_refused(append(other), "ACTION_PROHIBITED")
+        self.assert_refused(append(b.id, server=c.id), "FUNCTION_FAILED")
+        self.assert_refused(append(b.id, prev="0" * 64), "FUNCTION_FAILED")
+        self.assert_ok(append(b.id))
+
+
+class Retention(AuditTest):
+    def set_limits(self, limits):
+        lines = self.cluster.run("policy", "show").splitlines()
+        kept = [line for line in lines if not line.startswith("audit:")]
+        self.cluster.apply_policy("\n".join([*kept, f"audit: {{{limits}}}\n"]))
+
+    def try_key(self):
+        noise = secrets.token_urlsafe(192)  # which compression cannot remove
+        use = {"operation": "ENCRYPT", "key": {"id": self.key.id}, "data": bytes(16)}
+        return self.user.call_once(use=use | {"mechanism": mechanism("AES_ECB")}, program=noise)
+
+    @slow
+    def test_dropped_records_are_reported_as_such_and_hide_nothing(self):
+        self.start(size=1)
+        self.set_limits("quota: 1MiB, when_full: drop-oldest")
+        self.auditor.checkpoint()
+        self.auditor.export()
+        old = self.exported_lines()
+
+        reader = self.cluster.auditor()
+        oldest = {"server": 1, "from": 1, "to": len(old) + 1}
+        while reader.call(audit_read=oldest).audit_read.first:
+            for _ in range(500):
+                self.try_key()
+        self.auditor.wait_for_record(self.cluster.servers[0], "audit.drop")
+        self.set_limits("quota: 1GiB")
+
+        self.auditor.checkpoint()
+        self.assertIn("are missing", self.auditor.export(status=3).stderr)
+        new = self.exported_lines()[len(old) :]
+
+        self.assertEqual(self.auditor.verify_offline(new)[0]["result"], "dropped")
+        self.assertEqual(self.auditor.verify_online()[0]["result"], "dropped")
+        self.assertIn("no longer stored", self.auditor.run("search", "--denied").stderr)
+
+        (finding,) = self.auditor.verify_offline(status=1)
+        self.assertRegex(finding["details"], "dropped them .* not exported in time")
+
+        removed = json.loads(new[5])["seq"]
+        findings = self.auditor.verify_offline(new[:5] + new[6:], status=1)
+        self.assertEqual(failures(findings), [("missing", 1, removed, removed)])
+
+    @slow
+    def test_a_full_log_can_be_read(self):
+        self.start(size=1)
+        self.set_limits("quota: 1MiB, when_full: stop")
+        for _ in range(3):  # compression makes room a few more times
+            while is_ok(self.try_key()):
+                pass
+            self.auditor.checkpoint()
+            self.auditor.export()
+
+        self.auditor.verify_offline()
