@@ -52,6 +52,25 @@ class Offline(ClusterTest):
             self.assertEqual(process.returncode, 0, process.stderr)
             self.assertNotRegex(process.stderr, "never applies|no role")
 
+    def test_the_reference_has_the_roles_of_each_action(self):
+        reference = (SOURCE / "docs" / "policy.md").read_text()
+        table = reference.split("### Actions")[1].split("\n## ")[0]
+        definitions = (SOURCE / "server" / "policy" / "permissions.def").read_text()
+        rows = re.findall(r"(?m)^\| (`.*?) \|.*\| (.*) \|$", table)
+        roles = {name: row[1] for row in rows for name in re.findall("`(.*?)`", row[0])}
+        actions = re.findall(r'(?m)^KM_PERMISSION\(\w+, "(.*?)"', definitions)
+        self.assertCountEqual(roles, actions)
+
+        text = "format: 1\nrules: [{id: everything, who: anyone, allow: all}]\ntests:\n"
+        for index, action in enumerate(actions):
+            token = ", token: t" if index < actions.index("policy") else ""
+            for role in ("client", "operator", "officer", "auditor"):
+                expected = "allow" if role in roles[action] else "deny"
+                text += f"- {{who: {role}/x, action: {action}{token}, expect: {expected}}}\n"
+
+        process = self.check(text)
+        self.assertEqual(process.returncode, 0, process.stderr)
+
     def test_check_gives_the_position_of_a_mistake(self):
         process = self.check(HEAD + "  - {id: web, who: client/web, alow: [sign]}\n")
         self.assertEqual(process.returncode, 5)

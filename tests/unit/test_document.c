@@ -119,7 +119,7 @@ static void sections_are_read(void **state)
                              "quotas: {mib_total: 70}\n"
                              "approvals: [{id: two, action: policy, by: officer/*, need: 2}]\n"
                              "alerts: [{id: d, when: denials, rate: 20/m, block: true}]\n"
-                             "audit: {retention: 36h, quota: 300MiB, when_full: stop}\n");
+                             "audit: {retention: 30d, quota: 300MiB, when_full: stop}\n");
 
     (void)state;
     assert_string_equal(document->cluster, "prod");
