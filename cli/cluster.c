@@ -153,6 +153,10 @@ static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *
         }
     }
 
+    /* This value also reports a revoked certificate, for which another role is no remedy. */
+    if (reply->rv == CKR_FUNCTION_REJECTED && !strstr(reply->reason, "role"))
+        advice = "";
+
     km_error_set(error, "request %s: %.300s (%s)%s", code == CLI_REFUSED ? "refused" : "failed",
                  reply->reason[0] != '\0' ? reply->reason : "no reason given", name, advice);
     if (error)

@@ -325,13 +325,16 @@ static enum cli_exit write_files(const struct enrollment *job)
     BIO *cert = identity_certificate_pem(job->cert);
     BIO *conf = format_conf(job, file_names);
 
+    /* What a finished run wrote may have been edited since. */
+    bool was_finished = job->is_retry && !km_file_exists(job->pending);
+
     enum km_err err = install(job->paths[KEY], 0600, identity_bio_bytes(key), &error);
     if (!err)
         err = install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), &error);
-    if (!err && !has_content(job->paths[CA], job->invitation->ca))
+    if (!err && !was_finished && !has_content(job->paths[CA], job->invitation->ca))
         err = install(job->paths[CA], 0644, job->invitation->ca, &error);
 
-    bool keeps_conf = !err && conf_fits(job);
+    bool keeps_conf = !err && (was_finished || conf_fits(job));
     if (!err && !keeps_conf)
         err = install(job->paths[CONFIG], 0644, identity_bio_bytes(conf), &error);
 

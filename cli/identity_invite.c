@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot identity invite: writes an invitation file. Its secret is a private key that is created
- * here; the cluster learns only the public key. Main thread.
+ * here; the cluster learns only the public key.
+ *
+ * An approval binds that key, so it is kept in a pending file until the invitation is written. The
+ * invitation then replaces that file, so that no later one has the same key. Main thread.
  */
 #include "cli/identity.h"
+#include "cli/pki.h"
 
 #include "common/crypto/invitation.h"
-#include "common/crypto/issuer.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
@@ -33,6 +36,7 @@ struct invite_options {
 /* The parts of the invitation, and what they borrow from. */
 struct invite {
     Kmw__InvitationFile file;
+    char pending[PKI_PATH_MAX];
     struct km_client_conf conf;
     struct km_client *client;
     Kmw__Reply *servers;
@@ -86,6 +90,15 @@ static enum cli_exit fetch_servers(struct invite *invite)
     return CLI_OK;
 }
 
+static enum km_err choose_key(const char *pending, EVP_PKEY **ret, struct km_error *error)
+{
+    if (pki_read_key(pending, ret, NULL) == KM_OK)
+        return KM_OK;
+
+    enum km_err err = km_issuer_generate_key(ret, error);
+    return err ? err : km_pem_write_key(pending, *ret, KM_FILE_REPLACE, error);
+}
+
 static enum cli_exit certify_key(const struct invite_options *opt, struct invite *invite)
 {
     Kmw__IdentityInvite body = KMW__IDENTITY_INVITE__INIT;
@@ -95,8 +108,10 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct invite
     EVP_PKEY *key = NULL;
     X509 *cert = NULL;
 
-    if (km_issuer_generate_key(&key, &error) != KM_OK)
+    if (choose_key(invite->pending, &key, &error) != KM_OK) {
+        EVP_PKEY_free(key);
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    }
 
     body.who = (char *)(uintptr_t)opt->who;
     body.public_key = identity_public_key(key);
@@ -133,8 +148,10 @@ static enum cli_exit write_invitation(const struct invite_options *opt, const st
     cli_check_allocation(text && km_invitation_encode(&invite->file, text) == KM_OK);
 
     ProtobufCBinaryData bytes = identity_bio_bytes(text);
-    enum km_err err = km_file_write(opt->out, 0600, bytes.data, bytes.len,
-                                    opt->is_forced ? KM_FILE_REPLACE : KM_FILE_CREATE, &error);
+    enum km_err err =
+        km_file_write(invite->pending, 0600, bytes.data, bytes.len, KM_FILE_REPLACE, &error);
+    if (!err)
+        err = km_file_rename(invite->pending, opt->out, &error);
 
     km_wipe(bytes.data, bytes.len);
     BIO_free(text);
@@ -150,6 +167,9 @@ static enum cli_exit write_invitation(const struct invite_options *opt, const st
 static enum cli_exit run(const struct invite_options *opt)
 {
     struct invite invite = {.file = KMW__INVITATION_FILE__INIT};
+
+    if (snprintf(invite.pending, PKI_PATH_MAX, "%s.pending", opt->out) >= PKI_PATH_MAX)
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --out is too long");
 
     enum cli_exit code = cluster_read_conf(opt->config, &invite.conf);
     if (code != CLI_OK)

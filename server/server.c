@@ -383,7 +383,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
                                                    conf->unauthenticated_per_source,
                                                .connections_max = conf->connections_max,
                                                .buffer_bytes_max = KM_CLIENT_BUFFER_BYTES,
-                                               .is_issued = km_service_is_issued,
+                                               .check_issuer = km_service_check_issuer,
                                                .is_revoked = km_service_is_revoked};
     enum km_err err = km_service_new(&service, server->store, server->replica, server->backend,
                                      server->audit, &server->service);

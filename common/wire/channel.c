@@ -82,8 +82,8 @@ enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
         return refuse(channel, KM_ERR_IDENTITY, "only clients can use an enrolled certificate");
     if (id.is_enrolled && !channel->is_issued(channel->is_issued_arg, cert))
         return refuse(channel, KM_ERR_IDENTITY,
-                      "certificate that this cluster did not issue, unless this server lacks the "
-                      "master key");
+                      "certificate that this cluster did not issue, unless this server is not "
+                      "in service yet");
     if (!channel->tls->is_server && id.role != KM_ROLE_SERVER)
         return refuse(channel, KM_ERR_IDENTITY, "not a server's certificate");
     if (!channel->tls->is_server && strcmp(id.name, channel->expect) != 0)

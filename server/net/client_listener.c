@@ -81,6 +81,7 @@ struct connection {
     struct km_channel *channel;
     unsigned n_handshakes;
     bool is_closing;
+    bool should_retry; /* the handshake failed only because this server is not ready */
     bool is_authenticated;
     struct km_identity identity; /* valid once is_authenticated is set */
     bool is_revoked;             /* at the time of the handshake */
@@ -328,7 +329,7 @@ static void refuse_handshake(struct connection *conn, const struct km_pipe_heade
     atomic_fetch_add(&listener->refused_tls, 1);
     km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s: %s", conn->address,
                    km_channel_error(conn->channel)->reason);
-    if (len == 0) {
+    if (len == 0 || conn->should_retry) {
         close_connection(conn);
         return;
     }
@@ -348,9 +349,20 @@ static enum km_err new_channel(struct km_client_listener *listener, struct km_ch
 
     enum km_err err = km_channel_new(tls, NULL, NULL, ret);
     km_tls_unref(tls);
-    if (!err)
-        km_channel_accept_enrolled(*ret, listener->conf.is_issued, listener->arg);
     return err;
+}
+
+static bool is_issued(void *arg, X509 *cert)
+{
+    struct connection *conn = arg;
+    const struct km_client_listener *listener = conn->owner;
+
+    if (!listener->conf.check_issuer)
+        return false;
+
+    enum km_err err = listener->conf.check_issuer(listener->arg, cert);
+    conn->should_retry = err == KM_ERR_CLOSED;
+    return err == KM_OK;
 }
 
 static bool is_revoked(const struct connection *conn)
@@ -397,6 +409,8 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         refuse_malformed(conn, "too many handshake messages");
         return;
     }
+
+    km_channel_accept_enrolled(conn->channel, is_issued, conn);
 
     enum km_err err = km_channel_handshake(conn->channel, body, body_len, &frame, &len, &is_done);
     if (err != KM_OK) {

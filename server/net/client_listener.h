@@ -27,8 +27,13 @@ struct km_client_listener_conf {
     unsigned connections_max;
     size_t buffer_bytes_max; /* for multi-part messages; normally KM_CLIENT_BUFFER_BYTES */
 
-    /* These get the handler's argument and must not block. Both may be NULL. */
-    km_issuer_check is_issued; /* see km_channel_accept_enrolled */
+    /* These functions get the handler's argument and must not block. Both may be NULL. */
+
+    /* Checks that the cluster has issued `cert`. Errors: KM_ERR_IDENTITY; KM_ERR_CLOSED if this
+     * server cannot tell yet, which ends the connection without an alert so that the client
+     * retries.
+     */
+    enum km_err (*check_issuer)(void *arg, X509 *cert);
 
     /* The connections of a revoked certificate get no share, and last at most handshake_ms. Their
      * requests still reach the handler, which must refuse them. */

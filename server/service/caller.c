@@ -82,13 +82,16 @@ bool km_call_is_changeable(const struct km_call *call, const struct km_document 
 
 /* --- for the client listener --- */
 
-bool km_service_is_issued(void *arg, X509 *cert)
+/* After a master key rotation, a new process has the issuing key only once it has read the log. */
+enum km_err km_service_check_issuer(void *arg, X509 *cert)
 {
     struct km_service *service = arg;
+    bool has_lease = km_replica_has_lease(service->replica);
+    bool has_master_key = km_master_keys_update(service->master_keys, NULL);
 
-    /* After a master key rotation, a new process finds the issuing key only in the store. */
-    km_master_keys_update(service->master_keys, NULL);
-    return km_enrollment_is_issued(service->backend, cert);
+    if (km_enrollment_is_issued(service->backend, cert))
+        return KM_OK;
+    return has_lease && has_master_key ? KM_ERR_IDENTITY : KM_ERR_CLOSED;
 }
 
 bool km_service_is_revoked(void *arg, const struct km_identity *identity)

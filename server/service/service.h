@@ -57,7 +57,7 @@ void km_service_on_request(void *service, struct km_client_request *request,
                            const struct km_identity *identity, const uint8_t *data, size_t len);
 
 /* The functions for struct km_client_listener_conf; `service` is a struct km_service. */
-bool km_service_is_issued(void *service, X509 *cert);
+enum km_err km_service_check_issuer(void *service, X509 *cert);
 bool km_service_is_revoked(void *service, const struct km_identity *identity);
 
 /* Processes one request on the calling thread, without a network. The caller frees the encoded

@@ -103,11 +103,12 @@ class Enrollment(EnrollmentTest):
     def test_renewal_begins_at_half_life(self):
         self.start()
         directory = enroll(self.cluster, "client/app", "--days", "4")
+        command = SimpleNamespace(directory=self.cluster.directory, environment=dict(os.environ))
+        clocks = [Clock(process) for process in (command, *self.cluster.servers)]
 
         def renew_on(day):
-            command = SimpleNamespace(directory=self.cluster.directory, environment=dict(os.environ))
-            for process in (command, *self.cluster.servers):
-                Clock(process).set_offset(day * DAY)
+            for clock in clocks:
+                clock.set_offset(day * DAY)
             self.cluster.restart()
 
             arguments = [BUILD / "keymoot", "renew", "--config", directory / "client.conf"]
@@ -155,9 +156,17 @@ class Enrollment(EnrollmentTest):
         invitation = invite(self.cluster, "client/two")
 
         self.assert_fails(try_enroll(invitation, directory), "exists already")
-        self.assert_fails(as_officer(self.cluster, "invite", "client/x", "--out", invitation), "exists")
+        another = as_officer(self.cluster, "invite", "client/three", "--out", invitation)
+        self.assert_fails(another, "exists already")
         self.assertEqual(contents(directory), before)
-        succeeded(try_enroll(invitation, self.new_directory()))
+
+        # Repeating a finished enrollment leaves later edits alone.
+        second = self.new_directory()
+        succeeded(try_enroll(invitation, second))
+        for name in ("client.conf", "ca.crt"):
+            (second / name).write_text("edited")
+        succeeded(try_enroll(invitation, second))
+        self.assertEqual(list(contents(second).values()).count(b"edited"), 2)
 
         self.assert_fails(try_enroll(invitation, directory, "--force"), "has been used")
         self.assertEqual(contents(directory), before)
@@ -175,6 +184,17 @@ class Enrollment(EnrollmentTest):
 
         succeeded(self.use(new))
         self.assert_fails(self.use(old), "revoked")
+
+    @slow
+    def test_applications_wait_for_servers_that_restart_after_a_master_key_rotation(self):
+        self.start(3)
+        directory = enroll(self.cluster, "client/app")
+        master_key.rotate(self.cluster)
+        self.cluster.stop()
+
+        for server in self.cluster.servers:
+            server.start()
+        succeeded(self.use(directory))
 
     @slow
     def test_an_invitation_expires_and_can_be_withdrawn(self):

@@ -33,7 +33,8 @@ class Revocation(RevocationTest):
         cluster = self.start_cluster(3)
         user = cluster.new_token()
         key = user.generate_aes()
-        clients = [cluster.connect("client/app", user.token, user.ticket, s) for s in cluster.servers]
+        login = {"token": user.token, "ticket": user.ticket}
+        clients = [cluster.connect(server=server, **login) for server in cluster.servers]
         application = Application(cluster)
         self.addCleanup(application.close)
         application.run("login", "generate")
@@ -49,12 +50,15 @@ class Revocation(RevocationTest):
             self.assert_shut_out(client.clone())
         self.assertFalse(application.succeeds("generate"))
         self.assertIn("certificate is revoked", application.log())
+        listing = cluster.keymoot("token", "list", config=cluster.config("client/app"))
+        self.assertRegex(listing.stderr, r"certificate is revoked.*\(CKR_FUNCTION_REJECTED\)$")
 
         cluster.connect("client/rival").list_tokens()
         self.assertTrue(self.assert_ok(cluster.officer(user.token).call(key_list={})).key_list.keys)
 
         succeeded(revoke(cluster, "client/app", "--reason", "repeated"))
-        listed = {(e["state"], e["revoked_by"], e["reason"]) for e in entries(cluster, "client/app")}
+        rows = entries(cluster, "client/app")
+        listed = {(row["state"], row["revoked_by"], row["reason"]) for row in rows}
         self.assertEqual(listed, {("revoked", "officer/officer", "stolen")})
 
     @slow
@@ -178,8 +182,8 @@ class Lockout(ClusterTest):
     def test_the_officers_cannot_lock_themselves_out(self):
         cluster = self.start_cluster()
         own_key = fingerprint(cluster.directory / "pki/officer.crt")
-        self.assert_command_refused(revoke(cluster, "officer/officer"), "your own")
-        self.assert_command_refused(revoke(cluster, "officer/officer", "--key", own_key), "your own")
+        for options in ([], ["--key", own_key]):
+            self.assert_command_refused(revoke(cluster, "officer/officer", *options), "your own")
 
         cluster.apply_policy(POLICY.format(authors="officer/officer, officer/ana"))
         succeeded(revoke(cluster, "officer/ana", officer="officer/ben"))

@@ -80,6 +80,7 @@ static enum km_flow parse_invite(struct km_call *call)
 
     km_call_audit_text(call, "target", in->who);
     km_call_audit_number(call, "valid_s", in->valid_s);
+    km_call_audit_number(call, "days", in->days);
     km_call_audit_number(call, "replace", in->may_replace);
     return KM_FLOW_CONTINUE;
 }
