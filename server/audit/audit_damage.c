@@ -99,7 +99,12 @@ bool km_audit_write_damage(struct km_audit *audit)
         return true;
 
     struct km_audit_chain last = report.last.sequence != 0 ? report.last : audit->head;
-    struct km_audit_damage damage = {damage_sequence(audit, &last), km_utc_ms(), report.cause};
+    struct km_audit_damage damage = {
+        .sequence = damage_sequence(audit, &last),
+        .utc_ms = km_utc_ms(),
+        .cause = report.cause,
+        .is_own = true,
+    };
     size_t len = make_damage_line(audit, &damage, &last, &head, line);
 
     km_audit_log_close_segment(audit->log);
@@ -195,7 +200,7 @@ bool km_audit_compare(struct km_audit *audit, const struct km_audit_chain *commi
 
     pthread_mutex_lock(&audit->lock);
     struct km_audit_chain head = audit->head;
-    bool is_reported = audit->damage.sequence > committed->sequence ||
+    bool is_reported = (audit->damage.is_own && audit->damage.sequence > committed->sequence) ||
                        (audit->is_compared && audit->reported.is_pending);
     pthread_mutex_unlock(&audit->lock);
 

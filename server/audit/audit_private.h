@@ -31,6 +31,7 @@ struct km_audit_damage {
     uint64_t sequence; /* 0: there is none */
     uint64_t utc_ms;
     struct km_error cause;
+    bool is_own; /* this process wrote it; one that was found on the disk may be forged */
 };
 
 /* A verification of the whole log, in small steps. */

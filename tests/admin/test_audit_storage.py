@@ -24,6 +24,7 @@ class AuditTest(ClusterTest):
         self.cluster = self.start_cluster(**settings)
         self.server = server = self.cluster.servers[0]
         self.data = server.directory / "data"
+        self.officer = self.cluster.directory / "officer.conf"
 
         self.cluster.stop()
         setting = f"http_address = {server.address[0]}:{HTTP_PORT}\n"
@@ -80,14 +81,14 @@ class AuditTest(ClusterTest):
 
     def suspend_key(self):
         options = ["--token", "shared", "--object", self.key.id.hex()]
-        self.cluster.run("key", "suspend", *options, config=self.cluster.directory / "officer.conf")
+        self.cluster.run("key", "suspend", *options, config=self.officer)
 
 
 class Damage(AuditTest):
     def test_a_deleted_log_is_reported_and_service_continues(self):
         self.start()
         index = self.cluster.status().commit_index
-        self.assert_ok(self.try_key())
+        self.assert_ok(self.user.clone().encrypt(self.key))
         wait_until(lambda: self.cluster.status().commit_index > index, "the head is committed")
         self.server.stop()
         used = self.server.audit_records()[-1]["seq"]
@@ -95,12 +96,12 @@ class Damage(AuditTest):
         shutil.rmtree(self.data / "audit")
         self.cluster.start()
         self.assert_ok(self.user.clone().encrypt(self.key))
-        self.assertIn("is damaged: it ends with record 0, but record", self.server.log())
 
-        self.cluster.restart()
+        self.assertIn("is damaged: it ends with record 0, but record", self.server.log())
         self.assert_reported("the audit log was found damaged")
         self.assertRegex(self.page("/metrics"), r"keymoot_audit_damage_timestamp_seconds [1-9]")
 
+        self.server.stop()
         records = self.server.audit_records()
         self.assertEqual([record["op"] for record in records], ["audit.damage", "use.encrypt"])
         self.assertGreater(records[0]["seq"], used)
@@ -152,7 +153,7 @@ class Space(AuditTest):
             wait_until(self.is_compressed, "compression has made all the room that it can")
         self.assert_refused(self.try_key(), "RETRY_OTHER", "raise `audit.quota`")
         self.assert_reported("has filled its 1.0 MiB of the quota")
-        self.assertIn("refusing applications", self.server.log())
+        wait_until(lambda: "refusing applications" in self.server.log(), "the log reports it")
 
         self.suspend_key()
         self.set_limits("quota: 10MiB, when_full: stop")
@@ -203,25 +204,29 @@ class Space(AuditTest):
         self.assert_refused(self.try_key(), "RETRY_OTHER", "free some space")
 
         self.suspend_key()
+        self.cluster.run("identity", "revoke", "client/app", "--yes", config=self.officer)
         self.set_limits("quota: 20GiB")
 
         self.fill_disk()
         self.server.stop()
         recorded = {record["op"] for record in self.server.audit_records()}
-        self.assertLessEqual({"key.suspend", "policy.apply"}, recorded)
+        self.assertLessEqual({"key.suspend", "identity.revoke", "policy.apply"}, recorded)
 
     @slow
     def test_a_server_that_waits_for_space_to_vote_stops_on_sigterm(self):
         self.start(tmpfs_mib=48, size=3)
-        self.cluster.run("cluster", "transfer-leader", "--id", "2")
         wait_until((self.data / "audit/reserve").exists, "space is reserved")
+
+        # After a restart without a leader, a vote is the first thing that the server writes.
+        self.cluster.stop()
+        self.server.start()
+        self.cluster.status()
         self.fill_disk()
         wait_until(lambda: "the disk is full" in self.server.log(), "the reserve is freed")
         self.fill_disk()
 
-        other = self.cluster.new_token("other", server=self.cluster.servers[1])
-        wait_until(lambda: other.generate_aes() and "is paused" in self.server.log(), "Raft waits")
-        self.cluster.leader().kill()
+        self.cluster.servers[1].start()
+        wait_until(lambda: "is paused" in self.server.log(), "Raft waits for space")
         wchan = Path(f"/proc/{self.server.process.pid}/wchan")
         wait_until(lambda: "futex" in wchan.read_text(), "the event loop waits for the disk")
 

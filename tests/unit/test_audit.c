@@ -706,6 +706,29 @@ static void a_rewritten_log_is_not_committed(void **state)
     assert_damage("the log was rewritten");
 }
 
+static void a_forged_damage_record_does_not_excuse_a_deletion(void **state)
+{
+    (void)state;
+    static const char body[] = "\"server\":1,\"time_ms\":1,\"op\":\"audit.damage\"";
+    struct km_audit_chain forged = {.sequence = DAMAGE - 1};
+    char line[KM_AUDIT_LINE_MAX];
+    char path[PATH_MAX];
+
+    open_log();
+    put(5);
+    close_log();
+
+    size_t len = km_audit_line_make(&forged, body, strlen(body), line);
+    km_segment_path(dir, DAMAGE, KM_SEGMENT_PLAIN, path);
+    assert_int_equal(km_file_write(path, 0600, line, len, KM_FILE_CREATE, NULL), KM_OK);
+    assert_int_equal(unlink(file), 0);
+    open_log();
+    put(1);
+
+    assert_int_equal(committed.sequence, 2 * DAMAGE + 1);
+    assert_int_equal(status().n_warnings, 1);
+}
+
 static void delete_segment_while_stopped(size_t index)
 {
     open_log();
@@ -803,6 +826,7 @@ int main(void)
         TEST(a_cut_log_does_not_reuse_sequence_numbers),
         TEST(an_edited_record_is_not_taken_for_a_torn_tail),
         TEST(a_rewritten_log_is_not_committed),
+        TEST(a_forged_damage_record_does_not_excuse_a_deletion),
         TEST(a_deleted_oldest_segment_is_found),
         TEST(a_deleted_middle_segment_is_found),
         TEST(a_segment_that_is_deleted_while_running_is_found),
