@@ -45,11 +45,11 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call)
     if (call->identity->role == KM_ROLE_CLIENT)
         return KM_AUDIT_APPLICATION;
 
-    /* A registration precedes every change. */
+    /* Registrations and approvals, which these changes need, have no permission of their own. */
     enum km_permission permission = km_action_permission(call->action);
     bool is_emergency = permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
                         permission == KM_PERMISSION_REVOKE_IDENTITY ||
-                        call->action == KM_ACTION_CLIENT_REGISTER;
+                        permission == KM_PERMISSION_NONE;
 
     return is_emergency ? KM_AUDIT_EMERGENCY : KM_AUDIT_ADMINISTRATION;
 }
