@@ -87,9 +87,8 @@ class AuditTest(ClusterTest):
 class Damage(AuditTest):
     def test_a_deleted_log_is_reported_and_service_continues(self):
         self.start()
-        index = self.cluster.status().commit_index
-        self.assert_ok(self.user.clone().encrypt(self.key))
-        wait_until(lambda: self.cluster.status().commit_index > index, "the head is committed")
+        auditor = self.cluster.auditor()
+        wait_until(lambda: auditor.call(audit_heads={}).audit_heads.committed, "a head commits")
         self.server.stop()
         used = self.server.audit_records()[-1]["seq"]
 
