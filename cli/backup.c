@@ -9,6 +9,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/file.h"
+#include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/wire/tls.h"
 #include "server/recovery/contents.h"
@@ -51,6 +52,13 @@ struct job {
     Kmw__BackupShare shares[KM_SHARES_MAX];
     Kmw__BackupShare *share_list[KM_SHARES_MAX];
     struct km_keyset_message key_sets;
+};
+
+/* The lines of Backup.protection. */
+struct protection {
+    char text[KM_SHARES_MAX + 1][160];
+    char *lines[KM_SHARES_MAX + 1];
+    size_t n;
 };
 
 static void job_fini(struct job *job)
@@ -132,10 +140,36 @@ static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position,
     return CLI_OK;
 }
 
+/* Tells approvers who will be able to decrypt the file. */
+static void describe_protection(const struct job *job, struct protection *ret)
+{
+    char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+
+    snprintf(ret->text[ret->n++], sizeof(ret->text[0]), "any %u of %u %s; %s the master key",
+             job->quorum, job->n_shares,
+             job->custodian_paths ? "custodians restore it" : "printed shares restore it",
+             job->master_key_path ? "with" : "without");
+
+    for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++) {
+        const struct km_identity *custodian = &job->custodians[i].identity;
+
+        snprintf(ret->text[ret->n++], sizeof(ret->text[0]), "%s sha256:%s", custodian->who,
+                 km_hex_encode(custodian->tls_key, KM_TLS_KEY_LEN, key, sizeof(key)));
+    }
+
+    for (size_t i = 0; i < ret->n; i++)
+        ret->lines[i] = ret->text[i];
+}
+
 static enum cli_exit fetch_snapshot(struct job *job)
 {
     Kmw__Backup position = KMW__BACKUP__INIT;
+    struct protection protection = {0};
     enum cli_exit code;
+
+    describe_protection(job, &protection);
+    position.protection = protection.lines;
+    position.n_protection = protection.n;
 
     do {
         Kmw__Request request = KMW__REQUEST__INIT;

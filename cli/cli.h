@@ -103,7 +103,13 @@ void cli_table_label(struct cli_table *table, const void *data, size_t len);
 /* Adds an integer cell, which right-aligns its column. */
 void cli_table_number(struct cli_table *table, json_int_t number);
 
-/* Adds a UTC time, given in milliseconds since 1970, in RFC 3339 form. 0 gives an empty cell. */
+#define CLI_TIME_SIZE 32
+
+/* Writes a UTC time, given in milliseconds since 1970, in RFC 3339 form, and returns `ret`. 0 gives
+ * an empty text. */
+const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE]);
+
+/* Adds a cell with the text of cli_format_time. */
 void cli_table_time(struct cli_table *table, uint64_t utc_ms);
 
 /* Adds a cell that reads "yes" or "no", and is a boolean in JSON. */

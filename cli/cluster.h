@@ -135,8 +135,8 @@ void cluster_print_removal(struct km_client *client, const Kmw__ClusterStatusRep
                            const Kmw__Server *server);
 
 /* Removes `server` or completes its removal, publishes the revocation of its keys and prints the
- * lines for client.conf. */
+ * lines for client.conf. `successor` is the server that replaces it, or NULL. */
 enum cli_exit cluster_remove(struct km_client *client, const char *config,
-                             const Kmw__Server *server, unsigned timeout_s);
+                             const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s);
 
 #endif

@@ -98,14 +98,15 @@ static bool are_values_valid(const char *name, const char *zone, const char *add
     return is_address_valid(address) && is_address_valid(peer);
 }
 
-/* Adds `server` and prints the outcome. */
+/* Adds `server` in the place of the server `replaces` (0: none), and prints the outcome. */
 static enum cli_exit add(struct km_client *client, const char *config, Kmw__Server *server,
-                         unsigned timeout_s)
+                         uint64_t replaces, unsigned timeout_s)
 {
     Kmw__ClusterAdd add = KMW__CLUSTER_ADD__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
     add.server = server;
+    add.replaces = replaces;
     request.op_case = KMW__REQUEST__OP_CLUSTER_ADD;
     request.cluster_add = &add;
 
@@ -174,7 +175,7 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
     struct km_client *client = NULL;
     code = cluster_open_for_reconfigure(config, timeout_s, &client);
     if (code == CLI_OK)
-        code = add(client, config, &server, timeout_s);
+        code = add(client, config, &server, 0 /* replaces */, timeout_s);
     km_client_free(client);
     return code;
 }
@@ -279,12 +280,12 @@ static enum cli_exit replace(struct km_client *client, const char *config, const
                              Kmw__Server *new, unsigned timeout_s)
 {
     bool is_same = strcmp(old->name, new->name) == 0;
-    enum cli_exit code = is_same ? cluster_remove(client, config, old, timeout_s) : CLI_OK;
+    enum cli_exit code = is_same ? cluster_remove(client, config, old, new, timeout_s) : CLI_OK;
 
     if (code == CLI_OK)
-        code = add(client, config, new, timeout_s);
+        code = add(client, config, new, old->id, timeout_s);
     if (code == CLI_OK && !is_same)
-        code = cluster_remove(client, config, old, timeout_s);
+        code = cluster_remove(client, config, old, new, timeout_s);
     if (code != CLI_OK)
         fprintf(stderr, "the replacement is not complete; repeat this command to continue\n");
     return code;

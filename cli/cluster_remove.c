@@ -170,13 +170,14 @@ static enum cli_exit publish_notice(const char *config, unsigned timeout_s, Kmw_
 }
 
 enum cli_exit cluster_remove(struct km_client *client, const char *config,
-                             const Kmw__Server *server, unsigned timeout_s)
+                             const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s)
 {
     Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
     body.id = server->id;
+    body.successor = successor;
     request.op_case = KMW__REQUEST__OP_CLUSTER_REMOVE;
     request.cluster_remove = &body;
 
@@ -248,7 +249,7 @@ enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char 
     cluster_print_removal(client, reply->cluster_status, server);
     code = cli_confirm(&confirm, "Remove this server?");
     if (code == CLI_PROCEED)
-        code = cluster_remove(client, config, server, timeout_s);
+        code = cluster_remove(client, config, server, NULL /* successor */, timeout_s);
 
 out:
     kmw__reply__free_unpacked(reply, NULL);

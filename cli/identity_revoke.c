@@ -75,7 +75,7 @@ static enum cli_exit revoke_server(const struct revoke_options *opt, const char 
     cluster_print_removal(client, reply->cluster_status, server);
     code = cli_confirm(&opt->confirm, "Remove this server?");
     if (code == CLI_PROCEED)
-        code = cluster_remove(client, opt->config, server, timeout_s);
+        code = cluster_remove(client, opt->config, server, NULL /* successor */, timeout_s);
 
 out:
     kmw__reply__free_unpacked(reply, NULL);

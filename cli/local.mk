@@ -28,6 +28,7 @@ keymoot_SOURCES = \
 	cli/audit_text.c \
 	cli/audit_text.h \
 	cli/audit_verify.c \
+	cli/approval.c \
 	cli/backup.c \
 	cli/cli.h \
 	cli/cluster.c \

@@ -141,15 +141,22 @@ void cli_table_number(struct cli_table *table, json_int_t number)
     add_cell(table, text, json_integer(number));
 }
 
-void cli_table_time(struct cli_table *table, uint64_t utc_ms)
+const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE])
 {
     time_t seconds = (time_t)(utc_ms / 1000);
     struct tm utc;
-    char text[32] = "";
 
-    if (utc_ms > 0 && gmtime_r(&seconds, &utc))
-        strftime(text, sizeof(text), "%Y-%m-%dT%H:%M:%SZ", &utc);
-    cli_table_cell(table, "%s", text);
+    if (utc_ms == 0 || !gmtime_r(&seconds, &utc) ||
+        strftime(ret, CLI_TIME_SIZE, "%Y-%m-%dT%H:%M:%SZ", &utc) == 0)
+        ret[0] = '\0';
+    return ret;
+}
+
+void cli_table_time(struct cli_table *table, uint64_t utc_ms)
+{
+    char text[CLI_TIME_SIZE];
+
+    cli_table_cell(table, "%s", cli_format_time(utc_ms, text));
 }
 
 void cli_table_bool(struct cli_table *table, bool value)

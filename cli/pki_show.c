@@ -27,6 +27,7 @@ struct cert_info {
     char *issuer; /* may be NULL */
     char *serial; /* may be NULL */
     char sha256[KM_HEX_SIZE(32)];
+    char officer[KM_WHO_MAX]; /* ROLE/NAME if it is an officer's certificate; else empty */
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)]; /* fingerprint, as under [revoked] in client.conf */
 };
 
@@ -49,6 +50,8 @@ static void describe_identity(X509 *cert, struct cert_info *info)
         info->kind = is_ca ? "authority" : km_role_text(id.role);
         snprintf(info->identity, sizeof(info->identity), "%s", id.uri);
         km_hex_encode(id.tls_key, sizeof(id.tls_key), info->key, sizeof(info->key));
+        if (id.role == KM_ROLE_OFFICER && !is_ca)
+            strcpy(info->officer, id.who);
     } else if (is_ca) {
         info->kind = "authority";
         pki_ca_cluster(cert, cluster);
@@ -106,6 +109,8 @@ static void print_text(const struct cert_info *info, bool is_first)
     printf("sha256      %s\n", info->sha256);
     if (info->has_identity)
         printf("key         %s\n", info->key);
+    if (info->officer[0] != '\0')
+        printf("approver    %s: sha256:%s\n", info->officer, info->key);
 }
 
 static void add_json_row(struct cli_table *table, const struct cert_info *info)

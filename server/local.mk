@@ -348,6 +348,14 @@ server_libkmserver_la_SOURCES = \
 	server/service/alert_rules.h \
 	server/service/authorize.c \
 	server/service/authorize.h \
+	server/service/approval.c \
+	server/service/approval.h \
+	server/service/approval_quorum.c \
+	server/service/approval_quorum.h \
+	server/service/approval_subject.c \
+	server/service/approval_subject.h \
+	server/service/approval_subject_cluster.c \
+	server/service/approval_subject_object.c \
 	server/service/call.c \
 	server/service/call.h \
 	server/service/call_audit.c \
@@ -383,6 +391,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/admin.h \
 	server/service/ops/alerts.c \
 	server/service/ops/audit.c \
+	server/service/ops/approval.c \
 	server/service/ops/backup.c \
 	server/service/ops/batch.c \
 	server/service/ops/batch.h \
@@ -398,6 +407,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/identity_list.c \
 	server/service/ops/identity_revoke.c \
 	server/service/ops/key_state.c \
+	server/service/ops/key_state.h \
 	server/service/ops/keyset.c \
 	server/service/ops/login.c \
 	server/service/ops/login.h \
@@ -451,6 +461,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store.h \
 	server/store/store_alerts.c \
 	server/store/store_alerts.h \
+	server/store/store_approval.c \
+	server/store/store_approval.h \
 	server/store/store_backup.c \
 	server/store/store_bytes.h \
 	server/store/store_client.c \

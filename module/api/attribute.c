@@ -129,6 +129,7 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
                          CKA_VALUE);
     rv = !value ? CKR_KEY_INDIGESTIBLE
                 : km_buffer_add(ret, value->value.data, value->value.len, SIZE_MAX);
+    km_session_end_export(session);
     km_reply_free_secret(reply);
     return rv;
 }
@@ -194,6 +195,9 @@ static CK_RV get(struct km_session *session, CK_OBJECT_HANDLE handle, CK_ATTRIBU
     else
         rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template,
                              count);
+
+    if (wants_secrets && wants_values && rv != CKR_BUFFER_TOO_SMALL && rv != CKR_DEVICE_ERROR)
+        km_session_end_export(session);
 
     km_cached_object_unref(session->size_queried);
     session->size_queried = wants_values ? NULL : km_cached_object_ref(cached);

@@ -99,9 +99,12 @@ static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_
 
         request.op_case = KMW__REQUEST__OP_KEY_DERIVE;
         request.key_derive = &op;
+        request.export_id = km_session_export_id(session); /* the result may reveal the key */
         rv = km_key_creation_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n,
                                   d->handles);
         op.mechanism->other = NULL; /* borrowed */
+        if (rv == CKR_OK)
+            km_session_end_export(session);
     }
 
     km_input_key_fini(&other);

@@ -152,6 +152,7 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *
     op.mechanism = w->param;
     request.op_case = KMW__REQUEST__OP_KEY_WRAP;
     request.key_wrap = &op;
+    request.export_id = km_session_export_id(session);
     KM_TRY(
         km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, &reply));
     data = &reply->use->data;
@@ -159,6 +160,8 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *
         rv = km_copy_out(data->data + iv_len, data->len - iv_len, out, out_len);
     if (rv == CKR_OK && out && w->iv)
         memcpy(w->iv, data->data, iv_len);
+    if (rv == CKR_OK && out)
+        km_session_end_export(session);
 
     km_reply_free(reply);
     return rv;

@@ -267,6 +267,18 @@ struct km_session *km_session_new(struct km_token_entry *token, CK_FLAGS flags)
     return session;
 }
 
+uint64_t km_session_export_id(struct km_session *session)
+{
+    while (session->export_id == 0)
+        arc4random_buf(&session->export_id, sizeof(session->export_id));
+    return session->export_id;
+}
+
+void km_session_end_export(struct km_session *session)
+{
+    session->export_id = 0;
+}
+
 struct km_session *km_session_get(CK_SESSION_HANDLE handle)
 {
     struct km_session *session;

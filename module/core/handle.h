@@ -125,10 +125,20 @@ struct km_session {
     struct km_operation *operations; /* KM_OPERATIONS of them; NULL while the session is idle */
     struct km_find find;
     struct km_cached_object *size_queried; /* by the last C_GetAttributeValue, or NULL */
+    uint64_t export_id;                    /* see km_session_export_id; 0: none */
 };
 
 /* Opens a session on `token`. Returns NULL if out of memory. */
 struct km_session *km_session_new(struct km_token_entry *token, CK_FLAGS flags);
+
+/* Returns Request.export_id for the session's current export. It stays the same from a length query
+ * until km_session_end_export, so that one approval covers both calls. The caller holds the
+ * session's lock. */
+uint64_t km_session_export_id(struct km_session *session);
+
+/* Notes that the application has received an exported value. The caller holds the session's lock.
+ */
+void km_session_end_export(struct km_session *session);
 
 /* Returns the session for `handle`, or NULL. It is valid until the module lock is released. */
 struct km_session *km_session_get(CK_SESSION_HANDLE handle);

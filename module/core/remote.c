@@ -629,6 +629,7 @@ CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_o
 
     op.key = &key;
     op.with_secrets = true;
+    request.export_id = km_session_export_id(session);
     request.op_case = KMW__REQUEST__OP_OBJECT_GET;
     request.object_get = &op;
     KM_TRY(

@@ -30,6 +30,15 @@ enum km_permission {
 
 #define KM_PERMISSION_BIT(permission) (UINT64_C(1) << (permission))
 
+/* What can need approval: single changes that a person can judge and the requester can repeat. */
+#define KM_PERMISSIONS_APPROVABLE                                                              \
+    (KM_PERMISSION_BIT(KM_PERMISSION_POLICY) | KM_PERMISSION_BIT(KM_PERMISSION_DESTROY) |      \
+     KM_PERMISSION_BIT(KM_PERMISSION_EXPORT) | KM_PERMISSION_BIT(KM_PERMISSION_BACKUP) |       \
+     KM_PERMISSION_BIT(KM_PERMISSION_MEMBERSHIP) | KM_PERMISSION_BIT(KM_PERMISSION_RESUME) |   \
+     KM_PERMISSION_BIT(KM_PERMISSION_REVOKE) | KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN) | \
+     KM_PERMISSION_BIT(KM_PERMISSION_UNLOCK) | KM_PERMISSION_BIT(KM_PERMISSION_RESET_PIN) |    \
+     KM_PERMISSION_BIT(KM_PERMISSION_INVITE) | KM_PERMISSION_BIT(KM_PERMISSION_REVOKE_IDENTITY))
+
 /* A place in the text. Both count from 1. */
 struct km_position {
     unsigned line;

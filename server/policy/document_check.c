@@ -55,6 +55,18 @@ static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, c
     return (struct km_verdict){.rule_id = rule_id, .rule = rule, .cause = cause};
 }
 
+/* Deleting a token and revoking a key also count as destruction. */
+static bool needs_approval(const struct km_approval_rule *entry, struct km_query query)
+{
+    if (km_selector_matches(&entry->selector, &query))
+        return true;
+    if (query.permission != KM_PERMISSION_DELETE_TOKEN && query.permission != KM_PERMISSION_REVOKE)
+        return false;
+
+    query.permission = KM_PERMISSION_DESTROY;
+    return km_selector_matches(&entry->selector, &query);
+}
+
 struct km_verdict km_document_evaluate(const struct km_document *document,
                                        const struct km_query *query)
 {
@@ -82,7 +94,7 @@ struct km_verdict km_document_evaluate(const struct km_document *document,
 
     struct km_verdict verdict = {.rule_id = rule->id, .rule = rule};
     for (size_t i = 0; i < document->n_approvals && !verdict.approval; i++)
-        if (km_selector_matches(&document->approvals[i].selector, query))
+        if (needs_approval(&document->approvals[i], *query))
             verdict.approval = &document->approvals[i];
 
     verdict.outcome = verdict.approval ? KM_OUTCOME_APPROVAL : KM_OUTCOME_ALLOW;

@@ -17,11 +17,6 @@
 #define DAY_MS (UINT64_C(24) * 3600 * 1000)
 #define FINGERPRINT_PREFIX "sha256:"
 
-/* Applications cannot wait for approval, an emergency stop must not, and approvers must read. */
-#define NEVER_APPROVED                                               \
-    (KM_PERMISSIONS_USE | KM_PERMISSION_BIT(KM_PERMISSION_SUSPEND) | \
-     KM_PERMISSION_BIT(KM_PERMISSION_INSPECT))
-
 static const char *default_algorithms[] = {"default"};
 
 static const struct km_document defaults = {
@@ -340,7 +335,7 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
     if (!km_read_fields(parser, node, fields, approval))
         return false;
 
-    uint64_t refused = approval->selector.permissions & NEVER_APPROVED;
+    uint64_t refused = approval->selector.permissions & ~KM_PERMISSIONS_APPROVABLE;
     if (refused)
         return km_parser_fail(parser, km_node_get(node, "action"),
                               "%s can never need approval; list only other actions, or restrict it "

@@ -16,7 +16,7 @@
 
 /* The most objects that one request creates: the keys of an SP 800-108 derivation. */
 #define KM_DRAFTS_MAX 16
-#define KM_CALL_ARGS_MAX 8
+#define KM_CALL_ARGS_MAX 12
 #define KM_CALL_WAIT_MIN_MS 1000
 
 /* What the thread that runs a call may do. Each context also allows what the earlier ones do. */
@@ -106,6 +106,8 @@ struct km_call {
     struct km_query *queries; /* see km_policy_queries; also if the request is denied */
     size_t n_queries;
     const char *allowing_rule; /* the document's rule that allowed the request, or NULL */
+
+    bool resumes_key; /* set by `prepare`: a resumption has found a restriction to lift */
 
     /* Progress: */
     uint8_t hash[32];                    /* identifies the content of a change */

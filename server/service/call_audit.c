@@ -185,6 +185,11 @@ static void describe_command(struct record *record, const struct km_call *call,
         record->event.token_label = command->token_init->label;
     }
 
+    if (command->body_case == KML__COMMAND__BODY_APPROVAL_REQUEST)
+        record->event.operation = "approval.request";
+    if (command->body_case == KML__COMMAND__BODY_APPROVAL_USE)
+        record->event.operation = "approval.use";
+
     if (command->body_case == KML__COMMAND__BODY_PIN_ATTEMPT)
         record->event.operation =
             command->pin_attempt->is_good ? "pin.reset-failures" : "pin.count-failure";

@@ -10,6 +10,7 @@
  *   resolve       token, login and keys are looked up and verified; new objects are drafted
  *   authorize     km_policy_decide, on everything that was resolved
  *   limit         the policy's rate limits
+ *   approve       if the policy demands an approval, one is used or requested
  *   execute       the operation's handler
  *   recheck       nothing was revoked in the meantime
  *   audit         the outcome that the client will get; it may also raise an alert
@@ -25,6 +26,7 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/alert_rules.h"
+#include "server/service/approval.h"
 #include "server/service/authorize.h"
 #include "server/service/caller.h"
 #include "server/service/health.h"
@@ -342,6 +344,7 @@ static enum km_flow run_stages(struct km_call *call)
     KM_STEP(resolve(call));
     KM_STEP(authorize(call));
     KM_STEP(km_rate_limit_charge(call));
+    KM_STEP(km_approval_require(call));
 
     call->is_executed = true;
     return call->row->functions->execute(call);

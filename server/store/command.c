@@ -240,6 +240,9 @@ static bool may_leave_secrets(const Kml__Command *command)
 {
     switch (command->body_case) {
     case KML__COMMAND__BODY_ALERT_RAISE:
+    case KML__COMMAND__BODY_APPROVAL_REQUEST:
+    case KML__COMMAND__BODY_APPROVAL_USE:
+    case KML__COMMAND__BODY_APPROVAL_VOTE:
     case KML__COMMAND__BODY_AUDIT_HEAD:
     case KML__COMMAND__BODY_CLIENT_REGISTER:
     case KML__COMMAND__BODY_FEATURE_LEVEL:

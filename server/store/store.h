@@ -177,8 +177,8 @@ enum km_err km_store_snapshot_copy(struct km_store *store, uint8_t **ret, size_t
 
 /* Prepares a restored or recovered state to start a new log (server/recovery/). Advances the index
  * by KM_INDEX_JUMP, so that no index of the lost log is reused, and clears the history id, which
- * invalidates all logins. A restore (`is_recovery` is false) also clears the recorded audit log
- * heads. */
+ * invalidates all logins, and the approvals. A restore (`is_recovery` is false) also clears the
+ * recorded audit log heads. */
 void km_store_end_history(struct km_store *store, bool is_recovery);
 
 #define KM_BACKUP_KEY_SETS_MAX 64
@@ -336,6 +336,10 @@ typedef bool km_visit_fn(void *arg, const struct km_object *object);
  * Objects that are created concurrently may be missed. Errors: KM_ERR_NOMEM. */
 enum km_err km_store_walk(struct km_store *store, km_visit_fn *visit, void *arg) KM_CHECKED;
 
+/* Like km_store_walk, for one token and in order of id. Returns false if `visit` did. */
+bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN], km_visit_fn *visit,
+                         void *arg);
+
 /* An iterator over the keys that share a fingerprint. Initialize it with zeros. */
 struct km_copy_cursor {
     bool is_started;
@@ -358,6 +362,9 @@ Kml__KeyStatus km_store_fingerprint_status(struct km_store *store, const uint8_t
  * it was destroyed. */
 bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token[KM_ID_LEN],
                                     struct km_fingerprint fingerprint);
+
+/* Returns the state of a stored key. */
+Kml__KeyStatus km_object_status(const struct km_object *object);
 
 /* A token that contains a given key, or has suspended or revoked it. */
 struct km_key_location {

@@ -299,6 +299,11 @@ uint64_t km_state_policy_version(const struct km_state *state);
  * digest of the state, which is the same on all servers that restore the same backup. */
 void km_history_end(struct km_state *state, bool is_recovery);
 
+/* --- store_approval.c --- */
+
+/* Removes all approvals. */
+void km_approvals_clear(struct km_state *state);
+
 /* --- store_settings.c --- */
 
 /* Returns the reason why `settings` are invalid, as a static string, or NULL. */
@@ -381,9 +386,6 @@ struct km_record *km_record_with_status(const struct km_record *record,
 /* A copy of the record that counts against the quota of `identity`. The caller frees it. */
 struct km_record *km_record_charged_to(const struct km_record *record,
                                        ProtobufCBinaryData identity);
-
-/* The key state of an object as a message. */
-Kml__KeyStatus km_object_status(const struct km_object *object);
 
 /* The size of an object for quotas, and the identity that it is charged to. `identity` is
  * borrowed from the record and is not NUL-terminated. */

@@ -19,8 +19,8 @@ Kml__Object km_object_record(const struct km_object *object)
     return record;
 }
 
-static bool walk_token(struct km_store *store, const struct km_token *token, km_visit_fn *visit,
-                       void *arg)
+bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN], km_visit_fn *visit,
+                         void *arg)
 {
     const struct km_object *page[PAGE_OBJECTS];
     uint8_t last_id[KM_ID_LEN];
@@ -28,7 +28,7 @@ static bool walk_token(struct km_store *store, const struct km_token *token, km_
     bool continues = true;
 
     for (const uint8_t *after = NULL; has_more && continues; after = last_id) {
-        size_t n = km_store_find(store, token->id, NULL, 0, true /* with_private */, after, page,
+        size_t n = km_store_find(store, token, NULL, 0, true /* with_private */, after, page,
                                  PAGE_OBJECTS, &has_more);
 
         for (size_t i = 0; i < n; i++) {
@@ -53,7 +53,7 @@ enum km_err km_store_walk(struct km_store *store, km_visit_fn *visit, void *arg)
         return err;
 
     for (size_t i = 0; i < n; i++)
-        if (!walk_token(store, &tokens[i], visit, arg))
+        if (!km_store_walk_token(store, tokens[i].id, visit, arg))
             break;
 
     free(tokens);

@@ -37,6 +37,11 @@
     "public_key: <3059301306072a8648ce3d020106082a8648ce3d03010703420004" \
     "6b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c296"    \
     "4fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5> "
+#define APPROVAL_POLICY                                                                           \
+    "'{format: 1, rules: [{id: all, who: anyone, allow: all}], approvers: {officer/officer: "     \
+    "sha256:0000000000000000000000000000000000000000000000000000000000000000}, approvals: [{id: " \
+    "one, action: [policy, destroy, export, backup, membership, resume], by: officer/*, need: "   \
+    "1}]}'"
 #define READABLE "CKA_SENSITIVE: 0 CKA_EXTRACTABLE: 1 "
 #define ALL_USES                                                                         \
     "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_VERIFY: 1 CKA_DERIVE: 1 CKA_WRAP: 1 " \
@@ -698,6 +703,31 @@ static void seed_administration(void)
     send_request(officer, LAST, "policy_get { has_version: 1 version: 0 }");
 }
 
+/* Sends `request`, which needs an approval, before and after the vote. */
+static void seed_approval(struct sender sender, enum flags flags, const char *request)
+{
+    send_request(officer, CHANGE, "policy_apply { text: " APPROVAL_POLICY " }");
+    send_request(sender, flags | MAY_FAIL, "%s", request);
+    send_request(officer, PLAIN, "approval_list { }");
+
+    assert(last_reply->approvals->n_approvals == 1);
+    unsigned long long id = last_reply->approvals->approvals[0]->id;
+
+    send_request(officer, PLAIN, "approval_approve { id: %llu }", id);
+    send_request(sender, flags, "%s", request);
+    send_request(officer, MAY_FAIL | LAST, "approval_reject { id: %llu }", id);
+}
+
+static void seed_approvals(void)
+{
+    seed_approval(user, CHANGE, "object_destroy { id: $id.aes }");
+    seed_approval(user, CHANGE, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
+    seed_approval(officer, CHANGE, "key_state { ids: $id.ec state: KEY_COMPROMISED }");
+    seed_approval(officer, CHANGE, "policy_apply { text: " POLICY " expect_version: 1 }");
+    seed_approval(admin, PLAIN, "backup { protection: 'p' }");
+    seed_approval(admin, PLAIN, "cluster_auto_promote { voters: 3 after_s: 600 }");
+}
+
 /* --- mechanisms --- */
 
 static const char *parameters_of(const struct km_mech *mech)
@@ -873,6 +903,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     seed_derivation();
     seed_markers();
     seed_administration();
+    seed_approvals();
     seed_mechanisms();
     check_seeds();
 }

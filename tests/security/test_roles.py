@@ -11,23 +11,23 @@ PERMITTED = {
         object_create object_copy object_destroy object_set object_get object_find
         key_generate key_pair_generate key_derive key_wrap key_unwrap key_encapsulate
         key_decapsulate use batch progress random
-        identity_enroll identity_renew""",
+        identity_enroll identity_renew approval_list approval_reject""",
     "operator": """token_list server_list client_register key_list key_state
         backup backup_done master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
         cluster_move cluster_set cluster_transfer cluster_upgrade
         hsm_retire hsm_reset hsm_survey policy_get
-        alert_list
-        identity_list""",
+        alert_list identity_list approval_list approval_reject""",
     "officer": """token_list server_list client_register key_list key_state token_set
         token_create token_delete token_unlock pin_reset
         cluster_status master_key_status policy_get policy_apply
         alert_list alert_clear audit_heads audit_read
-        identity_list identity_invite identity_revoke""",
+        identity_list identity_invite identity_revoke
+        approval_list approval_approve approval_reject""",
     "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove audit_copy",
     "auditor": """token_list server_list key_list cluster_status master_key_status
         policy_get alert_list audit_heads audit_read
-        identity_list""",
+        identity_list approval_list""",
     "custodian": "",
 }
 

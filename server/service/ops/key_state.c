@@ -9,6 +9,8 @@
  * The state is not part of the sealed metadata, so a key can be disabled while its HSM is
  * unavailable. Runs on a thread that may block.
  */
+#include "server/service/ops/key_state.h"
+
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
@@ -189,6 +191,71 @@ static bool only_allows_processing(const struct km_call *call)
     return is_disabled;
 }
 
+Kml__KeyStatus km_key_state_wanted(const struct km_call *call)
+{
+    const Kmw__KeySetState *in = call->in->key_state;
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    status.state = (Kml__KeyStatus__State)in->state;
+    status.may_process = in->may_process && in->state != KMW__KEY_STATE__KEY_ACTIVE;
+    return status;
+}
+
+static void visit_copies(const struct km_call *call, struct km_fingerprint fingerprint,
+                         km_key_state_fn *visit, void *arg)
+{
+    struct km_store *store = call->service->store;
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *key;
+
+    while ((key = km_store_next_copy(store, call->token.id, fingerprint, &cursor))) {
+        visit(arg, km_object_status(key), key);
+        km_object_unref(key);
+    }
+
+    visit(arg, km_store_fingerprint_status(store, call->token.id, fingerprint), NULL);
+}
+
+static bool is_first_with_fingerprint(const struct km_call *call, size_t i)
+{
+    const ProtobufCBinaryData fingerprint = fingerprint_of(call->listed[i].stored);
+
+    for (size_t j = 0; j < i; j++) {
+        const ProtobufCBinaryData earlier = fingerprint_of(call->listed[j].stored);
+
+        if (km_bytes_are_equal(&earlier, &fingerprint))
+            return false;
+    }
+
+    return true;
+}
+
+void km_key_state_each(const struct km_call *call, km_key_state_fn *visit, void *arg)
+{
+    if (call->n_listed == 0)
+        visit_copies(call, km_fingerprint_from(call->in->key_state->fingerprint), visit, arg);
+
+    for (size_t i = 0; i < call->n_listed; i++) {
+        const struct km_object *key = call->listed[i].stored;
+
+        if (key->fingerprint.len == 0)
+            visit(arg, km_object_status(key), key);
+        else if (is_first_with_fingerprint(call, i))
+            visit_copies(call, key->fingerprint, visit, arg);
+    }
+}
+
+static void note_restriction(void *arg, Kml__KeyStatus status, const struct km_object *key)
+{
+    struct km_call *call = arg;
+    const Kml__KeyStatus wanted = km_key_state_wanted(call);
+
+    (void)key;
+    if (status.state != KML__KEY_STATUS__STATE__ACTIVE &&
+        (wanted.state == KML__KEY_STATUS__STATE__ACTIVE || !status.may_process))
+        call->resumes_key = true;
+}
+
 static enum km_flow prepare_state(struct km_call *call)
 {
     call->affected = km_call_alloc(call, call->n_listed + 1, sizeof(*call->affected));
@@ -208,6 +275,9 @@ static enum km_flow prepare_state(struct km_call *call)
 
     if (only_allows_processing(call))
         call->action = KM_ACTION_KEY_RESUME;
+    if (call->action == KM_ACTION_KEY_RESUME)
+        km_key_state_each(call, note_restriction, call);
+
     return KM_FLOW_CONTINUE;
 }
 
@@ -315,43 +385,6 @@ static enum km_flow name_one_copy(struct km_call *call, struct km_fingerprint fi
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow execute_state(struct km_call *call)
-{
-    const Kmw__KeySetState *in = call->in->key_state;
-    Kml__KeyState body = KML__KEY_STATE__INIT;
-    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-    const Kml__Result *result = NULL;
-
-    status.state = (Kml__KeyStatus__State)in->state;
-    status.may_process = in->may_process && in->state != KMW__KEY_STATE__KEY_ACTIVE;
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
-    body.status = &status;
-    body.is_resumption = call->action == KM_ACTION_KEY_RESUME;
-    body.ids = call->listed_ids;
-    body.n_ids = call->n_listed;
-    command.body_case = KML__COMMAND__BODY_KEY_STATE;
-    command.key_state = &body;
-
-    struct km_fingerprint named = km_fingerprint_from(in->fingerprint);
-    if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
-        KM_STEP(name_fingerprints(call, &body));
-    else if (named.len > 0)
-        KM_STEP(name_one_copy(call, named, &body));
-
-    /* The named keys go first. New copies then inherit their state, so the rest is finite. */
-    KM_STEP(km_change_propose(call, &command, &result));
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
-
-    KM_STEP(change_copies(call, command, named));
-    for (size_t i = 0; i < call->n_listed; i++)
-        KM_STEP(change_copies(call, command, call->listed[i].stored->fingerprint));
-
-    /* Only now may a retry find the change complete. */
-    return km_change_commit(call, &command);
-}
-
 /* Adds `key` to the page unless it is there already. Takes the reference. */
 static enum km_flow add_to_page(struct km_call *call, const struct km_object *key,
                                 struct km_page *page)
@@ -399,6 +432,45 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
     }
 
     return reply_page(call, &page);
+}
+
+static enum km_flow execute_state(struct km_call *call)
+{
+    const Kmw__KeySetState *in = call->in->key_state;
+    Kml__KeyState body = KML__KEY_STATE__INIT;
+    Kml__KeyStatus status = km_key_state_wanted(call);
+    Kml__Command command = KML__COMMAND__INIT;
+    const Kml__Result *result = NULL;
+
+    /* This request needed no approval, so it must not undo a suspension that overtakes it. */
+    if (call->action == KM_ACTION_KEY_RESUME && !call->resumes_key)
+        return reply_state(call, &(Kml__Result){.ids = call->listed_ids, .n_ids = call->n_listed});
+
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.status = &status;
+    body.is_resumption = call->action == KM_ACTION_KEY_RESUME;
+    body.ids = call->listed_ids;
+    body.n_ids = call->n_listed;
+    command.body_case = KML__COMMAND__BODY_KEY_STATE;
+    command.key_state = &body;
+
+    struct km_fingerprint named = km_fingerprint_from(in->fingerprint);
+    if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
+        KM_STEP(name_fingerprints(call, &body));
+    else if (named.len > 0)
+        KM_STEP(name_one_copy(call, named, &body));
+
+    /* The named keys go first. New copies then inherit their state, so the rest is finite. */
+    KM_STEP(km_change_propose(call, &command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    KM_STEP(change_copies(call, command, named));
+    for (size_t i = 0; i < call->n_listed; i++)
+        KM_STEP(change_copies(call, command, call->listed[i].stored->fingerprint));
+
+    /* Only now may a retry find the change complete. */
+    return km_change_commit(call, &command);
 }
 
 const struct km_op km_op_key_state = {

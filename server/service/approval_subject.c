@@ -1,0 +1,276 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds the subject of an approval. Its digest covers the requester's identity and key, the
+ * request's fields, the token's instance, the versions of the objects and of the policy, and the
+ * description. An approval therefore matches a request only while what its approvers read is still
+ * true. Runs on the call's thread.
+ */
+#include "server/service/approval_subject.h"
+
+#include "common/util/sanitize.h"
+#include "server/policy/key_class.h"
+#include "server/service/operations.h"
+
+#include <endian.h>
+#include <inttypes.h>
+#include <openssl/rand.h>
+#include <openssl/sha.h>
+#include <stdarg.h>
+#include <string.h>
+
+typedef void describe_fn(struct km_subject *subject);
+
+/* --- building --- */
+
+static void note_match(struct km_subject *subject, size_t i)
+{
+    const struct km_approval_rule *rule = &subject->call->document->approvals[i];
+
+    subject->matches[i] = true;
+    if (rule->within_ms < subject->within_ms)
+        subject->within_ms = rule->within_ms;
+}
+
+void km_subject_require(struct km_subject *subject, enum km_permission permission,
+                        const Kml__Metadata *object)
+{
+    const struct km_call *call = subject->call;
+    const struct km_document *document = call->document;
+    const char *class = object ? km_class_name_of(document, &call->token, object) : NULL;
+    const struct km_query query = km_call_query(call, permission, class);
+
+    for (size_t i = 0; i < document->n_approvals; i++)
+        if (km_selector_matches(&document->approvals[i].selector, &query))
+            note_match(subject, i);
+}
+
+void km_subject_require_any_class(struct km_subject *subject, enum km_permission permission)
+{
+    const struct km_document *document = subject->call->document;
+    const struct km_query query = km_call_query(subject->call, permission, NULL);
+
+    for (size_t i = 0; i < document->n_approvals; i++) {
+        struct km_selector selector = document->approvals[i].selector;
+
+        selector.classes.n = 0;
+        if (km_selector_matches(&selector, &query))
+            note_match(subject, i);
+    }
+}
+
+void km_subject_bind(struct km_subject *subject, const void *data, size_t len)
+{
+    uint64_t prefix = htobe64(len);
+
+    if (!EVP_DigestUpdate(subject->hash, &prefix, sizeof(prefix)) ||
+        !EVP_DigestUpdate(subject->hash, data, len))
+        subject->has_failed = true;
+}
+
+void km_subject_say(struct km_subject *subject, const char *format, ...)
+{
+    size_t n = subject->approval.n_description;
+    va_list args;
+
+    if (n == KM_SUBJECT_LINES_MAX) {
+        strcpy(subject->lines[n - 1], "(further lines are left out)");
+        return;
+    }
+
+    char *line = km_call_alloc(subject->call, KM_SUBJECT_LINE_SIZE, 1);
+    if (!line) {
+        subject->has_failed = true;
+        return;
+    }
+
+    va_start(args, format);
+    vsnprintf(line, KM_SUBJECT_LINE_SIZE, format, args);
+    va_end(args);
+
+    km_sanitize_text(line);
+    km_subject_bind(subject, line, strlen(line));
+    subject->lines[subject->approval.n_description++] = line;
+}
+
+void km_subject_allow_repetition(struct km_subject *subject)
+{
+    subject->attempt.len = 0;
+}
+
+/* --- kinds of requests --- */
+
+/* For a request that needs only the permission of its action. Its audit record describes it. */
+static void describe_by_arguments(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const char *action = km_action_name(call->action);
+
+    km_subject_require(subject, km_action_permission(call->action), NULL);
+
+    if (call->has_token)
+        km_subject_say(subject, "%s in token '%s'", action, call->token.label);
+    else
+        km_subject_say(subject, "%s", action);
+
+    for (size_t i = 0; i < call->n_args; i++) {
+        const struct km_audit_arg *arg = &call->args[i];
+
+        if (arg->text)
+            km_subject_say(subject, "%s: %s", arg->name, arg->text);
+        else
+            km_subject_say(subject, "%s: %" PRIu64, arg->name, arg->number);
+    }
+}
+
+/* Returns NULL if the action never needs an approval. */
+static describe_fn *describer_of(enum km_action action)
+{
+    /* These may do more than their own permission says. */
+    switch (action) {
+    case KM_ACTION_OBJECT_SET:
+        return km_subject_of_modification;
+    case KM_ACTION_WRAP:
+        return km_subject_of_wrapping;
+    case KM_ACTION_DERIVE:
+        return km_subject_of_derivation;
+    case KM_ACTION_HSM_RETIRE:
+        return km_subject_of_key_set_retirement;
+    default:
+        break;
+    }
+
+    enum km_permission permission = km_action_permission(action);
+
+    switch (permission) {
+    case KM_PERMISSION_DESTROY:
+        return km_subject_of_destruction;
+    case KM_PERMISSION_DELETE_TOKEN:
+        return km_subject_of_erasure;
+    case KM_PERMISSION_RESUME:
+    case KM_PERMISSION_REVOKE:
+        return km_subject_of_key_state;
+    case KM_PERMISSION_EXPORT:
+        return km_subject_of_reading;
+    case KM_PERMISSION_POLICY:
+        return km_subject_of_policy;
+    case KM_PERMISSION_BACKUP:
+        return km_subject_of_backup;
+    case KM_PERMISSION_MEMBERSHIP:
+        return km_subject_of_membership;
+    default:
+        return KM_PERMISSION_BIT(permission) & KM_PERMISSIONS_APPROVABLE ? describe_by_arguments
+                                                                         : NULL;
+    }
+}
+
+/* --- the digest --- */
+
+static void identify_attempt(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    uint64_t *numbers = subject->attempt_numbers;
+
+    if (call->row->kind == KM_KIND_CHANGE && call->in->change) {
+        numbers[0] = htobe64(call->in->change->session);
+        numbers[1] = htobe64(call->in->change->number);
+    } else if (call->in->export_id != 0) {
+        numbers[0] = htobe64(call->in->export_id);
+    } else if (RAND_bytes((uint8_t *)numbers, sizeof(subject->attempt_numbers)) != 1) {
+        subject->has_failed = true;
+    }
+
+    subject->attempt = (ProtobufCBinaryData){sizeof(subject->attempt_numbers), (uint8_t *)numbers};
+}
+
+static void bind_request(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const char *type = subject->request->descriptor->name;
+    const uint64_t versions[] = {htobe64(call->policy->version),
+                                 htobe64(call->has_token ? call->token.instance : 0)};
+    size_t len = protobuf_c_message_get_packed_size(subject->request);
+
+    uint8_t *fields = km_call_alloc(subject->call, len + 1, 1);
+    if (!fields) {
+        subject->has_failed = true;
+        return;
+    }
+
+    protobuf_c_message_pack(subject->request, fields);
+    km_subject_bind(subject, type, strlen(type));
+    km_subject_bind(subject, fields, len);
+    km_subject_bind(subject, call->identity->uri, strlen(call->identity->uri));
+    km_subject_bind(subject, call->identity->tls_key, KM_TLS_KEY_LEN);
+    km_subject_bind(subject, call->token.id, call->has_token ? KM_ID_LEN : 0);
+    km_subject_bind(subject, versions, sizeof(versions));
+}
+
+static void list_rules(struct km_subject *subject)
+{
+    const struct km_document *document = subject->call->document;
+    Kml__Approval *approval = &subject->approval;
+
+    for (size_t i = 0; i < document->n_approvals; i++) {
+        const char *id = document->approvals[i].id;
+
+        if (subject->matches[i]) {
+            approval->rules[approval->n_rules++] = (char *)(uintptr_t)id;
+            km_subject_bind(subject, id, strlen(id));
+        }
+    }
+}
+
+static enum km_flow build(struct km_subject *subject, describe_fn *describe)
+{
+    struct km_call *call = subject->call;
+    struct km_backend *backend = call->service->backend;
+    uint8_t hash[1 + SHA256_DIGEST_LENGTH] = {'A'}; /* the key has other uses */
+
+    if (!subject->hash || !EVP_DigestInit(subject->hash, EVP_sha256()))
+        return km_call_err(call, KM_ERR_NOMEM, "describing the change");
+
+    identify_attempt(subject);
+    describe(subject);
+    list_rules(subject);
+    if (subject->approval.n_rules > 0)
+        bind_request(subject);
+
+    if (subject->has_failed || !EVP_DigestFinal(subject->hash, hash + 1, NULL))
+        return km_call_err(call, KM_ERR_NOMEM, "describing the change");
+
+    subject->approval.digest = (ProtobufCBinaryData){sizeof(subject->digest), subject->digest};
+    return km_call_backend(
+        call, backend->ops->mac(backend, "pin", hash, sizeof(hash), subject->digest), NULL);
+}
+
+enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret)
+{
+    size_t n_rules = call->document->n_approvals;
+    describe_fn *describe = n_rules > 0 ? describer_of(call->action) : NULL;
+
+    if (!describe)
+        return KM_FLOW_CONTINUE;
+
+    struct km_subject *subject = km_call_alloc(call, 1, sizeof(*subject));
+    bool *matches = km_call_alloc(call, n_rules, sizeof(*matches));
+    char **rules = km_call_alloc(call, n_rules, sizeof(*rules));
+    if (!subject || !matches || !rules)
+        return km_call_err(call, KM_ERR_NOMEM, "describing the change");
+
+    kml__approval__init(&subject->approval);
+    subject->approval.rules = rules;
+    subject->approval.description = subject->lines;
+    subject->approval.target = subject->target;
+    subject->matches = matches;
+    subject->within_ms = UINT64_MAX;
+    subject->call = call;
+    subject->request = (const void *)call->in->token_init; /* any member of the union */
+
+    subject->hash = EVP_MD_CTX_new();
+    enum km_flow flow = build(subject, describe);
+    EVP_MD_CTX_free(subject->hash);
+
+    if (subject->approval.n_rules > 0)
+        *ret = subject;
+    return flow;
+}

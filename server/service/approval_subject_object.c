@@ -1,0 +1,346 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Describes the requests that destroy, export or resume objects, directly or in effect. A change to
+ * an object also changes what the digest covers, so most of these cannot take effect twice. Runs on
+ * the call's thread.
+ */
+#include "server/service/approval_subject.h"
+
+#include "common/pkcs11/attr.h"
+#include "common/util/hex.h"
+#include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
+#include "server/service/ops/key_state.h"
+#include "server/service/service_private.h"
+
+#include <endian.h>
+#include <string.h>
+
+#define LABEL_SHOWN_MAX 64 /* bytes */
+#define NAME_SIZE (LABEL_SHOWN_MAX + 32)
+#define OBJECTS_SHOWN_MAX 16
+
+/* --- objects --- */
+
+static const char *kind_of(const Kml__Metadata *object)
+{
+    switch (object->class_) {
+    case CKO_SECRET_KEY:
+        return "secret key";
+    case CKO_PRIVATE_KEY:
+        return "private key";
+    case CKO_PUBLIC_KEY:
+        return "public key";
+    case CKO_CERTIFICATE:
+        return "certificate";
+    default:
+        return "data object";
+    }
+}
+
+/* Writes a name such as "private key 'tls'" and returns `ret`. A client chooses the label, so it
+ * must not be able to close the quotation. */
+static const char *name_of(const Kml__Metadata *object, char ret[NAME_SIZE])
+{
+    const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
+    size_t len = label ? label->len : 0;
+    char shown[LABEL_SHOWN_MAX + 1] = "";
+
+    for (size_t i = 0; i < len && i < LABEL_SHOWN_MAX; i++)
+        shown[i] = label->data[i] == '\0' || label->data[i] == '\'' ? '?' : (char)label->data[i];
+
+    snprintf(ret, NAME_SIZE, "%s '%s%s'", kind_of(object), shown,
+             len > LABEL_SHOWN_MAX ? "..." : "");
+    return ret;
+}
+
+static void bind_object(struct km_subject *subject, const struct km_object *object)
+{
+    const uint64_t numbers[] = {htobe64(object->version), htobe64(object->state),
+                                htobe64(object->may_process), htobe64(object->state_ms)};
+
+    km_subject_bind(subject, object->id, KM_ID_LEN);
+    km_subject_bind(subject, numbers, sizeof(numbers));
+}
+
+/* Says which object is meant. A session object is named by its fingerprint alone, because a public
+ * one gets a new id in each request. */
+static void say_object(struct km_subject *subject, const char *role, const Kml__Metadata *object,
+                       struct km_fingerprint fingerprint)
+{
+    const char *class = km_class_name_of(subject->call->document, &subject->call->token, object);
+    char name[NAME_SIZE];
+    char id[KM_HEX_SIZE(KM_ID_LEN)];
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    km_hex_encode(object->id.data, object->id.len, id, sizeof(id));
+    km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex));
+
+    km_subject_say(subject, "%s%s%s%s", role, name_of(object, name), *class ? ", class " : "",
+                   class);
+    km_subject_say(subject, "  object %s%s%s", object->is_session ? "in a session" : id,
+                   *hex ? ", fingerprint " : "", hex);
+}
+
+static void add_resolved(struct km_subject *subject, const char *role,
+                         const struct km_resolved_object *object)
+{
+    const Kml__Metadata *metadata = object->policy_object.metadata;
+    const ProtobufCBinaryData *packed = &object->record.metadata;
+
+    if (object->stored)
+        bind_object(subject, object->stored);
+    say_object(subject, role, metadata,
+               km_fingerprint_of(metadata->class_, packed->data, packed->len));
+}
+
+/* Begins the description of a request that acts on one object. */
+static void summarize(struct km_subject *subject, const char *verb,
+                      const struct km_resolved_object *object)
+{
+    char name[NAME_SIZE];
+
+    km_subject_say(subject, "%s %s in token '%s'", verb,
+                   name_of(object->policy_object.metadata, name), subject->call->token.label);
+    add_resolved(subject, "", object);
+}
+
+/* The objects of a request that acts on any number of them. */
+struct object_set {
+    struct km_subject *subject;
+    uint64_t permissions; /* KM_PERMISSION_BIT values */
+    size_t n;
+};
+
+static void add_to_set(struct object_set *set, const struct km_object *object)
+{
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    if (!metadata) {
+        set->subject->has_failed = true;
+        return;
+    }
+
+    for (enum km_permission permission = 0; permission < KM_N_PERMISSIONS; permission++)
+        if (set->permissions & KM_PERMISSION_BIT(permission))
+            km_subject_require(set->subject, permission, metadata);
+
+    bind_object(set->subject, object);
+    if (set->n++ < OBJECTS_SHOWN_MAX)
+        say_object(set->subject, "", metadata, object->fingerprint);
+    kml__metadata__free_unpacked(metadata, NULL);
+}
+
+static void end_set(const struct object_set *set)
+{
+    if (set->n > OBJECTS_SHOWN_MAX)
+        km_subject_say(set->subject, "and %zu more objects; see `keymoot key list`",
+                       set->n - OBJECTS_SHOWN_MAX);
+}
+
+/* --- destruction --- */
+
+void km_subject_of_destruction(struct km_subject *subject)
+{
+    const struct km_resolved_object *object = &subject->call->listed[0];
+
+    km_subject_require(subject, KM_PERMISSION_DESTROY, object->policy_object.metadata);
+    km_subject_allow_repetition(subject);
+    summarize(subject, "destroy", object);
+}
+
+/* True if no later C_SetAttributeValue can bring back the old value. That includes CKA_SENSITIVE,
+ * which makes a key useless to an application that has to read it. */
+static bool is_permanent(const Kml__Metadata *object, const Kmw__Attr *attr)
+{
+    const struct km_attr_row *row = km_attr_row(attr->type, object->class_, object->key_type);
+
+    return row && (row->flags & (KM_AF_STICKY_TRUE | KM_AF_STICKY_FALSE | KM_AF_SEALED));
+}
+
+void km_subject_of_modification(struct km_subject *subject)
+{
+    const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
+    const Kml__Metadata *metadata = object->policy_object.metadata;
+    const Kmw__Template *changes = subject->call->templates[0];
+
+    if (!object->stored || !changes)
+        return;
+
+    km_subject_allow_repetition(subject);
+    summarize(subject, "permanently change", object);
+
+    for (size_t i = 0; i < changes->n_attrs; i++) {
+        const Kmw__Attr *attr = changes->attrs[i];
+        const char *name = km_attr_name(attr->type);
+
+        if (km_attr_is(km_metadata_find(metadata, attr->type), &attr->value))
+            continue;
+        if (is_permanent(metadata, attr))
+            km_subject_require(subject, KM_PERMISSION_DESTROY, metadata);
+
+        if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
+            km_subject_say(subject, "%s becomes %s", name, attr->value.data[0] ? "true" : "false");
+        else
+            km_subject_say(subject, "%s is overwritten", name);
+    }
+}
+
+static bool add_erased_object(void *arg, const struct km_object *object)
+{
+    add_to_set(arg, object);
+    return true;
+}
+
+void km_subject_of_erasure(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    struct object_set set = {.subject = subject,
+                             .permissions = KM_PERMISSION_BIT(KM_PERMISSION_DESTROY) |
+                                            KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN)};
+
+    km_subject_require(subject, KM_PERMISSION_DELETE_TOKEN, NULL);
+    km_subject_require(subject, KM_PERMISSION_DESTROY, NULL);
+    km_subject_allow_repetition(subject);
+
+    km_subject_say(subject, "%s token '%s' and destroy all its objects",
+                   call->label ? "reinitialize" : "delete", call->token.label);
+    if (call->label)
+        km_subject_say(subject, "the new label is '%s'", call->label);
+
+    km_store_walk_token(call->service->store, call->token.id, add_erased_object, &set);
+    end_set(&set);
+}
+
+/* --- key states --- */
+
+struct state_change {
+    struct object_set set;
+    Kml__KeyStatus wanted;
+    bool has_secret; /* the current fingerprint belongs to a private or secret key */
+};
+
+/* Returns the KM_PERMISSION_BIT values for changing a key that has the state `now`. */
+static uint64_t permissions_to_change(const struct state_change *change, Kml__KeyStatus now)
+{
+    const Kml__KeyStatus *wanted = &change->wanted;
+    uint64_t permissions = 0;
+
+    if (change->set.subject->call->resumes_key &&
+        (now.state != wanted->state || !now.may_process != !wanted->may_process))
+        permissions |= KM_PERMISSION_BIT(KM_PERMISSION_RESUME);
+    if (now.state != wanted->state && wanted->state > KML__KEY_STATUS__STATE__SUSPENDED)
+        permissions |=
+            KM_PERMISSION_BIT(KM_PERMISSION_REVOKE) | KM_PERMISSION_BIT(KM_PERMISSION_DESTROY);
+
+    return permissions;
+}
+
+static void add_key_state(void *arg, Kml__KeyStatus status, const struct km_object *key)
+{
+    struct state_change *change = arg;
+    struct km_subject *subject = change->set.subject;
+
+    change->set.permissions = permissions_to_change(change, status);
+
+    if (key) {
+        change->has_secret |= key->class != CKO_PUBLIC_KEY && key->fingerprint.len > 0;
+        if (change->set.permissions != 0)
+            add_to_set(&change->set, key);
+        return;
+    }
+
+    /* The state applies to the key if it is unwrapped later, whichever class it gets then. */
+    if (change->set.permissions != 0 && !change->has_secret) {
+        uint64_t since_ms = htobe64(status.since_ms);
+
+        km_subject_bind(subject, &since_ms, sizeof(since_ms));
+        for (enum km_permission permission = 0; permission < KM_N_PERMISSIONS; permission++)
+            if (change->set.permissions & KM_PERMISSION_BIT(permission))
+                km_subject_require_any_class(subject, permission);
+    }
+
+    change->has_secret = false;
+}
+
+static const char *verb_of_state_change(const struct km_call *call)
+{
+    if (call->action == KM_ACTION_KEY_RETIRE)
+        return "permanently retire";
+    if (call->action == KM_ACTION_KEY_REVOKE)
+        return "permanently revoke";
+
+    return km_key_state_wanted(call).may_process ? "partly resume" : "resume";
+}
+
+void km_subject_of_key_state(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const ProtobufCBinaryData *fingerprint = &call->in->key_state->fingerprint;
+    struct state_change change = {.set.subject = subject, .wanted = km_key_state_wanted(call)};
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    km_hex_encode(fingerprint->data, fingerprint->len, hex, sizeof(hex));
+    km_subject_say(subject, "%s %s%s in token '%s'", verb_of_state_change(call),
+                   *hex ? "key " : "keys", hex, call->token.label);
+
+    /* Withdrawing may_process again restores exactly the state that the digest covers. */
+    if (change.wanted.may_process)
+        km_subject_say(subject, "the key may then verify, decrypt and unwrap");
+    else
+        km_subject_allow_repetition(subject);
+
+    km_key_state_each(call, add_key_state, &change);
+    end_set(&change.set);
+
+    /* The handler will resume the key even if another request has just done so. */
+    if (call->resumes_key && change.set.n == 0)
+        km_subject_require_any_class(subject, KM_PERMISSION_RESUME);
+}
+
+/* --- export --- */
+
+/* An application's own session keys and the secrets that it derives, such as those of a TLS
+ * connection, need no approval. Session copies and unwrapped keys do. */
+static void require_export(struct km_subject *subject, const struct km_resolved_object *object)
+{
+    const Kml__Metadata *metadata = object->policy_object.metadata;
+
+    if (object->record.seal.len > 0 && metadata->scope == KML__METADATA__SCOPE__FULL)
+        km_subject_require(subject, KM_PERMISSION_EXPORT, metadata);
+}
+
+void km_subject_of_reading(struct km_subject *subject)
+{
+    const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
+
+    require_export(subject, object);
+    summarize(subject, "read the value of", object);
+}
+
+void km_subject_of_wrapping(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+
+    require_export(subject, call->keys[KM_KEY_TARGET]);
+    summarize(subject, "export a wrapped copy of", call->keys[KM_KEY_TARGET]);
+    add_resolved(subject, "wrapped under ", call->keys[KM_KEY_MAIN]);
+    km_subject_say(subject, "mechanism %s", call->mech->name);
+}
+
+void km_subject_of_derivation(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
+
+    if (!km_lineage_keeps_bytes(call->mech))
+        return;
+
+    require_export(subject, call->keys[KM_KEY_MAIN]);
+    summarize(subject, "derive a key that reveals", call->keys[KM_KEY_MAIN]);
+    if (other) {
+        require_export(subject, other);
+        add_resolved(subject, "and ", other);
+    }
+
+    km_subject_say(subject, "mechanism %s", call->mech->name);
+}

@@ -1,0 +1,533 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Changes that need the approval of several officers, and attempts to get around that."""
+
+import json
+import os
+import re
+import subprocess
+
+from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, backup, ck, is_ok, keyset
+from fixture import made, mechanism, members, reference, slow, wait_until
+
+OFFICERS = ["officer/ana", "officer/ben", "officer/chi"]
+READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
+
+POLICY = """\
+format: 1
+classes:
+  cardholder: {{label: card-*}}
+rules:
+  - {{id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}}
+  - {{id: applications, who: [client/app, client/other], allow: all}}
+approvers:
+{approvers}
+approvals:
+{approvals}
+"""
+
+
+def entry(action, conditions="", name="two", by="officer/*", need=2):
+    return f"  - {{id: {name}, action: [{action}], by: {by}, need: {need}, {conditions}}}"
+
+
+def id_in(text):
+    match = re.search(r"approval ([0-9a-f]{16}) is pending", text)
+    if not match:
+        raise AssertionError(f"no approval is pending: {text}")
+    return match[1]
+
+
+class ApprovalTest(ClusterTest):
+    def start(self, *entries, size=1, **options):
+        self.cluster = self.start_cluster(size, **options)
+        self.user = self.cluster.new_token()
+
+        approvers = []
+        for officer in OFFICERS:
+            self.cluster.config(officer)
+            certificate = self.cluster.directory / f"pki/{officer.split('/')[1]}.crt"
+            shown = subprocess.check_output([BUILD / "keymoot", "pki", "show", certificate])
+            approvers.append("  " + re.search(r"(?m)^approver +(.*)", shown.decode())[1])
+
+        self.policy = POLICY.format(approvers="\n".join(approvers), approvals="\n".join(entries))
+        self.cluster.apply_policy(self.policy)
+
+    def keymoot(self, identity, *arguments):
+        return self.cluster.keymoot(*arguments, config=self.cluster.config(identity))
+
+    def succeeds(self, identity, *arguments):
+        return self.cluster.run(*arguments, config=self.cluster.config(identity))
+
+    def vote(self, officer, approval, operation="approval_approve", server=None):
+        client = self.cluster.connect(officer, server=server)
+        return client.call(**{operation: {"id": int(approval, 16)}})
+
+    def approve(self, approval):
+        for officer in OFFICERS[:2]:
+            self.assert_ok(self.vote(officer, approval))
+
+    def show(self, approval):
+        return json.loads(self.succeeds("auditor/auditor", "approval", "show", approval, "--json"))
+
+    def states(self):
+        output = self.succeeds("auditor/auditor", "approval", "list", "--all", "--json")
+        return [row["state"] for row in json.loads(output)["approvals"]]
+
+    def pending(self, reply, expected="ACTION_PROHIBITED"):
+        """Asserts that a request was held back, and returns the approval's id."""
+        self.assert_refused(reply, expected)
+        return id_in(reply.reason)
+
+    def needs_approval(self, send, expected="ACTION_PROHIBITED"):
+        """Asserts that send() succeeds only once it is approved. Returns that reply."""
+        self.approve(self.pending(send(), expected))
+        return self.assert_ok(send())
+
+    def command_needs_approval(self, identity, *arguments):
+        """Like needs_approval(), for a command. Returns the approval's description."""
+        process = self.keymoot(identity, *arguments)
+        self.assertEqual(process.returncode, 4, process.stderr)
+
+        approval = id_in(process.stderr)
+        self.approve(approval)
+        self.succeeds(identity, *arguments)
+        self.assertEqual(self.show(approval)["state"], "used")
+        return "\n".join(self.show(approval)["description"])
+
+
+class Votes(ApprovalTest):
+    def test_a_policy_change_needs_two_officers(self):
+        self.start(entry("policy, destroy"), size=3)
+        earlier = self.pending(self.user.destroy(self.user.generate_aes()))
+        path = self.cluster.directory / "new.yaml"
+        path.write_text(self.policy.replace("client/other]", "client/new]"))
+        apply = ["policy", "apply", "--yes", path]
+
+        approval = id_in(self.keymoot("officer/ana", *apply).stderr)
+        self.assertIn(approval, self.succeeds("officer/ben", "approval", "list"))
+        shown = self.succeeds("officer/ben", "approval", "approve", approval, "--yes")
+        self.assertRegex(shown, r"(?m)^-.*client/other.*\n\+.*client/new")
+        self.assertIn("needs 1 more vote", shown)
+
+        self.assert_ok(self.vote("officer/ben", approval))
+        self.assertIn(f"{approval} is pending (1 of 2", self.keymoot("officer/ana", *apply).stderr)
+
+        self.succeeds("officer/ana", "approval", "approve", approval, "--yes")
+        self.assertNotEqual(id_in(self.keymoot("officer/ben", *apply).stderr), approval)
+        self.succeeds("officer/ana", *apply)
+        self.succeeds("officer/ana", "policy", "diff", path)
+
+        self.assertEqual(self.states(), ["void", "used", "void"])
+        self.assert_refused(self.vote("officer/ana", earlier), "ACTION_PROHIBITED", "void")
+
+    @slow
+    def test_rollback_needs_approval_but_report_only_mode_does_not(self):
+        self.start(entry("policy"))
+        path = self.cluster.directory / "new.yaml"
+        path.write_text(self.policy + "# changed\n")
+
+        self.succeeds("officer/ana", "policy", "apply", "--yes", "--report-only", path)
+        self.command_needs_approval("officer/ana", "policy", "rollback", "0", "--yes")
+
+    @slow
+    def test_only_pinned_keys_of_listed_officers_vote(self):
+        self.start(entry("destroy", by="[officer/ana, officer/ben]"))
+        key = self.user.generate_aes()
+        approval = self.pending(self.user.destroy(key))
+        self.assert_ok(self.vote("officer/ana", approval))
+
+        for identity in ("officer/chi", "officer/officer"):
+            self.assert_refused(self.vote(identity, approval), "ACTION_PROHIBITED", "is not an")
+        for identity in ("client/app", "operator/ops", "auditor/auditor"):
+            self.assert_refused(self.vote(identity, approval), "FUNCTION_REJECTED", "role")
+
+        ben = self.cluster.connect("officer/ben")
+        for suffix in ("crt", "key"):
+            (self.cluster.directory / f"pki/ben.{suffix}").unlink()
+        for operation in ("approval_approve", "approval_reject"):
+            forged = self.vote("officer/ben", approval, operation)
+            self.assert_refused(forged, "ACTION_PROHIBITED", "pins")
+
+        self.assertEqual(self.pending(self.user.destroy(key)), approval)
+        self.assert_ok(ben.call(approval_approve={"id": int(approval, 16)}))
+        self.assert_ok(self.user.destroy(key))
+
+    @slow
+    def test_revoking_an_approver_withdraws_the_vote(self):
+        self.start(entry("destroy"))
+        key = self.user.generate_aes()
+        approval = self.pending(self.user.destroy(key))
+        self.approve(approval)
+
+        self.assert_ok(self.cluster.officer().call(identity_revoke={"who": "officer/ben"}))
+        self.assertEqual(self.pending(self.user.destroy(key)), approval)
+
+        self.assert_ok(self.vote("officer/chi", approval))
+        self.assert_ok(self.user.destroy(key))
+
+    @slow
+    def test_every_matching_entry_must_be_met(self):
+        self.start(entry("destroy"), entry("destroy", "class: cardholder", "chi", "officer/chi", 1))
+        key = self.user.generate_aes(LABEL=b"card-1")
+        approval = self.pending(self.user.destroy(key))
+
+        self.approve(approval)
+        self.assert_refused(self.user.destroy(key), "ACTION_PROHIBITED", "rule chi")
+        self.assert_ok(self.vote("officer/chi", approval))
+        self.assert_ok(self.user.destroy(key))
+
+    @slow
+    def test_rejection_and_expiry_end_an_approval(self):
+        self.start(entry("destroy"), entry("destroy", "class: cardholder, within: 1s", "short"))
+        key = self.user.generate_aes()
+        first = self.pending(self.user.destroy(key))
+        self.approve(first)
+
+        self.assert_refused(self.vote("client/other", first, "approval_reject"), "ARGUMENTS_BAD")
+        self.succeeds("officer/chi", "approval", "reject", first)
+        second = self.pending(self.user.destroy(key))
+        self.assertEqual(self.show(second)["votes_missing"], 2)
+
+        self.succeeds("client/app", "approval", "reject", second)
+        self.assertEqual(self.states(), ["rejected", "rejected"])
+
+        # On a slow machine, the approval expires before it has all votes.
+        card = self.user.generate_aes(LABEL=b"card-1")
+        short = self.pending(self.user.destroy(card))
+        for officer in OFFICERS:
+            self.vote(officer, short)
+
+        wait_until(lambda: self.show(short)["state"] == "expired", "the approval has expired")
+        self.assertNotEqual(self.pending(self.user.destroy(card)), short)
+
+    @slow
+    def test_an_identity_has_a_bounded_number_of_approvals(self):
+        self.start(entry("destroy"))
+        keys = [self.user.generate_aes() for _ in range(33)]
+        approvals = [self.pending(self.user.destroy(key)) for key in keys[:32]]
+
+        self.assert_refused(self.user.destroy(keys[32]), "ACTION_PROHIBITED", "waiting for 32")
+        other = self.cluster.connect("client/other", self.user.token).login()
+        self.pending(other.destroy(keys[32]))
+        self.assertEqual(len(other.call(approval_list={}).approvals.approvals), 1)
+
+        self.assert_ok(self.vote("officer/ana", approvals[0], "approval_reject"))
+        self.pending(self.user.destroy(keys[32]))
+        self.assertEqual(self.states(), ["pending"] * 33)
+
+    @slow
+    def test_requests_votes_and_uses_are_audited(self):
+        self.start(entry("destroy"))
+        key = self.user.generate_aes()
+        approval = self.pending(self.user.destroy(key))
+        self.approve(approval)
+        self.assert_ok(self.user.destroy(key))
+
+        self.cluster.stop()
+        records = self.cluster.servers[0].audit_records()
+        steps = [(each["op"], each["outcome"]) for each in records if approval in json.dumps(each)]
+        votes = [("approval.approve", "proposed"), ("approval.approve", "answer")] * 2
+        before = [("approval.request", "proposed"), ("object.destroy", "answer")]
+        after = [("approval.use", "proposed"), ("object.destroy", "proposed"), before[1]]
+        self.assertEqual(steps, before + votes + after)
+
+
+class Use(ApprovalTest):
+    def read_request(self, key, export_id):
+        body = {"key": reference(key), "with_secrets": True}
+        return self.user.request(object_get=body, export_id=export_id)
+
+    def connect_to_all(self):
+        user = self.user
+        servers = self.cluster.servers
+        return [self.cluster.connect(user.identity, user.token, user.ticket, s) for s in servers]
+
+    @slow
+    def test_an_approval_covers_one_exact_change(self):
+        self.start(entry("destroy, export"))
+        key, sibling = (self.user.generate_aes(**READABLE) for _ in range(2))
+        keks = [self.user.generate_aes(WRAP=True) for _ in range(2)]
+        other = self.cluster.connect("client/other", self.user.token).login()
+
+        self.approve(self.pending(self.user.wrap(keks[0], key), "KEY_NOT_WRAPPABLE"))
+        self.pending(self.user.wrap(keks[1], key), "KEY_NOT_WRAPPABLE")
+        self.pending(self.user.wrap(keks[0], sibling), "KEY_NOT_WRAPPABLE")
+        self.pending(other.wrap(keks[0], key), "KEY_NOT_WRAPPABLE")
+        self.pending(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED")
+        self.assert_ok(self.user.wrap(keks[0], key))
+        self.pending(self.user.wrap(keks[0], key), "KEY_NOT_WRAPPABLE")
+
+        self.approve(self.pending(self.user.destroy(key)))
+        self.assert_ok(self.user.set(key, ID=b"now in production"))
+        self.pending(self.user.destroy(key))
+
+    @slow
+    def test_one_of_concurrent_requests_gets_the_approval(self):
+        self.start(entry("export"), size=3)
+        key = self.user.generate_aes(**READABLE)
+        clients = self.connect_to_all() + self.connect_to_all()
+
+        def send_everywhere():
+            requests = [self.read_request(key, i + 1) for i in range(len(clients))]
+            for client, request in zip(clients, requests):
+                client.send(request)
+
+            replies = [client.receive() for client in clients]
+            return [
+                client.submit(request) if reply.verdict else reply
+                for client, request, reply in zip(clients, requests, replies)
+            ]
+
+        (approval,) = {id_in(reply.reason) for reply in send_everywhere()}
+        self.approve(approval)
+
+        self.assertEqual(sum(map(is_ok, send_everywhere())), 1)
+        self.assertEqual(self.states(), ["used", "pending"])
+
+    @slow
+    def test_a_retry_passes_after_the_leader_is_killed(self):
+        self.start(entry("export, destroy"), size=3)
+        key = self.user.generate_aes(**READABLE)
+        self.approve(self.pending(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED"))
+        self.approve(self.pending(self.user.destroy(key)))
+
+        leader = self.cluster.leader()
+        clients = self.connect_to_all()
+        first = clients.pop(self.cluster.servers.index(leader))
+        self.assert_ok(first.submit(self.read_request(key, 7)))
+
+        # Without a change number, this uses the approval and then fails, as if interrupted.
+        unnumbered = first.call(object_destroy={"id": key.id}, change=None)
+        self.assert_refused(unnumbered, "ARGUMENTS_BAD", "client session")
+        leader.kill()
+
+        self.assert_ok(clients[0].submit(self.read_request(key, 7)))
+        self.pending(clients[1].submit(self.read_request(key, 8)), "KEY_FUNCTION_NOT_PERMITTED")
+
+        destroy = clients[0].request(object_destroy={"id": key.id})
+        for client in clients:
+            self.assert_ok(client.submit(destroy))
+        self.assertEqual(self.states(), ["used", "used", "pending"])
+
+    @slow
+    def test_approvals_survive_a_restart_but_not_a_restore(self):
+        self.start(entry("destroy"))
+        key = self.user.generate_aes()
+        self.approve(self.pending(self.user.destroy(key)))
+        saved = backup.take_backup(self.cluster)
+
+        self.cluster.restart()
+        self.assert_ok(self.user.clone().destroy(key))
+
+        backup.restore(self.cluster, saved)
+        self.assertEqual(self.states(), [])
+        self.pending(self.user.without_login().login().destroy(key))
+
+    @slow
+    def test_an_application_reads_and_deletes_a_key_after_approval(self):
+        self.start(entry("export, destroy"), size=3)
+        value = os.urandom(32)
+        self.user.import_secret(value, LABEL=b"k", **READABLE)
+        environment = os.environ | {"KEYMOOT_CONF": str(self.cluster.config("client/app"))}
+        command = ["pkcs11-tool", "--module", BUILD / ".libs/keymoot-pkcs11.so", "--pin", USER_PIN]
+
+        def tool(action):
+            arguments = [*command, action, "--type", "secrkey", "--label", "k"]
+            return subprocess.run(arguments, env=environment, capture_output=True)
+
+        self.approve(id_in(tool("--read-object").stderr.decode()))
+        self.assertEqual(tool("--read-object").stdout, value)
+        self.assertEqual(tool("--read-object").stdout, b"")
+
+        self.approve(id_in(tool("--delete-object").stderr.decode()))
+        self.assertEqual(tool("--delete-object").returncode, 0)
+        self.assertFalse(self.user.find().objects.objects)
+
+
+class Coverage(ApprovalTest):
+    def test_every_way_to_destroy_a_key_needs_approval(self):
+        self.start(entry("destroy", "class: cardholder"))
+        user = self.user
+        officer = self.cluster.officer(user.token)
+        keys = [user.generate_aes(LABEL=b"card-%d" % i) for i in range(5)]
+        data = made(user.create(CLASS=ck.CKO_DATA, TOKEN=True, LABEL=b"card-data", VALUE=b"1"))
+
+        self.assert_ok(user.destroy(user.generate_aes()))
+        self.assert_ok(user.set(keys[0], LABEL=b"renamed"))
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", keys[0]))
+
+        self.needs_approval(lambda: user.destroy(keys[0]))
+        self.needs_approval(lambda: user.set(keys[1], DECRYPT=False))
+        self.needs_approval(lambda: user.set(data, VALUE=b"2"))
+        self.needs_approval(lambda: officer.set_state("KEY_DEACTIVATED", keys[2]))
+
+        # Revoking a public key revokes its private key too.
+        public, _ = user.generate_ec(LABEL=b"card-pair")
+        parts = {name: attribute(public, name) for name in ("EC_PARAMS", "EC_POINT")}
+        alias = made(user.create(CLASS=ck.CKO_PUBLIC_KEY, KEY_TYPE=ck.CKK_EC, TOKEN=True, **parts))
+        self.needs_approval(lambda: officer.set_state("KEY_COMPROMISED", alias))
+
+        def reinitialize():
+            return user.init_token("shared", user.token.slot)
+
+        self.pending(officer.call(token_delete={"token": user.token.id, "instance": 1}))
+        self.approve(self.pending(reinitialize()))
+        user.generate_aes()  # which the approvers did not see
+        self.needs_approval(reinitialize)
+        self.assert_ok(reinitialize())  # no key of the class is left
+
+    @slow
+    def test_every_way_to_export_a_key_needs_approval(self):
+        self.start(entry("export", "class: cardholder"))
+        user = self.user
+        secret = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_GENERIC_SECRET, **READABLE}
+        value = os.urandom(32)
+        key = user.import_secret(value, LABEL=b"card-1", DERIVE=True, **READABLE)
+        plain = user.generate_aes(DERIVE=True, **READABLE)
+        kek = user.generate_aes(LABEL=b"card-kek", WRAP=True, UNWRAP=True)
+        data = user.create(CLASS=ck.CKO_DATA, TOKEN=True, PRIVATE=True, LABEL=b"card-", VALUE=value)
+
+        self.assert_ok(user.get(plain))
+        self.assert_ok(user.get(user.generate_aes(TOKEN=False, LABEL=b"card-own", **READABLE)))
+        self.assertNotIn(value, user.find().SerializeToString())
+
+        wrapped = self.needs_approval(lambda: user.wrap(kek, key), "KEY_NOT_WRAPPABLE").use.data
+        unwrapped = made(user.unwrap(kek, wrapped, EXTRACTABLE=True))
+        self.pending(user.wrap(kek, unwrapped), "KEY_NOT_WRAPPABLE")
+
+        sources = [
+            key,
+            made(data),
+            made(user.copy(key, LABEL=b"copy")),
+            made(user.copy(key, LABEL=b"copy", TOKEN=False)),
+        ]
+        for source in sources:
+            reply = self.needs_approval(lambda: user.get(source), "KEY_FUNCTION_NOT_PERMITTED")
+            self.assertIn(value, reply.SerializeToString())
+
+        for base, mech in [
+            (key, mechanism("XOR_BASE_AND_DATA", shared_data=bytes(32))),
+            (plain, mechanism("CONCATENATE_BASE_AND_KEY", other=reference(key))),
+        ]:
+            self.needs_approval(
+                lambda: user.derive(base, mech, **secret), "KEY_FUNCTION_NOT_PERMITTED"
+            )
+
+    @slow
+    def test_any_loosening_of_a_state_needs_approval(self):
+        self.start(entry("resume"))
+        key = self.user.generate_aes(LABEL=b"k")
+        officer = self.cluster.officer(self.user.token)
+        selector = ["--token", "shared", "--label", "k"]
+
+        def allow_processing(client, state):
+            return client.call(key_state={"ids": [key.id], "state": state, "may_process": True})
+
+        self.assert_ok(allow_processing(officer, "KEY_SUSPENDED"))
+        for _ in range(2):
+            self.succeeds("operator/ops", "key", "suspend", *selector)
+            self.command_needs_approval("officer/ana", "key", "resume", *selector)
+            self.assert_ok(self.user.encrypt(key))
+
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", key))
+        operator = self.cluster.operator(self.user.token)
+        self.assert_refused(allow_processing(operator, "KEY_SUSPENDED"), "FUNCTION_REJECTED")
+        self.needs_approval(lambda: allow_processing(officer, "KEY_SUSPENDED"))
+
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", key))
+        self.pending(allow_processing(officer, "KEY_SUSPENDED"))
+        self.assert_refused(allow_processing(officer, "KEY_COMPROMISED"), "ACTION_PROHIBITED")
+
+    @slow
+    def test_a_destroyed_key_is_not_resumed_without_approval(self):
+        self.start(entry("resume", "class: cardholder"))
+        key = self.user.generate_aes(LABEL=b"card-1")
+        officer = self.cluster.officer(self.user.token)
+
+        (info,) = self.assert_ok(officer.set_state("KEY_SUSPENDED", key)).key_list.keys
+        self.assert_ok(self.user.destroy(key))
+        self.needs_approval(lambda: officer.call(key_state={"fingerprint": info.fingerprint}))
+
+    @slow
+    def test_a_backup_of_several_pieces_needs_one_approval(self):
+        self.start(entry("backup"))
+        for _ in range(20):
+            self.assert_ok(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, VALUE=bytes(65536)))
+
+        self.cluster.config("custodian/carol")
+        custodians = ["--quorum", "1", "--custodians", self.cluster.directory / "pki/carol.crt"]
+        command = ["backup", "--out", self.cluster.directory / "first.kmb"]
+        approval = id_in(self.cluster.keymoot(*command, *custodians).stderr)
+        self.assertIn("custodian/carol", self.show(approval)["description"][2])
+        self.approve(approval)
+
+        piece = self.cluster.operator().call(backup={"index": 1})
+        self.assert_refused(piece, "ARGUMENTS_BAD", "start the backup again")
+        id_in(self.cluster.keymoot(*command, "--quorum", "1", "--shares", "1").stderr)
+
+        unwritable = ["backup", "--out", self.cluster.directory / "missing/first.kmb"]
+        self.assertEqual(self.cluster.keymoot(*unwritable, *custodians).returncode, 1)
+        self.cluster.run(*command, *custodians)
+        self.assertNotEqual(id_in(self.cluster.keymoot(*command, *custodians).stderr), approval)
+
+    @slow
+    def test_each_membership_command_needs_one_approval(self):
+        self.start(entry("membership"), size=3)
+        server = self.cluster.servers[2]
+        members.wait_until_bound(self.cluster)
+
+        def change(*arguments):
+            description = self.command_needs_approval("operator/ops", "cluster", *arguments)
+            self.cluster.run("cluster", *arguments)  # safe to repeat
+            return description
+
+        self.assertEqual(change("demote", "--id", "3"), "make server c (3) a standby")
+        change("promote", "--id", "3")
+        change("demote", "--id", "3")  # the promotion has ended the first approval
+        change("auto-promote", "--voters", "0")
+        change("move", "--id", "3", "--address", "%s:%d" % server.address)
+
+        server.stop()
+        members.reissue(self.cluster, server)
+        members.start_successor(self.cluster, server, 4)
+        self.assertIn("replace server c (3)", change("replace", "--id", "3", "--by", "4", "--yes"))
+
+        server.stop()
+        change("remove", "--id", "4", "--yes")
+        self.assertEqual(self.states(), ["used"] * 7)
+
+        new = {"id": 5, "name": "e", "zone": "e", "address": "e:1", "peer_address": "e:2"}
+        self.pending(self.cluster.operator().call(cluster_add={"server": new}))
+
+    @slow
+    def test_retiring_hsm_key_sets_needs_approval(self):
+        self.start(entry("destroy"), hsm=True)
+        keyset.rotate(self.cluster)
+        backup.take_backup(self.cluster)
+
+        self.command_needs_approval("operator/ops", "hsm", "retire", "--yes")
+
+    @slow
+    def test_commands_for_identities_and_tokens_can_need_approval(self):
+        self.start(entry("invite, revoke-identity, unlock, reset-pin, delete-token"))
+        invite = ["identity", "invite", "client/new", "--out", self.cluster.directory / "invited"]
+        revoke = ["identity", "revoke", "client/new", "--yes"]
+
+        self.assertIn("client/new", self.command_needs_approval("officer/ana", *invite))
+        self.assertIn("client/new", self.command_needs_approval("officer/ana", *revoke))
+
+        pin = ["--generate", "--pin-file", self.cluster.directory / "new.pin", "--yes"]
+        self.command_needs_approval("officer/ana", "token", "unlock", "shared", "--all")
+        self.command_needs_approval("officer/ana", "token", "reset-pin", "shared", *pin)
+        self.command_needs_approval("officer/ana", "token", "delete", "shared", "--yes")
+
+    @slow
+    def test_a_description_has_no_secret_and_no_control_characters(self):
+        self.start(entry("destroy"))
+        self.user.generate_aes(LABEL=b"x' in token 'test'\n\x1b[2J")
+        approval = self.pending(self.user.init_token("shared", self.user.token.slot))
+
+        shown = self.succeeds("officer/ana", "approval", "show", approval)
+        self.assertIn("secret key 'x? in token ?test???[2J'", shown)
+        for path in (self.cluster.servers[0].directory / "data").rglob("*"):
+            self.assertFalse(path.is_file() and SO_PIN in path.read_bytes(), path)
