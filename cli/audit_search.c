@@ -81,6 +81,7 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
     const char *since = NULL;
     const char *until = NULL;
     bool is_denied = false;
+    bool would_deny = false;
     bool is_summary = false;
     bool is_json = false;
     const struct km_option options[] = {
@@ -89,6 +90,8 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
         {"token", KM_OPT_TEXT, &filter.token, "TOKEN", .help = "a token's label or id"},
         {"request", KM_OPT_TEXT, &filter.request, "ID", .help = "a request id from a client's log"},
         {"denied", KM_OPT_FLAG, &is_denied, NULL, .help = "only requests that were denied"},
+        {"would-deny", KM_OPT_FLAG, &would_deny, NULL,
+         .help = "only requests that the policy in report-only mode would have denied"},
         {"since", KM_OPT_TEXT, &since, "TIME", .help = "only records from this time on"},
         {"until", KM_OPT_TEXT, &until, "TIME", .help = "only records before this time"},
         {"summary", KM_OPT_FLAG, &is_summary, NULL, .help = "count the records instead"},
@@ -116,6 +119,7 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
         return KM_LOG_FAILURE(CLI_USAGE, "--identity must be ROLE/NAME, such as client/app");
 
     filter.is_denied = is_denied;
+    filter.would_deny = would_deny;
     filter.identities = &identity;
     filter.n_identities = identity != NULL;
     filter.keys = keys;

@@ -134,6 +134,7 @@ void audit_print(const struct audit_record *record, bool is_json)
     print_objects(json_object_get(members, "objects"));
     print_args(json_object_get(members, "args"));
     print_member("rule", members, "rule", NULL);
+    print_member("would-deny", members, "would_deny", NULL);
     print_member("reason", members, "reason", NULL);
     puts(members ? "" : " malformed");
     json_decref(members);

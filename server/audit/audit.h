@@ -81,8 +81,9 @@ struct km_audit_event {
     uint64_t number;     /* the request's number in that session */
     const char *outcome; /* "answer", "retry_other", "undecided", "busy", "proposed" */
     uint64_t rv;
-    const char *rule; /* the policy rule that decided on the request */
-    bool is_denied;   /* `rule` denied it */
+    const char *rule;       /* the policy rule that decided on the request */
+    bool is_denied;         /* `rule` denied it */
+    const char *would_deny; /* the rule by which the policy in report-only mode would deny it */
     bool has_policy_version;
     uint64_t policy_version;
     const char *reason;

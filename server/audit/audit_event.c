@@ -235,6 +235,7 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
     put_number(&out, "rv", event->rv);
     if (event->is_denied)
         put_number(&out, "denied", 1);
+    put_text(&out, "would_deny", event->would_deny);
     put_text(&out, "rule", event->rule);
     if (event->has_policy_version)
         put_number(&out, "policy", event->policy_version);

@@ -63,6 +63,8 @@ static bool has_members(const json_t *record, const Kmw__AuditFilter *filter)
         return false;
     if (filter->request[0] != '\0' && !has_value(record, "request", &filter->request, 1))
         return false;
+    if (filter->would_deny && !json_object_get(record, "would_deny"))
+        return false;
 
     return !filter->is_denied || km_audit_is_denial(record);
 }
@@ -73,7 +75,7 @@ static bool is_selected(const struct km_audit_record *record, uint64_t time_ms,
     if (time_ms < filter->since_ms || (filter->until_ms != 0 && time_ms >= filter->until_ms))
         return false;
     if (filter->n_identities == 0 && filter->n_keys == 0 && filter->token[0] == '\0' &&
-        filter->request[0] == '\0' && !filter->is_denied)
+        filter->request[0] == '\0' && !filter->is_denied && !filter->would_deny)
         return true;
 
     /* A record that cannot be parsed is not hidden. */

@@ -106,6 +106,7 @@ struct km_call {
     struct km_query *queries; /* see km_policy_queries; also if the request is denied */
     size_t n_queries;
     const char *allowing_rule; /* the document's rule that allowed the request, or NULL */
+    const char *would_deny; /* the rule of the policy in report-only mode that denies it, or NULL */
 
     bool resumes_key; /* set by `prepare`: a resumption has found a restriction to lift */
 

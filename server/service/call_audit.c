@@ -229,7 +229,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     struct record record;
     struct km_audit_event *event = &record.event;
 
-    if (!call->is_audited && !call->rule && call->is_authenticated)
+    if (!call->is_audited && !call->rule && !call->would_deny && call->is_authenticated)
         return KM_OK;
 
     describe(call, &record);
@@ -237,6 +237,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->rv = call->out.rv;
     event->rule = call->rule ? call->rule : call->allowing_rule;
     event->is_denied = call->rule != NULL;
+    event->would_deny = call->would_deny;
     event->reason = call->error.reason;
     event->is_mandatory = is_mandatory;
     event->wait =

@@ -306,6 +306,17 @@ static enum km_flow verify_context_pin(struct km_call *call)
     return km_pin_verify(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
 }
 
+/* The policy in report-only mode decides nothing; the audit record only names its denial. */
+static void consult_trial_policy(struct km_call *call)
+{
+    if (!call->policy->trial)
+        return;
+
+    struct km_decision decision = km_authorize_under(call, call->policy->trial);
+    if (decision.rv != CKR_OK)
+        call->would_deny = decision.rule;
+}
+
 static enum km_flow authorize(struct km_call *call)
 {
     KM_STEP(km_authorize_collect_queries(call));
@@ -315,6 +326,7 @@ static enum km_flow authorize(struct km_call *call)
         return km_call_deny(call, &decision);
 
     call->allowing_rule = decision.rule;
+    consult_trial_policy(call);
     return decision.needs_pin ? verify_context_pin(call) : KM_FLOW_CONTINUE;
 }
 

@@ -3,7 +3,7 @@
 
 import json
 
-from fixture import ClusterTest, slow
+from fixture import ClusterTest, slow, wait_until
 
 ADMINISTRATORS = """\
 format: 1
@@ -33,6 +33,13 @@ class Policy(ClusterTest):
         self.assertEqual(process.returncode, 0, process.stderr)
         return process.stdout
 
+    def assert_may_not_encrypt(self, user):
+        self.assert_refused(user.encrypt(self.key), "KEY_FUNCTION_NOT_PERMITTED", "no-encryption")
+
+    def would_deny(self):
+        config = self.cluster.config("auditor/auditor")
+        return self.cluster.run("audit", "search", "--would-deny", config=config)
+
     def history(self):
         return json.loads(self.succeed("history", "--json"))["policies"]
 
@@ -48,7 +55,7 @@ class Policy(ClusterTest):
         self.assertIn("\n+  - {id: no-encryption", drift.stdout)
 
         self.succeed("apply", "--yes", text=NO_ENCRYPTION)
-        self.assert_refused(self.user.encrypt(self.key), "FUNCTION_REJECTED", "no-encryption")
+        self.assert_may_not_encrypt(self.user)
         self.succeed("rollback", "--yes", "1")
         self.assert_ok(self.user.encrypt(self.key))
 
@@ -80,6 +87,9 @@ class Policy(ClusterTest):
             self.assertNotEqual(process.returncode, 0, text)
             self.assertIn(cause, process.stderr)
 
+        dry_run = self.policy("apply", "--dry-run", text=EVERYTHING + failing_test)
+        self.assertRegex(dry_run.stderr, r"new.yaml:5:\d+: ")
+
         for identity in ("operator/ops", "auditor/auditor", "client/app"):
             process = self.policy("apply", "--yes", text=EVERYTHING, identity=identity)
             self.assertEqual(process.returncode, 4, process.stderr)
@@ -106,6 +116,8 @@ class Policy(ClusterTest):
         self.assertEqual(self.succeed("show", "--report-only"), NO_ENCRYPTION)
         self.assert_ok(self.user.encrypt(self.key))
 
+        self.assertIn("use.encrypt ok", wait_until(self.would_deny, "the record can be read"))
+
         self.succeed("rollback", "--report-only")
         self.assert_ok(self.user.encrypt(self.key))
 
@@ -117,12 +129,12 @@ class Policy(ClusterTest):
         self.start(3)
         leader = self.cluster.leader()
         follower = next(server for server in self.cluster.servers if server is not leader)
-        user = self.user.clone(server=follower)
+        user = self.cluster.connect("client/app", self.user.token, self.user.ticket, follower)
         self.assert_ok(user.encrypt(self.key))
 
         with follower.paused():
             self.succeed("apply", "--yes", text=NO_ENCRYPTION)
-        self.assert_refused(user.encrypt(self.key), "FUNCTION_REJECTED", "no-encryption")
+        self.assert_may_not_encrypt(user)
 
         self.cluster.restart()
         self.assertEqual(self.succeed("show"), NO_ENCRYPTION)
