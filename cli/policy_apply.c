@@ -53,8 +53,8 @@ static enum cli_exit check_text(struct cli_text text)
     struct km_document *document = NULL;
     enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &document);
 
-    if (!err)
-        err = km_document_check(document, km_utc_ms(), &error);
+    if (code == CLI_OK)
+        code = policy_check(text.name, document);
     km_document_free(document);
     return code;
 }

@@ -51,6 +51,13 @@ enum cli_exit policy_file_load(const char *path, struct km_document **ret)
     return code;
 }
 
+enum cli_exit policy_check(const char *name, const struct km_document *document)
+{
+    uint64_t now_ms = km_utc_ms();
+
+    return km_document_report_errors(document, now_ms, print_finding, &name) ? CLI_FAILED : CLI_OK;
+}
+
 static const char *plural(size_t n)
 {
     return n == 1 ? "" : "s";
@@ -58,11 +65,10 @@ static const char *plural(size_t n)
 
 static enum cli_exit check(const char *path, const struct km_document *document)
 {
-    uint64_t now_ms = km_utc_ms();
     size_t n_tests = km_document_count_tests(document);
-    size_t n_warnings = km_document_report_warnings(document, now_ms, print_finding, &path);
+    size_t n_warnings = km_document_report_warnings(document, km_utc_ms(), print_finding, &path);
 
-    if (km_document_report_errors(document, now_ms, print_finding, &path) > 0)
+    if (policy_check(path, document) != CLI_OK)
         return CLI_FAILED;
 
     printf("%s is valid: %zu rule%s, %zu test%s passed, %zu warning%s\n", path, document->n_rules,
