@@ -156,8 +156,10 @@ class Policy(ClusterTest):
         self.start()
         starter = self.succeed("show")
         self.succeed("apply", "--yes", text=NO_ENCRYPTION)
+        old_log = self.cluster.servers[0].directory / "data/raft.before-recover"
 
         for options, expected in [([], NO_ENCRYPTION), (["--reset-policy"], starter)]:
+            wait_until(lambda: not old_log.exists(), "the last recovery is complete")
             self.cluster.stop()
             self.cluster.run("recover", "--yes", *options, config=self.cluster.servers[0].config)
             self.cluster.start()
