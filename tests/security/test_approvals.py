@@ -97,7 +97,7 @@ class ApprovalTest(ClusterTest):
 
 class Votes(ApprovalTest):
     def test_a_policy_change_needs_two_officers(self):
-        self.start(entry("policy, destroy"), size=3)
+        self.start(entry("policy, destroy"))
         earlier = self.pending(self.user.destroy(self.user.generate_aes()))
         path = self.cluster.directory / "new.yaml"
         path.write_text(self.policy.replace("client/other]", "client/new]"))
