@@ -13,6 +13,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/param.h>
 
 #define TEXT_MAX 256 /* longer strings are truncated */
 
@@ -77,7 +78,7 @@ static void put_string(struct out *out, const char *name, const char *value, siz
 static void put_text(struct out *out, const char *name, const char *value)
 {
     if (value && *value)
-        put_string(out, name, value, strnlen(value, TEXT_MAX));
+        put_string(out, name, value, MIN(strlen(value), TEXT_MAX));
 }
 
 static void put_hex(struct out *out, const char *name, const uint8_t *data, size_t len)
