@@ -8,7 +8,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 
-#include <inttypes.h>
+#include <string.h>
 
 enum cli_exit policy_fetch(struct km_client *client, unsigned version, Kmw__Reply **ret)
 {
@@ -78,7 +78,10 @@ static void add_row(struct cli_table *table, const Kmw__PolicyVersion *version, 
 {
     char hash[65];
 
-    cli_table_number(table, (json_int_t)version->version);
+    if (strcmp(state, "report-only") == 0)
+        cli_table_cell(table, "%s", "");
+    else
+        cli_table_number(table, (json_int_t)version->version);
     cli_table_cell(table, "%s", state);
     cli_table_time(table, version->time_ms);
     cli_table_cell(table, "%s", version->author);
@@ -110,12 +113,8 @@ static void print_history(const Kmw__PolicyReply *policy, bool is_json)
         add_row(table, policy->history[i], is_in_force ? "in force" : "replaced", is_json);
     }
 
-    if (policy->trial) {
-        Kmw__PolicyVersion trial = *policy->trial;
-
-        trial.version = policy->version + 1;
-        add_row(table, &trial, "report-only", is_json);
-    }
+    if (policy->trial)
+        add_row(table, policy->trial, "report-only", is_json);
 
     cli_table_print(table);
     cli_table_free(table);

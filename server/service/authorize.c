@@ -122,7 +122,11 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
         request.duplicate = duplicate.policy_object.metadata;
 
     decision = km_call_decide(call, &request);
-    return decision.rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_deny(call, &decision);
+    if (decision.rv != CKR_OK)
+        return km_call_deny(call, &decision);
+
+    km_call_consult_trial(call, &request);
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_authorize_records(struct km_call *call, const Kml__Object *records)

@@ -157,6 +157,18 @@ struct km_decision km_call_decide(const struct km_call *call, struct km_policy_r
     return km_policy_decide(call->document, request, km_replica_time_ms(call->service->replica));
 }
 
+void km_call_consult_trial(struct km_call *call, struct km_policy_request *request)
+{
+    if (!call->policy->trial || call->would_deny)
+        return;
+
+    km_call_complete_request(call, request);
+    struct km_decision decision =
+        km_policy_decide(call->policy->trial, request, km_replica_time_ms(call->service->replica));
+    if (decision.rv != CKR_OK)
+        call->would_deny = decision.rule;
+}
+
 bool km_call_may(const struct km_call *call, enum km_action action,
                  const struct km_policy_object *object)
 {

@@ -188,6 +188,10 @@ void km_call_complete_request(const struct km_call *call, struct km_policy_reque
 /* Completes `request` and asks the policy in force. */
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request);
 
+/* Sets call->would_deny if the policy in report-only mode denies `request`, which is completed as
+ * by km_call_decide. */
+void km_call_consult_trial(struct km_call *call, struct km_policy_request *request);
+
 /* True if the policy allows `action` on `object` (NULL: none). For filtering lists. */
 bool km_call_may(const struct km_call *call, enum km_action action,
                  const struct km_policy_object *object);

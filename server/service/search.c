@@ -89,6 +89,10 @@ static bool is_match(struct km_call *call, const struct query *query,
 
     if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &policy_object))
         return false;
+
+    struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &policy_object};
+    km_call_consult_trial(call, &request);
+
     if (!query->value)
         return true;
     if (object->class != CKO_DATA || object->seal_len == 0)

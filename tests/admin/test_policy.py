@@ -75,12 +75,18 @@ class Policy(ClusterTest):
         failing_test = "tests: [{who: client/web, action: sign, token: web, expect: allow}]\n"
         others_only = "format: 1\nrules: [{id: ana, who: officer/ana, allow: [all]}]\n"
         no_officers = "format: 1\nrules: [{id: app, who: client/app, allow: [all]}]\n"
+        expiring = others_only.replace(
+            "}]", "}, {id: me, who: officer/*, allow: all, until: 2099-01-01, reason: handover}]"
+        )
+        wrong_key = f"approvers: {{officer/officer: 'sha256:{'1' * 64}'}}\n"
 
         for text, cause in [
             (EVERYTHING.replace("allow", "alow", 1), "new.yaml:3:"),
             (EVERYTHING + "cluster: prod\n", "it is for cluster prod"),
             (EVERYTHING + failing_test, "client/web"),
             (others_only, "lock out officer/officer"),
+            (expiring, "without an end date"),
+            (EVERYTHING + wrong_key, "pins another key"),
             (no_officers, "officer"),
         ]:
             process = self.policy("apply", "--yes", text=text)
@@ -123,6 +129,27 @@ class Policy(ClusterTest):
 
         records = self.cluster.final_audit_records("use.encrypt")
         self.assertEqual([record.get("would_deny") for record in records], ["no-encryption", None])
+
+    @slow
+    def test_report_only_mode_covers_searches_and_unwrapped_keys(self):
+        self.start()
+        self.user.generate_aes(LABEL=b"card-1")
+        kek = self.user.generate_aes(WRAP=True, UNWRAP=True)
+        short_key = self.user.generate_aes(TOKEN=False, VALUE_LEN=16, EXTRACTABLE=True)
+        wrapped = self.assert_ok(self.user.wrap(kek, short_key)).use.data
+        stricter = EVERYTHING + (
+            "  - {id: hide, who: client/app, forbid: all, class: cards}\n"
+            "classes: {cards: {label: card-*}}\n"
+            "algorithms: {allow: [aes-256]}\n"
+        )
+
+        self.succeed("apply", "--report-only", text=stricter)
+        self.assertEqual(self.history()[-1]["version"], None)
+        self.assert_ok(self.user.find(LABEL=b"card-1"))
+        self.assert_ok(self.user.unwrap(kek, wrapped, TOKEN=True))
+
+        for operation, rule in [("object.find", "hide"), ("key.unwrap", "algorithms.allow")]:
+            self.assertEqual(self.cluster.final_audit_records(operation)[-1]["would_deny"], rule)
 
     @slow
     def test_a_change_applies_to_a_server_that_was_paused_and_survives_restarts(self):

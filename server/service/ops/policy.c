@@ -12,6 +12,9 @@
 #include <openssl/sha.h>
 #include <string.h>
 
+/* Whole weeks, so that the hour of the week stays the same: about 10,000 years. */
+#define BEYOND_END_DATES_MS (UINT64_C(520000) * KM_HOURS_PER_WEEK * 3600 * 1000)
+
 /* --- reading --- */
 
 /* Takes `stored`, which the result borrows from. */
@@ -122,25 +125,74 @@ static enum km_flow parse_apply(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* The document allows some officer to change it. That officer may not exist, or may be unable to
- * connect from the networks that it names, so the caller must keep the permission too. */
-static enum km_err check_caller(const struct km_call *call, const struct km_document *document,
-                                struct km_error *error)
+/* Returns the first permission that the caller lacks at `at_ms` to change the policy, or NONE. */
+static enum km_permission find_missing_permission(const struct km_call *call,
+                                                  const struct km_document *document,
+                                                  uint64_t at_ms)
 {
     static const enum km_permission needed[] = {KM_PERMISSION_INSPECT, KM_PERMISSION_POLICY};
 
     for (size_t i = 0; i < sizeof(needed) / sizeof(needed[0]); i++) {
         struct km_query query = km_call_query(call, needed[i], NULL);
-        const struct km_rule *rule = km_document_decide(document, &query);
 
+        query.now_ms = at_ms;
+        const struct km_rule *rule = km_document_decide(document, &query);
         if (!rule || rule->forbids)
-            return km_fail(error, KM_ERR_CONF,
-                           "it would lock out %s, which needs \"%s\" from this address; let "
-                           "another officer remove your access",
-                           call->identity->who, km_permission_name(needed[i]));
+            return needed[i];
     }
 
+    return KM_PERMISSION_NONE;
+}
+
+/* The document allows some officer to change it. That officer may not exist, or may be unable to
+ * connect from the networks that it names, so the caller must keep the permission too: now, and
+ * after all end dates unless the caller's access already has one. */
+static enum km_err check_caller(const struct km_call *call, const struct km_document *document,
+                                struct km_error *error)
+{
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t later_ms = now_ms + BEYOND_END_DATES_MS;
+    enum km_permission missing = find_missing_permission(call, document, now_ms);
+
+    if (missing == KM_PERMISSION_NONE &&
+        find_missing_permission(call, call->document, later_ms) == KM_PERMISSION_NONE)
+        missing = find_missing_permission(call, document, later_ms);
+    if (missing != KM_PERMISSION_NONE)
+        return km_fail(
+            error, KM_ERR_CONF,
+            "it would lock out %s, which needs \"%s\" from this address without an end date; let "
+            "another officer remove your access",
+            call->identity->who, km_permission_name(missing));
+
     return KM_OK;
+}
+
+static const uint8_t *pinned_key_of(const struct km_document *document, const char *who)
+{
+    for (size_t i = 0; i < document->n_approvers; i++)
+        if (strcmp(document->approvers[i].who, who) == 0)
+            return document->approvers[i].key;
+
+    return NULL;
+}
+
+/* If the caller's own fingerprint is wrong, the others probably are too, and nobody could approve a
+ * correction. The policy in force may already pin another key of the caller. */
+static enum km_err check_pinned_key(const struct km_call *call, const struct km_document *document,
+                                    struct km_error *error)
+{
+    const uint8_t *pinned = pinned_key_of(document, call->identity->who);
+    const uint8_t *in_force = pinned_key_of(call->document, call->identity->who);
+
+    if (!pinned || memcmp(pinned, call->identity->tls_key, KM_TLS_KEY_LEN) == 0 ||
+        (in_force && memcmp(pinned, in_force, KM_TLS_KEY_LEN) == 0))
+        return KM_OK;
+
+    return km_fail(
+        error, KM_ERR_CONF,
+        "approvers pins another key for %s than the one that sent it; copy the line from "
+        "`keymoot pki show`, or apply it with the new key",
+        call->identity->who);
 }
 
 static enum km_err check_document(const struct km_call *call, const struct km_document *document,
@@ -160,6 +212,8 @@ static enum km_err check_document(const struct km_call *call, const struct km_do
             km_fail(error, KM_ERR_CONF,
                     "only revoked officers could change it again; compare its rules and approvers "
                     "with `keymoot identity list`");
+    if (!err)
+        err = check_pinned_key(call, document, error);
 
     return err ? err : check_caller(call, document, error);
 }
