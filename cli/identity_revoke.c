@@ -16,6 +16,7 @@ struct revoke_options {
     const char *reason;
     const char *config;
     unsigned timeout_s;
+    bool allows_lockout;
     struct km_confirm_options confirm;
 };
 
@@ -121,6 +122,7 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     body.who = (char *)(uintptr_t)opt->who;
     body.key = (ProtobufCBinaryData){opt->key ? sizeof(key) : 0, key};
     body.reason = (char *)(uintptr_t)opt->reason;
+    body.allows_lockout = opt->allows_lockout;
     request.op_case = KMW__REQUEST__OP_IDENTITY_REVOKE;
     request.identity_revoke = &body;
 
@@ -150,6 +152,8 @@ enum cli_exit cli_identity_revoke(const struct cli_command *self, int argc, char
         {"key", KM_OPT_TEXT, &opt.key, "FINGERPRINT",
          .help = "revoke only the certificates for this key (see `keymoot pki show`)"},
         {"reason", KM_OPT_TEXT, &opt.reason, "TEXT", .help = "for the list and the audit log"},
+        {"allow-lockout", KM_OPT_FLAG, &opt.allows_lockout, NULL,
+         .help = "revoke an officer even if nobody can change the policy afterwards"},
         CLI_CONFIRM_OPTIONS(&opt.confirm),
         CLUSTER_CONFIG_OPTION(&opt.config),
         CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),

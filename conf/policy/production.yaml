@@ -69,7 +69,8 @@ approvers:
 
 approvals:
   - id: two-officers
-    action: [policy, backup, membership, resume, delete-token, reset-pin]
+    # Without invite and reset-pin, one officer could become any client and use its keys.
+    action: [policy, revoke-officer, invite, reset-pin, delete-token, resume, backup, membership]
     by: officers
     need: 2
     within: 24h
@@ -100,5 +101,8 @@ tests:
   - {who: client/pay-admin, action: destroy, token: pay, class: cardholder, expect: approval}
   - {who: client/deploy, action: export, token: web, class: tls, expect: deny, rule: no-export}
   - {who: officer/ana, action: policy, expect: approval, rule: two-officers}
+  - {who: officer/ana, action: invite, expect: approval}
+  - {who: officer/ana, action: revoke-officer, expect: approval}
+  - {who: officer/ana, action: revoke-identity, expect: allow}
   - {who: operator/ops, action: suspend, token: pay, class: cardholder, expect: allow}
   - {who: operator/ops, action: policy, expect: deny, rule: role}

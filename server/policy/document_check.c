@@ -215,6 +215,31 @@ static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struc
     return check_selector(rule->id, selector, rule->position, now_ms, error);
 }
 
+/* Returns the first entry of `approvals` that lists `permission`, or NULL. */
+static const struct km_approval_rule *find_approval(const struct km_document *document,
+                                                    enum km_permission permission)
+{
+    for (size_t i = 0; i < document->n_approvals; i++)
+        if (document->approvals[i].selector.permissions & KM_PERMISSION_BIT(permission))
+            return &document->approvals[i];
+
+    return NULL;
+}
+
+static enum km_err check_approvers_protected(const struct km_document *document,
+                                             struct km_error *error)
+{
+    const struct km_approval_rule *entry = find_approval(document, KM_PERMISSION_POLICY);
+
+    if (!entry || find_approval(document, KM_PERMISSION_REVOKE_OFFICER))
+        return KM_OK;
+
+    return km_fail_at(error, entry->position,
+                      "warning: %s demands approval for policy, but one officer alone can revoke "
+                      "the approvers; add the action revoke-officer",
+                      entry->id);
+}
+
 size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
                                    km_finding_fn *report, void *context)
 {
@@ -236,6 +261,11 @@ size_t km_document_report_warnings(const struct km_document *document, uint64_t 
             report(context, warning.reason);
             n++;
         }
+    }
+
+    if (check_approvers_protected(document, &warning) != KM_OK) {
+        report(context, warning.reason);
+        n++;
     }
 
     return n;

@@ -108,7 +108,8 @@ static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *app
     km_error_set(&error,
                  "approval %016" PRIx64 " is pending (%u of %u votes); officers can run `keymoot "
                  "approval approve %016" PRIx64 "`; then repeat this",
-                 approval->id, km_quorum_count(call, rule, approval), rule->need, approval->id);
+                 approval->id, km_quorum_count(call, rule, approval),
+                 km_quorum_need(call, rule, approval), approval->id);
     return refuse(call, rule->id, error.reason);
 }
 
@@ -120,7 +121,8 @@ static enum km_flow decide(struct km_call *call, const struct km_subject *subjec
     for (size_t i = 0; i < call->document->n_approvals; i++) {
         const struct km_approval_rule *rule = &call->document->approvals[i];
 
-        if (subject->matches[i] && km_quorum_count(call, rule, approval) < rule->need)
+        if (subject->matches[i] &&
+            km_quorum_count(call, rule, approval) < km_quorum_need(call, rule, approval))
             return ask_for_votes(call, approval, rule);
     }
 

@@ -20,10 +20,25 @@ bool km_quorum_applies(const struct km_approval_rule *rule, const Kml__Approval 
 }
 
 bool km_quorum_includes(const struct km_call *call, const struct km_approval_rule *rule,
-                        const struct km_approver *approver)
+                        const struct km_approver *approver, const Kml__Approval *approval)
 {
     return km_patterns_match(&rule->by, approver->who) &&
+           strcmp(approver->who, approval->excluded) != 0 &&
            !km_store_is_revoked(call->service->store, approver->who, approver->key);
+}
+
+unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rule *rule,
+                        const Kml__Approval *approval)
+{
+    unsigned n = 0;
+
+    if (approval->excluded[0] == '\0')
+        return rule->need;
+
+    for (size_t i = 0; i < call->document->n_approvers && n < rule->need; i++)
+        n += km_quorum_includes(call, rule, &call->document->approvers[i], approval);
+
+    return n > 0 ? n : 1;
 }
 
 bool km_quorum_has_vote(const struct km_approver *approver, const Kml__Approval *approval)
@@ -47,7 +62,8 @@ unsigned km_quorum_count(const struct km_call *call, const struct km_approval_ru
     for (size_t i = 0; i < call->document->n_approvers; i++) {
         const struct km_approver *approver = &call->document->approvers[i];
 
-        if (km_quorum_has_vote(approver, approval) && km_quorum_includes(call, rule, approver))
+        if (km_quorum_has_vote(approver, approval) &&
+            km_quorum_includes(call, rule, approver, approval))
             n++;
     }
 

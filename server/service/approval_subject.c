@@ -122,6 +122,12 @@ static void describe_by_arguments(struct km_subject *subject)
     }
 }
 
+static void describe_officer_revocation(struct km_subject *subject)
+{
+    describe_by_arguments(subject);
+    subject->approval.excluded = subject->call->in->identity_revoke->who;
+}
+
 /* Returns NULL if the action never needs an approval. */
 static describe_fn *describer_of(enum km_action action)
 {
@@ -157,6 +163,8 @@ static describe_fn *describer_of(enum km_action action)
         return km_subject_of_backup;
     case KM_PERMISSION_MEMBERSHIP:
         return km_subject_of_membership;
+    case KM_PERMISSION_REVOKE_OFFICER:
+        return describe_officer_revocation;
     default:
         return KM_PERMISSION_BIT(permission) & KM_PERMISSIONS_APPROVABLE ? describe_by_arguments
                                                                          : NULL;

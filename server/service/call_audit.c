@@ -49,6 +49,7 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call)
     enum km_permission permission = km_action_permission(call->action);
     bool is_emergency = permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
                         permission == KM_PERMISSION_REVOKE_IDENTITY ||
+                        permission == KM_PERMISSION_REVOKE_OFFICER ||
                         permission == KM_PERMISSION_NONE;
 
     return is_emergency ? KM_AUDIT_EMERGENCY : KM_AUDIT_ADMINISTRATION;

@@ -508,6 +508,32 @@ class Coverage(ApprovalTest):
         self.command_needs_approval("operator/ops", "hsm", "retire", "--yes")
 
     @slow
+    def test_a_stolen_officer_can_neither_revoke_others_nor_prevent_its_revocation(self):
+        self.start(entry("policy, revoke-officer"))
+        revoke = ["identity", "revoke", "--yes"]
+        thief = "officer/chi"
+
+        attack = id_in(self.keymoot(thief, *revoke, "officer/ben").stderr)
+        self.assert_ok(self.vote(thief, attack))
+        self.assertIn("1 of 2 votes", self.keymoot(thief, *revoke, "officer/ben").stderr)
+
+        defense = id_in(self.keymoot("officer/ana", *revoke, thief).stderr)
+        for operation in ("approval_approve", "approval_reject"):
+            reply = self.vote(thief, defense, operation)
+            self.assert_refused(reply, "ACTION_PROHIBITED", "own revocation")
+        self.approve(defense)
+        self.succeeds("officer/ana", *revoke, thief)
+        self.succeeds("officer/ana", *revoke, "client/app")
+
+        self.assertIn("--allow-lockout", self.keymoot("officer/ana", *revoke, "officer/ben").stderr)
+        last = [*revoke, "officer/ben", "--allow-lockout"]
+        refusal = self.keymoot("officer/ana", *last).stderr
+        self.assertIn("0 of 1 votes", refusal)
+        self.assertIn("lockout: allowed", self.show(id_in(refusal))["description"])
+        self.assert_ok(self.vote("officer/ana", id_in(refusal)))
+        self.succeeds("officer/ana", *last)
+
+    @slow
     def test_commands_for_identities_and_tokens_can_need_approval(self):
         self.start(entry("invite, revoke-identity, unlock, reset-pin, delete-token"))
         invite = ["identity", "invite", "client/new", "--out", self.cluster.directory / "invited"]

@@ -16,7 +16,7 @@ POLICY = """
 format: 1
 rules:
   - {{id: officers, who: [{authors}], allow: [policy, inspect]}}
-  - {{id: revokers, who: officer/*, allow: [revoke-identity, inspect]}}
+  - {{id: revokers, who: officer/*, allow: [revoke-officer, inspect]}}
   - {{id: operators, who: operator/*, allow: [inspect]}}
 """
 
@@ -189,6 +189,11 @@ class Lockout(ClusterTest):
         succeeded(revoke(cluster, "officer/ana", officer="officer/ben"))
         refused = revoke(cluster, "officer/officer", officer="officer/ben")
         self.assert_command_refused(refused, "too few officers")
+        self.assert_command_refused(refused, "keymoot recover --reset-policy")
+        self.assert_command_refused(revoke(cluster, "client/app"), "revoke-identity")
+
+        succeeded(revoke(cluster, "officer/officer", "--allow-lockout", officer="officer/ben"))
+        self.assert_refused(cluster.officer().call(token_list={}), "FUNCTION_REJECTED", "revoked")
 
     @slow
     def test_enough_approvers_must_remain(self):

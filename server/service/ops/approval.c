@@ -125,7 +125,7 @@ static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_appr
 
     kmw__approval_quorum__init(quorum);
     quorum->rule = (char *)(uintptr_t)rule->id;
-    quorum->need = rule->need;
+    quorum->need = km_quorum_need(call, rule, approval);
     quorum->approved_by = names;
     quorum->may_approve = names + document->n_approvers;
 
@@ -133,7 +133,7 @@ static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_appr
         const struct km_approver *approver = &document->approvers[i];
         char *who = (char *)(uintptr_t)approver->who;
 
-        if (!km_quorum_includes(call, rule, approver))
+        if (!km_quorum_includes(call, rule, approver, approval))
             continue;
 
         if (km_quorum_has_vote(approver, approval))
@@ -278,6 +278,11 @@ static enum km_flow parse_vote(struct km_call *call)
 static enum km_flow check_voter(struct km_call *call, const Kml__Approval *approval, bool rejects)
 {
     struct km_decision refusal = {.rv = CKR_ACTION_PROHIBITED, .rule = "approvers"};
+
+    if (strcmp(approval->excluded, call->identity->who) == 0) {
+        refusal.reason = "an officer can neither approve nor reject their own revocation";
+        return km_call_deny(call, &refusal);
+    }
 
     if (is_approver_of(call, approval) || (rejects && is_requester(call, approval)))
         return KM_FLOW_CONTINUE;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Revokes an identity or one of its keys. A revocation is permanent, so one that would leave nobody
- * who can change the policy is refused. Runs on a thread that may block.
+ * who can change the policy is refused unless the request allows that. Runs on a thread that may
+ * block.
  */
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
@@ -30,8 +31,13 @@ static enum km_flow parse_revoke(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the reason must be one line of at most 200 bytes of UTF-8");
 
+    if (target.role == KM_ROLE_OFFICER)
+        call->action = KM_ACTION_OFFICER_REVOKE;
+
     km_call_audit_text(call, "target", in->who);
     km_call_audit_text(call, "reason", in->reason);
+    if (in->allows_lockout)
+        km_call_audit_text(call, "lockout", "allowed");
     if (in->key.len == 0)
         return KM_FLOW_CONTINUE;
 
@@ -93,7 +99,7 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
                           "this would revoke your own certificate; use another officer's, or get a "
                           "new one and revoke only the old key (--key)");
 
-    if (strncmp(body->who, "officer/", strlen("officer/")) != 0 ||
+    if (call->action != KM_ACTION_OFFICER_REVOKE || call->in->identity_revoke->allows_lockout ||
         !km_call_is_changeable(call, call->document))
         return KM_FLOW_CONTINUE;
 
@@ -105,11 +111,21 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
     if (!km_document_is_changeable(call->document, now_ms, is_revoked_afterwards, remaining))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "too few officers would remain to change the policy; first apply one "
-                          "that allows another officer to, or pins another approver");
+                          "that allows another officer to or pins another approver, or add "
+                          "--allow-lockout, after which only `keymoot recover --reset-policy` can "
+                          "change it");
 
     body->needed = remaining->pointers;
     body->n_needed = remaining->n;
     return KM_FLOW_CONTINUE;
+}
+
+/* Reports a lockout before officers are asked to approve the request. */
+static enum km_flow prepare_revoke(struct km_call *call)
+{
+    Kml__IdentityRevoke unused = KML__IDENTITY_REVOKE__INIT;
+
+    return km_call_may(call, call->action, NULL) ? check_lockout(call, &unused) : KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_revoke(struct km_call *call)
@@ -128,4 +144,8 @@ static enum km_flow execute_revoke(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_identity_revoke = {.parse = parse_revoke, .execute = execute_revoke};
+const struct km_op km_op_identity_revoke = {
+    .parse = parse_revoke,
+    .prepare = prepare_revoke,
+    .execute = execute_revoke,
+};
