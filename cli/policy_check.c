@@ -87,7 +87,7 @@ enum cli_exit cli_policy_check(const struct cli_command *self, int argc, char **
         options,
         "The command needs no cluster and no certificate. It parses the file, runs its tests, and "
         "checks that the officers could still change the policy. It warns of entries that have "
-        "expired or can never apply.\n"
+        "expired or can never apply, and of approvals that one officer can remove.\n"
         "The exit status is 5 if the file cannot be parsed, and 1 if a test or the check fails. "
         "Warnings do not affect it.",
         "policy.yaml",

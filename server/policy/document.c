@@ -45,7 +45,7 @@ static bool allows(const struct km_rule *rule)
     return rule && !rule->forbids;
 }
 
-static bool class_covers_token(const struct km_key_class *class, const char *token)
+bool km_class_covers_token(const struct km_key_class *class, const char *token)
 {
     return class->tokens.n == 0 || km_patterns_match(&class->tokens, token);
 }
@@ -72,7 +72,7 @@ const struct km_rule *km_document_decide_visibility(const struct km_document *do
 
     /* A rule for a class reveals the tokens in which objects get that class. */
     for (size_t i = 0; i < document->n_classes && !allows(rule); i++) {
-        if (!class_covers_token(&document->classes[i], query->token))
+        if (!km_class_covers_token(&document->classes[i], query->token))
             continue;
 
         struct km_query for_class = *query;
@@ -98,7 +98,7 @@ const struct km_rule *km_document_forbids_erasure(const struct km_document *docu
 
     for (size_t i = 0; i < document->n_classes && !rule; i++) {
         for_class.class = document->classes[i].name;
-        if (class_covers_token(&document->classes[i], query->token))
+        if (km_class_covers_token(&document->classes[i], query->token))
             rule = km_rule_index_find(index, &for_class, destroy);
     }
 
@@ -112,7 +112,7 @@ const struct km_key_class *km_document_classify(const struct km_document *docume
     for (size_t i = 0; i < document->n_classes; i++) {
         const struct km_key_class *class = &document->classes[i];
 
-        if (class_covers_token(class, token) &&
+        if (km_class_covers_token(class, token) &&
             (class->labels.n == 0 || km_patterns_match_bytes(&class->labels, label, label_len)))
             return class;
     }

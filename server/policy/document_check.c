@@ -56,7 +56,7 @@ static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, c
 }
 
 /* Deleting a token and revoking a key also count as destruction. */
-static bool needs_approval(const struct km_approval_rule *entry, struct km_query query)
+static bool matches_approval(const struct km_approval_rule *entry, struct km_query query)
 {
     if (km_selector_matches(&entry->selector, &query))
         return true;
@@ -65,6 +65,25 @@ static bool needs_approval(const struct km_approval_rule *entry, struct km_query
 
     query.permission = KM_PERMISSION_DESTROY;
     return km_selector_matches(&entry->selector, &query);
+}
+
+/* Deleting a token affects every class that the token can contain. */
+static bool needs_approval(const struct km_document *document, const struct km_approval_rule *entry,
+                           struct km_query query)
+{
+    if (matches_approval(entry, query))
+        return true;
+    if (query.permission != KM_PERMISSION_DELETE_TOKEN)
+        return false;
+
+    for (size_t i = 0; i < document->n_classes; i++) {
+        query.class = document->classes[i].name;
+        if (km_class_covers_token(&document->classes[i], query.token) &&
+            matches_approval(entry, query))
+            return true;
+    }
+
+    return false;
 }
 
 struct km_verdict km_document_evaluate(const struct km_document *document,
@@ -94,7 +113,7 @@ struct km_verdict km_document_evaluate(const struct km_document *document,
 
     struct km_verdict verdict = {.rule_id = rule->id, .rule = rule};
     for (size_t i = 0; i < document->n_approvals && !verdict.approval; i++)
-        if (needs_approval(&document->approvals[i], *query))
+        if (needs_approval(document, &document->approvals[i], *query))
             verdict.approval = &document->approvals[i];
 
     verdict.outcome = verdict.approval ? KM_OUTCOME_APPROVAL : KM_OUTCOME_ALLOW;
@@ -240,6 +259,32 @@ static enum km_err check_approvers_protected(const struct km_document *document,
                       entry->id);
 }
 
+static bool covers_every_policy_change(const struct km_selector *selector)
+{
+    /* Only a pattern for all officers matches this text. */
+    bool is_for_all = selector->who.n == 0 || km_patterns_match(&selector->who, "officer/*");
+
+    return (selector->permissions & permissions_in_scope(selector) &
+            KM_PERMISSION_BIT(KM_PERMISSION_POLICY)) &&
+           is_for_all && selector->except.n == 0 && selector->n_networks == 0 &&
+           !selector->hours.is_set && selector->until_ms == 0;
+}
+
+static enum km_err check_policy_needs_approval(const struct km_document *document,
+                                               struct km_error *error)
+{
+    if (document->n_approvals == 0)
+        return KM_OK;
+
+    for (size_t i = 0; i < document->n_approvals; i++)
+        if (covers_every_policy_change(&document->approvals[i].selector))
+            return KM_OK;
+
+    return km_fail_at(error, document->approvals[0].position,
+                      "warning: one officer can remove these approvals; add an entry for the "
+                      "action policy without who, except, from, hours or until");
+}
+
 size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
                                    km_finding_fn *report, void *context)
 {
@@ -255,15 +300,22 @@ size_t km_document_report_warnings(const struct km_document *document, uint64_t 
 
     for (size_t i = 0; i < document->n_approvals; i++) {
         const struct km_approval_rule *entry = &document->approvals[i];
+        struct km_selector selector = entry->selector;
 
-        if (check_selector(entry->id, &entry->selector, entry->position, now_ms, &warning) !=
-            KM_OK) {
+        /* An approval for a class applies to the deletion of a token that holds it. */
+        selector.permissions &= ~KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN);
+        if (check_selector(entry->id, &selector, entry->position, now_ms, &warning) != KM_OK) {
             report(context, warning.reason);
             n++;
         }
     }
 
     if (check_approvers_protected(document, &warning) != KM_OK) {
+        report(context, warning.reason);
+        n++;
+    }
+
+    if (check_policy_needs_approval(document, &warning) != KM_OK) {
         report(context, warning.reason);
         n++;
     }

@@ -30,7 +30,7 @@ typedef void km_finding_fn(void *context, const char *message);
 enum km_err km_query_complete(struct km_query *query, struct km_error *error) KM_CHECKED;
 
 /* Decides a completed query by the role's limits, the rules and the approvals. Assumes that a
- * token has objects. */
+ * token has objects of every class that it can contain. */
 struct km_verdict km_document_evaluate(const struct km_document *document,
                                        const struct km_query *query);
 
@@ -38,7 +38,8 @@ struct km_verdict km_document_evaluate(const struct km_document *document,
 size_t km_document_report_errors(const struct km_document *document, uint64_t now_ms,
                                  km_finding_fn *report, void *context);
 
-/* Reports entries that are valid but have no effect at `now_ms`. Returns their number. */
+/* Reports entries that are valid but have no effect at `now_ms`, and approvals that one officer can
+ * remove. Returns the number of warnings. */
 size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
                                    km_finding_fn *report, void *context);
 

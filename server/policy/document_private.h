@@ -35,6 +35,9 @@ struct km_document_private {
     size_t n_tests;
 };
 
+/* True if objects in the token with this label can get the class. */
+bool km_class_covers_token(const struct km_key_class *class, const char *token);
+
 /* Checks that some officer can change the policy from `now_ms` on. Errors: as km_document_check. */
 enum km_err km_document_check_lockout(const struct km_document *document, uint64_t now_ms,
                                       struct km_error *error) KM_CHECKED;

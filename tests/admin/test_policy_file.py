@@ -8,7 +8,7 @@ import tempfile
 import textwrap
 from pathlib import Path
 
-from fixture import BUILD, ClusterTest
+from fixture import BUILD, ClusterTest, slow
 from fixture.environment import SOURCE
 
 EXAMPLES = SOURCE / "conf" / "policy"
@@ -17,6 +17,7 @@ format: 1
 rules:
   - {id: admins, who: [officer/*, operator/*], allow: all}
 """
+APPROVERS = f"approvers: {{officer/a: 'sha256:{'0' * 64}'}}\n"
 
 
 def policy(*arguments):
@@ -93,6 +94,37 @@ class Offline(ClusterTest):
         self.assertIn(":4:5: warning: old has expired", process.stderr)
         self.assertIn(":5:5: warning: odd allows backup", process.stderr)
         self.assertIn(":6:5: warning: wide never applies to backup", process.stderr)
+
+    @slow
+    def test_check_warns_of_approvals_that_one_officer_can_remove(self):
+        def warns(fields):
+            entry = f"approvals: [{{id: a, by: officer/a, need: 1, {fields}}}]\n"
+            process = self.check(HEAD + APPROVERS + entry)
+            self.assertEqual(process.returncode, 0, process.stderr)
+            return "one officer can remove" in process.stderr
+
+        self.assertTrue(warns("action: destroy"))
+        self.assertFalse(warns("action: policy"))
+        self.assertFalse(warns("action: policy, who: officer/*"))
+
+        conditions = ["who: officer/a", "except: officer/a", "from: 192.0.2.0/24", "token: t"]
+        for condition in [*conditions, "hours: Mon-Fri 06-20 UTC", "until: 2099-01-01"]:
+            self.assertTrue(warns(f"action: policy, {condition}"), condition)
+
+    @slow
+    def test_deleting_a_token_needs_the_approvals_of_its_classes(self):
+        for action in ("destroy", "delete-token"):
+            process = self.check(
+                HEAD
+                + APPROVERS
+                + "classes: {card: {token: pay}}\n"
+                + f"approvals: [{{id: a, action: {action}, class: card, by: anyone, need: 1}}]\n"
+                + "tests:\n"
+                + "  - {who: officer/a, action: delete-token, token: pay, expect: approval}\n"
+                + "  - {who: officer/a, action: delete-token, token: web, expect: allow}\n"
+            )
+            self.assertEqual(process.returncode, 0, process.stderr)
+            self.assertNotIn("never applies", process.stderr)
 
     def test_explain_says_why_a_rule_does_not_match(self):
         output = self.explain(
