@@ -247,6 +247,31 @@ bool km_lineage_keeps_bytes(const struct km_mech *mech)
     }
 }
 
+/* Bytes per input block of the hash function in a CKM_SHA..._KEY_DERIVATION mechanism. */
+static size_t hash_block_len(const struct km_mech *mech)
+{
+    switch (mech->type) {
+    case CKM_SHA1_KEY_DERIVATION:
+    case CKM_SHA224_KEY_DERIVATION:
+    case CKM_SHA256_KEY_DERIVATION:
+        return 64;
+    case CKM_SHA3_512_KEY_DERIVATION:
+        return 72;
+    case CKM_SHA3_384_KEY_DERIVATION:
+        return 104;
+    default:
+        return 128; /* at least */
+    }
+}
+
+bool km_lineage_reveals_base(const struct km_mech *mech, const Kml__Metadata *base)
+{
+    if (mech->scheme == KM_MS_HASH)
+        return km_metadata_ulong(base, CKA_VALUE_LEN, 0) > hash_block_len(mech);
+
+    return km_lineage_keeps_bytes(mech);
+}
+
 /* --- inheritance --- */
 
 /* True if either source key has this value for a Boolean attribute. */

@@ -76,6 +76,10 @@ bool km_lineage_has_fixed_dates(const Kml__Metadata *metadata);
 /* True if the derivation is not one-way: its result contains bytes of the base key. */
 bool km_lineage_keeps_bytes(const struct km_mech *mech);
 
+/* True if reading the result of the derivation amounts to reading `base`: it keeps bytes of the
+ * key, or is the hash by which HMAC replaces a key longer than a block (RFC 2104). */
+bool km_lineage_reveals_base(const struct km_mech *mech, const Kml__Metadata *base);
+
 /* Decodes a template attribute such as CKA_UNWRAP_TEMPLATE; empty if the key has none. The caller
  * frees it with kmw__template__free_unpacked. NULL: out of memory. */
 Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);

@@ -132,8 +132,8 @@ size_t km_policy_queries(const struct km_document *document,
     if (request->target)
         add_object(&queries, KM_PERMISSION_EXPORT, request->target->metadata);
 
-    /* Such a derivation can isolate a few bytes of a key, which are then easy to guess. */
-    if (request->action == KM_ACTION_DERIVE && km_lineage_keeps_bytes(request->mech))
+    if (request->action == KM_ACTION_DERIVE &&
+        km_lineage_reveals_base(request->mech, request->key->metadata))
         add_keys(&queries, KM_PERMISSION_EXPORT);
 
     for (size_t i = 0; i < request->n_drafts && request->action != KM_ACTION_OBJECT_SET; i++)

@@ -306,23 +306,6 @@ static struct km_decision check_unwrap(enum km_separation_mode mode,
 
 /* --- derivation --- */
 
-/* Bytes per input block of the hash function in a CKM_SHA..._KEY_DERIVATION mechanism. */
-static size_t hash_block_len(const struct km_mech *mech)
-{
-    switch (mech->type) {
-    case CKM_SHA1_KEY_DERIVATION:
-    case CKM_SHA224_KEY_DERIVATION:
-    case CKM_SHA256_KEY_DERIVATION:
-        return 64;
-    case CKM_SHA3_512_KEY_DERIVATION:
-        return 72;
-    case CKM_SHA3_384_KEY_DERIVATION:
-        return 104;
-    default:
-        return 128; /* at least */
-    }
-}
-
 /* Rule 6: the only length to which the output may be truncated. */
 static CK_ULONG derived_len(enum km_separation_mode mode, const Kml__Metadata *base,
                             const Kmw__Template *imposed)
@@ -344,11 +327,7 @@ static struct km_decision check_derive(enum km_separation_mode mode,
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
                        "CONCATENATE, XOR and EXTRACT can reveal a sensitive or unextractable key; "
                        "use CKM_HKDF_DERIVE");
-
-    /* HMAC replaces a key longer than a block by its hash (RFC 2104), so the hash is as good as the
-     * key. */
-    if (mech->scheme == KM_MS_HASH &&
-        km_metadata_ulong(base, CKA_VALUE_LEN, 0) > hash_block_len(mech))
+    if (km_lineage_reveals_base(mech, base))
         return KM_DENY(
             CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
             "the hash of a sensitive key this long is an equivalent HMAC key; use CKM_HKDF_DERIVE");
