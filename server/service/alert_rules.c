@@ -65,7 +65,7 @@ enum km_flow km_alerts_check_block(struct km_call *call)
 /* True for a denial by the document or because of the role. */
 static bool is_denial(const struct km_call *call)
 {
-    return call->out.is_policy_denial || call->out.is_wrong_role;
+    return (call->out.is_policy_denial && !call->is_pending) || call->out.is_wrong_role;
 }
 
 /* Returns the token that the request is about, even if the policy hides it, or NULL. */
@@ -260,7 +260,7 @@ static void apply_rule(const struct km_alert_rule *rule, const struct km_call *c
         break;
 
     case KM_ALERT_RATE:
-        if (selects_action(rule, call))
+        if (!call->is_pending && selects_action(rule, call))
             count_event(rule, call);
         break;
 

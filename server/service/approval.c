@@ -10,6 +10,7 @@
 #include "server/service/approval_quorum.h"
 #include "server/service/approval_subject.h"
 #include "server/service/operations.h"
+#include "server/store/store_identity.h"
 
 #include <inttypes.h>
 #include <openssl/rand.h>
@@ -76,6 +77,7 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
     km_address_format(call->identity->address, source);
     approval.source = source;
     approval.requester = (char *)(uintptr_t)call->identity->who;
+    approval.requester_key = km_credential_of(call->identity).key;
     approval.policy_version = call->policy->version;
 
     body.approval = &approval;
@@ -110,6 +112,8 @@ static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *app
                  "approval approve %016" PRIx64 "`; then repeat this",
                  approval->id, km_quorum_count(call, rule, approval),
                  km_quorum_need(call, rule, approval), approval->id);
+
+    call->is_pending = true;
     return refuse(call, rule->id, error.reason);
 }
 
@@ -135,6 +139,16 @@ static Kml__Approval *find_approval(struct km_call *call, const struct km_subjec
                                   km_replica_time_ms(call->service->replica));
 }
 
+/* False for a read, and for a derivation that makes only session keys. */
+static bool is_numbered_change(const struct km_call *call)
+{
+    bool writes = call->action != KM_ACTION_DERIVE;
+
+    for (size_t i = 0; i < call->n_drafts; i++)
+        writes |= !call->drafts[i]->is_session;
+    return writes && call->row->kind == KM_KIND_CHANGE;
+}
+
 enum km_flow km_approval_require(struct km_call *call)
 {
     struct km_subject *subject = NULL;
@@ -142,6 +156,9 @@ enum km_flow km_approval_require(struct km_call *call)
     KM_STEP(km_subject_of(call, &subject));
     if (!subject)
         return KM_FLOW_CONTINUE;
+
+    if (is_numbered_change(call))
+        KM_STEP(km_change_check_number(call));
 
     /* A lease does not prove that this store has the latest votes, rejections and uses. */
     KM_STEP(km_call_sync(call));

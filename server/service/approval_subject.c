@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Builds the subject of an approval. Its digest covers the requester's identity and key, the
- * request's fields, the token's instance, the versions of the objects and of the policy, and the
- * description. An approval therefore matches a request only while what its approvers read is still
- * true. Runs on the call's thread.
+ * request's fields, the token's instance, the policy's version, the objects, and the description
+ * except for its comments. An approval therefore matches only the change that its approvers read.
+ * Runs on the call's thread.
  */
 #include "server/service/approval_subject.h"
 
@@ -88,7 +88,8 @@ void km_subject_say(struct km_subject *subject, const char *format, ...)
     va_end(args);
 
     km_sanitize_text(line);
-    km_subject_bind(subject, line, strlen(line));
+    if (!subject->is_commenting)
+        km_subject_bind(subject, line, strlen(line));
     subject->lines[subject->approval.n_description++] = line;
 }
 
@@ -128,6 +129,16 @@ static void describe_officer_revocation(struct km_subject *subject)
     subject->approval.excluded = subject->call->in->identity_revoke->who;
 }
 
+/* The SO could otherwise take over the user's keys without the approval that an officer needs. */
+static void describe_pin_init(struct km_subject *subject)
+{
+    const struct km_token *token = &subject->call->token;
+
+    if (token->has_user_pin)
+        km_subject_require(subject, KM_PERMISSION_RESET_PIN, NULL);
+    km_subject_say(subject, "replace the user PIN of token '%s', as its SO", token->label);
+}
+
 /* Returns NULL if the action never needs an approval. */
 static describe_fn *describer_of(enum km_action action)
 {
@@ -135,6 +146,8 @@ static describe_fn *describer_of(enum km_action action)
     switch (action) {
     case KM_ACTION_OBJECT_SET:
         return km_subject_of_modification;
+    case KM_ACTION_PIN_INIT:
+        return describe_pin_init;
     case KM_ACTION_WRAP:
         return km_subject_of_wrapping;
     case KM_ACTION_DERIVE:

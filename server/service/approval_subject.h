@@ -11,7 +11,7 @@
 
 #include <openssl/evp.h>
 
-#define KM_SUBJECT_LINES_MAX 40
+#define KM_SUBJECT_LINES_MAX 168 /* enough for every key of a state change */
 #define KM_SUBJECT_LINE_SIZE 200
 
 struct km_subject {
@@ -24,7 +24,8 @@ struct km_subject {
     struct km_call *call;
     const ProtobufCMessage *request; /* the fields that the digest covers */
     EVP_MD_CTX *hash;
-    bool has_failed; /* memory ran out */
+    bool has_failed;    /* memory ran out */
+    bool is_commenting; /* the digest does not cover the lines that are added now */
     uint64_t attempt_numbers[2];
     char target[32];
     uint8_t digest[KM_APPROVAL_DIGEST_LEN];
@@ -44,8 +45,8 @@ void km_subject_require(struct km_subject *subject, enum km_permission permissio
 /* Like km_subject_require, for an object of unknown class. */
 void km_subject_require_any_class(struct km_subject *subject, enum km_permission permission);
 
-/* Adds a line to the description, which the digest covers. The first line is a summary. The text is
- * sanitized, and must contain no secret. */
+/* Adds a line to the description. The digest covers it, unless `is_commenting` is set. The first
+ * line is a summary. The text is sanitized, and must contain no secret. */
 void km_subject_say(struct km_subject *subject, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Describes the requests that destroy, export or resume objects, directly or in effect. A change to
- * an object also changes what the digest covers, so most of these cannot take effect twice. Runs on
+ * Describes the requests that destroy, export or resume objects, directly or in effect. The digest
+ * of a request for one object covers its version. That of a state change or an erasure covers no
+ * versions or labels, because a client could change those to keep an officer from acting. Runs on
  * the call's thread.
  */
 #include "server/service/approval_subject.h"
@@ -10,10 +11,13 @@
 #include "common/util/hex.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
+#include "server/service/call_memory.h"
 #include "server/service/ops/key_state.h"
 #include "server/service/service_private.h"
 
+#include <assert.h>
 #include <endian.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define LABEL_SHOWN_MAX 64 /* bytes */
@@ -109,32 +113,35 @@ static void summarize(struct km_subject *subject, const char *verb,
 struct object_set {
     struct km_subject *subject;
     uint64_t permissions; /* KM_PERMISSION_BIT values */
-    size_t n;
+    size_t n_optional;    /* objects that are shown only up to OBJECTS_SHOWN_MAX */
 };
 
-static void add_to_set(struct object_set *set, const struct km_object *object)
+/* Returns true if the description shows the object. */
+static bool add_to_set(struct object_set *set, const struct km_object *object, bool must_show)
 {
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
     if (!metadata) {
         set->subject->has_failed = true;
-        return;
+        return false;
     }
 
     for (enum km_permission permission = 0; permission < KM_N_PERMISSIONS; permission++)
         if (set->permissions & KM_PERMISSION_BIT(permission))
             km_subject_require(set->subject, permission, metadata);
 
-    bind_object(set->subject, object);
-    if (set->n++ < OBJECTS_SHOWN_MAX)
+    bool is_shown = must_show || set->n_optional++ < OBJECTS_SHOWN_MAX;
+    if (is_shown)
         say_object(set->subject, "", metadata, object->fingerprint);
+
     kml__metadata__free_unpacked(metadata, NULL);
+    return is_shown;
 }
 
-static void end_set(const struct object_set *set)
+static void end_set(const struct object_set *set, const char *what)
 {
-    if (set->n > OBJECTS_SHOWN_MAX)
-        km_subject_say(set->subject, "and %zu more objects; see `keymoot key list`",
-                       set->n - OBJECTS_SHOWN_MAX);
+    if (set->n_optional > OBJECTS_SHOWN_MAX)
+        km_subject_say(set->subject, "and %zu more %s; see `keymoot key list`",
+                       set->n_optional - OBJECTS_SHOWN_MAX, what);
 }
 
 /* --- destruction --- */
@@ -187,7 +194,10 @@ void km_subject_of_modification(struct km_subject *subject)
 
 static bool add_erased_object(void *arg, const struct km_object *object)
 {
-    add_to_set(arg, object);
+    struct object_set *set = arg;
+
+    km_subject_bind(set->subject, object->id, KM_ID_LEN);
+    add_to_set(set, object, false /* must_show */);
     return true;
 }
 
@@ -207,16 +217,33 @@ void km_subject_of_erasure(struct km_subject *subject)
     if (call->label)
         km_subject_say(subject, "the new label is '%s'", call->label);
 
+    subject->is_commenting = true;
     km_store_walk_token(call->service->store, call->token.id, add_erased_object, &set);
-    end_set(&set);
+    end_set(&set, "objects");
 }
 
 /* --- key states --- */
 
+/* What the digest covers of a key and all its copies. The numbers are big-endian. */
+struct bound_key {
+    uint8_t name[KM_FINGERPRINT_LEN]; /* its fingerprint; without one, its id */
+    uint64_t lifted[3];               /* the restriction that a resumption lifts */
+};
+
+static_assert(KM_ID_LEN == KM_FINGERPRINT_LEN, "bound_key.name holds either");
+static_assert(KM_SUBJECT_LINES_MAX >= 3 + 2 * (KM_OBJECTS_PER_COMMAND + OBJECTS_SHOWN_MAX),
+              "approvers see every key");
+
 struct state_change {
     struct object_set set;
     Kml__KeyStatus wanted;
-    bool has_secret; /* the current fingerprint belongs to a private or secret key */
+    struct bound_key keys[KM_OBJECTS_PER_COMMAND];
+    size_t n_keys;
+    bool changes_any;
+
+    /* About the current key, while its copies are visited: */
+    bool has_secret;
+    bool is_shown;
 };
 
 /* Returns the KM_PERMISSION_BIT values for changing a key that has the state `now`. */
@@ -235,31 +262,84 @@ static uint64_t permissions_to_change(const struct state_change *change, Kml__Ke
     return permissions;
 }
 
-static void add_key_state(void *arg, Kml__KeyStatus status, const struct km_object *key)
+static void require_for_any_class(const struct object_set *set)
+{
+    for (enum km_permission permission = 0; permission < KM_N_PERMISSIONS; permission++)
+        if (set->permissions & KM_PERMISSION_BIT(permission))
+            km_subject_require_any_class(set->subject, permission);
+}
+
+/* Completes the current key, which has the state `status`. */
+static void end_key(struct state_change *change, const uint8_t *name, Kml__KeyStatus status)
+{
+    struct km_subject *subject = change->set.subject;
+    struct bound_key *key = &change->keys[change->n_keys++];
+    char hex[KM_HEX_SIZE(sizeof(key->name))];
+
+    memcpy(key->name, name, sizeof(key->name));
+    if (subject->call->resumes_key) {
+        key->lifted[0] = htobe64(status.state);
+        key->lifted[1] = htobe64(status.may_process != 0);
+        key->lifted[2] = htobe64(status.since_ms);
+    }
+
+    if (!change->is_shown)
+        km_subject_say(subject, "public or destroyed key, fingerprint %s",
+                       km_hex_encode(key->name, sizeof(key->name), hex, sizeof(hex)));
+
+    change->has_secret = false;
+    change->is_shown = false;
+}
+
+static void add_key_state(void *arg, Kml__KeyStatus status, struct km_fingerprint fingerprint,
+                          const struct km_object *key)
 {
     struct state_change *change = arg;
-    struct km_subject *subject = change->set.subject;
 
     change->set.permissions = permissions_to_change(change, status);
+    change->changes_any |= change->set.permissions != 0;
 
-    if (key) {
-        change->has_secret |= key->class != CKO_PUBLIC_KEY && key->fingerprint.len > 0;
-        if (change->set.permissions != 0)
-            add_to_set(&change->set, key);
+    if (!key) {
+        /* The state applies to the key if it is unwrapped later, whichever class it gets then. */
+        if (!change->has_secret)
+            require_for_any_class(&change->set);
+        end_key(change, fingerprint.data, status);
         return;
     }
 
-    /* The state applies to the key if it is unwrapped later, whichever class it gets then. */
-    if (change->set.permissions != 0 && !change->has_secret) {
-        uint64_t since_ms = htobe64(status.since_ms);
+    bool has_fingerprint = fingerprint.len > 0;
+    bool is_first_secret = key->class != CKO_PUBLIC_KEY && !change->has_secret;
 
-        km_subject_bind(subject, &since_ms, sizeof(since_ms));
-        for (enum km_permission permission = 0; permission < KM_N_PERMISSIONS; permission++)
-            if (change->set.permissions & KM_PERMISSION_BIT(permission))
-                km_subject_require_any_class(subject, permission);
+    change->has_secret |= is_first_secret;
+    change->is_shown |= add_to_set(&change->set, key, is_first_secret || !has_fingerprint);
+
+    if (!has_fingerprint)
+        end_key(change, key->id, status);
+}
+
+static int compare_keys(const void *a, const void *b)
+{
+    return memcmp(a, b, sizeof(struct bound_key));
+}
+
+/* The digest must not depend on the copies by which the request names its keys, or their order. */
+static void bind_keys(struct state_change *change)
+{
+    struct km_subject *subject = change->set.subject;
+    Kmw__KeySetState *request = km_call_alloc(subject->call, 1, sizeof(*request));
+
+    if (!request) {
+        subject->has_failed = true;
+        return;
     }
 
-    change->has_secret = false;
+    *request = *subject->call->in->key_state;
+    request->n_ids = 0;
+    request->fingerprint.len = 0;
+    subject->request = &request->base;
+
+    qsort(change->keys, change->n_keys, sizeof(change->keys[0]), compare_keys);
+    km_subject_bind(subject, change->keys, change->n_keys * sizeof(change->keys[0]));
 }
 
 static const char *verb_of_state_change(const struct km_call *call)
@@ -279,21 +359,22 @@ void km_subject_of_key_state(struct km_subject *subject)
     struct state_change change = {.set.subject = subject, .wanted = km_key_state_wanted(call)};
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
 
+    subject->is_commenting = true;
     km_hex_encode(fingerprint->data, fingerprint->len, hex, sizeof(hex));
     km_subject_say(subject, "%s %s%s in token '%s'", verb_of_state_change(call),
                    *hex ? "key " : "keys", hex, call->token.label);
 
-    /* Withdrawing may_process again restores exactly the state that the digest covers. */
     if (change.wanted.may_process)
         km_subject_say(subject, "the key may then verify, decrypt and unwrap");
     else
         km_subject_allow_repetition(subject);
 
     km_key_state_each(call, add_key_state, &change);
-    end_set(&change.set);
+    end_set(&change.set, "copies and public halves of these keys");
+    bind_keys(&change);
 
     /* The handler will resume the key even if another request has just done so. */
-    if (call->resumes_key && change.set.n == 0)
+    if (call->resumes_key && !change.changes_any)
         km_subject_require_any_class(subject, KM_PERMISSION_RESUME);
 }
 
@@ -332,7 +413,7 @@ void km_subject_of_derivation(struct km_subject *subject)
     const struct km_call *call = subject->call;
     const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
 
-    if (!km_lineage_keeps_bytes(call->mech))
+    if (!km_lineage_reveals_base(call->mech, call->keys[KM_KEY_MAIN]->policy_object.metadata))
         return;
 
     require_export(subject, call->keys[KM_KEY_MAIN]);

@@ -120,6 +120,7 @@ struct km_call {
     bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
     bool is_authenticated;
     bool is_behind;    /* the store lacks entries that the client has seen */
+    bool is_pending;   /* refused until its approval has enough votes */
     bool is_executed;  /* the handler was called */
     bool is_proposed;  /* the audit log has a "proposed" record */
     bool is_committed; /* the requested change has been made */

@@ -45,12 +45,12 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call)
     if (call->identity->role == KM_ROLE_CLIENT)
         return KM_AUDIT_APPLICATION;
 
-    /* Registrations and approvals, which these changes need, have no permission of their own. */
+    /* These changes also need registrations, which have no permission, and votes. */
     enum km_permission permission = km_action_permission(call->action);
-    bool is_emergency = permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
-                        permission == KM_PERMISSION_REVOKE_IDENTITY ||
-                        permission == KM_PERMISSION_REVOKE_OFFICER ||
-                        permission == KM_PERMISSION_NONE;
+    bool is_emergency =
+        permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
+        permission == KM_PERMISSION_REVOKE_IDENTITY || permission == KM_PERMISSION_REVOKE_OFFICER ||
+        permission == KM_PERMISSION_NONE || call->action == KM_ACTION_APPROVAL_APPROVE;
 
     return is_emergency ? KM_AUDIT_EMERGENCY : KM_AUDIT_ADMINISTRATION;
 }

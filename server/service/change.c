@@ -216,16 +216,22 @@ static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *comm
     return KM_FLOW_CONTINUE;
 }
 
-/* The steps before a numbered change is submitted. If one fails, nothing has reached the log.
- * The caller releases `*charge` in either case. */
-static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *command,
-                                   size_t *charge)
+enum km_flow km_change_check_number(struct km_call *call)
 {
     const Kmw__Change *change = call->in->change;
 
     if (!change || change->session == 0 || change->number == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a change requires a client session and a number");
+    return KM_FLOW_CONTINUE;
+}
+
+/* The steps before a numbered change is submitted. If one fails, nothing has reached the log.
+ * The caller releases `*charge` in either case. */
+static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *command,
+                                   size_t *charge)
+{
+    KM_STEP(km_change_check_number(call));
 
     km_call_end_preparation(call);
     if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)

@@ -22,6 +22,10 @@ enum km_flow km_change_replay(struct km_call *call);
  */
 enum km_flow km_change_commit(struct km_call *call, Kml__Command *command);
 
+/* Checks that the request has the client session and number that km_change_commit needs, for steps
+ * that write to the log before it. Errors: CKR_ARGUMENTS_BAD. */
+enum km_flow km_change_check_number(struct km_call *call);
+
 /* Audits and proposes a command that is safe to repeat. On KM_FLOW_CONTINUE, `*ret` is the store's
  * result, possibly a refusal, which the call owns. Errors: UNDECIDED on a timeout, RETRY_OTHER,
  * BUSY.

@@ -485,7 +485,7 @@ void km_pipeline_finish(struct km_call *call)
         recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
 
-    if (km_call_was_deferred(call))
+    if (km_call_was_deferred(call) || call->is_pending)
         km_rate_limit_refund(call);
     km_alerts_observe(call);
 

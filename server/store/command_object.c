@@ -308,6 +308,17 @@ static bool check_fingerprints(const struct km_token_state *token, const Kml__Ke
     return true;
 }
 
+/* Withdrawing may_process begins a new period too. An approval for lifting the earlier restriction
+ * then does not match this one. */
+static Kml__KeyStatus next_status(const struct km_state *state, Kml__KeyStatus now,
+                                  Kml__KeyStatus next)
+{
+    bool is_new = next.state != now.state || (now.may_process && !next.may_process);
+
+    next.since_ms = is_new ? state->time_ms : now.since_ms;
+    return next;
+}
+
 /* Records the state in tombstones, so that it applies to any object with these fingerprints. */
 static void change_fingerprints(struct km_state *state, struct km_token_state *token,
                                 const Kml__KeyState *body)
@@ -316,9 +327,8 @@ static void change_fingerprints(struct km_state *state, struct km_token_state *t
         struct km_fingerprint fingerprint = km_fingerprint_from(body->fingerprints[i]);
         struct km_tombstone *tombstone = km_tombstone_find(token, fingerprint);
         Kml__KeyStatus before = km_fingerprint_status(token, fingerprint);
-        Kml__KeyStatus status = *body->status;
+        Kml__KeyStatus status = next_status(state, before, *body->status);
 
-        status.since_ms = status.state == before.state ? before.since_ms : state->time_ms;
         if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
             km_tombstone_put(state, token, fingerprint, &status);
         else if (tombstone)
@@ -358,9 +368,8 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         if (!records[i])
             continue;
 
-        Kml__KeyStatus status = *body->status;
-        bool is_same = status.state == records[i]->object.state;
-        status.since_ms = is_same ? records[i]->object.state_ms : state->time_ms;
+        Kml__KeyStatus before = km_object_status(&records[i]->object);
+        Kml__KeyStatus status = next_status(state, before, *body->status);
         struct km_record *record = km_record_with_status(records[i], &status);
         supersede_tombstone(state, token, &record->object);
         km_record_drop(state, token, records[i]);

@@ -19,6 +19,11 @@ bool km_approval_is_open(const Kml__Approval *approval, uint64_t policy_version,
            now_ms < approval->expires_ms;
 }
 
+bool km_approval_is_from(const Kml__Approval *approval, const char *who, ProtobufCBinaryData key)
+{
+    return strcmp(approval->requester, who) == 0 && km_bytes_cmp(approval->requester_key, key) == 0;
+}
+
 bool km_approval_admits(const Kml__Approval *approval, ProtobufCBinaryData attempt)
 {
     return !approval->is_used || km_bytes_cmp(approval->attempt, attempt) == 0;
@@ -65,7 +70,7 @@ struct share {
 
 struct survey {
     const Kml__Approval *wanted;
-    uint64_t now_ms;
+    const struct km_state *state;
     bool has_duplicate;
     struct share identity;
     struct share role;
@@ -80,18 +85,27 @@ static void count(struct share *share, const Kml__Approval *approval, bool is_fi
         share->oldest_finished = approval;
 }
 
+static bool is_requester_revoked(const struct km_state *state, const Kml__Approval *approval)
+{
+    Kml__Credential requester = KML__CREDENTIAL__INIT;
+
+    requester.who = approval->requester;
+    requester.key = approval->requester_key;
+    return km_identity_standing(state, &requester) == KM_STANDING_REVOKED;
+}
+
 static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *value)
 {
     struct survey *survey = arg;
     const Kml__Approval *approval = value;
     const Kml__Approval *wanted = survey->wanted;
-    bool is_finished =
-        approval->is_used || !km_approval_is_open(approval, wanted->policy_version, survey->now_ms);
+    bool is_finished = approval->is_used || !is_open(survey->state, approval) ||
+                       is_requester_revoked(survey->state, approval);
 
     (void)key;
     survey->has_duplicate |= !is_finished && km_bytes_cmp(approval->digest, wanted->digest) == 0;
 
-    if (strcmp(approval->requester, wanted->requester) == 0)
+    if (km_approval_is_from(approval, wanted->requester, wanted->requester_key))
         count(&survey->identity, approval, is_finished);
     if (strncmp(approval->requester, wanted->requester, strcspn(wanted->requester, "/") + 1) == 0)
         count(&survey->role, approval, is_finished);
@@ -120,7 +134,7 @@ bool km_apply_approval_request(struct km_state *state, const Kml__ApprovalReques
                                struct km_outcome *ret)
 {
     const Kml__Approval *wanted = body->approval;
-    struct survey survey = {.wanted = wanted, .now_ms = state->time_ms};
+    struct survey survey = {.wanted = wanted, .state = state};
 
     if (!wanted || wanted->id == 0 || wanted->digest.len != KM_APPROVAL_DIGEST_LEN ||
         !km_text_fits(wanted->requester, KM_STORE_IDENTITY_MAX) || wanted->n_voters > 0 ||

@@ -19,6 +19,9 @@
 /* True if the approval is neither rejected, expired nor void. It may have been used. */
 bool km_approval_is_open(const Kml__Approval *approval, uint64_t policy_version, uint64_t now_ms);
 
+/* True if `who` (ROLE/NAME) requested the approval, with the key that has the fingerprint `key`. */
+bool km_approval_is_from(const Kml__Approval *approval, const char *who, ProtobufCBinaryData key);
+
 /* True if the approval is unused, or was used by `attempt`; see kml.ApprovalUse. */
 bool km_approval_admits(const Kml__Approval *approval, ProtobufCBinaryData attempt);
 

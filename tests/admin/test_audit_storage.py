@@ -2,6 +2,7 @@
 """A server reports a damaged audit log and a shortage of space, and stays manageable."""
 
 import contextlib
+import re
 import secrets
 import shutil
 import subprocess
@@ -9,7 +10,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from fixture import ClusterTest, is_ok, mechanism, slow, wait_until
+from fixture import BUILD, ClusterTest, is_ok, mechanism, slow, wait_until
 from fixture.network import Network
 
 HTTP_PORT = 6499
@@ -160,6 +161,37 @@ class Space(AuditTest):
 
         self.assertTrue(self.cluster.final_audit_records("key.suspend"))
         self.assertEqual(self.server.audit_records()[0]["seq"], 1)
+
+    @slow
+    def test_a_policy_can_be_approved_on_a_nearly_full_disk(self):
+        self.start(tmpfs_mib=32)
+        certificate = self.cluster.directory / "pki/officer.crt"
+        shown = subprocess.check_output([BUILD / "keymoot", "pki", "show", certificate], text=True)
+        approver = re.search(r"(?m)^approver +(.*)", shown)[1]
+
+        path = self.cluster.directory / "earlier.yaml"
+        path.write_text(self.cluster.run("policy", "show"))
+        entry = "{id: one, action: [policy], by: officer/*, need: 1}"
+        self.cluster.apply_policy(
+            f"{path.read_text()}\napprovers: {{{approver}}}\napprovals: [{entry}]\n"
+        )
+
+        # The server first gives up its reserve file, and then refuses ordinary commands.
+        def is_refusing():
+            with open(self.data / "filler", "ab") as file:
+                file.write(bytes(max(0, shutil.disk_usage(self.data).free - int(4.8 * MIB))))
+            return officer.call_once(token_unlock={}).verdict
+
+        officer = self.cluster.officer(self.user.token)
+        wait_until(lambda: is_refusing() and not (self.data / "audit/reserve").exists(), "no space")
+        wait_until(is_refusing, "only emergency commands are accepted")
+
+        apply = ["policy", "apply", "--yes", path]
+        refusal = self.cluster.keymoot(*apply, config=self.officer).stderr
+        approval = re.search(r"approval (\w+) is pending", refusal)[1]
+        self.cluster.run("approval", "approve", approval, "--yes", config=self.officer)
+        self.cluster.run(*apply, config=self.officer)
+        self.assertTrue(is_refusing())
 
     @slow
     def test_the_log_leaves_space_to_raft_whatever_the_quota(self):

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Changes that need the approval of several officers, and attempts to get around that."""
 
+import hashlib
 import json
 import os
 import re
@@ -38,7 +39,7 @@ def id_in(text):
 
 
 class ApprovalTest(ClusterTest):
-    def start(self, *entries, size=1, **options):
+    def start(self, *entries, size=1, sections="", **options):
         self.cluster = self.start_cluster(size, **options)
         self.user = self.cluster.new_token()
 
@@ -50,7 +51,7 @@ class ApprovalTest(ClusterTest):
             approvers.append("  " + re.search(r"(?m)^approver +(.*)", shown.decode())[1])
 
         self.policy = POLICY.format(approvers="\n".join(approvers), approvals="\n".join(entries))
-        self.cluster.apply_policy(self.policy)
+        self.cluster.apply_policy(self.policy + sections)
 
     def keymoot(self, identity, *arguments):
         return self.cluster.keymoot(*arguments, config=self.cluster.config(identity))
@@ -216,6 +217,63 @@ class Votes(ApprovalTest):
         self.assertEqual(self.states(), ["pending"] * 33)
 
     @slow
+    def test_another_key_with_the_requesters_name_is_not_the_requester(self):
+        self.start(entry("destroy"))
+        keys = [self.user.generate_aes() for _ in range(33)]
+        approval = self.pending(self.user.destroy(keys[0]))
+
+        for suffix in ("crt", "key"):
+            (self.cluster.directory / f"pki/app.{suffix}").unlink()
+        self.assert_refused(self.vote("client/app", approval, "approval_reject"), "ARGUMENTS_BAD")
+
+        forged = self.cluster.connect("client/app", self.user.token).login()
+        for key in keys[1:]:
+            self.pending(forged.destroy(key))
+        self.pending(self.user.destroy(keys[1]))
+
+    @slow
+    def test_revoking_a_requester_frees_its_places(self):
+        self.start(entry("destroy"))
+        self.cluster.apply_policy(self.policy.replace("client/other]", "client/*]"))
+        keys = [self.user.generate_aes() for _ in range(32)]
+
+        for i in range(8):
+            client = self.cluster.connect(f"client/c{i}", self.user.token).login()
+            approvals = [self.pending(client.destroy(key)) for key in keys]
+        self.assert_refused(self.user.destroy(keys[0]), "ACTION_PROHIBITED", "waiting for 256")
+
+        self.assert_ok(self.cluster.officer().call(identity_revoke={"who": "client/c7"}))
+        self.assertEqual(self.show(approvals[0])["state"], "void")
+        self.pending(self.user.destroy(keys[0]))
+
+    @slow
+    def test_an_approver_needs_the_action_inspect(self):
+        self.start(entry("destroy"))
+        forbid = "rules:\n  - {id: no-ben, who: officer/ben, forbid: [inspect]}"
+        self.cluster.apply_policy(self.policy.replace("rules:", forbid))
+        approval = self.pending(self.user.destroy(self.user.generate_aes()))
+
+        self.assert_refused(self.vote("officer/ben", approval), "ACTION_PROHIBITED", "no-ben")
+        self.assert_refused(self.vote("officer/ben", approval, "approval_reject"), "ARGUMENTS_BAD")
+        self.assertEqual(self.show(approval)["votes_missing"], 2)
+
+    @slow
+    def test_waiting_counts_toward_no_alert_threshold_or_rate_limit(self):
+        sections = (
+            "alerts:\n"
+            "  - {id: probing, when: denials, rate: 2/h, block: true}\n"
+            "  - {id: busy, when: rate, action: [export], rate: 2/h, block: true}\n"
+            "rate_limits: [{id: one, who: client/*, action: [export], rate: 1/h}]\n"
+        )
+        self.start(entry("export"), sections=sections)
+        key = self.user.generate_aes(**READABLE)
+
+        for _ in range(5):
+            self.pending(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED")
+        self.needs_approval(lambda: self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED")
+        self.assert_refused(self.user.get(key), "FUNCTION_FAILED", "rule one")
+
+    @slow
     def test_requests_votes_and_uses_are_audited(self):
         self.start(entry("destroy"))
         key = self.user.generate_aes()
@@ -262,6 +320,59 @@ class Use(ApprovalTest):
         self.pending(self.user.destroy(key))
 
     @slow
+    def test_approvers_see_every_key_of_a_state_change(self):
+        self.start(entry("revoke"))
+        keys = [self.user.generate_aes(LABEL=b"key-%d" % i) for i in range(64)]
+        for _ in range(20):
+            self.assert_ok(self.user.copy(keys[0]))
+
+        officer = self.cluster.officer(self.user.token)
+        approval = self.pending(officer.set_state("KEY_COMPROMISED", *keys))
+        shown = self.succeeds("officer/ben", "approval", "show", approval)
+        for i in range(64):
+            self.assertIn(f"'key-{i}'", shown)
+        self.assertIn("and 4 more copies", shown)
+
+    @slow
+    def test_a_client_cannot_void_a_revocation_or_a_deletion(self):
+        self.start(entry("destroy"))
+        user = self.user
+        officer = self.cluster.officer(user.token)
+        key, second, other = (user.generate_aes() for _ in range(3))
+
+        self.approve(self.pending(officer.set_state("KEY_COMPROMISED", key, second)))
+        self.assert_ok(user.set(key, LABEL=b"renamed"))
+        copy = made(user.copy(key, LABEL=b"copy"))
+        self.pending(officer.set_state("KEY_COMPROMISED", key, other))
+        self.pending(officer.set_state("KEY_DEACTIVATED", key, second))
+        self.assert_ok(officer.set_state("KEY_COMPROMISED", second, copy))
+
+        delete = {"token": user.token.id, "instance": 1}
+        self.approve(self.pending(officer.call(token_delete=delete)))
+        for each in (key, second, other):
+            self.assert_ok(user.set(each, LABEL=b"touched"))
+        self.assert_ok(officer.call(token_delete=delete))
+
+    @slow
+    def test_a_resumption_does_not_lift_a_later_suspension(self):
+        self.start(entry("resume"))
+        key = self.user.generate_aes()
+        officer = self.cluster.officer(self.user.token)
+        body = {"ids": [key.id], "state": "KEY_SUSPENDED", "may_process": True}
+
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", key))
+        self.approve(self.pending(officer.call(key_state=body)))
+        unnumbered = officer.call(key_state=body, change=None, export_id=7)
+        self.assert_refused(unnumbered, "ARGUMENTS_BAD", "client session")
+        self.assertEqual(self.states(), ["approved"])
+
+        # Another officer lifts the restriction, and an operator imposes it again.
+        ana = self.cluster.connect("officer/ana", self.user.token)
+        self.needs_approval(lambda: ana.call(key_state=body))
+        self.assert_ok(self.cluster.operator(self.user.token).set_state("KEY_SUSPENDED", key))
+        self.pending(officer.call(key_state=body))
+
+    @slow
     def test_one_of_concurrent_requests_gets_the_approval(self):
         self.start(entry("export"), size=3)
         key = self.user.generate_aes(**READABLE)
@@ -295,10 +406,6 @@ class Use(ApprovalTest):
         clients = self.connect_to_all()
         first = clients.pop(self.cluster.servers.index(leader))
         self.assert_ok(first.submit(self.read_request(key, 7)))
-
-        # Without a change number, this uses the approval and then fails, as if interrupted.
-        unnumbered = first.call(object_destroy={"id": key.id}, change=None)
-        self.assert_refused(unnumbered, "ARGUMENTS_BAD", "client session")
         leader.kill()
 
         self.assert_ok(clients[0].submit(self.read_request(key, 7)))
@@ -412,6 +519,41 @@ class Coverage(ApprovalTest):
             self.needs_approval(
                 lambda: user.derive(base, mech, **secret), "KEY_FUNCTION_NOT_PERMITTED"
             )
+
+    @slow
+    def test_hashing_a_long_key_is_an_export(self):
+        self.start(entry("export"))
+        value = os.urandom(65)
+        secret = {"KEY_TYPE": ck.CKK_GENERIC_SECRET, **READABLE}
+        short = self.user.import_secret(value[:64], DERIVE=True, **secret)
+        long = self.user.import_secret(value, DERIVE=True, **secret)
+
+        def derive(base):
+            sha256 = mechanism("SHA256_KEY_DERIVATION")
+            return self.user.derive(base, sha256, CLASS=ck.CKO_SECRET_KEY, **secret)
+
+        self.assert_ok(derive(short))
+        derived = made(self.needs_approval(lambda: derive(long), "KEY_FUNCTION_NOT_PERMITTED"))
+        self.assertIn(hashlib.sha256(value).digest(), self.user.get(derived).SerializeToString())
+
+        forbid = "rules:\n  - {id: no-export, who: anyone, forbid: [export]}"
+        self.cluster.apply_policy(self.policy.replace("rules:", forbid))
+        self.assert_refused(derive(long), "KEY_FUNCTION_NOT_PERMITTED", "no-export")
+
+    @slow
+    def test_the_so_replaces_a_user_pin_only_with_approval(self):
+        self.start(entry("reset-pin"))  # after the first user PIN was set
+        so = self.user.as_so()
+        pin = b"chosen by the SO"
+
+        self.approve(self.pending(so.call(pin_init={"pin": pin})))
+        self.pending(so.call(pin_init={"pin": b"another one"}))
+        self.assert_ok(so.call(pin_init={"pin": pin}))
+        for path in (self.cluster.servers[0].directory / "data").rglob("*"):
+            self.assertFalse(path.is_file() and pin in path.read_bytes(), path)
+
+        self.assert_ok(so.init_token("shared", so.token.slot))
+        self.assert_ok(self.user.without_login().as_so().call(pin_init={"pin": pin}))
 
     @slow
     def test_any_loosening_of_a_state_needs_approval(self):

@@ -6,6 +6,7 @@
 #include "server/service/approval.h"
 #include "server/service/approval_quorum.h"
 #include "server/service/operations.h"
+#include "server/store/store_identity.h"
 #include "server/store/store_policy.h"
 
 #include <string.h>
@@ -14,7 +15,9 @@
 
 static bool is_requester(const struct km_call *call, const Kml__Approval *approval)
 {
-    return strcmp(approval->requester, call->identity->who) == 0;
+    const Kml__Credential caller = km_credential_of(call->identity);
+
+    return km_approval_is_from(approval, caller.who, caller.key);
 }
 
 /* Returns the caller's entry in the policy's `approvers`, whatever its key, or NULL. */
@@ -68,7 +71,7 @@ static bool select_approval(void *arg, ProtobufCBinaryData key, const void *valu
     (void)key;
     if (selection->id != 0 && approval.id != selection->id)
         return true;
-    if (!selection->sees_all && !is_requester(call, &approval) && !is_approver_of(call, &approval))
+    if (!selection->sees_all && !is_requester(call, &approval))
         return true;
 
     if (selection->id == 0) {
@@ -182,6 +185,10 @@ static const char *final_state(const struct km_call *call, const Kml__Approval *
         return "rejected";
     if (km_replica_time_ms(call->service->replica) >= approval->expires_ms)
         return "expired";
+    if (approval->requester_key.len == KM_TLS_KEY_LEN &&
+        km_store_is_revoked(call->service->store, approval->requester,
+                            approval->requester_key.data))
+        return "void";
 
     return approval->policy_version != call->policy->version ? "void" : NULL;
 }

@@ -209,11 +209,11 @@ static void visit_copies(const struct km_call *call, struct km_fingerprint finge
     const struct km_object *key;
 
     while ((key = km_store_next_copy(store, call->token.id, fingerprint, &cursor))) {
-        visit(arg, km_object_status(key), key);
+        visit(arg, km_object_status(key), fingerprint, key);
         km_object_unref(key);
     }
 
-    visit(arg, km_store_fingerprint_status(store, call->token.id, fingerprint), NULL);
+    visit(arg, km_store_fingerprint_status(store, call->token.id, fingerprint), fingerprint, NULL);
 }
 
 static bool is_first_with_fingerprint(const struct km_call *call, size_t i)
@@ -239,17 +239,19 @@ void km_key_state_each(const struct km_call *call, km_key_state_fn *visit, void 
         const struct km_object *key = call->listed[i].stored;
 
         if (key->fingerprint.len == 0)
-            visit(arg, km_object_status(key), key);
+            visit(arg, km_object_status(key), key->fingerprint, key);
         else if (is_first_with_fingerprint(call, i))
             visit_copies(call, key->fingerprint, visit, arg);
     }
 }
 
-static void note_restriction(void *arg, Kml__KeyStatus status, const struct km_object *key)
+static void note_restriction(void *arg, Kml__KeyStatus status, struct km_fingerprint fingerprint,
+                             const struct km_object *key)
 {
     struct km_call *call = arg;
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
 
+    (void)fingerprint;
     (void)key;
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE &&
         (wanted.state == KML__KEY_STATUS__STATE__ACTIVE || !status.may_process))
@@ -459,6 +461,8 @@ static enum km_flow execute_state(struct km_call *call)
         KM_STEP(name_fingerprints(call, &body));
     else if (named.len > 0)
         KM_STEP(name_one_copy(call, named, &body));
+
+    KM_STEP(km_change_check_number(call));
 
     /* The named keys go first. New copies then inherit their state, so the rest is finite. */
     KM_STEP(km_change_propose(call, &command, &result));

@@ -9,7 +9,8 @@
 
 /* Visits a current state. `key` is borrowed. It is NULL for the state of a fingerprint, which also
  * applies to keys that are imported or unwrapped later. */
-typedef void km_key_state_fn(void *arg, Kml__KeyStatus status, const struct km_object *key);
+typedef void km_key_state_fn(void *arg, Kml__KeyStatus status, struct km_fingerprint fingerprint,
+                             const struct km_object *key);
 
 /* Returns the state that the request sets. */
 Kml__KeyStatus km_key_state_wanted(const struct km_call *call);
