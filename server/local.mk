@@ -323,6 +323,7 @@ server_libkmserver_la_SOURCES = \
 	server/policy/selector.c \
 	server/policy/selector.h \
 	server/policy/separation.c \
+	server/policy/separation.h \
 	server/policy/separation_mode.h \
 	server/policy/syntax.c \
 	server/policy/syntax.h \

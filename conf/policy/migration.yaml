@@ -11,7 +11,8 @@ algorithms:
   #  - {name: rsa-1024, until: 2030-06-30}
 
 # A key gets the first class that matches it. The second class keeps the legacy algorithms out of
-# all other tokens.
+# all other tokens, also for session keys. Their mechanism lists still offer them, and the module
+# still encrypts and verifies with any public key.
 classes:
   legacy:
     token: legacy

@@ -154,6 +154,25 @@ static struct km_decision check(const struct km_document *document,
     return KM_ALLOW;
 }
 
+static struct km_decision check_class(const struct km_document *document,
+                                      const struct km_policy_request *request,
+                                      const Kml__Metadata *key, const struct algorithm *algorithm,
+                                      CK_RV rv)
+{
+    /* A class of EC keys need not list the session keys that ECDH derives from them. */
+    if (key->is_session && !algorithm->is_legacy)
+        return KM_ALLOW;
+
+    const struct km_key_class *class = key->scope == KML__METADATA__SCOPE__TEMPORARY
+                                           ? km_class_by_label(document, request->token, key)
+                                           : km_class_of(document, request->token, key);
+    if (class && class->algorithms.n > 0 && !is_listed(algorithm, &class->algorithms))
+        return deny(algorithm, rv, "classes.algorithms",
+                    "the key's class does not allow the algorithm");
+
+    return KM_ALLOW;
+}
+
 static struct km_decision check_key(const struct km_document *document,
                                     const struct km_policy_request *request,
                                     const Kml__Metadata *key, enum purpose purpose, uint64_t now_ms)
@@ -167,17 +186,7 @@ static struct km_decision check_key(const struct km_document *document,
         rv = request->action == KM_ACTION_UNWRAP ? CKR_WRAPPED_KEY_LEN_RANGE : CKR_KEY_SIZE_RANGE;
 
     KM_REQUIRE(check(document, algorithm, purpose, now_ms, rv));
-
-    /* A class of EC keys need not list the session keys that ECDH derives from them. */
-    if (key->is_session)
-        return KM_ALLOW;
-
-    const struct km_key_class *class = km_class_of(document, request->token, key);
-    if (class && class->algorithms.n > 0 && !is_listed(algorithm, &class->algorithms))
-        return deny(algorithm, rv, "classes.algorithms",
-                    "the key's class does not allow the algorithm");
-
-    return KM_ALLOW;
+    return check_class(document, request, key, algorithm, rv);
 }
 
 static bool signs_with_sha1(const struct km_policy_request *request)
@@ -199,10 +208,14 @@ struct km_decision km_algorithm_decide_use(const struct km_document *document,
     if (request->action == KM_ACTION_VERIFY && request->key->metadata->class_ == CKO_PUBLIC_KEY)
         return KM_ALLOW;
 
-    if (signs_with_sha1(request))
-        KM_REQUIRE(check(document, &sha1_signatures, PROTECT, now_ms,
-                         request->mech->digest == CKM_SHA_1 ? CKR_MECHANISM_INVALID
-                                                            : CKR_MECHANISM_PARAM_INVALID));
+    if (signs_with_sha1(request)) {
+        CK_RV rv = request->mech->digest == CKM_SHA_1 ? CKR_MECHANISM_INVALID
+                                                      : CKR_MECHANISM_PARAM_INVALID;
+
+        KM_REQUIRE(check(document, &sha1_signatures, PROTECT, now_ms, rv));
+        KM_REQUIRE(check_class(document, request, request->key->metadata, &sha1_signatures, rv));
+    }
+
     if (request->other)
         KM_REQUIRE(check_key(document, request, request->other->metadata, purpose, now_ms));
 

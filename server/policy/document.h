@@ -214,8 +214,8 @@ struct km_query {
     const uint8_t *address; /* KM_ADDRESS_LEN bytes */
     uint64_t now_ms;
 
-    /* The object is a session key from a derivation that the rules allowed. The access then needs
-     * no allow rule of its own, but forbid rules apply. The lookup functions ignore this. */
+    /* The access follows from another one, such as the derivation that made this session key. It
+     * needs no allow rule of its own, but forbid rules apply. The lookup functions ignore this. */
     bool is_implied;
 };
 

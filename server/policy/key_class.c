@@ -20,11 +20,19 @@ static const ProtobufCBinaryData *first_label(const Kml__Metadata *object)
     return object->has_first_label ? &object->first_label : current_label(object);
 }
 
-const struct km_key_class *km_class_of(const struct km_document *document,
-                                       const struct km_token *token, const Kml__Metadata *object)
+const struct km_key_class *km_class_by_label(const struct km_document *document,
+                                             const struct km_token *token,
+                                             const Kml__Metadata *object)
 {
     const ProtobufCBinaryData *label = first_label(object);
 
+    return km_document_classify(document, token->label, label->len > 0 ? label->data : (void *)"",
+                                label->len);
+}
+
+const struct km_key_class *km_class_of(const struct km_document *document,
+                                       const struct km_token *token, const Kml__Metadata *object)
+{
     if (object->scope == KML__METADATA__SCOPE__TEMPORARY)
         return NULL;
 
@@ -32,8 +40,7 @@ const struct km_key_class *km_class_of(const struct km_document *document,
         if (strcmp(document->classes[i].name, object->key_class) == 0)
             return &document->classes[i];
 
-    return km_document_classify(document, token->label, label->len > 0 ? label->data : (void *)"",
-                                label->len);
+    return km_class_by_label(document, token, object);
 }
 
 const char *km_class_name_of(const struct km_document *document, const struct km_token *token,

@@ -16,6 +16,12 @@
 const struct km_key_class *km_class_of(const struct km_document *document,
                                        const struct km_token *token, const Kml__Metadata *object);
 
+/* Returns the class (borrowed) that the object's first label matches, or NULL. Unlike km_class_of,
+ * this also finds one for a temporary key. */
+const struct km_key_class *km_class_by_label(const struct km_document *document,
+                                             const struct km_token *token,
+                                             const Kml__Metadata *object);
+
 /* Like km_class_of, but returns the name of the class, or "". */
 const char *km_class_name_of(const struct km_document *document, const struct km_token *token,
                              const Kml__Metadata *object);

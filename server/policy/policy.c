@@ -268,28 +268,54 @@ static struct km_decision check_object(const struct km_policy_request *request)
 
 /* --- classes --- */
 
+static bool is_temporary(const Kml__Metadata *key)
+{
+    return key->scope == KML__METADATA__SCOPE__TEMPORARY;
+}
+
+/* Anyone who may use the base keys can repeat a derivation with another label and length. */
+static struct km_decision check_derived_class(const struct km_document *document,
+                                              const struct km_policy_request *request)
+{
+    const Kml__Metadata *base = request->key->metadata;
+    const Kml__Metadata *other = request->other ? request->other->metadata : base;
+    const struct km_key_class *first = km_class_of(document, request->token, base);
+    const struct km_key_class *second = km_class_of(document, request->token, other);
+
+    if (first && second && first != second)
+        return KM_POLICY_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "classes",
+                              "a key cannot be derived from keys of two classes", NULL);
+    if (first || second || (is_temporary(base) && is_temporary(other)))
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < request->n_drafts; i++)
+        if (km_class_of(document, request->token, request->drafts[i]))
+            return KM_POLICY_DENY(CKR_TEMPLATE_INCONSISTENT, "classes",
+                                  "the new key's label belongs to a class, but its base key has "
+                                  "none; use a base key of that class",
+                                  NULL);
+
+    return KM_ALLOW;
+}
+
 /* A key must not get into a second class, whose rules may be weaker. */
 static struct km_decision check_classes(const struct km_document *document,
                                         const struct km_policy_request *request)
 {
     const struct km_token *token = request->token;
 
-    if (request->duplicate && km_class_of(document, token, request->duplicate) !=
-                                  km_class_of(document, token, request->made))
+    /* A temporary key needs no permission, so refusing it would let anyone test guesses. */
+    if (request->duplicate && !is_temporary(request->made) &&
+        km_class_of(document, token, request->duplicate) !=
+            km_class_of(document, token, request->made))
         return KM_POLICY_DENY(
             CKR_TEMPLATE_INCONSISTENT, "classes",
             "the token already has this key in another class; use or copy that key", NULL);
 
-    if (!request->other)
-        return KM_ALLOW;
-
-    const struct km_key_class *first = km_class_of(document, token, request->key->metadata);
-    const struct km_key_class *second = km_class_of(document, token, request->other->metadata);
-    if (first && second && first != second)
-        return KM_POLICY_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "classes",
-                              "a key cannot be derived from keys of two classes", NULL);
-
-    return KM_ALLOW;
+    bool derives = request->action == KM_ACTION_DERIVE ||
+                   request->action == KM_ACTION_ENCAPSULATE ||
+                   request->action == KM_ACTION_DECAPSULATE;
+    return derives ? check_derived_class(document, request) : KM_ALLOW;
 }
 
 /* --- the decision --- */

@@ -20,7 +20,7 @@ enum km_action {
 
 enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
 
-/* The most queries of one request: two for each of its keys, and one for each new object. */
+/* The most queries of one request: three for each of its keys, and one for each new object. */
 #define KM_QUERIES_MAX 24
 
 /* An existing object whose authenticity has been established. */
@@ -53,6 +53,7 @@ struct km_policy_request {
 
     Kml__Metadata *const *drafts; /* the objects as they would be after the request */
     size_t n_drafts;
+    const Kmw__Template *changes; /* the validated template of C_SetAttributeValue */
 
     /* For a second decision, once the back end has made a key from one of the drafts: */
     const Kml__Metadata *made;
@@ -85,6 +86,10 @@ struct km_decision km_policy_decide(const struct km_document *document,
 size_t km_policy_queries(const struct km_document *document,
                          const struct km_policy_request *request, uint64_t now_ms,
                          struct km_query ret[KM_QUERIES_MAX]);
+
+/* True if `changes` (may be NULL) alters `object` so that no later C_SetAttributeValue can restore
+ * it. Rules and approvals count that as destroying the object. */
+bool km_policy_change_is_permanent(const Kml__Metadata *object, const Kmw__Template *changes);
 
 /* True if two queries of one request are equal. */
 bool km_query_is_same_access(const struct km_query *a, const struct km_query *b);

@@ -5,8 +5,10 @@
  */
 #include "server/policy/rules.h"
 
+#include "common/pkcs11/attr.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
+#include "server/policy/separation.h"
 
 #include <assert.h>
 #include <string.h>
@@ -50,8 +52,8 @@ static void add(struct queries *queries, struct km_query query)
     queries->items[queries->n++] = query;
 }
 
-static void add_object(struct queries *queries, enum km_permission permission,
-                       const Kml__Metadata *object)
+static void add_access(struct queries *queries, enum km_permission permission,
+                       const Kml__Metadata *object, bool is_implied)
 {
     struct km_query query = query_of(queries->request, permission, queries->now_ms);
 
@@ -59,12 +61,18 @@ static void add_object(struct queries *queries, enum km_permission permission,
         return;
 
     query.class = km_class_name_of(queries->document, queries->request->token, object);
-    query.is_implied = object->scope == KML__METADATA__SCOPE__DERIVED;
+    query.is_implied = is_implied;
 
     for (size_t i = 0; i < queries->n; i++)
         if (km_query_is_same_access(&queries->items[i], &query))
             return;
     add(queries, query);
+}
+
+static void add_object(struct queries *queries, enum km_permission permission,
+                       const Kml__Metadata *object)
+{
+    add_access(queries, permission, object, object->scope == KML__METADATA__SCOPE__DERIVED);
 }
 
 static void add_keys(struct queries *queries, enum km_permission permission)
@@ -115,6 +123,42 @@ static void add_new_label(struct queries *queries)
     add(queries, query);
 }
 
+/* Setting CKA_SENSITIVE counts too: it makes a key useless to an application that has to read it.
+ */
+bool km_policy_change_is_permanent(const Kml__Metadata *object, const Kmw__Template *changes)
+{
+    for (size_t i = 0; changes && i < changes->n_attrs; i++) {
+        const Kmw__Attr *attr = changes->attrs[i];
+        const struct km_attr_row *row = km_attr_row(attr->type, object->class_, object->key_type);
+
+        if (row && (row->flags & (KM_AF_STICKY_TRUE | KM_AF_STICKY_FALSE | KM_AF_SEALED)) &&
+            !km_attr_is(km_metadata_find(object, attr->type), &attr->value))
+            return true;
+    }
+
+    return false;
+}
+
+static bool is_derivation(const struct km_policy_request *request)
+{
+    return request->action == KM_ACTION_DERIVE || request->action == KM_ACTION_DECAPSULATE;
+}
+
+/* Adds what a request does with `key` in effect, so that it cannot get around a forbid rule. */
+static void add_effects(struct queries *queries, const struct km_policy_object *key)
+{
+    const struct km_policy_request *request = queries->request;
+
+    if (!key)
+        return;
+
+    if (!key->metadata->is_session &&
+        km_policy_change_is_permanent(key->metadata, request->changes))
+        add_access(queries, KM_PERMISSION_DESTROY, key->metadata, true /* is_implied */);
+    if (is_derivation(request) && km_separation_may_reveal(request, key->metadata))
+        add_access(queries, KM_PERMISSION_EXPORT, key->metadata, true /* is_implied */);
+}
+
 size_t km_policy_queries(const struct km_document *document,
                          const struct km_policy_request *request, uint64_t now_ms,
                          struct km_query ret[KM_QUERIES_MAX])
@@ -135,6 +179,14 @@ size_t km_policy_queries(const struct km_document *document,
     if (request->action == KM_ACTION_DERIVE &&
         km_lineage_reveals_base(request->mech, request->key->metadata))
         add_keys(&queries, KM_PERMISSION_EXPORT);
+
+    add_effects(&queries, request->key);
+    add_effects(&queries, request->other);
+
+    /* The result is not temporary, and a refusal tells whether the token has the same key. */
+    if (request->action == KM_ACTION_UNWRAP && request->n_drafts > 0 &&
+        request->key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
+        add_object(&queries, KM_PERMISSION_UNWRAP, request->drafts[0]);
 
     for (size_t i = 0; i < request->n_drafts && request->action != KM_ACTION_OBJECT_SET; i++)
         if (!request->drafts[i]->is_session)
@@ -180,8 +232,13 @@ static struct km_decision deny(const struct km_policy_request *request,
              (request->mech && query->permission != KM_PERMISSION_CREATE))
         rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
 
-    return KM_POLICY_DENY(rv, name_of(rule), "the policy denies this identity the action",
-                          km_permission_name(query->permission));
+    const char *reason = "the policy denies this identity the action";
+    if (request->changes && query->permission == KM_PERMISSION_DESTROY)
+        reason = "the change cannot be undone, and the policy denies this identity the action";
+    if (is_derivation(request) && query->permission == KM_PERMISSION_EXPORT)
+        reason = "this derivation can reveal keys, and the policy denies this identity the action";
+
+    return KM_POLICY_DENY(rv, name_of(rule), reason, km_permission_name(query->permission));
 }
 
 /* Decides whether the caller may see the request's token object or, without one, its token. */

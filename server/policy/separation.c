@@ -18,17 +18,19 @@
  *   5. Only one-way derivations accept a protected key. The others allow an attacker to isolate
  *      a few bytes of it and search them exhaustively.
  *   6. Where derived keys must be protected, the caller cannot choose their length: keys of 1, 2,
- *      3 ... bytes would reveal the output one byte at a time.
+ *      3 ... bytes would reveal the output one byte at a time. Nor can it stop HKDF after
+ *      the first step, whose result is the HMAC key of the second.
  *   7. In strict mode, a derived or unwrapped key may produce further keys only if its source
  *      fixes that purpose. Otherwise the same value, recreated as a cipher or MAC key, could
  *      compute those keys in the clear.
  *
  * The mode "off" applies none of these rules. No state; any thread.
  */
-#include "server/policy/rules.h"
+#include "server/policy/separation.h"
 
 #include "common/pkcs11/attr.h"
 #include "server/policy/lineage.h"
+#include "server/policy/rules.h"
 
 #define TAG_BITS_MIN 96        /* SP 800-38D 5.2.1.2 and appendix C */
 #define DERIVED_LEN_DEFAULT 32 /* bytes; rule 6, where no template fixes the length */
@@ -73,6 +75,11 @@ static bool is_repeatable(const Kml__Metadata *key)
            has_origin(key, KML__LINEAGE__ORIGIN__UNWRAPPED);
 }
 
+static bool makes_keys(const Kml__Metadata *key)
+{
+    return (km_lineage_usages(key) & (KM_USAGE_DERIVE | KM_USAGE_WRAPPING)) != 0;
+}
+
 /* Rule 7. In strict mode a key has one purpose, so a template that sets one usage excludes the
  * others. */
 static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
@@ -80,16 +87,13 @@ static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
                                                  const Kml__Metadata *result)
 {
     static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DERIVE, CKA_WRAP, CKA_UNWRAP};
-    bool makes_keys = false;
     bool is_fixed = km_lineage_is_kek(source) &&
                     !(source->lineage->unwrap_usages & km_lineage_denied_usages(result));
 
-    for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++) {
-        makes_keys |= km_metadata_bool(result, uses[i], false);
+    for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
         is_fixed |= km_attr_bool(imposed->attrs, imposed->n_attrs, uses[i], false);
-    }
 
-    if (!makes_keys || (is_fixed && !is_repeatable(source)))
+    if (!makes_keys(result) || (is_fixed && !is_repeatable(source)))
         return KM_ALLOW;
     return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
                    "the new key may derive, wrap or unwrap only if its source key was generated or "
@@ -315,6 +319,34 @@ static CK_ULONG derived_len(enum km_separation_mode mode, const Kml__Metadata *b
     return km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_VALUE_LEN, DERIVED_LEN_DEFAULT);
 }
 
+/* Rules 6 and 7, for a derivation whose results must stay secret. */
+static struct km_decision check_results(enum km_separation_mode mode,
+                                        const struct km_policy_request *request,
+                                        const Kml__Metadata *base, const Kmw__Template *imposed)
+{
+    if (request->mech->scheme == KM_MS_HKDF && !request->param->expands)
+        return KM_DENY(CKR_MECHANISM_PARAM_INVALID, "lineage.derive",
+                       "the result of HKDF-Extract can compute other keys that are derived from "
+                       "this key; set bExpand");
+
+    for (size_t i = 0; i < request->n_drafts; i++) {
+        CK_ULONG len = km_metadata_ulong(request->drafts[i], CKA_VALUE_LEN, 0);
+
+        if (mode == KM_SEPARATION_STRICT)
+            KM_REQUIRE(check_purpose_is_fixed(base, imposed, request->drafts[i]));
+
+        KM_REQUIRE(check_xts(request->drafts[i], imposed, CKR_TEMPLATE_INCONSISTENT));
+
+        if (len != 0 && len != derived_len(mode, base, imposed))
+            return KM_DENY(
+                CKR_KEY_SIZE_RANGE, "lineage.length",
+                "a sensitive derived key must have 32 bytes, unless its base key was generated or "
+                "imported with another CKA_VALUE_LEN in CKA_DERIVE_TEMPLATE");
+    }
+
+    return KM_ALLOW;
+}
+
 static struct km_decision check_derive(enum km_separation_mode mode,
                                        const struct km_policy_request *request,
                                        const Kml__Metadata *base, const Kmw__Template *imposed)
@@ -335,25 +367,30 @@ static struct km_decision check_derive(enum km_separation_mode mode,
     if (mode != KM_SEPARATION_STRICT && !imposes_protection(imposed))
         return KM_ALLOW;
 
-    for (size_t i = 0; i < request->n_drafts; i++) {
-        CK_ULONG len = km_metadata_ulong(request->drafts[i], CKA_VALUE_LEN, 0);
-
+    for (size_t i = 0; i < request->n_drafts; i++)
         if (!km_lineage_is_protected(request->drafts[i]))
             return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
                            "only sensitive keys can be derived from this key");
-        if (mode == KM_SEPARATION_STRICT)
-            KM_REQUIRE(check_purpose_is_fixed(base, imposed, request->drafts[i]));
 
-        KM_REQUIRE(check_xts(request->drafts[i], imposed, CKR_TEMPLATE_INCONSISTENT));
+    return check_results(mode, request, base, imposed);
+}
 
-        if (len != 0 && len != derived_len(mode, base, imposed))
-            return KM_DENY(
-                CKR_KEY_SIZE_RANGE, "lineage.length",
-                "a sensitive derived key must have 32 bytes, unless its base key was generated or "
-                "imported with another CKA_VALUE_LEN in CKA_DERIVE_TEMPLATE");
+bool km_separation_may_reveal(const struct km_policy_request *request, const Kml__Metadata *base)
+{
+    const struct km_policy_object key = {.metadata = base};
+    CK_ATTRIBUTE_TYPE template_type =
+        request->mech->scheme == KM_MS_KEM ? CKA_DECAPSULATE_TEMPLATE : CKA_DERIVE_TEMPLATE;
+
+    /* Rule 7 relies on a single purpose, which only strict mode enforces. */
+    for (size_t i = 0; i < request->n_drafts; i++) {
+        const Kml__Metadata *result = request->drafts[i];
+
+        if (!km_metadata_has_secret(result) ||
+            (makes_keys(result) && !km_lineage_has_one_purpose(result)))
+            return true;
     }
 
-    return KM_ALLOW;
+    return apply(check_results, KM_SEPARATION_STRICT, request, &key, template_type).rv != CKR_OK;
 }
 
 /* --- other rules --- */

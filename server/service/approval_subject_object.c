@@ -11,6 +11,7 @@
 #include "common/util/hex.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
+#include "server/policy/separation.h"
 #include "server/service/call_memory.h"
 #include "server/service/ops/key_state.h"
 #include "server/service/service_private.h"
@@ -155,24 +156,16 @@ void km_subject_of_destruction(struct km_subject *subject)
     summarize(subject, "destroy", object);
 }
 
-/* True if no later C_SetAttributeValue can bring back the old value. That includes CKA_SENSITIVE,
- * which makes a key useless to an application that has to read it. */
-static bool is_permanent(const Kml__Metadata *object, const Kmw__Attr *attr)
-{
-    const struct km_attr_row *row = km_attr_row(attr->type, object->class_, object->key_type);
-
-    return row && (row->flags & (KM_AF_STICKY_TRUE | KM_AF_STICKY_FALSE | KM_AF_SEALED));
-}
-
 void km_subject_of_modification(struct km_subject *subject)
 {
     const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
     const Kml__Metadata *metadata = object->policy_object.metadata;
     const Kmw__Template *changes = subject->call->templates[0];
 
-    if (!object->stored || !changes)
+    if (!object->stored || !km_policy_change_is_permanent(metadata, changes))
         return;
 
+    km_subject_require(subject, KM_PERMISSION_DESTROY, metadata);
     km_subject_allow_repetition(subject);
     summarize(subject, "permanently change", object);
 
@@ -182,8 +175,6 @@ void km_subject_of_modification(struct km_subject *subject)
 
         if (km_attr_is(km_metadata_find(metadata, attr->type), &attr->value))
             continue;
-        if (is_permanent(metadata, attr))
-            km_subject_require(subject, KM_PERMISSION_DESTROY, metadata);
 
         if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
             km_subject_say(subject, "%s becomes %s", name, attr->value.data[0] ? "true" : "false");
@@ -408,20 +399,45 @@ void km_subject_of_wrapping(struct km_subject *subject)
     km_subject_say(subject, "mechanism %s", call->mech->name);
 }
 
+/* True if the call could reveal keys that are derived from the secret key `base`. No later request
+ * with a derived session key needs approval, so all that such a key allows counts now. */
+static bool reveals_derived_keys(const struct km_call *call, const struct km_resolved_object *base)
+{
+    const struct km_policy_request request = {.mech = call->mech,
+                                              .param = call->param,
+                                              .drafts = call->drafts,
+                                              .n_drafts = call->n_drafts};
+
+    if (!base || base->policy_object.metadata->class_ != CKO_SECRET_KEY)
+        return false;
+
+    for (size_t i = 0; i < call->n_drafts; i++) {
+        const Kml__Metadata *result = call->drafts[i];
+
+        if (result->is_session && (km_metadata_bool(result, CKA_EXTRACTABLE, true) ||
+                                   km_metadata_bool(result, CKA_DERIVE, false)))
+            return true;
+    }
+
+    return km_separation_may_reveal(&request, base->policy_object.metadata);
+}
+
 void km_subject_of_derivation(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
+    const struct km_resolved_object *base = call->keys[KM_KEY_MAIN];
     const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
+    bool reveals_base = km_lineage_reveals_base(call->mech, base->policy_object.metadata);
 
-    if (!km_lineage_reveals_base(call->mech, call->keys[KM_KEY_MAIN]->policy_object.metadata))
-        return;
-
-    require_export(subject, call->keys[KM_KEY_MAIN]);
-    summarize(subject, "derive a key that reveals", call->keys[KM_KEY_MAIN]);
-    if (other) {
+    if (reveals_base || reveals_derived_keys(call, base))
+        require_export(subject, base);
+    if (other && (reveals_base || reveals_derived_keys(call, other)))
         require_export(subject, other);
+
+    summarize(subject, reveals_base ? "derive a key that reveals" : "reveal keys derived from",
+              base);
+    if (other)
         add_resolved(subject, "and ", other);
-    }
 
     km_subject_say(subject, "mechanism %s", call->mech->name);
 }

@@ -47,6 +47,7 @@ static struct km_policy_request request_of(const struct km_call *call, size_t i)
         .target = facts_of(call->keys[KM_KEY_TARGET]),
         .drafts = call->drafts,
         .n_drafts = call->n_drafts,
+        .changes = call->action == KM_ACTION_OBJECT_SET ? call->templates[0] : NULL,
     };
 
     km_call_complete_request(call, &request);

@@ -528,11 +528,12 @@ class Coverage(ApprovalTest):
         short = self.user.import_secret(value[:64], DERIVE=True, **secret)
         long = self.user.import_secret(value, DERIVE=True, **secret)
 
-        def derive(base):
+        def derive(base, **changes):
             sha256 = mechanism("SHA256_KEY_DERIVATION")
-            return self.user.derive(base, sha256, CLASS=ck.CKO_SECRET_KEY, **secret)
+            return self.user.derive(base, sha256, CLASS=ck.CKO_SECRET_KEY, **secret | changes)
 
-        self.assert_ok(derive(short))
+        self.assert_ok(derive(short, EXTRACTABLE=False))
+        self.pending(derive(long, EXTRACTABLE=False), "KEY_FUNCTION_NOT_PERMITTED")
         derived = made(self.needs_approval(lambda: derive(long), "KEY_FUNCTION_NOT_PERMITTED"))
         self.assertIn(hashlib.sha256(value).digest(), self.user.get(derived).SerializeToString())
 
@@ -554,6 +555,29 @@ class Coverage(ApprovalTest):
 
         self.assert_ok(so.init_token("shared", so.token.slot))
         self.assert_ok(self.user.without_login().as_so().call(pin_init={"pin": pin}))
+
+    @slow
+    def test_revealing_derived_keys_needs_approval(self):
+        self.start(entry("export", "class: cardholder"))
+        user = self.user
+        base = user.generate_aes(LABEL=b"card-1", DERIVE=True)
+        hkdf = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True)
+        data = mechanism("HKDF_DATA", hash=ck.CKM_SHA256, expands=True)
+        kept = {"KEY_TYPE": ck.CKK_GENERIC_SECRET, "VALUE_LEN": 32, "EXTRACTABLE": False}
+
+        self.assert_ok(user.derive(base, hkdf, **kept))
+        for mech, template in [
+            (hkdf, kept | READABLE),
+            (hkdf, kept | {"VALUE_LEN": 1}),
+            (data, {"CLASS": ck.CKO_DATA, "VALUE_LEN": 32}),
+        ]:
+            self.needs_approval(
+                lambda: user.derive(base, mech, **template), "KEY_FUNCTION_NOT_PERMITTED"
+            )
+
+        public, private = user.generate_ec(LABEL=b"card-2", DERIVE=True)
+        ecdh = mechanism("ECDH1_DERIVE", kdf=ck.CKD_NULL, public_data=attribute(public, "EC_POINT"))
+        self.assert_ok(user.get(made(user.derive(private, ecdh, **READABLE))))
 
     @slow
     def test_any_loosening_of_a_state_needs_approval(self):

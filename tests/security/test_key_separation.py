@@ -3,7 +3,8 @@
 
 import os
 
-from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference, template
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference, slow
+from fixture import template
 
 DERIVE_ONLY = {"DERIVE": True, "ENCRYPT": False, "DECRYPT": False, "SIGN": False, "VERIFY": False}
 HKDF = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True, shared_data=b"info")
@@ -20,17 +21,24 @@ class Separation(ClusterTest):
         # HKDF-Extract(salt=K, "info\1") equals HKDF-Expand(K, "info").
         key = self.user.generate_aes(**DERIVE_ONLY, DERIVE_TEMPLATE=template(SENSITIVE=True))
         base = self.user.import_secret(b"info\1", KEY_TYPE=ck.CKK_GENERIC_SECRET, DERIVE=True)
+        salted = {"hash": ck.CKM_SHA256, "kdf": ck.CKF_HKDF_SALT_KEY, "other": reference(key)}
+        extract = mechanism("HKDF_DERIVE", extracts=True, **salted)
+        both = mechanism("HKDF_DERIVE", extracts=True, expands=True, **salted)
+
+        derived = made(self.user.derive(base, both, VALUE_LEN=32))
+        self.assertIsNone(attribute(made(self.user.get(derived)), "VALUE"))
+        self.assert_refused(self.user.derive(base, both, VALUE_LEN=1), "KEY_SIZE_RANGE")
+        self.assert_refused(self.user.derive(base, extract), "MECHANISM_PARAM_INVALID", "bExpand")
+
+    @slow
+    def test_hkdf_extract_yields_no_mac_key_that_computes_sensitive_keys(self):
+        key = self.user.generate_aes(**DERIVE_ONLY, DERIVE_TEMPLATE=template(SENSITIVE=True))
         extract = mechanism(
-            "HKDF_DERIVE",
-            hash=ck.CKM_SHA256,
-            extracts=True,
-            kdf=ck.CKF_HKDF_SALT_KEY,
-            other=reference(key),
+            "HKDF_DERIVE", hash=ck.CKM_SHA256, extracts=True, kdf=ck.CKF_HKDF_SALT_NULL
         )
 
-        derived = made(self.user.derive(base, extract))
-        self.assertIsNone(attribute(made(self.user.get(derived)), "VALUE"))
-        self.assert_refused(self.user.derive(base, extract, VALUE_LEN=1), "KEY_SIZE_RANGE")
+        reply = self.user.derive(key, extract, SIGN=True)
+        self.assert_refused(reply, "MECHANISM_PARAM_INVALID", "bExpand")
 
     def test_a_long_hmac_key_is_not_hashed(self):
         def derive(length):

@@ -2,6 +2,7 @@
 """No key can leave its class."""
 
 import json
+from pathlib import Path
 
 from fixture import TEST_POLICY, ClusterTest, ck, made, mechanism, reference, slow
 
@@ -21,6 +22,11 @@ def policy(*rules, classes=CLASSES):
 
 
 NO_ENCRYPTION = "id: no-encrypt, who: anyone, forbid: [encrypt], class: cardholder"
+NO_EXPORT = "id: no-export, who: anyone, forbid: [export], class: cardholder"
+
+HKDF = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True)
+EXTRACT = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, extracts=True, kdf=ck.CKF_HKDF_SALT_NULL)
+GENERIC = {"KEY_TYPE": ck.CKK_GENERIC_SECRET}
 
 
 class Classes(ClusterTest):
@@ -109,6 +115,102 @@ class Classes(ClusterTest):
             (user.init_token("pay", user.token.slot), "ACTION_PROHIBITED"),
         ]:
             self.assert_refused(reply, rv, "(rule keep)")
+
+    @slow
+    def test_forbidding_export_protects_derived_keys(self):
+        self.start(NO_EXPORT, "id: derive, who: client/shop, allow: [derive], token: pay")
+        card = self.user.generate_aes(LABEL=b"card-1", DERIVE=True)
+        free = self.user.generate_aes(LABEL=b"free", DERIVE=True)
+        shop = self.cluster.connect("client/shop", self.user.token).login()
+        data = mechanism("HKDF_DATA", hash=ck.CKM_SHA256, expands=True)
+        salted = mechanism(
+            "HKDF_DERIVE",
+            hash=ck.CKM_SHA256,
+            extracts=True,
+            expands=True,
+            kdf=ck.CKF_HKDF_SALT_KEY,
+            other=reference(card),
+        )
+
+        for mech, template in [
+            (data, {"CLASS": ck.CKO_DATA, "VALUE_LEN": 32, "PRIVATE": False}),
+            (HKDF, GENERIC | {"VALUE_LEN": 1}),
+            (HKDF, GENERIC | {"VALUE_LEN": 33}),
+            (HKDF, GENERIC | {"VALUE_LEN": 32, "DERIVE": True}),
+            (HKDF, {"KEY_TYPE": ck.CKK_AES_XTS, "VALUE_LEN": 32}),
+            (EXTRACT, GENERIC | {"VALUE_LEN": 32}),
+        ]:
+            self.assert_ok(shop.derive(free, mech, **template))
+            reply = shop.derive(card, mech, **template)
+            self.assert_refused(reply, NOT_PERMITTED, "(rule no-export)")
+
+        reply = shop.derive(free, salted, VALUE_LEN=1, **GENERIC)
+        self.assert_refused(reply, NOT_PERMITTED, "(rule no-export)")
+
+        key = made(shop.derive(card, HKDF, KEY_TYPE=ck.CKK_AES, VALUE_LEN=32, **READABLE))
+        self.assert_ok(shop.encrypt(key))
+        self.assert_refused(shop.get(key), NOT_PERMITTED, "(rule no-export)")
+
+    @slow
+    def test_a_base_key_without_a_class_derives_into_none(self):
+        self.start()
+        card = GENERIC | {"VALUE_LEN": 32, "TOKEN": True, "LABEL": b"card-1"}
+
+        reply = self.user.derive(self.user.generate_aes(DERIVE=True), HKDF, **card)
+        self.assert_refused(reply, "TEMPLATE_INCONSISTENT", "(rule classes)")
+
+        own = self.user.generate_aes(TOKEN=False, DERIVE=True)
+        self.assert_ok(self.user.derive(own, HKDF, **card))
+
+    @slow
+    def test_forbidding_destruction_forbids_permanent_changes(self):
+        self.start(
+            "id: keep, who: anyone, forbid: [destroy], class: cardholder",
+            "id: edit, who: client/shop, allow: [modify], token: pay",
+        )
+        key = self.user.generate_aes(LABEL=b"card-1")
+        data = self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, PRIVATE=True, LABEL=b"card-2")
+        shop = self.cluster.connect("client/shop", self.user.token).login()
+
+        for reply in (shop.set(key, DECRYPT=False), shop.set(made(data), VALUE=b"x")):
+            self.assert_refused(reply, "ACTION_PROHIBITED", "(rule keep)")
+
+        self.assert_ok(shop.set(key, LABEL=b"renamed", DECRYPT=True))
+        self.assert_ok(shop.set(self.user.generate_aes(LABEL=b"free"), DECRYPT=False))
+
+    @slow
+    def test_the_migration_policy_confines_legacy_algorithms(self):
+        text = (Path(__file__).parents[2] / "conf/policy/migration.yaml").read_text()
+        cluster = self.start_cluster(policy=text.replace("client/billing", "client/app"))
+
+        for label, is_allowed in [("legacy", True), ("web", False)]:
+            user = cluster.new_token(label)
+
+            for is_token in (True, False):
+                place = {"TOKEN": is_token}
+                _, key = user.generate_rsa(SIGN=True, **place)
+                small = place | {"MODULUS_BITS": 1024}
+
+                for reply, rv in [
+                    (user.sign(key, mechanism("SHA1_RSA_PKCS")), "MECHANISM_INVALID"),
+                    (user.generate_pair("RSA_PKCS_KEY_PAIR_GEN", small, place), "KEY_SIZE_RANGE"),
+                ]:
+                    if is_allowed:
+                        self.assert_ok(reply)
+                    else:
+                        self.assert_refused(reply, rv, "(rule classes.algorithms)")
+
+    @slow
+    def test_a_client_without_rights_cannot_test_guesses(self):
+        self.start("id: check, who: client/shop, allow: [verify], class: transport")
+        self.user.import_secret(VALUE, LABEL=b"card-1")
+        shop = self.cluster.connect("client/shop", self.user.token).login()
+        kek = shop.generate_aes(TOKEN=False, WRAP=True, UNWRAP=True)
+
+        for guess in (VALUE, bytes(32)):
+            key = shop.import_secret(guess, TOKEN=False, **READABLE)
+            reply = shop.unwrap(kek, self.assert_ok(shop.wrap(kek, key)).use.data, TOKEN=False)
+            self.assert_refused(reply, NOT_PERMITTED, "(rule default-deny)")
 
     def test_a_rule_for_a_class_reveals_only_its_objects(self):
         self.start("id: checkout, who: client/shop, allow: [encrypt], class: cardholder")
