@@ -203,6 +203,11 @@ cluster_apply_policy() {
 
 cluster_status() { "$bin/keymoot" cluster status --config "$1/operator.conf" --json 2>/dev/null; }
 
+# pkcs11-tool 0.23 reads freed memory when it exports an EC public key, and then fails now and then
+# with "cannot create EVP_PKEY". With this value of GLIBC_TUNABLES, that memory stays intact.
+# shellcheck disable=SC2034 # the caller uses it
+pkcs11_tool_tunables=glibc.malloc.tcache_count=4096
+
 # Reads the output of pkcs11-tool --list-slots and prints the id of the uninitialized slot.
 cluster_free_slot() { sed -n '/^Slot/{s/.*(\(0x[0-9a-f]*\)).*/\1/;h};/uninitialized/{g;p;q}'; }
 

@@ -214,6 +214,7 @@ run_tests() {
 }
 
 p11() {
+    local -x GLIBC_TUNABLES=$pkcs11_tool_tunables
     KEYMOOT_CONF=${KEYMOOT_CONF:-$scratch/c/client.conf} host pkcs11-tool --module "$module" "$@"
 }
 p11_user() { p11 --token-label shared --login --pin "$PIN" "$@"; }

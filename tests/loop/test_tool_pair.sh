@@ -19,6 +19,7 @@ trap 'exit 130' INT TERM
 dev_start test_tool_pair
 
 tool() {
+    local -x GLIBC_TUNABLES=glibc.malloc.tcache_count=4096 # see contrib/cluster.sh
     pkcs11-tool --module "$KEYMOOT_MODULE" --login --pin "$KEYMOOT_PIN" "$@" \
         >"$scratch/tool" 2>&1 && return
     cat "$scratch/tool" >&2
