@@ -158,7 +158,7 @@ static unsigned compare_rule(const struct km_rule *rule, const struct km_query *
 static void add_near_rules(const struct km_document *document, const struct km_query *query,
                            bool names_caller, struct explanation *explanation)
 {
-    bool is_denied = explanation->verdict.outcome == KM_OUTCOME_DENY;
+    bool is_denied = explanation->verdict.outcome == KM_VERDICT_DENY;
 
     for (size_t i = 0; i < document->n_rules && explanation->n_near < NEAR_RULES_MAX; i++) {
         const struct km_rule *rule = &document->rules[i];
@@ -210,7 +210,7 @@ static void print_text(const struct km_document *document, const char *source,
 
     printf("Policy:    %s\n", source);
     printf("Decision:  %s\n",
-           verdict->approval ? "allow, once approved" : km_outcome_names[verdict->outcome]);
+           verdict->approval ? "allow, once approved" : km_verdict_names[verdict->outcome]);
 
     printf("Rule:      %s", verdict->rule_id);
     if (verdict->rule)
@@ -226,7 +226,7 @@ static void print_text(const struct km_document *document, const char *source,
 
     if (explanation->n_near > 0)
         printf("\nRules that could %s this request:\n",
-               verdict->outcome == KM_OUTCOME_DENY ? "allow" : "forbid");
+               verdict->outcome == KM_VERDICT_DENY ? "allow" : "forbid");
     for (const struct near_rule *near = explanation->near;
          near < explanation->near + explanation->n_near; near++)
         printf("  %s (line %u): %s\n", near->rule->id, near->rule->position.line, near->causes);
@@ -246,7 +246,7 @@ static void print_json(const struct explanation *explanation)
     }
 
     cli_json_print(
-        json_pack("{s:s, s:s, s:s?, s:s?, s:o}", "decision", km_outcome_names[verdict->outcome],
+        json_pack("{s:s, s:s, s:s?, s:s?, s:o}", "decision", km_verdict_names[verdict->outcome],
                   "rule", verdict->rule_id, "cause", verdict->cause, "approval",
                   verdict->approval ? verdict->approval->id : NULL, "near_rules", near_rules));
 }

@@ -127,7 +127,7 @@ struct km_token_settings km_document_token_settings(const struct km_document *do
 
     /* Backward, so that the first entry with a setting decides. */
     for (size_t i = document->private->n_tokens; i-- > 0;) {
-        const struct km_token_entry *entry = &document->private->tokens[i];
+        const struct km_token_rule *entry = &document->private->tokens[i];
 
         if (!km_patterns_match(&entry->tokens, token))
             continue;

@@ -10,9 +10,9 @@
 
 #include <string.h>
 
-const char *const km_outcome_names[] = {[KM_OUTCOME_DENY] = "deny",
-                                        [KM_OUTCOME_ALLOW] = "allow",
-                                        [KM_OUTCOME_APPROVAL] = "approval",
+const char *const km_verdict_names[] = {[KM_VERDICT_DENY] = "deny",
+                                        [KM_VERDICT_ALLOW] = "allow",
+                                        [KM_VERDICT_APPROVAL] = "approval",
                                         NULL};
 
 /* --- evaluation --- */
@@ -116,7 +116,7 @@ struct km_verdict km_document_evaluate(const struct km_document *document,
         if (needs_approval(document, &document->approvals[i], *query))
             verdict.approval = &document->approvals[i];
 
-    verdict.outcome = verdict.approval ? KM_OUTCOME_APPROVAL : KM_OUTCOME_ALLOW;
+    verdict.outcome = verdict.approval ? KM_VERDICT_APPROVAL : KM_VERDICT_ALLOW;
     return verdict;
 }
 
@@ -140,8 +140,8 @@ static enum km_err run_test(const struct km_document *document, const struct km_
                       "test failed: %s %s: expected %s%s%s, got %s by rule %s; correct the rules "
                       "or the test (keymoot policy explain gives details)",
                       query.who, km_permission_name(query.permission),
-                      km_outcome_names[test->expected], test->rule ? " by rule " : "",
-                      test->rule ? test->rule : "", km_outcome_names[verdict.outcome],
+                      km_verdict_names[test->expected], test->rule ? " by rule " : "",
+                      test->rule ? test->rule : "", km_verdict_names[verdict.outcome],
                       verdict.approval ? verdict.approval->id : verdict.rule_id);
 }
 

@@ -8,14 +8,14 @@
 
 #include "server/policy/document.h"
 
-enum km_outcome { KM_OUTCOME_DENY, KM_OUTCOME_ALLOW, KM_OUTCOME_APPROVAL };
+enum km_verdict_kind { KM_VERDICT_DENY, KM_VERDICT_ALLOW, KM_VERDICT_APPROVAL };
 
 /* The word for each outcome, followed by NULL. */
-extern const char *const km_outcome_names[];
+extern const char *const km_verdict_names[];
 
 /* What the servers answer to a query. All pointers are borrowed from the document. */
 struct km_verdict {
-    enum km_outcome outcome;
+    enum km_verdict_kind outcome;
     const char *rule_id;                     /* of `rule`, or KM_RULE_DEFAULT or KM_RULE_ROLE */
     const struct km_rule *rule;              /* or NULL */
     const struct km_approval_rule *approval; /* the first that applies, or NULL */

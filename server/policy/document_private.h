@@ -9,7 +9,7 @@
 #include "server/policy/rule_index.h"
 
 /* An entry of `tokens`. */
-struct km_token_entry {
+struct km_token_rule {
     struct km_patterns tokens;
     struct km_token_settings settings;
     bool has_separation;
@@ -20,7 +20,7 @@ struct km_token_entry {
 struct km_policy_test {
     struct km_position position;
     struct km_query query; /* now_ms is 0 if the test has no `at` */
-    enum km_outcome expected;
+    enum km_verdict_kind expected;
     const char *rule; /* or NULL */
 };
 
@@ -29,7 +29,7 @@ struct km_document_private {
     struct km_position rules_position;
     struct km_rule_index allow_index;
     struct km_rule_index forbid_index;
-    struct km_token_entry *tokens;
+    struct km_token_rule *tokens;
     size_t n_tokens;
     struct km_policy_test *tests;
     size_t n_tests;

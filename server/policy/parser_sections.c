@@ -43,7 +43,7 @@ static bool read_separation(struct km_parser *parser, const struct km_node *node
                                         [KM_SEPARATION_LINEAGE] = "lineage",
                                         [KM_SEPARATION_STRICT] = "strict",
                                         NULL};
-    struct km_token_entry *entry = ret;
+    struct km_token_rule *entry = ret;
     unsigned index = 0;
 
     entry->has_separation = km_read_word(parser, node, words, &index);
@@ -57,7 +57,7 @@ static bool read_backend(struct km_parser *parser, const struct km_node *node, v
                                         [KM_BACKEND_BUILTIN] = "builtin",
                                         [KM_BACKEND_HSM] = "hsm",
                                         NULL};
-    struct km_token_entry *entry = ret;
+    struct km_token_rule *entry = ret;
     unsigned index = 0;
 
     entry->has_backend = km_read_word(parser, node, words, &index);
@@ -68,10 +68,10 @@ static bool read_backend(struct km_parser *parser, const struct km_node *node, v
 static bool read_token_entry(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
-        KM_REQUIRED("token", km_read_tokens, struct km_token_entry, tokens),
+        KM_REQUIRED("token", km_read_tokens, struct km_token_rule, tokens),
         {.key = "separation", .read = read_separation},
         {.key = "backend", .read = read_backend},
-        KM_OPTIONAL("login_max_age", km_read_duration, struct km_token_entry,
+        KM_OPTIONAL("login_max_age", km_read_duration, struct km_token_rule,
                     settings.login_max_age_ms),
         {0},
     };

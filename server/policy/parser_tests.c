@@ -49,10 +49,10 @@ static bool read_outcome(struct km_parser *parser, const struct km_node *node, v
 {
     unsigned index = 0;
 
-    if (!km_read_word(parser, node, km_outcome_names, &index))
+    if (!km_read_word(parser, node, km_verdict_names, &index))
         return false;
 
-    *(enum km_outcome *)ret = index;
+    *(enum km_verdict_kind *)ret = index;
     return true;
 }
 
