@@ -13,6 +13,7 @@
 #include "common/util/log.h"
 #include "common/wire/tls.h"
 #include "server/recovery/contents.h"
+#include "server/store/store_identity.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -250,6 +251,21 @@ static enum km_err describe_snapshot(struct job *job)
     return compute_content_id(job);
 }
 
+static enum km_err check_custodians(const struct job *job)
+{
+    for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++) {
+        const struct km_identity *custodian = &job->custodians[i].identity;
+
+        if (km_store_is_revoked(job->store, custodian->who, custodian->tls_key))
+            return KM_LOG_FAILURE(KM_ERR_DENIED,
+                                  "the certificate of %s is revoked, so no backup was written; "
+                                  "name another custodian in --custodians",
+                                  custodian->who);
+    }
+
+    return KM_OK;
+}
+
 static enum km_err add_master_key(struct job *job)
 {
     ProtobufCBinaryData *text = &job->payload.master_key_file;
@@ -458,6 +474,8 @@ static enum cli_exit save_snapshot(struct job *job)
 
     enum km_err err = describe_snapshot(job);
 
+    if (!err)
+        err = check_custodians(job);
     if (!err && job->master_key_path)
         err = add_master_key(job);
     if (!err)

@@ -172,6 +172,20 @@ class Revocation(RevocationTest):
         self.assert_shut_out(cluster.connect("client/app"))
         cluster.connect("client/rival").list_tokens()
 
+    @slow
+    def test_a_revoked_custodian_gets_no_share(self):
+        cluster = self.start_cluster()
+        out = cluster.directory / "new.kmb"
+        for name in "xy":
+            cluster.config(f"custodian/{name}")
+        custodians = ",".join(f"{cluster.directory}/pki/{name}.crt" for name in "xy")
+        succeeded(revoke(cluster, "custodian/y"))
+
+        process = cluster.keymoot("backup", "--out", out, "--quorum=1", "--custodians", custodians)
+        self.assertEqual(process.returncode, 1)
+        self.assertIn("custodian/y is revoked", process.stderr)
+        self.assertFalse(out.exists())
+
 
 class Lockout(ClusterTest):
     def assert_command_refused(self, process, text):
