@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot token delete: destroys a token with all its objects. The request names the id and the
- * instance that were shown, so it cannot hit a successor with the same label. Main thread.
+ * keymoot token delete: destroys a token with all its objects. The request names the id, the
+ * instance and the version that were shown, so it destroys nothing else. Main thread.
  */
 #include "cli/key.h"
 
@@ -58,6 +58,7 @@ static enum cli_exit delete_token(struct km_client *client, const struct options
 
     body.token = token->id;
     body.instance = token->instance;
+    body.version = token->version;
     request.op_case = KMW__REQUEST__OP_TOKEN_DELETE;
     request.token_delete = &body;
 

@@ -208,6 +208,11 @@ void km_subject_of_erasure(struct km_subject *subject)
     if (call->label)
         km_subject_say(subject, "the new label is '%s'", call->label);
 
+    /* Any application can change the token's version, even by a failed login. */
+    static const Kmw__TokenDelete without_version = KMW__TOKEN_DELETE__INIT;
+    if (call->action == KM_ACTION_TOKEN_DELETE)
+        subject->request = &without_version.base;
+
     subject->is_commenting = true;
     km_store_walk_token(call->service->store, call->token.id, add_erased_object, &set);
     end_set(&set, "objects");

@@ -108,11 +108,20 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     return true;
 }
 
+/* An erasure was authorized for the objects that the token had at `version` (0: any). */
+static bool expect_version(const struct km_token_state *token, uint64_t version,
+                           struct km_outcome *ret)
+{
+    if (version != 0 && version != token->token.version)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the token was changed concurrently");
+    return true;
+}
+
 /* Keeps the token's id, slot and serial number, and removes its contents. */
 static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->id, body->expect_instance, ret);
-    if (!token)
+    if (!token || !expect_version(token, body->expect_version, ret))
         return false;
     if (body->slot != token->token.slot)
         return km_refuse(ret, CKR_SLOT_ID_INVALID, "the token is in another slot");
@@ -156,7 +165,7 @@ bool km_apply_token_delete(struct km_state *state, const Kml__TokenDelete *body,
                            struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
-    if (!token)
+    if (!token || !expect_version(token, body->expect_version, ret))
         return false;
 
     km_token_clear(state, token);

@@ -243,7 +243,11 @@ class Deletion(TokenTest):
             self.create()
 
         user = self.create()
-        for change, reason in ((reinitialize, b"initialized again"), (replace, b"no such token")):
+        for change, reason in (
+            (lambda user: user.generate_aes(), b"changed after it was shown"),
+            (reinitialize, b"initialized again"),
+            (replace, b"no such token"),
+        ):
             terminal = Terminal("token", "delete", "shared", "--config", self.config)
             terminal.wait_for(b"to proceed: ")
             change(user)

@@ -99,6 +99,39 @@ static void tokens_are_listed_by_slot(void **state)
     free(tokens);
 }
 
+static void a_token_that_has_changed_is_not_erased(void **state)
+{
+    struct fixture *f = *state;
+    Kml__Pin so = KML__PIN__INIT;
+    Kml__TokenInit init = KML__TOKEN_INIT__INIT;
+    Kml__TokenDelete deletion = KML__TOKEN_DELETE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    rv_of(token_init(f, 1, 1, 0, no_client));
+    init.expect_version = deletion.expect_version = token_of(f, 1).version;
+    assert_int_equal(rv_of(object_create(f, &private_key, 1, no_client)), CKR_OK);
+
+    so.verifier = hash_data(0x50);
+    init.so = &so;
+    init.owner = (char[]){ALICE};
+    init.slot = 1;
+    init.id = deletion.token = id_data(1);
+    init.expect_instance = deletion.expect_instance = 1;
+
+    command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
+    command.token_init = &init;
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_FUNCTION_REJECTED);
+
+    command.body_case = KML__COMMAND__BODY_TOKEN_DELETE;
+    command.token_delete = &deletion;
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_FUNCTION_REJECTED);
+    assert_int_equal(token_of(f, 1).objects, 1);
+
+    deletion.token = id_data(1);
+    deletion.expect_version = token_of(f, 1).version;
+    assert_int_equal(rv_of(apply(f, &command, no_client)), CKR_OK);
+}
+
 static void a_reinitialized_token_is_empty(void **state)
 {
     struct fixture *f = *state;
@@ -754,6 +787,7 @@ int main(void)
         TEST(a_new_token_takes_the_free_slot),
         TEST(only_one_of_two_tokens_gets_the_free_slot),
         TEST(tokens_are_listed_by_slot),
+        TEST(a_token_that_has_changed_is_not_erased),
         TEST(a_reinitialized_token_is_empty),
         TEST(a_token_needs_well_formed_fields),
         TEST(a_pin_change_requires_the_current_generation),

@@ -54,6 +54,7 @@ static void put_info(struct km_call *call, const struct km_token *token, Kmw__To
     info->pin_len_min = KM_PIN_LEN_MIN;
     info->pin_len_max = KM_PIN_LEN_MAX;
     info->instance = token->instance;
+    info->version = token->version;
     info->objects = token->objects;
     info->is_strict = token->is_strict;
     info->user_pin = token->user_generation;
@@ -330,6 +331,7 @@ static enum km_flow init_again(struct km_call *call)
     uint64_t attempt[2] = {change ? change->session : 0, change ? change->number : 0};
     const ProtobufCBinaryData attempt_id = {sizeof(attempt), (uint8_t *)attempt};
 
+    body.expect_version = call->token.version; /* km_pin_verify reads the token again */
     KM_STEP(km_pin_verify(call, CKU_SO, &call->in->token_init->so_pin, &attempt_id, 0));
     km_call_audit_number(call, "destroyed_objects", call->token.objects);
 

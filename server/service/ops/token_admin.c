@@ -79,7 +79,13 @@ static enum km_flow prepare_delete(struct km_call *call)
     }
 
     km_call_audit_number(call, "destroyed_objects", call->token.objects);
-    return check_instance(call, in->instance);
+    KM_STEP(check_instance(call, in->instance));
+
+    if (in->version != 0 && in->version != call->token.version)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the token or its objects changed after it was shown, so nothing was "
+                          "deleted; stop its applications, and repeat the command");
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_delete(struct km_call *call)
@@ -89,6 +95,7 @@ static enum km_flow execute_delete(struct km_call *call)
 
     body.token = call->in->token_delete->token;
     body.expect_instance = call->in->token_delete->instance;
+    body.expect_version = call->token.version;
     command.body_case = KML__COMMAND__BODY_TOKEN_DELETE;
     command.token_delete = &body;
     return km_change_commit(call, &command);
