@@ -33,4 +33,7 @@ ProtobufCBinaryData identity_bio_bytes(BIO *bio);
 enum cli_exit identity_print(struct km_client *client, const char *only, bool is_json,
                              size_t *ret_n);
 
+/* Prints the fingerprint of each key of `who` that is neither revoked nor expired. */
+enum cli_exit identity_print_active_keys(struct km_client *client, const char *who);
+
 #endif

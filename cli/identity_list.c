@@ -37,6 +37,14 @@ struct listing {
     size_t n;
 };
 
+static void listing_fini(struct listing *listing)
+{
+    for (size_t i = 0; i < listing->n_pages; i++)
+        kmw__reply__free_unpacked(listing->pages[i], NULL);
+    free(listing->pages);
+    free(listing->entries);
+}
+
 static enum cli_exit fetch(struct km_client *client, const char *only, struct listing *listing)
 {
     Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
@@ -123,10 +131,32 @@ enum cli_exit identity_print(struct km_client *client, const char *only, bool is
     }
 
     *ret_n = listing.n;
-    for (size_t i = 0; i < listing.n_pages; i++)
-        kmw__reply__free_unpacked(listing.pages[i], NULL);
-    free(listing.pages);
-    free(listing.entries);
+    listing_fini(&listing);
+    return code;
+}
+
+enum cli_exit identity_print_active_keys(struct km_client *client, const char *who)
+{
+    struct listing listing = {0};
+    char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+    size_t n = 0;
+
+    enum cli_exit code = fetch(client, who, &listing);
+
+    for (size_t i = 0; code == CLI_OK && i < listing.n; i++) {
+        const Kmw__IdentityInfo *info = listing.entries[i];
+
+        if (strcmp(info->state, "active") == 0) {
+            km_hex_encode(info->key.data, info->key.len, key, sizeof(key));
+            printf("its key %s remains active\n", key);
+            n++;
+        }
+    }
+
+    if (code == CLI_OK && n == 0)
+        puts("the cluster has seen no other active key of it");
+
+    listing_fini(&listing);
     return code;
 }
 

@@ -85,11 +85,13 @@ out:
 }
 
 /* The revocation does not depend on the list, which the policy may withhold. */
-static enum cli_exit show_and_confirm(struct km_client *client, const struct revoke_options *opt)
+static enum cli_exit show_and_confirm(struct km_client *client, const struct revoke_options *opt,
+                                      bool *ret_is_listed)
 {
     size_t n = 0;
 
     enum cli_exit code = identity_print(client, opt->who, false /* is_json */, &n);
+    *ret_is_listed = code == CLI_OK;
     if (code == CLI_UNREACHABLE)
         return code;
     if (code == CLI_OK && n == 0)
@@ -112,6 +114,7 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
     uint8_t key[KM_TLS_KEY_LEN];
+    bool is_listed = false;
 
     if (opt->key &&
         (strlen(opt->key) != 2 * sizeof(key) || !km_hex_decode(opt->key, key, sizeof(key))))
@@ -128,13 +131,15 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
 
     enum cli_exit code = cluster_open(opt->config, opt->timeout_s, &client);
     if (code == CLI_OK)
-        code = show_and_confirm(client, opt);
+        code = show_and_confirm(client, opt, &is_listed);
     if (code != CLI_PROCEED)
         goto out;
 
     code = cluster_call_once(client, &request, &reply);
     if (code == CLI_OK)
         printf("%s%s is revoked on all servers\n", opt->key ? "this key of " : "", opt->who);
+    if (code == CLI_OK && opt->key && is_listed)
+        identity_print_active_keys(client, opt->who);
     if (code == CLI_UNREACHABLE)
         km_log(KM_LOG_ERROR, "some servers may still serve %s; repeat this command", opt->who);
 
@@ -150,7 +155,7 @@ enum cli_exit cli_identity_revoke(const struct cli_command *self, int argc, char
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.who, "ROLE/NAME", .help = "the identity", .is_required = true},
         {"key", KM_OPT_TEXT, &opt.key, "FINGERPRINT",
-         .help = "revoke only the certificates for this key (see `keymoot pki show`)"},
+         .help = "revoke only the certificates for this key, which the cluster must have seen"},
         {"reason", KM_OPT_TEXT, &opt.reason, "TEXT", .help = "for the list and the audit log"},
         {"allow-lockout", KM_OPT_FLAG, &opt.allows_lockout, NULL,
          .help = "revoke an officer even if nobody can change the policy afterwards"},

@@ -152,9 +152,12 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
     draft_begin(state, body->who, &draft);
 
     if (body->key.len > 0) {
-        Kml__IdentityKey *entry = draft_key(&draft, body->key);
+        /* An unknown key would take the place of one that may have to be revoked. */
+        Kml__IdentityKey *entry = km_identity_key(&draft.record, body->key);
         if (!entry)
-            return refuse_too_many_keys(ret);
+            return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                             "the cluster has not seen this key for this identity; check `keymoot "
+                             "identity list --json`, or omit --key to revoke the name");
         if (!entry->revocation)
             entry->revocation = &revocation;
         return draft_commit(state, &draft);

@@ -627,7 +627,7 @@ static void seed_administration(void)
 
     send_request(officer, CHANGE,
                  "identity_invite { who: 'client/web' valid_s: 60 days: 1 " PUBLIC_KEY "}");
-    send_request(officer, CHANGE, "identity_revoke { who: 'client/web' key: 32 }");
+    send_request(officer, CHANGE, "identity_revoke { who: 'client/web' }");
     send_request(officer, CHANGE, "identity_revoke { who: 'officer/eve' reason: 'stolen' }");
     send_request(admin, LAST, "identity_list { after: 'client/a' }");
 

@@ -7,7 +7,7 @@ import select
 from fixture import USER_PIN, ClusterTest, backup, is_ok, mechanism, outcome, reference, slow
 from fixture import wait_until, wire
 from fixture.application import Application
-from fixture.enrollment import entries, fingerprint, revoke, succeeded
+from fixture.enrollment import entries, fingerprint, revoke, succeeded, wait_until_seen
 from fixture.network import Network
 
 OPERATIONS = [field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields]
@@ -102,7 +102,16 @@ class Revocation(RevocationTest):
         issue = ["pki", "issue", "--dir", pki, "--role", "auditor", "--name", "eve"]
         cluster.run_offline(*issue, "--out", pki / "second")
 
-        succeeded(revoke(cluster, "auditor/eve", "--key", fingerprint(pki / "eve.crt")))
+        for client in (stolen, cluster.connect("auditor/second")):
+            client.list_tokens()
+        key = wait_until_seen(cluster, "auditor/eve", pki / "eve.crt")
+        second_key = wait_until_seen(cluster, "auditor/eve", pki / "second.crt")
+
+        invented = cluster.officer().call(identity_revoke={"who": "auditor/eve", "key": bytes(32)})
+        self.assert_refused(invented, "ARGUMENTS_BAD", "has not seen this key")
+
+        output = succeeded(revoke(cluster, "auditor/eve", "--key", key)).stdout
+        self.assertEqual(re.findall(r"key (\w+) remains active", output), [second_key])
         self.assert_shut_out(stolen)
         cluster.connect("auditor/second").list_tokens()
 
