@@ -208,7 +208,7 @@ enum cli_exit cli_identity_invite(const struct cli_command *self, int argc, char
         {"days", KM_OPT_NUMBER, &opt.days, "DAYS",
          .help = "lifetime of the application's certificates (default: 30)", .min = 1, .max = 365},
         {"replace", KM_OPT_FLAG, &opt.may_replace, NULL,
-         .help = "the name may be enrolled already; enrolling then revokes its present key"},
+         .help = "the name may have a key already; enrolling then revokes it"},
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace an existing file"},
         CLUSTER_CONFIG_OPTION(&opt.config),
         CLUSTER_TIMEOUT_OPTION(&opt.timeout_s),

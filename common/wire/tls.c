@@ -123,6 +123,12 @@ static BIO_METHOD *frame_method(void)
 
 /* --- handshake callbacks --- */
 
+/* The path of a file in memory, such as an invitation's CA, would tell the reader nothing. */
+static const char *name_of_ca_file(const char *path)
+{
+    return strncmp(path, "/proc/", strlen("/proc/")) == 0 ? "the trusted CA certificates" : path;
+}
+
 static int verify_cb(int is_ok, X509_STORE_CTX *store)
 {
     SSL *ssl = X509_STORE_CTX_get_ex_data(store, SSL_get_ex_data_X509_STORE_CTX_idx());
@@ -143,7 +149,7 @@ static int verify_cb(int is_ok, X509_STORE_CTX *store)
 
         if (is_about_ca)
             km_error_set(&channel->error, "certificate of %s: its CA is not in %s", uri,
-                         channel->tls->ca.path);
+                         name_of_ca_file(channel->tls->ca.path));
         else
             km_error_set(&channel->error, "certificate of %s: %s%s", uri,
                          X509_verify_cert_error_string(code),

@@ -64,6 +64,15 @@ static Kml__IdentityKey *enrolled_key(const Kml__Identity *record)
     return NULL;
 }
 
+/* True if the identity has a key, of either issuer, that is neither revoked nor expired. */
+static bool has_active_key(const struct km_state *state, const Kml__Identity *record)
+{
+    for (size_t i = 0; i < record->n_keys; i++)
+        if (!record->keys[i]->revocation && record->keys[i]->not_after_s >= state->time_ms / 1000)
+            return true;
+    return false;
+}
+
 static bool is_well_formed(const Kml__Credential *credential)
 {
     return credential && km_text_fits(credential->who, KM_WHO_MAX - 1) &&
@@ -186,10 +195,9 @@ bool km_apply_identity_invite(struct km_state *state, const Kml__IdentityInvite 
 
     draft_begin(state, body->who, &draft);
 
-    const Kml__IdentityKey *current = enrolled_key(&draft.record);
-    if (current && current->not_after_s >= state->time_ms / 1000 && !body->may_replace)
+    if (has_active_key(state, &draft.record) && !body->may_replace)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "%s is enrolled already; use another name for another machine, or add "
+                         "%s has a key already; use another name for another machine, or add "
                          "--replace to revoke its key when the invitation is used",
                          body->who);
     if (km_identity_key(&draft.record, body->key))
@@ -199,6 +207,7 @@ bool km_apply_identity_invite(struct km_state *state, const Kml__IdentityInvite 
     invitation.expires_ms = state->time_ms + (uint64_t)body->valid_s * 1000;
     invitation.inviter = state->command->actor;
     invitation.days = body->days;
+    invitation.may_replace = body->may_replace;
     draft.record.invitation = &invitation;
     return draft_commit(state, &draft);
 }
@@ -253,6 +262,10 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
     Kml__IdentityKey *entry = draft_key(&draft, body->key);
     if (!entry)
         return refuse_too_many_keys(ret);
+
+    for (size_t i = 0; i < draft.record.n_keys; i++)
+        if (invitation.may_replace && &draft.keys[i] != entry && !draft.keys[i].revocation)
+            draft.keys[i].revocation = &replacement;
 
     entry->is_enrolled = true;
     entry->serial = body->serial;

@@ -14,7 +14,7 @@ from fixture.channel import Channel
 from fixture.clock import DAY, Clock
 from fixture.enrollment import as_officer, connect_enrolled, connect_with, enroll, enroll_command
 from fixture.enrollment import entries, fingerprint, invite, read_invitation, revoke, succeeded
-from fixture.enrollment import try_enroll
+from fixture.enrollment import try_enroll, wait_until_seen
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
 
@@ -64,7 +64,7 @@ class Enrollment(EnrollmentTest):
         self.start(3)
         self.cluster.new_token()
         directory = self.new_directory()
-        invitation = invite(self.cluster, "client/app")
+        invitation = invite(self.cluster, "client/app", "--replace")
         self.assertEqual(invitation.stat().st_mode & 0o777, 0o600)
 
         succeeded(try_enroll("-", directory, "--zone", "b", stdin=invitation.read_text()))
@@ -123,7 +123,7 @@ class Enrollment(EnrollmentTest):
     def test_a_running_application_uses_the_renewed_certificate(self):
         self.start()
         self.cluster.new_token()
-        directory = enroll(self.cluster, "client/app")
+        directory = enroll(self.cluster, "client/app", "--replace")
         application = self.application(directory)
         application.run("login", "generate")
 
@@ -186,6 +186,17 @@ class Enrollment(EnrollmentTest):
         self.assert_fails(self.use(old), "revoked")
 
     @slow
+    def test_a_key_of_the_offline_ca_is_replaced_only_on_request(self):
+        self.start()
+        old = self.cluster.connect("client/app")
+        old.list_tokens()
+        wait_until_seen(self.cluster, "client/app", self.cluster.directory / "pki/app.crt")
+        self.assertRaisesRegex(AssertionError, "--replace", invite, self.cluster, "client/app")
+
+        succeeded(self.use(enroll(self.cluster, "client/app", "--replace")))
+        self.assert_refused(old.call(token_list={}), "FUNCTION_REJECTED", "revoked")
+
+    @slow
     def test_applications_wait_for_servers_that_restart_after_a_master_key_rotation(self):
         self.start(3)
         directory = enroll(self.cluster, "client/app")
@@ -220,7 +231,7 @@ class Enrollment(EnrollmentTest):
     def test_certificates_outlive_a_master_key_rotation_and_a_restore_with_an_hsm(self):
         self.start(hsm=True)
         self.cluster.new_token()
-        directory = enroll(self.cluster, "client/app")
+        directory = enroll(self.cluster, "client/app", "--replace")
 
         master_key.rotate(self.cluster)
         self.cluster.run("master-key", "retire", "--yes")
@@ -345,6 +356,7 @@ class HostileHolders(EnrollmentTest):
         parts[2] = "\n" + base64.encodebytes(invitation.SerializeToString()).decode()
 
         directory = self.new_directory()
-        self.assert_fails(try_enroll("-", directory, stdin="-----".join(parts)), "certificate")
+        forged = try_enroll("-", directory, stdin="-----".join(parts))
+        self.assert_fails(forged, "its CA is not in the trusted CA certificates")
         self.assert_fails(try_enroll("-", directory, stdin=genuine[:-100]), "not a complete")
         succeeded(try_enroll(path, directory))
