@@ -375,3 +375,14 @@ class Pins(TokenTest):
         self.assert_refused(user.encrypt(key), "USER_NOT_LOGGED_IN")
         self.assert_refused(user.try_pin(USER_PIN), "PIN_INCORRECT")
         self.assert_ok(user.login(new.read_bytes()).encrypt(key))
+
+    @slow
+    def test_a_reset_needs_a_new_pin(self):
+        self.start()
+        user = self.create()
+        reset = ["reset-pin", "shared", "--yes", "--generate", "--pin-file"]
+
+        self.assert_fails("has this PIN already", *reset, self.pin_file("old", USER_PIN))
+        self.assert_fails("equal the SO PIN", *reset, self.pin_file("old", SO_PIN))
+        self.assert_fails("equal the SO PIN", *reset, self.pin_file("old", USER_PIN), "--so")
+        user.generate_aes()

@@ -292,6 +292,20 @@ enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const Proto
     return km_change_commit(call, &command);
 }
 
+enum km_flow km_pin_equals(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
+                           bool *ret)
+{
+    struct km_pin_proof proof = {0};
+
+    enum km_err err = prove_pin(call, user_type, pin, &proof);
+    if (err)
+        return km_call_err(call, err, "comparing the PIN");
+
+    *ret = km_pin_proof_matches(&proof, km_pin_verifier_of(&call->token, user_type));
+    km_wipe(&proof, sizeof(proof));
+    return KM_FLOW_CONTINUE;
+}
+
 enum km_flow km_pin_check_len(struct km_call *call, const ProtobufCBinaryData *pin)
 {
     if (pin->len < KM_PIN_LEN_MIN || pin->len > KM_PIN_LEN_MAX)

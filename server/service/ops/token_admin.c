@@ -152,9 +152,27 @@ static enum km_flow prepare_reset(struct km_call *call)
     return check_instance(call, call->in->pin_reset->instance);
 }
 
+/* The comparisons come after authorization and approval, and each wrong guess replaces a PIN. */
 static enum km_flow execute_reset(struct km_call *call)
 {
-    return km_pin_change(call, call->in->pin_reset->user_type, &call->in->pin_reset->pin);
+    const Kmw__PinReset *in = call->in->pin_reset;
+    bool is_equal = false;
+
+    KM_STEP(km_pin_equals(call, in->user_type, &in->pin, &is_equal));
+    if (is_equal) {
+        KM_STEP(km_change_await_revocations(call)); /* for an interrupted reset */
+        return km_call_rv(call, CKR_PIN_INVALID,
+                          "the token has this PIN already, so nothing was changed; if this repeats "
+                          "an interrupted reset, that is complete; otherwise give a new PIN, or a "
+                          "file that does not exist for --generate");
+    }
+
+    KM_STEP(km_pin_equals(call, in->user_type == CKU_SO ? CKU_USER : CKU_SO, &in->pin, &is_equal));
+    if (is_equal)
+        return km_call_rv(call, CKR_PIN_INVALID,
+                          "the user PIN would equal the SO PIN; choose another PIN");
+
+    return km_pin_change(call, in->user_type, &in->pin);
 }
 
 const struct km_op km_op_pin_reset = {
