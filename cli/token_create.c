@@ -43,6 +43,12 @@ static enum cli_exit send_request(struct km_client *client, const struct options
     else
         code = KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a token; check its version");
 
+    if (code == CLI_OK && reply->token_init->is_owner_revoked)
+        km_log(KM_LOG_WARN,
+               "%s is revoked, and cannot use the token until it has enrolled again; see `keymoot "
+               "identity invite`",
+               opt->owner);
+
     kmw__reply__free_unpacked(reply, NULL);
     return code;
 }

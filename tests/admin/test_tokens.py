@@ -11,6 +11,7 @@ import urllib.request
 from fixture import BUILD, SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, made, slow, wait_until
 from fixture.application import Application
 from fixture.backup import restore, take_backup
+from fixture.enrollment import enroll, revoke, succeeded
 from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import Hsm, adopt, try_adopt
 
@@ -211,6 +212,19 @@ class Creation(TokenTest):
         self.assertEqual(terminal.finish(), 0, terminal.output)
         self.assertNotIn(b"pin of the", terminal.output)
         self.owner_of("web").login().as_so()
+
+    @slow
+    def test_a_revoked_owner_is_reported(self):
+        self.start()
+
+        def warnings(label):
+            arguments = self.create_arguments(label)
+            return succeeded(self.cluster.keymoot("token", *arguments, config=self.config)).stderr
+
+        succeeded(revoke(self.cluster, "client/app"))
+        self.assertIn("client/app is revoked", warnings("first"))
+        enroll(self.cluster, "client/app")
+        self.assertNotIn("revoked", warnings("second"))
 
     @slow
     def test_mistakes_create_nothing(self):

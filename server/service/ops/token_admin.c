@@ -6,8 +6,10 @@
 #include "server/service/operations.h"
 #include "server/service/ops/login.h"
 #include "server/service/ops/token.h"
+#include "server/store/store_table.h"
 
 #include <stdio.h>
+#include <string.h>
 
 /* Parses "client/NAME". Only clients own tokens and try PINs. */
 static enum km_flow parse_client(struct km_call *call, const char *who, struct km_identity *ret)
@@ -57,10 +59,33 @@ static enum km_flow execute_create(struct km_call *call)
     return km_token_create(call, 0 /* the free slot */, owner.uri, &in->so_pin, &in->user_pin);
 }
 
+/* True if the name is revoked, and no key has been enrolled for it since. */
+static bool is_shut_out(const struct km_call *call, const char *who)
+{
+    Kml__Identity *record =
+        km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
+    bool result = record && record->revocation;
+
+    for (size_t i = 0; result && i < record->n_keys; i++)
+        result = record->keys[i]->revocation != NULL;
+
+    kml__identity__free_unpacked(record, NULL);
+    return result;
+}
+
+static enum km_flow reply_create(struct km_call *call, const Kml__Result *result)
+{
+    enum km_flow flow = km_token_reply(call, result);
+
+    if (call->out.result_case == KMW__REPLY__RESULT_TOKEN_INIT)
+        call->out.token_init->is_owner_revoked = is_shut_out(call, call->in->token_create->owner);
+    return flow;
+}
+
 const struct km_op km_op_token_create = {
     .parse = parse_create,
     .execute = execute_create,
-    .reply = km_token_reply,
+    .reply = reply_create,
 };
 
 /* --- deleting --- */
