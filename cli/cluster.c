@@ -251,6 +251,21 @@ enum cli_exit cluster_find_token(struct km_client *client, const char *label,
     return CLI_REFUSED;
 }
 
+enum cli_exit cluster_open_token(const char *config, unsigned timeout_s, const char *label,
+                                 struct cluster_token *ret)
+{
+    *ret = (struct cluster_token){0};
+
+    enum cli_exit code = cluster_open(config, timeout_s, &ret->client);
+    return code == CLI_OK ? cluster_find_token(ret->client, label, &ret->list, &ret->info) : code;
+}
+
+void cluster_close_token(struct cluster_token *token)
+{
+    kmw__reply__free_unpacked(token->list, NULL);
+    km_client_free(token->client);
+}
+
 static void remember_round_trips(const Kmw__ClusterStatusReply *status)
 {
     longest_round_trip_ms = 0;

@@ -78,6 +78,20 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
 enum cli_exit cluster_find_token(struct km_client *client, const char *label,
                                  Kmw__Reply **ret_reply, Kmw__TokenInfo **ret);
 
+/* A client, and the token that a command names. */
+struct cluster_token {
+    struct km_client *client;
+    Kmw__TokenInfo *info; /* points into `list` */
+    Kmw__Reply *list;
+};
+
+/* Calls cluster_open and cluster_find_token. Close `ret` also after a failure. */
+enum cli_exit cluster_open_token(const char *config, unsigned timeout_s, const char *label,
+                                 struct cluster_token *ret);
+
+/* Frees the members of `token`. */
+void cluster_close_token(struct cluster_token *token);
+
 /* --- cluster status; `cluster_status` is never NULL in these replies --- */
 
 /* Fetches the status from the leader if possible, else from a server with a valid lease, else from

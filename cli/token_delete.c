@@ -87,21 +87,16 @@ enum cli_exit cli_token_delete(const struct cli_command *self, int argc, char **
         "token with the same label.",
         "web --dry-run",
     };
-    struct km_client *client = NULL;
-    Kmw__Reply *list = NULL;
-    Kmw__TokenInfo *token = NULL;
+    struct cluster_token token;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_PROCEED)
         return code;
 
-    code = cluster_open(opt.config, opt.timeout_s, &client);
+    code = cluster_open_token(opt.config, opt.timeout_s, opt.label, &token);
     if (code == CLI_OK)
-        code = cluster_find_token(client, opt.label, &list, &token);
-    if (code == CLI_OK)
-        code = delete_token(client, &opt, token);
+        code = delete_token(token.client, &opt, token.info);
 
-    kmw__reply__free_unpacked(list, NULL);
-    km_client_free(client);
+    cluster_close_token(&token);
     return code;
 }

@@ -73,21 +73,16 @@ enum cli_exit cli_token_reset_pin(const struct cli_command *self, int argc, char
         "is only locked out, use `keymoot token unlock`.",
         "web --so --generate --pin-file web.new-so-pin",
     };
-    struct km_client *client = NULL;
-    Kmw__Reply *list = NULL;
-    Kmw__TokenInfo *token = NULL;
+    struct cluster_token token;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_PROCEED)
         return code;
 
-    code = cluster_open(opt.config, opt.timeout_s, &client);
+    code = cluster_open_token(opt.config, opt.timeout_s, opt.label, &token);
     if (code == CLI_OK)
-        code = cluster_find_token(client, opt.label, &list, &token);
-    if (code == CLI_OK)
-        code = reset(client, &opt, token);
+        code = reset(token.client, &opt, token.info);
 
-    kmw__reply__free_unpacked(list, NULL);
-    km_client_free(client);
+    cluster_close_token(&token);
     return code;
 }

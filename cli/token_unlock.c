@@ -66,9 +66,7 @@ enum cli_exit cli_token_unlock(const struct cli_command *self, int argc, char **
         "shows who is locked out.",
         "web --identity client/web-1",
     };
-    struct km_client *client = NULL;
-    Kmw__Reply *list = NULL;
-    Kmw__TokenInfo *token = NULL;
+    struct cluster_token token;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_PROCEED)
@@ -77,13 +75,10 @@ enum cli_exit cli_token_unlock(const struct cli_command *self, int argc, char **
     if (is_for_all == (identity != NULL))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --identity or --all");
 
-    code = cluster_open(config, timeout_s, &client);
+    code = cluster_open_token(config, timeout_s, label, &token);
     if (code == CLI_OK)
-        code = cluster_find_token(client, label, &list, &token);
-    if (code == CLI_OK)
-        code = unlock(client, label, token, is_for_all ? "" : identity);
+        code = unlock(token.client, label, token.info, is_for_all ? "" : identity);
 
-    kmw__reply__free_unpacked(list, NULL);
-    km_client_free(client);
+    cluster_close_token(&token);
     return code;
 }
