@@ -126,6 +126,15 @@ class Offline(ClusterTest):
             self.assertEqual(process.returncode, 0, process.stderr)
             self.assertNotIn("never applies", process.stderr)
 
+    @slow
+    def test_check_warns_if_one_officer_can_revoke_the_approvers(self):
+        text = HEAD + (
+            f"approvers: {{officer/ana: 'sha256:{'1' * 64}'}}\n"
+            "approvals: [{id: one, action: [%s], by: officer/*, need: 1}]\n"
+        )
+        self.assertIn("add the action revoke-officer", self.check(text % "policy").stderr)
+        self.assertIn("0 warnings", self.check(text % "policy, revoke-officer").stdout)
+
     def test_explain_says_why_a_rule_does_not_match(self):
         output = self.explain(
             "--who client/settlement --action decrypt --token pay --class cardholder "

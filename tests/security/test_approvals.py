@@ -9,6 +9,7 @@ import subprocess
 
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, backup, ck, is_ok, keyset
 from fixture import made, mechanism, members, reference, slow, wait_until
+from fixture.enrollment import succeeded, try_enroll
 
 OFFICERS = ["officer/ana", "officer/ben", "officer/chi"]
 READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
@@ -698,6 +699,30 @@ class Coverage(ApprovalTest):
         self.assertIn("lockout: allowed", self.show(id_in(refusal))["description"])
         self.assert_ok(self.vote("officer/ana", id_in(refusal)))
         self.succeeds("officer/ana", *last)
+
+    @slow
+    def test_only_an_approved_invitation_enrolls(self):
+        self.start(entry("invite"))
+        out = self.cluster.directory / "invited"
+        invite = ["identity", "invite", "client/new", "--out", out]
+
+        self.approve(id_in(self.keymoot("officer/ana", *invite).stderr))
+        self.assertFalse(out.exists())
+        self.assertIn("is pending", self.keymoot("officer/ana", *invite, "--replace").stderr)
+
+        self.succeeds("officer/ana", *invite)
+        succeeded(try_enroll(out, self.cluster.directory / "enrolled"))
+        self.succeeds("officer/ana", "identity", "revoke", "client/new", "--yes")
+        self.assertIn("is pending", self.keymoot("officer/ana", *invite, "--force").stderr)
+
+    @slow
+    def test_a_failed_login_does_not_void_the_approval_of_a_deletion(self):
+        self.start(entry("delete-token"))
+        delete = ["token", "delete", "shared", "--yes"]
+
+        self.approve(id_in(self.keymoot("officer/ana", *delete).stderr))
+        self.assert_refused(self.user.try_pin(b"wrong"), "PIN_INCORRECT")
+        self.succeeds("officer/ana", *delete)
 
     @slow
     def test_commands_for_identities_and_tokens_can_need_approval(self):
