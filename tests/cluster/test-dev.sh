@@ -45,7 +45,7 @@ if [ -f "$module" ] && command -v pkcs11-tool >/dev/null; then
     # A module built with ASan needs the runtime preloaded.
     asan=$(ldd "$module" | awk '/libasan/ {print $3}')
     p11() {
-        local -x GLIBC_TUNABLES=$pkcs11_tool_tunables
+        local -x GLIBC_TUNABLES=glibc.malloc.tcache_count=4096 # see contrib/cluster.sh
         KEYMOOT_CONF=$conf LD_PRELOAD=$asan ASAN_OPTIONS=detect_leaks=0:halt_on_error=0 \
             pkcs11-tool --module "$module" --token-label dev "$@"
     }
