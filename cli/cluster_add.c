@@ -9,8 +9,10 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 
+#include <errno.h>
 #include <inttypes.h>
 #include <limits.h>
+#include <openssl/pem.h>
 #include <stdarg.h>
 #include <string.h>
 #include <time.h>
@@ -21,6 +23,12 @@
 
 /* Polls of 200 ms, enough for the leader to notice that a server was just stopped. */
 #define DOWN_POLLS_MAX 20
+
+/* clang-format off */
+#define CERTIFICATE_OPTION(target) \
+    {"certificate", KM_OPT_TEXT, target, "FILE", \
+     .help = "the new server's certificate; only its key can then join"}
+/* clang-format on */
 
 struct joining {
     const Kmw__Server *server;
@@ -44,6 +52,14 @@ __attribute__((format(printf, 2, 3))) static void print_progress(const struct jo
             line);
 }
 
+static bool has_same_first_key(const Kmw__Server *a, const Kmw__Server *b)
+{
+    size_t len = a->first_key.len;
+
+    return len == b->first_key.len &&
+           (len == 0 || memcmp(a->first_key.data, b->first_key.data, len) == 0);
+}
+
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
     const struct joining *joining = arg;
@@ -54,10 +70,10 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
         return CLUSTER_NOT_BEGUN;
     if (strcmp(s->name, wanted->name) != 0 || strcmp(s->zone, wanted->zone) != 0 ||
         strcmp(s->address, wanted->address) != 0 ||
-        strcmp(s->peer_address, wanted->peer_address) != 0) {
+        strcmp(s->peer_address, wanted->peer_address) != 0 || !has_same_first_key(s, wanted)) {
         print_progress(joining,
-                       "this id belongs to a member with a different name, zone or address; "
-                       "remove that member first, and use a new id");
+                       "this id belongs to a member with a different name, zone, address or "
+                       "--certificate; remove that member first, and use a new id");
         return CLUSTER_IMPOSSIBLE;
     }
 
@@ -98,6 +114,34 @@ static bool are_values_valid(const char *name, const char *zone, const char *add
     return is_address_valid(address) && is_address_valid(peer);
 }
 
+/* Sets the first key of `server` from the certificate in `path`, unless that is NULL. `key` is the
+ * storage for it. */
+static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM_TLS_KEY_LEN])
+{
+    struct km_identity identity;
+
+    if (!path)
+        return true;
+
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return KM_LOG_FAILURE(false, "cannot read %s: %s", path, strerror(errno));
+
+    X509 *cert = PEM_read_X509(file, NULL, NULL, NULL);
+    bool has_identity = cert && km_identity_of(cert, &identity) == KM_OK;
+    X509_free(cert);
+    fclose(file);
+
+    if (!has_identity || identity.role != KM_ROLE_SERVER ||
+        strcmp(identity.name, server->name) != 0)
+        return KM_LOG_FAILURE(false, "%s is not a certificate of server %s; see `keymoot pki show`",
+                              path, server->name);
+
+    memcpy(key, identity.tls_key, KM_TLS_KEY_LEN);
+    server->first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, key};
+    return true;
+}
+
 /* Adds `server` in the place of the server `replaces` (0: none), and prints the outcome. */
 static enum cli_exit add(struct km_client *client, const char *config, Kmw__Server *server,
                          uint64_t replaces, unsigned timeout_s)
@@ -130,6 +174,7 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
     const char *zone = NULL;
     const char *address = NULL;
     const char *peer = NULL;
+    const char *certificate = NULL;
     unsigned id = 0;
     unsigned timeout_s = TIMEOUT_S;
     bool is_standby = false;
@@ -144,6 +189,7 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
          .is_required = true},
         {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "address for the other servers",
          .is_required = true},
+        CERTIFICATE_OPTION(&certificate),
         {"standby", KM_OPT_FLAG, &is_standby, NULL,
          .help = "add a standby, which serves clients but does not vote"},
         {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
@@ -155,7 +201,7 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
         options,
         "First run `keymoot cluster init --join` on the new server and start keymootd there. "
         "The command is safe to repeat. It requires an operator certificate.",
-        "--id 4 --name d --zone d --address 10.0.4.1:7000 --peer 10.0.4.1:7001",
+        "--id 4 --name d --zone d --address 10.0.4.1:7000 --peer 10.0.4.1:7001 --certificate d.crt",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
@@ -171,6 +217,10 @@ enum cli_exit cli_cluster_add(const struct cli_command *self, int argc, char **a
     server.address = (char *)address;
     server.peer_address = (char *)peer;
     server.role = is_standby ? "standby" : "voter";
+
+    uint8_t key[KM_TLS_KEY_LEN];
+    if (!read_first_key(certificate, &server, key))
+        return CLI_USAGE;
 
     struct km_client *client = NULL;
     code = cluster_open_for_reconfigure(config, timeout_s, &client);
@@ -298,6 +348,8 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
     const char *zone = NULL;
     const char *address = NULL;
     const char *peer = NULL;
+    const char *certificate = NULL;
+    uint8_t key[KM_TLS_KEY_LEN];
     unsigned id = 0;
     unsigned by = 0;
     unsigned timeout_s = TIMEOUT_S;
@@ -311,6 +363,7 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         {"zone", KM_OPT_TEXT, &zone, "ZONE", .help = "zone of the new server"},
         {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "its address for clients"},
         {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "its address for the other servers"},
+        CERTIFICATE_OPTION(&certificate),
         CLI_CONFIRM_OPTIONS(&confirm),
         {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
          .help = "time to wait for each step (default: 60)", .min = 1, .max = 86400},
@@ -324,7 +377,7 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         "First prepare the new server: set the new id in server.conf, issue a certificate with a "
         "new key, run `keymoot cluster init --join` with an empty data directory, and start "
         "keymootd.",
-        "--id 3 --by 4",
+        "--id 3 --by 4 --certificate c.crt",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
@@ -367,7 +420,8 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
     new.peer_address = peer ? (char *)peer : old->peer_address;
     if (strcmp(new.role, "spare") == 0)
         new.role = "standby";
-    if (!are_values_valid(new.name, new.zone, new.address, new.peer_address)) {
+    if (!are_values_valid(new.name, new.zone, new.address, new.peer_address) ||
+        !read_first_key(certificate, &new, key)) {
         code = CLI_USAGE;
         goto out;
     }

@@ -21,22 +21,12 @@
 #define ELECTION_ROUND_TRIPS 5
 
 static const struct cli_column columns[] = {
-    {"ID", "id"},
-    {"NAME", "name"},
-    {"ZONE", "zone"},
-    {"ROLE", "role"},
-    {"LEADER", "leader"},
-    {"UP", "up"},
-    {"SERVING", "serving"},
-    {"LAG", "lag"},
-    {"LEVEL", "feature_level"},
-    {"HSM", "hsm"},
-    {"ADDRESS", "address"},
-    {NULL, "peer_address"},
-    {NULL, "applied"},
-    {NULL, "problem"},
-    {NULL, "warning"},
-    {0},
+    {"ID", "id"},           {"NAME", "name"},         {"ZONE", "zone"},
+    {"ROLE", "role"},       {"LEADER", "leader"},     {"UP", "up"},
+    {"SERVING", "serving"}, {"LAG", "lag"},           {"LEVEL", "feature_level"},
+    {"HSM", "hsm"},         {"ADDRESS", "address"},   {NULL, "peer_address"},
+    {NULL, "applied"},      {NULL, "problem"},        {NULL, "warning"},
+    {NULL, "key"},          {NULL, "admits_any_key"}, {0},
 };
 
 /* The status of the cluster, and what each of its servers reports about itself. */
@@ -89,6 +79,22 @@ static void add_lag(struct cli_table *table, const Kmw__ClusterStatusReply *stat
         cli_table_number(table, 0);
 }
 
+static bool admits_any_key(const Kmw__Server *server)
+{
+    return !server->is_bound && server->first_key.len == 0;
+}
+
+/* Adds the fingerprint of the TLS key that the server uses or must use, if there is one. */
+static void add_key(struct cli_table *table, const Kmw__Server *server)
+{
+    ProtobufCBinaryData keys = server->is_bound ? server->tls_keys : server->first_key;
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)] = "";
+
+    if (keys.len >= KM_TLS_KEY_LEN)
+        km_hex_encode(keys.data, KM_TLS_KEY_LEN, hex, sizeof(hex));
+    cli_table_cell(table, "%s", hex);
+}
+
 static void add_row(struct cli_table *table, const struct report *report, size_t i, bool is_json)
 {
     const Kmw__Server *server = report->status->servers[i];
@@ -111,6 +117,8 @@ static void add_row(struct cli_table *table, const struct report *report, size_t
     cli_table_number(table, server->applied);
     cli_table_cell(table, "%s", problem);
     cli_table_cell(table, "%s", own ? own->master_key_warning : "");
+    add_key(table, server);
+    cli_table_bool(table, admits_any_key(server));
 }
 
 /* Prints the explanations that would make the table too wide. Returns true if there was one. */
@@ -123,6 +131,10 @@ static bool print_reasons(const struct report *report, size_t i)
 
     if (server->is_up && problem[0] != '\0')
         len += printf("not serving: %s: %s\n", server->name, problem);
+    if (!server->is_up && admits_any_key(server)) /* one that is up is about to be bound */
+        len += printf("warning: %s: it has never connected, so any certificate with its name can "
+                      "take its place; start it or remove it\n",
+                      server->name);
     if (own && own->hsm && !strstr(problem, own->hsm->reason))
         len += printf("HSM of %s: %s: %s\n", server->name, own->hsm->state, own->hsm->reason);
     if (own && own->master_key_warning[0] != '\0')

@@ -136,7 +136,7 @@ bool km_hello_decode(const uint8_t *data, size_t len, const struct km_channel *c
         return false;
 
     ret->id = km_get_uint(&r, 8);
-    ret->verdict = (enum km_hello_verdict)km_get_bounded(&r, 1, KM_HELLO_OTHER_KEY);
+    ret->verdict = (enum km_hello_verdict)km_get_bounded(&r, 1, KM_HELLO_OTHER_FIRST_KEY);
     get_bytes(&r, ret->history.origin, KM_HISTORY_LEN);
     get_bytes(&r, ret->history.id, KM_HISTORY_LEN);
     get_bytes(&r, ret->keys.member_key, KM_MEMBER_KEY_LEN);
@@ -180,6 +180,9 @@ const char *km_hello_reason(enum km_hello_verdict verdict)
         [KM_HELLO_OTHER_KEY] =
             "the id is bound to another member key; a new data directory needs a new id "
             "(`keymoot cluster replace`)",
+        [KM_HELLO_OTHER_FIRST_KEY] =
+            "the server was added with a certificate for another key; see `cluster add` in "
+            "docs/cli.md",
     };
 
     return reasons[verdict];

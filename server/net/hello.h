@@ -23,6 +23,7 @@ enum km_hello_verdict {
     KM_HELLO_OTHER_ORIGIN,
     KM_HELLO_OTHER_HISTORY,
     KM_HELLO_OTHER_KEY,
+    KM_HELLO_OTHER_FIRST_KEY,
 };
 
 struct km_hello {

@@ -105,6 +105,9 @@ enum km_hello_verdict km_peers_check_hello(const struct peers *peers, const char
     if (member->is_bound &&
         memcmp(member->member_key, hello->keys.member_key, KM_MEMBER_KEY_LEN) != 0)
         return KM_HELLO_OTHER_KEY;
+    if (!member->is_bound && member->has_first_key &&
+        memcmp(member->first_key, hello->keys.tls_key, KM_TLS_KEY_LEN) != 0)
+        return KM_HELLO_OTHER_FIRST_KEY;
 
     return KM_HELLO_ACCEPTED;
 }
@@ -162,6 +165,10 @@ static void link_set_members(struct km_link *link, const struct km_link_member *
         copy[i].is_bound = members[i].member_key != NULL;
         if (copy[i].is_bound)
             memcpy(copy[i].member_key, members[i].member_key, KM_MEMBER_KEY_LEN);
+
+        copy[i].has_first_key = members[i].first_key != NULL;
+        if (copy[i].has_first_key)
+            memcpy(copy[i].first_key, members[i].first_key, KM_TLS_KEY_LEN);
     }
 
     pthread_mutex_lock(&peers->lock);

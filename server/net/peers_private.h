@@ -36,6 +36,8 @@ struct member {
     char name[KM_NAME_MAX + 1];
     bool is_bound; /* member_key is known */
     uint8_t member_key[KM_MEMBER_KEY_LEN];
+    bool has_first_key;
+    uint8_t first_key[KM_TLS_KEY_LEN];
 };
 
 struct peers {

@@ -34,6 +34,9 @@ struct km_link_member {
 
     /* Its peer address in this server's configuration, which is tried first, or NULL. */
     const char *configured_address;
+
+    /* The TLS key (KM_TLS_KEY_LEN bytes) that it must use while `member_key` is NULL, or NULL. */
+    const uint8_t *first_key;
 };
 
 /* Identifies a cluster's log. An all-zero field is not known yet and matches any value. */

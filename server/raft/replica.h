@@ -55,13 +55,19 @@ struct km_replica_conf {
 };
 
 /* A cluster member. libraft stores its name, zone and addresses in one string: "name;zone;client
- * host:port;peer host:port". */
+ * host:port;peer host:port", followed by ";" and the first key in hexadecimal if it has one. */
 struct km_member {
     uint64_t id;
     char name[65];
     char zone[65];
     char address[256];
     char peer_address[256];
+
+    /* The only TLS key that is admitted until the member key is recorded. As part of the address
+     * string, it reaches each server together with the membership itself. */
+    bool has_first_key;
+    uint8_t first_key[KM_TLS_KEY_LEN];
+
     int role; /* RAFT_VOTER, RAFT_STANDBY, RAFT_SPARE */
     bool is_leader;
     bool is_up;
@@ -72,7 +78,7 @@ struct km_member {
     uint8_t tls_key[KM_TLS_KEY_LEN];      /* the fingerprint of its TLS key; zero if unknown */
 };
 
-#define KM_MEMBER_PACKED_MAX 700
+#define KM_MEMBER_PACKED_MAX 768
 
 /* Writes the address string of `member` to `ret`, which holds KM_MEMBER_PACKED_MAX bytes.
  * Errors: KM_ERR_ARG (invalid name, zone or address). */

@@ -7,6 +7,7 @@
 #include "server/raft/replica_private.h"
 
 #include "common/util/identity.h"
+#include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/disk/disk_full.h"
@@ -28,11 +29,15 @@ static bool has_valid_syntax(const struct km_member *member)
 
 enum km_err km_member_pack(const struct km_member *member, char *ret)
 {
+    char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)] = "";
+
     if (!has_valid_syntax(member))
         return KM_ERR_ARG;
 
-    snprintf(ret, KM_MEMBER_PACKED_MAX, "%s;%s;%s;%s", member->name, member->zone, member->address,
-             member->peer_address);
+    if (member->has_first_key)
+        km_hex_encode(member->first_key, KM_TLS_KEY_LEN, key, sizeof(key));
+    snprintf(ret, KM_MEMBER_PACKED_MAX, "%s;%s;%s;%s%s%s", member->name, member->zone,
+             member->address, member->peer_address, member->has_first_key ? ";" : "", key);
     return KM_OK;
 }
 
@@ -47,13 +52,17 @@ enum km_err km_member_unpack(const char *packed, struct km_member *ret)
     for (size_t i = 0; i < 4; i++) {
         size_t len = strcspn(packed, ";");
 
-        if (len == 0 || len >= sizes[i] || (packed[len] == ';') != (i < 3))
+        if (len == 0 || len >= sizes[i] || (i < 3 && packed[len] != ';'))
             return KM_ERR_ARG;
 
         memcpy(parts[i], packed, len);
-        packed += len + 1;
+        packed += i < 3 ? len + 1 : len;
     }
 
+    member.has_first_key = *packed == ';';
+    if (member.has_first_key && (strlen(packed + 1) != 2 * KM_TLS_KEY_LEN ||
+                                 !km_hex_decode(packed + 1, member.first_key, KM_TLS_KEY_LEN)))
+        return KM_ERR_ARG;
     if (!has_valid_syntax(&member))
         return KM_ERR_ARG;
 
@@ -104,6 +113,16 @@ static bool is_learned_obsolete(struct km_replica *replica)
            km_member_keys_is_removed(replica, replica->learned_from);
 }
 
+/* Returns true if two address strings have the same name and lead to the same peer port. */
+static bool is_same_endpoint(const char *packed_a, const char *packed_b)
+{
+    struct km_member a;
+    struct km_member b;
+
+    return km_member_unpack(packed_a, &a) == KM_OK && km_member_unpack(packed_b, &b) == KM_OK &&
+           strcmp(a.name, b.name) == 0 && strcmp(a.peer_address, b.peer_address) == 0;
+}
+
 static void add_peers(struct km_replica *replica, const struct raft_configuration *configuration)
 {
     for (unsigned i = 0; i < configuration->n && i < KM_REPLICA_MEMBERS_MAX; i++) {
@@ -119,8 +138,8 @@ static void add_peers(struct km_replica *replica, const struct raft_configuratio
         /* Stop connecting to a replaced server with the same address. Two connections to one
          * server would displace each other. */
         for (size_t j = 0; j < replica->n_peers; j++)
-            if (strcmp(replica->peers[j].address, address) == 0 &&
-                replica->peers[j].id != server->id)
+            if (replica->peers[j].id != server->id &&
+                is_same_endpoint(replica->peers[j].address, address))
                 replica->peers[j].address[0] = 0;
 
         snprintf(peer->address, sizeof(peer->address), "%s", address);
@@ -220,6 +239,11 @@ static void update_link(struct km_replica *replica)
             km_member_unpack(replica->peers[i].address, &members[n]) == KM_OK) {
             members[n].id = replica->peers[i].id;
             linked[n] = link_member_of(replica, &members[n]);
+
+            /* A joining server has yet to receive the bindings, perhaps from a leader that has
+             * replaced its first key long ago. */
+            if (is_member && members[n].has_first_key)
+                linked[n].first_key = members[n].first_key;
             n++;
         }
 

@@ -84,8 +84,12 @@ void km_subject_say(struct km_subject *subject, const char *format, ...)
     }
 
     va_start(args, format);
-    vsnprintf(line, KM_SUBJECT_LINE_SIZE, format, args);
+    int len = vsnprintf(line, KM_SUBJECT_LINE_SIZE, format, args);
     va_end(args);
+
+    static const char mark[] = "... (the rest is left out)";
+    if (len >= KM_SUBJECT_LINE_SIZE)
+        memcpy(line + KM_SUBJECT_LINE_SIZE - sizeof(mark), mark, sizeof(mark));
 
     km_sanitize_text(line);
     if (!subject->is_commenting)
@@ -253,6 +257,8 @@ static enum km_flow build(struct km_subject *subject, describe_fn *describe)
     identify_attempt(subject);
     describe(subject);
     list_rules(subject);
+    if (subject->approval.n_rules > 0 && subject->refusal)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, subject->refusal);
     if (subject->approval.n_rules > 0)
         bind_request(subject);
 

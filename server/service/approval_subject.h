@@ -12,7 +12,7 @@
 #include <openssl/evp.h>
 
 #define KM_SUBJECT_LINES_MAX 168 /* enough for every key of a state change */
-#define KM_SUBJECT_LINE_SIZE 200
+#define KM_SUBJECT_LINE_SIZE 320 /* enough for the longest address */
 
 struct km_subject {
     Kml__Approval approval;      /* has digest, rules, description, new_policy and target */
@@ -24,8 +24,9 @@ struct km_subject {
     struct km_call *call;
     const ProtobufCMessage *request; /* the fields that the digest covers */
     EVP_MD_CTX *hash;
-    bool has_failed;    /* memory ran out */
-    bool is_commenting; /* the digest does not cover the lines that are added now */
+    bool has_failed;     /* memory ran out */
+    bool is_commenting;  /* the digest does not cover the lines that are added now */
+    const char *refusal; /* why the request cannot be approved as it is, or NULL */
     uint64_t attempt_numbers[2];
     char target[32];
     uint8_t digest[KM_APPROVAL_DIGEST_LEN];
@@ -33,7 +34,7 @@ struct km_subject {
 };
 
 /* Sets `*ret` to the subject of an authorized call, which the call owns, if it needs an approval.
- * Otherwise leaves it unchanged. Errors: out of memory. */
+ * Otherwise leaves it unchanged. Errors: out of memory; the request cannot be approved. */
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret);
 
 /* --- for the functions that describe a request; on failure they set `has_failed` --- */
@@ -46,7 +47,8 @@ void km_subject_require(struct km_subject *subject, enum km_permission permissio
 void km_subject_require_any_class(struct km_subject *subject, enum km_permission permission);
 
 /* Adds a line to the description. The digest covers it, unless `is_commenting` is set. The first
- * line is a summary. The text is sanitized, and must contain no secret. */
+ * line is a summary. The text is sanitized, and must contain no secret. A line that is too long
+ * is cut, and says so. */
 void km_subject_say(struct km_subject *subject, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 

@@ -105,6 +105,7 @@ static void describe_addition(struct km_subject *subject, const Kmw__ClusterAdd 
     const Kmw__Server *server = add->server;
     const char *role = strcmp(server->role, "standby") == 0 ? "standby" : "voter";
     char name[SERVER_NAME_SIZE];
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
 
     target_server(subject, server->id);
     if (add->replaces != 0)
@@ -116,6 +117,18 @@ static void describe_addition(struct km_subject *subject, const Kmw__ClusterAdd 
     km_subject_say(subject, "name: %s", server->name);
     km_subject_say(subject, "zone: %s", server->zone);
     say_addresses(subject, server->address, server->peer_address);
+
+    /* Otherwise the holder of the CA's key could connect in the new server's place. */
+    if (server->first_key.len != KM_TLS_KEY_LEN) {
+        subject->refusal = "a new server needs approval, which must cover its key; name its "
+                           "certificate with --certificate";
+        return;
+    }
+
+    km_subject_say(subject, "key: %s",
+                   km_hex_encode(server->first_key.data, KM_TLS_KEY_LEN, hex, sizeof(hex)));
+    km_subject_say(subject, "the holder of this key will be able to bypass all approvals");
+    km_subject_say(subject, "compare it with `keymoot pki show` on the new server");
 }
 
 static void describe_removal(struct km_subject *subject, const Kmw__ClusterRemove *in)

@@ -108,6 +108,45 @@ class Servers(MembersTest):
         recover(cluster, self.a)
         self.assertEqual(Peer(cluster, self.a, "old", 3, seed).verdict, "REVOKED")
 
+    @slow
+    def test_a_server_joins_under_a_leader_that_has_replaced_its_first_key(self):
+        cluster = self.cluster
+        members.replace(cluster, self.c)
+        wait_until_bound(cluster)
+
+        self.c.stop()
+        reissue(cluster, self.c)
+        self.c.start()
+        wait_until_bound(cluster)
+        cluster.run("cluster", "transfer-leader", "--server", "c")
+
+        members.replace(cluster, self.b)
+        self.assertEqual(cluster.status().leader, 4)
+
+    @slow
+    def test_the_status_warns_of_a_member_that_admits_any_key(self):
+        cluster = self.cluster
+        cluster.config("server/e")
+        certificate = ["--certificate", cluster.directory / "pki/e.crt"]
+
+        def add(number, name, *options):
+            names = ["--id", str(number), "--name", name, "--zone", name]
+            addresses = ["--address", f"127.0.0.1:{number}", "--peer", f"127.0.0.1:1{number}"]
+            options += ("--standby", "--timeout", "2")
+            return cluster.keymoot("cluster", "add", *names, *addresses, *options).stderr
+
+        self.assertIn("not a certificate of server d", add(4, "d", *certificate))
+        add(5, "e", *certificate)
+        self.assertNotIn("never connected", cluster.run("cluster", "status"))
+        self.assertIn(tls_key(cluster, "e").hex(), cluster.run("cluster", "status", "--json"))
+        self.assertIn("this id belongs to a member with a different", add(5, "e"))
+
+        def is_warned_of():
+            add(4, "d")
+            return "warning: d: it has never connected" in cluster.run("cluster", "status")
+
+        wait_until(is_warned_of, "the previous change has ended, and d is a member")
+
     def test_a_successor_needs_a_new_key_and_replace_can_be_repeated(self):
         cluster = self.cluster
         self.stop_c()

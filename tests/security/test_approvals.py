@@ -6,6 +6,7 @@ import json
 import os
 import re
 import subprocess
+from types import SimpleNamespace
 
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, backup, ck, is_ok, keyset
 from fixture import made, mechanism, members, reference, slow, wait_until
@@ -657,14 +658,56 @@ class Coverage(ApprovalTest):
         server.stop()
         members.reissue(self.cluster, server)
         members.start_successor(self.cluster, server, 4)
-        self.assertIn("replace server c (3)", change("replace", "--id", "3", "--by", "4", "--yes"))
+        replace = ["replace", "--id", "3", "--by", "4", "--yes"]
+        self.assertIn("--certificate", self.cluster.keymoot("cluster", *replace).stderr)
+        certificate = self.cluster.directory / "pki/c.crt"
+        self.assertIn("replace server c (3)", change(*replace, "--certificate", certificate))
 
         server.stop()
         change("remove", "--id", "4", "--yes")
         self.assertEqual(self.states(), ["used"] * 7)
 
-        new = {"id": 5, "name": "e", "zone": "e", "address": "e:1", "peer_address": "e:2"}
-        self.pending(self.cluster.operator().call(cluster_add={"server": new}))
+    @slow
+    def test_only_the_approved_key_can_join(self):
+        self.start(entry("policy, membership"), size=3)
+        cluster = self.cluster
+        members.wait_until_bound(cluster)
+        cluster.config("server/e")
+        key = members.tls_key(cluster, "e")
+        address = ".".join(["h" * 60] * 4) + ":1"
+        new = {"id": 5, "name": "e", "zone": "e", "role": "standby"}
+        new.update(address=address, peer_address="127.0.0.1:2")
+
+        def add(**fields):
+            return cluster.operator().call(cluster_add={"server": {**new, **fields}})
+
+        def verdict(server, certificate):
+            return members.Peer(cluster, server, certificate, 5, os.urandom(32)).verdict
+
+        def assert_refused_everywhere():
+            for server in cluster.servers:
+                wait_until(lambda: verdict(server, "e") != "NOT_MEMBER", "it knows the member")
+                self.assertEqual(verdict(server, "e"), "OTHER_FIRST_KEY")
+                impostor = cluster.connect("server/e", server=server)
+                self.assertFalse(is_ok(impostor.call(token_list={})))
+
+        self.assert_refused(add(), "ARGUMENTS_BAD", "--certificate")
+        self.assert_refused(add(first_key=key[1:]), "ARGUMENTS_BAD", "32 bytes")
+        approval = self.pending(add(first_key=key))
+        self.assertIn(f"key: {key.hex()}", self.show(approval)["description"])
+        self.assertIn(f"address for clients: {address}", self.show(approval)["description"])
+        self.approve(approval)
+
+        members.reissue(cluster, SimpleNamespace(name="e"), keep_as="approved")
+        self.assertNotEqual(self.pending(add(first_key=members.tls_key(cluster, "e"))), approval)
+        add(first_key=key)  # the server is not running, so it does not catch up
+        assert_refused_everywhere()
+
+        move = {"id": 5, "address": "127.0.0.1:3", "peer_address": "127.0.0.1:4"}
+        self.needs_approval(lambda: cluster.operator().call(cluster_move=move))
+        cluster.restart()
+        assert_refused_everywhere()
+        self.assertEqual(verdict(cluster.leader(), "approved"), "ACCEPTED")
 
     @slow
     def test_retiring_hsm_key_sets_needs_approval(self):

@@ -124,7 +124,7 @@ static void set_all_members(struct node *nodes, size_t n)
 
     for (size_t i = 0; i < n; i++)
         members[i] =
-            (struct km_link_member){nodes[i].id, nodes[i].name, nodes[i].address, NULL, NULL};
+            (struct km_link_member){nodes[i].id, nodes[i].name, nodes[i].address, NULL, NULL, NULL};
 
     for (size_t i = 0; i < n; i++)
         nodes[i].link->ops->set_members(nodes[i].link, members, n);
@@ -337,8 +337,8 @@ static void a_name_is_looked_up_and_all_its_addresses_are_tried(void **state)
     node_open(&nodes[1], 2, NULL, NULL); /* listens on 127.0.0.1 only */
     snprintf(address, sizeof(address), "localhost:%s", strchr(nodes[1].address, ':') + 1);
 
-    struct km_link_member members[] = {{1, "s1", nodes[0].address, NULL, NULL},
-                                       {2, "s2", address, NULL, NULL}};
+    struct km_link_member members[] = {{1, "s1", nodes[0].address, NULL, NULL, NULL},
+                                       {2, "s2", address, NULL, NULL, NULL}};
     nodes[1].link->ops->set_members(nodes[1].link, members, 2);
     nodes[0].link->ops->set_members(nodes[0].link, members, 2);
     assert_true(run_until(is_up_with_2, &nodes[0], WAIT_TIMEOUT_MS));
@@ -366,7 +366,7 @@ static void only_members_can_connect_and_send(void **state)
 
     for (size_t i = 0; i < sizeof(who) / sizeof(who[0]); i++) {
         node_open(&intruder, who[i].id, who[i].certificate, NULL);
-        struct km_link_member victim = {1, "s1", nodes[0].address, NULL, NULL};
+        struct km_link_member victim = {1, "s1", nodes[0].address, NULL, NULL, NULL};
         intruder.link->ops->set_members(intruder.link, &victim, 1);
         for (int k = 0; k < 30; k++) {
             run_until(never, NULL, 20);
@@ -385,7 +385,7 @@ static void only_members_can_connect_and_send(void **state)
     send_one(&nodes[1], 1, 1, 100);
     assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
 
-    struct km_link_member alone = {1, "s1", nodes[0].address, NULL, NULL};
+    struct km_link_member alone = {1, "s1", nodes[0].address, NULL, NULL, NULL};
     nodes[0].link->ops->set_members(nodes[0].link, &alone, 1);
     assert_true(run_until(is_clear, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
     nodes[0].n_messages = 0;

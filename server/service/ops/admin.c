@@ -6,6 +6,7 @@
  */
 #include "server/service/ops/admin.h"
 
+#include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "server/service/health.h"
 #include "server/service/operations.h"
@@ -44,6 +45,8 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->round_trip_us = member->round_trip_us;
     server->feature_level = member->feature_level;
     server->problem = member->down_reason;
+    if (member->has_first_key)
+        server->first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, member->first_key};
 }
 
 /* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of
@@ -92,6 +95,7 @@ static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *
             return false;
 
         server->tls_keys = record->tls_keys;
+        server->is_bound = record->member_key.len > 0;
         server->is_revoked = record->is_removed;
         server->has_notice = record->notice.len > 0;
     }
@@ -273,6 +277,18 @@ static enum km_flow parse_add(struct km_call *call)
     km_call_audit_text(call, "address", server->address);
     km_call_audit_text(call, "peer_address", server->peer_address);
     km_call_audit_text(call, "role", server->role);
+    if (server->first_key.len == 0)
+        return KM_FLOW_CONTINUE;
+    if (server->first_key.len != KM_TLS_KEY_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint must have 32 bytes");
+
+    const size_t size = KM_HEX_SIZE(KM_TLS_KEY_LEN);
+    char *hex = km_call_alloc(call, size, 1);
+    if (!hex)
+        return km_call_err(call, KM_ERR_NOMEM, "adding the server");
+
+    km_call_audit_text(call, "tls_key",
+                       km_hex_encode(server->first_key.data, KM_TLS_KEY_LEN, hex, size));
     return KM_FLOW_CONTINUE;
 }
 
@@ -291,6 +307,9 @@ static enum km_flow execute_add(struct km_call *call)
 
     member.id = server->id;
     member.role = strcmp(server->role, role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
+    member.has_first_key = server->first_key.len > 0;
+    if (member.has_first_key)
+        memcpy(member.first_key, server->first_key.data, KM_TLS_KEY_LEN);
     KM_STEP(pack_member(call, &member, packed));
 
     KM_STEP(km_call_audit_proposal(call, NULL));
