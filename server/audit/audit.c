@@ -23,8 +23,13 @@
 #define LOSS_MS 10                   /* the most that a power loss can lose in batched mode */
 #define RETRY_MS 200
 #define WAIT_MAX_MS 2000
-#define SUMMARY_MS 1000
-#define SUMMARY_WHEN_FULL_MS 60000
+#define SECOND_MS 1000
+#define MINUTE_MS 60000
+#define CHAIN_BYTES 256 /* a line adds a sequence number and two hashes to its record */
+
+/* What emergencies may write on a full disk. It is less than the difference between the free space
+ * at which other records are refused and that at which Raft refuses commands. */
+#define EMERGENCY_BYTES (256 * 1024)
 
 static void wait_until(struct km_audit *audit, pthread_cond_t *cond, int64_t until_ms)
 {
@@ -66,10 +71,9 @@ static bool put_event(struct km_audit *audit, const struct km_audit_event *event
 }
 
 /* Periodically queues a summary of the suppressed refusals. Called with the lock held. */
-static void put_refusals(struct km_audit *audit)
+static void put_summaries(struct km_audit *audit, struct km_audit_kinds *kinds, int64_t period_ms)
 {
-    bool is_full = !km_audit_has_space(audit, KM_AUDIT_APPLICATION, NULL);
-    int64_t due_ms = audit->refusals_ms + (is_full ? SUMMARY_WHEN_FULL_MS : SUMMARY_MS);
+    int64_t due_ms = kinds->summary_ms + period_ms;
     struct km_audit_object key;
     struct km_audit_event event;
     uint64_t count;
@@ -79,22 +83,22 @@ static void put_refusals(struct km_audit *audit)
     if (!km_audit_has_space(audit, KM_AUDIT_ADMINISTRATION, NULL))
         return;
 
-    for (size_t i = 0; km_audit_refusals_next(&audit->refusals, &i, &event, &key, &count);) {
+    for (size_t i = 0; km_audit_refusals_next(kinds, &i, &event, &key, &count);) {
         event.utc_ms = km_utc_ms();
-        event.reason = "`count` similar refusals were not recorded individually";
+        event.reason = "`count` similar requests were not recorded individually";
         if (!put_event(audit, &event, count))
             break;
     }
 
-    audit->refusals.n = 0;
-    audit->refusals_ms = km_now_ms();
+    kinds->n = 0;
+    kinds->summary_ms = km_now_ms();
 }
 
 /* Formats `batch` as chained lines. Returns their length, or 0 if out of memory. */
 static size_t chain_batch(struct km_audit *audit, struct km_audit_chain *chain)
 {
     const struct km_audit_buffer *b = &audit->batch;
-    size_t need = b->len + b->n * 256; /* each line adds a sequence number and two hashes */
+    size_t need = b->len + b->n * CHAIN_BYTES;
 
     if (need > audit->lines_cap) {
         char *lines = realloc(audit->lines, need + KM_AUDIT_LINE_MAX);
@@ -188,7 +192,8 @@ static void *writer_main(void *arg)
 
     pthread_mutex_lock(&audit->lock);
     for (;;) {
-        put_refusals(audit);
+        put_summaries(audit, &audit->refusals.second, SECOND_MS);
+        put_summaries(audit, &audit->refusals.minute, MINUTE_MS);
         if (!may_write(audit)) {
             if (audit->is_closing)
                 break;
@@ -240,6 +245,7 @@ static void free_audit(struct km_audit *audit)
     pthread_cond_destroy(&audit->is_durable);
     pthread_mutex_destroy(&audit->lock);
     pthread_mutex_destroy(&audit->copies_lock);
+    km_rate_counters_free(audit->refusals.budgets);
     free(audit->queue.data);
     free(audit->batch.data);
     free(audit->lines);
@@ -302,8 +308,12 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
         return km_fail(error, KM_ERR_IO, "the path of the audit directory is too long");
 
     struct km_audit *audit = calloc(1, sizeof(*audit));
-    if (!audit)
+    if (audit)
+        audit->refusals.budgets = km_rate_counters_new();
+    if (!audit || !audit->refusals.budgets) {
+        free(audit);
         return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
+    }
 
     audit->server_id = server_id;
     audit->class = class;
@@ -374,12 +384,15 @@ bool km_audit_admits(const struct km_audit *audit, enum km_audit_priority priori
            (is_writable(audit, error) && km_audit_has_space(audit, priority, error));
 }
 
-static bool is_refusal(const struct km_audit_event *event)
+static bool has_budget(const struct km_audit_event *event)
 {
+    if (event->budget != KM_AUDIT_BUDGET_REFUSALS)
+        return event->budget != KM_AUDIT_BUDGET_NONE;
+
     return event->rv != 0 || (event->outcome && strcmp(event->outcome, "answer"));
 }
 
-/* Returns true if a refusal is only counted. Called with the lock held. */
+/* Returns true if an event that has a budget is only counted. Called with the lock held. */
 static bool is_suppressed(struct km_audit *audit, const struct km_audit_event *event)
 {
     bool is_application = event->priority == KM_AUDIT_APPLICATION;
@@ -387,6 +400,24 @@ static bool is_suppressed(struct km_audit *audit, const struct km_audit_event *e
         audit, is_application ? KM_AUDIT_APPLICATION : KM_AUDIT_ADMINISTRATION, NULL);
 
     return !km_audit_refusals_note(&audit->refusals, event, has_space);
+}
+
+/* Returns false if a record of `len` bytes would take space that Raft needs. Called with the lock
+ * held. */
+static bool claim_space(struct km_audit *audit, const struct km_audit_event *event, size_t len)
+{
+    if (km_audit_has_space(audit, KM_AUDIT_ADMINISTRATION, NULL)) {
+        audit->emergency_bytes = 0;
+        return true;
+    }
+
+    if (event->priority != KM_AUDIT_EMERGENCY)
+        return event->frees_space;
+    if (audit->emergency_bytes + len + CHAIN_BYTES > EMERGENCY_BYTES)
+        return false;
+
+    audit->emergency_bytes += len + CHAIN_BYTES;
+    return true;
 }
 
 enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event)
@@ -402,8 +433,15 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     /* Format the event before taking the lock, which all threads contend for. */
     uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 0, json);
     pthread_mutex_lock(&audit->lock);
-    if (!event->is_mandatory && is_refusal(event) && is_suppressed(audit, event))
+    if (has_budget(event) && is_suppressed(audit, event))
         goto out;
+
+    if (!claim_space(audit, event, len)) {
+        if (is_emergency)
+            km_audit_refusals_note(&audit->refusals, event, false /* may_record */);
+        err = KM_ERR_IO;
+        goto out;
+    }
 
     bool was_empty = audit->queue.n == 0;
     if (!put_record(audit, json, len)) {

@@ -43,6 +43,14 @@ enum km_audit_priority {
     KM_AUDIT_EMERGENCY,      /* it stops a misuse or ends the shortage, and is never refused */
 };
 
+/* Which of an identity's budgets a record is charged to. Beyond it, events are only counted. */
+enum km_audit_budget {
+    KM_AUDIT_BUDGET_REFUSALS, /* if it is a refusal; otherwise none */
+    KM_AUDIT_BUDGET_NONE,     /* a change or a key use, even if it failed */
+    KM_AUDIT_BUDGET_READS,    /* a success that neither changes anything nor uses a key */
+    KM_AUDIT_BUDGET_BARRED,   /* a refusal of a certificate that may not make any request */
+};
+
 /* An object that a request involves. */
 struct km_audit_object {
     const char *role; /* "key", "other", "target", "copy" or "new" */
@@ -50,6 +58,7 @@ struct km_audit_object {
     ProtobufCBinaryData label;       /* CKA_LABEL; empty if unknown */
     const char *class;               /* the key class of the policy, or NULL */
     const Kmw__Template *attributes; /* as requested, or NULL; secret values are never written */
+    bool is_unresolved;              /* `id` is only what the request says */
 };
 
 /* An argument of a request. */
@@ -70,7 +79,7 @@ struct km_audit_event {
     uint32_t uid;                          /* as claimed by the client; not verified */
     const char *operation;                 /* such as "use.sign" */
     const uint8_t *token;                  /* 16 bytes */
-    const char *token_label;               /* trailing blanks are left out */
+    const char *token_label;               /* NULL: unresolved; trailing blanks are left out */
     const char *user;                      /* "user", "so" or NULL */
     const struct km_audit_object *objects; /* the main object first */
     size_t n_objects;
@@ -87,7 +96,8 @@ struct km_audit_event {
     bool has_policy_version;
     uint64_t policy_version;
     const char *reason;
-    bool is_mandatory; /* exempt from the rate limit on refusals */
+    enum km_audit_budget budget;
+    bool frees_space; /* files are deleted once it is durable, so it is written on a full disk */
     enum km_audit_wait wait;
     enum km_audit_priority priority;
 };
@@ -116,11 +126,10 @@ bool km_audit_admits(const struct km_audit *audit, enum km_audit_priority priori
                      struct km_error *error);
 
 /* Queues one record, and waits until it is durable if event->wait requires that. A refusal is an
- * event whose rv is not CKR_OK or whose outcome is not "answer". Refusals of one kind beyond
- * KM_AUDIT_DENIALS_PER_S are only counted, and the count is logged once per second; while
- * the log is full, all are counted, and the count is logged once per minute. Errors: KM_ERR_IO (the
- * log is unwritable), KM_ERR_BUSY (the queue is full). An emergency never fails: if its record is
- * not durable, it is also written to the server's log. */
+ * event whose rv is not CKR_OK or whose outcome is not "answer". An event that has a budget is only
+ * counted if it exceeds that or the log is full; see audit_refusals.h. Errors: KM_ERR_IO (the log
+ * is unwritable, or the rest of the disk is Raft's), KM_ERR_BUSY (the queue is full). An emergency
+ * never fails: if its record is not durable, it is written to the server's log. */
 enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event) KM_CHECKED;
 
 /* Returns the sequence number and hash of the last durable record. The number is 0 while the log is

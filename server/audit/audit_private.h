@@ -67,7 +67,7 @@ struct km_audit {
     uint64_t durable;             /* how many of them are on disk */
     uint64_t awaited;             /* the newest record that a caller waits for */
     struct km_audit_refusals refusals;
-    int64_t refusals_ms;             /* when `refusals` was last flushed */
+    size_t emergency_bytes;          /* queued since the disk last had space for other records */
     struct km_audit_chain head;      /* the last durable record; only the writer changes it */
     struct km_audit_chain published; /* the last head that is known to be true */
     struct km_audit_report reported;

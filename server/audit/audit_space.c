@@ -185,8 +185,10 @@ static size_t count_excess(struct km_audit_log *log, const struct allowance *all
     return n;
 }
 
+/* A record that frees space must be durable. The others follow an emergency command. */
 static enum km_err write_system_record(struct km_audit *audit, const char *operation,
-                                       const struct km_audit_arg *args, size_t n_args)
+                                       const struct km_audit_arg *args, size_t n_args,
+                                       bool frees_space)
 {
     const struct km_audit_event event = {
         .utc_ms = km_utc_ms(),
@@ -196,7 +198,8 @@ static enum km_err write_system_record(struct km_audit *audit, const char *opera
         .n_args = n_args,
         .outcome = "answer",
         .wait = KM_AUDIT_WAIT_ALWAYS,
-        .priority = KM_AUDIT_ADMINISTRATION,
+        .frees_space = frees_space,
+        .priority = frees_space ? KM_AUDIT_ADMINISTRATION : KM_AUDIT_EMERGENCY,
     };
 
     return km_audit_write(audit, &event);
@@ -239,7 +242,7 @@ static void drop_own_excess(struct km_audit *audit, const struct allowance *allo
         {.name = "cause", .text = cause},
     };
     read_previous_hash(audit->log->dir, kept.first, hash);
-    if (write_system_record(audit, "audit.drop", args, 4) != KM_OK)
+    if (write_system_record(audit, "audit.drop", args, 4, true /* frees_space */) != KM_OK)
         return;
 
     km_audit_log_drop(audit->log, n);
@@ -315,7 +318,7 @@ static void note_limits(struct km_audit *audit, const struct km_audit_limits *li
                "audit: the policy now has a retention of %" PRIu64
                " days, a quota of %.1f MiB and `when_full: %s`",
                limits->retention_ms / KM_DAY_MS, mib(limits->quota_bytes), args[2].text);
-        if (write_system_record(audit, "audit.settings", args, 5) != KM_OK)
+        if (write_system_record(audit, "audit.settings", args, 5, false /* frees_space */) != KM_OK)
             km_log(KM_LOG_ERROR, "audit: cannot record the change of the settings");
     }
 

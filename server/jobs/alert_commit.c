@@ -73,7 +73,7 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
         .n_args = sizeof(args) / sizeof(args[0]),
         .outcome = "proposed",
         .rule = event->rule,
-        .is_mandatory = true,
+        .budget = KM_AUDIT_BUDGET_NONE,
         .wait = KM_AUDIT_WAIT_NEVER,
         .priority = KM_AUDIT_ADMINISTRATION,
     };

@@ -35,18 +35,19 @@ static bool can_be_blocked(const struct km_identity *identity)
     return identity->role != KM_ROLE_OFFICER && identity->role != KM_ROLE_SERVER;
 }
 
-enum km_flow km_alerts_check_block(struct km_call *call)
+bool km_alerts_is_blocked(const struct km_call *call, char ret_rule[KM_NAME_MAX + 1])
 {
-    struct km_service *service = call->service;
     const char *who = call->identity->who;
 
-    /* The members of a batch are refused one by one. */
-    if (call->action == KM_ACTION_BATCH)
-        return KM_FLOW_CONTINUE;
-
     /* The queue comes first, because an alert moves from there to the store. */
-    if (!km_alert_queue_is_blocked(service->alert_queue, who, call->blocking_rule) &&
-        !km_store_is_blocked(service->store, who, call->blocking_rule))
+    return km_alert_queue_is_blocked(call->service->alert_queue, who, ret_rule) ||
+           km_store_is_blocked(call->service->store, who, ret_rule);
+}
+
+enum km_flow km_alerts_check_block(struct km_call *call)
+{
+    /* The members of a batch are refused one by one. */
+    if (call->action == KM_ACTION_BATCH || !km_alerts_is_blocked(call, call->blocking_rule))
         return KM_FLOW_CONTINUE;
 
     struct km_error error = {0};
@@ -122,6 +123,16 @@ static bool selects_request(const struct km_alert_rule *rule, const struct km_ca
 static bool selects_action(const struct km_alert_rule *rule, const struct km_call *call)
 {
     return (call->n_queries > 0 || is_denial(call)) && selects_request(rule, call);
+}
+
+/* A rule that names no action also counts the audited requests that need no permission. */
+static bool selects_for_rate(const struct km_alert_rule *rule, const struct km_call *call)
+{
+    if (selects_action(rule, call))
+        return true;
+
+    return call->n_queries == 0 && call->is_audited && !call->is_replay &&
+           selects_as(rule, call, KM_PERMISSION_NONE);
 }
 
 /* Applications routinely read their data objects, and the keys that they derive for one connection.
@@ -260,7 +271,7 @@ static void apply_rule(const struct km_alert_rule *rule, const struct km_call *c
         break;
 
     case KM_ALERT_RATE:
-        if (!call->is_pending && selects_action(rule, call))
+        if (!call->is_pending && selects_for_rate(rule, call))
             count_event(rule, call);
         break;
 

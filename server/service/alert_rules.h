@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Applies the policy's `alerts` to calls; see docs/alerts.md. Neither function blocks.
+ * Applies the policy's `alerts` to calls; see docs/alerts.md. No function blocks.
  */
 #ifndef KM_SERVICE_ALERT_RULES_H
 #define KM_SERVICE_ALERT_RULES_H
 
+#include "common/util/identity.h"
 #include "server/service/flow.h"
+
+/* True if an alert blocks the call's identity. The alert's rule is then in `ret_rule`. */
+bool km_alerts_is_blocked(const struct km_call *call, char ret_rule[KM_NAME_MAX + 1]);
 
 /* Refuses the call if an alert blocks its identity. Errors: CKR_ACTION_PROHIBITED, with the alert's
  * rule as the rule that denied. */

@@ -7,6 +7,7 @@
 
 #include "common/util/clock.h"
 #include "server/object/metadata.h"
+#include "server/service/alert_rules.h"
 #include "server/service/call.h"
 #include "server/service/call_result.h"
 #include "server/service/call_sync.h"
@@ -66,6 +67,7 @@ static void add_object(struct record *record, const char *role, const ProtobufCB
     struct km_audit_object *object = &record->objects[record->event.n_objects++];
     *object = (struct km_audit_object){.role = role, .attributes = attributes};
     memcpy(object->id, id->data, KM_ID_LEN);
+    object->is_unresolved = !metadata;
     if (!metadata)
         return;
 
@@ -73,6 +75,16 @@ static void add_object(struct record *record, const char *role, const ProtobufCB
     if (label)
         object->label = label->value;
     object->class = metadata->key_class;
+}
+
+/* Returns the metadata of the object `id` if the policy hid it from the caller, or NULL. */
+static const Kml__Metadata *hidden_object(const struct km_call *call, const ProtobufCBinaryData *id)
+{
+    const Kml__Metadata *object = call->hidden_object;
+
+    if (!object || id->len != KM_ID_LEN || memcmp(object->id.data, id->data, KM_ID_LEN) != 0)
+        return NULL;
+    return object;
 }
 
 static void add_named_keys(struct record *record, const struct km_call *call)
@@ -88,12 +100,16 @@ static void add_named_keys(struct record *record, const struct km_call *call)
         if (key)
             add_object(record, roles[role], &key->id, key, changes);
         else if (call->named[role].key)
-            add_object(record, roles[role], &call->named[role].key->id, NULL, NULL);
+            add_object(record, roles[role], &call->named[role].key->id,
+                       hidden_object(call, &call->named[role].key->id), NULL);
     }
 
-    for (size_t i = 0; i < call->n_listed; i++)
-        add_object(record, "key", &call->listed_ids[i],
-                   call->listed ? call->listed[i].policy_object.metadata : NULL, NULL);
+    for (size_t i = 0; i < call->n_listed; i++) {
+        const ProtobufCBinaryData *id = &call->listed_ids[i];
+        const Kml__Metadata *key = call->listed ? call->listed[i].policy_object.metadata : NULL;
+
+        add_object(record, "key", id, key ? key : hidden_object(call, id), NULL);
+    }
 }
 
 /* The ids come from the reply if there is one, because a retry gets the objects that the first
@@ -137,7 +153,7 @@ static void describe(const struct km_call *call, struct record *ret)
 
     event->operation = call->is_authenticated ? km_action_name(call->action) : call->row->name;
     event->request_id = call->in->id;
-    event->token_label = call->has_token ? call->token.label : NULL;
+    event->token_label = call->has_token || call->is_token_hidden ? call->token.label : NULL;
     event->program = call->in->program;
     event->uid = call->in->uid;
 
@@ -161,7 +177,7 @@ static void describe(const struct km_call *call, struct record *ret)
 static enum km_err write_proposal(struct km_service *service, struct km_audit_event *event)
 {
     event->outcome = "proposed";
-    event->is_mandatory = true;
+    event->budget = KM_AUDIT_BUDGET_NONE;
     event->wait = KM_AUDIT_WAIT_ALWAYS;
     return km_audit_write(service->audit, event);
 }
@@ -219,6 +235,23 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
     return km_caller_check_standing(call);
 }
 
+static enum km_audit_budget budget_of(const struct km_call *call)
+{
+    char rule[KM_NAME_MAX + 1];
+
+    /* Rate limits count neither replays nor all of the requests that are not audited. */
+    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK)
+        return call->is_replay || !call->is_audited || call->action == KM_ACTION_AUDIT_READ
+                   ? KM_AUDIT_BUDGET_READS
+                   : KM_AUDIT_BUDGET_NONE;
+
+    /* A request can be refused for another reason before the block is checked. */
+    if (!call->has_valid_certificate || km_alerts_is_blocked(call, rule))
+        return KM_AUDIT_BUDGET_BARRED;
+
+    return KM_AUDIT_BUDGET_REFUSALS;
+}
+
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
 {
     static const char *const outcomes[] = {
@@ -240,7 +273,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->is_denied = call->rule != NULL;
     event->would_deny = call->would_deny;
     event->reason = call->error.reason;
-    event->is_mandatory = is_mandatory;
+    event->budget = is_mandatory ? KM_AUDIT_BUDGET_NONE : budget_of(call);
     event->wait =
         call->context == KM_CONTEXT_BLOCKING ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
 

@@ -26,7 +26,7 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call);
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command);
 
 /* Records call->out, if the operation is audited or was denied. `is_mandatory`: exempt from the
- * rate limit on refusals. Errors: as km_audit_write. */
+ * identity's budgets. Errors: as km_audit_write. */
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory) KM_CHECKED;
 
 /* Records a change that a background job is about to propose, and blocks until the record is on

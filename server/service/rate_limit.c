@@ -7,11 +7,19 @@
 
 #include "common/util/clock.h"
 #include "common/util/duration.h"
+#include "server/policy/permission.h"
+#include "server/policy/selector.h"
 #include "server/service/call.h"
 #include "server/service/call_result.h"
 #include "server/service/service_private.h"
 
 #include <inttypes.h>
+#include <stdlib.h>
+
+#define DAY_MS (UINT64_C(24) * 3600 * 1000)
+
+/* Of an identity that the rules allow nothing. */
+#define UNAUTHORIZED_REQUESTS_PER_DAY 100
 
 /* No limit may keep the officers from correcting the policy. */
 static bool is_exempt(const struct km_call *call, const struct km_query *query)
@@ -20,8 +28,23 @@ static bool is_exempt(const struct km_call *call, const struct km_query *query)
                                                        query->permission == KM_PERMISSION_INSPECT);
 }
 
+/* True for a request that adds to the audit log although it needs no permission, such as a login,
+ * a registration or the use of a session key. */
+static bool is_audited_without_query(const struct km_call *call)
+{
+    return call->is_audited && call->n_queries == 0 && call->identity->role != KM_ROLE_SERVER;
+}
+
 static bool applies_to(const struct km_rate_limit *limit, const struct km_call *call)
 {
+    /* Officers need registrations and approvals to correct the policy. */
+    if (is_audited_without_query(call) && call->identity->role != KM_ROLE_OFFICER) {
+        struct km_query query = km_call_query(call, KM_PERMISSION_NONE, NULL);
+
+        return limit->selector.permissions == KM_PERMISSIONS_ALL &&
+               km_selector_matches_any_action(&limit->selector, &query);
+    }
+
     for (size_t i = 0; i < call->n_queries; i++)
         if (!is_exempt(call, &call->queries[i]) &&
             km_selector_matches(&limit->selector, &call->queries[i]))
@@ -50,9 +73,70 @@ static enum km_flow deny(struct km_call *call, const struct km_rate_limit *limit
     return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
 }
 
+static bool sees_a_token(const struct km_call *call)
+{
+    struct km_token *tokens = NULL;
+    size_t n = 0;
+    bool is_visible = false;
+
+    if (km_store_tokens(call->service->store, &tokens, &n) != KM_OK)
+        return false;
+
+    for (size_t i = 0; i < n && !is_visible; i++) {
+        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+
+        is_visible = km_call_decide(call, &request).rv == CKR_OK;
+    }
+
+    free(tokens);
+    return is_visible;
+}
+
+static bool is_allowed_anything(const struct km_call *call)
+{
+    struct km_query query = km_call_query(call, KM_PERMISSION_NONE, NULL);
+    uint64_t possible = km_role_permissions(call->identity->role);
+
+    for (query.permission = 0; query.permission < KM_PERMISSION_NONE; query.permission++) {
+        const struct km_rule *rule = km_document_decide(call->document, &query);
+
+        if (rule && !rule->forbids && (possible & KM_PERMISSION_BIT(query.permission)))
+            return true;
+    }
+
+    if ((possible & KM_PERMISSION_BIT(KM_PERMISSION_CREATE_TOKEN)) &&
+        km_policy_may_create_token(call->document, call->identity, query.now_ms))
+        return true;
+
+    return sees_a_token(call);
+}
+
+/* No rule decides on registrations and renewals, but they write to Raft's log and to the audit log.
+ * The first ones succeed, so that the request which follows gets a denial that names its action. */
+static enum km_flow limit_unauthorized(struct km_call *call)
+{
+    const struct km_rate rate = {call->identity->who, KM_RULE_DEFAULT,
+                                 UNAUTHORIZED_REQUESTS_PER_DAY, DAY_MS};
+    const struct km_decision denial = {
+        .rv = CKR_ACTION_PROHIBITED,
+        .rule = KM_RULE_DEFAULT,
+        .reason = "the policy allows this identity nothing",
+        .is_by_document = true,
+    };
+
+    if (!is_audited_without_query(call) || call->has_token ||
+        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK ||
+        is_allowed_anything(call))
+        return KM_FLOW_CONTINUE;
+
+    return km_call_deny(call, &denial);
+}
+
 enum km_flow km_rate_limit_charge(struct km_call *call)
 {
     const struct km_document *document = call->document;
+
+    KM_STEP(limit_unauthorized(call));
 
     for (; call->n_limits_charged < document->n_rate_limits; call->n_limits_charged++) {
         const struct km_rate_limit *limit = &document->rate_limits[call->n_limits_charged];

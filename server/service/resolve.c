@@ -26,6 +26,8 @@
 
 #define TAG_LEN 32
 
+static enum km_flow resolve_hidden_key(struct km_call *call);
+
 /* --- token and login --- */
 
 enum km_flow km_resolve_token(struct km_call *call)
@@ -48,6 +50,7 @@ enum km_flow km_resolve_token(struct km_call *call)
         /* Token ids are random, so only a caller that once saw the token learns the rule. */
         if (is_synced && decision.rule) {
             call->is_token_hidden = true;
+            KM_STEP(resolve_hidden_key(call));
             decision.rv = CKR_TOKEN_NOT_PRESENT;
             return km_call_deny(call, &decision);
         }
@@ -159,6 +162,21 @@ static const struct km_object *find_in_token(struct km_call *call, const Protobu
 
     km_object_unref(object);
     return NULL;
+}
+
+/* Finds the key that a request names in a hidden token, for the audit record and the alerts. */
+static enum km_flow resolve_hidden_key(struct km_call *call)
+{
+    const Kmw__Key *key = call->named[KM_KEY_MAIN].key;
+    const struct km_object *object = key ? find_in_token(call, &key->id) : NULL;
+    struct km_resolved_object resolved;
+
+    if (!object)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_resolve_stored(call, object, &resolved));
+    call->hidden_object = resolved.policy_object.metadata;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *id, CK_RV invalid,

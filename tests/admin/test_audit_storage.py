@@ -244,6 +244,28 @@ class Space(AuditTest):
         self.assertLessEqual({"key.suspend", "identity.revoke", "policy.apply"}, recorded)
 
     @slow
+    def test_administrators_cannot_take_the_space_that_raft_needs(self):
+        self.start(tmpfs_mib=16)
+        auditor, operator = self.cluster.auditor(), self.cluster.operator()
+        (self.data / "filler").write_bytes(bytes(shutil.disk_usage(self.data).free - 5 * MIB + 1))
+        self.assert_reported("leaves")
+        wait_until(lambda: self.metric("audit_disk_free_bytes") < 5 * MIB, "the disk is measured")
+
+        def log_size():
+            return sum(path.stat().st_size for path in self.data.glob("audit/*.jsonl*"))
+
+        before = log_size()
+        for _ in range(400):
+            text = secrets.token_urlsafe(192)
+            self.assert_ok(auditor.call(audit_read={"server": 1, "filter": {"token": text}}))
+            self.assert_ok(operator.call(client_register={}, program=text))
+        self.assertLess(log_size() - before, 300 * 1024)
+
+        self.suspend_key()
+        self.assertRegex(self.server.log(), "without a durable record: .*key.suspend")
+        self.assertEqual(self.cluster.final_audit_records("audit.read"), [])
+
+    @slow
     def test_a_server_that_waits_for_space_to_vote_stops_on_sigterm(self):
         self.start(tmpfs_mib=48, size=3)
         wait_until((self.data / "audit/reserve").exists, "space is reserved")

@@ -295,7 +295,7 @@ static void record_read(struct km_call *call)
         return;
 
     call->is_audited = true;
-    enum km_err err = km_call_audit_outcome(call, true /* is_mandatory */);
+    enum km_err err = km_call_audit_outcome(call, false /* is_mandatory */);
     call->is_audited = false;
 
     if (err)
