@@ -21,6 +21,9 @@
 /* Of an identity that the rules allow nothing. */
 #define UNAUTHORIZED_REQUESTS_PER_DAY 100
 
+/* Of an operator, while only emergency commands are accepted. */
+#define EMERGENCY_REQUESTS_PER_DAY 30
+
 /* No limit may keep the officers from correcting the policy. */
 static bool is_exempt(const struct km_call *call, const struct km_query *query)
 {
@@ -132,11 +135,28 @@ static enum km_flow limit_unauthorized(struct km_call *call)
     return km_call_deny(call, &denial);
 }
 
+/* An operator must not use up the space that the officers need to revoke that operator. */
+static enum km_flow limit_emergencies(struct km_call *call)
+{
+    const struct km_rate rate = {call->identity->who, "full disk", EMERGENCY_REQUESTS_PER_DAY,
+                                 DAY_MS};
+    struct km_error error = {0};
+
+    if (!call->is_audited || call->identity->role != KM_ROLE_OPERATOR ||
+        call->action == KM_ACTION_CLUSTER_SET ||
+        km_audit_admits(call->service->audit, KM_AUDIT_ADMINISTRATION, &error) ||
+        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
+        return KM_FLOW_CONTINUE;
+
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+}
+
 enum km_flow km_rate_limit_charge(struct km_call *call)
 {
     const struct km_document *document = call->document;
 
     KM_STEP(limit_unauthorized(call));
+    KM_STEP(limit_emergencies(call));
 
     for (; call->n_limits_charged < document->n_rate_limits; call->n_limits_charged++) {
         const struct km_rate_limit *limit = &document->rate_limits[call->n_limits_charged];

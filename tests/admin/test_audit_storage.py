@@ -258,11 +258,12 @@ class Space(AuditTest):
         for _ in range(400):
             text = secrets.token_urlsafe(192)
             self.assert_ok(auditor.call(audit_read={"server": 1, "filter": {"token": text}}))
-            self.assert_ok(operator.call(client_register={}, program=text))
-        self.assertLess(log_size() - before, 300 * 1024)
+            reply = operator.call_once(client_register={}, program=text)
+        self.assert_refused(reply, "RETRY_OTHER", "free some space")
+        self.assertLess(log_size() - before, 100 * 1024)
 
         self.suspend_key()
-        self.assertRegex(self.server.log(), "without a durable record: .*key.suspend")
+        self.assertTrue(self.cluster.final_audit_records("key.suspend"))
         self.assertEqual(self.cluster.final_audit_records("audit.read"), [])
 
     @slow
