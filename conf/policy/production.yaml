@@ -27,7 +27,8 @@ classes:
     owner: payments team
     purpose: encryption of card numbers
     classification: restricted
-    algorithms: [aes-256]
+    # Key pairs, because a caller that may encrypt with an AES key can also use it to decrypt.
+    algorithms: [rsa-3072]
 
 rules:
   # Administration. The officers create the tokens, with `keymoot token create`.
@@ -39,7 +40,8 @@ rules:
   - {id: web-sign, who: web, allow: [sign], class: tls, from: [192.0.2.0/24]}
   - {id: web-deploy, who: client/deploy, allow: [create, modify, destroy, sign], token: web}
 
-  # The shop stores card numbers, but only the settlement job reads them.
+  # The shop stores card numbers, but only the settlement job reads them. The shop gets the
+  # public key, and encrypts with RSA-OAEP on its own machine.
   - {id: pay-keys, who: client/pay-admin, allow: [create, destroy], class: cardholder}
   - {id: checkout, who: client/shop, allow: [encrypt], class: cardholder}
   - id: settlement
