@@ -6,7 +6,6 @@
 #include "cli/audit_summary.h"
 #include "cli/audit_text.h"
 
-#include "common/util/hex.h"
 #include "common/util/log.h"
 #include "server/audit/audit_fields.h"
 #include "server/audit/audit_page.h"
@@ -15,49 +14,86 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define ID_LEN 16
+/* Members of the records about a key, in the order in which they get room in the filter. */
+enum trait { TRAIT_FINGERPRINT, TRAIT_TOKEN, TRAIT_ID, TRAITS };
 
-static bool is_id(const char *text)
+struct traits {
+    char *values[TRAITS][KM_AUDIT_FILTER_VALUES_MAX];
+    size_t n[TRAITS];
+    bool has_overflowed;
+};
+
+static void add_trait(struct traits *traits, enum trait trait, const json_t *object,
+                      const char *name)
 {
-    return strlen(text) == 2 * ID_LEN && strspn(text, "0123456789abcdef") == 2 * ID_LEN;
+    char text[KM_AUDIT_FIELD_MAX];
+
+    if (km_audit_field_text(object, name, text, sizeof(text))[0] != '\0')
+        traits->has_overflowed |= !audit_values_add(traits->values[trait], &traits->n[trait], text);
 }
 
-/* Adds the id of every key that has the label in some record, so that renaming a key does not hide
- * its uses. */
-static void add_ids_of_label(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
+static void collect_traits(struct audit_cluster *cluster, Kmw__AuditFilter *query,
+                           struct traits *traits)
 {
-    Kmw__AuditFilter by_label = KMW__AUDIT_FILTER__INIT;
-    char id[KM_HEX_SIZE(ID_LEN)];
-    bool has_room = true;
+    struct audit_merge merge = audit_merge_of(cluster, query);
 
-    by_label.keys = filter->keys;
-    by_label.n_keys = 1;
-    by_label.token = filter->token;
-    by_label.since_ms = filter->since_ms;
-    by_label.until_ms = filter->until_ms;
-
-    struct audit_merge merge = audit_merge_of(cluster, &by_label);
     for (size_t i = 0; i < merge.n; i++)
         merge.streams[i].is_quiet = true;
 
-    for (const struct audit_record *record; has_room && (record = audit_merge_next(&merge));) {
+    for (const struct audit_record *record; (record = audit_merge_next(&merge));) {
         json_t *members = km_audit_fields_parse(record->line, record->len);
         const json_t *objects = json_object_get(members, "objects");
 
         for (size_t i = 0; i < json_array_size(objects); i++) {
             const json_t *object = json_array_get(objects, i);
 
-            if (km_audit_has_key(object, &by_label))
-                has_room &= audit_values_add(filter->keys, &filter->n_keys,
-                                             km_audit_field_text(object, "id", id, sizeof(id)));
+            if (!km_audit_has_key(object, query))
+                continue;
+
+            add_trait(traits, TRAIT_FINGERPRINT, object, "fingerprint");
+            add_trait(traits, TRAIT_ID, object, "id");
+
+            /* A refused request can name the key together with any token. */
+            if (km_audit_field_number(members, "rv") == 0 || json_object_get(object, "fingerprint"))
+                add_trait(traits, TRAIT_TOKEN, members, "token");
         }
 
         json_decref(members);
     }
 
-    if (!has_room)
-        km_log(KM_LOG_WARN, "too many keys have this label; uses under other labels may be missed");
     audit_merge_fini(&merge);
+}
+
+/* Extends the filter's one key, so that neither renaming nor copying it hides its uses. The key may
+ * have had its name at any time. Some records, such as alerts, have only the id of a copy. */
+static void follow_key(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
+{
+    Kmw__AuditFilter query = KMW__AUDIT_FILTER__INIT;
+    struct traits traits = {0};
+
+    query.keys = filter->keys;
+    query.n_keys = 1;
+    query.token = filter->token;
+    collect_traits(cluster, &query, &traits);
+
+    query.keys = traits.values[TRAIT_FINGERPRINT];
+    query.n_keys = traits.n[TRAIT_FINGERPRINT];
+    query.since_ms = filter->since_ms;
+    query.until_ms = filter->until_ms;
+    if (query.n_keys > 0)
+        collect_traits(cluster, &query, &traits);
+
+    for (enum trait trait = 0; trait < TRAITS; trait++) {
+        for (size_t i = 0; i < traits.n[trait]; i++) {
+            traits.has_overflowed |=
+                !audit_values_add(filter->keys, &filter->n_keys, traits.values[trait][i]);
+            free(traits.values[trait][i]);
+        }
+    }
+
+    if (traits.has_overflowed)
+        km_log(KM_LOG_WARN,
+               "too many objects have this label or are copies; records may be missed");
 }
 
 static void print_matches(struct audit_cluster *cluster, Kmw__AuditFilter *filter, bool is_json)
@@ -85,7 +121,7 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
     bool is_summary = false;
     bool is_json = false;
     const struct km_option options[] = {
-        {"key", KM_OPT_TEXT, &key, "KEY", .help = "a key's label or object id"},
+        {"key", KM_OPT_TEXT, &key, "KEY", .help = "a key's label, object id or fingerprint"},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME", .help = "the caller"},
         {"token", KM_OPT_TEXT, &filter.token, "TOKEN", .help = "a token's label or id"},
         {"request", KM_OPT_TEXT, &filter.request, "ID", .help = "a request id from a client's log"},
@@ -102,8 +138,8 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
     const struct cli_usage usage = {
         options,
         "Prints the records of all servers that match all options. TIME is a date (2027-01-15), a "
-        "UTC time (2027-01-15T18:00:00Z) or an age (30m, 7d). A label also finds what a key did "
-        "under other labels.\n"
+        "UTC time (2027-01-15T18:00:00Z) or an age (30m, 7d). --key also finds the key's copies, "
+        "what it did under other labels, and the deletion of its token.\n"
         "With --key, --summary shows who used the key, and what else they touched. The exit status "
         "is 3 if records are missing.",
         "--config auditor.conf --key card-1 --since 7d --summary",
@@ -127,8 +163,8 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
         audit_values_add(keys, &filter.n_keys, key);
 
     code = audit_cluster_open(&cluster);
-    if (code == CLI_OK && key && !is_id(key))
-        add_ids_of_label(&cluster, &filter);
+    if (code == CLI_OK && key)
+        follow_key(&cluster, &filter);
 
     if (code == CLI_OK && is_summary)
         audit_summarize(&cluster, &filter, is_json);

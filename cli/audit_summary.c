@@ -18,19 +18,13 @@
 #define ROWS_MAX 20000
 
 static const struct cli_column columns[] = {
-    {"IDENTITY", "identity"},
-    {"ADDRESS", "address"},
-    {"TOKEN", "token"},
-    {"KEY", "key"},
-    {"OPERATION", "operation"},
-    {"COUNT", "count"},
-    {"DENIED", "denied"},
-    {"FAILED", "failed"},
-    {"FIRST", "first"},
-    {"LAST", "last"},
-    {NULL, "key_id"},
-    {NULL, "serial"},
-    {0},
+    {"IDENTITY", "identity"},   {"ADDRESS", "address"},
+    {"TOKEN", "token"},         {"KEY", "key"},
+    {"OPERATION", "operation"}, {"COUNT", "count"},
+    {"DENIED", "denied"},       {"FAILED", "failed"},
+    {"PROPOSED", "proposed"},   {"FIRST", "first"},
+    {"LAST", "last"},           {NULL, "key_id"},
+    {NULL, "serial"},           {0},
 };
 
 /* Padded with zeros, so that rows are compared and sorted as bytes. */
@@ -49,6 +43,7 @@ struct row {
     uint64_t count;
     uint64_t denied;
     uint64_t failed;
+    uint64_t proposed;
     uint64_t first_ms;
     uint64_t last_ms;
     UT_hash_handle hh;
@@ -105,13 +100,16 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
     return row;
 }
 
+/* A change is proposed and then has an outcome, unless the server made it by itself or died. */
 static void count_object(struct summary *summary, const json_t *record, const json_t *object,
                          uint64_t time_ms)
 {
     uint64_t count = MAX(km_audit_field_number(record, "count"), 1);
+    bool is_match =
+        km_audit_has_key(object, summary->keys) || km_audit_erases_key(record, summary->keys);
+    char outcome[KM_AUDIT_FIELD_MAX];
 
-    if (summary->keys->n_keys > 0 &&
-        km_audit_has_key(object, summary->keys) == summary->is_about_others)
+    if (summary->keys->n_keys > 0 && is_match == summary->is_about_others)
         return;
 
     struct row *row = row_of(summary, record, object);
@@ -120,7 +118,11 @@ static void count_object(struct summary *summary, const json_t *record, const js
         return;
     }
 
-    row->count += count;
+    if (strcmp(km_audit_field_text(record, "outcome", outcome, sizeof(outcome)), "proposed") == 0)
+        row->proposed += count;
+    else
+        row->count += count;
+
     if (km_audit_is_denial(record))
         row->denied += count;
     else if (km_audit_field_number(record, "rv") != 0)
@@ -130,16 +132,13 @@ static void count_object(struct summary *summary, const json_t *record, const js
     row->last_ms = MAX(row->last_ms, time_ms);
 }
 
-/* A change has two records, and the one with its outcome is counted. */
 static void count_record(struct summary *summary, const struct audit_record *record)
 {
     json_t *members = km_audit_fields_parse(record->line, record->len);
     const json_t *objects = json_object_get(members, "objects");
-    char text[KM_AUDIT_FIELD_MAX];
 
-    if (strcmp(km_audit_field_text(members, "outcome", text, sizeof(text)), "proposed") != 0)
-        for (size_t i = 0; i < MAX(json_array_size(objects), 1); i++)
-            count_object(summary, members, json_array_get(objects, i), record->link.time_ms);
+    for (size_t i = 0; i < MAX(json_array_size(objects), 1); i++)
+        count_object(summary, members, json_array_get(objects, i), record->link.time_ms);
 
     json_decref(members);
 }
@@ -193,6 +192,7 @@ static void add_row(struct cli_table *table, const struct row *row, bool is_json
     cli_table_number(table, (json_int_t)row->count);
     cli_table_number(table, (json_int_t)row->denied);
     cli_table_number(table, (json_int_t)row->failed);
+    cli_table_number(table, (json_int_t)row->proposed);
     cli_table_time(table, row->first_ms);
     cli_table_time(table, row->last_ms);
     cli_table_cell(table, "%s", key->id);

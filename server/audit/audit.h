@@ -21,6 +21,9 @@
 /* The log is out of service while a record has waited this long to become durable. */
 #define KM_AUDIT_STUCK_MS 1500
 
+/* No change of the settings makes a server delete younger records. */
+#define KM_AUDIT_FRESH_MS (UINT64_C(7) * 24 * 3600 * 1000)
+
 /* Refusals of one kind that are logged individually each second. Further ones are only counted. */
 #define KM_AUDIT_DENIALS_PER_S 10
 
@@ -55,6 +58,8 @@ enum km_audit_budget {
 struct km_audit_object {
     const char *role; /* "key", "other", "target", "copy" or "new" */
     uint8_t id[16];
+    bool has_fingerprint;
+    uint8_t fingerprint[16];         /* equal for all copies of a key */
     ProtobufCBinaryData label;       /* CKA_LABEL; empty if unknown */
     const char *class;               /* the key class of the policy, or NULL */
     const Kmw__Template *attributes; /* as requested, or NULL; secret values are never written */

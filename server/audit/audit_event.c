@@ -129,11 +129,13 @@ static void put_attributes(struct out *out, const Kmw__Template *template)
     put(out, "}", 1);
 }
 
-static void put_label_and_class(struct out *out, const struct km_audit_object *object)
+static void put_description(struct out *out, const struct km_audit_object *object)
 {
     if (out->end - out->at < ROOM_FOR_LABELS)
         return;
 
+    if (object->has_fingerprint)
+        put_hex(out, "fingerprint", object->fingerprint, sizeof(object->fingerprint));
     if (object->label.len > 0)
         put_string(out, "label", (const char *)object->label.data,
                    MIN(object->label.len, KM_AUDIT_VALUE_MAX));
@@ -151,7 +153,7 @@ static void put_objects(struct out *out, const struct km_audit_object *objects, 
         put(out, i == 0 ? "[{" : ",{", 2);
         put_text(out, "role", objects[i].role);
         put_hex(out, "id", objects[i].id, KM_AUDIT_ID_LEN);
-        put_label_and_class(out, &objects[i]);
+        put_description(out, &objects[i]);
         if (objects[i].attributes)
             put_attributes(out, objects[i].attributes);
         put(out, "}", 1);

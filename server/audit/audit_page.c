@@ -36,7 +36,17 @@ static bool has_value(const json_t *object, const char *name, char *const *value
 bool km_audit_has_key(const json_t *object, const Kmw__AuditFilter *filter)
 {
     return has_value(object, "id", filter->keys, filter->n_keys) ||
+           has_value(object, "fingerprint", filter->keys, filter->n_keys) ||
            has_value(object, "label", filter->keys, filter->n_keys);
+}
+
+bool km_audit_erases_key(const json_t *record, const Kmw__AuditFilter *filter)
+{
+    char op[KM_AUDIT_FIELD_MAX];
+
+    km_audit_field_text(record, "op", op, sizeof(op));
+    return (strcmp(op, "token.delete") == 0 || strcmp(op, "token.init") == 0) &&
+           has_value(record, "token", filter->keys, filter->n_keys);
 }
 
 static bool involves_key(const json_t *record, const Kmw__AuditFilter *filter)
@@ -46,7 +56,7 @@ static bool involves_key(const json_t *record, const Kmw__AuditFilter *filter)
     for (size_t i = 0; i < json_array_size(objects); i++)
         if (km_audit_has_key(json_array_get(objects, i), filter))
             return true;
-    return false;
+    return km_audit_erases_key(record, filter);
 }
 
 static bool has_members(const json_t *record, const Kmw__AuditFilter *filter)

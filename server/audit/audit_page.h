@@ -33,4 +33,7 @@ enum km_err km_audit_page_read(const char *dir, const Kmw__AuditRead *request,
 /* True if `object`, an element of a record's `objects` or NULL, is one of the filter's keys. */
 bool km_audit_has_key(const json_t *object, const Kmw__AuditFilter *filter);
 
+/* True if `record` deletes or reinitializes a token whose id is among the filter's keys. */
+bool km_audit_erases_key(const json_t *record, const Kmw__AuditFilter *filter);
+
 #endif

@@ -75,6 +75,10 @@ static void add_object(struct record *record, const char *role, const ProtobufCB
     if (label)
         object->label = label->value;
     object->class = metadata->key_class;
+
+    struct km_fingerprint fingerprint = km_fingerprint_of_metadata(metadata);
+    object->has_fingerprint = fingerprint.len > 0;
+    memcpy(object->fingerprint, fingerprint.data, sizeof(object->fingerprint));
 }
 
 /* Returns the metadata of the object `id` if the policy hid it from the caller, or NULL. */

@@ -60,6 +60,9 @@ struct km_fingerprint {
 struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
                                         size_t metadata_len);
 
+/* The same for unpacked metadata. A new object may have none before its back end has sealed it. */
+struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata);
+
 /* Copies a fingerprint from a message. The result has length 0 unless it has KM_FINGERPRINT_LEN
  * bytes. */
 struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData fingerprint);

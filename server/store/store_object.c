@@ -138,6 +138,22 @@ struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
     return (struct km_fingerprint){.len = 0};
 }
 
+struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata)
+{
+    bool is_asymmetric = metadata->class_ == CKO_PUBLIC_KEY || metadata->class_ == CKO_PRIVATE_KEY;
+    ProtobufCBinaryData source = {0};
+
+    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == SECRET_ID_LEN)
+        source = metadata->secret_id;
+    for (size_t i = 0; is_asymmetric && i < metadata->n_attrs; i++)
+        if (metadata->attrs[i]->type == CKA_PUBLIC_KEY_INFO)
+            source = metadata->attrs[i]->value;
+
+    if (source.len == 0)
+        return (struct km_fingerprint){.len = 0};
+    return fingerprint_of(&(struct cursor){source.data, source.data + source.len});
+}
+
 struct km_charge km_record_charge(const struct km_record *record)
 {
     const struct km_object *object = &record->object;
