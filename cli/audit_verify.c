@@ -35,6 +35,7 @@ struct verification {
     const char *export;
     const char *checkpoints;
     const char *ca;
+    uint64_t since_ms;
     uint64_t until_ms; /* 0: no limit */
     bool is_json;
 
@@ -48,6 +49,8 @@ struct verification {
     bool is_muted;
     struct cli_table *table;
     bool has_failed;
+    uint64_t n_uncovered; /* records */
+    unsigned n_shortened; /* logs whose start was dropped or omitted */
 };
 
 /* --- findings --- */
@@ -74,6 +77,11 @@ static void add_finding(void *arg, const struct km_audit_finding *finding)
     cli_table_cell(run->table, "%s", km_finding_name(finding->kind));
     cli_table_cell(run->table, "%s", finding->text);
     run->has_failed |= km_finding_is_failure(finding->kind);
+
+    if (finding->kind == KM_FINDING_UNCOVERED)
+        run->n_uncovered += finding->last - finding->first + 1;
+    if (finding->kind == KM_FINDING_DROPPED || finding->kind == KM_FINDING_OMITTED)
+        run->n_shortened++;
 }
 
 static void print_result(const struct verification *run, bool is_complete)
@@ -85,15 +93,23 @@ static void print_result(const struct verification *run, bool is_complete)
         newest = km_utc_format(run->newest_checkpoint_ms, time);
 
     if (run->is_json) {
-        cli_json_print(json_pack("{s:b, s:b, s:s?, s:O}", "passed", !run->has_failed, "complete",
-                                 is_complete, "newest_checkpoint", newest, "findings",
-                                 cli_table_get_json(run->table)));
+        cli_json_print(json_pack("{s:b, s:b, s:I, s:I, s:s?, s:O}", "passed", !run->has_failed,
+                                 "complete", is_complete, "uncovered_records",
+                                 (json_int_t)run->n_uncovered, "shortened_logs",
+                                 (json_int_t)run->n_shortened, "newest_checkpoint", newest,
+                                 "findings", cli_table_get_json(run->table)));
         return;
     }
 
     cli_table_print(run->table);
     printf("\nVerification %s", run->has_failed ? "FAILED" : "passed");
     printf("%s.", is_complete ? "" : ", but some servers could not be checked");
+    if (run->n_shortened > 0)
+        printf(" The older records of %u log%s are ABSENT and were not verified.", run->n_shortened,
+               run->n_shortened == 1 ? "" : "s");
+    if (run->n_uncovered > 0)
+        printf(" %" PRIu64 " record%s NOT COVERED by a checkpoint and may be forged.",
+               run->n_uncovered, run->n_uncovered == 1 ? " is" : "s are");
     if (newest)
         printf(" The newest checkpoint is from %s.", newest);
     putchar('\n');
@@ -104,6 +120,8 @@ static struct km_verifier *new_verifier(struct verification *run, uint64_t serve
     const struct km_verifier_conf conf = {.anchors = &run->anchors,
                                           .server = server,
                                           .is_copy = is_copy,
+                                          .is_export = run->export != NULL,
+                                          .since_ms = run->since_ms,
                                           .report = add_finding,
                                           .arg = run};
     struct km_verifier *verifier = km_verifier_new(&conf);
@@ -324,6 +342,7 @@ enum cli_exit cli_audit_verify(const struct cli_command *self, int argc, char **
 {
     struct audit_cluster cluster = {0};
     struct verification run = {0};
+    const char *since = NULL;
     const char *until = NULL;
     const struct km_option options[] = {
         {"export", KM_OPT_TEXT, &run.export, "PATH",
@@ -332,6 +351,8 @@ enum cli_exit cli_audit_verify(const struct cli_command *self, int argc, char **
          .help = "the file or directory that `keymoot audit checkpoint` wrote"},
         {"ca", KM_OPT_TEXT, &run.ca, "FILE",
          .help = "the CA certificates that the checkpoints need (default: ca in client.conf)"},
+        {"since", KM_OPT_TEXT, &since, "TIME",
+         .help = "accept that the export leaves out records from before this time"},
         {"until", KM_OPT_TEXT, &until, "TIME",
          .help = "ignore later checkpoints, such as those taken after the export"},
         AUDIT_CLUSTER_OPTIONS(&cluster),
@@ -354,7 +375,10 @@ enum cli_exit cli_audit_verify(const struct cli_command *self, int argc, char **
         return code;
     if (!run.checkpoints && (run.export || run.ca || until))
         return KM_LOG_FAILURE(CLI_USAGE, "--export, --ca and --until need --checkpoints");
-    if (!audit_parse_time("until", until, &run.until_ms))
+    if (since && !run.export)
+        return KM_LOG_FAILURE(CLI_USAGE, "--since needs --export");
+    if (!audit_parse_time("since", since, &run.since_ms) ||
+        !audit_parse_time("until", until, &run.until_ms))
         return CLI_USAGE;
 
     run.table = cli_table_new("findings", columns, run.is_json);

@@ -185,6 +185,14 @@ static enum km_err follow(const struct km_audit *audit, const struct km_audit_ch
         err = km_audit_reader_next(reader, &record, error);
         if (!err)
             err = km_audit_line_check(record.line, record.len, &chain, error);
+
+        /* It is genuine if the server stopped just after a drop, so it does not count as damage. */
+        if (!err && !audit->is_compared &&
+            km_audit_line_has_op(record.line, record.len, "audit.drop"))
+            km_log(KM_LOG_WARN,
+                   "audit: record %" PRIu64 " says that older records were dropped, but it was "
+                   "never committed and may be forged; run `keymoot audit verify` on an export",
+                   chain.sequence);
     }
 
     km_audit_reader_close(reader);

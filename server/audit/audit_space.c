@@ -35,8 +35,6 @@
 #define SEGMENTS_PER_LOG 16 /* at least, so that dropping one loses little */
 #define COMPRESSIONS_PER_ROUND 4
 
-/* No change of the settings makes a server delete younger records. */
-#define FRESH_MS (7 * KM_DAY_MS)
 #define DAMAGE_WARNING_MS (30 * KM_DAY_MS)
 #define LOG_REPEAT_MS (3600 * 1000)
 
@@ -143,17 +141,21 @@ static void apply_allowance(struct km_audit_log *log, const struct allowance *al
 }
 
 /* Returns why `segment` must go while the log has `bytes`, or NULL. After the quota was lowered,
- * fresh records only make room for new ones. */
+ * fresh records only make room for new ones. A segment expires only if `next` (NULL: none) is not
+ * fresh either, so that the remaining records show a verifier that the drop was due. */
 static const char *cause_to_drop(const struct km_audit_log *log, const struct km_segment *segment,
-                                 uint64_t bytes, const struct allowance *allowance)
+                                 const struct km_segment *next, uint64_t bytes,
+                                 const struct allowance *allowance)
 {
     uint64_t age_ms = allowance->utc_ms - MIN(segment->modified_ms, allowance->utc_ms);
+    bool is_next_fresh = next && next->modified_ms + KM_AUDIT_FRESH_MS > allowance->utc_ms;
 
-    if (age_ms > allowance->retention_ms)
+    if (age_ms > allowance->retention_ms && !is_next_fresh)
         return "retention";
     if (!allowance->may_drop_early)
         return NULL;
-    if (bytes > allowance->quota_bytes && (age_ms > FRESH_MS || bytes > log->bytes_at_reduction))
+    if (bytes > allowance->quota_bytes &&
+        (age_ms > KM_AUDIT_FRESH_MS || bytes > log->bytes_at_reduction))
         return "quota";
 
     return bytes > allowance->disk_bytes ? "disk" : NULL;
@@ -170,8 +172,8 @@ static size_t count_excess(struct km_audit_log *log, const struct allowance *all
     size_t n = 0;
 
     for (; km_audit_log_segment(log, n, &segment); n++) {
-        const char *cause = cause_to_drop(log, &segment, bytes, allowance);
         bool has_next = km_audit_log_segment(log, n + 1, &next);
+        const char *cause = cause_to_drop(log, &segment, has_next ? &next : NULL, bytes, allowance);
         bool may_go =
             has_next ? next.first <= keep_from : keep_from == UINT64_MAX && segment.is_compressed;
 
@@ -386,7 +388,7 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
     uint64_t used = audit->log->bytes + copy_bytes(audit, &n_copies);
     uint64_t divisor = n_copies > 0 ? 2 : 1;
     struct allowance own = {
-        .retention_ms = MAX(limits->retention_ms, FRESH_MS),
+        .retention_ms = MAX(limits->retention_ms, KM_AUDIT_FRESH_MS),
         .utc_ms = utc_ms,
         .quota_bytes = limits->quota_bytes / divisor,
         .disk_bytes = disk_allowance(audit, used) / divisor,

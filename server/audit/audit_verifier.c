@@ -12,6 +12,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/hash_table.h"
+#include "server/audit/audit.h"
 #include "server/audit/audit_fields.h"
 
 #include <inttypes.h>
@@ -25,6 +26,8 @@
 #define FAILURES_MAX 100 /* reported for one log */
 #define GAPS_MAX 32      /* in one generation that are explained; further ones simply fail */
 #define TEXT_MAX 512
+#define DELAY_MAX_MS 60000           /* from a record's time until it is in the log */
+#define CLOCK_ERROR_MS (3600 * 1000) /* between the clocks that decide on and date a drop */
 
 enum anchor_state { ANCHOR_UNSEEN, ANCHOR_MATCHES, ANCHOR_DIFFERS, ANCHOR_JUDGED };
 
@@ -46,6 +49,11 @@ struct generation {
     uint64_t last_ms;
     uint64_t highest;
     uint64_t covered;
+    struct {
+        uint64_t sequence; /* 0: all records are covered */
+        uint64_t time_ms;
+    } oldest_uncovered;
+    bool is_restored; /* its first record says so */
     uint64_t damaged; /* the latest record that was reported as changed */
     struct gap gaps[GAPS_MAX];
     size_t n_gaps;
@@ -169,18 +177,74 @@ static const struct km_audit_anchor *find_expiry(const struct km_verifier *verif
     return NULL;
 }
 
+/* Returns an anchor from a time when records of `gap`, at the start of the log, were still stored,
+ * or NULL. */
+static const struct km_audit_anchor *find_before_drop(const struct km_verifier *verifier,
+                                                      const struct log *log, const struct gap *gap,
+                                                      uint64_t end_ms)
+{
+    for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
+        const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+        bool is_before =
+            gap->is_drop_covered ? anchor->head.sequence < gap->drop : anchor->first <= gap->last;
+
+        if (is_before && anchor->head.sequence != 0 && anchor->time_ms < end_ms &&
+            verifier->states[i] != ANCHOR_JUDGED)
+            return anchor;
+    }
+
+    return NULL;
+}
+
+/* Returns a time by which all records of `gap`, at the start of the log, had been written. */
+static uint64_t written_by_ms(const struct km_verifier *verifier, const struct log *log,
+                              const struct gap *gap)
+{
+    uint64_t time_ms = log->now.covered != 0 ? log->now.first_ms : UINT64_MAX;
+
+    for (size_t i = log->anchors_begin; i < log->anchors_end; i++)
+        if (verifier->states[i] != ANCHOR_JUDGED &&
+            anchor_at(verifier, i)->head.sequence >= gap->last)
+            time_ms = MIN(time_ms, anchor_at(verifier, i)->time_ms);
+    return time_ms;
+}
+
+/* A server lets records expire only if the one after them is old too, which can be verified. */
+static bool is_false_expiry(const struct log *log, const struct gap *gap)
+{
+    return gap->is_drop_covered && strcmp(gap->cause, "retention") == 0 &&
+           gap->drop_ms < log->now.first_ms + KM_AUDIT_FRESH_MS - CLOCK_ERROR_MS;
+}
+
 /* Only the start of a log may be absent. In the middle, a drop cannot show that the records were
- * never in the input: they could have been removed from it afterwards. */
-static void judge_gap(struct km_verifier *verifier, struct log *log, const struct gap *gap)
+ * never in the input: they could have been removed from it afterwards. The same holds for a drop
+ * after the first checkpoint, because the export had begun by then. */
+static void judge_gap(struct km_verifier *verifier, struct log *log, const struct gap *gap,
+                      uint64_t end_ms)
 {
     bool is_start = gap->last + 1 == log->now.first;
     const struct km_audit_anchor *expiry = is_start ? find_expiry(verifier, log, gap) : NULL;
+    const struct km_audit_anchor *earlier = NULL;
     char time[KM_UTC_TEXT_MAX];
     char text[TEXT_MAX];
 
     km_utc_format(gap->drop_ms, time);
+    if (verifier->conf.is_export && is_start && (gap->is_drop_covered || expiry))
+        earlier = find_before_drop(verifier, log, gap, end_ms);
 
-    if (gap->is_drop_covered && is_start)
+    if (is_start && is_false_expiry(log, gap))
+        report(verifier, log, KM_FINDING_MISSING, gap->first, gap->last,
+               "removed: record %" PRIu64 " claims that they had expired by %s, but the next "
+               "record was less than 7 days old",
+               gap->drop, time);
+    else if (is_start && written_by_ms(verifier, log, gap) < verifier->conf.since_ms)
+        report(verifier, log, KM_FINDING_OMITTED, gap->first, gap->last, "older than --since");
+    else if (earlier)
+        report(verifier, log, KM_FINDING_MISSING, gap->first, gap->last,
+               "they were dropped only after %s, so the export should have them; use --since if "
+               "you left them out",
+               describe(earlier, text));
+    else if (gap->is_drop_covered && is_start)
         report(verifier, log, KM_FINDING_DROPPED, gap->first, gap->last,
                "the server dropped them by %s (%s), as record %" PRIu64 " says", time, gap->cause,
                gap->drop);
@@ -201,6 +265,16 @@ static void judge_gap(struct km_verifier *verifier, struct log *log, const struc
                "removed, and no record says that they were dropped");
 }
 
+/* True if the anchor shows a head that was not known before the verified period. */
+static bool is_news(const struct km_verifier *verifier, const struct log *log, size_t i)
+{
+    const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+
+    return anchor->time_ms >= verifier->conf.since_ms &&
+           (i == log->anchors_begin ||
+            !km_audit_chain_equal(&anchor->head, &anchor_at(verifier, i - 1)->head));
+}
+
 /* Judges the anchors from before `end_ms`, and keeps the others for the next generation. An anchor
  * in a gap needs no finding of its own. */
 static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
@@ -208,6 +282,7 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
     const struct km_audit_anchor *beyond = NULL;
     uint64_t matched = 0;
     bool is_reported = false;
+    bool is_omitted = log->now.highest == 0 && verifier->conf.since_ms != 0;
     char text[TEXT_MAX];
 
     for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
@@ -233,34 +308,90 @@ static void judge_anchors(struct km_verifier *verifier, struct log *log, uint64_
             is_reported = true;
         } else if (sequence > MAX(log->now.highest, log->now.damaged)) {
             beyond = anchor;
+            is_omitted &= !is_news(verifier, log, i);
         }
     }
 
-    if (beyond && !verifier->conf.is_copy)
+    if (beyond && is_omitted)
+        report(verifier, log, KM_FINDING_OMITTED, 1, beyond->head.sequence, "older than --since");
+    else if (beyond && !verifier->conf.is_copy)
         report(verifier, log, KM_FINDING_MISSING, log->now.highest + 1, beyond->head.sequence,
                "the log%s %s, but %s has them", end_ms == UINT64_MAX ? "" : " before the restore",
                log->now.highest == 0 ? "is absent" : "is truncated", describe(beyond, text));
 }
 
+/* Returns the time of the last checkpoint before `end_ms` that the log's own server signed, or 0.
+ * Those of other servers show a copy, which can be far behind. */
+static uint64_t last_signed_ms(const struct km_verifier *verifier, const struct log *log,
+                               uint64_t end_ms)
+{
+    uint64_t time_ms = 0;
+
+    for (size_t i = log->anchors_begin; i < log->anchors_end; i++) {
+        const struct km_audit_anchor *anchor = anchor_at(verifier, i);
+
+        if (anchor->source == KM_ANCHOR_CHECKPOINT && anchor->witness == log->server &&
+            anchor->time_ms < end_ms)
+            time_ms = MAX(time_ms, anchor->time_ms);
+    }
+
+    return time_ms;
+}
+
+static void judge_uncovered(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
+{
+    const struct generation *now = &log->now;
+    uint64_t oldest = now->oldest_uncovered.sequence;
+    uint64_t oldest_ms = now->oldest_uncovered.time_ms;
+    uint64_t earliest_ms = MAX(last_signed_ms(verifier, log, end_ms), now->first_ms);
+    char time[KM_UTC_TEXT_MAX];
+
+    if (oldest == 0)
+        return;
+
+    if (log->anchors_begin == log->anchors_end && oldest_ms < verifier->newest_anchor_ms)
+        report(verifier, log, KM_FINDING_MISPLACED, now->first, now->highest,
+               "inserted: later checkpoints do not know this server");
+    else if (log->n_failures == 0 && earliest_ms > DELAY_MAX_MS &&
+             oldest_ms < earliest_ms - DELAY_MAX_MS)
+        report(verifier, log, KM_FINDING_MISPLACED, oldest, oldest,
+               "inserted: it is dated %s, but did not exist then", km_utc_format(oldest_ms, time));
+}
+
+static void report_verified(struct km_verifier *verifier, struct log *log)
+{
+    const struct generation *now = &log->now;
+    const char *doubt = "they could have been changed or added";
+
+    if (log->anchors_begin == log->anchors_end)
+        doubt = "this server may not exist";
+    else if (now->is_restored && now->covered == 0)
+        doubt = "the restore that the first one claims may not have happened";
+
+    if (now->covered != 0)
+        report(verifier, log, KM_FINDING_INTACT, now->first, now->covered, "verified");
+    if (now->covered < now->highest)
+        report(verifier, log, KM_FINDING_UNCOVERED, MAX(now->first, now->covered + 1), now->highest,
+               "no checkpoint covers them, so %s", doubt);
+}
+
 static void end_generation(struct km_verifier *verifier, struct log *log, uint64_t end_ms)
 {
     const struct generation *now = &log->now;
-    bool has_anchors = log->anchors_begin < log->anchors_end;
+    char time[KM_UTC_TEXT_MAX];
+
+    if (now->is_restored && now->covered != 0)
+        report(verifier, log, KM_FINDING_RESTORED, 1, 1, "a restore began a new log at %s",
+               km_utc_format(now->first_ms, time));
 
     for (size_t i = 0; i < now->n_gaps; i++)
         if (!now->gaps[i].is_reordered)
-            judge_gap(verifier, log, &now->gaps[i]);
+            judge_gap(verifier, log, &now->gaps[i], end_ms);
     judge_anchors(verifier, log, end_ms);
+    judge_uncovered(verifier, log, end_ms);
 
-    if (!has_anchors && now->highest != 0 && now->first_ms < verifier->newest_anchor_ms)
-        report(verifier, log, KM_FINDING_MISPLACED, now->first, now->highest,
-               "inserted: later checkpoints do not know this server");
-
-    if (log->n_failures == 0 && now->covered != 0)
-        report(verifier, log, KM_FINDING_INTACT, now->first, now->covered, "verified");
-    if (log->n_failures == 0 && now->covered < now->highest)
-        report(verifier, log, KM_FINDING_UNCOVERED, MAX(now->first, now->covered + 1), now->highest,
-               "no checkpoint covers them, so they could have been changed");
+    if (log->n_failures == 0)
+        report_verified(verifier, log);
 
     log->now = (struct generation){0};
 }
@@ -329,7 +460,7 @@ static void note_drop(struct log *log, const struct km_audit_link *link, const j
 
         if (gap->drop == 0 && gap->last <= last) {
             gap->drop = link->self.sequence;
-            gap->drop_ms = link->time_ms;
+            gap->drop_ms = MIN(link->time_ms, km_utc_ms());
             km_audit_field_text(args, "cause", gap->cause, sizeof(gap->cause));
         }
     }
@@ -359,7 +490,7 @@ static void check_anchors(struct km_verifier *verifier, struct log *log,
                           const struct km_audit_chain *record)
 {
     size_t i = km_audit_anchors_find(verifier->conf.anchors, log->server, record->sequence);
-    bool is_covered = false;
+    uint64_t covered_ms = UINT64_MAX; /* by the earliest anchor that matches */
 
     for (; i < log->anchors_end && anchor_at(verifier, i)->head.sequence == record->sequence; i++) {
         bool is_match = km_audit_chain_equal(&anchor_at(verifier, i)->head, record);
@@ -368,28 +499,33 @@ static void check_anchors(struct km_verifier *verifier, struct log *log,
             continue;
 
         verifier->states[i] = is_match ? ANCHOR_MATCHES : ANCHOR_DIFFERS;
-        is_covered |= is_match;
+        if (is_match)
+            covered_ms = MIN(covered_ms, anchor_at(verifier, i)->time_ms);
     }
 
-    if (!is_covered)
+    if (covered_ms == UINT64_MAX)
         return;
 
     log->now.covered = record->sequence;
-    for (size_t k = 0; k < log->now.n_gaps; k++)
-        log->now.gaps[k].is_drop_covered = log->now.gaps[k].drop != 0;
+    log->now.oldest_uncovered.sequence = 0;
+
+    for (size_t k = 0; k < log->now.n_gaps; k++) {
+        struct gap *gap = &log->now.gaps[k];
+
+        gap->is_drop_covered = gap->drop != 0;
+        gap->drop_ms = MIN(gap->drop_ms, covered_ms);
+    }
 }
 
 static void add_record(struct km_verifier *verifier, struct log *log,
                        const struct km_audit_link *link, const char *line, size_t len)
 {
     struct generation *now = &log->now;
-    char time[KM_UTC_TEXT_MAX];
 
     if (link->self.sequence == 1 && link->time_ms > now->last_ms &&
         km_audit_line_has_op(line, len, "cluster.restore")) {
         end_generation(verifier, log, link->time_ms);
-        report(verifier, log, KM_FINDING_RESTORED, 1, 1, "a restore began a new log at %s",
-               km_utc_format(link->time_ms, time));
+        now->is_restored = true;
     }
 
     check_link(verifier, log, link, line, len);
@@ -401,6 +537,11 @@ static void add_record(struct km_verifier *verifier, struct log *log,
     now->last = link->self;
     now->last_ms = link->time_ms;
     now->highest = MAX(now->highest, link->self.sequence);
+
+    if (now->oldest_uncovered.sequence == 0 || link->time_ms < now->oldest_uncovered.time_ms) {
+        now->oldest_uncovered.sequence = link->self.sequence;
+        now->oldest_uncovered.time_ms = link->time_ms;
+    }
 
     check_content(verifier, log, link, line, len);
     check_anchors(verifier, log, &link->self);

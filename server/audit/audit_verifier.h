@@ -14,6 +14,7 @@
     X(INTACT, "intact", false)       \
     X(UNCOVERED, "uncovered", false) \
     X(DROPPED, "dropped", false)     \
+    X(OMITTED, "omitted", false)     \
     X(RESTORED, "restored", false)   \
     X(CHANGED, "changed", true)      \
     X(MISSING, "missing", true)      \
@@ -44,6 +45,8 @@ struct km_verifier_conf {
     const struct km_audit_anchors *anchors; /* sorted; borrowed until km_verifier_finish */
     uint64_t server;                        /* the only log that is expected; 0: all with anchors */
     bool is_copy;                           /* the log may start late and end early */
+    bool is_export;    /* it should have all that was stored at the time of any checkpoint */
+    uint64_t since_ms; /* older records may have been left out */
 
     /* Receives each finding, borrowed for the call. Failures beyond 100 for a log are left out. */
     void (*report)(void *arg, const struct km_audit_finding *finding);

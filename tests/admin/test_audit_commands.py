@@ -5,14 +5,23 @@ import json
 import secrets
 import shutil
 import subprocess
+import time
 
-from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, mechanism, slow, wait_until
+from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, made, mechanism, slow, wait_until
 from fixture.audit import ALL_RECORDS, Auditor, encode, failures, parse, rechain
 from fixture.backup import restore, take_backup
 from fixture.impostor import Impostor
 from fixture.members import reissue, replace, wait_until_bound
 
 USES = 5  # of the key on each server
+DAY_MS = 24 * 3600 * 1000
+
+
+def next_second():
+    """Waits for the next whole second, and returns it as a value for --since."""
+    second = int(time.time()) + 1
+    wait_until(lambda: time.time() > second, "the second has begun")
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(second))
 
 
 class AuditTest(ClusterTest):
@@ -105,6 +114,92 @@ class Offline(AuditTest):
             self.assertIn("changed after it was signed", findings[0]["details"])
 
     @slow
+    def test_forged_additions_fail_or_are_reported_as_claims(self):
+        self.start(size=1)
+        self.auditor.checkpoint()
+        self.auditor.export()
+        lines = self.exported_lines()
+        last = json.loads(lines[-1])
+        old = last | {"time_ms": last["time_ms"] - DAY_MS}
+        start = last | {"seq": 1, "prev": "0" * 64, "time_ms": last["time_ms"] + DAY_MS}
+        stranger, restored = start | {"server": 7}, start | {"op": "cluster.restore"}
+
+        for records in ([last, old], [stranger, old | {"server": 7}], [restored, old]):
+            added = [line for line in rechain(records) if line != lines[-1]]
+            found = failures(self.auditor.verify_offline(lines + added, status=1))
+            self.assertEqual([row[0] for row in found], ["misplaced"])
+
+        for record, doubt in ((stranger, "may not exist"), (restored, "may not have happened")):
+            findings = self.auditor.verify_offline([*lines, encode(record)])
+            self.assertNotIn("restored", [row["result"] for row in findings])
+            self.assertIn(doubt, findings[-1]["details"])
+
+        n = sum(row["last"] - row["first"] + 1 for row in findings if row["result"] == "uncovered")
+        files = ["--export", self.cluster.directory / "edited.jsonl"]
+        process = self.auditor.run("verify", *files, "--checkpoints", self.auditor.checkpoint_file)
+        self.assertRegex(process.stdout.splitlines()[-1], rf" {n} record.* NOT COVERED")
+
+    def forge_drop(self, cause, later_ms=0):
+        """Cuts the uses of the key from a stopped server's log. Returns the last one's number."""
+        self.start(size=1)
+        (server,) = self.cluster.servers
+        self.user.generate_aes()
+        self.auditor.wait_for_copies()
+        self.auditor.checkpoint()
+        self.auditor.export()
+        self.cluster.stop()
+
+        (path,) = server.directory.glob("data/audit/*.jsonl")
+        records = parse(path.read_text())
+        cut = max(record["seq"] for record in records if record["op"] == "use.encrypt")
+        drop = {"op": "audit.drop", "args": {"first": 1, "last": cut, "cause": cause}}
+        drop["time_ms"] = records[-1]["time_ms"] + later_ms
+        path.unlink()
+        path = path.with_stem(str(cut + 1).zfill(len(path.stem)))
+        path.touch(mode=0o600)
+        path.write_text("".join(rechain([*records[cut:], records[-1] | drop])))
+
+        self.cluster.start()
+        self.use_key(server)
+        self.auditor.wait_for_copies()
+        self.assertIn("never committed and may be forged", server.log())
+        self.auditor.checkpoint()
+        self.auditor.export()
+
+        found = failures(self.auditor.verify_offline(self.exported_lines()[cut:], status=1))
+        self.assertEqual(found, [("missing", 1, 1, cut)])
+        return cut
+
+    @slow
+    def test_a_forged_expiry_fails_even_if_it_is_postdated(self):
+        cut = self.forge_drop("retention", later_ms=500 * DAY_MS)
+        self.assertEqual(failures(self.auditor.verify_online(status=1)), [("missing", 1, 1, cut)])
+
+    @slow
+    def test_a_forged_drop_for_the_quota_fails_offline_and_is_pointed_out_online(self):
+        self.forge_drop("quota")
+        self.assertIn("of 1 log are ABSENT", self.auditor.run("verify").stdout.splitlines()[-1])
+
+    @slow
+    def test_since_excuses_only_older_records(self):
+        self.start(size=1)
+        self.auditor.export()
+        n_old = len(self.exported_lines())
+        self.auditor.checkpoint()
+        since = next_second()
+
+        self.use_key(self.cluster.servers[0])
+        self.auditor.wait_for_record(self.cluster.servers[0], "use.encrypt", 2 * USES)
+        self.auditor.checkpoint()
+        self.auditor.export()
+        new = self.exported_lines()[n_old:]
+
+        self.assertEqual(self.auditor.verify_offline(new, since=since)[0]["result"], "omitted")
+        self.auditor.verify_offline(new, status=1)
+        self.auditor.verify_offline(new[3:], since=since, status=1)
+        self.auditor.verify_offline([], since=since, status=1)
+
+    @slow
     def test_only_servers_of_the_cluster_can_sign_checkpoints(self):
         self.start(size=1)
         self.auditor.checkpoint()
@@ -189,6 +284,31 @@ class Searching(AuditTest):
 
         text = self.auditor.run("search", "--denied").stdout
         self.assertRegex(text, r'Z 2:\d+ client/other key.wrap denied .* key="backup key" ')
+
+    @slow
+    def test_a_search_follows_copies_and_finds_the_deletion_of_the_token(self):
+        self.start(size=1)
+        (server,) = self.cluster.servers
+        copy = made(self.user.copy(self.key, LABEL=b"scratch"))
+        since = next_second()
+
+        self.assert_ok(self.user.encrypt(copy))
+        self.assert_ok(self.user.encrypt(made(self.user.copy(copy, LABEL=b""))))
+        self.assert_ok(self.user.encrypt(self.user.generate_aes(LABEL=b"unrelated")))
+        officer = self.cluster.directory / "officer.conf"
+        listed = self.cluster.run("key", "list", "--token", "shared", "--json", config=officer)
+        self.cluster.run("token", "delete", "shared", "--yes", config=officer)
+        self.auditor.wait_for_record(server, "token.delete", 2)
+
+        fingerprint = self.uses("--key", "card")[0]["objects"][0]["fingerprint"]
+        self.assertIn(fingerprint, listed)
+        for name in ("card", self.key.id.hex(), fingerprint):
+            self.assertEqual(len(self.uses("--key", name, "--since", since)), 2)
+            self.assertEqual(self.auditor.search("--key", name)[-1]["op"], "token.delete")
+
+        summary = self.auditor.run("search", "--key", "card", "--summary", "--json").stdout
+        rows = [row for row in json.loads(summary)["matches"] if row["operation"] == "token.delete"]
+        self.assertEqual([(row["count"], row["proposed"]) for row in rows], [(1, 1)])
 
     @slow
     def test_following_shows_new_records_and_does_not_feed_itself(self):
@@ -471,12 +591,17 @@ class Retention(AuditTest):
         self.assertIn("are missing", self.auditor.export(status=3).stderr)
         new = self.exported_lines()[len(old) :]
 
-        self.assertEqual(self.auditor.verify_offline(new)[0]["result"], "dropped")
+        self.assertIn("should have them", self.auditor.verify_offline(new, status=1)[0]["details"])
         self.assertEqual(self.auditor.verify_online()[0]["result"], "dropped")
         self.assertIn("no longer stored", self.auditor.run("search", "--denied").stderr)
 
         (finding,) = self.auditor.verify_offline(status=1)
         self.assertRegex(finding["details"], "dropped them .* not exported in time")
+
+        # An auditor who began after the drop never had the records.
+        path = self.auditor.checkpoint_file
+        path.write_text(path.read_text().splitlines(keepends=True)[-1])
+        self.assertEqual(self.auditor.verify_offline(new)[0]["result"], "dropped")
 
         removed = json.loads(new[5])["seq"]
         findings = self.auditor.verify_offline(new[:5] + new[6:], status=1)
