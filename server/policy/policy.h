@@ -79,6 +79,12 @@ struct km_decision {
 struct km_decision km_policy_decide(const struct km_document *document,
                                     const struct km_policy_request *request, uint64_t now_ms);
 
+/* Decides whether an allowed request to erase a token may erase `object`, which is in it. An object
+ * keeps its class even if the class no longer names the token. */
+struct km_decision km_policy_decide_erasure(const struct km_document *document,
+                                            const struct km_policy_request *request,
+                                            const Kml__Metadata *object, uint64_t now_ms);
+
 /* Writes the distinct accesses that `request` makes to `ret`, and returns their number. The
  * request's own action comes first. There are none for servers, for temporary keys, and for
  * requests that only need to see a token or an object. The queries borrow from `document` and from

@@ -226,6 +226,8 @@ static struct km_decision deny(const struct km_policy_request *request,
 
     if (query->permission == KM_PERMISSION_CREATE_TOKEN)
         rv = CKR_ARGUMENTS_BAD; /* of C_InitToken: the label */
+    else if (query->permission == KM_PERMISSION_SET_PIN)
+        rv = CKR_TOKEN_WRITE_PROTECTED;
     else if (request->target && query->permission == KM_PERMISSION_EXPORT)
         rv = CKR_KEY_NOT_WRAPPABLE;
     else if (query->permission == KM_PERMISSION_EXPORT ||
@@ -262,7 +264,8 @@ static struct km_decision check_visible(const struct km_document *document,
 }
 
 /* Erasing a token needs no permission for its objects, but must not get around a rule that forbids
- * destroying them. Every class that the token can contain counts. */
+ * destroying them. Every class that a new object can get counts, even one that is created
+ * during the request. km_policy_decide_erasure covers the classes of older objects. */
 static struct km_decision check_erasure(const struct km_document *document,
                                         const struct km_policy_request *request, uint64_t now_ms)
 {
@@ -273,6 +276,17 @@ static struct km_decision check_erasure(const struct km_document *document,
 
     const struct km_rule *rule = km_document_forbids_erasure(document, &query);
     return rule ? deny(request, &query, rule) : KM_ALLOW;
+}
+
+struct km_decision km_policy_decide_erasure(const struct km_document *document,
+                                            const struct km_policy_request *request,
+                                            const Kml__Metadata *object, uint64_t now_ms)
+{
+    struct km_query query = query_of(request, KM_PERMISSION_DESTROY, now_ms);
+
+    query.class = km_class_name_of(document, request->token, object);
+    const struct km_rule *rule = km_document_decide(document, &query);
+    return rule && rule->forbids ? deny(request, &query, rule) : KM_ALLOW;
 }
 
 struct km_decision km_rules_decide(const struct km_document *document,

@@ -54,6 +54,47 @@ static struct km_policy_request request_of(const struct km_call *call, size_t i)
     return request;
 }
 
+/* A walk over the objects that a request would erase. */
+struct erasure {
+    const struct km_document *document;
+    struct km_policy_request request;
+    uint64_t now_ms;
+    struct km_decision decision;
+};
+
+static bool may_erase(void *arg, const struct km_object *object)
+{
+    struct erasure *erasure = arg;
+
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    if (!metadata) {
+        erasure->decision = (struct km_decision){
+            .rv = CKR_HOST_MEMORY, .rule = "classes", .reason = "out of memory"};
+        return false;
+    }
+
+    erasure->decision =
+        km_policy_decide_erasure(erasure->document, &erasure->request, metadata, erasure->now_ms);
+    kml__metadata__free_unpacked(metadata, NULL);
+    return erasure->decision.rv == CKR_OK;
+}
+
+/* Returns `allowed`, unless the request erases an object whose class must not be destroyed. */
+static struct km_decision check_erasure(const struct km_call *call,
+                                        const struct km_document *document, uint64_t now_ms,
+                                        struct km_decision allowed)
+{
+    if (km_action_permission(call->action) != KM_PERMISSION_DELETE_TOKEN || !call->has_token ||
+        document->n_classes == 0)
+        return allowed;
+
+    struct erasure erasure = {
+        .document = document, .request = request_of(call, 0), .now_ms = now_ms};
+    bool is_allowed =
+        km_store_walk_token(call->service->store, call->token.id, may_erase, &erasure);
+    return is_allowed ? allowed : erasure.decision;
+}
+
 struct km_decision km_authorize_under(const struct km_call *call,
                                       const struct km_document *document)
 {
@@ -66,7 +107,7 @@ struct km_decision km_authorize_under(const struct km_call *call,
         decision = km_policy_decide(document, &request, now_ms);
     }
 
-    return decision;
+    return decision.rv == CKR_OK ? check_erasure(call, document, now_ms, decision) : decision;
 }
 
 static bool has_query(const struct km_call *call, const struct km_query *query)

@@ -212,6 +212,24 @@ class Classes(ClusterTest):
             reply = shop.unwrap(kek, self.assert_ok(shop.wrap(kek, key)).use.data, TOKEN=False)
             self.assert_refused(reply, NOT_PERMITTED, "(rule default-deny)")
 
+    @slow
+    def test_erasure_respects_the_class_that_an_old_key_keeps(self):
+        keep = "id: keep, who: anyone, forbid: [destroy], class: cardholder"
+        self.start(keep)
+        self.user.generate_aes(LABEL=b"card-1")
+        other = self.cluster.new_token("other")
+        other.generate_aes(LABEL=b"card-1")
+        self.cluster.apply_policy(policy(keep, classes=CLASSES.replace("pay", "new-pay")))
+
+        reply = self.user.init_token("pay", self.user.token.slot)
+        self.assert_refused(reply, "ACTION_PROHIBITED", "(rule keep)")
+        officer = self.cluster.directory / "officer.conf"
+        process = self.cluster.keymoot("token", "delete", "pay", "--yes", config=officer)
+        self.assertIn("(rule keep)", process.stderr)
+        self.assertEqual(self.classes(), {"card-1": "cardholder"})
+
+        self.assert_ok(other.init_token("other", other.token.slot))
+
     def test_a_rule_for_a_class_reveals_only_its_objects(self):
         self.start("id: checkout, who: client/shop, allow: [encrypt], class: cardholder")
         card = self.user.generate_aes(LABEL=b"card-1")

@@ -126,6 +126,20 @@ class Rules(ClusterTest):
         self.assert_refused(pay.init_token("other"), "ARGUMENTS_BAD", "default-deny")
         self.assert_ok(pay.init_token("pay"))
 
+    @slow
+    def test_changing_a_pin_needs_its_own_permission(self):
+        change = {"user_type": ck.CKU_USER, "old_pin": USER_PIN, "new_pin": b"another pin"}
+        change["attempt"] = bytes(range(16))
+        self.allow("id: serve, who: client/web, allow: [sign], token: web")
+        web = self.web()
+
+        for reply in [web.call(pin_set=change), web.as_so().call(pin_init={"pin": b"another"})]:
+            self.assert_refused(reply, "TOKEN_WRITE_PROTECTED", "set-pin (rule default-deny)")
+        self.assert_ok(self.owner.sign(self.key))
+
+        self.allow("id: serve, who: client/web, allow: [set-pin], token: web")
+        self.assert_ok(web.call(pin_set=change))
+
     def test_source_networks(self):
         rule = "id: serve, who: client/web, allow: [sign], token: web, from: [%s]"
 
