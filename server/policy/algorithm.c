@@ -134,6 +134,9 @@ static struct km_decision check(const struct km_document *document,
                                 const struct algorithm *algorithm, enum purpose purpose,
                                 uint64_t now_ms, CK_RV rv)
 {
+    bool is_retiring = false;
+
+    /* Of several entries, the one with the earliest date decides. */
     for (size_t i = 0; i < document->n_retiring; i++) {
         if (!is_named_by(algorithm, document->retiring[i].pattern))
             continue;
@@ -145,10 +148,10 @@ static struct km_decision check(const struct km_document *document,
             return deny(algorithm, rv, "algorithms.retiring",
                         "the policy allows only old data to be processed with the algorithm");
 
-        return KM_ALLOW;
+        is_retiring = true;
     }
 
-    if (!is_listed(algorithm, &document->algorithms))
+    if (!is_retiring && !is_listed(algorithm, &document->algorithms))
         return deny(algorithm, rv, "algorithms.allow", "the policy does not allow the algorithm");
 
     return KM_ALLOW;

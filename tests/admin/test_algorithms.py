@@ -112,7 +112,8 @@ class Algorithms(ClusterTest):
         self.assert_refused(reply, "KEY_SIZE_RANGE", rule)
         ciphertext = self.assert_ok(user.encrypt(key)).use.data
 
-        cluster.apply_policy(policy("retiring: [{name: aes-128, until: 2020-01-01}]"))
+        later, earlier = "{name: aes-1*, until: 2099-01-01}", "{name: aes-128, until: 2020-01-01}"
+        cluster.apply_policy(policy(f"retiring: [{later}, {earlier}]"))
         self.assert_refused(user.encrypt(key), NOT_PERMITTED, rule)
         self.assert_ok(user.use("DECRYPT", key, mechanism("AES_ECB"), ciphertext))
         self.assert_ok(user.encrypt(user.generate_aes()))
