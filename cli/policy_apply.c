@@ -59,6 +59,20 @@ static enum cli_exit check_text(struct cli_text text)
     return code;
 }
 
+/* Follows the differences, so that a long list of them does not hide the warnings. */
+static enum cli_exit print_warnings(struct cli_text text)
+{
+    struct km_document *document = NULL;
+
+    fflush(stdout);
+    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &document);
+    if (code == CLI_OK)
+        policy_warn(text.name, document);
+
+    km_document_free(document);
+    return code;
+}
+
 static bool is_in_force(const struct change *change, ProtobufCBinaryData text)
 {
     ProtobufCBinaryData current = change->in_force->policy->text;
@@ -104,6 +118,8 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     }
 
     enum cli_exit code = print_diff(change, text);
+    if (code == CLI_OK)
+        code = print_warnings(text);
     if (code != CLI_OK)
         return code;
 

@@ -58,6 +58,11 @@ enum cli_exit policy_check(const char *name, const struct km_document *document)
     return km_document_report_errors(document, now_ms, print_finding, &name) ? CLI_FAILED : CLI_OK;
 }
 
+size_t policy_warn(const char *name, const struct km_document *document)
+{
+    return km_document_report_warnings(document, km_utc_ms(), print_finding, &name);
+}
+
 static const char *plural(size_t n)
 {
     return n == 1 ? "" : "s";
@@ -66,7 +71,7 @@ static const char *plural(size_t n)
 static enum cli_exit check(const char *path, const struct km_document *document)
 {
     size_t n_tests = km_document_count_tests(document);
-    size_t n_warnings = km_document_report_warnings(document, km_utc_ms(), print_finding, &path);
+    size_t n_warnings = policy_warn(path, document);
 
     if (policy_check(path, document) != CLI_OK)
         return CLI_FAILED;

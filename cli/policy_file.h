@@ -19,7 +19,10 @@ enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
 /* Reads and parses a policy file, with the results and errors of the two functions above. */
 enum cli_exit policy_file_load(const char *path, struct km_document **ret);
 
-/* Runs the policy's tests and the lockout check. Errors, printed: CLI_FAILED. */
+/* Prints the policy's warnings, and returns their number. */
+size_t policy_warn(const char *name, const struct km_document *document);
+
+/* Makes the checks of km_document_check. Errors, printed: CLI_FAILED. */
 enum cli_exit policy_check(const char *name, const struct km_document *document);
 
 #endif

@@ -301,6 +301,8 @@ server_libkmserver_la_SOURCES = \
 	server/policy/document_check.c \
 	server/policy/document_check.h \
 	server/policy/document_lockout.c \
+	server/policy/document_overlap.c \
+	server/policy/document_overlap.h \
 	server/policy/document_private.h \
 	server/policy/key_class.c \
 	server/policy/key_class.h \

@@ -96,6 +96,7 @@ struct km_key_class {
     const char *purpose;
     const char *classification;
     struct km_patterns algorithms; /* further limits the document's algorithms; empty: does not */
+    struct km_position position;
 };
 
 /* An entry of `algorithms.retiring`. It is not allowed for new keys. Existing keys work until
@@ -120,6 +121,7 @@ struct km_rate_limit {
     struct km_selector selector;
     uint64_t count;
     uint64_t period_ms;
+    struct km_position position;
 };
 
 /* `quotas`, with defaults filled in. See kml.Quota. */
@@ -231,8 +233,9 @@ enum km_err km_document_parse(const char *text, size_t len, struct km_document *
 /* Frees a document. Accepts NULL. */
 void km_document_free(struct km_document *document);
 
-/* Checks that a document may be applied at `now_ms`: its tests pass, and the officers can still
- * change the policy. Errors: KM_ERR_CONF, with a reason as for km_document_parse. */
+/* Checks that a document may be applied at `now_ms`: its tests pass, objects can get each class,
+ * and the officers can still change the policy. Errors: KM_ERR_CONF, with a reason as for
+ * km_document_parse. */
 enum km_err km_document_check(const struct km_document *document, uint64_t now_ms,
                               struct km_error *error) KM_CHECKED;
 

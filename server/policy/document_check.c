@@ -4,6 +4,7 @@
  */
 #include "server/policy/document_private.h"
 
+#include "server/policy/document_overlap.h"
 #include "server/policy/permission.h"
 #include "server/policy/syntax.h"
 #include "server/policy/yaml_tree.h"
@@ -36,8 +37,11 @@ enum km_err km_query_complete(struct km_query *query, struct km_error *error)
 
     if (has_object && !query->class)
         query->class = "";
+
+    /* A client creates a token for itself, and an officer for a client. */
+    enum km_role role;
     if (query->permission == KM_PERMISSION_CREATE_TOKEN)
-        query->is_owner = true;
+        query->is_owner = km_parse_who(query->who, &role) && role == KM_ROLE_CLIENT;
     return KM_OK;
 }
 
@@ -149,7 +153,7 @@ size_t km_document_report_errors(const struct km_document *document, uint64_t no
                                  km_finding_fn *report, void *context)
 {
     struct km_error error = {0};
-    size_t n = 0;
+    size_t n = km_document_report_shadowed(document, report, context);
 
     if (km_document_check_lockout(document, now_ms, &error) != KM_OK) {
         report(context, error.reason);
@@ -166,9 +170,18 @@ size_t km_document_report_errors(const struct km_document *document, uint64_t no
     return n;
 }
 
+/* A km_finding_fn that keeps the last message in a km_error. */
+static void keep_finding(void *error, const char *message)
+{
+    km_error_set(error, "%s", message);
+}
+
 enum km_err km_document_check(const struct km_document *document, uint64_t now_ms,
                               struct km_error *error)
 {
+    if (km_document_report_shadowed(document, keep_finding, error) > 0)
+        return KM_ERR_CONF;
+
     enum km_err err = km_document_check_lockout(document, now_ms, error);
 
     for (size_t i = 0; i < document->private->n_tests && err == KM_OK; i++)
@@ -212,6 +225,19 @@ static enum km_err check_selector(const char *id, const struct km_selector *sele
     if (selector->until_ms != 0 && selector->until_ms <= now_ms)
         return km_fail_at(error, position, "warning: %s has expired; remove it", id);
 
+    for (size_t i = 0; i < selector->who.n; i++)
+        if (strncmp(selector->who.items[i], "server/", strlen("server/")) == 0)
+            return km_fail_at(error, position,
+                              "warning: %s never applies to servers; remove them from its who", id);
+
+    bool has_clients =
+        selector->who.n == 0 || (km_who_permissions(&selector->who) & KM_PERMISSIONS_USE);
+    if (selector->is_owner_only && !has_clients)
+        return km_fail_at(error, position,
+                          "warning: %s never applies, because only clients own tokens; remove "
+                          "owner_only",
+                          id);
+
     const char *action = impossible_action(selector, permissions_in_scope(selector));
     if (action)
         return km_fail_at(error, position,
@@ -231,6 +257,11 @@ static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struc
                           "warning: %s allows %s, which no role in its who can perform; remove the "
                           "action, or name another role",
                           rule->id, action);
+    if (action && !(selector->permissions & km_who_permissions(&selector->who)))
+        return km_fail_at(error, rule->position,
+                          "warning: %s forbids only actions that no role in its who can perform; "
+                          "name other actions, or another role",
+                          rule->id);
     return check_selector(rule->id, selector, rule->position, now_ms, error);
 }
 
@@ -285,11 +316,47 @@ static enum km_err check_policy_needs_approval(const struct km_document *documen
                       "action policy without who, except, from, hours or until");
 }
 
+static enum km_err check_alert(const struct km_alert_rule *alert, uint64_t now_ms,
+                               struct km_error *error)
+{
+    uint64_t watched = KM_PERMISSIONS_ALL;
+
+    if (alert->kind == KM_ALERT_EXPORT)
+        watched = KM_PERMISSION_BIT(KM_PERMISSION_EXPORT);
+    if (alert->kind == KM_ALERT_FAILED_DECRYPTIONS)
+        watched =
+            KM_PERMISSION_BIT(KM_PERMISSION_DECRYPT) | KM_PERMISSION_BIT(KM_PERMISSION_UNWRAP);
+
+    if (!(alert->selector.permissions & watched))
+        return km_fail_at(error, alert->position,
+                          "warning: %s lists no action that \"when: %s\" watches; remove its "
+                          "action",
+                          alert->id, km_alert_kinds[alert->kind]);
+    return check_selector(alert->id, &alert->selector, alert->position, now_ms, error);
+}
+
 size_t km_document_report_warnings(const struct km_document *document, uint64_t now_ms,
                                    km_finding_fn *report, void *context)
 {
     struct km_error warning = {0};
-    size_t n = 0;
+    size_t n = km_document_report_overlaps(document, report, context);
+
+    for (size_t i = 0; i < document->n_rate_limits; i++) {
+        const struct km_rate_limit *limit = &document->rate_limits[i];
+
+        if (check_selector(limit->id, &limit->selector, limit->position, now_ms, &warning) !=
+            KM_OK) {
+            report(context, warning.reason);
+            n++;
+        }
+    }
+
+    for (size_t i = 0; i < document->n_alerts; i++) {
+        if (check_alert(&document->alerts[i], now_ms, &warning) != KM_OK) {
+            report(context, warning.reason);
+            n++;
+        }
+    }
 
     for (size_t i = 0; i < document->n_rules; i++) {
         if (check_rule(&document->rules[i], now_ms, &warning) != KM_OK) {

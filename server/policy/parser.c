@@ -250,6 +250,14 @@ bool km_read_pattern(struct km_parser *parser, const struct km_node *node, void 
 
     if (len == 0 || len > PATTERN_LEN_MAX || n_stars > PATTERN_STARS_MAX)
         return km_parser_expected(parser, node, "a pattern of 1 to 128 bytes with at most four *");
+
+    /* These suggest a list without brackets, or another pattern language. */
+    if (!node->is_quoted && strpbrk(node->text, " ,?[{|"))
+        return km_parser_expected(
+            parser, node,
+            "one pattern, in which only * is special; write a list as [a, b], "
+            "and quote a label that contains a space or one of , ? [ { |");
+
     return km_read_text(parser, node, ret);
 }
 

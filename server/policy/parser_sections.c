@@ -75,8 +75,10 @@ static bool read_token_entry(struct km_parser *parser, const struct km_node *nod
                     settings.login_max_age_ms),
         {0},
     };
+    struct km_token_rule *entry = ret;
 
-    return km_read_fields(parser, node, fields, ret);
+    entry->position = node->position;
+    return km_read_fields(parser, node, fields, entry);
 }
 
 static bool read_token_entries(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -160,6 +162,7 @@ static bool read_class(struct km_parser *parser, const struct km_node *node, voi
     };
     struct km_key_class *class = ret;
 
+    class->position = node->key->position;
     return km_read_name(parser, node->key, &class->name) &&
            km_read_fields(parser, node, fields, class);
 }
@@ -245,6 +248,7 @@ static bool read_rate_limit(struct km_parser *parser, const struct km_node *node
     };
     struct km_rate_limit *limit = ret;
 
+    limit->position = node->position;
     limit->selector.permissions = KM_PERMISSIONS_ALL;
     return km_read_fields(parser, node, fields, limit);
 }

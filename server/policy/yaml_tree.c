@@ -150,6 +150,9 @@ static enum km_err read_scalar(struct reader *reader, struct km_node *node)
     const yaml_char_t *value = reader->event.data.scalar.value;
     size_t len = reader->event.data.scalar.length;
 
+    node->is_quoted = reader->event.data.scalar.style == YAML_SINGLE_QUOTED_SCALAR_STYLE ||
+                      reader->event.data.scalar.style == YAML_DOUBLE_QUOTED_SCALAR_STYLE;
+
     /* A folded block (>) ends with a newline. */
     if (len > 0 && value[len - 1] == '\n')
         len--;

@@ -21,6 +21,7 @@ struct km_node {
     struct km_position position;
     const char *name;          /* for messages: the nearest key at or above this node */
     const char *text;          /* of a scalar; otherwise "" */
+    bool is_quoted;            /* of a scalar */
     const struct km_node *key; /* of a value in a mapping; otherwise NULL */
     struct km_node *children;  /* the items of a list, or the values of a mapping */
     size_t n_children;

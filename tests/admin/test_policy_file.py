@@ -51,7 +51,7 @@ class Offline(ClusterTest):
         for text in texts:
             process = self.check(text)
             self.assertEqual(process.returncode, 0, process.stderr)
-            self.assertNotRegex(process.stderr, "never applies|no role")
+            self.assertNotRegex(process.stderr, "warning: (?!.* has expired)")
 
     def test_the_reference_has_the_roles_of_each_action(self):
         reference = (SOURCE / "docs" / "policy.md").read_text()
@@ -135,6 +135,61 @@ class Offline(ClusterTest):
         self.assertIn("add the action revoke-officer", self.check(text % "policy").stderr)
         self.assertIn("0 warnings", self.check(text % "policy, revoke-officer").stdout)
 
+    @slow
+    def test_a_shadowed_class_is_refused(self):
+        for classes, is_shadowed in [
+            ("a: {token: pay}, z: {token: pay, label: card-*}", True),
+            ("a: {label: c*}, z: {token: pay, label: c*d}", True),
+            ("a: {token: pay}, b: {token: web}, z: {token: [pay, web]}", True),
+            ("a: {token: pay, label: card-*}, z: {token: pay}", False),
+            ("a: {token: pay}, z: {token: [pay, web]}", False),
+            ("a: {label: c*d}, z: {label: c*}", False),
+        ]:
+            process = self.check(HEAD + f"classes: {{{classes}}}\n")
+            self.assertEqual(process.returncode, int(is_shadowed), classes)
+            self.assertEqual("no object can get the class z" in process.stderr, is_shadowed)
+
+    @slow
+    def test_a_list_without_brackets_is_refused(self):
+        rule = HEAD + "  - id: a\n    who: anyone\n    forbid: destroy\n    token: %s\n"
+        for token in ("pay, web", "pay web", "pay|web", "pay-?"):
+            self.assertIn("write a list as [a, b]", self.check(rule % token).stderr)
+            self.assertIn(" 0 warnings", self.check(rule % f'"{token}"').stdout)
+
+    @slow
+    def test_check_warns_of_each_entry_that_cannot_apply(self):
+        card = "classes: {card: {token: pay-*}}\n"
+        forbid = "  - {id: f, forbid: sign, who: %s}\n"
+        allow = "  - {id: a, allow: sign, who: client/a}\n"
+        test = "tests: [{who: client/a, action: sign, token: %s, class: card, expect: deny}]\n"
+
+        for warning, text, wrong, right in [
+            ("covers all", forbid % "client/a, except: %s", "client/*", "client/b"),
+            ("gets its class", forbid % "anyone, class: card, token: %s" + card, "w*", "p*x"),
+            ("forbids only", forbid, "officer/*", "client/*"),
+            ("to servers", forbid % "[client/a, %s]", "server/*", "client/b"),
+            ("own tokens", "  - {id: a, allow: all, owner_only: true, who: %s}",
+             "officer/a", "anyone"),
+            ("always wins", allow + forbid % "anyone, except: %s", "client/b", "client/a"),
+            ("the test is for", card + test, "web", "pay-1"),
+            ("instead of b", "classes: {a: {token: pay}, b: {label: x, token: %s}}", "p*", "w*"),
+            ("has it first", "tokens: [{token: %s, backend: builtin}, {token: pay, backend: hsm}]",
+             "p*", "web"),
+            ("watches", "alerts: [{id: a, when: export, action: %s}]", "sign", "export"),
+            ("never applies to", "rate_limits: [{id: a, rate: 1/s, token: t, action: %s}]",
+             "backup", "sign"),
+        ]:
+            with self.subTest(warning):
+                self.assertIn(warning, self.check(HEAD + text % wrong).stderr)
+                self.assertIn(" 0 warnings", self.check(HEAD + text % right).stdout)
+
+    @slow
+    def test_the_search_for_overlaps_is_bounded(self):
+        names = f"[{', '.join(f'n{i}' for i in range(4000))}]"
+        entry = f"{{token: {names}, label: {names}}}"
+        process = self.check(HEAD + f"classes: {{a: {entry}, b: {entry}}}\n")
+        self.assertIn("too large to find all", process.stderr)
+
     def test_explain_says_why_a_rule_does_not_match(self):
         output = self.explain(
             "--who client/settlement --action decrypt --token pay --class cardholder "
@@ -149,6 +204,15 @@ class Offline(ClusterTest):
 
 
 class Online(ClusterTest):
+    @slow
+    def test_apply_warns_before_it_asks(self):
+        cluster = self.start_cluster()
+        path, officer = cluster.directory / "new.yaml", cluster.directory / "officer.conf"
+        path.write_text(HEAD + "  - {id: wide, who: anyone, forbid: backup, token: pay}\n")
+
+        process = cluster.keymoot("policy", "apply", "--dry-run", path, config=officer)
+        self.assertIn("warning: wide never applies", process.stderr)
+
     def test_explain_agrees_with_the_server(self):
         cluster = self.start_cluster()
         user = cluster.new_token()
