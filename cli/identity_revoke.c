@@ -155,7 +155,8 @@ enum cli_exit cli_identity_revoke(const struct cli_command *self, int argc, char
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.who, "ROLE/NAME", .help = "the identity", .is_required = true},
         {"key", KM_OPT_TEXT, &opt.key, "FINGERPRINT",
-         .help = "revoke only the certificates for this key, which the cluster must have seen"},
+         .help = "revoke only the certificates for this key, which the cluster has seen or the "
+                 "policy pins"},
         {"reason", KM_OPT_TEXT, &opt.reason, "TEXT", .help = "for the list and the audit log"},
         {"allow-lockout", KM_OPT_FLAG, &opt.allows_lockout, NULL,
          .help = "revoke an officer even if nobody can change the policy afterwards"},

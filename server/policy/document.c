@@ -142,3 +142,12 @@ struct km_token_settings km_document_token_settings(const struct km_document *do
 
     return settings;
 }
+
+const uint8_t *km_document_pinned_key(const struct km_document *document, const char *who)
+{
+    for (size_t i = 0; i < document->n_approvers; i++)
+        if (strcmp(document->approvers[i].who, who) == 0)
+            return document->approvers[i].key;
+
+    return NULL;
+}

@@ -268,6 +268,9 @@ const struct km_key_class *km_document_classify(const struct km_document *docume
                                                 const char *token, const void *label,
                                                 size_t label_len);
 
+/* Returns the key that `approvers` pins for `who` (KM_TLS_KEY_LEN bytes, borrowed), or NULL. */
+const uint8_t *km_document_pinned_key(const struct km_document *document, const char *who);
+
 /* Returns the settings of the token with this label. */
 struct km_token_settings km_document_token_settings(const struct km_document *document,
                                                     const char *token);

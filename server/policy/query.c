@@ -139,9 +139,10 @@ bool km_policy_change_is_permanent(const Kml__Metadata *object, const Kmw__Templ
     return false;
 }
 
-static bool is_derivation(const struct km_policy_request *request)
+static bool makes_keys_from_key(const struct km_policy_request *request)
 {
-    return request->action == KM_ACTION_DERIVE || request->action == KM_ACTION_DECAPSULATE;
+    return request->action == KM_ACTION_DERIVE || request->action == KM_ACTION_DECAPSULATE ||
+           request->action == KM_ACTION_UNWRAP;
 }
 
 /* Adds what a request does with `key` in effect, so that it cannot get around a forbid rule. */
@@ -155,7 +156,7 @@ static void add_effects(struct queries *queries, const struct km_policy_object *
     if (!key->metadata->is_session &&
         km_policy_change_is_permanent(key->metadata, request->changes))
         add_access(queries, KM_PERMISSION_DESTROY, key->metadata, true /* is_implied */);
-    if (is_derivation(request) && km_separation_may_reveal(request, key->metadata))
+    if (makes_keys_from_key(request) && km_separation_may_reveal(request, key->metadata))
         add_access(queries, KM_PERMISSION_EXPORT, key->metadata, true /* is_implied */);
 }
 
@@ -237,8 +238,8 @@ static struct km_decision deny(const struct km_policy_request *request,
     const char *reason = "the policy denies this identity the action";
     if (request->changes && query->permission == KM_PERMISSION_DESTROY)
         reason = "the change cannot be undone, and the policy denies this identity the action";
-    if (is_derivation(request) && query->permission == KM_PERMISSION_EXPORT)
-        reason = "this derivation can reveal keys, and the policy denies this identity the action";
+    if (makes_keys_from_key(request) && query->permission == KM_PERMISSION_EXPORT)
+        reason = "this operation can reveal keys, and the policy denies this identity the action";
 
     return KM_POLICY_DENY(rv, name_of(rule), reason, km_permission_name(query->permission));
 }

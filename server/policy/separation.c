@@ -375,6 +375,26 @@ static struct km_decision check_derive(enum km_separation_mode mode,
     return check_results(mode, request, base, imposed);
 }
 
+/* Rules 3 and 7, for an unwrapping whose result must stay secret. Without authentication, results
+ * of 1, 2, 3 ... bytes would reveal the decryption of any block. */
+static struct km_decision check_unwrapped_result(enum km_separation_mode mode,
+                                                 const struct km_policy_request *request,
+                                                 const Kml__Metadata *key,
+                                                 const Kmw__Template *imposed)
+{
+    const Kml__Metadata *result = request->drafts[0];
+
+    if (!is_authenticated(request))
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
+                       "the mechanism is not authenticated");
+
+    KM_REQUIRE(check_wrapping_mechanism(mode, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
+    KM_REQUIRE(check_rsa_aes(request, CKR_KEY_FUNCTION_NOT_PERMITTED));
+    KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
+    return result->class_ == CKO_SECRET_KEY ? check_purpose_is_fixed(key, imposed, result)
+                                            : KM_ALLOW;
+}
+
 bool km_separation_may_reveal(const struct km_policy_request *request, const Kml__Metadata *base)
 {
     const struct km_policy_object key = {.metadata = base};
@@ -386,9 +406,15 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
         const Kml__Metadata *result = request->drafts[i];
 
         if (!km_metadata_has_secret(result) ||
-            (makes_keys(result) && !km_lineage_has_one_purpose(result)))
+            (result->class_ == CKO_SECRET_KEY && makes_keys(result) &&
+             !km_lineage_has_one_purpose(result)))
             return true;
     }
+
+    if (request->action == KM_ACTION_UNWRAP)
+        return request->n_drafts > 0 && apply(check_unwrapped_result, KM_SEPARATION_STRICT, request,
+                                              &key, CKA_UNWRAP_TEMPLATE)
+                                                .rv != CKR_OK;
 
     return apply(check_results, KM_SEPARATION_STRICT, request, &key, template_type).rv != CKR_OK;
 }

@@ -7,9 +7,10 @@
 
 #include "server/policy/policy.h"
 
-/* True if the results of a derivation or decapsulation could reveal a key that is derived from
- * `base`, even if the caller can neither read nor wrap them. Does not depend on the token's mode.
- * Uses only the request's mechanism, parameter and drafts. Lack of memory yields true. */
+/* True if the results of a derivation, decapsulation or unwrapping could reveal a key that is
+ * derived from `base` or wrapped under it, even if the caller can neither read nor wrap them. Does
+ * not depend on the token's mode. Uses only the request's action, mechanism, parameter and drafts,
+ * and for an unwrapping its key. Lack of memory yields true. */
 bool km_separation_may_reveal(const struct km_policy_request *request, const Kml__Metadata *base);
 
 #endif

@@ -37,7 +37,8 @@ static CK_RV refusal_rv(const struct km_call *call)
 {
     if (call->action == KM_ACTION_WRAP)
         return CKR_KEY_NOT_WRAPPABLE;
-    if (call->action == KM_ACTION_OBJECT_EXPORT || call->action == KM_ACTION_DERIVE)
+    if (call->action == KM_ACTION_OBJECT_EXPORT || call->action == KM_ACTION_DERIVE ||
+        call->action == KM_ACTION_UNWRAP)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     return CKR_ACTION_PROHIBITED;
@@ -139,10 +140,10 @@ static Kml__Approval *find_approval(struct km_call *call, const struct km_subjec
                                   km_replica_time_ms(call->service->replica));
 }
 
-/* False for a read, and for a derivation that makes only session keys. */
+/* False for a read, and for a derivation or unwrapping that makes only session keys. */
 static bool is_numbered_change(const struct km_call *call)
 {
-    bool writes = call->action != KM_ACTION_DERIVE;
+    bool writes = call->action != KM_ACTION_DERIVE && call->action != KM_ACTION_UNWRAP;
 
     for (size_t i = 0; i < call->n_drafts; i++)
         writes |= !call->drafts[i]->is_session;

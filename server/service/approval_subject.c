@@ -156,6 +156,8 @@ static describe_fn *describer_of(enum km_action action)
         return km_subject_of_wrapping;
     case KM_ACTION_DERIVE:
         return km_subject_of_derivation;
+    case KM_ACTION_UNWRAP:
+        return km_subject_of_unwrapping;
     case KM_ACTION_HSM_RETIRE:
         return km_subject_of_key_set_retirement;
     default:

@@ -67,6 +67,7 @@ void km_subject_of_key_state(struct km_subject *subject);
 void km_subject_of_reading(struct km_subject *subject);
 void km_subject_of_wrapping(struct km_subject *subject);
 void km_subject_of_derivation(struct km_subject *subject);
+void km_subject_of_unwrapping(struct km_subject *subject);
 void km_subject_of_policy(struct km_subject *subject);
 void km_subject_of_backup(struct km_subject *subject);
 void km_subject_of_membership(struct km_subject *subject);

@@ -446,3 +446,23 @@ void km_subject_of_derivation(struct km_subject *subject)
 
     km_subject_say(subject, "mechanism %s", call->mech->name);
 }
+
+void km_subject_of_unwrapping(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    const struct km_policy_request request = {
+        .action = call->action,
+        .mech = call->mech,
+        .param = call->param,
+        .key = &key->policy_object,
+        .drafts = call->drafts,
+        .n_drafts = call->n_drafts,
+    };
+
+    if (km_separation_may_reveal(&request, key->policy_object.metadata))
+        require_export(subject, key);
+
+    summarize(subject, "reveal keys wrapped under", key);
+    km_subject_say(subject, "mechanism %s", call->mech->name);
+}

@@ -162,7 +162,8 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
 
     if (body->key.len > 0) {
         /* An unknown key would take the place of one that may have to be revoked. */
-        Kml__IdentityKey *entry = km_identity_key(&draft.record, body->key);
+        Kml__IdentityKey *entry = body->is_pinned ? draft_key(&draft, body->key)
+                                                  : km_identity_key(&draft.record, body->key);
         if (!entry)
             return km_refuse(ret, CKR_ARGUMENTS_BAD,
                              "the cluster has not seen this key for this identity; check `keymoot "

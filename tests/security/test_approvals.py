@@ -544,6 +544,39 @@ class Coverage(ApprovalTest):
         self.assert_refused(derive(long), "KEY_FUNCTION_NOT_PERMITTED", "no-export")
 
     @slow
+    def test_unauthenticated_unwrapping_is_an_export(self):
+        self.start(entry("export"))
+        value = os.urandom(32)
+        transport = self.user.import_secret(value, UNWRAP=True, EXTRACTABLE=False)
+        sender = self.user.import_secret(value, WRAP=True, TOKEN=False)
+        key = self.user.generate_aes(TOKEN=False, **READABLE)
+        wrapped = self.assert_ok(self.user.wrap(sender, key)).use.data
+
+        def unwrap_one_byte():
+            cbc = mechanism("AES_CBC", iv=bytes(16))
+            one_byte = {"KEY_TYPE": ck.CKK_GENERIC_SECRET, "VALUE_LEN": 1}
+            return self.user.unwrap(transport, wrapped[:16], cbc, **one_byte)
+
+        self.assert_ok(self.user.unwrap(transport, wrapped))
+        self.pending(self.user.unwrap(transport, wrapped, UNWRAP=True), "KEY_FUNCTION_NOT_PERMITTED")
+        self.needs_approval(unwrap_one_byte, "KEY_FUNCTION_NOT_PERMITTED")
+
+        forbid = "rules:\n  - {id: no-export, who: anyone, forbid: [export]}"
+        self.cluster.apply_policy(self.policy.replace("rules:", forbid))
+        self.assert_refused(unwrap_one_byte(), "KEY_FUNCTION_NOT_PERMITTED", "no-export")
+        self.assert_ok(self.user.unwrap(transport, wrapped))
+
+    @slow
+    def test_a_pinned_key_can_be_revoked_before_its_first_use(self):
+        self.start(entry("export"))
+        who, fingerprint = re.findall(r"(officer/\S+): sha256:(\w+)", self.policy)[-1]
+        config = self.cluster.config("officer/officer")
+
+        self.cluster.run("identity", "revoke", who, "--key", fingerprint, "--yes", config=config)
+        reply = self.cluster.connect(who).call(token_list={})
+        self.assert_refused(reply, "FUNCTION_REJECTED", "revoked")
+
+    @slow
     def test_the_so_replaces_a_user_pin_only_with_approval(self):
         self.start(entry("reset-pin"))  # after the first user PIN was set
         so = self.user.as_so()

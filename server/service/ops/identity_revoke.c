@@ -131,12 +131,15 @@ static enum km_flow prepare_revoke(struct km_call *call)
 static enum km_flow execute_revoke(struct km_call *call)
 {
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+    const uint8_t *pinned = km_document_pinned_key(call->document, in->who);
     Kml__IdentityRevoke body = KML__IDENTITY_REVOKE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
     body.who = in->who;
     body.key = in->key;
     body.reason = in->reason;
+    body.is_pinned = pinned && in->key.len == KM_TLS_KEY_LEN &&
+                     memcmp(pinned, in->key.data, KM_TLS_KEY_LEN) == 0;
     KM_STEP(check_lockout(call, &body));
 
     command.body_case = KML__COMMAND__BODY_IDENTITY_REVOKE;

@@ -167,22 +167,13 @@ static enum km_err check_caller(const struct km_call *call, const struct km_docu
     return KM_OK;
 }
 
-static const uint8_t *pinned_key_of(const struct km_document *document, const char *who)
-{
-    for (size_t i = 0; i < document->n_approvers; i++)
-        if (strcmp(document->approvers[i].who, who) == 0)
-            return document->approvers[i].key;
-
-    return NULL;
-}
-
 /* If the caller's own fingerprint is wrong, the others probably are too, and nobody could approve a
  * correction. The policy in force may already pin another key of the caller. */
 static enum km_err check_pinned_key(const struct km_call *call, const struct km_document *document,
                                     struct km_error *error)
 {
-    const uint8_t *pinned = pinned_key_of(document, call->identity->who);
-    const uint8_t *in_force = pinned_key_of(call->document, call->identity->who);
+    const uint8_t *pinned = km_document_pinned_key(document, call->identity->who);
+    const uint8_t *in_force = km_document_pinned_key(call->document, call->identity->who);
 
     if (!pinned || memcmp(pinned, call->identity->tls_key, KM_TLS_KEY_LEN) == 0 ||
         (in_force && memcmp(pinned, in_force, KM_TLS_KEY_LEN) == 0))
