@@ -37,7 +37,7 @@
 
 #include <string.h>
 
-#define SET_ATTEMPTS_MAX 5 /* of C_SetAttributeValue, while others change the same object */
+#define CONFLICT_ATTEMPTS_MAX 5 /* see depends_on_version */
 
 #define TOKEN KM_ROW_TOKEN
 #define SESSION (KM_ROW_TOKEN | KM_ROW_TICKET)
@@ -369,6 +369,14 @@ static bool was_refused_while_behind(const struct km_call *call)
            call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
 }
 
+/* These fail if their object or token changes after it was resolved, and are then run again. For
+ * C_InitToken, even resetting its own failed PIN attempts is such a change. */
+static bool depends_on_version(const struct km_call *call)
+{
+    return call->row->op == KMW__REQUEST__OP_OBJECT_SET ||
+           call->row->op == KMW__REQUEST__OP_TOKEN_INIT;
+}
+
 enum km_flow km_pipeline_run(struct km_call *call)
 {
     if (call->continuation) { /* the handler began on another thread */
@@ -377,7 +385,7 @@ enum km_flow km_pipeline_run(struct km_call *call)
     }
 
     for (int attempt = 1;; attempt++) {
-        bool may_retry = call->row->op == KMW__REQUEST__OP_OBJECT_SET && attempt < SET_ATTEMPTS_MAX;
+        bool may_retry = depends_on_version(call) && attempt < CONFLICT_ATTEMPTS_MAX;
         enum km_flow flow = run_stages(call);
 
         if (flow == KM_FLOW_REPLY && was_refused_while_behind(call))
