@@ -558,7 +558,8 @@ class Coverage(ApprovalTest):
             return self.user.unwrap(transport, wrapped[:16], cbc, **one_byte)
 
         self.assert_ok(self.user.unwrap(transport, wrapped))
-        self.pending(self.user.unwrap(transport, wrapped, UNWRAP=True), "KEY_FUNCTION_NOT_PERMITTED")
+        as_unwrapping_key = self.user.unwrap(transport, wrapped, UNWRAP=True)
+        self.pending(as_unwrapping_key, "KEY_FUNCTION_NOT_PERMITTED")
         self.needs_approval(unwrap_one_byte, "KEY_FUNCTION_NOT_PERMITTED")
 
         forbid = "rules:\n  - {id: no-export, who: anyone, forbid: [export]}"
