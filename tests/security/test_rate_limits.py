@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The policy's rate limits, and the maximum age of a login."""
 
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -102,16 +103,25 @@ class LoginAge(ClusterTest):
         cluster = self.start_cluster()
         clock = Clock(cluster.servers[0])
         cluster.restart()
-        cluster.apply_policy(POLICY + "tokens: [{token: shared, login_max_age: 12h}]\n")
+        may_suspend = "  - {id: suspend, who: officer/*, allow: [suspend]}\n"
+        max_age = "tokens: [{token: shared, login_max_age: 12h}]\n"
+        cluster.apply_policy(POLICY + may_suspend + max_age)
         user = cluster.new_token()
         application = Application(cluster, log_level="warn")
         self.addCleanup(application.close)
         unlimited = cluster.new_token("unlimited")
         key, other_key = user.generate_aes(), unlimited.generate_aes()
 
+        def cluster_time_s():
+            suspended = cluster.officer(unlimited.token).set_state(
+                "KEY_SUSPENDED", unlimited.clone().generate_aes()
+            )
+            return self.assert_ok(suspended).key_list.keys[0].since_ms / 1000
+
         def advance(hours):
             clock.set_offset(hours * HOUR)
-            unlimited.clone().generate_aes()  # succeeds once the cluster has the new time
+            expected_s = time.time() + (hours - 0.5) * HOUR
+            wait_until(lambda: cluster_time_s() > expected_s, "the cluster has the new time")
 
         advance(11)
         change = {"user_type": ck.CKU_USER, "old_pin": USER_PIN, "new_pin": USER_PIN}
