@@ -11,8 +11,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #define SLOTS_MAX 256
+#define FIND_ATTEMPTS 3
+#define FIND_PAUSE_MS 20
 
 static const struct {
     CK_RV rv;
@@ -94,24 +97,40 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
                    n_found == 0 ? "no" : "more than one", library->conf->token, n);
 }
 
-enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
-                            struct km_library *ret, struct km_error *error)
+/* Another process that logs in to SoftHSMv2 rewrites the token's file, and a library that is
+ * initialized at that moment lacks the token until it is initialized again. */
+static enum km_err initialize(struct km_library *library, struct km_error *error)
 {
     char rv_text[KM_FAULT_TEXT_SIZE];
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
+    const struct timespec pause = {.tv_nsec = FIND_PAUSE_MS * 1000000L};
 
+    for (int attempt = 1;; attempt++) {
+        CK_RV rv = library->f->C_Initialize(&args);
+        if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
+            return km_fail(error, KM_ERR_IO, "cannot initialize the HSM's library: %s",
+                           km_fault_text(rv, rv_text));
+        library->is_initialized = true;
+
+        enum km_err err = find_slot(library, error);
+        if (err != KM_ERR_NOT_FOUND || rv != CKR_OK || attempt == FIND_ATTEMPTS)
+            return err;
+
+        library->f->C_Finalize(NULL);
+        library->is_initialized = false;
+        nanosleep(&pause, NULL);
+    }
+}
+
+enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
+                            struct km_library *ret, struct km_error *error)
+{
     memset(ret, 0, sizeof(*ret));
     ret->conf = conf;
     ret->f = functions;
     pthread_mutex_init(&ret->lock, NULL);
 
-    CK_RV rv = ret->f->C_Initialize(&args);
-    if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
-        return km_fail(error, KM_ERR_IO, "cannot initialize the HSM's library: %s",
-                       km_fault_text(rv, rv_text));
-    ret->is_initialized = true;
-
-    enum km_err err = find_slot(ret, error);
+    enum km_err err = initialize(ret, error);
     return err ? err : km_library_check_token(&ret->token, error);
 }
 
