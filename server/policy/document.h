@@ -113,6 +113,7 @@ struct km_token_settings {
     enum km_separation_mode separation;
     enum km_backend_choice backend;
     uint64_t login_max_age_ms; /* 0: logins do not expire */
+    uint64_t local_use_ms;     /* how long the module may use a copy of a key; 0: not at all */
 };
 
 /* An entry of `rate_limits`: each identity may make `count` such requests per `period_ms`. */

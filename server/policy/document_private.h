@@ -14,6 +14,7 @@ struct km_token_rule {
     struct km_token_settings settings;
     bool has_separation;
     bool has_backend;
+    bool has_local_use;
     struct km_position position;
 };
 
