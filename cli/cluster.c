@@ -32,6 +32,11 @@ static const struct {
     {CKR_FUNCTION_REJECTED, CLI_REFUSED, "CKR_FUNCTION_REJECTED",
      "; use --config with a certificate of the required role"},
     {CKR_ACTION_PROHIBITED, CLI_REFUSED, "CKR_ACTION_PROHIBITED", ""},
+    {CKR_PIN_INCORRECT, CLI_REFUSED, "CKR_PIN_INCORRECT", ""},
+    {CKR_PIN_LOCKED, CLI_REFUSED, "CKR_PIN_LOCKED", ""},
+    {CKR_KEY_FUNCTION_NOT_PERMITTED, CLI_REFUSED, "CKR_KEY_FUNCTION_NOT_PERMITTED", ""},
+    {CKR_KEY_HANDLE_INVALID, CLI_REFUSED, "CKR_KEY_HANDLE_INVALID", ""},
+    {CKR_OBJECT_HANDLE_INVALID, CLI_REFUSED, "CKR_OBJECT_HANDLE_INVALID", ""},
     {CKR_PIN_LEN_RANGE, CLI_REFUSED, "CKR_PIN_LEN_RANGE", ""},
     {CKR_TOKEN_NOT_PRESENT, CLI_REFUSED, "CKR_TOKEN_NOT_PRESENT", ""},
     {CKR_ARGUMENTS_BAD, CLI_REFUSED, "CKR_ARGUMENTS_BAD", ""},
@@ -191,7 +196,8 @@ enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw_
     return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
-enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
+enum cli_exit cluster_try_call_once(struct km_client *client, Kmw__Request *request,
+                                    Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
     Kmw__Request registration = KMW__REQUEST__INIT;
@@ -201,7 +207,7 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
     registration.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
     registration.client_register = &body;
 
-    enum cli_exit code = cluster_call(client, &registration, &reply);
+    enum cli_exit code = cluster_try_call(client, &registration, &reply, error);
     if (code != CLI_OK)
         return code;
 
@@ -210,13 +216,22 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
     change.number = 1;
     kmw__reply__free_unpacked(reply, NULL);
     request->change = &change;
-    code = cluster_call(client, request, ret);
+    code = cluster_try_call(client, request, ret, error);
     request->change = NULL;
     return code;
 }
 
-enum cli_exit cluster_find_token(struct km_client *client, const char *label,
-                                 Kmw__Reply **ret_reply, Kmw__TokenInfo **ret)
+enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = cluster_try_call_once(client, request, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
+                                     Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
+                                     struct km_error *error)
 {
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -226,7 +241,7 @@ enum cli_exit cluster_find_token(struct km_client *client, const char *label,
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
 
-    enum cli_exit code = cluster_call(client, &request, &reply);
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
     if (code != CLI_OK)
         return code;
 
@@ -245,10 +260,19 @@ enum cli_exit cluster_find_token(struct km_client *client, const char *label,
 
     kmw__reply__free_unpacked(reply, NULL);
     if (n == 0)
-        km_log(KM_LOG_ERROR, "there is no token '%s'; see `keymoot token list`", label);
+        km_error_set(error, "there is no token '%s'; see `keymoot token list`", label);
     else
-        km_log(KM_LOG_ERROR, "more than one token has the label '%s'", label);
+        km_error_set(error, "more than one token has the label '%s'", label);
     return CLI_REFUSED;
+}
+
+enum cli_exit cluster_find_token(struct km_client *client, const char *label,
+                                 Kmw__Reply **ret_reply, Kmw__TokenInfo **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = cluster_try_find_token(client, label, ret_reply, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
 enum cli_exit cluster_open_token(const char *config, unsigned timeout_s, const char *label,

@@ -3,7 +3,8 @@
  * Requests to the cluster. Functions that return enum cli_exit return CLI_OK or the exit status.
  * They log the reason for a failure, unless they take a struct km_error. The caller frees replies
  * with kmw__reply__free_unpacked(reply, NULL). `config` is the path of client.conf; NULL stands for
- * $KEYMOOT_CONF or the default path. Main thread only.
+ * $KEYMOOT_CONF or the default path. Main thread only, except for the cluster_try_ functions that
+ * take a client and fetch no status.
  */
 #ifndef KM_CLI_CLUSTER_H
 #define KM_CLI_CLUSTER_H
@@ -74,9 +75,18 @@ enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *ser
  * a client session and gives the request a sequence number. */
 enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
 
+/* As cluster_call_once, but returns the reason instead of logging it. */
+enum cli_exit cluster_try_call_once(struct km_client *client, Kmw__Request *request,
+                                    Kmw__Reply **ret, struct km_error *error);
+
 /* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
 enum cli_exit cluster_find_token(struct km_client *client, const char *label,
                                  Kmw__Reply **ret_reply, Kmw__TokenInfo **ret);
+
+/* As cluster_find_token, but returns the reason instead of logging it. */
+enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
+                                     Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
+                                     struct km_error *error);
 
 /* A client, and the token that a command names. */
 struct cluster_token {

@@ -71,6 +71,8 @@ keymoot_SOURCES = \
 	cli/key_state.c \
 	cli/load.c \
 	cli/load.h \
+	cli/login.c \
+	cli/login.h \
 	cli/main.c \
 	cli/master_key.c \
 	cli/options.c \

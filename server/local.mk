@@ -319,6 +319,7 @@ server_libkmserver_la_SOURCES = \
 	server/policy/policy.c \
 	server/policy/policy.h \
 	server/policy/query.c \
+	server/policy/rotation.h \
 	server/policy/rule_index.c \
 	server/policy/rule_index.h \
 	server/policy/rules.h \
@@ -459,6 +460,7 @@ server_libkmserver_la_SOURCES = \
 	server/store/command_identity.c \
 	server/store/command_master_key.c \
 	server/store/command_object.c \
+	server/store/command_series.c \
 	server/store/command_token.c \
 	server/store/store.c \
 	server/store/store.h \
@@ -480,6 +482,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_policy.c \
 	server/store/store_policy.h \
 	server/store/store_quota.c \
+	server/store/store_series.c \
+	server/store/store_series.h \
 	server/store/store_restore.c \
 	server/store/store_settings.c \
 	server/store/store_settings.h \

@@ -87,6 +87,21 @@ struct km_rule {
     struct km_position position;
 };
 
+/* The values are those of kmw.RotationMode. */
+enum km_rotation_mode {
+    KM_ROTATION_NONE,
+    KM_ROTATION_TRANSPARENT,
+    KM_ROTATION_VERSIONED,
+    KM_ROTATION_STAGED,
+};
+
+/* `rotation` of a class. */
+struct km_rotation_settings {
+    enum km_rotation_mode mode;
+    uint64_t every_ms; /* 0: only on demand */
+    bool needs_backup; /* a new version cannot be used until a backup contains it */
+};
+
 /* An entry of `classes`. A new object gets the first class that it matches, and keeps it. */
 struct km_key_class {
     const char *name;
@@ -96,6 +111,8 @@ struct km_key_class {
     const char *purpose;
     const char *classification;
     struct km_patterns algorithms; /* further limits the document's algorithms; empty: does not */
+    struct km_rotation_settings rotation;
+    uint64_t destruction_wait_ms; /* 0: objects are erased at once */
     struct km_position position;
 };
 
@@ -284,6 +301,9 @@ bool km_patterns_match(const struct km_patterns *patterns, const char *text);
 
 /* True if `hours` includes the time `now_ms`. */
 bool km_hours_include(const struct km_hours *hours, uint64_t now_ms);
+
+/* Returns the name of a rotation mode in the policy, such as "staged", or "none" (static). */
+const char *km_rotation_mode_name(enum km_rotation_mode mode);
 
 /* Returns the name of a permission in the policy, such as "sign" (static). */
 const char *km_permission_name(enum km_permission permission);

@@ -149,6 +149,46 @@ static bool read_labels(struct km_parser *parser, const struct km_node *node, vo
     return km_read_patterns(parser, node, km_read_pattern, ret);
 }
 
+static const char *const rotation_modes[] = {"none", "transparent", "versioned", "staged", NULL};
+
+const char *km_rotation_mode_name(enum km_rotation_mode mode)
+{
+    return rotation_modes[(unsigned)mode <= KM_ROTATION_STAGED ? mode : KM_ROTATION_NONE];
+}
+
+static bool read_rotation_mode(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    unsigned index;
+
+    if (!km_read_word(parser, node, &rotation_modes[KM_ROTATION_TRANSPARENT], &index))
+        return false;
+
+    *(enum km_rotation_mode *)ret = KM_ROTATION_TRANSPARENT + index;
+    return true;
+}
+
+static bool read_rotation(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_REQUIRED("mode", read_rotation_mode, struct km_rotation_settings, mode),
+        KM_OPTIONAL("every", km_read_duration, struct km_rotation_settings, every_ms),
+        KM_OPTIONAL("backup_first", km_read_bool, struct km_rotation_settings, needs_backup),
+        {0},
+    };
+
+    return km_read_fields(parser, node, fields, ret);
+}
+
+static bool read_destruction(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        {"wait", km_read_duration, 0 /* offset */, true /* is_required */},
+        {0},
+    };
+
+    return km_read_fields(parser, node, fields, ret);
+}
+
 static bool read_class(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
@@ -158,6 +198,8 @@ static bool read_class(struct km_parser *parser, const struct km_node *node, voi
         KM_OPTIONAL("purpose", km_read_text, struct km_key_class, purpose),
         KM_OPTIONAL("classification", km_read_text, struct km_key_class, classification),
         KM_OPTIONAL("algorithms", read_algorithm_list, struct km_key_class, algorithms),
+        KM_OPTIONAL("rotation", read_rotation, struct km_key_class, rotation),
+        KM_OPTIONAL("destruction", read_destruction, struct km_key_class, destruction_wait_ms),
         {0},
     };
     struct km_key_class *class = ret;

@@ -125,6 +125,10 @@ static struct km_decision check_state(const struct km_policy_object *key, bool a
             "the key is revoked: compromised (`keymoot key list` shows since when)",
     };
 
+    if (key->version.awaits_backup)
+        return KM_DENY(rv, "key-state",
+                       "this version is in the pre-activation state until a backup contains it; "
+                       "run `keymoot backup`");
     if (key->state == KML__KEY_STATUS__STATE__ACTIVE || (key->may_process && !applies_protection))
         return KM_ALLOW;
     if (key->metadata->is_session)

@@ -10,7 +10,7 @@
 #include "common/util/identity.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/policy/document.h"
-#include "server/store/store.h"
+#include "server/store/store_series.h"
 
 enum km_action {
 #define KM_ACTION(id, ...) KM_ACTION_##id,
@@ -31,6 +31,8 @@ struct km_policy_object {
     /* Set by `key suspend --process` and `key revoke --process`. The key is not active, but may
      * still "process" old data in the sense of NIST SP 800-57: verify, decrypt and unwrap. */
     bool may_process;
+
+    struct km_version version; /* token objects only; otherwise zeroed */
 };
 
 /* The inputs of a decision. All pointers are borrowed, and NULL if the action has no such input. */

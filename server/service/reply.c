@@ -50,8 +50,9 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
     Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__Attr **list = km_call_alloc(call, n_attrs, sizeof(*list));
     Kmw__Attr *storage = km_call_alloc(call, n_attrs, sizeof(*storage));
+    uint8_t *series = km_call_alloc(call, KM_ID_LEN, 1);
 
-    if (!out || !list || !storage)
+    if (!out || !list || !storage || !series)
         return km_call_err(call, KM_ERR_NOMEM, "building the reply");
 
     kmw__object__init(out);
@@ -60,6 +61,17 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
     out->state = (Kmw__KeyState)object->state;
     out->may_process = object->may_process;
     out->attrs = list;
+
+    if (object->version.number > 0) {
+        memcpy(series, object->version.series, KM_ID_LEN);
+        out->series = (ProtobufCBinaryData){KM_ID_LEN, series};
+        out->key_version = object->version.number;
+    }
+
+    if (object->version.awaits_backup) {
+        out->state = KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+        out->may_process = false;
+    }
 
     for (size_t i = 0; i < metadata->n_attrs; i++)
         add_attribute(out, storage, metadata->attrs[i]->type, metadata->attrs[i]->value);
@@ -143,6 +155,9 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
 
     kmw__crypto_reply__init(out);
     out->data = (ProtobufCBinaryData){len, data};
+    if (call->keys[KM_KEY_MAIN])
+        out->key_version = call->keys[KM_KEY_MAIN]->policy_object.version.number;
+
     call->out.result_case = KMW__REPLY__RESULT_USE;
     call->out.use = out;
     return km_call_rv(call, CKR_OK, NULL);

@@ -139,8 +139,12 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     if (!shared || !km_call_own_shared_metadata(call, shared))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
-    ret->policy_object =
-        (struct km_policy_object){km_shared_metadata(shared), object->state, object->may_process};
+    ret->policy_object = (struct km_policy_object){
+        .metadata = km_shared_metadata(shared),
+        .state = object->state,
+        .may_process = object->may_process,
+        .version = km_store_version_of(call->service->store, object->id),
+    };
     ret->stored = object;
     ret->record = km_object_record(object);
 
@@ -151,11 +155,17 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     return KM_FLOW_CONTINUE;
 }
 
-/* Returns a reference to the object `id` of the call's token, or NULL. */
-static const struct km_object *find_in_token(struct km_call *call, const ProtobufCBinaryData *id)
+/* Returns a reference to an object of the call's token, or NULL. `version` is as in kmw.Key. */
+static const struct km_object *find_in_token(struct km_call *call, const ProtobufCBinaryData *id,
+                                             uint32_t version)
 {
-    const struct km_object *object =
-        id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+    struct km_store *store = call->service->store;
+
+    if (id->len != KM_ID_LEN)
+        return NULL;
+
+    const struct km_object *object = version > 0 ? km_store_version_object(store, id->data, version)
+                                                 : km_store_object(store, id->data);
 
     if (object && memcmp(object->token, call->token.id, KM_ID_LEN) == 0)
         return object;
@@ -168,7 +178,7 @@ static const struct km_object *find_in_token(struct km_call *call, const Protobu
 static enum km_flow resolve_hidden_key(struct km_call *call)
 {
     const Kmw__Key *key = call->named[KM_KEY_MAIN].key;
-    const struct km_object *object = key ? find_in_token(call, &key->id) : NULL;
+    const struct km_object *object = key ? find_in_token(call, &key->id, key->version) : NULL;
     struct km_resolved_object resolved;
 
     if (!object)
@@ -179,13 +189,13 @@ static enum km_flow resolve_hidden_key(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *id, CK_RV invalid,
-                               struct km_resolved_object *ret)
+static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *id,
+                               uint32_t version, CK_RV invalid, struct km_resolved_object *ret)
 {
-    const struct km_object *object = find_in_token(call, id);
+    const struct km_object *object = find_in_token(call, id, version);
     if (!object) {
         KM_STEP(km_call_sync(call));
-        object = find_in_token(call, id);
+        object = find_in_token(call, id, version);
     }
 
     if (object) {
@@ -210,6 +220,9 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
     if (call->in->op_case == KMW__REQUEST__OP_KEY_STATE) /* operators and officers do not log in */
         return km_call_rv(call, invalid,
                           "the token has no such object; name the key by its fingerprint");
+    if (version > 0)
+        return km_call_rv(call, invalid,
+                          "there is no such key or version, or this login may not see it");
     return km_call_rv(call, invalid, "there is no such object, or this login may not see it");
 }
 
@@ -305,7 +318,7 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
         km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint);
 
     for (size_t i = 0; i < metadata->n_ancestors; i++) {
-        const struct km_object *stored = find_in_token(call, &metadata->ancestors[i]);
+        const struct km_object *stored = find_in_token(call, &metadata->ancestors[i], 0);
         struct km_resolved_object ancestor;
 
         if (!stored)
@@ -392,13 +405,15 @@ static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no object");
     if (key->public_key && (!takes_public_key || key->sealed.len > 0))
         return km_call_rv(call, invalid, "this key cannot be sent as a template");
+    if (key->version > 0 && (key->public_key || key->sealed.len > 0))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "session keys have no versions");
 
     if (key->public_key)
         return resolve_public_key(call, key->public_key, invalid, ret);
     if (key->sealed.len > 0)
         return resolve_session(call, &key->sealed, invalid, ret);
 
-    return resolve_id(call, &key->id, invalid, ret);
+    return resolve_id(call, &key->id, key->version, invalid, ret);
 }
 
 enum km_flow km_resolve_keys(struct km_call *call)
@@ -410,7 +425,7 @@ enum km_flow km_resolve_keys(struct km_call *call)
         return km_call_err(call, KM_ERR_NOMEM, "looking up the keys");
 
     for (size_t i = 0; i < call->n_listed; i++)
-        KM_STEP(resolve_id(call, &call->listed_ids[i], CKR_OBJECT_HANDLE_INVALID, &objects[i]));
+        KM_STEP(resolve_id(call, &call->listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID, &objects[i]));
     call->listed = objects;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
@@ -432,7 +447,7 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
     struct km_resolved_object now = *key;
 
     if (key->stored) {
-        const struct km_object *stored = find_in_token(call, &key->policy_object.metadata->id);
+        const struct km_object *stored = find_in_token(call, &key->policy_object.metadata->id, 0);
         if (!stored)
             return km_call_rv(call, invalid, "the key was destroyed during the request");
         KM_STEP(km_resolve_stored(call, stored, &now));

@@ -22,6 +22,7 @@ struct query {
     size_t n_attrs;
     const ProtobufCBinaryData *value; /* CKA_VALUE, if it may be sealed; otherwise NULL */
     size_t max;
+    bool names_object; /* the template has an attribute that differs between versions */
 };
 
 enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
@@ -54,6 +55,8 @@ static void build_query(const struct km_call *call, const Kmw__Template *templat
             continue;
         }
 
+        query->names_object |= wanted->type == CKA_ID || wanted->type == CKA_UNIQUE_ID;
+
         kml__attr__init(attr);
         attr->type = wanted->type;
         attr->value = wanted->value;
@@ -81,12 +84,31 @@ static bool has_sealed_value(struct km_call *call, const struct km_object *objec
            CRYPTO_memcmp(sealed->value.data, value->data, value->len) == 0;
 }
 
+/* An application that searches by label must get one key, however many versions it has. */
+static bool is_version_found(const struct km_call *call, const struct query *query,
+                             const struct km_object *object, const struct km_version *version)
+{
+    if (call->in->op_case != KMW__REQUEST__OP_OBJECT_FIND)
+        return true;
+    if (version->mode == KML__SERIES__MODE__TRANSPARENT)
+        return memcmp(object->id, version->series, KM_ID_LEN) == 0;
+
+    return version->number == version->current || query->names_object;
+}
+
 static bool is_match(struct km_call *call, const struct query *query,
                      const struct km_object *object, const Kml__Metadata *metadata,
                      struct km_arena *scratch)
 {
-    const struct km_policy_object policy_object = {metadata, object->state, object->may_process};
+    const struct km_policy_object policy_object = {
+        .metadata = metadata,
+        .state = object->state,
+        .may_process = object->may_process,
+        .version = km_store_version_of(call->service->store, object->id),
+    };
 
+    if (!is_version_found(call, query, object, &policy_object.version))
+        return false;
     if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &policy_object))
         return false;
 

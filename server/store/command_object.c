@@ -69,9 +69,7 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
 static void object_changed(struct km_state *state, struct km_token_state *token, const uint8_t *id,
                            struct km_outcome *ret)
 {
-    km_token_digest_remove(state, token);
-    token->token.version++;
-    km_token_digest_add(state, token);
+    km_token_note_change(state, token);
     km_outcome_add_id(ret, id);
 }
 
@@ -143,6 +141,9 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         is_valid = create_prepare(state, body->objects[i], &creation, ret);
     if (is_valid && body->is_adoption)
         is_valid = check_adoption(state, &creation, ret);
+    if (is_valid && body->new_version)
+        is_valid =
+            km_series_check_version(state, body->new_version, creation.records, creation.n, ret);
     if (!is_valid || !km_quota_allows_objects(state, creation.records, creation.n, NULL, ret)) {
         for (size_t i = 0; i < creation.n; i++)
             km_object_unref(&creation.records[i]->object);
@@ -159,6 +160,9 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
     }
+
+    if (body->new_version)
+        km_series_add_version(state, body->new_version, creation.records, creation.n);
 
     /* A native key that is adopted again keeps its former id. Replaying its earlier destruction
      * must not delete it from the HSM. */
@@ -391,6 +395,7 @@ bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *b
         return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
 
     add_tombstone(state, token, &record->object);
+    km_series_remove_object(state, record->object.id);
     km_record_drop(state, token, record);
     object_changed(state, token, body->id.data, ret);
     return true;

@@ -40,6 +40,7 @@ void km_history_end(struct km_state *state, bool is_recovery)
     if (is_recovery && cluster.history.len == KM_HISTORY_LEN)
         memcpy(digest, cluster.history.data, KM_HISTORY_LEN);
     cluster.origin = (ProtobufCBinaryData){KM_HISTORY_LEN, digest};
+    cluster.restored_index = state->index;
     cluster.history.len = 0;
     cluster.settings = NULL; /* the new servers may be in other zones */
 

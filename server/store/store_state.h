@@ -337,6 +337,9 @@ void km_token_drop(struct km_state *state, struct km_token_state *token);
 void km_token_digest_remove(struct km_state *state, const struct km_token_state *token);
 void km_token_digest_add(struct km_state *state, const struct km_token_state *token);
 
+/* Increments the token's version, by which clients validate their caches. */
+void km_token_note_change(struct km_state *state, struct km_token_state *token);
+
 /* Returns the first entry, in order of identity, for the PIN of `user_type`, or NULL. */
 struct km_pin_attempts *km_pin_attempts_first(const struct km_token_state *token,
                                               uint64_t user_type);
@@ -424,6 +427,29 @@ bool km_record_needs_backup(const struct km_state *state, const struct km_record
 
 /* Recomputes state->keys_since_backup. Visits every object. */
 void km_backup_recount(struct km_state *state);
+
+/* --- store_series.c, command_series.c --- */
+
+/* Returns the series with this id (borrowed until it changes), or NULL. */
+const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *id, size_t id_len);
+
+/* Returns true if `n` new records can be added as `version`; else refuses. */
+bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
+                             struct km_record *const *records, size_t n, struct km_outcome *ret);
+
+/* Adds the version that km_series_check_version has accepted. */
+void km_series_add_version(struct km_state *state, const Kml__NewVersion *version,
+                           struct km_record *const *records, size_t n);
+
+/* Removes a destroyed object from its series, if it has one, and removes a series that has no
+ * objects left. */
+void km_series_remove_object(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* Removes all series of a token whose objects are being removed. */
+void km_series_clear_token(struct km_state *state, const uint8_t token[KM_ID_LEN]);
+
+/* Activates the versions that wait for a backup and were created up to log index `index`. */
+void km_series_note_backup(struct km_state *state, uint64_t index);
 
 /* --- store_fingerprint.c --- */
 

@@ -249,8 +249,16 @@ static void remove_record(void *arg, struct km_tree_node *node)
     km_record_release(state, record);
 }
 
+void km_token_note_change(struct km_state *state, struct km_token_state *token)
+{
+    km_token_digest_remove(state, token);
+    token->token.version++;
+    km_token_digest_add(state, token);
+}
+
 void km_token_clear(struct km_state *state, struct km_token_state *token)
 {
+    km_series_clear_token(state, token->token.id);
     km_sum_sub(&state->sum, &token->sum);
     token->sum = (struct km_sum){{0}};
     km_tree_drain(&token->attempts, free_attempts, NULL);

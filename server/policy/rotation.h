@@ -1,0 +1,23 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Which rotation modes are safe for a key, and when a rotation is due. See docs/rotation.md. No
+ * state; any thread.
+ */
+#ifndef KM_POLICY_ROTATION_H
+#define KM_POLICY_ROTATION_H
+
+#include "server/object/object.pb-c.h"
+#include "server/policy/document.h"
+
+/* Returns the reason why `key` cannot be rotated transparently (static), or NULL if it can. The
+ * caller must also check that the token has no copy of the key. */
+const char *km_transparent_refusal(const Kml__Metadata *key);
+
+/* Returns the cluster time at which a key in `class` (may be NULL) is due for rotation, if its
+ * current version was created at `created_ms`. Returns 0 if the class has no schedule. */
+static inline uint64_t km_rotation_due_ms(const struct km_key_class *class, uint64_t created_ms)
+{
+    return class && class->rotation.every_ms > 0 ? created_ms + class->rotation.every_ms : 0;
+}
+
+#endif

@@ -1,0 +1,374 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Changes the tables of series. Invariant: an object has a link exactly if a version lists it, and
+ * every series lists at least one object. Event loop thread, under the store's write lock.
+ */
+#include "server/store/store_series.h"
+#include "server/store/store_state.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define OBJECTS_PER_VERSION 2
+
+/* A restore can lose versions that clients still have in their caches, so their numbers must not be
+ * given again. The gap depends on the history, because a backup can be restored more than once. */
+#define GAP_UNIT 1000u
+#define GAP_CHOICES 1000u
+#define NUMBER_MAX (INT32_MAX - GAP_UNIT * (GAP_CHOICES + 2))
+
+/* Returns a copy that can be edited, and that put_series frees. */
+static Kml__Series *copy_series(const Kml__Series *series)
+{
+    size_t len = kml__series__get_packed_size(series);
+    uint8_t *packed = km_xcalloc(len + 1);
+
+    kml__series__pack(series, packed);
+
+    Kml__Series *copy = kml__series__unpack(&km_xallocator, len, packed);
+    free(packed);
+    return copy;
+}
+
+static void put_series(struct km_state *state, Kml__Series *series)
+{
+    if (km_series_count(series) > 0)
+        km_table_put(state, KM_TABLE_SERIES, series->id.data, series->id.len, &series->base);
+    else
+        km_table_remove(state, KM_TABLE_SERIES, series->id.data, series->id.len);
+
+    kml__series__free_unpacked(series, &km_xallocator);
+}
+
+static ProtobufCBinaryData copy_bytes(const void *data, size_t len)
+{
+    ProtobufCBinaryData copy = {len, km_xcalloc(len + 1)};
+
+    if (len > 0)
+        memcpy(copy.data, data, len);
+    return copy;
+}
+
+static void make_current(Kml__Series *series, Kml__SeriesVersion *version)
+{
+    series->current = version->number;
+    version->is_prepared = false;
+}
+
+/* Searches have other results now, so clients must drop what they have cached of the token. */
+static void note_change(struct km_state *state, const Kml__Series *series)
+{
+    struct km_token_state *token = km_token_find(state, series->token.data, series->token.len);
+
+    if (token)
+        km_token_note_change(state, token);
+}
+
+/* --- new versions --- */
+
+static bool is_in_token(const struct km_record *record, const uint8_t *token)
+{
+    return record && memcmp(record->object.token, token, KM_ID_LEN) == 0;
+}
+
+/* True if the objects of `first` exist in `token`, belong to no series, and end with `id`. */
+static bool can_be_first(const struct km_state *state, const Kml__SeriesVersion *first,
+                         ProtobufCBinaryData id, const uint8_t *token)
+{
+    if (first->n_ids == 0 || first->n_ids > OBJECTS_PER_VERSION ||
+        km_bytes_cmp(first->ids[first->n_ids - 1], id) != 0 ||
+        (first->n_ids > 1 && km_bytes_cmp(first->ids[0], id) == 0))
+        return false;
+
+    for (size_t i = 0; i < first->n_ids; i++)
+        if (!is_in_token(km_record_find(state, first->ids[i].data, first->ids[i].len), token) ||
+            km_table_get(state, KM_TABLE_VERSION_LINKS, first->ids[i].data, first->ids[i].len))
+            return false;
+    return true;
+}
+
+static bool is_well_formed(const Kml__NewVersion *version, struct km_record *const *records,
+                           size_t n)
+{
+    if (version->series.len != KM_ID_LEN || n > OBJECTS_PER_VERSION)
+        return false;
+    if (version->mode == KML__SERIES__MODE__NONE ||
+        (unsigned)version->mode > KML__SERIES__MODE__STAGED)
+        return false;
+
+    return is_in_token(records[n - 1], records[0]->object.token);
+}
+
+bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
+                             struct km_record *const *records, size_t n, struct km_outcome *ret)
+{
+    if (!is_well_formed(version, records, n))
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command's new version is malformed");
+
+    const uint8_t *token = records[0]->object.token;
+    const Kml__Series *series = km_series_find(state, version->series.data, version->series.len);
+    uint32_t newest = series ? series->newest : version->first != NULL;
+
+    if (version->has_expectation && version->expect_newest != newest)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "the newest version is %u, not %u", newest,
+                         version->expect_newest);
+
+    if (!series) {
+        if (version->first && !can_be_first(state, version->first, version->series, token))
+            return km_refuse(ret, CKR_FUNCTION_REJECTED, "the key was changed concurrently");
+        if (!version->first && km_record_find(state, version->series.data, version->series.len))
+            return km_refuse(ret, CKR_ARGUMENTS_BAD, "the series id is already in use");
+        return true;
+    }
+
+    if (series->mode != version->mode ||
+        km_bytes_cmp(series->token, (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(size_t)token}))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the key has another mode or token");
+    if (km_series_count(series) >= km_series_limit(series->mode) || newest >= NUMBER_MAX)
+        return km_refuse(ret, CKR_DEVICE_MEMORY,
+                         "the limit of %zu versions is reached; destroy versions that are no "
+                         "longer needed, or use a new name",
+                         km_series_limit(series->mode));
+    return true;
+}
+
+static uint32_t next_number(const struct km_state *state, const Kml__Series *series)
+{
+    ProtobufCBinaryData history = state->cluster->history;
+
+    if (series->newest == 0 || series->newest_index > state->cluster->restored_index ||
+        history.len < 2)
+        return series->newest + 1;
+
+    uint32_t units = 2 + (history.data[0] * 256u + history.data[1]) % GAP_CHOICES;
+    return (series->newest / GAP_UNIT + units) * GAP_UNIT + 1;
+}
+
+/* Appends a version without objects. */
+static Kml__SeriesVersion *append_version(const struct km_state *state, Kml__Series *series,
+                                          const char *creator)
+{
+    Kml__SeriesVersion *version = km_xcalloc(sizeof(*version));
+
+    kml__series_version__init(version);
+    version->number = next_number(state, series);
+    version->ids = km_xcalloc(OBJECTS_PER_VERSION * sizeof(*version->ids));
+    version->created_ms = state->time_ms;
+    version->created_index = state->index;
+    version->creator = km_xstrdup(creator);
+    version->is_prepared = true;
+
+    series->versions =
+        km_xrealloc(series->versions, (series->n_versions + 1) * sizeof(*series->versions));
+    series->versions[series->n_versions++] = version;
+    series->newest = version->number;
+    series->newest_index = state->index;
+    return version;
+}
+
+static void link_object(struct km_state *state, const Kml__Series *series,
+                        Kml__SeriesVersion *version, const uint8_t id[KM_ID_LEN])
+{
+    Kml__VersionLink link = KML__VERSION_LINK__INIT;
+
+    link.series = series->id;
+    link.number = version->number;
+    km_table_put(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN, &link.base);
+    version->ids[version->n_ids++] = copy_bytes(id, KM_ID_LEN);
+}
+
+static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *body,
+                                 const uint8_t token[KM_ID_LEN])
+{
+    Kml__Series empty = KML__SERIES__INIT;
+
+    empty.id = body->series;
+    empty.token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(size_t)token};
+    empty.mode = body->mode;
+
+    Kml__Series *series = copy_series(&empty);
+    if (!body->first)
+        return series;
+
+    Kml__SeriesVersion *first = append_version(state, series, body->first->creator);
+
+    first->created_ms = body->first->created_ms;
+    first->created_index = km_record_find(state, body->series.data, KM_ID_LEN)->created_index;
+    for (size_t i = 0; i < body->first->n_ids; i++)
+        link_object(state, series, first, body->first->ids[i].data);
+
+    make_current(series, first);
+    series->newest_index = first->created_index;
+    return series;
+}
+
+void km_series_add_version(struct km_state *state, const Kml__NewVersion *body,
+                           struct km_record *const *records, size_t n)
+{
+    const Kml__Series *old = km_series_find(state, body->series.data, body->series.len);
+    Kml__Series *series =
+        old ? copy_series(old) : begin_series(state, body, records[0]->object.token);
+    Kml__SeriesVersion *version = append_version(state, series, body->creator);
+    bool is_first = series->current == 0;
+
+    for (size_t i = 0; i < n; i++)
+        link_object(state, series, version, records[i]->object.id);
+
+    version->awaits_backup = body->awaits_backup && !is_first;
+    if (is_first || (!version->awaits_backup && series->mode != KML__SERIES__MODE__STAGED))
+        make_current(series, version);
+
+    put_series(state, series);
+}
+
+bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote *body,
+                              struct km_outcome *ret)
+{
+    const Kml__Series *old = km_series_find(state, body->series.data, body->series.len);
+    const Kml__SeriesVersion *version = old ? km_series_version(old, body->number) : NULL;
+
+    if (!version || version->n_ids == 0)
+        return km_refuse(ret, CKR_KEY_HANDLE_INVALID, "the key has no version %u", body->number);
+    if (version->awaits_backup)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "version %u is not in a backup yet; run `keymoot backup`", body->number);
+
+    for (size_t i = 0; i < version->n_ids; i++) {
+        const struct km_record *record =
+            km_record_find(state, version->ids[i].data, version->ids[i].len);
+
+        if (!record || record->object.state != KML__KEY_STATUS__STATE__ACTIVE)
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "version %u is not active; see `keymoot key show`", body->number);
+    }
+
+    Kml__Series *series = copy_series(old);
+
+    make_current(series, km_series_version(series, body->number));
+    note_change(state, series);
+    put_series(state, series);
+    return true;
+}
+
+/* --- backups --- */
+
+struct backup_walk {
+    struct km_state *state;
+    uint64_t index;
+};
+
+static bool is_covered(const Kml__SeriesVersion *version, uint64_t index)
+{
+    return version->awaits_backup && version->created_index <= index;
+}
+
+static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    const struct backup_walk *walk = arg;
+    const Kml__Series *old = value;
+    bool has_change = false;
+
+    (void)key;
+    for (size_t i = 0; i < old->n_versions; i++)
+        has_change |= is_covered(old->versions[i], walk->index);
+    if (!has_change)
+        return true;
+
+    Kml__Series *series = copy_series(old);
+
+    for (size_t i = 0; i < series->n_versions; i++) {
+        Kml__SeriesVersion *version = series->versions[i];
+
+        if (!is_covered(version, walk->index))
+            continue;
+
+        version->awaits_backup = false;
+        if (series->mode != KML__SERIES__MODE__STAGED && version->n_ids > 0 &&
+            version->number > series->current)
+            make_current(series, version);
+    }
+
+    note_change(walk->state, series);
+    put_series(walk->state, series);
+    return true;
+}
+
+void km_series_note_backup(struct km_state *state, uint64_t index)
+{
+    struct backup_walk walk = {state, index};
+
+    km_table_each(state, KM_TABLE_SERIES, activate_versions, &walk);
+}
+
+/* --- destruction --- */
+
+static void forget_oldest_destroyed(Kml__Series *series)
+{
+    size_t i = 0;
+
+    while (series->versions[i]->n_ids > 0)
+        i++;
+
+    protobuf_c_message_free_unpacked(&series->versions[i]->base, &km_xallocator);
+    series->n_versions--;
+    memmove(&series->versions[i], &series->versions[i + 1],
+            (series->n_versions - i) * sizeof(*series->versions));
+}
+
+void km_series_remove_object(struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__Series *old =
+        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+    if (!old)
+        return;
+
+    Kml__Series *series = copy_series(old);
+    Kml__SeriesVersion *version = km_series_version(series, link->number);
+    const ProtobufCBinaryData removed = {KM_ID_LEN, (uint8_t *)(size_t)id};
+
+    for (size_t i = 0; version && i < version->n_ids; i++) {
+        if (km_bytes_cmp(version->ids[i], removed) != 0)
+            continue;
+
+        free(version->ids[i].data);
+        version->ids[i] = version->ids[--version->n_ids];
+        break;
+    }
+
+    if (series->n_versions - km_series_count(series) > KM_DESTROYED_VERSIONS_MAX)
+        forget_oldest_destroyed(series);
+
+    km_table_remove(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    put_series(state, series);
+}
+
+struct token_walk {
+    struct km_state *state;
+    ProtobufCBinaryData token;
+};
+
+static bool remove_if_in_token(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    const struct token_walk *walk = arg;
+    const Kml__Series *series = value;
+
+    if (km_bytes_cmp(series->token, walk->token) != 0)
+        return true;
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        for (size_t j = 0; j < series->versions[i]->n_ids; j++)
+            km_table_remove(walk->state, KM_TABLE_VERSION_LINKS, series->versions[i]->ids[j].data,
+                            series->versions[i]->ids[j].len);
+
+    km_table_remove(walk->state, KM_TABLE_SERIES, key.data, key.len);
+    return true;
+}
+
+void km_series_clear_token(struct km_state *state, const uint8_t token[KM_ID_LEN])
+{
+    struct token_walk walk = {state, {KM_ID_LEN, (uint8_t *)(size_t)token}};
+
+    km_table_each(state, KM_TABLE_SERIES, remove_if_in_token, &walk);
+}

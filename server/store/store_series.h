@@ -1,0 +1,54 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The versions of keys and secrets. Each version is an ordinary token object, or two for a key
+ * pair. A series (kml.Series) lists the versions of one key. An object that was never rotated has
+ * no series in the store; it counts as version 1 of a series with its own id. Any thread.
+ *
+ * Another server may already have used a version that this store does not have yet. So a request
+ * must catch up with the leader (km_call_sync) before it reports that no version fits a ciphertext.
+ */
+#ifndef KM_STORE_STORE_SERIES_H
+#define KM_STORE_STORE_SERIES_H
+
+#include "server/store/store_table.h"
+
+/* The most versions of one key that are not destroyed. Decrypting with a transparent key may try
+ * each of them. */
+#define KM_VERSIONS_MAX 1000
+#define KM_TRANSPARENT_VERSIONS_MAX 100
+
+#define KM_DESTROYED_VERSIONS_MAX 16 /* that remain listed in a series */
+
+/* The place of an object among the versions of its key. */
+struct km_version {
+    uint8_t series[KM_ID_LEN];
+    uint32_t number;
+    uint32_t current;       /* the number of the current version */
+    Kml__Series__Mode mode; /* NONE: the object was never rotated */
+    bool is_prepared;       /* as in kml.SeriesVersion */
+    bool awaits_backup;
+};
+
+/* Returns the version that the object `id` belongs to. Does not check that the object exists. */
+struct km_version km_store_version_of(struct km_store *store, const uint8_t id[KM_ID_LEN]);
+
+/* Returns a copy of the series that has the id `id` or contains the object `id`, or NULL. The
+ * caller frees it with kml__series__free_unpacked(series, NULL). */
+Kml__Series *km_store_series(struct km_store *store, const uint8_t id[KM_ID_LEN]);
+
+/* Finds version `number` of the key that `id` names as for km_store_series, and returns a reference
+ * to its object. Of a pair, that is the public key if `id` is a public key, and otherwise the
+ * private key. Returns NULL if the version does not exist or that object was destroyed. */
+const struct km_object *km_store_version_object(struct km_store *store, const uint8_t id[KM_ID_LEN],
+                                                uint32_t number);
+
+/* Returns version `number` (borrowed), or NULL if `series` does not list it. */
+Kml__SeriesVersion *km_series_version(const Kml__Series *series, uint32_t number);
+
+/* Returns the most versions that a key in this mode can have. */
+size_t km_series_limit(Kml__Series__Mode mode);
+
+/* Returns the number of versions that are not destroyed. */
+size_t km_series_count(const Kml__Series *series);
+
+#endif
