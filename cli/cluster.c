@@ -196,37 +196,41 @@ enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw_
     return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
-enum cli_exit cluster_try_call_once(struct km_client *client, Kmw__Request *request,
-                                    Kmw__Reply **ret, struct km_error *error)
+enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
+                                   struct km_error *error)
 {
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
-    Kmw__Request registration = KMW__REQUEST__INIT;
-    Kmw__Change change = KMW__CHANGE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    registration.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
-    registration.client_register = &body;
+    request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
+    request.client_register = &body;
 
-    enum cli_exit code = cluster_try_call(client, &registration, &reply, error);
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
     if (code != CLI_OK)
         return code;
 
-    change.session = reply->client_register ? reply->client_register->session : 0;
-    change.history = reply->history;
-    change.number = 1;
+    kmw__change__init(ret);
+    ret->session = reply->client_register ? reply->client_register->session : 0;
+    ret->history = reply->history;
+    ret->number = 1;
     kmw__reply__free_unpacked(reply, NULL);
-    request->change = &change;
-    code = cluster_try_call(client, request, ret, error);
-    request->change = NULL;
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
 {
     struct km_error error = {0};
-    enum cli_exit code = cluster_try_call_once(client, request, ret, &error);
+    Kmw__Change change;
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    enum cli_exit code = cluster_try_register(client, &change, &error);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "%s", error.reason);
+
+    request->change = &change;
+    code = cluster_call(client, request, ret);
+    request->change = NULL;
+    return code;
 }
 
 enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,

@@ -75,9 +75,9 @@ enum cli_exit cluster_try_call_server(const char *config, const Kmw__Server *ser
  * a client session and gives the request a sequence number. */
 enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
 
-/* As cluster_call_once, but returns the reason instead of logging it. */
-enum cli_exit cluster_try_call_once(struct km_client *client, Kmw__Request *request,
-                                    Kmw__Reply **ret, struct km_error *error);
+/* Registers a client session, and fills `ret` for its first change. */
+enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
+                                   struct km_error *error);
 
 /* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
 enum cli_exit cluster_find_token(struct km_client *client, const char *label,

@@ -229,28 +229,46 @@ static bool has_lost_access(CK_RV rv)
     return rv == CKR_USER_NOT_LOGGED_IN || rv == CKR_TOKEN_NOT_PRESENT;
 }
 
+static enum cli_exit send_request(struct login *login, struct access *access, Kmw__Request *request,
+                                  Kmw__Reply **ret, struct km_error *error)
+{
+    request->token = (ProtobufCBinaryData){sizeof(access->token), access->token};
+    request->ticket = (ProtobufCBinaryData){access->ticket_len, access->ticket};
+    error->rv = CKR_OK;
+    return cluster_try_call(login->client, request, ret, error);
+}
+
 enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
                              Kmw__Reply **ret, struct km_error *error)
 {
     struct access access = {0};
-    enum cli_exit code = CLI_OK;
+    Kmw__Change change;
 
-    for (int i = 0; i < 2 && (i == 0 || has_lost_access(error->rv)); i++) {
+    error->rv = CKR_OK;
+
+    enum cli_exit code = renew_access(login, &access, error);
+    if (code == CLI_OK && is_change) {
+        code = cluster_try_register(login->client, &change, error);
+        request->change = &change;
+    }
+
+    if (code == CLI_OK)
+        code = send_request(login, &access, request, ret, error);
+    else
+        error->rv = CKR_DEVICE_ERROR;
+
+    /* A change keeps its number, because it may have been made before the login ended. */
+    if (has_lost_access(error->rv)) {
         code = renew_access(login, &access, error);
-        if (code != CLI_OK)
-            break;
-
-        request->token = (ProtobufCBinaryData){sizeof(access.token), access.token};
-        request->ticket = (ProtobufCBinaryData){access.ticket_len, access.ticket};
-        error->rv = CKR_OK;
-        code = is_change ? cluster_try_call_once(login->client, request, ret, error)
-                         : cluster_try_call(login->client, request, ret, error);
+        if (code == CLI_OK)
+            code = send_request(login, &access, request, ret, error);
     }
 
     if (code != CLI_OK && (error->rv == CKR_OK || has_lost_access(error->rv)))
         error->rv = CKR_DEVICE_ERROR;
 
     request->token = request->ticket = (ProtobufCBinaryData){0};
+    request->change = NULL;
     km_wipe(&access, sizeof(access));
     return code;
 }
