@@ -116,8 +116,10 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     uint8_t key[KM_TLS_KEY_LEN];
     bool is_listed = false;
 
-    if (opt->key &&
-        (strlen(opt->key) != 2 * sizeof(key) || !km_hex_decode(opt->key, key, sizeof(key))))
+    /* The policy writes fingerprints with this prefix. */
+    const char *hex = opt->key && strncmp(opt->key, "sha256:", 7) == 0 ? opt->key + 7 : opt->key;
+
+    if (hex && (strlen(hex) != 2 * sizeof(key) || !km_hex_decode(hex, key, sizeof(key))))
         return KM_LOG_FAILURE(CLI_USAGE,
                               "--key takes 64 hexadecimal digits, as `keymoot pki show` and "
                               "`keymoot identity list --json` print them");

@@ -212,7 +212,8 @@ bool km_audit_compare(struct km_audit *audit, const struct km_audit_chain *commi
                        (audit->is_compared && audit->reported.is_pending);
     pthread_mutex_unlock(&audit->lock);
 
-    /* After the first comparison, the committed head is normally one that this process proposed. */
+    /* Heads that are committed after the first comparison come from this process. They need
+     * another comparison only if they are ahead of the log or differ from its head. */
     bool is_own = audit->is_compared &&
                   (committed->sequence < head.sequence || km_audit_chain_equal(committed, &head));
     if (committed->sequence != 0 && committed->sequence < SEQUENCE_MAX && !is_own && !is_reported)

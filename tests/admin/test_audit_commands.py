@@ -71,7 +71,7 @@ class Offline(AuditTest):
         records = parse("".join(log))
         forged = records[2] | {"identity": "spiffe://test/client/other"}
         drop = records[-1] | {"op": "audit.drop", "args": {"first": 1, "last": 2, "cause": "quota"}}
-        stranger = encode(records[0] | {"server": 9})
+        unknown = encode(records[0] | {"server": 9})
 
         cases = {
             "edited": ([*log[:2], log[2].replace('"rv":0', '"rv":5'), *log[3:]], "changed", 3, 3),
@@ -98,7 +98,7 @@ class Offline(AuditTest):
             self.assertIn(3, range(found[2], found[3] + 1))
 
         with self.subTest("server inserted"):
-            found = failures(self.auditor.verify_offline([*others, *log, stranger], status=1))
+            found = failures(self.auditor.verify_offline([*others, *log, unknown], status=1))
             self.assertEqual(found, [("misplaced", 9, 1, 1)])
 
         with self.subTest("appended"):
@@ -122,14 +122,14 @@ class Offline(AuditTest):
         last = json.loads(lines[-1])
         old = last | {"time_ms": last["time_ms"] - DAY_MS}
         start = last | {"seq": 1, "prev": "0" * 64, "time_ms": last["time_ms"] + DAY_MS}
-        stranger, restored = start | {"server": 7}, start | {"op": "cluster.restore"}
+        unknown, restored = start | {"server": 7}, start | {"op": "cluster.restore"}
 
-        for records in ([last, old], [stranger, old | {"server": 7}], [restored, old]):
+        for records in ([last, old], [unknown, old | {"server": 7}], [restored, old]):
             added = [line for line in rechain(records) if line != lines[-1]]
             found = failures(self.auditor.verify_offline(lines + added, status=1))
             self.assertEqual([row[0] for row in found], ["misplaced"])
 
-        for record, doubt in ((stranger, "may not exist"), (restored, "may not have happened")):
+        for record, doubt in ((unknown, "may not exist"), (restored, "may not have happened")):
             findings = self.auditor.verify_offline([*lines, encode(record)])
             self.assertNotIn("restored", [row["result"] for row in findings])
             self.assertIn(doubt, findings[-1]["details"])

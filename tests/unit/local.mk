@@ -27,7 +27,8 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr \
 	tests/unit/test_scheduler tests/unit/test_secret tests/unit/test_server_conf \
 	tests/unit/test_sp tests/unit/test_store tests/unit/test_store_client \
 	tests/unit/test_store_find tests/unit/test_store_master_key tests/unit/test_store_members \
-	tests/unit/test_store_memory tests/unit/test_store_quota tests/unit/test_store_snapshot \
+	tests/unit/test_store_memory tests/unit/test_store_quota tests/unit/test_store_series \
+	tests/unit/test_store_snapshot \
 	tests/unit/test_surface tests/unit/test_template tests/unit/test_transfer \
 	tests/unit/test_watermark
 check_PROGRAMS += $(unit_programs)
@@ -226,6 +227,10 @@ tests_unit_test_store_memory_LDADD = $(store_libs)
 tests_unit_test_store_quota_SOURCES = tests/unit/test_store_quota.c \
 	tests/unit/store_fixture.c
 tests_unit_test_store_quota_LDADD = $(store_libs)
+
+tests_unit_test_store_series_SOURCES = tests/unit/test_store_series.c \
+	tests/unit/store_fixture.c
+tests_unit_test_store_series_LDADD = $(store_libs)
 
 tests_unit_test_store_snapshot_SOURCES = tests/unit/test_store_snapshot.c \
 	tests/unit/store_fixture.c
