@@ -110,7 +110,7 @@ class Revocation(RevocationTest):
         invented = cluster.officer().call(identity_revoke={"who": "auditor/eve", "key": bytes(32)})
         self.assert_refused(invented, "ARGUMENTS_BAD", "has not seen this key")
 
-        output = succeeded(revoke(cluster, "auditor/eve", "--key", key)).stdout
+        output = succeeded(revoke(cluster, "auditor/eve", "--key", f"sha256:{key}")).stdout
         self.assertEqual(re.findall(r"key (\w+) remains active", output), [second_key])
         self.assert_shut_out(stolen)
         cluster.connect("auditor/second").list_tokens()
