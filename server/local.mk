@@ -330,6 +330,8 @@ server_libkmserver_la_SOURCES = \
 	server/policy/separation_mode.h \
 	server/policy/syntax.c \
 	server/policy/syntax.h \
+	server/policy/transparent.c \
+	server/policy/transparent.h \
 	server/policy/yaml_tree.c \
 	server/policy/yaml_tree.h \
 	server/recovery/backup_file.c \
@@ -453,6 +455,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/template.h \
 	server/service/template_change.c \
 	server/service/template_rules.h \
+	server/service/transparent.c \
+	server/service/transparent.h \
 	server/service/thread_pool.c \
 	server/service/thread_pool.h \
 	server/store/command.c \

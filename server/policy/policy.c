@@ -139,6 +139,12 @@ static struct km_decision check_state(const struct km_policy_object *key, bool a
     return KM_DENY(rv, "key-state", reasons[key->state]);
 }
 
+bool km_policy_may_process(const struct km_policy_object *key)
+{
+    return check_state(key, false /* applies_protection */, CKR_KEY_FUNCTION_NOT_PERMITTED).rv ==
+           CKR_OK;
+}
+
 static struct km_decision check_usage(const struct km_policy_object *key,
                                       const struct key_usage *usage, const struct km_mech *mech,
                                       uint64_t now_ms)
@@ -330,12 +336,15 @@ static struct km_decision check_keys(const struct km_document *document,
     const struct key_usage *usage = usage_of(request->action);
 
     if (usage)
+        KM_REQUIRE(km_transparent_decide_use(request, usage->applies_protection));
+    if (usage)
         KM_REQUIRE(check_usage(request->key, usage, request->mech, now_ms));
     if (usage && request->other)
         KM_REQUIRE(check_usage(request->other, usage, request->mech, now_ms));
     if (usage)
         KM_REQUIRE(km_algorithm_decide_use(document, request, usage->applies_protection, now_ms));
 
+    KM_REQUIRE(km_transparent_decide_object(request));
     KM_REQUIRE(check_object(request));
     if (!usage && request->n_drafts == 0)
         return KM_ALLOW;

@@ -99,6 +99,9 @@ size_t km_policy_queries(const struct km_document *document,
  * it. Rules and approvals count that as destroying the object. */
 bool km_policy_change_is_permanent(const Kml__Metadata *object, const Kmw__Template *changes);
 
+/* True if the key's state allows it to verify, decrypt and unwrap. */
+bool km_policy_may_process(const struct km_policy_object *key);
+
 /* True if two queries of one request are equal. */
 bool km_query_is_same_access(const struct km_query *a, const struct km_query *b);
 

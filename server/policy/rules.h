@@ -41,6 +41,13 @@ struct km_decision km_algorithm_decide_drafts(const struct km_document *document
                                               const struct km_policy_request *request,
                                               uint64_t now_ms);
 
+/* Applies the rules of transparent rotation to a use of the request's key. */
+struct km_decision km_transparent_decide_use(const struct km_policy_request *request,
+                                             bool applies_protection);
+
+/* Applies the rules of transparent rotation to changing and copying the request's object. */
+struct km_decision km_transparent_decide_object(const struct km_policy_request *request);
+
 /* Applies the key separation rules of `mode` to a request that the PKCS#11 rules allow. */
 struct km_decision km_separation_decide(enum km_separation_mode mode,
                                         const struct km_policy_request *request);

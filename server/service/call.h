@@ -91,6 +91,10 @@ struct km_call {
     const struct km_resolved_object *keys[KM_KEY_ROLES];
     const struct km_resolved_object *listed;
 
+    /* The versions of the main key that remain to be tried, itself first; see transparent.h: */
+    const struct km_resolved_object *candidates;
+    size_t n_candidates;
+
     /* Set by the operation's `prepare` function, through draft.h: */
     Kml__Metadata *drafts[KM_DRAFTS_MAX];
     const Kmw__Template *templates[KM_DRAFTS_MAX]; /* the source of each draft, or NULL */
@@ -108,7 +112,8 @@ struct km_call {
     const char *allowing_rule; /* the document's rule that allowed the request, or NULL */
     const char *would_deny; /* the rule of the policy in report-only mode that denies it, or NULL */
 
-    bool resumes_key; /* set by `prepare`: a resumption has found a restriction to lift */
+    bool resumes_key;          /* set by `prepare`: a resumption has found a restriction to lift */
+    const Kml__Series *series; /* set by `prepare`: a state change applies to all these versions */
 
     /* Progress: */
     uint8_t hash[32];                    /* identifies the content of a change */

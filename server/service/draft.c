@@ -82,8 +82,12 @@ static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
         return KM_FLOW_CONTINUE;
 
     const Kml__Metadata *parent = source->policy_object.metadata;
-    if (source->stored)
-        err = add_ancestor(metadata, &parent->id, parent->revised);
+    if (source->stored) {
+        /* For a version of a transparently rotated key, `parent` is the metadata of its handle. */
+        const ProtobufCBinaryData id = {KM_ID_LEN, (uint8_t *)(uintptr_t)source->stored->id};
+
+        err = add_ancestor(metadata, &id, parent->revised);
+    }
 
     for (size_t i = 0; i < parent->n_ancestors && !err; i++)
         err = add_ancestor(metadata, &parent->ancestors[i], parent->ancestors_revised[i]);

@@ -6,6 +6,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
+#include "server/policy/transparent.h"
 #include "server/service/call.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
@@ -40,8 +41,8 @@ static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type,
     out->attrs[out->n_attrs++] = attr;
 }
 
-enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object,
-                             const Kmw__Template *secrets)
+static enum km_flow add_object(struct km_call *call, const struct km_policy_object *object,
+                               const Kmw__Template *secrets)
 {
     const Kml__Metadata *metadata = object->metadata;
     size_t n_secrets = secrets ? secrets->n_attrs : 0;
@@ -73,8 +74,10 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
         out->may_process = false;
     }
 
+    /* A check value would describe only one of the versions. */
     for (size_t i = 0; i < metadata->n_attrs; i++)
-        add_attribute(out, storage, metadata->attrs[i]->type, metadata->attrs[i]->value);
+        if (metadata->attrs[i]->type != CKA_CHECK_VALUE || !km_transparent_is_rotated(object))
+            add_attribute(out, storage, metadata->attrs[i]->type, metadata->attrs[i]->value);
 
     for (size_t i = 0; i < n_secrets; i++)
         add_attribute(out, storage, secrets->attrs[i]->type, secrets->attrs[i]->value);
@@ -87,6 +90,21 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
 
     call->out.objects->objects[call->out.objects->n_objects++] = out;
     return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object,
+                             const Kmw__Template *secrets)
+{
+    const struct km_version *version = &object->version;
+    struct km_resolved_object current = {0};
+
+    /* The handle of a transparently rotated key stands for the current version. */
+    if (km_transparent_is_handle(object))
+        KM_STEP(km_resolve_version(
+            call, km_store_version_object(call->service->store, version->series, version->current),
+            &current));
+
+    return add_object(call, current.stored ? &current.policy_object : object, secrets);
 }
 
 enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *metadata,

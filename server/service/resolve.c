@@ -15,6 +15,7 @@
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "server/object/metadata.h"
+#include "server/policy/transparent.h"
 #include "server/service/call.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
@@ -152,6 +153,31 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
         !km_store_fingerprint_is_active(call->service->store, object->token, object->fingerprint))
         ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_resolve_version(struct km_call *call, const struct km_object *object,
+                                struct km_resolved_object *ret)
+{
+    struct km_resolved_object handle;
+
+    *ret = (struct km_resolved_object){0};
+    if (!object)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_resolve_stored(call, object, ret));
+    if (!km_transparent_is_rotated(&ret->policy_object))
+        return KM_FLOW_CONTINUE;
+
+    const struct km_object *first =
+        km_store_object(call->service->store, ret->policy_object.version.series);
+    if (!first) {
+        *ret = (struct km_resolved_object){0};
+        return KM_FLOW_CONTINUE;
+    }
+
+    KM_STEP(km_resolve_stored(call, first, &handle));
+    ret->policy_object.metadata = handle.policy_object.metadata;
     return KM_FLOW_CONTINUE;
 }
 
@@ -318,14 +344,13 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
         km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint);
 
     for (size_t i = 0; i < metadata->n_ancestors; i++) {
-        const struct km_object *stored = find_in_token(call, &metadata->ancestors[i], 0);
         struct km_resolved_object ancestor;
 
-        if (!stored)
+        KM_STEP(
+            km_resolve_version(call, find_in_token(call, &metadata->ancestors[i], 0), &ancestor));
+        if (!ancestor.stored)
             return km_call_rv(call, invalid,
                               "a key that the session object was made from has been destroyed");
-
-        KM_STEP(km_resolve_stored(call, stored, &ancestor));
         if (ancestor.policy_object.metadata->revised != metadata->ancestors_revised[i])
             return km_call_rv(call, invalid,
                               "a key that the session object was made from has been changed");
@@ -447,10 +472,15 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
     struct km_resolved_object now = *key;
 
     if (key->stored) {
-        const struct km_object *stored = find_in_token(call, &key->policy_object.metadata->id, 0);
-        if (!stored)
+        const struct km_object *stored = km_store_object(call->service->store, key->stored->id);
+
+        if (km_transparent_is_handle(&key->policy_object))
+            KM_STEP(km_resolve_version(call, stored, &now));
+        else if (stored)
+            KM_STEP(km_resolve_stored(call, stored, &now));
+
+        if (!stored || !now.stored)
             return km_call_rv(call, invalid, "the key was destroyed during the request");
-        KM_STEP(km_resolve_stored(call, stored, &now));
     } else if (key->record.seal.len > 0) {
         KM_STEP(check_session(call, &now, invalid));
     }

@@ -33,6 +33,11 @@ enum km_flow km_recheck_keys(struct km_call *call);
 enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
                                struct km_resolved_object *ret);
 
+/* Like km_resolve_stored, but a version of a transparently rotated key gets the metadata of its
+ * handle. ret->stored is NULL if `object` is NULL or that handle no longer exists. */
+enum km_flow km_resolve_version(struct km_call *call, const struct km_object *object,
+                                struct km_resolved_object *ret);
+
 /* Resolves one key of the call's token that has this fingerprint: a public key only if there is no
  * other. ret->stored is NULL if there is none. Errors: out of memory. */
 enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint fingerprint,

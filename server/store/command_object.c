@@ -349,6 +349,13 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         return km_refuse(ret, CKR_TOKEN_NOT_PRESENT, "no such token");
     if (!body->status || (unsigned)body->status->state > KML__KEY_STATUS__STATE__COMPROMISED)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "invalid key state");
+
+    if (body->series.len > 0) {
+        km_series_set_suspended(state, body->series,
+                                body->status->state == KML__KEY_STATUS__STATE__SUSPENDED);
+        return true;
+    }
+
     if (body->n_ids + body->n_fingerprints == 0 || body->n_ids > KM_OBJECTS_PER_COMMAND)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no keys, or too many");
     if (!check_fingerprints(token, body, ret))

@@ -99,6 +99,35 @@ static bool is_well_formed(const Kml__NewVersion *version, struct km_record *con
     return is_in_token(records[n - 1], records[0]->object.token);
 }
 
+void km_series_set_suspended(struct km_state *state, ProtobufCBinaryData id, bool is_suspended)
+{
+    const Kml__Series *old = km_series_find(state, id.data, id.len);
+    if (!old)
+        return;
+
+    Kml__Series *series = copy_series(old);
+
+    series->is_suspended = is_suspended;
+    put_series(state, series);
+}
+
+/* True if the key or its current version is suspended. `first` is as in kml.NewVersion. */
+static bool is_key_suspended(const struct km_state *state, const Kml__Series *series,
+                             const Kml__SeriesVersion *first)
+{
+    const Kml__SeriesVersion *current = series ? km_series_version(series, series->current) : first;
+
+    for (size_t i = 0; current && i < current->n_ids; i++) {
+        const struct km_record *record =
+            km_record_find(state, current->ids[i].data, current->ids[i].len);
+
+        if (record && record->object.state == KML__KEY_STATUS__STATE__SUSPENDED)
+            return true;
+    }
+
+    return series && series->is_suspended;
+}
+
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret)
 {
@@ -112,6 +141,9 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     if (version->has_expectation && version->expect_newest != newest)
         return km_refuse(ret, CKR_ACTION_PROHIBITED, "the newest version is %u, not %u", newest,
                          version->expect_newest);
+    if (is_key_suspended(state, series, version->first))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the key is suspended; an officer must resume or revoke it first");
 
     if (!series) {
         if (version->first && !can_be_first(state, version->first, version->series, token))

@@ -77,7 +77,8 @@ struct km_object {
     bool is_private;
     Kml__KeyStatus__State state;
     bool may_process;
-    uint64_t state_ms; /* when the key entered `state`; 0: at creation */
+    bool is_processing_suspended; /* as in kml.KeyStatus */
+    uint64_t state_ms;            /* when the key entered `state`; 0: at creation */
     struct km_fingerprint fingerprint;
     const uint8_t *metadata; /* packed kml.Metadata, the seal's associated data */
     size_t metadata_len;

@@ -305,6 +305,7 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
         kml__key_status__pack(status, record->bytes + at + status_at);
         record->object.state = status->state;
         record->object.may_process = status->may_process;
+        record->object.is_processing_suspended = status->is_processing_suspended;
         record->object.state_ms = status->since_ms;
     }
 
@@ -367,6 +368,7 @@ Kml__KeyStatus km_object_status(const struct km_object *object)
 
     status.state = object->state;
     status.may_process = object->may_process;
+    status.is_processing_suspended = object->is_processing_suspended;
     status.since_ms = object->state_ms;
     return status;
 }
@@ -561,6 +563,8 @@ static struct km_sum record_sum(struct km_state *state, const struct km_record *
         km_hash_u64(state, record->object.state_ms);
     }
 
+    if (record->object.is_processing_suspended)
+        km_hash_u64(state, 1);
     if (record->charged_to.len > 0)
         km_hash_bytes(state, record->charged_to.data, record->charged_to.len);
     return km_hash_end(state);

@@ -437,6 +437,9 @@ const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *i
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret);
 
+/* Sets Series.is_suspended, if the series `id` exists. */
+void km_series_set_suspended(struct km_state *state, ProtobufCBinaryData id, bool is_suspended);
+
 /* Adds the version that km_series_check_version has accepted. */
 void km_series_add_version(struct km_state *state, const Kml__NewVersion *version,
                            struct km_record *const *records, size_t n);

@@ -29,6 +29,9 @@ static struct km_sum tombstone_sum(struct km_state *state, const struct km_token
     km_hash_u64(state, tombstone->status.state);
     km_hash_u64(state, tombstone->status.may_process != 0);
     km_hash_u64(state, tombstone->status.since_ms);
+    if (tombstone->status.is_processing_suspended)
+        km_hash_u64(state, 1);
+
     return km_hash_end(state);
 }
 

@@ -9,6 +9,7 @@
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/service/operations.h"
+#include "server/service/transparent.h"
 
 #define RANDOM_MAX (64u * 1024) /* bytes per request */
 
@@ -20,15 +21,18 @@ static enum km_flow use_key(struct km_call *call)
     uint8_t *data = NULL;
     size_t len = 0;
     struct km_error error = {0};
+    enum km_backend_result result;
 
     /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
     if (use.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
         use.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
 
-    enum km_backend_result result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record,
-                                                      call->mech, &use, &data, &len, &error);
-    KM_STEP(km_call_backend(call, result, &error));
+    do
+        result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, &use,
+                                   &data, &len, &error);
+    while (km_transparent_try_next(call, result, &error));
 
+    KM_STEP(km_transparent_conclude(call, result, &error));
     return km_reply_bytes(call, data, len);
 }
 
@@ -71,15 +75,22 @@ static enum km_flow execute_use(struct km_call *call)
     const Kmw__CryptoRequest *use = call->in->use;
     const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
     enum km_cost_class cost = km_mech_cost_class(call->mech, key->policy_object.metadata, use);
-    bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call);
 
+    /* Trying versions may take many operations and then wait for the leader. */
+    if (call->n_candidates > 0)
+        cost = KM_COST_HIGH;
     if (is_batchable(call, cost))
         call->out.concurrency = call->service->concurrency;
 
+    bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call);
     return is_quick ? use_key(call) : km_call_run_on_worker(call, use_key);
 }
 
-const struct km_op km_op_use = {.parse = parse_use, .execute = execute_use};
+const struct km_op km_op_use = {
+    .parse = parse_use,
+    .prepare = km_transparent_select,
+    .execute = execute_use,
+};
 
 static enum km_flow parse_random(struct km_call *call)
 {

@@ -7,6 +7,7 @@
 #include "common/util/clock.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
+#include "server/policy/transparent.h"
 #include "server/service/keygen_queue.h"
 #include "server/service/operations.h"
 #include "server/service/progress.h"
@@ -73,7 +74,13 @@ static enum km_flow parse_generate(struct km_call *call)
 
 static enum km_flow prepare_generate(struct km_call *call)
 {
-    return km_draft_new(call, call->in->key_generate->template_, KM_PHASE_GENERATE, CKO_SECRET_KEY);
+    KM_STEP(
+        km_draft_new(call, call->in->key_generate->template_, KM_PHASE_GENERATE, CKO_SECRET_KEY));
+
+    Kml__Metadata *draft = call->drafts[0];
+    if (km_transparent_limit(km_class_of(call->document, &call->token, draft), draft) != KM_OK)
+        return km_call_err(call, KM_ERR_NOMEM, "generating the key");
+    return KM_FLOW_CONTINUE;
 }
 
 const struct km_op km_op_key_generate = {

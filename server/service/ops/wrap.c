@@ -4,6 +4,7 @@
  * runs on the compute or HSM pool, unwrapping on a thread that may block.
  */
 #include "server/service/operations.h"
+#include "server/service/transparent.h"
 
 static enum km_flow parse_wrap(struct km_call *call)
 {
@@ -38,7 +39,11 @@ static enum km_flow execute_wrap(struct km_call *call)
     return km_call_run_on_worker(call, wrap_key);
 }
 
-const struct km_op km_op_key_wrap = {.parse = parse_wrap, .execute = execute_wrap};
+const struct km_op km_op_key_wrap = {
+    .parse = parse_wrap,
+    .prepare = km_transparent_select,
+    .execute = execute_wrap,
+};
 
 static enum km_flow parse_unwrap(struct km_call *call)
 {
@@ -51,6 +56,7 @@ static enum km_flow parse_unwrap(struct km_call *call)
 
 static enum km_flow prepare_unwrap(struct km_call *call)
 {
+    KM_STEP(km_transparent_select(call));
     return km_draft_from_keys(call, call->in->key_unwrap->template_, CKA_UNWRAP_TEMPLATE,
                               KM_PHASE_UNWRAP, CKO_SECRET_KEY);
 }
@@ -60,11 +66,15 @@ static enum km_flow execute_unwrap(struct km_call *call)
     struct km_backend *backend = call->service->backend;
     Kml__Object record = KML__OBJECT__INIT;
     struct km_error error = {0};
+    enum km_backend_result result;
 
-    enum km_backend_result result =
-        backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
-                             &call->in->key_unwrap->wrapped, call->drafts[0], &record, &error);
+    do
+        result =
+            backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
+                                 &call->in->key_unwrap->wrapped, call->drafts[0], &record, &error);
+    while (km_transparent_try_next(call, result, &error));
 
+    KM_STEP(km_transparent_conclude(call, result, &error));
     KM_STEP(km_call_take_records(call, result, &record, &error));
     return km_drafts_publish(call, &record);
 }
