@@ -124,8 +124,10 @@ static enum km_err receive_whole_reply(struct km_conn *conn, int64_t until, cons
     uint8_t *whole = NULL;
     enum km_err err = KM_OK;
 
-    if (!has_more)
-        return unpack(part, part_len, ret);
+    if (!has_more) {
+        err = unpack(part, part_len, ret);
+        goto out;
+    }
 
     for (;;) {
         if (part_len == 0 || len + part_len > KM_MESSAGE_MAX) {
@@ -169,6 +171,7 @@ out:
     if (len > 0)
         km_wipe(whole, len);
     free(whole);
+    km_channel_wipe(conn->channel);
     return err;
 }
 
@@ -406,7 +409,6 @@ bool km_request_may_be_slow(const Kmw__Request *request)
     switch (request->op_case) {
     case KMW__REQUEST__OP_KEY_GENERATE:
     case KMW__REQUEST__OP_KEY_PAIR_GENERATE:
-    case KMW__REQUEST__OP_KEY_ROTATE:
         return true;
     case KMW__REQUEST__OP_KEY_UNWRAP:
         return unwrap_may_be_slow(request->key_unwrap);

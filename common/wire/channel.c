@@ -135,7 +135,7 @@ enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SE
     return KM_OK;
 }
 
-static void wipe_plain(struct km_channel *channel)
+void km_channel_wipe(struct km_channel *channel)
 {
     if (channel->plain_len > 0)
         km_wipe(channel->plain, channel->plain_len);
@@ -158,7 +158,7 @@ void km_channel_free(struct km_channel *channel)
         SSL_set_shutdown(channel->ssl, SSL_SENT_SHUTDOWN | SSL_RECEIVED_SHUTDOWN);
     SSL_free(channel->ssl);
     SSL_SESSION_free(channel->ticket);
-    wipe_plain(channel);
+    km_channel_wipe(channel);
     free(channel->plain);
     free(channel->io.out);
     km_tls_unref(channel->tls);
@@ -384,7 +384,7 @@ enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, siz
 /* Decrypts all of io.in into `plain`. */
 static enum km_err decrypt(struct km_channel *channel, size_t frame_len)
 {
-    wipe_plain(channel);
+    km_channel_wipe(channel);
     enum km_err err =
         reserve_plain(channel, frame_len); /* the plaintext is shorter than its frame */
     if (err != KM_OK)

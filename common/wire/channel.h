@@ -118,6 +118,10 @@ enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, si
                             const uint8_t **ret_data, size_t *ret_len,
                             bool *ret_has_more) KM_CHECKED;
 
+/* Wipes the part that km_channel_open returned, which the channel would otherwise keep until the
+ * next one arrives. */
+void km_channel_wipe(struct km_channel *channel);
+
 /* Returns the authenticated peer, or NULL unless the channel is open. It lives as long as
  * `channel`. */
 const struct km_identity *km_channel_peer(const struct km_channel *channel);
