@@ -8,7 +8,7 @@ groups:
   officers: [officer/ana, officer/ben, officer/chi]
 
 tokens:
-  - {token: pay, separation: strict, backend: hsm, login_max_age: 12h}
+  - {token: pay, separation: strict, backend: hsm, login_max_age: 12h, local_use: off}
 
 algorithms:
   allow: [default]

@@ -1,15 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Local encryption and decryption with session keys that are extractable and not sensitive. The
- * application may read such a key anyway, so sending bulk data to a server would cost time and
- * protect nothing.
+ * application may read such a key anyway, so sending bulk data to a server would only cost time.
  *
- * The restrictions of a server still apply. A key is used only if a server has confirmed its
- * seal within the last second; a PIN change or the revocation of the key or an ancestor
- * invalidates the seal. The object must still exist in the module. Keys with validity dates and
- * keys of a strict token are always used on a server.
+ * A server decides whether the module gets a copy of the key, for which operations, and for how
+ * long (the policy's `local_use`). Every part of a message checks that lifetime. The module has no
+ * thread of its own, so an expired copy is wiped by the application's next call.
  *
- * The value is stored in the cached object and wiped with it. Runs under the session's lock.
+ * The copy is stored in the cached object, and is accessed only under the module lock.
  */
 #include "module/core/bulk.h"
 
@@ -20,15 +18,65 @@
 #include "module/core/local.h"
 #include "module/core/remote.h"
 
+#include <stdatomic.h>
 #include <string.h>
+#include <sys/param.h>
 
-static bool has_date(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
+#define KEY_MAX 64            /* bytes; AES-256 in XTS mode */
+#define REFUSAL_VALID_MS 1000 /* how long the module does not ask again after a refusal */
+#define WIPE_INTERVAL_MS 100  /* the least time between two searches for expired copies */
+
+/* The key for one computation, during which another thread may wipe the object's copy. */
+struct working_key {
+    uint8_t data[KEY_MAX];
+    size_t len; /* 0: a server must compute */
+};
+
+/* When km_bulk_wipe_expired next has work (km_boot_ms). Written under the module lock. */
+static _Atomic int64_t next_wipe_ms = INT64_MAX;
+
+/* --- wiping --- */
+
+static void wipe_if_expired(struct km_object_entry *object, void *now_ms)
 {
-    const Kmw__Attr *date = km_attr_find(cached->object->attrs, cached->object->n_attrs, type);
+    struct km_local_key *local = &object->cached->local;
 
-    return date && date->value.len > 0;
+    if (local->expires_ms <= *(int64_t *)now_ms)
+        km_local_key_wipe(local);
+    else if (local->value.data)
+        next_wipe_ms = MIN(next_wipe_ms, local->expires_ms);
 }
 
+/* The caller holds the module lock. */
+static void wipe_expired_at(int64_t now_ms)
+{
+    next_wipe_ms = INT64_MAX;
+    km_object_entry_each_session_object(NULL, wipe_if_expired, &now_ms);
+}
+
+void km_bulk_wipe_expired(void)
+{
+    if (next_wipe_ms == INT64_MAX)
+        return;
+
+    int64_t now_ms = km_boot_ms();
+    if (now_ms < next_wipe_ms)
+        return;
+
+    km_module_lock();
+    wipe_expired_at(now_ms);
+    next_wipe_ms = MAX(next_wipe_ms, now_ms + WIPE_INTERVAL_MS);
+    km_module_unlock();
+}
+
+void km_bulk_after_fork(void)
+{
+    wipe_expired_at(INT64_MAX);
+}
+
+/* --- getting the key --- */
+
+/* Only a shortcut: a server would refuse any other key. */
 static bool is_readable_session_key(const struct km_cached_object *cached)
 {
     Kmw__Attr **attrs = cached->object->attrs;
@@ -36,8 +84,7 @@ static bool is_readable_session_key(const struct km_cached_object *cached)
 
     return cached->class == CKO_SECRET_KEY && !cached->is_token && cached->object->sealed.len > 0 &&
            !km_attr_bool(attrs, n, CKA_SENSITIVE, true) &&
-           km_attr_bool(attrs, n, CKA_EXTRACTABLE, false) && !has_date(cached, CKA_START_DATE) &&
-           !has_date(cached, CKA_END_DATE);
+           km_attr_bool(attrs, n, CKA_EXTRACTABLE, false);
 }
 
 /* True if the key has not been changed or removed since the operation began, for example by a
@@ -50,83 +97,120 @@ static bool is_still_cached(const struct km_session *session, const struct km_ca
     return object && object->cached == cached;
 }
 
-/* Fetches the key's value, which also makes the server verify the seal. `*ret` stays NULL if
- * there is no locked memory for the value. */
-static CK_RV fetch(struct km_session *session, struct km_cached_object *cached,
-                   const struct km_secret **ret)
+/* Leaves `ret` empty unless the copy may be used for `op`. The caller holds the module lock. */
+static void read_copy(const struct km_operation *op, struct working_key *ret)
 {
-    struct km_secret value = KM_SECRET_EMPTY;
+    const struct km_local_key *local = &op->key->local;
+    bool is_allowed = op->kind == KM_OP_ENCRYPT ? local->may_encrypt : local->may_decrypt;
+
+    if (!is_allowed)
+        return;
+
+    memcpy(ret->data, local->value.data, local->value.len);
+    ret->len = local->value.len;
+}
+
+/* Returns the copy that `reply` grants, or else a refusal. `reply` may be NULL. */
+static struct km_local_key copy_from(const Kmw__Reply *reply, int64_t requested_ms)
+{
+    struct km_local_key local = {.expires_ms = km_boot_ms() + REFUSAL_VALID_MS};
+
+    if (!reply || !reply->objects->local_use)
+        return local;
+
+    const Kmw__LocalUse *use = reply->objects->local_use;
+    const Kmw__Object *key = reply->objects->objects[0];
+    const Kmw__Attr *attr = km_attr_find(key->attrs, key->n_attrs, CKA_VALUE);
+
+    if (!attr || attr->value.len == 0 || attr->value.len > KEY_MAX ||
+        km_secret_new(&local.value, attr->value.len) != KM_OK)
+        return local;
+
+    memcpy(local.value.data, attr->value.data, attr->value.len);
+    local.expires_ms = requested_ms + use->lifetime_ms;
+    local.may_encrypt = use->may_encrypt;
+    local.may_decrypt = use->may_decrypt;
+    return local;
+}
+
+/* If a server refuses, the operation itself goes to a server, which then reports any error. */
+static CK_RV fetch(struct km_session *session, const struct km_operation *op,
+                   struct working_key *ret)
+{
     int64_t requested_ms = km_boot_ms();
     Kmw__Reply *reply = NULL;
-    const Kmw__Attr *attr;
-    CK_RV rv = km_remote_get_secrets(session, cached, &reply);
 
-    KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
-    KM_TRY(rv);
-    attr = km_attr_find(reply->objects->objects[0]->attrs, reply->objects->objects[0]->n_attrs,
-                        CKA_VALUE);
-    if (attr && attr->value.len > 0 && km_secret_new(&value, attr->value.len) == KM_OK)
-        memcpy(value.data, attr->value.data, attr->value.len);
+    CK_RV rv = km_remote_get_for_local_use(session, op, &reply);
+    KM_REQUIRE(rv != CKR_DEVICE_ERROR, rv);
 
-    km_reply_free_secret(reply);
+    struct km_local_key local = copy_from(reply, requested_ms);
+    if (reply)
+        km_reply_free_secret(reply);
+
     km_module_lock();
-
-    /* The value is set only once, so readers need no lock. */
-    if (!cached->value.data)
-        cached->value = km_secret_take(&value);
-    if (cached->value.data && is_still_cached(session, cached)) {
-        cached->value_ms = requested_ms;
-        *ret = &cached->value;
+    if (is_still_cached(session, op->key)) {
+        km_local_key_wipe(&op->key->local);
+        op->key->local = local;
+        next_wipe_ms = MIN(next_wipe_ms, local.expires_ms);
+        read_copy(op, ret);
+    } else {
+        km_local_key_wipe(&local);
     }
 
     km_module_unlock();
-    km_secret_free(&value);
     return CKR_OK;
 }
 
-CK_RV km_bulk_key(struct km_session *session, struct km_operation *op, size_t len,
-                  const struct km_secret **ret)
+static CK_RV get_key(struct km_session *session, const struct km_operation *op, size_t len,
+                     struct working_key *ret)
 {
-    struct km_cached_object *cached = op->key;
-    bool may_compute;
-
-    *ret = NULL;
-    if (op->public_key || op->needs_pin || !is_readable_session_key(cached))
+    if (op->public_key || op->needs_pin || !is_readable_session_key(op->key))
         return CKR_OK;
 
     km_module_lock();
-    may_compute = is_still_cached(session, cached) &&
-                  !(session->token->info && session->token->info->is_strict);
-    if (may_compute && cached->value.data && km_boot_ms() - cached->value_ms < KM_BULK_VALID_MS)
-        *ret = &cached->value;
-
+    bool is_cached = is_still_cached(session, op->key);
+    bool is_decided = km_boot_ms() < op->key->local.expires_ms;
+    if (is_cached && is_decided)
+        read_copy(op, ret);
     km_module_unlock();
-    if (!may_compute || *ret || len < KM_BULK_MIN)
+
+    if (!is_cached || is_decided || len < KM_BULK_MIN)
         return CKR_OK;
 
-    return fetch(session, cached, ret);
+    return fetch(session, op, ret);
 }
 
-CK_RV km_bulk_crypt(const struct km_operation *op, const struct km_secret *key, const uint8_t *in,
-                    size_t len, bool is_part, uint8_t *out, size_t *ret_len)
+/* --- computing --- */
+
+CK_RV km_bulk_crypt(struct km_session *session, const struct km_operation *op, const uint8_t *in,
+                    size_t len, bool is_part, uint8_t *out, size_t *ret_len, bool *ret_is_done)
 {
+    struct working_key key = {.len = 0};
+
+    *ret_is_done = false;
+    KM_TRY(get_key(session, op, len, &key));
+    if (key.len == 0)
+        return CKR_OK;
+
     struct km_symmetric_job job = {.algorithms = km_local_symmetric(),
                                    .mech = op->mech,
                                    .m = op->param,
-                                   .key = key->data,
-                                   .key_len = key->len,
+                                   .key = key.data,
+                                   .key_len = key.len,
                                    .in = in,
                                    .len = len,
                                    .is_encrypt = op->kind == KM_OP_ENCRYPT,
                                    .is_part = is_part,
                                    .out = out};
-    CK_RV rv;
+    CK_RV rv = job.algorithms ? km_symmetric_run(&job) : CKR_HOST_MEMORY;
 
-    KM_REQUIRE(job.algorithms, CKR_HOST_MEMORY);
-    rv = km_symmetric_run(&job);
-    if (rv != CKR_OK)
+    km_wipe(&key, sizeof(key));
+    if (rv != CKR_OK) {
         km_wipe(out, job.out_len);
+        return rv;
+    }
 
     *ret_len = job.out_len;
-    return rv;
+    *ret_is_done = true;
+    return CKR_OK;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Encryption and decryption in the application's process, with session keys that the application
- * may read. The caller holds the session's lock.
+ * may read.
  */
 #ifndef KM_MODULE_CORE_BULK_H
 #define KM_MODULE_CORE_BULK_H
@@ -11,19 +11,19 @@
 /* The smallest message, in bytes, for which the key's value is fetched. */
 #define KM_BULK_MIN 4096
 
-/* How long a server's confirmation that the key is usable remains valid. */
-#define KM_BULK_VALID_MS 1000
+/* Encrypts or decrypts `len` bytes into `out` if the policy lets the module use the operation's
+ * key, and sets `*ret_is_done`. Otherwise a server must process them, and `out` is untouched.
+ * struct km_symmetric_job describes the required size of `out`. `is_part` means that more data
+ * follows. If the computation fails, `out` is wiped. The caller holds the session's lock. Errors:
+ * those of C_Encrypt and C_Decrypt. */
+CK_RV km_bulk_crypt(struct km_session *session, const struct km_operation *op, const uint8_t *in,
+                    size_t len, bool is_part, uint8_t *out, size_t *ret_len, bool *ret_is_done);
 
-/* Sets `*ret` to the value of the operation's key if `len` bytes should be processed locally,
- * and to NULL if a server must process them. The value lives as long as op->key. Errors: those
- * of C_GetAttributeValue, CKR_KEY_HANDLE_INVALID. */
-CK_RV km_bulk_key(struct km_session *session, struct km_operation *op, size_t len,
-                  const struct km_secret **ret);
+/* Wipes the copies of keys whose lifetime has ended. Takes the module lock if there are any. */
+void km_bulk_wipe_expired(void);
 
-/* Encrypts or decrypts `len` bytes into `out`, whose required size struct km_symmetric_job
- * describes. `is_part` means that more data follows. On failure `out` is wiped. Errors: those of
- * C_Encrypt and C_Decrypt. */
-CK_RV km_bulk_crypt(const struct km_operation *op, const struct km_secret *key, const uint8_t *in,
-                    size_t len, bool is_part, uint8_t *out, size_t *ret_len);
+/* Wipes all copies of keys in a forked child, whose memory is no longer locked. Runs before any
+ * other thread of the child uses the module. */
+void km_bulk_after_fork(void);
 
 #endif

@@ -11,6 +11,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+void km_local_key_wipe(struct km_local_key *local)
+{
+    km_secret_free(&local->value);
+    *local = (struct km_local_key){0};
+}
+
 struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t token_version)
 {
     struct km_cached_object *cached = calloc(1, sizeof(*cached));
@@ -58,6 +64,6 @@ void km_cached_object_unref(struct km_cached_object *cached)
         return;
 
     kmw__object__free_unpacked(cached->object, NULL);
-    km_secret_free(&cached->value);
+    km_local_key_wipe(&cached->local);
     free(cached);
 }

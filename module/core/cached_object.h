@@ -1,14 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The module's copy of an object's attributes. A copy is reference counted and, apart from `value`
- * and `value_ms`, immutable: a change to the object produces a new copy. Any thread; no lock is
- * needed.
+ * The module's copy of an object's attributes. A copy is reference counted and, apart from
+ * `local`, immutable: a change to the object produces a new copy. Any thread; no lock is needed.
  */
 #ifndef KM_MODULE_CORE_CACHED_OBJECT_H
 #define KM_MODULE_CORE_CACHED_OBJECT_H
 
 #include "common/util/secret.h"
 #include "module/core/token_table.h"
+
+/* A server's decision on using a readable session key in the module; see bulk.c. */
+struct km_local_key {
+    int64_t expires_ms;     /* km_boot_ms; 0: there is no decision */
+    struct km_secret value; /* empty if the server refused */
+    bool may_encrypt;
+    bool may_decrypt;
+};
 
 struct km_cached_object {
     unsigned refs; /* changed atomically */
@@ -25,11 +32,11 @@ struct km_cached_object {
     bool is_alias;
     uint8_t origin[KM_ID_LEN]; /* the id of the original key */
 
-    /* The value of a readable session key, for bulk.c. Both are written under the module lock, and
-     * `value` only once. */
-    struct km_secret value;
-    int64_t value_ms; /* when a server last confirmed that the key is usable (km_boot_ms) */
+    struct km_local_key local; /* protected by the module lock */
 };
+
+/* Wipes the value and forgets the server's decision. */
+void km_local_key_wipe(struct km_local_key *local);
 
 /* Returns a copy with one reference, or NULL if out of memory. Takes ownership of `object`, also on
  * failure. */

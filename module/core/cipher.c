@@ -277,18 +277,14 @@ static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t
 static CK_RV compute(struct km_session *session, struct km_operation *op, const uint8_t *in,
                      size_t len, bool is_part, struct km_buffer *ret)
 {
-    const struct km_secret *key = NULL;
     Kmw__Reply *reply = NULL;
+    bool is_done;
     CK_RV rv;
 
-    KM_TRY(km_bulk_key(session, op, len, &key));
-    if (key) {
-        KM_TRY(km_buffer_reserve(ret, len + KM_SYMMETRIC_GROWTH));
-        rv = km_bulk_crypt(op, key, in, len, is_part, ret->data, &ret->len);
-        if (rv != CKR_OK)
-            ret->len = 0;
-        return rv;
-    }
+    KM_TRY(km_buffer_reserve(ret, len + KM_SYMMETRIC_GROWTH));
+    KM_TRY(km_bulk_crypt(session, op, in, len, is_part, ret->data, &ret->len, &is_done));
+    if (is_done)
+        return CKR_OK;
 
     KM_TRY(km_remote_use(session, op, in, len, false /* digest */, is_part, NULL, 0, &reply));
     rv = km_buffer_add(ret, reply->use->data.data, reply->use->data.len, SIZE_MAX);
@@ -354,7 +350,6 @@ static CK_RV process_direct(struct km_session *session, struct km_operation *op,
                             size_t len, bool is_last, uint8_t *out, size_t capacity, bool *ret_done)
 {
     enum output_size output_size = rule_of(op)->output_size;
-    const struct km_secret *key = NULL;
     size_t n = 0;
 
     *ret_done = false;
@@ -363,14 +358,9 @@ static CK_RV process_direct(struct km_session *session, struct km_operation *op,
         return CKR_OK;
 
     KM_REQUIRE(has_key_stream(op, len), km_cipher_length_error(op));
-    KM_TRY(km_bulk_key(session, op, len, &key));
-    if (!key)
-        return CKR_OK;
-
-    KM_TRY(km_bulk_crypt(op, key, in, len, !is_last, out, &n));
-    if (!is_last)
+    KM_TRY(km_bulk_crypt(session, op, in, len, !is_last, out, &n, ret_done));
+    if (*ret_done && !is_last)
         advance_iv(op, in, out, len);
-    *ret_done = true;
     return CKR_OK;
 }
 

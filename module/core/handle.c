@@ -70,6 +70,8 @@ void km_object_entry_set_cached(struct km_object_entry *object, struct km_cached
 
     if (is_token_object && object->cached)
         objects.n_cached--;
+    if (object->cached) /* an active operation may keep a reference */
+        km_local_key_wipe(&object->cached->local);
     km_cached_object_unref(object->cached);
     object->cached = NULL;
 
@@ -161,7 +163,7 @@ void km_object_entry_each_session_object(const struct km_token_entry *token,
                                          void *arg)
 {
     for (struct km_object_entry *object = objects.with_session; object; object = object->next)
-        if (object->session != KM_SESSION_FIXED && object->token == token)
+        if (object->session != KM_SESSION_FIXED && (!token || object->token == token))
             each(object, arg);
 }
 

@@ -68,8 +68,8 @@ void km_object_entry_drop(struct km_object_entry *object);
 void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *object, const void *arg),
                              const void *arg);
 
-/* Calls `each`, which must not drop entries, for every session object of `token`. Fixed objects are
- * left out. */
+/* Calls `each`, which must not drop entries, for every session object of `token`, or of every token
+ * if `token` is NULL. Fixed objects are left out. */
 void km_object_entry_each_session_object(const struct km_token_entry *token,
                                          void (*each)(struct km_object_entry *object, void *arg),
                                          void *arg);

@@ -16,6 +16,7 @@
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "module/core/bulk.h"
 #include "module/core/handle.h"
 #include "module/core/local.h"
 #include "module/core/remote.h"
@@ -71,6 +72,7 @@ static void reset_after_fork(void)
     km_module_lock_after_fork();
     km_tokens_after_fork();
     km_handles_after_fork();
+    km_bulk_after_fork();
     km_remote_after_fork();
 }
 
@@ -102,6 +104,7 @@ CK_RV km_process_enter(bool *ret_is_inside)
 
     km_fork_barrier_enter();
     *ret_is_inside = true;
+    km_bulk_wipe_expired();
     return CKR_OK;
 }
 

@@ -15,8 +15,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* The first step of a C_ function: detects a fork and enters the fork barrier. Sets
- * `*ret_is_inside` on success. Errors: CKR_CRYPTOKI_NOT_INITIALIZED. */
+/* The first step of a C_ function: detects a fork, enters the fork barrier and wipes expired keys.
+ * Sets `*ret_is_inside` on success. Errors: CKR_CRYPTOKI_NOT_INITIALIZED. */
 CK_RV km_process_enter(bool *ret_is_inside);
 
 /* The last step of a C_ function: leaves the fork barrier if `*is_inside`. */

@@ -620,16 +620,15 @@ CK_RV km_remote_read_attributes(struct km_session *session, CK_OBJECT_HANDLE han
     return get_object(session, handle, is_exact ? AGE_NONE : AGE_KNOWN_TO_EXIST, ret);
 }
 
-CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_object *cached,
-                            Kmw__Reply **ret)
+/* Sends `op` for `cached`, and checks that the reply has one object. */
+static CK_RV get_value(struct km_session *session, const struct km_cached_object *cached,
+                       Kmw__ObjectGet op, Kmw__Reply **ret)
 {
     Kmw__Key key = km_remote_key(cached);
-    Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
     op.key = &key;
-    op.with_secrets = true;
-    request.export_id = km_session_export_id(session);
+    request.export_id = op.with_secrets ? km_session_export_id(session) : 0;
     request.op_case = KMW__REQUEST__OP_OBJECT_GET;
     request.object_get = &op;
     KM_TRY(
@@ -640,6 +639,24 @@ CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_o
     km_reply_free_secret(*ret);
     *ret = NULL;
     return CKR_DEVICE_ERROR;
+}
+
+CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_object *cached,
+                            Kmw__Reply **ret)
+{
+    Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
+
+    op.with_secrets = true;
+    return get_value(session, cached, op, ret);
+}
+
+CK_RV km_remote_get_for_local_use(struct km_session *session, const struct km_operation *op,
+                                  Kmw__Reply **ret)
+{
+    Kmw__ObjectGet get = KMW__OBJECT_GET__INIT;
+
+    get.local_use_mechanism = op->mech->type;
+    return get_value(session, op->key, get, ret);
 }
 
 void km_reply_free_secret(Kmw__Reply *reply)

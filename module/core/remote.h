@@ -69,6 +69,11 @@ CK_RV km_remote_read_attributes(struct km_session *session, CK_OBJECT_HANDLE han
 CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_object *cached,
                             Kmw__Reply **ret);
 
+/* As km_remote_get_secrets, for the key of a cipher operation that the module would like to run
+ * itself. The reply has the value only if it has (*ret)->objects->local_use. */
+CK_RV km_remote_get_for_local_use(struct km_session *session, const struct km_operation *op,
+                                  Kmw__Reply **ret);
+
 /* Wipes the attribute values in a reply from km_remote_get_secrets and frees it. */
 void km_reply_free_secret(Kmw__Reply *reply);
 

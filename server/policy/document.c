@@ -123,7 +123,7 @@ const struct km_key_class *km_document_classify(const struct km_document *docume
 struct km_token_settings km_document_token_settings(const struct km_document *document,
                                                     const char *token)
 {
-    struct km_token_settings settings = {.separation = KM_SEPARATION_LINEAGE};
+    struct km_token_settings settings = {.separation = KM_SEPARATION_LINEAGE, .local_use_ms = 1000};
 
     /* Backward, so that the first entry with a setting decides. */
     for (size_t i = document->private->n_tokens; i-- > 0;) {
@@ -138,6 +138,8 @@ struct km_token_settings km_document_token_settings(const struct km_document *do
             settings.backend = entry->settings.backend;
         if (entry->settings.login_max_age_ms != 0)
             settings.login_max_age_ms = entry->settings.login_max_age_ms;
+        if (entry->has_local_use)
+            settings.local_use_ms = entry->settings.local_use_ms;
     }
 
     return settings;

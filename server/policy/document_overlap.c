@@ -195,6 +195,7 @@ static bool can_have_class(struct search *search, struct km_patterns tokens,
 static bool shares_setting(const struct km_token_rule *a, const struct km_token_rule *b)
 {
     return (a->has_separation && b->has_separation) || (a->has_backend && b->has_backend) ||
+           (a->has_local_use && b->has_local_use) ||
            (a->settings.login_max_age_ms != 0 && b->settings.login_max_age_ms != 0);
 }
 

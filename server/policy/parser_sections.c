@@ -6,6 +6,7 @@
  */
 #include "server/policy/parser.h"
 
+#include "common/util/duration.h"
 #include "common/util/hex.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/permission.h"
@@ -65,6 +66,21 @@ static bool read_backend(struct km_parser *parser, const struct km_node *node, v
     return entry->has_backend;
 }
 
+static bool read_local_use(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_token_rule *entry = ret;
+    uint64_t *lifetime_ms = &entry->settings.local_use_ms;
+
+    entry->has_local_use = true;
+    if (strcmp(node->text, "off") == 0)
+        return true;
+
+    if (node->text[0] == '0' || !km_duration_parse(node->text, lifetime_ms) ||
+        *lifetime_ms > DAY_MS)
+        return km_parser_expected(parser, node, "off, or a duration such as 1s or 5m, at most 1d");
+    return true;
+}
+
 static bool read_token_entry(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
@@ -73,6 +89,7 @@ static bool read_token_entry(struct km_parser *parser, const struct km_node *nod
         {.key = "backend", .read = read_backend},
         KM_OPTIONAL("login_max_age", km_read_duration, struct km_token_rule,
                     settings.login_max_age_ms),
+        {.key = "local_use", .read = read_local_use},
         {0},
     };
     struct km_token_rule *entry = ret;

@@ -64,7 +64,6 @@ void km_subject_of_destruction(struct km_subject *subject);
 void km_subject_of_modification(struct km_subject *subject);
 void km_subject_of_erasure(struct km_subject *subject);
 void km_subject_of_key_state(struct km_subject *subject);
-void km_subject_of_version_revocation(struct km_subject *subject);
 void km_subject_of_reading(struct km_subject *subject);
 void km_subject_of_wrapping(struct km_subject *subject);
 void km_subject_of_derivation(struct km_subject *subject);

@@ -31,6 +31,7 @@ static ino_t inodes[N_FDS];
 static CK_FUNCTION_LIST *p11;
 static CK_SESSION_HANDLE session;
 static CK_OBJECT_HANDLE private_key; /* from generate-pair */
+static CK_OBJECT_HANDLE data_key;    /* from unwrap-data-key */
 static CK_SLOT_ID slot;              /* of the last login */
 static char *pin;
 
@@ -103,6 +104,52 @@ static CK_RV sign(void)
 static CK_RV sign_sha1(void)
 {
     return sign_with(CKM_ECDSA_SHA1);
+}
+
+/* Unwraps 40 bytes from standard input, in hexadecimal, with the token's only secret key. */
+static CK_RV unwrap_data_key(void)
+{
+    CK_MECHANISM mechanism = {CKM_AES_KEY_WRAP, NULL, 0};
+    CK_OBJECT_CLASS class = CKO_SECRET_KEY;
+    CK_KEY_TYPE type = CKK_AES;
+    CK_BBOOL yes = CK_TRUE;
+    CK_BBOOL no = CK_FALSE;
+    CK_ATTRIBUTE search[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_TOKEN, &yes, sizeof(yes)}};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
+                               {CKA_KEY_TYPE, &type, sizeof(type)},
+                               {CKA_SENSITIVE, &no, sizeof(no)},
+                               {CKA_EXTRACTABLE, &yes, sizeof(yes)},
+                               {CKA_ENCRYPT, &yes, sizeof(yes)}};
+    CK_BYTE wrapped[40];
+    CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
+    CK_ULONG n = 0;
+
+    for (size_t i = 0; i < sizeof(wrapped); i++)
+        if (scanf("%2hhx", &wrapped[i]) != 1)
+            return CKR_ARGUMENTS_BAD;
+
+    p11->C_FindObjectsInit(session, search, 2);
+    p11->C_FindObjects(session, &key, 1, &n);
+    p11->C_FindObjectsFinal(session);
+    return p11->C_UnwrapKey(session, &mechanism, key, wrapped, sizeof(wrapped), template, 5,
+                            &data_key);
+}
+
+static CK_RV begin_encryption(void)
+{
+    CK_BYTE iv[16] = {0};
+    CK_MECHANISM mechanism = {CKM_AES_CBC, iv, sizeof(iv)};
+
+    return p11->C_EncryptInit(session, &mechanism, data_key);
+}
+
+static CK_RV encrypt_part(void)
+{
+    static CK_BYTE in[8192];
+    static CK_BYTE out[sizeof(in)];
+    CK_ULONG len = sizeof(out);
+
+    return p11->C_EncryptUpdate(session, in, sizeof(in), out, &len);
 }
 
 static CK_RV list(void)
@@ -272,6 +319,9 @@ static const struct {
     {"generate-pair", generate_pair},
     {"sign", sign},
     {"sign-sha1", sign_sha1},
+    {"unwrap-data-key", unwrap_data_key},
+    {"begin-encryption", begin_encryption},
+    {"encrypt-part", encrypt_part},
     {"token-info", get_token_info},
     {"open-session", open_session},
     {"init-token", init_first_token},

@@ -31,7 +31,8 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
              "approvers: {officer/a: " KEY "01, officer/b: " KEY "02}\n"
              "approvals: [{id: two, action: [policy], by: officer/*, need: 2, within: 24h}]\n",
         HEAD "cluster: prod\n"
-             "tokens: [{token: web, separation: strict, backend: hsm, login_max_age: 12h}]\n"
+             "tokens: [{token: web, separation: strict, backend: hsm, login_max_age: 12h,\n"
+             "          local_use: 5s}]\n"
              "algorithms: {allow: [default], retiring: [{name: rsa-2048, until: 2027-12-31}]}\n"
              "rate_limits: [{id: r, who: client/*, action: decrypt, rate: 5/10m}]\n"
              "quotas: {tokens_per_identity: 64, mib_total: 900}\n"

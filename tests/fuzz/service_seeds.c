@@ -366,6 +366,8 @@ static void seed_objects(void)
 
     send_request(user, LAST, "object_get { key { id: $id.aes } with_secrets: 1 }");
     send_request(user, LAST, "object_get { key { sealed: $blob.copy } with_secrets: 1 }");
+    send_request(user, LAST,
+                 "object_get { key { sealed: $blob.copy } local_use_mechanism: CKM_AES_GCM }");
     send_request(user, CHANGE | LAST,
                  "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
     send_request(user, CHANGE | LAST,
@@ -519,6 +521,8 @@ static void seed_markers(void)
 
     for (size_t i = 0; i < ARRAY_LEN(keys); i++) {
         send_request(user, MAY_FAIL | LAST, "object_get { key { %s } with_secrets: 1 }", keys[i]);
+        send_request(user, LAST, "object_get { key { %s } local_use_mechanism: CKM_AES_GCM }",
+                     keys[i]);
 
         wrap(MAY_FAIL, "id: $id.aes", keys[i], "CKM_AES_KEY_WRAP");
         use(MAY_FAIL | LAST, "DECRYPT", "id: $id.aes", "CKM_AES_KEY_WRAP", "$data.0");
@@ -670,13 +674,6 @@ static void seed_administration(void)
                  "key_state { ids: $id.aes ids: $id.ec state: KEY_DEACTIVATED may_process: 1 }");
     use(PLAIN, "DECRYPT", "id: $id.aes", "CKM_AES_ECB", "16");
     send_request(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
-
-    send_request(user, CHANGE, "key_rotate { key { id: $id.ec } expect_newest: 1 }");
-    send_request(officer, CHANGE, "key_promote { key { id: $id.ec version: 2 } }");
-    send_request(user, CHANGE | LAST, "key_retire { key { id: $id.ec version: 1 } }");
-
-    send_request(officer, CHANGE | LAST,
-                 "key_rotate { key { id: $id.aes } mode: ROTATION_STAGED compromised_version: 1 }");
 
     send_request(officer, PLAIN, "key_list { template { CKA_ID: 'aes' } }");
     send_request(officer, CHANGE | LAST, "key_state { fingerprint: $data.0 state: KEY_SUSPENDED }");

@@ -210,18 +210,6 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->key_state->state = KMW__KEY_STATE__KEY_COMPROMISED;
         return request;
 
-    case KMW__REQUEST__OP_KEY_ROTATE:
-        request->key_rotate->key = &key;
-        return request;
-
-    case KMW__REQUEST__OP_KEY_PROMOTE:
-        request->key_promote->key = &key;
-        return request;
-
-    case KMW__REQUEST__OP_KEY_RETIRE:
-        request->key_retire->key = &key;
-        return request;
-
     case KMW__REQUEST__OP_POLICY_APPLY:
         request->policy_apply->is_trial = true; /* without a text, this ends a trial */
         return request;

@@ -107,6 +107,7 @@ static void sections_have_defaults(void **state)
     assert_int_equal(settings.separation, KM_SEPARATION_LINEAGE);
     assert_int_equal(settings.backend, KM_BACKEND_DEFAULT);
     assert_int_equal(settings.login_max_age_ms, 0);
+    assert_int_equal(settings.local_use_ms, 1000);
     km_document_free(document);
 }
 

@@ -4,6 +4,7 @@
  * a thread that may block.
  */
 #include "server/policy/lineage.h"
+#include "server/service/local_use.h"
 #include "server/service/operations.h"
 #include "server/service/search.h"
 
@@ -137,14 +138,54 @@ const struct km_op km_op_object_destroy = {.parse = parse_destroy, .execute = ex
 
 static enum km_flow parse_get(struct km_call *call)
 {
-    km_call_name_key(call, KM_KEY_MAIN, call->in->object_get->key, CKR_OBJECT_HANDLE_INVALID);
-    call->is_audited = call->in->object_get->with_secrets;
+    const Kmw__ObjectGet *in = call->in->object_get;
+
+    if (in->with_secrets && in->local_use_mechanism != 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "with_secrets and local_use_mechanism exclude each other");
+
+    km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_OBJECT_HANDLE_INVALID);
+    call->is_audited = in->with_secrets || in->local_use_mechanism != 0;
+    return KM_FLOW_CONTINUE;
+}
+
+static Kmw__LocalUse local_use_of(const struct km_call *call)
+{
+    return km_local_use_decide(call, call->in->object_get->local_use_mechanism);
+}
+
+/* The request is an export if the policy permits local use, and otherwise reads no secret. */
+static enum km_flow prepare_local_use(struct km_call *call)
+{
+    uint32_t lifetime_ms = local_use_of(call).lifetime_ms;
+
+    call->is_audited = lifetime_ms > 0;
+    if (lifetime_ms > 0) {
+        call->action = KM_ACTION_OBJECT_EXPORT;
+        km_call_audit_number(call, "local_use_ms", lifetime_ms);
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow reply_local_use(struct km_call *call)
+{
+    Kmw__LocalUse *use = km_call_alloc(call, 1, sizeof(*use));
+
+    if (!use)
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+
+    *use = local_use_of(call);
+    call->out.objects->local_use = use;
     return KM_FLOW_CONTINUE;
 }
 
 /* A request for a sensitive key's secrets still gets the other attributes (PKCS#11 v3.2 5.7.5). */
 static enum km_flow prepare_get(struct km_call *call)
 {
+    if (call->in->object_get->local_use_mechanism != 0)
+        return prepare_local_use(call);
+
     if (call->in->object_get->with_secrets &&
         !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->policy_object.metadata))
         call->action = KM_ACTION_OBJECT_EXPORT;
@@ -171,6 +212,9 @@ static enum km_flow execute_get(struct km_call *call)
 
     KM_STEP(km_reply_objects(call, 1));
     KM_STEP(km_reply_object(call, &object->policy_object, secrets));
+    if (secrets && call->in->object_get->local_use_mechanism != 0)
+        KM_STEP(reply_local_use(call));
+
     return km_call_rv(call, CKR_OK, NULL);
 }
 
