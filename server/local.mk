@@ -242,6 +242,8 @@ server_libkmserver_la_SOURCES = \
 	server/jobs/audit_copier.h \
 	server/jobs/audit_upkeep.c \
 	server/jobs/audit_upkeep.h \
+	server/jobs/destruction.c \
+	server/jobs/destruction.h \
 	server/jobs/environment.h \
 	server/jobs/housekeeping.c \
 	server/jobs/housekeeping.h \
@@ -405,6 +407,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/batch.h \
 	server/service/ops/crypto.c \
 	server/service/ops/derive.c \
+	server/service/ops/destroy.c \
+	server/service/ops/destroy.h \
 	server/service/ops/encapsulate.c \
 	server/service/ops/generate.c \
 	server/service/ops/hsm.c \
@@ -478,6 +482,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_bytes.h \
 	server/store/store_client.c \
 	server/store/store_cluster.c \
+	server/store/store_destruction.c \
+	server/store/store_destruction.h \
 	server/store/store_fingerprint.c \
 	server/store/store_identity.c \
 	server/store/store_identity.h \

@@ -8,6 +8,7 @@
 #include "server/backend/router.h"
 #include "server/jobs/alert_commit.h"
 #include "server/jobs/audit_upkeep.h"
+#include "server/jobs/destruction.h"
 #include "server/jobs/housekeeping.h"
 #include "server/jobs/keyset_rotation.h"
 #include "server/jobs/leader_zone.h"
@@ -27,6 +28,7 @@ enum job_index {
     JOB_SIGHTINGS,
     JOB_OLD_LOG,
     JOB_ALERTS,
+    JOB_DESTRUCTIONS,
     JOB_VOTERS,
     JOB_LEADER_ZONE,
     JOB_MASTER_KEY,
@@ -57,6 +59,7 @@ static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
         [JOB_SIGHTINGS] = {"km-job-seen", km_job_record_sightings, &jobs->housekeeping},
         [JOB_OLD_LOG] = {"km-job-old-log", km_job_remove_old_log, &jobs->housekeeping},
         [JOB_ALERTS] = {"km-job-alerts", km_job_commit_alerts, &jobs->alerts},
+        [JOB_DESTRUCTIONS] = {"km-job-erase", km_job_finish_destructions, &jobs->env},
         [JOB_VOTERS] = {"km-job-voters", km_job_promote_voters, &jobs->voters},
         [JOB_LEADER_ZONE] = {"km-job-leader", km_job_follow_leader_zone, &jobs->leader_zone},
         [JOB_MASTER_KEY] = {"km-job-master", km_job_rotate_master_key, &jobs->master_key},

@@ -164,6 +164,12 @@ bool km_metadata_has_secret(const Kml__Metadata *metadata)
     return metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY;
 }
 
+bool km_metadata_has_sealed_value(const Kml__Metadata *metadata)
+{
+    return km_metadata_has_secret(metadata) ||
+           (metadata->class_ == CKO_DATA && !km_metadata_find(metadata, CKA_VALUE));
+}
+
 bool km_metadata_is_readable(const Kml__Metadata *metadata)
 {
     return !km_metadata_bool(metadata, CKA_SENSITIVE, true) &&

@@ -61,6 +61,9 @@ CK_ULONG km_metadata_ulong(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type
 /* True for private and secret keys. */
 bool km_metadata_has_secret(const Kml__Metadata *metadata);
 
+/* True for those keys, and for data objects whose value is sealed. */
+bool km_metadata_has_sealed_value(const Kml__Metadata *metadata);
+
 /* True if applications may read the key's secret: it is CKA_EXTRACTABLE and not CKA_SENSITIVE. */
 bool km_metadata_is_readable(const Kml__Metadata *metadata);
 

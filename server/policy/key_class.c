@@ -51,6 +51,17 @@ const char *km_class_name_of(const struct km_document *document, const struct km
     return class ? class->name : "";
 }
 
+uint64_t km_class_destruction_wait_ms(const struct km_document *document,
+                                      const struct km_token *token, const Kml__Metadata *object)
+{
+    if (object->is_session ||
+        (object->class_ != CKO_PUBLIC_KEY && !km_metadata_has_sealed_value(object)))
+        return 0;
+
+    const struct km_key_class *class = km_class_of(document, token, object);
+    return class ? class->destruction_wait_ms : 0;
+}
+
 enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
                             Kml__Metadata *draft)
 {

@@ -26,6 +26,11 @@ const struct km_key_class *km_class_by_label(const struct km_document *document,
 const char *km_class_name_of(const struct km_document *document, const struct km_token *token,
                              const Kml__Metadata *object);
 
+/* Returns the time between destroying `object` and erasing it. It is 0 for session objects,
+ * certificates and public data objects, whatever their class. */
+uint64_t km_class_destruction_wait_ms(const struct km_document *document,
+                                      const struct km_token *token, const Kml__Metadata *object);
+
 /* Gives `draft` the class that matches its label. Errors: KM_ERR_NOMEM. */
 enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
                             Kml__Metadata *draft) KM_CHECKED;

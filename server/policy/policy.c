@@ -100,8 +100,10 @@ static struct km_decision check_login(const struct km_policy_request *request)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login",
                        "setting the user PIN requires an SO login");
 
-    bool needs_user =
-        is_private(request->key) || is_private(request->other) || is_private(request->target);
+    bool is_destruction =
+        request->action == KM_ACTION_KEY_DESTROY || request->action == KM_ACTION_KEY_RECOVER_OWN;
+    bool needs_user = is_destruction || is_private(request->key) || is_private(request->other) ||
+                      is_private(request->target);
     for (size_t i = 0; i < request->n_drafts; i++)
         needs_user |= request->drafts[i]->is_private;
 
@@ -134,7 +136,8 @@ static struct km_decision check_state(const struct km_policy_object *key, bool a
     if (key->metadata->is_session)
         return KM_DENY(
             CKR_KEY_FUNCTION_NOT_PERMITTED, "key-state",
-            "the session key equals, or was made from, a token key that is suspended or revoked");
+            "the session key equals, or was made from, a token key that is suspended, revoked or "
+            "destroyed");
 
     return KM_DENY(rv, "key-state", reasons[key->state]);
 }
@@ -257,8 +260,11 @@ static struct km_decision check_object(const struct km_policy_request *request)
 
         return KM_ALLOW;
 
+    /* An application must not be able to keep an officer from emptying its token. */
     case KM_ACTION_OBJECT_DESTROY:
-        if (!km_metadata_bool(object->metadata, CKA_DESTROYABLE, true))
+    case KM_ACTION_KEY_DESTROY:
+        if (!km_metadata_bool(object->metadata, CKA_DESTROYABLE, true) &&
+            request->identity->role != KM_ROLE_OFFICER)
             return KM_DENY(CKR_ACTION_PROHIBITED, "destroyable",
                            "the object's CKA_DESTROYABLE is false");
 
@@ -274,6 +280,57 @@ static struct km_decision check_object(const struct km_policy_request *request)
     default:
         return KM_ALLOW;
     }
+}
+
+/* --- waiting periods --- */
+
+static bool is_waiting(const struct km_policy_object *object)
+{
+    return object && object->erase_ms != 0;
+}
+
+/* True for the actions that show a key to its administrators or change its state. */
+static bool only_manages_key(enum km_action action)
+{
+    switch (km_action_permission(action)) {
+    case KM_PERMISSION_NONE:
+        return action != KM_ACTION_OBJECT_GET;
+    case KM_PERMISSION_INSPECT:
+    case KM_PERMISSION_DESTROY:
+    case KM_PERMISSION_SUSPEND:
+    case KM_PERMISSION_RESUME:
+    case KM_PERMISSION_REVOKE:
+        return true;
+    default:
+        return false;
+    }
+}
+
+/* The handle of a waiting key is not called invalid, because the module would drop it. An
+ * application that still needs the key then continues as soon as the destruction is canceled. */
+static struct km_decision check_destruction(const struct km_document *document,
+                                            const struct km_policy_request *request)
+{
+    static const char waiting[] =
+        "the key is scheduled for destruction; `keymoot key destroy --cancel` restores it";
+    bool uses_secret = request->mech || request->action == KM_ACTION_OBJECT_EXPORT;
+
+    if (is_waiting(request->target))
+        return KM_POLICY_DENY(CKR_KEY_NOT_WRAPPABLE, KM_RULE_DESTRUCTION, waiting, NULL);
+    if ((is_waiting(request->key) || is_waiting(request->other)) &&
+        !only_manages_key(request->action))
+        return KM_POLICY_DENY(uses_secret ? CKR_KEY_FUNCTION_NOT_PERMITTED : CKR_ACTION_PROHIBITED,
+                              KM_RULE_DESTRUCTION, waiting, NULL);
+
+    if (request->changes &&
+        km_policy_change_is_permanent(request->key->metadata, request->changes) &&
+        km_class_destruction_wait_ms(document, request->token, request->key->metadata) > 0)
+        return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION,
+                              "the change cannot be undone, and the object's class has a waiting "
+                              "period for destruction; change a copy instead",
+                              NULL);
+
+    return KM_ALLOW;
 }
 
 /* --- classes --- */
@@ -366,6 +423,7 @@ struct km_decision km_policy_decide(const struct km_document *document,
 
     struct km_decision decision = km_rules_decide(document, request, now_ms);
     KM_REQUIRE(decision);
+    KM_REQUIRE(check_destruction(document, request));
     KM_REQUIRE(check_keys(document, request, now_ms));
 
     decision.needs_pin = usage_of(request->action) &&

@@ -33,6 +33,10 @@ struct km_policy_object {
     bool may_process;
 
     struct km_version version; /* token objects only; otherwise zeroed */
+
+    /* The cluster time at which the object will be erased, or 0. Until then it is at least
+     * suspended, and may not process. */
+    uint64_t erase_ms;
 };
 
 /* The inputs of a decision. All pointers are borrowed, and NULL if the action has no such input. */
@@ -85,7 +89,7 @@ struct km_decision km_policy_decide(const struct km_document *document,
  * keeps its class even if the class no longer names the token. */
 struct km_decision km_policy_decide_erasure(const struct km_document *document,
                                             const struct km_policy_request *request,
-                                            const Kml__Metadata *object, uint64_t now_ms);
+                                            const struct km_policy_object *object, uint64_t now_ms);
 
 /* Writes the distinct accesses that `request` makes to `ret`, and returns their number. The
  * request's own action comes first. There are none for servers, for temporary keys, and for

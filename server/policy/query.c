@@ -82,13 +82,6 @@ static void add_keys(struct queries *queries, enum km_permission permission)
         add_object(queries, permission, queries->request->other->metadata);
 }
 
-/* True for keys with a secret, and for data objects with a sealed value. */
-static bool has_secret_value(const Kml__Metadata *object)
-{
-    return km_metadata_has_secret(object) ||
-           (object->class_ == CKO_DATA && !km_metadata_find(object, CKA_VALUE));
-}
-
 static void add_own_permission(struct queries *queries, enum km_permission permission)
 {
     const struct km_policy_request *request = queries->request;
@@ -104,7 +97,7 @@ static void add_own_permission(struct queries *queries, enum km_permission permi
 
     if (permission == KM_PERMISSION_MODIFY && request->key->metadata->is_session)
         return;
-    if (permission == KM_PERMISSION_EXPORT && !has_secret_value(request->key->metadata))
+    if (permission == KM_PERMISSION_EXPORT && !km_metadata_has_sealed_value(request->key->metadata))
         return;
 
     add_keys(queries, permission);
@@ -281,13 +274,23 @@ static struct km_decision check_erasure(const struct km_document *document,
 
 struct km_decision km_policy_decide_erasure(const struct km_document *document,
                                             const struct km_policy_request *request,
-                                            const Kml__Metadata *object, uint64_t now_ms)
+                                            const struct km_policy_object *object, uint64_t now_ms)
 {
     struct km_query query = query_of(request, KM_PERMISSION_DESTROY, now_ms);
 
-    query.class = km_class_name_of(document, request->token, object);
+    query.class = km_class_name_of(document, request->token, object->metadata);
     const struct km_rule *rule = km_document_decide(document, &query);
-    return rule && rule->forbids ? deny(request, &query, rule) : KM_ALLOW;
+    if (rule && rule->forbids)
+        return deny(request, &query, rule);
+
+    if (object->erase_ms != 0 ||
+        km_class_destruction_wait_ms(document, request->token, object->metadata) > 0)
+        return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION,
+                              "the token has keys or secrets with a waiting period; destroy them "
+                              "first, and repeat this once they are erased",
+                              NULL);
+
+    return KM_ALLOW;
 }
 
 struct km_decision km_rules_decide(const struct km_document *document,

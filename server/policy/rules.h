@@ -7,6 +7,8 @@
 
 #include "server/policy/policy.h"
 
+#define KM_RULE_DESTRUCTION "destruction"
+
 #define KM_ALLOW ((struct km_decision){.rv = CKR_OK})
 #define KM_DENY(code, name, text) \
     ((struct km_decision){.rv = (code), .rule = (name), .reason = (text)})

@@ -146,10 +146,14 @@ static void describe_pin_init(struct km_subject *subject)
 /* Returns NULL if the action never needs an approval. */
 static describe_fn *describer_of(enum km_action action)
 {
-    /* These may do more than their own permission says. */
+    /* These may do more or less than their own permission says. */
     switch (action) {
     case KM_ACTION_OBJECT_SET:
         return km_subject_of_modification;
+    case KM_ACTION_KEY_RECOVER:
+        return km_subject_of_recovery;
+    case KM_ACTION_KEY_RECOVER_OWN:
+        return NULL;
     case KM_ACTION_PIN_INIT:
         return describe_pin_init;
     case KM_ACTION_WRAP:

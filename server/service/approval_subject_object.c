@@ -8,16 +8,19 @@
 #include "server/service/approval_subject.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/duration.h"
 #include "common/util/hex.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/policy/separation.h"
 #include "server/service/call_memory.h"
+#include "server/service/ops/destroy.h"
 #include "server/service/ops/key_state.h"
 #include "server/service/service_private.h"
 
 #include <assert.h>
 #include <endian.h>
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -147,13 +150,62 @@ static void end_set(const struct object_set *set, const char *what)
 
 /* --- destruction --- */
 
+/* Describes the objects that a destruction or its cancellation changes. The digest covers their
+ * versions only for a client, which could otherwise have a key approved under another label. */
+static void add_affected(struct km_subject *subject, const char *verb,
+                         enum km_permission permission)
+{
+    const struct km_call *call = subject->call;
+    const struct km_policy_object *named = &call->destruction->named->policy_object;
+    bool has_versions = named->version.mode != KML__SERIES__MODE__NONE;
+    struct object_set set = {.subject = subject, .permissions = KM_PERMISSION_BIT(permission)};
+    char name[NAME_SIZE];
+    char scope[32] = "";
+
+    if (has_versions && call->destruction->is_whole_key)
+        snprintf(scope, sizeof(scope), "all versions of ");
+    else if (has_versions)
+        snprintf(scope, sizeof(scope), "version %" PRIu32 " of ", named->version.number);
+
+    subject->is_commenting = call->identity->role != KM_ROLE_CLIENT;
+    km_subject_say(subject, "%s %s%s in token '%s'", verb, scope, name_of(named->metadata, name),
+                   call->token.label);
+
+    for (size_t i = 0; i < call->n_affected; i++) {
+        const struct km_resolved_object *object = &call->affected[i];
+        const struct km_version *version = &object->policy_object.version;
+
+        if (subject->is_commenting)
+            km_subject_bind(subject, object->stored->id, KM_ID_LEN);
+        else
+            bind_object(subject, object->stored);
+
+        if (add_to_set(&set, object->stored, false /* must_show */) && has_versions)
+            km_subject_say(subject, "  version %" PRIu32 "%s", version->number,
+                           version->number == version->current ? ", the current one" : "");
+    }
+
+    end_set(&set, "objects");
+}
+
 void km_subject_of_destruction(struct km_subject *subject)
 {
-    const struct km_resolved_object *object = &subject->call->listed[0];
+    uint64_t wait_ms = subject->call->destruction->wait_ms;
+    char wait[KM_DURATION_TEXT_MAX];
 
-    km_subject_require(subject, KM_PERMISSION_DESTROY, object->policy_object.metadata);
-    km_subject_allow_repetition(subject);
-    summarize(subject, "destroy", object);
+    add_affected(subject, "destroy", KM_PERMISSION_DESTROY);
+
+    /* After a cancellation, a repeated request would destroy the key a second time. */
+    if (wait_ms == 0)
+        km_subject_allow_repetition(subject);
+    else
+        km_subject_say(subject, "disabled at once, and erased after %s unless this is canceled",
+                       km_duration_text(wait_ms, wait));
+}
+
+void km_subject_of_recovery(struct km_subject *subject)
+{
+    add_affected(subject, "cancel the destruction of", KM_PERMISSION_RESUME);
 }
 
 void km_subject_of_modification(struct km_subject *subject)

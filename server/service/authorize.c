@@ -10,6 +10,7 @@
 #include "server/service/call_result.h"
 #include "server/service/resolve.h"
 #include "server/service/service_private.h"
+#include "server/store/store_destruction.h"
 
 #include <assert.h>
 
@@ -56,6 +57,7 @@ static struct km_policy_request request_of(const struct km_call *call, size_t i)
 
 /* A walk over the objects that a request would erase. */
 struct erasure {
+    struct km_store *store;
     const struct km_document *document;
     struct km_policy_request request;
     uint64_t now_ms;
@@ -73,23 +75,32 @@ static bool may_erase(void *arg, const struct km_object *object)
         return false;
     }
 
+    const struct km_policy_object facts = {
+        .metadata = metadata,
+        .erase_ms = km_store_destruction(erasure->store, object->id).erase_ms,
+    };
+
     erasure->decision =
-        km_policy_decide_erasure(erasure->document, &erasure->request, metadata, erasure->now_ms);
+        km_policy_decide_erasure(erasure->document, &erasure->request, &facts, erasure->now_ms);
     kml__metadata__free_unpacked(metadata, NULL);
     return erasure->decision.rv == CKR_OK;
 }
 
-/* Returns `allowed`, unless the request erases an object whose class must not be destroyed. */
+/* Returns `allowed`, unless the request erases an object that must not be destroyed, or not at
+ * once. */
 static struct km_decision check_erasure(const struct km_call *call,
                                         const struct km_document *document, uint64_t now_ms,
                                         struct km_decision allowed)
 {
-    if (km_action_permission(call->action) != KM_PERMISSION_DELETE_TOKEN || !call->has_token ||
-        document->n_classes == 0)
+    if (km_action_permission(call->action) != KM_PERMISSION_DELETE_TOKEN || !call->has_token)
         return allowed;
 
     struct erasure erasure = {
-        .document = document, .request = request_of(call, 0), .now_ms = now_ms};
+        .store = call->service->store,
+        .document = document,
+        .request = request_of(call, 0),
+        .now_ms = now_ms,
+    };
     bool is_allowed =
         km_store_walk_token(call->service->store, call->token.id, may_erase, &erasure);
     return is_allowed ? allowed : erasure.decision;

@@ -104,6 +104,7 @@ struct km_call {
     /* Objects that the request changes without naming them. They are authorized too. */
     struct km_resolved_object *affected;
     size_t n_affected;
+    const struct km_destruction_plan *destruction; /* see ops/destroy.h */
     size_t data_len; /* bytes of a derived data object; 0: the mechanism's default */
 
     /* Set by the authorize stage: */

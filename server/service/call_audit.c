@@ -197,6 +197,19 @@ enum km_err km_service_audit_proposal(struct km_service *service, struct km_audi
     return write_proposal(service, &event);
 }
 
+enum km_err km_service_audit_result(struct km_service *service, struct km_audit_event event,
+                                    const Kml__Result *result)
+{
+    event.utc_ms = km_utc_ms();
+    event.priority = KM_AUDIT_ADMINISTRATION;
+    event.identity = "system";
+    event.outcome = "answer";
+    event.rv = result->rv;
+    event.reason = result->reason;
+    event.budget = KM_AUDIT_BUDGET_NONE;
+    return km_audit_write(service->audit, &event);
+}
+
 /* Adds what the command does beyond what the request names. */
 static void describe_command(struct record *record, const struct km_call *call,
                              const Kml__Command *command)
@@ -219,6 +232,14 @@ static void describe_command(struct record *record, const struct km_call *call,
         command->key_state->ids != call->listed_ids)
         for (size_t i = 0; i < command->key_state->n_ids; i++)
             add_object(record, "copy", &command->key_state->ids[i], NULL, NULL);
+
+    for (size_t i = 0; call->destruction && i < call->n_affected && i < KM_OBJECTS_PER_COMMAND;
+         i++) {
+        const Kml__Metadata *object = call->affected[i].policy_object.metadata;
+
+        if (call->affected[i].stored != call->keys[KM_KEY_MAIN]->stored)
+            add_object(record, "other", &object->id, object, NULL);
+    }
 }
 
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command)

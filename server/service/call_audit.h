@@ -35,4 +35,8 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory) KM_CH
 enum km_err km_service_audit_proposal(struct km_service *service,
                                       struct km_audit_event event) KM_CHECKED;
 
+/* Records the store's `result` for that change. Errors: as km_audit_write. */
+enum km_err km_service_audit_result(struct km_service *service, struct km_audit_event event,
+                                    const Kml__Result *result) KM_CHECKED;
+
 #endif

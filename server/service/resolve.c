@@ -22,10 +22,12 @@
 #include "server/service/call_sync.h"
 #include "server/service/service_private.h"
 #include "server/service/template.h"
+#include "server/store/store_destruction.h"
 
 #include <string.h>
 
 #define TAG_LEN 32
+#define COPIES_EXAMINED_MAX 64
 
 static enum km_flow resolve_hidden_key(struct km_call *call);
 
@@ -145,9 +147,16 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
         .state = object->state,
         .may_process = object->may_process,
         .version = km_store_version_of(call->service->store, object->id),
+        .erase_ms = km_store_destruction(call->service->store, object->id).erase_ms,
     };
     ret->stored = object;
     ret->record = km_object_record(object);
+
+    if (ret->policy_object.erase_ms != 0) {
+        ret->policy_object.may_process = false;
+        if (object->state == KML__KEY_STATUS__STATE__ACTIVE)
+            ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    }
 
     /* Revoking many copies takes several log entries, but the first entry disables them all. */
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
@@ -268,6 +277,50 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
 
     *ret = (struct km_resolved_object){0};
     return found ? km_resolve_stored(call, found, ret) : KM_FLOW_CONTINUE;
+}
+
+static bool has_same(const Kml__Metadata *a, const Kml__Metadata *b, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = km_metadata_value(a, type);
+
+    return value && km_attr_is(km_metadata_find(b, type), value);
+}
+
+enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolved_object *key,
+                                    struct km_resolved_object *ret)
+{
+    const Kml__Metadata *private_key = key->policy_object.metadata;
+    struct km_copy_cursor cursor = {0};
+    struct km_resolved_object copy;
+    struct km_resolved_object other = {0};
+    size_t n = 0;
+
+    *ret = (struct km_resolved_object){0};
+    if (key->stored->class != CKO_PRIVATE_KEY)
+        return KM_FLOW_CONTINUE;
+
+    for (; n < COPIES_EXAMINED_MAX; n++) {
+        const struct km_object *next = km_store_next_copy(call->service->store, call->token.id,
+                                                          key->stored->fingerprint, &cursor);
+        if (!next)
+            break;
+
+        KM_STEP(km_resolve_stored(call, next, &copy));
+        if (next->class != CKO_PUBLIC_KEY ||
+            copy.policy_object.version.mode != KML__SERIES__MODE__NONE)
+            continue;
+
+        other = copy;
+        if (has_same(private_key, copy.policy_object.metadata, CKA_LABEL) &&
+            has_same(private_key, copy.policy_object.metadata, CKA_ID)) {
+            *ret = copy;
+            return KM_FLOW_CONTINUE;
+        }
+    }
+
+    if (n == 2)
+        *ret = other;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- session objects --- */

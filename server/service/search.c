@@ -12,6 +12,7 @@
 #include "server/service/call_result.h"
 #include "server/service/resolve.h"
 #include "server/service/service_private.h"
+#include "server/store/store_destruction.h"
 
 #include <openssl/crypto.h>
 #include <string.h>
@@ -84,12 +85,15 @@ static bool has_sealed_value(struct km_call *call, const struct km_object *objec
            CRYPTO_memcmp(sealed->value.data, value->data, value->len) == 0;
 }
 
-/* An application that searches by label must get one key, however many versions it has. */
+/* An application that searches by label must get one key, however many versions it has, and none
+ * that waits to be erased. */
 static bool is_version_found(const struct km_call *call, const struct query *query,
                              const struct km_object *object, const struct km_version *version)
 {
     if (call->in->op_case != KMW__REQUEST__OP_OBJECT_FIND)
         return true;
+    if (km_store_destruction(call->service->store, object->id).erase_ms != 0)
+        return false;
     if (version->mode == KML__SERIES__MODE__TRANSPARENT)
         return memcmp(object->id, version->series, KM_ID_LEN) == 0;
 

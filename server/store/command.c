@@ -227,8 +227,10 @@ static bool answer_without_executing(struct km_state *state, const Kml__Origin *
 static void set_time(struct km_state *state, uint64_t time_ms)
 {
     if (time_ms >= state->time_ms) {
+        km_destructions_note_time(state, time_ms);
         state->time_ms = time_ms;
     } else if (time_ms != 0 && state->time_ms - time_ms > KM_CLOCK_TOLERANCE_MS) {
+        km_destructions_note_time(state, time_ms);
         state->time_ms = time_ms;
         km_client_rewind(state);
     }
@@ -245,6 +247,7 @@ static bool may_leave_secrets(const Kml__Command *command)
     case KML__COMMAND__BODY_APPROVAL_VOTE:
     case KML__COMMAND__BODY_AUDIT_HEAD:
     case KML__COMMAND__BODY_CLIENT_REGISTER:
+    case KML__COMMAND__BODY_DESTRUCTION_CANCEL:
     case KML__COMMAND__BODY_FEATURE_LEVEL:
     case KML__COMMAND__BODY_HISTORY_BEGIN:
     case KML__COMMAND__BODY_IDENTITY_ENROLL:

@@ -76,7 +76,8 @@ static void object_changed(struct km_state *state, struct km_token_state *token,
 static bool is_active(const struct km_state *state, const ProtobufCBinaryData *id)
 {
     const struct km_record *record = km_record_find(state, id->data, id->len);
-    return record && record->object.state == KML__KEY_STATUS__STATE__ACTIVE;
+    return record && record->object.state == KML__KEY_STATUS__STATE__ACTIVE &&
+           !km_destruction_is_scheduled(state, id, 1);
 }
 
 /* Returns the active `record` in the given state. Takes over the caller's reference. */
@@ -236,8 +237,13 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
 
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
+    const ProtobufCBinaryData id = {KM_ID_LEN, record->object.id};
+
+    /* The servers still reseal an object that waits to be erased. */
     if (!old)
         km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
+    else if (state->command->origin && km_destruction_is_scheduled(state, &id, 1))
+        km_refuse(ret, CKR_FUNCTION_REJECTED, "the object was destroyed concurrently");
     else if (replace_check(&old->object, &record->object, body->expect_version, ret))
         token = expect_token_of(state, record, instance, ret);
     if (!token || !charge_replacement(state, old, &record, ret)) {
@@ -270,16 +276,6 @@ static void supersede_tombstone(struct km_state *state, struct km_token_state *t
 
     if (tombstone && is_transition_allowed(tombstone->status.state, key->state))
         km_tombstone_drop(state, token, tombstone);
-}
-
-static void add_tombstone(struct km_state *state, struct km_token_state *token,
-                          const struct km_object *key)
-{
-    Kml__KeyStatus status = km_fingerprint_status(token, key->fingerprint);
-
-    if (state->feature_level >= KM_FEATURE_LEVEL_QUOTAS &&
-        status.state != KML__KEY_STATUS__STATE__ACTIVE)
-        km_tombstone_put(state, token, key->fingerprint, &status);
 }
 
 /* Without the second rule, suspending or revoking could undo part of an earlier suspension. */
@@ -389,21 +385,5 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
     }
 
     change_fingerprints(state, token, body);
-    return true;
-}
-
-bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *body,
-                             struct km_outcome *ret)
-{
-    struct km_token_state *token = km_token_find(state, body->token.data, body->token.len);
-    struct km_record *record = km_record_find(state, body->id.data, body->id.len);
-
-    if (!token || !record || memcmp(record->object.token, token->token.id, KM_ID_LEN) != 0)
-        return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
-
-    add_tombstone(state, token, &record->object);
-    km_series_remove_object(state, record->object.id);
-    km_record_drop(state, token, record);
-    object_changed(state, token, body->id.data, ret);
     return true;
 }

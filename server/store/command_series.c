@@ -145,6 +145,13 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the key is suspended; an officer must resume or revoke it first");
 
+    const Kml__SeriesVersion *current =
+        series ? km_series_version(series, series->current) : version->first;
+    if (current && km_destruction_is_scheduled(state, current->ids, current->n_ids))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the current version is scheduled for destruction; `keymoot key destroy "
+                         "--cancel` restores it");
+
     if (!series) {
         if (version->first && !can_be_first(state, version->first, version->series, token))
             return km_refuse(ret, CKR_FUNCTION_REJECTED, "the key was changed concurrently");
@@ -264,6 +271,9 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
     if (version->awaits_backup)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "version %u is not in a backup yet; run `keymoot backup`", body->number);
+    if (km_destruction_is_scheduled(state, version->ids, version->n_ids))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "version %u is scheduled for destruction",
+                         body->number);
 
     for (size_t i = 0; i < version->n_ids; i++) {
         const struct km_record *record =
@@ -316,7 +326,8 @@ static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *va
 
         version->awaits_backup = false;
         if (series->mode != KML__SERIES__MODE__STAGED && version->n_ids > 0 &&
-            version->number > series->current)
+            version->number > series->current &&
+            !km_destruction_is_scheduled(walk->state, version->ids, version->n_ids))
             make_current(series, version);
     }
 
@@ -347,33 +358,54 @@ static void forget_oldest_destroyed(Kml__Series *series)
             (series->n_versions - i) * sizeof(*series->versions));
 }
 
-void km_series_remove_object(struct km_state *state, const uint8_t id[KM_ID_LEN])
+static void unlist_object(Kml__SeriesVersion *version, ProtobufCBinaryData id)
 {
-    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
-    const Kml__Series *old =
-        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
-
-    if (!old)
-        return;
-
-    Kml__Series *series = copy_series(old);
-    Kml__SeriesVersion *version = km_series_version(series, link->number);
-    const ProtobufCBinaryData removed = {KM_ID_LEN, (uint8_t *)(size_t)id};
-
     for (size_t i = 0; version && i < version->n_ids; i++) {
-        if (km_bytes_cmp(version->ids[i], removed) != 0)
+        if (km_bytes_cmp(version->ids[i], id) != 0)
             continue;
 
         free(version->ids[i].data);
         version->ids[i] = version->ids[--version->n_ids];
-        break;
+        return;
+    }
+}
+
+/* Removes those of the `n` objects that belong to `old`. Storing a long series is slow, so that is
+ * done once. */
+static void remove_from_series(struct km_state *state, const Kml__Series *old,
+                               const ProtobufCBinaryData *ids, size_t n)
+{
+    Kml__Series *series = copy_series(old);
+
+    for (size_t i = 0; i < n; i++) {
+        const Kml__VersionLink *link =
+            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
+
+        if (!link || km_bytes_cmp(link->series, series->id) != 0)
+            continue;
+
+        unlist_object(km_series_version(series, link->number), ids[i]);
+        km_table_remove(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
     }
 
-    if (series->n_versions - km_series_count(series) > KM_DESTROYED_VERSIONS_MAX)
+    for (size_t n_destroyed = series->n_versions - km_series_count(series);
+         n_destroyed > KM_DESTROYED_VERSIONS_MAX; n_destroyed--)
         forget_oldest_destroyed(series);
 
-    km_table_remove(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
     put_series(state, series);
+}
+
+void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n)
+{
+    for (size_t i = 0; i < n; i++) {
+        const Kml__VersionLink *link =
+            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
+        const Kml__Series *series =
+            link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+        if (series)
+            remove_from_series(state, series, ids + i, n - i);
+    }
 }
 
 struct token_walk {

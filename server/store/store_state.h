@@ -444,15 +444,28 @@ void km_series_set_suspended(struct km_state *state, ProtobufCBinaryData id, boo
 void km_series_add_version(struct km_state *state, const Kml__NewVersion *version,
                            struct km_record *const *records, size_t n);
 
-/* Removes a destroyed object from its series, if it has one, and removes a series that has no
+/* Removes destroyed objects from their series, if they have one, and removes a series that has no
  * objects left. */
-void km_series_remove_object(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n);
 
 /* Removes all series of a token whose objects are being removed. */
 void km_series_clear_token(struct km_state *state, const uint8_t token[KM_ID_LEN]);
 
 /* Activates the versions that wait for a backup and were created up to log index `index`. */
 void km_series_note_backup(struct km_state *state, uint64_t index);
+
+/* --- store_destruction.c --- */
+
+/* True if one of the `n` objects waits to be erased. */
+bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBinaryData *ids,
+                                 size_t n);
+
+/* Call this before the cluster time becomes `time_ms`. If that is a jump, or the first time after a
+ * restore, it moves the scheduled destructions along. */
+void km_destructions_note_time(struct km_state *state, uint64_t time_ms);
+
+/* Begins all waiting periods again. */
+void km_destructions_restart(struct km_state *state);
 
 /* --- store_fingerprint.c --- */
 

@@ -132,12 +132,17 @@ static const char *const commands[] = {
     "object_replace { object { metadata { id: 16 " IN_TOKEN "version: 2 " KEY
     "} seal: 32 } expect_version: 1 }",
     "key_state { token: 16 ids: " KEY_ID "status { state: COMPROMISED } }",
-    "object_destroy { token: 16 id: " KEY_ID "}",
+    "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1000 }",
+    "destruction_cancel { token: 16 ids: " KEY_ID "}",
+    "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1 is_by_officer: 1 }",
+    "destruction_finish { token: 16 ids: " KEY_ID "}",
+    "destruction_cancel { token: 16 ids: " KEY_ID "is_by_officer: 1 }",
+    "object_destroy { token: 16 ids: " KEY_ID "}",
     "pin_attempt { " ATTEMPT "}",
     "pin_attempt { " ATTEMPT "is_good: 1 }",
     "token_set { token: 16 expect_instance: 1 is_strict: 1 }",
     "settings_change { election_ms: 300 lease_ms: 1000 sets_leader_zone: 1 leader_zone: 'a' }",
-    "lease_settled { index: 13 }", /* the position of the previous command */
+    "lease_settled { index: 18 }", /* the position of the previous command */
     "audit_head { server: 1 sequence: 7 hash: 32 }",
     "auto_promote { voters: 3 after_s: 600 }",
     "origin { session: 1 number: 1 hash: 32 identity: " ALICE "} tick { }",

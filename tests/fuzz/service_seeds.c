@@ -42,6 +42,9 @@
     "sha256:0000000000000000000000000000000000000000000000000000000000000000}, approvals: [{id: " \
     "one, action: [policy, destroy, export, backup, membership, resume], by: officer/*, need: "   \
     "1}]}'"
+#define WAIT_POLICY                                                                            \
+    "'{format: 1, classes: {kept: {destruction: {wait: 1d}}}, rules: [{id: all, who: anyone, " \
+    "allow: all}]}'"
 #define READABLE "CKA_SENSITIVE: 0 CKA_EXTRACTABLE: 1 "
 #define ALL_USES                                                                         \
     "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_VERIFY: 1 CKA_DERIVE: 1 CKA_WRAP: 1 " \
@@ -722,8 +725,22 @@ static void seed_approval(struct sender sender, enum flags flags, const char *re
     send_request(officer, MAY_FAIL | LAST, "approval_reject { id: %llu }", id);
 }
 
+static void seed_destruction(void)
+{
+    send_request(user, CHANGE | LAST, "key_destroy { key { id: $id.ec } }");
+
+    send_request(officer, CHANGE, "policy_apply { text: " WAIT_POLICY " }");
+    send_request(user, CHANGE, "key_destroy { key { id: $id.aes version: 1 } }");
+    use(MAY_FAIL, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+    send_request(user, CHANGE, "key_destroy { key { id: $id.aes } cancels: 1 }");
+    send_request(user, CHANGE, "object_destroy { id: $id.aes }");
+    send_request(officer, CHANGE, "key_destroy { key { id: $id.aes } }");
+    send_request(officer, CHANGE | LAST, "key_destroy { key { id: $id.aes } cancels: 1 }");
+}
+
 static void seed_approvals(void)
 {
+    seed_approval(officer, CHANGE, "key_destroy { key { id: $id.ec } }");
     seed_approval(user, CHANGE, "object_destroy { id: $id.aes }");
     seed_approval(user, CHANGE, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
     seed_approval(officer, CHANGE, "key_state { ids: $id.ec state: KEY_COMPROMISED }");
@@ -907,6 +924,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     seed_derivation();
     seed_markers();
     seed_administration();
+    seed_destruction();
     seed_approvals();
     seed_mechanisms();
     check_seeds();

@@ -210,6 +210,10 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->key_state->state = KMW__KEY_STATE__KEY_COMPROMISED;
         return request;
 
+    case KMW__REQUEST__OP_KEY_DESTROY:
+        request->key_destroy->key = &key;
+        return request;
+
     case KMW__REQUEST__OP_POLICY_APPLY:
         request->policy_apply->is_trial = true; /* without a text, this ends a trial */
         return request;

@@ -191,7 +191,9 @@ Kml__Command *command_of(const struct client *op)
         c->object_destroy = malloc(sizeof(*c->object_destroy));
         kml__object_destroy__init(c->object_destroy);
         c->object_destroy->token = id_data(TOKEN);
-        c->object_destroy->id = id_data(key_id(op->key));
+        c->object_destroy->ids = malloc(sizeof(*c->object_destroy->ids));
+        c->object_destroy->ids[0] = id_data(key_id(op->key));
+        c->object_destroy->n_ids = 1;
         break;
     case OP_GUESS:
         identity_of(op, identity);

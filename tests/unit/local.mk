@@ -28,7 +28,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr \
 	tests/unit/test_sp tests/unit/test_store tests/unit/test_store_client \
 	tests/unit/test_store_find tests/unit/test_store_master_key tests/unit/test_store_members \
 	tests/unit/test_store_memory tests/unit/test_store_quota tests/unit/test_store_series \
-	tests/unit/test_store_snapshot \
+	tests/unit/test_store_destruction tests/unit/test_store_snapshot \
 	tests/unit/test_surface tests/unit/test_template tests/unit/test_transfer \
 	tests/unit/test_watermark
 check_PROGRAMS += $(unit_programs)
@@ -208,6 +208,10 @@ tests_unit_test_store_LDADD = $(store_libs)
 tests_unit_test_store_client_SOURCES = tests/unit/test_store_client.c \
 	tests/unit/store_fixture.c
 tests_unit_test_store_client_LDADD = $(store_libs)
+
+tests_unit_test_store_destruction_SOURCES = tests/unit/test_store_destruction.c \
+	tests/unit/store_fixture.c
+tests_unit_test_store_destruction_LDADD = $(store_libs)
 
 tests_unit_test_store_find_SOURCES = tests/unit/test_store_find.c \
 	tests/unit/store_fixture.c

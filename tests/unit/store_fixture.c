@@ -360,7 +360,8 @@ Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id)
     Kml__Command command = KML__COMMAND__INIT;
 
     body.token = id_data(token);
-    body.id = id_data(id);
+    body.ids = (ProtobufCBinaryData[]){id_data(id)};
+    body.n_ids = 1;
     command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
     command.object_destroy = &body;
     return apply(f, &command, (struct requester){0});

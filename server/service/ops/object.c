@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Creating, copying, changing, destroying, reading and finding objects (PKCS#11 v3.2 5.7). Runs on
- * a thread that may block.
+ * Creating, copying, changing, reading and finding objects (PKCS#11 v3.2 5.7). Runs on a thread
+ * that may block.
  */
 #include "server/policy/lineage.h"
 #include "server/service/local_use.h"
@@ -110,29 +110,6 @@ const struct km_op km_op_object_set = {
     .execute = execute_set,
     .reply = km_reply_result,
 };
-
-/* --- destroy --- */
-
-static enum km_flow parse_destroy(struct km_call *call)
-{
-    call->listed_ids = &call->in->object_destroy->id;
-    call->n_listed = 1;
-    return KM_FLOW_CONTINUE;
-}
-
-static enum km_flow execute_destroy(struct km_call *call)
-{
-    Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
-    body.id = call->listed[0].policy_object.metadata->id;
-    command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
-    command.object_destroy = &body;
-    return km_change_commit(call, &command);
-}
-
-const struct km_op km_op_object_destroy = {.parse = parse_destroy, .execute = execute_destroy};
 
 /* --- get --- */
 

@@ -1,0 +1,196 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The store decides whether an object is due, and an object can be erased only once, so it does not
+ * matter how many leaders try. Each server then removes native keys from its HSM, as after any
+ * destruction (housekeeping.c). Runs on the job's thread.
+ */
+#include "server/jobs/destruction.h"
+
+#include "server/object/metadata.h"
+#include "server/service/call_audit.h"
+#include "server/service/change.h"
+#include "server/store/store_destruction.h"
+#include "server/store/store_series.h"
+
+#include <string.h>
+
+#define PERIOD_MS 1000
+#define PROPOSAL_TIMEOUT_MS 5000
+#define KEYS_PER_ROUND 64
+#define OBJECTS_PER_KEY (2 * KM_VERSIONS_MAX)
+
+/* --- finding what is due --- */
+
+struct survey {
+    uint64_t now_ms;
+    uint8_t ids[KEYS_PER_ROUND][KM_ID_LEN];
+    size_t n;
+};
+
+static bool note_if_due(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct survey *survey = arg;
+    const Kml__Destruction *destruction = value;
+
+    if (destruction->erase_ms <= survey->now_ms && key.len == KM_ID_LEN)
+        memcpy(survey->ids[survey->n++], key.data, KM_ID_LEN);
+    return survey->n < KEYS_PER_ROUND;
+}
+
+/* The objects of one key that are due. They are erased together, so that canceling never restores
+ * only a part of a key's versions. */
+struct erasure {
+    const struct km_object *objects[OBJECTS_PER_KEY];
+    ProtobufCBinaryData ids[OBJECTS_PER_KEY];
+    size_t n;
+};
+
+static void add_if_due(const struct km_job_env *env, const uint8_t id[KM_ID_LEN],
+                       struct erasure *erasure)
+{
+    uint64_t erase_ms = km_store_destruction(env->store, id).erase_ms;
+
+    if (erase_ms == 0 || erase_ms > km_store_time_ms(env->store) || erasure->n == OBJECTS_PER_KEY)
+        return;
+
+    const struct km_object *object = km_store_object(env->store, id);
+    if (!object)
+        return;
+
+    erasure->objects[erasure->n] = object;
+    erasure->ids[erasure->n++] = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+}
+
+static void collect_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN],
+                        struct erasure *ret)
+{
+    Kml__Series *series = km_store_series(env->store, id);
+
+    ret->n = 0;
+    if (!series) {
+        add_if_due(env, id, ret);
+        return;
+    }
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        for (size_t j = 0; j < series->versions[i]->n_ids; j++)
+            add_if_due(env, series->versions[i]->ids[j].data, ret);
+
+    kml__series__free_unpacked(series, NULL);
+}
+
+/* --- erasing --- */
+
+/* Records that `object` is about to be erased or, if there is a `result`, the outcome. */
+static enum km_err audit(const struct km_job_env *env, const struct km_object *object,
+                         const Kml__Result *result)
+{
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    if (!metadata)
+        return KM_ERR_NOMEM;
+
+    const ProtobufCBinaryData *label = km_metadata_value(metadata, CKA_LABEL);
+    struct km_audit_object key = {
+        .role = "key",
+        .has_fingerprint = object->fingerprint.len > 0,
+        .label = label ? *label : (ProtobufCBinaryData){0, NULL},
+        .class = metadata->key_class,
+    };
+    struct km_token token;
+    struct km_audit_event event = {
+        .operation = "key.erase",
+        .token = object->token,
+        .token_label = km_store_token(env->store, object->token, &token) ? token.label : NULL,
+        .objects = &key,
+        .n_objects = 1,
+    };
+
+    memcpy(key.id, object->id, KM_ID_LEN);
+    memcpy(key.fingerprint, object->fingerprint.data, sizeof(key.fingerprint));
+
+    enum km_err err = result ? km_service_audit_result(env->service, event, result)
+                             : km_service_audit_proposal(env->service, event);
+    kml__metadata__free_unpacked(metadata, NULL);
+    return err;
+}
+
+static bool audit_all(const struct km_job_env *env, const struct erasure *erasure,
+                      const Kml__Result *result)
+{
+    for (size_t i = 0; i < erasure->n; i++)
+        if (audit(env, erasure->objects[i], result) != KM_OK)
+            return false;
+
+    return true;
+}
+
+static bool erase(const struct km_job_env *env, struct erasure *erasure)
+{
+    Kml__DestructionFinish body = KML__DESTRUCTION_FINISH__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Result *result = NULL;
+
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)erasure->objects[0]->token};
+    body.ids = erasure->ids;
+    body.n_ids = erasure->n;
+    command.body_case = KML__COMMAND__BODY_DESTRUCTION_FINISH;
+    command.destruction_finish = &body;
+
+    if (!audit_all(env, erasure, NULL) ||
+        km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, &result) != KM_OK)
+        return false;
+
+    bool is_audited = audit_all(env, erasure, result);
+    kml__result__free_unpacked(result, NULL);
+    return is_audited;
+}
+
+/* Erases the objects of the key `id` that are due. Returns false if the round should end. */
+static bool erase_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN])
+{
+    struct erasure erasure;
+
+    collect_key(env, id, &erasure);
+
+    bool has_succeeded = erasure.n == 0 || erase(env, &erasure);
+    for (size_t i = 0; i < erasure.n; i++)
+        km_object_unref(erasure.objects[i]);
+    return has_succeeded;
+}
+
+/* The store learns the time only from commands. If the clocks have jumped, it postpones the
+ * destructions now, before any of them is audited. */
+static bool advance_time(const struct km_job_env *env)
+{
+    Kml__Tick body = KML__TICK__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Result *result = NULL;
+
+    command.body_case = KML__COMMAND__BODY_TICK;
+    command.tick = &body;
+    if (km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, &result) != KM_OK)
+        return false;
+
+    kml__result__free_unpacked(result, NULL);
+    return true;
+}
+
+unsigned km_job_finish_destructions(void *arg)
+{
+    const struct km_job_env *env = arg;
+    struct survey survey = {.now_ms = km_replica_time_ms(env->replica)};
+
+    if (!km_replica_is_leader(env->replica) ||
+        !km_audit_admits(env->audit, KM_AUDIT_ADMINISTRATION, NULL))
+        return PERIOD_MS;
+
+    km_store_table_each(env->store, KM_TABLE_DESTRUCTIONS, note_if_due, &survey);
+    if (survey.n == 0 || !advance_time(env))
+        return PERIOD_MS;
+
+    for (size_t i = 0; i < survey.n; i++)
+        if (!erase_key(env, survey.ids[i]))
+            return PERIOD_MS;
+
+    return survey.n == KEYS_PER_ROUND ? PERIOD_MS / 100 : PERIOD_MS;
+}

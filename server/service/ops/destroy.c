@@ -1,0 +1,384 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * C_DestroyObject (PKCS#11 v3.2 5.7.3) and `keymoot key destroy`. They differ only in the objects
+ * that they select. If the class of those has a waiting period, they are only disabled, and
+ * server/jobs/destruction.c erases them later. Runs on a thread that may block.
+ */
+#include "server/service/ops/destroy.h"
+
+#include "server/policy/key_class.h"
+#include "server/policy/transparent.h"
+#include "server/service/operations.h"
+#include "server/store/store_destruction.h"
+
+#include <string.h>
+
+#define OBJECTS_PER_VERSION 2
+
+static bool is_officer(const struct km_call *call)
+{
+    return call->identity->role == KM_ROLE_OFFICER;
+}
+
+static Kml__Destruction destruction_of(const struct km_call *call, const uint8_t id[KM_ID_LEN])
+{
+    return km_store_destruction(call->service->store, id);
+}
+
+/* --- selecting the objects --- */
+
+/* Adds an object to call->affected, unless it has just been erased. */
+static enum km_flow select_object(struct km_call *call, const uint8_t id[KM_ID_LEN])
+{
+    const struct km_object *object = km_store_object(call->service->store, id);
+
+    if (!object)
+        return KM_FLOW_CONTINUE;
+    return km_resolve_stored(call, object, &call->affected[call->n_affected++]);
+}
+
+/* A public key never selects a private key, because any client can relabel it without a PIN. */
+static enum km_flow select_unrotated_key(struct km_call *call, const struct km_resolved_object *key)
+{
+    struct km_resolved_object public_key;
+
+    KM_STEP(select_object(call, key->stored->id));
+    KM_STEP(km_resolve_public_half(call, key, &public_key));
+    return public_key.stored ? select_object(call, public_key.stored->id) : KM_FLOW_CONTINUE;
+}
+
+/* Selects version `number`, or all versions if that is 0. */
+static enum km_flow select_versions(struct km_call *call, const Kml__Series *series,
+                                    uint32_t number)
+{
+    for (size_t i = 0; i < series->n_versions; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        for (size_t j = 0; j < version->n_ids; j++)
+            if (number == 0 || version->number == number)
+                KM_STEP(select_object(call, version->ids[j].data));
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* True if a version other than `number` exists and is not scheduled for destruction. */
+static bool has_other_versions(const struct km_call *call, const Kml__Series *series,
+                               uint32_t number)
+{
+    for (size_t i = 0; i < series->n_versions; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        for (size_t j = 0; j < version->n_ids && version->number != number; j++)
+            if (destruction_of(call, version->ids[j].data).erase_ms == 0)
+                return true;
+    }
+
+    return false;
+}
+
+/* Refuses to destroy one version if applications would lose the others with it. */
+static enum km_flow check_single_version(struct km_call *call, const Kml__Series *series,
+                                         struct km_destruction_plan *plan)
+{
+    uint32_t number = plan->named->policy_object.version.number;
+    bool is_handle = km_transparent_is_handle(&plan->named->policy_object);
+
+    if (number != series->current && !is_handle)
+        return KM_FLOW_CONTINUE;
+
+    if (!has_other_versions(call, series, number)) {
+        plan->is_whole_key = true;
+        return KM_FLOW_CONTINUE;
+    }
+
+    if (is_handle)
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "version 1 of a transparent key is the applications' handle and is "
+            "destroyed only with the whole key; disable it with `keymoot key retire`");
+    return km_call_rv(
+        call, CKR_ACTION_PROHIBITED,
+        "this is the current version; rotate the key first, or destroy the whole key");
+}
+
+/* The versions of a transparent key are useless without its handle and its current version. */
+static enum km_flow check_single_cancellation(struct km_call *call, const Kml__Series *series)
+{
+    if (series->mode == KML__SERIES__MODE__TRANSPARENT &&
+        destruction_of(call, series->id.data).erase_ms != 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the whole key is scheduled for destruction; cancel that without naming "
+                          "a version");
+
+    return KM_FLOW_CONTINUE;
+}
+
+static bool is_cancellation(const struct km_call *call)
+{
+    return call->row->op == KMW__REQUEST__OP_KEY_DESTROY && call->in->key_destroy->cancels;
+}
+
+/* `series` is NULL for a key that was never rotated. */
+static enum km_flow select_objects(struct km_call *call, const Kml__Series *series,
+                                   struct km_destruction_plan *plan)
+{
+    const struct km_resolved_object *named = plan->named;
+    bool is_transparent = series && series->mode == KML__SERIES__MODE__TRANSPARENT;
+    size_t n_versions = series ? series->n_versions : 1;
+
+    call->affected = km_call_alloc(call, n_versions * OBJECTS_PER_VERSION, sizeof(*call->affected));
+    if (!call->affected)
+        return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
+
+    /* Applications see each version of the other modes as an object of its own. */
+    if (call->action == KM_ACTION_OBJECT_DESTROY && !is_transparent)
+        return select_object(call, named->stored->id);
+    if (!series)
+        return select_unrotated_key(call, named);
+
+    if (call->action == KM_ACTION_OBJECT_DESTROY)
+        plan->is_whole_key = km_transparent_is_handle(&named->policy_object);
+    else
+        plan->is_whole_key = call->in->key_destroy->key->version == 0;
+
+    if (!plan->is_whole_key && is_cancellation(call))
+        KM_STEP(check_single_cancellation(call, series));
+    else if (!plan->is_whole_key)
+        KM_STEP(check_single_version(call, series, plan));
+
+    return select_versions(call, series,
+                           plan->is_whole_key ? 0 : named->policy_object.version.number);
+}
+
+/* A key is not erased before a version that is waiting already, even if the class has a shorter
+ * period by now. */
+static uint64_t longest_wait_ms(const struct km_call *call)
+{
+    uint64_t longest_ms = 0;
+
+    for (size_t i = 0; i < call->n_affected; i++) {
+        const struct km_resolved_object *object = &call->affected[i];
+        uint64_t begun_ms = destruction_of(call, object->stored->id).wait_ms;
+        uint64_t class_ms = km_class_destruction_wait_ms(call->document, &call->token,
+                                                         object->policy_object.metadata);
+
+        if (begun_ms > longest_ms)
+            longest_ms = begun_ms;
+        if (class_ms > longest_ms)
+            longest_ms = class_ms;
+    }
+
+    return longest_ms;
+}
+
+/* An officer takes over a destruction that a client began, so that no client can cancel it. */
+static bool would_change(const struct km_call *call, const struct km_resolved_object *object)
+{
+    Kml__Destruction destruction = destruction_of(call, object->stored->id);
+
+    if (is_cancellation(call))
+        return destruction.erase_ms != 0 && (is_officer(call) || !destruction.is_by_officer);
+    return destruction.erase_ms == 0 || (is_officer(call) && !destruction.is_by_officer);
+}
+
+/* The command names only objects that it changes, because only those need an approval. */
+static void keep_changed_objects(struct km_call *call)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < call->n_affected; i++)
+        if (would_change(call, &call->affected[i]))
+            call->affected[n++] = call->affected[i];
+
+    call->n_affected = n;
+}
+
+static enum km_flow prepare(struct km_call *call)
+{
+    const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
+    struct km_destruction_plan *plan = km_call_alloc(call, 1, sizeof(*plan));
+
+    if (!plan)
+        return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
+
+    Kml__Series *series = km_store_series(call->service->store, named->stored->id);
+    Kml__Series__Mode mode = series ? series->mode : KML__SERIES__MODE__NONE;
+    enum km_flow flow;
+
+    plan->named = named;
+    plan->newest = series ? series->newest : 0;
+    plan->current = series ? series->current : 0;
+
+    if (mode == named->policy_object.version.mode)
+        flow = select_objects(call, series, plan);
+    else
+        flow = km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the key was rotated during the request");
+
+    kml__series__free_unpacked(series, NULL);
+    KM_STEP(flow);
+
+    plan->wait_ms = longest_wait_ms(call);
+    keep_changed_objects(call);
+    call->destruction = plan;
+
+    if (!is_cancellation(call) && plan->wait_ms > 0)
+        km_call_audit_number(call, "wait_ms", plan->wait_ms);
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- the commands --- */
+
+static enum km_flow list_ids(struct km_call *call, ProtobufCBinaryData **ret)
+{
+    ProtobufCBinaryData *ids = km_call_alloc(call, call->n_affected, sizeof(*ids));
+
+    if (!ids)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the objects");
+
+    for (size_t i = 0; i < call->n_affected; i++)
+        ids[i] = call->affected[i].policy_object.metadata->id;
+
+    *ret = ids;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Answers a request that repeats an earlier one, whose server may have failed before the other
+ * servers had applied it. */
+static enum km_flow reply_unchanged(struct km_call *call)
+{
+    ProtobufCBinaryData id = call->destruction->named->policy_object.metadata->id;
+
+    KM_STEP(km_change_await_revocations(call));
+    if (!call->row->functions->reply)
+        return km_call_done(call);
+    return call->row->functions->reply(call, &(Kml__Result){.ids = &id, .n_ids = 1});
+}
+
+static enum km_flow execute_destroy(struct km_call *call)
+{
+    const struct km_destruction_plan *plan = call->destruction;
+    const uint8_t *series = plan->named->policy_object.version.series;
+    Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (call->n_affected == 0)
+        return reply_unchanged(call);
+
+    KM_STEP(list_ids(call, &body.ids));
+    body.n_ids = call->n_affected;
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.wait_ms = plan->wait_ms;
+    body.is_by_officer = is_officer(call);
+    body.series = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)series};
+    body.expect_newest = plan->newest;
+    body.expect_current = plan->current;
+
+    command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
+    command.object_destroy = &body;
+    return km_change_commit(call, &command);
+}
+
+static enum km_flow execute_cancel(struct km_call *call)
+{
+    Kml__DestructionCancel body = KML__DESTRUCTION_CANCEL__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (call->n_affected == 0 && call->destruction->named->policy_object.erase_ms != 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "an officer has destroyed this key, so only an officer can cancel that");
+    if (call->n_affected == 0)
+        return reply_unchanged(call);
+
+    KM_STEP(list_ids(call, &body.ids));
+    body.n_ids = call->n_affected;
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.is_by_officer = is_officer(call);
+
+    command.body_case = KML__COMMAND__BODY_DESTRUCTION_CANCEL;
+    command.destruction_cancel = &body;
+    return km_change_commit(call, &command);
+}
+
+/* --- C_DestroyObject --- */
+
+static enum km_flow parse_object(struct km_call *call)
+{
+    Kmw__Key *key = km_call_alloc(call, 1, sizeof(*key));
+
+    if (!key)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the request");
+
+    kmw__key__init(key);
+    key->id = call->in->object_destroy->id;
+    km_call_name_key(call, KM_KEY_MAIN, key, CKR_OBJECT_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+const struct km_op km_op_object_destroy = {
+    .parse = parse_object,
+    .prepare = prepare,
+    .execute = execute_destroy,
+};
+
+/* --- KeyDestroy --- */
+
+static enum km_flow parse_key(struct km_call *call)
+{
+    const Kmw__KeyDestroy *in = call->in->key_destroy;
+
+    if (in->cancels)
+        call->action = is_officer(call) ? KM_ACTION_KEY_RECOVER : KM_ACTION_KEY_RECOVER_OWN;
+    if (in->key && in->key->sealed.len > 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the servers do not store session keys");
+
+    km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_OBJECT_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_key(struct km_call *call)
+{
+    return is_cancellation(call) ? execute_cancel(call) : execute_destroy(call);
+}
+
+/* Lists the changed objects that still exist. */
+static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
+{
+    Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__KeyInfo **keys = km_call_alloc(call, result->n_ids, sizeof(*keys));
+    Kmw__KeyInfo *infos = km_call_alloc(call, result->n_ids, sizeof(*infos));
+
+    if (!out || !keys || !infos)
+        return km_call_err(call, KM_ERR_NOMEM, "building the reply");
+
+    kmw__key_list_reply__init(out);
+    out->keys = keys;
+
+    for (size_t i = 0; i < result->n_ids; i++) {
+        const uint8_t *id = result->ids[i].data;
+        const struct km_object *object = km_store_object(call->service->store, id);
+
+        if (!object)
+            continue;
+
+        kmw__key_info__init(&infos[i]);
+        infos[i].id = result->ids[i];
+        infos[i].class_ = object->class;
+        infos[i].key_version = km_store_version_of(call->service->store, id).number;
+        infos[i].erase_ms = destruction_of(call, id).erase_ms;
+        keys[out->n_keys++] = &infos[i];
+        km_object_unref(object);
+    }
+
+    call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
+    call->out.key_list = out;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+const struct km_op km_op_key_destroy = {
+    .parse = parse_key,
+    .prepare = prepare,
+    .execute = execute_key,
+    .reply = reply_key,
+};

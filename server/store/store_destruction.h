@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Objects that wait to be erased (docs/keys.md). Such an object is unchanged, and has an entry in
+ * the table DESTRUCTIONS. Removing that entry therefore restores it. Any thread.
+ */
+#ifndef KM_STORE_STORE_DESTRUCTION_H
+#define KM_STORE_STORE_DESTRUCTION_H
+
+#include "server/store/store_table.h"
+
+/* A leader writes a command at least once a minute. If more than this time lies between two
+ * commands, the clocks have jumped or the cluster was down, and waiting periods do not count it. */
+#define KM_TIME_STEP_MAX_MS (3u * 60 * 1000)
+
+/* Returns the scheduled destruction of the object `id`. Its erase_ms is 0 if there is none. The
+ * result contains no pointers. */
+Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[KM_ID_LEN]);
+
+#endif
