@@ -7,6 +7,8 @@
 
 #include "common/util/file.h"
 
+#include "common/util/hex.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <ftw.h>
@@ -15,6 +17,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/random.h>
 #include <sys/stat.h>
 #include <sys/xattr.h>
 #include <time.h>
@@ -51,23 +54,6 @@ enum km_err km_file_sync_parent(const char *path, struct km_error *error)
     if (fd >= 0)
         close(fd);
     return err;
-}
-
-/* Opens a temporary file beside `path`. `ret_name` stays empty if the file has no name. */
-static int open_temporary(const char *path, enum km_file_policy policy, char ret_name[PATH_MAX])
-{
-    if (policy == KM_FILE_CREATE && access("/proc/self/fd", F_OK) == 0) {
-        int fd = open_parent(path, O_WRONLY | O_TMPFILE);
-        if (fd >= 0)
-            return fd;
-    }
-
-    if (snprintf(ret_name, PATH_MAX, "%s.XXXXXX", path) >= PATH_MAX) {
-        errno = ENAMETOOLONG;
-        return -1;
-    }
-
-    return mkostemp(ret_name, O_CLOEXEC);
 }
 
 bool km_file_write_all(int fd, const void *data, size_t len)
@@ -108,30 +94,105 @@ static bool copy_permissions(int fd, int from)
     return fchmod(fd, st.st_mode & ALLPERMS) == 0;
 }
 
-static bool fill(int fd, mode_t mode, const uint8_t *data, size_t len)
+/* Sets the temporary name to the path and a suffix. Returns false with errno set. */
+static bool name_draft(struct km_file_draft *draft, const char *suffix)
 {
-    if (mode != PRIVATE_MODE && fchmod(fd, mode) != 0)
-        return false;
-    return km_file_write_all(fd, data, len) && fsync(fd) == 0;
-}
-
-static bool publish(int fd, const char *temporary, const char *path, enum km_file_policy policy)
-{
-    if (policy == KM_FILE_REPLACE)
-        return rename(temporary, path) == 0;
-
-    if (temporary[0] == '\0') {
-        char unnamed[32];
-
-        snprintf(unnamed, sizeof(unnamed), "/proc/self/fd/%d", fd);
-        return linkat(AT_FDCWD, unnamed, AT_FDCWD, path, AT_SYMLINK_FOLLOW) == 0;
-    }
-
-    /* FAT has no hard links, and NFS has no RENAME_NOREPLACE. */
-    if (renameat2(AT_FDCWD, temporary, AT_FDCWD, path, RENAME_NOREPLACE) == 0)
+    if (snprintf(draft->temporary, PATH_MAX, "%s.%s", draft->path, suffix) < PATH_MAX)
         return true;
 
-    return errno == EINVAL && link(temporary, path) == 0 && unlink(temporary) == 0;
+    errno = ENAMETOOLONG;
+    return false;
+}
+
+static enum km_err open_draft(struct km_file_draft *draft, const char *path, const char *name,
+                              enum km_file_policy policy, struct km_error *error)
+{
+    *draft = (struct km_file_draft){.fd = -1, .path = path, .name = name, .policy = policy};
+
+    if (access("/proc/self/fd", F_OK) == 0)
+        draft->fd = open_parent(path, O_WRONLY | O_TMPFILE);
+    if (draft->fd < 0 && name_draft(draft, "XXXXXX"))
+        draft->fd = mkostemp(draft->temporary, O_CLOEXEC);
+    if (draft->fd >= 0)
+        return KM_OK;
+
+    draft->temporary[0] = '\0';
+    return fail("create", name, error);
+}
+
+enum km_err km_file_draft_open(struct km_file_draft *draft, const char *path,
+                               enum km_file_policy policy, struct km_error *error)
+{
+    return open_draft(draft, path, path, policy, error);
+}
+
+static bool link_unnamed(int fd, const char *path)
+{
+    char unnamed[32];
+
+    snprintf(unnamed, sizeof(unnamed), "/proc/self/fd/%d", fd);
+    return linkat(AT_FDCWD, unnamed, AT_FDCWD, path, AT_SYMLINK_FOLLOW) == 0;
+}
+
+/* Only a file with a name can replace another. */
+static bool link_temporary(struct km_file_draft *draft)
+{
+    uint8_t random[3];
+    char suffix[KM_HEX_SIZE(sizeof(random))];
+
+    if (getrandom(random, sizeof(random), 0) == sizeof(random) &&
+        name_draft(draft, km_hex_encode(random, sizeof(random), suffix, sizeof(suffix))) &&
+        link_unnamed(draft->fd, draft->temporary))
+        return true;
+
+    draft->temporary[0] = '\0';
+    return false;
+}
+
+static bool publish(struct km_file_draft *draft)
+{
+    const char *temporary = draft->temporary;
+    bool is_named = temporary[0] != '\0';
+
+    if (draft->policy == KM_FILE_REPLACE)
+        return (is_named || link_temporary(draft)) && rename(temporary, draft->path) == 0;
+    if (!is_named)
+        return link_unnamed(draft->fd, draft->path);
+
+    /* FAT has no hard links, and NFS has no RENAME_NOREPLACE. */
+    if (renameat2(AT_FDCWD, temporary, AT_FDCWD, draft->path, RENAME_NOREPLACE) == 0)
+        return true;
+
+    return errno == EINVAL && link(temporary, draft->path) == 0 && unlink(temporary) == 0;
+}
+
+enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struct km_error *error)
+{
+    if ((mode != PRIVATE_MODE && fchmod(draft->fd, mode) != 0) || fsync(draft->fd) != 0 ||
+        !publish(draft)) {
+        if (errno != EEXIST)
+            return fail("write", draft->name, error);
+
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s exists already and was left as it is; choose another name", draft->name);
+    }
+
+    draft->temporary[0] = '\0';
+
+    /* Drop the cached pages, so that a caller that reads the file back reads the medium. */
+    posix_fadvise(draft->fd, 0, 0, POSIX_FADV_DONTNEED);
+    return km_file_sync_parent(draft->path, error);
+}
+
+void km_file_draft_close(struct km_file_draft *draft)
+{
+    if (draft->fd >= 0)
+        close(draft->fd);
+    if (draft->temporary[0] != '\0')
+        unlink(draft->temporary);
+
+    draft->fd = -1;
+    draft->temporary[0] = '\0';
 }
 
 /* `original` is the file whose permissions the new one gets, or NULL. */
@@ -140,32 +201,17 @@ static enum km_err write_file(const char *path, mode_t mode, const struct km_fil
                               struct km_error *error)
 {
     const char *name = original ? original->path : path;
-    char temporary[PATH_MAX] = "";
-    enum km_err err;
+    struct km_file_draft draft;
+    enum km_err err = open_draft(&draft, path, name, policy, error);
 
-    int fd = open_temporary(path, policy, temporary);
+    if (!err && original && !copy_permissions(draft.fd, original->fd))
+        err = fail("keep the owner and permissions of", name, error);
+    if (!err && !km_file_write_all(draft.fd, data, len))
+        err = fail("write", name, error);
+    if (!err)
+        err = km_file_draft_commit(&draft, mode, error);
 
-    if (fd < 0)
-        return fail("create", name, error);
-
-    bool is_permitted = !original || copy_permissions(fd, original->fd);
-    if (is_permitted && fill(fd, mode, data, len) && publish(fd, temporary, path, policy)) {
-        /* Drop the cached pages, so that a caller that reads the file back reads the medium. */
-        posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
-        close(fd);
-        return km_file_sync_parent(path, error);
-    }
-
-    if (errno == EEXIST) {
-        km_error_set(error, "%s exists already and was left as it is; choose another name", path);
-        err = KM_ERR_EXISTS;
-    } else {
-        err = fail(is_permitted ? "write" : "keep the owner and permissions of", name, error);
-    }
-
-    close(fd);
-    if (temporary[0] != '\0')
-        unlink(temporary);
+    km_file_draft_close(&draft);
     return err;
 }
 
@@ -175,22 +221,29 @@ enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_
     return write_file(path, mode, NULL /* original */, data, len, policy, error);
 }
 
-static bool read_exactly(int fd, uint8_t *data, size_t len)
+ssize_t km_file_read_all(int fd, void *data, size_t len)
 {
-    while (len > 0) {
-        ssize_t n = read(fd, data, len);
+    size_t done = 0;
+
+    while (done < len) {
+        ssize_t n = read(fd, (uint8_t *)data + done, len - done);
         if (n < 0 && errno == EINTR)
             continue;
+        if (n < 0)
+            return -1;
         if (n == 0)
-            errno = ENODATA;
-        if (n <= 0)
-            return false;
+            break;
 
-        data += n;
-        len -= (size_t)n;
+        done += (size_t)n;
     }
 
-    return true;
+    return (ssize_t)done;
+}
+
+static bool read_exactly(int fd, uint8_t *data, size_t len)
+{
+    errno = ENODATA;
+    return km_file_read_all(fd, data, len) == (ssize_t)len;
 }
 
 static enum km_err fail_to_open(const char *path, struct km_error *error)

@@ -9,7 +9,6 @@
 #include "common/util/error.h"
 
 #include <limits.h>
-#include <limits.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -24,6 +23,30 @@ enum km_file_policy {
  * complete; after success it is durable. Errors: KM_ERR_EXISTS, KM_ERR_IO. */
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
                           enum km_file_policy policy, struct km_error *error) KM_CHECKED;
+
+/* A file that is written piece by piece and gets its name when it is complete. */
+struct km_file_draft {
+    int fd; /* for writing; the file has mode 0600 */
+    const char *path;
+    const char *name; /* in messages */
+    enum km_file_policy policy;
+    /* The draft's own name beside `path`. It is empty unless the file system lacks O_TMPFILE, or
+     * the draft is about to replace `path`. A signal handler may unlink it. */
+    char temporary[PATH_MAX];
+};
+
+/* Creates an empty draft of `path`, which is borrowed. Call km_file_draft_close afterwards, also
+ * after a failure. Errors: KM_ERR_IO. */
+enum km_err km_file_draft_open(struct km_file_draft *draft, const char *path,
+                               enum km_file_policy policy, struct km_error *error) KM_CHECKED;
+
+/* Gives the draft its name and the permissions `mode`, with the guarantees and errors of
+ * km_file_write. */
+enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode,
+                                 struct km_error *error) KM_CHECKED;
+
+/* Closes the draft, and removes it unless it was committed. */
+void km_file_draft_close(struct km_file_draft *draft);
 
 /* A file that is read and then replaced. It is held open with its directory, so that a user who
  * changes symbolic links in between cannot redirect the new content or choose its owner. */
@@ -50,6 +73,10 @@ void km_file_edit_end(struct km_file_edit *edit);
 /* Repeats write(2) until all `len` bytes are written; does not sync. Returns false with errno set.
  */
 bool km_file_write_all(int fd, const void *data, size_t len);
+
+/* Repeats read(2) until it has `len` bytes or the input ends. Returns the number of bytes, or -1
+ * with errno set. */
+ssize_t km_file_read_all(int fd, void *data, size_t len);
 
 /* Reads a regular file of at most `len_max` bytes. The caller frees `*ret`, which ends with a zero
  * byte that `*ret_len` does not count. Errors: KM_ERR_NOT_FOUND, KM_ERR_TOO_LARGE, KM_ERR_IO,
