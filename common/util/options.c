@@ -78,12 +78,25 @@ static enum km_err set_duration(const struct km_option *option, const char *valu
     return KM_OK;
 }
 
+static enum km_err append(struct km_option_list *list, const char *value, struct km_error *error)
+{
+    char **items = reallocarray(list->items, list->n + 2, sizeof(*items));
+
+    if (!items)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    items[list->n++] = (char *)(uintptr_t)value;
+    items[list->n] = NULL;
+    list->items = items;
+    return KM_OK;
+}
+
 static enum km_err set_value(struct parser *parser, const struct km_option *option,
                              const char *value, struct km_error *error)
 {
     bool *is_given = &parser->is_given[option - parser->options];
 
-    if (*is_given)
+    if (*is_given && option->kind != KM_OPT_LIST)
         return fail_option(option, "is given twice", error);
     *is_given = true;
 
@@ -100,6 +113,8 @@ static enum km_err set_value(struct parser *parser, const struct km_option *opti
         return set_number(option, value, error);
     case KM_OPT_DURATION:
         return set_duration(option, value, error);
+    case KM_OPT_LIST:
+        return append(option->target, value, error);
     }
 
     return KM_OK;

@@ -8,6 +8,7 @@
 #include "common/util/error.h"
 
 #include <stdbool.h>
+#include <stddef.h>
 
 #define KM_OPTIONS_MAX 32 /* rows of one table */
 
@@ -17,6 +18,14 @@ enum km_option_kind {
     KM_OPT_TEXT,     /* const char *, borrowed from argv; never empty */
     KM_OPT_NUMBER,   /* unsigned, within [min, max] */
     KM_OPT_DURATION, /* unsigned milliseconds, within [min, max]; see duration.h */
+    KM_OPT_LIST,     /* struct km_option_list; the option may be repeated */
+};
+
+/* The values of a KM_OPT_LIST option, borrowed from argv. Initialize it with {0}. The caller frees
+ * `items`, also after a failure. */
+struct km_option_list {
+    char **items; /* ends with NULL, unless it is NULL */
+    size_t n;
 };
 
 /* One row of an option table. The table ends with {0}. */
@@ -31,8 +40,9 @@ struct km_option {
     unsigned max;
 };
 
-/* Parses argv[1] onwards into the targets of `options`. Abbreviated and repeated options are
- * errors. Uses the global state of getopt_long(3), so main thread only. Errors: KM_ERR_ARG. */
+/* Parses argv[1] onwards into the targets of `options`. Abbreviated options are errors, and so are
+ * repeated ones other than lists. Uses the global state of getopt_long(3), so main thread only.
+ * Errors: KM_ERR_ARG, KM_ERR_NOMEM. */
 enum km_err km_options_parse(const struct km_option *options, int argc, char **argv,
                              struct km_error *error) KM_CHECKED;
 
