@@ -249,6 +249,8 @@ server_libkmserver_la_SOURCES = \
 	server/jobs/housekeeping.h \
 	server/jobs/jobs.c \
 	server/jobs/jobs.h \
+	server/jobs/key_rotation.c \
+	server/jobs/key_rotation.h \
 	server/jobs/keyset_rotation.c \
 	server/jobs/keyset_rotation.h \
 	server/jobs/leader_zone.c \
@@ -322,6 +324,7 @@ server_libkmserver_la_SOURCES = \
 	server/policy/policy.h \
 	server/policy/query.c \
 	server/policy/rotation.h \
+	server/policy/rotation_versioned.c \
 	server/policy/rule_index.c \
 	server/policy/rule_index.h \
 	server/policy/rules.h \
@@ -411,6 +414,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/destroy.h \
 	server/service/ops/encapsulate.c \
 	server/service/ops/generate.c \
+	server/service/ops/generate.h \
 	server/service/ops/hsm.c \
 	server/service/ops/hsm.h \
 	server/service/ops/hsm_adopt.c \
@@ -426,6 +430,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/master_key.c \
 	server/service/ops/object.c \
 	server/service/ops/policy.c \
+	server/service/ops/rotate.c \
+	server/service/ops/rotate.h \
 	server/service/ops/token.c \
 	server/service/ops/token.h \
 	server/service/ops/token_admin.c \
@@ -448,8 +454,12 @@ server_libkmserver_la_SOURCES = \
 	server/service/reply.h \
 	server/service/resolve.c \
 	server/service/resolve.h \
+	server/service/draft_version.c \
+	server/service/draft_version.h \
 	server/service/executor.c \
 	server/service/executor.h \
+	server/service/rotation.c \
+	server/service/rotation.h \
 	server/service/search.c \
 	server/service/search.h \
 	server/service/service.c \

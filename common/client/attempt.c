@@ -409,6 +409,7 @@ bool km_request_may_be_slow(const Kmw__Request *request)
     switch (request->op_case) {
     case KMW__REQUEST__OP_KEY_GENERATE:
     case KMW__REQUEST__OP_KEY_PAIR_GENERATE:
+    case KMW__REQUEST__OP_KEY_ROTATE:
         return true;
     case KMW__REQUEST__OP_KEY_UNWRAP:
         return unwrap_may_be_slow(request->key_unwrap);

@@ -10,6 +10,7 @@
 #include "server/jobs/audit_upkeep.h"
 #include "server/jobs/destruction.h"
 #include "server/jobs/housekeeping.h"
+#include "server/jobs/key_rotation.h"
 #include "server/jobs/keyset_rotation.h"
 #include "server/jobs/leader_zone.h"
 #include "server/jobs/master_key_rotation.h"
@@ -32,6 +33,7 @@ enum job_index {
     JOB_VOTERS,
     JOB_LEADER_ZONE,
     JOB_MASTER_KEY,
+    JOB_KEY_ROTATION,
     JOB_KEYSETS, /* last, because only a server with an HSM runs it */
     N_JOBS,
 };
@@ -44,6 +46,7 @@ struct km_jobs {
     struct km_voter_promotion voters;
     struct km_leader_zone leader_zone;
     struct km_master_key_rotation master_key;
+    struct km_key_rotation keys;
     struct km_keyset_rotation keysets;
     struct km_scheduler *scheduler;
 };
@@ -63,6 +66,7 @@ static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
         [JOB_VOTERS] = {"km-job-voters", km_job_promote_voters, &jobs->voters},
         [JOB_LEADER_ZONE] = {"km-job-leader", km_job_follow_leader_zone, &jobs->leader_zone},
         [JOB_MASTER_KEY] = {"km-job-master", km_job_rotate_master_key, &jobs->master_key},
+        [JOB_KEY_ROTATION] = {"km-job-rotate", km_job_rotate_keys, &jobs->keys},
         [JOB_KEYSETS] = {"km-job-keysets", km_job_rotate_keysets, &jobs->keysets},
     };
 
@@ -96,6 +100,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     jobs->voters.env = &jobs->env;
     jobs->leader_zone.env = &jobs->env;
     jobs->master_key.env = &jobs->env;
+    jobs->keys.env = &jobs->env;
     jobs->keysets.env = &jobs->env;
 
     enum km_err err = start_scheduler(jobs, has_hsm);
@@ -121,6 +126,7 @@ void km_jobs_stop(struct km_jobs *jobs)
     km_store_watch_removed(jobs->env.store, NULL, NULL);
     km_keyset_status_watch(km_service_keyset_status(jobs->env.service), NULL, NULL);
 
+    jobs->keys.is_stopping = true;
     jobs->keysets.is_stopping = true;
     km_scheduler_stop(jobs->scheduler);
     km_audit_copier_fini(&jobs->audit.copier);

@@ -240,7 +240,7 @@ struct km_decision km_algorithm_decide_drafts(const struct km_document *document
         const Kml__Metadata *draft = request->drafts[i];
 
         /* Until a pair is generated, only its public key has a size. */
-        if (km_metadata_has_secret(draft) || request->action == KM_ACTION_GENERATE_PAIR)
+        if (km_metadata_has_secret(draft) || request->n_drafts > 1)
             KM_REQUIRE(check_key(document, request, draft, NEW_KEY, now_ms));
     }
 

@@ -117,6 +117,17 @@ enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin
     return read_unwrap_template(metadata, &lineage->unwrap_usages);
 }
 
+/* A key-encryption key follows other rules than other keys, so rotation must not create one. */
+void km_lineage_succeed(const Kml__Metadata *previous, Kml__Metadata *metadata)
+{
+    const Kml__Lineage *old = previous->lineage;
+    Kml__Lineage *lineage = metadata->lineage;
+
+    lineage->usages |= old ? old->usages : 0;
+    if (!old || !old->was_sensitive || old->origin != KML__LINEAGE__ORIGIN__GENERATED)
+        lineage->was_sensitive = false;
+}
+
 /* Anyone who has a public key can encrypt and verify with it, so those usages are not recorded. */
 void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {

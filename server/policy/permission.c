@@ -25,6 +25,7 @@ enum {
     KM_ROLES(KM_ROLE_ROW)
 #undef KM_ROLE_ROW
         SELF = SERVER,
+    SYSTEM = 0,
     ADMINS = OPERATOR | OFFICER | AUDITOR,
 };
 

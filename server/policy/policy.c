@@ -10,6 +10,8 @@
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 
+#include <string.h>
+
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 #define CLIENT (1u << KM_ROLE_CLIENT)
@@ -18,6 +20,7 @@
 #define AUDITOR (1u << KM_ROLE_AUDITOR)
 #define ADMINS (OPERATOR | OFFICER | AUDITOR)
 #define SERVER (1u << KM_ROLE_SERVER)
+#define SYSTEM (1u << 30)
 #define SELF (1u << 31)
 
 static const struct {
@@ -78,11 +81,18 @@ static const struct key_usage *usage_of(enum km_action action)
 
 /* --- the caller --- */
 
+bool km_identity_is_system(const struct km_identity *identity)
+{
+    return strcmp(identity->uri, KM_SYSTEM_IDENTITY) == 0;
+}
+
 static struct km_decision check_role(const struct km_policy_request *request)
 {
     if (actions[request->action].roles & (1u << request->identity->role))
         return KM_ALLOW;
     if ((actions[request->action].roles & SELF) && request->is_self)
+        return KM_ALLOW;
+    if ((actions[request->action].roles & SYSTEM) && km_identity_is_system(request->identity))
         return KM_ALLOW;
 
     /* The pipeline prefixes the reason with the operation and the role. */
@@ -107,8 +117,15 @@ static struct km_decision check_login(const struct km_policy_request *request)
     for (size_t i = 0; i < request->n_drafts; i++)
         needs_user |= request->drafts[i]->is_private;
 
-    if (needs_user && request->identity->role == KM_ROLE_CLIENT && request->login != KM_LOGIN_USER)
+    if (request->identity->role != KM_ROLE_CLIENT || request->login == KM_LOGIN_USER)
+        return KM_ALLOW;
+
+    enum km_permission permission = km_action_permission(request->action);
+
+    if (needs_user)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "private objects require a user login");
+    if (permission == KM_PERMISSION_ROTATE || permission == KM_PERMISSION_REVOKE)
+        return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "changing versions requires a user login");
 
     return KM_ALLOW;
 }
@@ -275,7 +292,9 @@ static struct km_decision check_object(const struct km_policy_request *request)
             return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive",
                            "the key is sensitive or unextractable");
 
-        return check_state(object, true /* applies_protection */, CKR_KEY_FUNCTION_NOT_PERMITTED);
+        /* An application that reads a key needs its value to decrypt old data. */
+        return check_state(object, object->state == KML__KEY_STATUS__STATE__SUSPENDED,
+                           CKR_KEY_FUNCTION_NOT_PERMITTED);
 
     default:
         return KM_ALLOW;

@@ -20,6 +20,9 @@ enum km_action {
 
 enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
 
+/* The `uri` and `who` of a server's own background jobs. No certificate can have it. */
+#define KM_SYSTEM_IDENTITY "system"
+
 /* The most queries of one request: three for each of its keys, and one for each new object. */
 #define KM_QUERIES_MAX 24
 
@@ -112,6 +115,9 @@ bool km_query_is_same_access(const struct km_query *a, const struct km_query *b)
 /* True if the rules let `identity` create a token with some label. */
 bool km_policy_may_create_token(const struct km_document *document,
                                 const struct km_identity *identity, uint64_t now_ms);
+
+/* True for the identity of a server's own background jobs. Its role is KM_ROLE_SERVER. */
+bool km_identity_is_system(const struct km_identity *identity);
 
 /* Returns the action's name in the audit log, such as "use.sign" (static). */
 const char *km_action_name(enum km_action action);

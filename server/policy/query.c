@@ -8,6 +8,7 @@
 #include "common/pkcs11/attr.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
+#include "server/policy/permission.h"
 #include "server/policy/separation.h"
 
 #include <assert.h>
@@ -138,6 +139,11 @@ static bool makes_keys_from_key(const struct km_policy_request *request)
            request->action == KM_ACTION_UNWRAP;
 }
 
+static bool revokes_version(const struct km_policy_request *request)
+{
+    return request->action == KM_ACTION_KEY_REPLACE || request->action == KM_ACTION_VERSION_RETIRE;
+}
+
 /* Adds what a request does with `key` in effect, so that it cannot get around a forbid rule. */
 static void add_effects(struct queries *queries, const struct km_policy_object *key)
 {
@@ -148,6 +154,8 @@ static void add_effects(struct queries *queries, const struct km_policy_object *
 
     if (!key->metadata->is_session &&
         km_policy_change_is_permanent(key->metadata, request->changes))
+        add_access(queries, KM_PERMISSION_DESTROY, key->metadata, true /* is_implied */);
+    if (revokes_version(request) && request->identity->role == KM_ROLE_CLIENT)
         add_access(queries, KM_PERMISSION_DESTROY, key->metadata, true /* is_implied */);
     if (makes_keys_from_key(request) && km_separation_may_reveal(request, key->metadata))
         add_access(queries, KM_PERMISSION_EXPORT, key->metadata, true /* is_implied */);
@@ -165,6 +173,8 @@ size_t km_policy_queries(const struct km_document *document,
 
     if (permission != KM_PERMISSION_NONE)
         add_own_permission(&queries, permission);
+    if (request->action == KM_ACTION_KEY_REPLACE)
+        add_keys(&queries, KM_PERMISSION_REVOKE);
     if (request->label)
         add_new_label(&queries);
     if (request->target)
@@ -182,7 +192,8 @@ size_t km_policy_queries(const struct km_document *document,
         request->key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
         add_object(&queries, KM_PERMISSION_UNWRAP, request->drafts[0]);
 
-    for (size_t i = 0; i < request->n_drafts && request->action != KM_ACTION_OBJECT_SET; i++)
+    bool creates = permission != KM_PERMISSION_MODIFY && permission != KM_PERMISSION_ROTATE;
+    for (size_t i = 0; i < request->n_drafts && creates; i++)
         if (!request->drafts[i]->is_session)
             add_object(&queries, KM_PERMISSION_CREATE, request->drafts[i]);
 
@@ -225,11 +236,11 @@ static struct km_decision deny(const struct km_policy_request *request,
     else if (request->target && query->permission == KM_PERMISSION_EXPORT)
         rv = CKR_KEY_NOT_WRAPPABLE;
     else if (query->permission == KM_PERMISSION_EXPORT ||
-             (request->mech && query->permission != KM_PERMISSION_CREATE))
+             (request->mech && (KM_PERMISSION_BIT(query->permission) & KM_PERMISSIONS_USE)))
         rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     const char *reason = "the policy denies this identity the action";
-    if (request->changes && query->permission == KM_PERMISSION_DESTROY)
+    if (query->is_implied && query->permission == KM_PERMISSION_DESTROY)
         reason = "the change cannot be undone, and the policy denies this identity the action";
     if (makes_keys_from_key(request) && query->permission == KM_PERMISSION_EXPORT)
         reason = "this operation can reveal keys, and the policy denies this identity the action";

@@ -13,6 +13,9 @@
  * caller must also check that the token has no copy of the key. */
 const char *km_transparent_refusal(const Kml__Metadata *key);
 
+/* Returns the reason why `key` cannot be rotated in versioned mode (static), or NULL if it can. */
+const char *km_versioned_refusal(const Kml__Metadata *key);
+
 /* Returns the cluster time at which a key in `class` (may be NULL) is due for rotation, if its
  * current version was created at `created_ms`. Returns 0 if the class has no schedule. */
 static inline uint64_t km_rotation_due_ms(const struct km_key_class *class, uint64_t created_ms)

@@ -80,6 +80,8 @@ void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal)
 static bool does_revoke(const Kml__Command *command)
 {
     switch (command->body_case) {
+    case KML__COMMAND__BODY_OBJECT_CREATE:
+        return command->object_create->revocation != NULL;
     case KML__COMMAND__BODY_OBJECT_REPLACE:
         return !command->object_replace->skips_lease_wait;
     case KML__COMMAND__BODY_POLICY_CHANGE:

@@ -162,6 +162,9 @@ static describe_fn *describer_of(enum km_action action)
         return km_subject_of_derivation;
     case KM_ACTION_UNWRAP:
         return km_subject_of_unwrapping;
+    case KM_ACTION_KEY_REPLACE:
+    case KM_ACTION_VERSION_RETIRE:
+        return km_subject_of_version_revocation;
     case KM_ACTION_HSM_RETIRE:
         return km_subject_of_key_set_retirement;
     default:

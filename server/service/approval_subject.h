@@ -65,6 +65,7 @@ void km_subject_of_recovery(struct km_subject *subject);
 void km_subject_of_modification(struct km_subject *subject);
 void km_subject_of_erasure(struct km_subject *subject);
 void km_subject_of_key_state(struct km_subject *subject);
+void km_subject_of_version_revocation(struct km_subject *subject);
 void km_subject_of_reading(struct km_subject *subject);
 void km_subject_of_wrapping(struct km_subject *subject);
 void km_subject_of_derivation(struct km_subject *subject);

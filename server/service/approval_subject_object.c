@@ -16,6 +16,7 @@
 #include "server/service/call_memory.h"
 #include "server/service/ops/destroy.h"
 #include "server/service/ops/key_state.h"
+#include "server/service/ops/rotate.h"
 #include "server/service/service_private.h"
 
 #include <assert.h>
@@ -424,6 +425,35 @@ void km_subject_of_key_state(struct km_subject *subject)
     /* The handler will resume the key even if another request has just done so. */
     if (call->resumes_key && !change.changes_any)
         km_subject_require_any_class(subject, KM_PERMISSION_RESUME);
+}
+
+void km_subject_of_version_revocation(struct km_subject *subject)
+{
+    Kml__KeyStatus wanted;
+    const struct km_resolved_object *key = km_rotate_revoked_version(subject->call, &wanted);
+    char name[NAME_SIZE];
+
+    if (!key || key->stored->state == wanted.state)
+        return;
+
+    const Kml__Metadata *metadata = key->policy_object.metadata;
+    bool is_replaced = subject->call->action == KM_ACTION_KEY_REPLACE;
+
+    km_subject_require(subject, KM_PERMISSION_REVOKE, metadata);
+    km_subject_require(subject, KM_PERMISSION_DESTROY, metadata);
+    km_subject_allow_repetition(subject);
+    km_subject_bind(subject, key->stored->id, KM_ID_LEN);
+
+    subject->is_commenting = true;
+    km_subject_say(subject, "permanently %s version %u of %s in token '%s'",
+                   is_replaced ? "revoke" : "retire", key->policy_object.version.number,
+                   name_of(metadata, name), subject->call->token.label);
+    say_object(subject, "", metadata, key->stored->fingerprint);
+
+    if (is_replaced)
+        km_subject_say(subject, "it is marked as compromised, and the key gets a new version");
+    km_subject_say(subject, "the revoked version and its copies may then %s",
+                   wanted.may_process ? "only verify, decrypt and unwrap" : "not be used at all");
 }
 
 /* --- export --- */

@@ -101,11 +101,13 @@ struct km_call {
     size_t n_drafts;
     Kml__Attr **secrets; /* to be sealed with the first draft */
     size_t n_secrets;
+    const Kml__ObjectCreate *creation; /* further fields of the drafts' command; may be NULL */
     /* Objects that the request changes without naming them. They are authorized too. */
     struct km_resolved_object *affected;
     size_t n_affected;
     const struct km_destruction_plan *destruction; /* see ops/destroy.h */
     size_t data_len; /* bytes of a derived data object; 0: the mechanism's default */
+    void *prepared;  /* whatever else `execute` needs, in the call's memory */
 
     /* Set by the authorize stage: */
     struct km_query *queries; /* see km_policy_queries; also if the request is denied */

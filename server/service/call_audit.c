@@ -193,7 +193,7 @@ enum km_err km_service_audit_proposal(struct km_service *service, struct km_audi
 
     event.utc_ms = km_utc_ms();
     event.priority = KM_AUDIT_ADMINISTRATION;
-    event.identity = "system";
+    event.identity = KM_SYSTEM_IDENTITY;
     return write_proposal(service, &event);
 }
 

@@ -220,6 +220,10 @@ enum km_flow km_change_check_number(struct km_call *call)
 {
     const Kmw__Change *change = call->in->change;
 
+    /* A background job does not retry. Its commands say which state they expect. */
+    if (km_identity_is_system(call->identity))
+        return KM_FLOW_CONTINUE;
+
     if (!change || change->session == 0 || change->number == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a change requires a client session and a number");
@@ -285,12 +289,15 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
         return KM_FLOW_REPLY;
     }
 
-    origin.session = call->in->change->session;
-    origin.number = call->in->change->number;
-    origin.acked = call->in->change->acked;
-    origin.hash = (ProtobufCBinaryData){sizeof(call->hash), call->hash};
-    origin.identity = (char *)(uintptr_t)call->identity->uri;
-    numbered.origin = &origin;
+    if (call->in->change) {
+        origin.session = call->in->change->session;
+        origin.number = call->in->change->number;
+        origin.acked = call->in->change->acked;
+        origin.hash = (ProtobufCBinaryData){sizeof(call->hash), call->hash};
+        origin.identity = (char *)(uintptr_t)call->identity->uri;
+        numbered.origin = &origin;
+    }
+
     if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
         numbered.quota = &quota;
 

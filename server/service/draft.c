@@ -191,8 +191,15 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
 /* Binds a new object to the call's token, identity, login and keys. */
 static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
 {
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    const char *owner = call->identity->uri;
+
+    /* A scheduled rotation counts against the same quota as the previous version. */
+    if (key && km_identity_is_system(call->identity))
+        owner = key->policy_object.metadata->owner;
+
     KM_STEP(check_memory(call, km_metadata_bytes(&metadata->token, call->token.id, KM_ID_LEN)));
-    KM_STEP(check_memory(call, km_metadata_string(&metadata->owner, call->identity->uri)));
+    KM_STEP(check_memory(call, km_metadata_string(&metadata->owner, owner)));
     metadata->token_instance = call->token.instance;
     metadata->created_ms = km_store_time_ms(call->service->store);
 
@@ -206,8 +213,10 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
     return add_ancestors(call, metadata, call->keys[KM_KEY_OTHER]);
 }
 
-enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
-                          enum km_template_phase phase, CK_OBJECT_CLASS class)
+/* `backend` is used if the object is a sensitive or unextractable key. */
+static enum km_flow draft_new(struct km_call *call, const Kmw__Template *template,
+                              enum km_template_phase phase, CK_OBJECT_CLASS class,
+                              const char *backend)
 {
     Kml__Metadata *metadata = NULL;
     struct km_error error = {0};
@@ -226,15 +235,42 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
                           "CKA_VALUE is the result of this operation and cannot be given");
 
     /* A key that applications may read gains nothing from being in an HSM. */
-    const char *backend = km_lineage_is_protected(metadata)
-                              ? km_call_backend_for(call, call->token.label)
-                              : "builtin";
+    if (!km_lineage_is_protected(metadata))
+        backend = "builtin";
+
     KM_STEP(check_memory(call, km_metadata_string(&metadata->backend, backend)));
     if (phase != KM_PHASE_ADOPT && km_lineage_is_protected(metadata))
         KM_STEP(check_memory(call, km_hsm_mark_draft(call->service, metadata)));
 
     KM_STEP(check_memory(call, classify_new(call, metadata)));
     return bind_to_call(call, metadata);
+}
+
+enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
+                          enum km_template_phase phase, CK_OBJECT_CLASS class)
+{
+    return draft_new(call, template, phase, class, km_call_backend_for(call, call->token.label));
+}
+
+enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,
+                                CK_OBJECT_CLASS class, const Kml__Metadata *previous)
+{
+    KM_STEP(draft_new(call, template, KM_PHASE_GENERATE, class, previous->backend));
+
+    Kml__Metadata *draft = call->drafts[call->n_drafts - 1];
+
+    km_lineage_succeed(previous, draft);
+    return check_memory(call, km_class_inherit(previous, draft));
+}
+
+enum km_flow km_drafts_pair(struct km_call *call)
+{
+    km_lineage_pair(call->drafts[0], call->drafts[1]);
+    KM_STEP(check_memory(call, km_class_pair(call->drafts[0], call->drafts[1])));
+
+    if (km_store_feature_level(call->service->store) < 4)
+        return KM_FLOW_CONTINUE;
+    return check_memory(call, km_lineage_share_template(call->drafts[0], call->drafts[1]));
 }
 
 /* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */
@@ -383,6 +419,9 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     Kml__Object *stored[KM_DRAFTS_MAX];
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
+    if (call->creation)
+        body = *call->creation;
 
     /* The session half of a key pair is stored in the command's result, so that a retry gets the
      * same pair. */

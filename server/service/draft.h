@@ -16,6 +16,15 @@
 enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
                           enum km_template_phase phase, CK_OBJECT_CLASS class);
 
+/* As km_draft_new, for a generated key that is the next version of the secret or private key
+ * `previous`, or that version's public key. It gets the class, back end and lineage limits of
+ * `previous`. */
+enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,
+                                CK_OBJECT_CLASS class, const Kml__Metadata *previous);
+
+/* Makes the call's two drafts, the public key first, a key pair with one class and lineage. */
+enum km_flow km_drafts_pair(struct km_call *call);
+
 /* As km_draft_new, for an object made from the call's keys. `imposed` is the attribute, such as
  * CKA_DERIVE_TEMPLATE, by which each of them adds to `template`. CKR_TEMPLATE_INCONSISTENT if they
  * contradict each other. */

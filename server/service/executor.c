@@ -79,6 +79,9 @@ enum km_pool_kind km_executor_blocking_pool(const Kmw__Request *request)
         request->op_case == KMW__REQUEST__OP_OBJECT_CREATE)
         return km_request_may_be_slow(request) ? KM_POOL_KEYGEN : KM_POOL_BLOCKING;
 
+    if (request->op_case == KMW__REQUEST__OP_KEY_ROTATE) /* its key type is not known yet */
+        return KM_POOL_KEYGEN;
+
     if (request->op_case == KMW__REQUEST__OP_KEY_GENERATE)
         mechanism = request->key_generate->mechanism;
     if (request->op_case == KMW__REQUEST__OP_KEY_PAIR_GENERATE)

@@ -119,7 +119,7 @@ static enum km_flow authenticate(struct km_call *call)
                           "the client's certificate belongs to another cluster");
     if (identity->not_after != 0 && now_s > identity->not_after)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the client's certificate has expired");
-    if (identity->role == KM_ROLE_SERVER &&
+    if (identity->role == KM_ROLE_SERVER && !km_identity_is_system(identity) &&
         !km_replica_is_member_certificate(call->service->replica, identity))
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
                           "no member uses this server certificate; if it was just renewed, see "

@@ -393,6 +393,8 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
 
     struct km_fingerprint fingerprint = km_fingerprint_of(
         metadata->class_, object->record.metadata.data, object->record.metadata.len);
+    bool is_unwrapped =
+        metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
     bool is_active =
         km_store_fingerprint_is_active(call->service->store, call->token.id, fingerprint);
 
@@ -407,7 +409,10 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
         if (ancestor.policy_object.metadata->revised != metadata->ancestors_revised[i])
             return km_call_rv(call, invalid,
                               "a key that the session object was made from has been changed");
-        is_active &= ancestor.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE;
+
+        /* Otherwise a retired key could unwrap, but the result would be useless. */
+        is_active &= ancestor.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE ||
+                     (ancestor.policy_object.may_process && is_unwrapped);
     }
 
     object->policy_object.state =

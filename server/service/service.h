@@ -86,6 +86,10 @@ uint64_t km_service_rate_limited(const struct km_service *service);
  * it with km_active_policy_unref. */
 const struct km_active_policy *km_service_policy(const struct km_service *service);
 
+/* Processes `request`, which contains no secret, as KM_SYSTEM_IDENTITY. A change needs no number.
+ * Returns the reply, which the caller frees, or NULL when out of memory. Blocks. */
+Kmw__Reply *km_service_call_as_system(struct km_service *service, Kmw__Request *request);
+
 /* Returns the service's master keys, borrowed. */
 struct km_master_keys *km_service_master_keys(const struct km_service *service);
 

@@ -48,8 +48,13 @@ static const struct row *row_of(const Kml__Command *command)
 
 uint32_t km_command_level(const Kml__Command *command)
 {
-    if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
-        command->key_state->n_fingerprints > 0)
+    const Kml__KeyState *key_state = NULL;
+
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE)
+        key_state = command->key_state;
+    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
+        key_state = command->object_create->revocation;
+    if (key_state && key_state->n_fingerprints > 0)
         return KM_FEATURE_LEVEL_QUOTAS;
 
     const struct row *row = row_of(command);

@@ -145,7 +145,16 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     if (is_valid && body->new_version)
         is_valid =
             km_series_check_version(state, body->new_version, creation.records, creation.n, ret);
-    if (!is_valid || !km_quota_allows_objects(state, creation.records, creation.n, NULL, ret)) {
+    if (is_valid)
+        is_valid = km_quota_allows_objects(state, creation.records, creation.n, NULL, ret);
+
+    /* This is the last step that can fail. The result lists only the new objects. */
+    if (is_valid && body->revocation) {
+        is_valid = km_apply_key_state(state, body->revocation, ret);
+        ret->n_ids = 0;
+    }
+
+    if (!is_valid) {
         for (size_t i = 0; i < creation.n; i++)
             km_object_unref(&creation.records[i]->object);
         return false;
@@ -365,6 +374,9 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
             return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such key");
         if (!check_transition(km_object_status(&records[i]->object), body, ret))
             return false;
+        if (body->spares_current && km_series_is_current(state, records[i]->object.id))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "the version, or a copy of it, is the current version of its key");
 
         for (size_t j = 0; j < i; j++)
             if (records[j] == records[i])

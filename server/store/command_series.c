@@ -55,6 +55,28 @@ static void make_current(Kml__Series *series, Kml__SeriesVersion *version)
     version->is_prepared = false;
 }
 
+static bool is_active(const struct km_state *state, const Kml__SeriesVersion *version)
+{
+    for (size_t i = 0; i < version->n_ids; i++) {
+        const struct km_record *record =
+            km_record_find(state, version->ids[i].data, version->ids[i].len);
+
+        if (!record || record->object.state != KML__KEY_STATUS__STATE__ACTIVE)
+            return false;
+    }
+
+    return version->n_ids > 0;
+}
+
+bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__Series *series =
+        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+    return series && series->current == link->number;
+}
+
 /* Searches have other results now, so clients must drop what they have cached of the token. */
 static void note_change(struct km_state *state, const Kml__Series *series)
 {
@@ -141,7 +163,7 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     if (version->has_expectation && version->expect_newest != newest)
         return km_refuse(ret, CKR_ACTION_PROHIBITED, "the newest version is %u, not %u", newest,
                          version->expect_newest);
-    if (is_key_suspended(state, series, version->first))
+    if (!version->replaces_current && is_key_suspended(state, series, version->first))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the key is suspended; an officer must resume or revoke it first");
 
@@ -249,12 +271,13 @@ void km_series_add_version(struct km_state *state, const Kml__NewVersion *body,
         old ? copy_series(old) : begin_series(state, body, records[0]->object.token);
     Kml__SeriesVersion *version = append_version(state, series, body->creator);
     bool is_first = series->current == 0;
+    bool waits_for_promotion = series->mode == KML__SERIES__MODE__STAGED && !body->replaces_current;
 
     for (size_t i = 0; i < n; i++)
         link_object(state, series, version, records[i]->object.id);
 
     version->awaits_backup = body->awaits_backup && !is_first;
-    if (is_first || (!version->awaits_backup && series->mode != KML__SERIES__MODE__STAGED))
+    if (is_first || (!version->awaits_backup && !waits_for_promotion))
         make_current(series, version);
 
     put_series(state, series);
@@ -274,15 +297,9 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
     if (km_destruction_is_scheduled(state, version->ids, version->n_ids))
         return km_refuse(ret, CKR_ACTION_PROHIBITED, "version %u is scheduled for destruction",
                          body->number);
-
-    for (size_t i = 0; i < version->n_ids; i++) {
-        const struct km_record *record =
-            km_record_find(state, version->ids[i].data, version->ids[i].len);
-
-        if (!record || record->object.state != KML__KEY_STATUS__STATE__ACTIVE)
-            return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                             "version %u is not active; see `keymoot key show`", body->number);
-    }
+    if (!is_active(state, version))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "version %u is not active; see `keymoot key show`", body->number);
 
     Kml__Series *series = copy_series(old);
 
@@ -325,7 +342,7 @@ static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *va
             continue;
 
         version->awaits_backup = false;
-        if (series->mode != KML__SERIES__MODE__STAGED && version->n_ids > 0 &&
+        if (series->mode != KML__SERIES__MODE__STAGED && is_active(walk->state, version) &&
             version->number > series->current &&
             !km_destruction_is_scheduled(walk->state, version->ids, version->n_ids))
             make_current(series, version);

@@ -433,6 +433,9 @@ void km_backup_recount(struct km_state *state);
 /* Returns the series with this id (borrowed until it changes), or NULL. */
 const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *id, size_t id_len);
 
+/* True if the object `id` belongs to the current version of a series. */
+bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
 /* Returns true if `n` new records can be added as `version`; else refuses. */
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret);

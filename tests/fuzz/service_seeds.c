@@ -678,6 +678,13 @@ static void seed_administration(void)
     use(PLAIN, "DECRYPT", "id: $id.aes", "CKM_AES_ECB", "16");
     send_request(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
 
+    send_request(user, CHANGE, "key_rotate { key { id: $id.ec } expect_newest: 1 }");
+    send_request(officer, CHANGE, "key_promote { key { id: $id.ec version: 2 } }");
+    send_request(user, CHANGE | LAST, "key_retire { key { id: $id.ec version: 1 } }");
+
+    send_request(officer, CHANGE | LAST,
+                 "key_rotate { key { id: $id.aes } mode: ROTATION_STAGED compromised_version: 1 }");
+
     send_request(officer, PLAIN, "key_list { template { CKA_ID: 'aes' } }");
     send_request(officer, CHANGE | LAST, "key_state { fingerprint: $data.0 state: KEY_SUSPENDED }");
 

@@ -214,6 +214,18 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->key_destroy->key = &key;
         return request;
 
+    case KMW__REQUEST__OP_KEY_ROTATE:
+        request->key_rotate->key = &key;
+        return request;
+
+    case KMW__REQUEST__OP_KEY_PROMOTE:
+        request->key_promote->key = &key;
+        return request;
+
+    case KMW__REQUEST__OP_KEY_RETIRE:
+        request->key_retire->key = &key;
+        return request;
+
     case KMW__REQUEST__OP_POLICY_APPLY:
         request->policy_apply->is_trial = true; /* without a text, this ends a trial */
         return request;

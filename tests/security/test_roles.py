@@ -12,6 +12,7 @@ PERMITTED = {
         key_generate key_pair_generate key_derive key_wrap key_unwrap key_encapsulate
         key_decapsulate use batch progress random
         key_destroy
+        key_rotate key_promote key_retire
         identity_enroll identity_renew approval_list approval_reject""",
     "operator": """token_list server_list client_register key_list key_state
         backup backup_done master_key_status master_key_change
@@ -21,6 +22,7 @@ PERMITTED = {
         alert_list identity_list approval_list approval_reject""",
     "officer": """token_list server_list client_register key_list key_state token_set
         token_create token_delete token_unlock pin_reset key_destroy
+        key_rotate key_promote key_retire progress
         cluster_status master_key_status policy_get policy_apply
         alert_list alert_clear audit_heads audit_read
         identity_list identity_invite identity_revoke

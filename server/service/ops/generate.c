@@ -4,9 +4,10 @@
  * keys before the proposal, so that every server applies the same bytes. Runs on a thread that may
  * block.
  */
+#include "server/service/ops/generate.h"
+
 #include "common/util/clock.h"
 #include "server/policy/key_class.h"
-#include "server/policy/lineage.h"
 #include "server/policy/transparent.h"
 #include "server/service/keygen_queue.h"
 #include "server/service/operations.h"
@@ -58,7 +59,7 @@ static enum km_flow generate_and_publish(struct km_call *call)
 
 /* The call keeps its place in the queue until the key is published, because checking or
  * discarding the key needs HSMs that respond. */
-static enum km_flow execute_generate(struct km_call *call)
+enum km_flow km_generate_drafts(struct km_call *call)
 {
     enum km_flow flow = generate_and_publish(call);
 
@@ -86,7 +87,7 @@ static enum km_flow prepare_generate(struct km_call *call)
 const struct km_op km_op_key_generate = {
     .parse = parse_generate,
     .prepare = prepare_generate,
-    .execute = execute_generate,
+    .execute = km_generate_drafts,
     .reply = km_reply_result,
 };
 
@@ -102,19 +103,12 @@ static enum km_flow prepare_pair(struct km_call *call)
 
     KM_STEP(km_draft_new(call, in->public_template, KM_PHASE_GENERATE, CKO_PUBLIC_KEY));
     KM_STEP(km_draft_new(call, in->private_template, KM_PHASE_GENERATE, CKO_PRIVATE_KEY));
-    km_lineage_pair(call->drafts[0], call->drafts[1]);
-
-    if (km_class_pair(call->drafts[0], call->drafts[1]) != KM_OK)
-        return km_call_err(call, KM_ERR_NOMEM, "generating the key pair");
-    if (km_store_feature_level(call->service->store) >= 4 &&
-        km_lineage_share_template(call->drafts[0], call->drafts[1]) != KM_OK)
-        return km_call_err(call, KM_ERR_NOMEM, "generating the key pair");
-    return KM_FLOW_CONTINUE;
+    return km_drafts_pair(call);
 }
 
 const struct km_op km_op_key_pair_generate = {
     .parse = parse_pair,
     .prepare = prepare_pair,
-    .execute = execute_generate,
+    .execute = km_generate_drafts,
     .reply = km_reply_result,
 };

@@ -1,0 +1,268 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The job sends ordinary requests through the pipeline, as the identity "system". Each names the
+ * newest version that the job saw, so the store adds one version however many leaders try.
+ *
+ * The job keeps no state about single keys. It visits all objects at an interval that depends on
+ * the shortest schedule, and rotates those that would be overdue at the next visit. A key that
+ * cannot be rotated is therefore tried once in each interval. Runs on the job's thread.
+ */
+#include "server/jobs/key_rotation.h"
+
+#include "common/util/hex.h"
+#include "server/policy/key_class.h"
+#include "server/policy/rotation.h"
+#include "server/service/health.h"
+#include "server/store/store_series.h"
+#include "server/util/log_limiter.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#define IDLE_MS 1000
+#define PAUSE_MS 100 /* between the rounds of a pass */
+#define OBJECTS_PER_ROUND 1024
+#define ROTATIONS_PER_ROUND 16
+
+#define PASSES_PER_PERIOD 100
+#define INTERVAL_MAX_MS (60 * 60 * 1000)
+#define RETRY_INTERVAL_MS (60 * 1000)
+
+struct round {
+    struct km_key_rotation *job;
+    const struct km_document *document;
+    const struct km_token *token;
+    uint64_t horizon_ms; /* keys that are due before this time are rotated */
+    size_t n_objects;
+    size_t n_rotations;
+};
+
+/* --- one key --- */
+
+/* Returns the newest version of `series` that is not destroyed, or NULL. */
+static const Kml__SeriesVersion *last_version(const Kml__Series *series)
+{
+    for (size_t i = series->n_versions; i-- > 0;)
+        if (series->versions[i]->n_ids > 0)
+            return series->versions[i];
+
+    return NULL;
+}
+
+static bool is_active(struct km_store *store, const uint8_t id[KM_ID_LEN], uint32_t number)
+{
+    const struct km_object *object = km_store_version_object(store, id, number);
+    bool is_active = object && object->state == KML__KEY_STATUS__STATE__ACTIVE;
+
+    km_object_unref(object);
+    return is_active;
+}
+
+/* Returns the number of the newest version if the key with the current version `object` is due, or
+ * 0. The newest version's age counts, so that the schedule does not undo a return to an older one.
+ */
+static uint32_t newest_if_due(const struct round *round, const struct km_object *object,
+                              const Kml__Metadata *metadata)
+{
+    struct km_store *store = round->job->env->store;
+    const struct km_key_class *class = km_class_of(round->document, round->token, metadata);
+    uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms);
+
+    if (due_ms == 0 || due_ms > round->horizon_ms)
+        return 0;
+
+    Kml__Series *series = km_store_series(store, object->id);
+    if (!series)
+        return 1;
+
+    const Kml__SeriesVersion *last = last_version(series);
+    bool is_due = last && km_rotation_due_ms(class, last->created_ms) <= round->horizon_ms &&
+                  !(last->is_prepared && is_active(store, object->id, last->number));
+    uint32_t newest = is_due ? series->newest : 0;
+
+    kml__series__free_unpacked(series, NULL);
+    return newest;
+}
+
+static void send_request(struct round *round, const struct km_object *object, Kmw__Request *request)
+{
+    char id[KM_HEX_SIZE(KM_ID_LEN)];
+
+    request->token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->token};
+    Kmw__Reply *reply = km_service_call_as_system(round->job->env->service, request);
+    bool is_answered = reply && reply->verdict == KMW__REPLY__VERDICT__ANSWER;
+
+    round->n_rotations++;
+    round->job->must_retry |= !is_answered;
+    if (!is_answered || reply->rv != CKR_OK)
+        KM_LOG_LIMITED(KM_LOG_WARN,
+                       "the scheduled rotation of object %s in token '%s' failed: %s; see `keymoot "
+                       "key list --noncompliant`",
+                       km_hex_encode(object->id, KM_ID_LEN, id, sizeof(id)), round->token->label,
+                       reply ? reply->reason : "out of memory");
+
+    if (reply)
+        kmw__reply__free_unpacked(reply, NULL);
+}
+
+static void rotate_key(struct round *round, const struct km_object *object, uint32_t newest)
+{
+    Kmw__Key key = KMW__KEY__INIT;
+    Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    key.id = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+    body.key = &key;
+    body.expect_newest = newest;
+    request.op_case = KMW__REQUEST__OP_KEY_ROTATE;
+    request.key_rotate = &body;
+    send_request(round, object, &request);
+}
+
+static void rotate_if_due(struct round *round, const struct km_object *object)
+{
+    if (object->seal_len == 0 || object->state != KML__KEY_STATUS__STATE__ACTIVE)
+        return;
+
+    struct km_version version = km_store_version_of(round->job->env->store, object->id);
+    if (version.number != version.current)
+        return;
+
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    if (!metadata)
+        return;
+
+    uint32_t newest = newest_if_due(round, object, metadata);
+    if (newest > 0 && km_metadata_has_secret(metadata))
+        rotate_key(round, object, newest);
+
+    kml__metadata__free_unpacked(metadata, NULL);
+}
+
+/* --- passes --- */
+
+static bool has_budget(const struct round *round)
+{
+    return round->n_objects < OBJECTS_PER_ROUND && round->n_rotations < ROTATIONS_PER_ROUND &&
+           !round->job->is_stopping;
+}
+
+/* Continues the pass in round->token. Returns true if it has reached the token's end. */
+static bool visit_token(struct round *round)
+{
+    struct km_key_rotation *job = round->job;
+
+    while (has_budget(round)) {
+        const struct km_object *object = NULL;
+        bool has_more;
+
+        if (km_store_find(job->env->store, round->token->id, NULL, 0, true /* with_private */,
+                          job->has_last_id ? job->last_id : NULL, &object, 1, &has_more) == 0)
+            return true;
+
+        memcpy(job->last_id, object->id, KM_ID_LEN);
+        job->has_last_id = true;
+        round->n_objects++;
+
+        rotate_if_due(round, object);
+        km_object_unref(object);
+    }
+
+    return false;
+}
+
+static void continue_pass(struct round *round)
+{
+    struct km_key_rotation *job = round->job;
+    struct km_token *tokens = NULL;
+    size_t n = 0;
+    bool is_complete = true;
+
+    if (km_store_tokens(job->env->store, &tokens, &n) != KM_OK)
+        return;
+
+    for (size_t i = 0; i < n && is_complete; i++) {
+        if (tokens[i].slot < job->slot)
+            continue;
+
+        job->has_last_id &= tokens[i].slot == job->slot;
+        job->slot = tokens[i].slot;
+        round->token = &tokens[i];
+        is_complete = visit_token(round);
+    }
+
+    job->is_in_pass = !is_complete;
+    free(tokens);
+}
+
+/* Returns the time from the start of one pass to the next, or 0 if no class has a schedule. */
+static uint64_t interval_of(const struct km_document *document)
+{
+    uint64_t interval_ms = 0;
+
+    for (size_t i = 0; i < document->n_classes; i++) {
+        uint64_t every_ms = document->classes[i].rotation.every_ms;
+        uint64_t wanted_ms = MIN(MAX(every_ms / PASSES_PER_PERIOD, IDLE_MS), INTERVAL_MAX_MS);
+
+        if (every_ms > 0 && (interval_ms == 0 || wanted_ms < interval_ms))
+            interval_ms = wanted_ms;
+    }
+
+    return interval_ms;
+}
+
+static void run_round(struct km_key_rotation *job, const struct km_active_policy *policy)
+{
+    uint64_t now_ms = km_replica_time_ms(job->env->replica);
+    uint64_t interval_ms = interval_of(policy->document);
+    uint64_t wait_ms = job->must_retry ? MIN(interval_ms, RETRY_INTERVAL_MS) : interval_ms;
+    bool needs_pass = now_ms >= job->pass_ms + wait_ms || now_ms < job->pass_ms ||
+                      policy->version != job->policy_version;
+
+    if (interval_ms == 0) {
+        job->is_in_pass = false;
+        return;
+    }
+
+    if (!job->is_in_pass && needs_pass) {
+        job->is_in_pass = true;
+        job->pass_ms = now_ms;
+        job->policy_version = policy->version;
+        job->must_retry = false;
+        job->slot = 0;
+        job->has_last_id = false;
+    }
+
+    /* Schedules of a few seconds are checked in every round, and need no head start. */
+    struct round round = {
+        .job = job,
+        .document = policy->document,
+        .horizon_ms = now_ms + interval_ms - IDLE_MS,
+    };
+    if (job->is_in_pass)
+        continue_pass(&round);
+}
+
+unsigned km_job_rotate_keys(void *arg)
+{
+    struct km_key_rotation *job = arg;
+    const struct km_job_env *env = job->env;
+
+    if (!km_replica_is_leader(env->replica)) {
+        job->is_in_pass = false;
+        job->pass_ms = 0;
+        return IDLE_MS;
+    }
+
+    if (!km_replica_has_lease(env->replica) || !km_service_is_operational(env->service, NULL))
+        return IDLE_MS;
+
+    const struct km_active_policy *policy = km_service_policy(env->service);
+    if (!policy)
+        return IDLE_MS;
+
+    run_round(job, policy);
+    km_active_policy_unref(policy);
+    return job->is_in_pass ? PAUSE_MS : IDLE_MS;
+}

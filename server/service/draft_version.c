@@ -1,0 +1,248 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds the templates with which an application would generate a key like an existing one. They
+ * have only attributes that C_GenerateKey accepts, so a new version never inherits CKA_TRUSTED.
+ * Runs on the call's thread.
+ */
+#include "server/service/draft_version.h"
+
+#include "server/policy/key_class.h"
+#include "server/service/call_memory.h"
+#include "server/service/call_result.h"
+#include "server/service/draft.h"
+#include "server/service/resolve.h"
+#include "server/service/service_private.h"
+
+#define COPIES_SEARCHED_MAX 64
+
+static enum km_flow check_memory(struct km_call *call, bool has_succeeded)
+{
+    return has_succeeded ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "rotating the key");
+}
+
+/* --- the public key --- */
+
+static bool have_same(const Kml__Metadata *a, const Kml__Metadata *b, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = km_metadata_value(a, type);
+
+    return value && km_attr_is(km_metadata_find(b, type), value);
+}
+
+static bool is_public_half(const struct km_call *call, const struct km_resolved_object *candidate,
+                           const Kml__Metadata *key)
+{
+    const Kml__Metadata *metadata = candidate->policy_object.metadata;
+
+    return metadata->class_ == CKO_PUBLIC_KEY &&
+           candidate->policy_object.version.mode == KML__SERIES__MODE__NONE &&
+           (have_same(metadata, key, CKA_ID) || have_same(metadata, key, CKA_LABEL)) &&
+           km_class_of(call->document, &call->token, metadata) ==
+               km_class_of(call->document, &call->token, key);
+}
+
+/* Any client can import the public key again with other attributes, so the oldest one counts. */
+static enum km_flow search_public_key(struct km_call *call, const struct km_resolved_object *key,
+                                      struct km_resolved_object *ret)
+{
+    struct km_copy_cursor cursor = {0};
+
+    for (size_t i = 0; i < COPIES_SEARCHED_MAX; i++) {
+        struct km_resolved_object copy;
+        const struct km_object *object = km_store_next_copy(call->service->store, call->token.id,
+                                                            key->stored->fingerprint, &cursor);
+        if (!object)
+            break;
+
+        KM_STEP(km_resolve_stored(call, object, &copy));
+        if (!is_public_half(call, &copy, key->policy_object.metadata))
+            continue;
+
+        if (!ret->stored ||
+            copy.policy_object.metadata->created_ms < ret->policy_object.metadata->created_ms)
+            *ret = copy;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow find_public_key(struct km_call *call, const struct km_rotation *rotation,
+                                    struct km_resolved_object *ret)
+{
+    if (!rotation->series)
+        return search_public_key(call, &rotation->model, ret);
+
+    const Kml__SeriesVersion *version =
+        km_series_version(rotation->series, rotation->model.policy_object.version.number);
+    const struct km_object *object =
+        version && version->n_ids > 1 ? km_store_object(call->service->store, version->ids[0].data)
+                                      : NULL;
+
+    return object ? km_resolve_stored(call, object, ret) : KM_FLOW_CONTINUE;
+}
+
+/* --- templates --- */
+
+static enum km_flow new_template(struct km_call *call, Kmw__Template **ret)
+{
+    Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
+    Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
+    Kmw__Attr *storage = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*storage));
+
+    KM_STEP(check_memory(call, template && attrs && storage));
+
+    kmw__template__init(template);
+    template->attrs = attrs;
+    for (size_t i = 0; i < KM_ATTRS_MAX; i++) {
+        kmw__attr__init(&storage[i]);
+        attrs[i] = &storage[i];
+    }
+
+    *ret = template;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Does nothing if `value` is NULL. */
+static void add(Kmw__Template *template, CK_ATTRIBUTE_TYPE type, const ProtobufCBinaryData *value)
+{
+    if (!value || template->n_attrs == KM_ATTRS_MAX)
+        return;
+
+    template->attrs[template->n_attrs]->type = type;
+    template->attrs[template->n_attrs++]->value = *value;
+}
+
+static bool is_inherited(const Kml__Metadata *key, const Kml__Attr *attr)
+{
+    const struct km_attr_row *row = km_attr_row(attr->type, key->class_, key->key_type);
+
+    switch (attr->type) {
+    case CKA_CHECK_VALUE:
+        return attr->value.len == 0; /* the key is to have none */
+    case CKA_PUBLIC_EXPONENT: /* an imported key can have one that is too small to generate */
+    case CKA_MODULUS_BITS:
+        return false;
+    default:
+        return row && (row->flags & KM_AF_GENERATE);
+    }
+}
+
+static void add_inherited(Kmw__Template *template, const Kml__Metadata *key)
+{
+    for (size_t i = 0; i < key->n_attrs; i++)
+        if (is_inherited(key, key->attrs[i]))
+            add(template, key->attrs[i]->type, &key->attrs[i]->value);
+}
+
+/* For a private key whose public key is not in the token. */
+static void add_counterparts(Kmw__Template *template, const Kml__Metadata *key)
+{
+    static const struct {
+        CK_ATTRIBUTE_TYPE of_private;
+        CK_ATTRIBUTE_TYPE of_public;
+    } rows[] = {
+        {CKA_TOKEN, CKA_TOKEN},
+        {CKA_LABEL, CKA_LABEL},
+        {CKA_SUBJECT, CKA_SUBJECT},
+        {CKA_START_DATE, CKA_START_DATE},
+        {CKA_END_DATE, CKA_END_DATE},
+        {CKA_EC_PARAMS, CKA_EC_PARAMS},
+        {CKA_PARAMETER_SET, CKA_PARAMETER_SET},
+        {CKA_SIGN, CKA_VERIFY},
+        {CKA_DECRYPT, CKA_ENCRYPT},
+        {CKA_UNWRAP, CKA_WRAP},
+        {CKA_DECAPSULATE, CKA_ENCAPSULATE},
+    };
+
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
+        add(template, rows[i].of_public, km_metadata_value(key, rows[i].of_private));
+}
+
+static enum km_flow add_modulus_bits(struct km_call *call, Kmw__Template *template,
+                                     const Kml__Metadata *key)
+{
+    const ProtobufCBinaryData *modulus = km_metadata_value(key, CKA_MODULUS);
+    if (!modulus)
+        return KM_FLOW_CONTINUE;
+
+    uint8_t *bits = km_call_alloc(call, 8, 1);
+    size_t len = modulus->len;
+
+    KM_STEP(check_memory(call, bits != NULL));
+    while (len > 0 && modulus->data[modulus->len - len] == 0)
+        len--;
+
+    km_attr_put_u64(bits, 8 * len);
+    add(template, CKA_MODULUS_BITS, &(ProtobufCBinaryData){8, bits});
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- drafts --- */
+
+static enum km_flow choose_mechanism(struct km_call *call, const Kml__Metadata *key)
+{
+    Kmw__Mechanism *param = km_call_alloc(call, 1, sizeof(*param));
+    size_t n;
+    const struct km_mech *mechs = km_mechs(&n);
+
+    KM_STEP(check_memory(call, param != NULL));
+    kmw__mechanism__init(param);
+
+    for (const struct km_mech *mech = mechs; mech < mechs + n; mech++) {
+        if ((mech->flags & (CKF_GENERATE | CKF_GENERATE_KEY_PAIR)) && mech->param == KM_MP_NONE &&
+            mech->key_type == key->key_type) {
+            param->type = mech->type;
+            call->param = param;
+            call->mech = mech;
+            return KM_FLOW_CONTINUE;
+        }
+    }
+
+    return km_call_rv(call, CKR_MECHANISM_INVALID,
+                      "keys of this type cannot be generated; import a new key instead");
+}
+
+static enum km_flow draft_public_key(struct km_call *call, const Kml__Metadata *key,
+                                     const struct km_resolved_object *public_key)
+{
+    Kmw__Template *template = NULL;
+
+    KM_STEP(new_template(call, &template));
+    if (public_key->stored)
+        add_inherited(template, public_key->policy_object.metadata);
+    else
+        add_counterparts(template, key);
+
+    KM_STEP(add_modulus_bits(call, template, key));
+    return km_draft_successor(call, template, CKO_PUBLIC_KEY, key);
+}
+
+enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *rotation,
+                              struct km_resolved_object *ret_public)
+{
+    const Kml__Metadata *key = rotation->model.policy_object.metadata;
+    bool is_pair = key->class_ == CKO_PRIVATE_KEY;
+    Kmw__Template *template = NULL;
+
+    *ret_public = (struct km_resolved_object){0};
+    KM_STEP(choose_mechanism(call, key));
+    if (is_pair) {
+        KM_STEP(find_public_key(call, rotation, ret_public));
+        KM_STEP(draft_public_key(call, key, ret_public));
+    }
+
+    KM_STEP(new_template(call, &template));
+    add_inherited(template, key);
+    KM_STEP(km_draft_successor(call, template, key->class_, key));
+    if (is_pair)
+        KM_STEP(km_drafts_pair(call));
+
+    if (rotation->mode == KM_ROTATION_TRANSPARENT)
+        return KM_FLOW_CONTINUE;
+
+    /* Object ids are random. */
+    const ProtobufCBinaryData *id = &call->drafts[call->n_drafts - 1]->id;
+    for (size_t i = 0; i < call->n_drafts; i++)
+        KM_STEP(check_memory(call, !km_metadata_put(call->drafts[i], CKA_ID, id->data, id->len)));
+    return KM_FLOW_CONTINUE;
+}

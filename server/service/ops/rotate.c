@@ -1,0 +1,434 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * KeyRotate, KeyPromote and KeyRetire (docs/rotation.md). A request can name a key by any of its
+ * objects, so `prepare` replaces the call's key with the secret or private key that the policy has
+ * to decide on. Each request is one log entry. Runs on a thread that may block.
+ */
+#include "server/service/ops/rotate.h"
+
+#include "server/policy/lineage.h"
+#include "server/service/draft_version.h"
+#include "server/service/operations.h"
+#include "server/service/ops/generate.h"
+
+#include <string.h>
+
+#define PROCESSING_USAGES (KM_USAGE_DECRYPT | KM_USAGE_UNWRAP | KM_USAGE_DECAPSULATE)
+
+/* What `prepare` passes to `execute`. */
+struct plan {
+    struct km_error refusal; /* is reported only to a caller that the policy allows */
+
+    struct km_rotation rotation;
+    const struct km_resolved_object *existing; /* answers the request instead of a new version */
+    struct km_resolved_object public_key;      /* of rotation.model */
+
+    struct km_resolved_object revoked; /* `stored` is NULL if no version is revoked */
+    Kml__KeyStatus status;             /* its new state */
+
+    /* Parts of the log command: */
+    Kml__ObjectCreate creation;
+    Kml__NewVersion version;
+    Kml__SeriesVersion first;
+    ProtobufCBinaryData first_ids[2];
+    Kml__KeyState revocation;
+    ProtobufCBinaryData revoked_ids[KM_OBJECTS_PER_COMMAND];
+    ProtobufCBinaryData fingerprint;
+};
+
+static ProtobufCBinaryData id_of(const struct km_object *object)
+{
+    return (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+}
+
+static ProtobufCBinaryData series_of(const struct km_resolved_object *key)
+{
+    return (ProtobufCBinaryData){KM_ID_LEN,
+                                 (uint8_t *)(uintptr_t)key->policy_object.version.series};
+}
+
+static bool is_current(const struct km_resolved_object *key)
+{
+    return key->policy_object.version.number == key->policy_object.version.current;
+}
+
+static enum km_flow refuse(struct km_call *call, const char *reason)
+{
+    return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
+}
+
+static bool is_refused(const struct plan *plan)
+{
+    return plan->refusal.reason[0] != '\0';
+}
+
+/* The first step of each `prepare` function. */
+static enum km_flow new_plan(struct km_call *call, struct plan **ret)
+{
+    if (!call->keys[KM_KEY_MAIN]->stored)
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "session keys have no versions");
+
+    call->prepared = *ret = km_call_alloc(call, 1, sizeof(**ret));
+    if (!*ret)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the key's versions");
+
+    return km_call_sync(call);
+}
+
+/* --- revoking a version --- */
+
+/* A version that cannot process data now must not regain that until its key is resumed. */
+static void set_revoked_status(struct plan *plan, Kml__KeyStatus__State state, bool may_process)
+{
+    const struct km_policy_object *key = &plan->revoked.policy_object;
+    bool is_disabled = key->state != KML__KEY_STATUS__STATE__ACTIVE && !key->may_process;
+    bool is_suspended = key->state == KML__KEY_STATUS__STATE__SUSPENDED ||
+                        plan->revoked.stored->is_processing_suspended;
+
+    kml__key_status__init(&plan->status);
+    plan->status.state = state;
+    plan->status.may_process = may_process && !is_disabled;
+    plan->status.is_processing_suspended = may_process && is_disabled && is_suspended;
+}
+
+/* Fills plan->revocation. The state also applies to the public key and to copies. Those that do not
+ * fit into the command are disabled by their fingerprint. */
+static enum km_flow build_revocation(struct km_call *call, struct plan *plan)
+{
+    struct km_store *store = call->service->store;
+    const struct km_object *key = plan->revoked.stored;
+    Kml__KeyState *body = &plan->revocation;
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *copy;
+    size_t bytes = 0;
+
+    kml__key_state__init(body);
+    body->token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body->status = &plan->status;
+    body->ids = plan->revoked_ids;
+    body->ids[body->n_ids++] = id_of(key);
+    if (key->fingerprint.len == 0)
+        return KM_FLOW_CONTINUE;
+
+    plan->fingerprint =
+        (ProtobufCBinaryData){key->fingerprint.len, (uint8_t *)(uintptr_t)key->fingerprint.data};
+    body->fingerprints = &plan->fingerprint;
+    body->n_fingerprints = km_store_feature_level(store) >= KM_FEATURE_LEVEL_QUOTAS;
+
+    while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX &&
+           (copy = km_store_next_copy(store, call->token.id, key->fingerprint, &cursor))) {
+        if (!km_call_own_object(call, copy))
+            return km_call_err(call, KM_ERR_NOMEM, "revoking the version");
+
+        if (memcmp(copy->id, key->id, KM_ID_LEN) != 0)
+            body->ids[body->n_ids++] = id_of(copy);
+        bytes += copy->metadata_len + copy->seal_len;
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+const struct km_resolved_object *km_rotate_revoked_version(const struct km_call *call,
+                                                           Kml__KeyStatus *ret_status)
+{
+    const struct plan *plan = call->prepared;
+
+    if (!plan->revoked.stored || plan->existing || is_refused(plan))
+        return NULL;
+
+    *ret_status = plan->status;
+    return &plan->revoked;
+}
+
+/* --- KeyRotate --- */
+
+static enum km_flow parse_rotate(struct km_call *call)
+{
+    const Kmw__KeyRotate *in = call->in->key_rotate;
+
+    if (in->compromised_version > 0) {
+        call->action = KM_ACTION_KEY_REPLACE;
+        km_call_audit_number(call, "compromised_version", in->compromised_version);
+    }
+
+    km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+/* Data that a compromised version protects must stay readable. Its signatures prove nothing. */
+static enum km_flow find_compromised(struct km_call *call, struct plan *plan, uint32_t number)
+{
+    KM_STEP(km_rotation_resolve(call, &plan->rotation.current, number, &plan->revoked));
+    if (!plan->revoked.stored)
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
+                          "the key has no such version; see `keymoot key show`");
+
+    uint32_t usages = km_lineage_usages(plan->revoked.policy_object.metadata);
+
+    set_revoked_status(plan, KML__KEY_STATUS__STATE__COMPROMISED, usages & PROCESSING_USAGES);
+    return KM_FLOW_CONTINUE;
+}
+
+/* Returns the version that an earlier run of the same command has made, or NULL. */
+static const struct km_resolved_object *find_existing(const struct plan *plan)
+{
+    const struct km_rotation *rotation = &plan->rotation;
+    const struct km_resolved_object *revoked = &plan->revoked;
+
+    if (revoked->stored && revoked->policy_object.state != KML__KEY_STATUS__STATE__COMPROMISED)
+        return NULL;
+    if (rotation->pending.stored)
+        return &rotation->pending;
+
+    bool is_replaced = revoked->stored && rotation->current.policy_object.version.number >
+                                              revoked->policy_object.version.number;
+    return is_replaced ? &rotation->current : NULL;
+}
+
+/* A new version would let applications go on with a key that an administrator has disabled. */
+static void check_state(const struct km_call *call, struct plan *plan)
+{
+    Kml__KeyStatus__State state = plan->rotation.current.policy_object.state;
+    bool is_officer = call->identity->role == KM_ROLE_OFFICER;
+    bool revokes_current = plan->revoked.stored && is_current(&plan->revoked);
+
+    if (state == KML__KEY_STATUS__STATE__SUSPENDED && !(is_officer && revokes_current))
+        km_error_set(&plan->refusal, "the key is suspended; an officer can resume it, or replace "
+                                     "it with `keymoot key rotate --compromised`");
+    else if (state != KML__KEY_STATUS__STATE__ACTIVE && !is_officer)
+        km_error_set(&plan->refusal,
+                     "the key's current version is revoked; only an officer can rotate it");
+}
+
+static enum km_flow prepare_rotate(struct km_call *call)
+{
+    const Kmw__KeyRotate *in = call->in->key_rotate;
+    struct plan *plan = NULL;
+
+    KM_STEP(new_plan(call, &plan));
+    KM_STEP(km_rotation_read(call, call->keys[KM_KEY_MAIN], &plan->rotation));
+    call->keys[KM_KEY_MAIN] = &plan->rotation.model;
+    if (in->compromised_version > 0)
+        KM_STEP(find_compromised(call, plan, in->compromised_version));
+
+    /* What was just read may come from an earlier attempt at this request. */
+    KM_STEP(km_change_replay(call));
+
+    if (in->expect_newest > 0 && in->expect_newest != plan->rotation.newest) {
+        km_error_set(&plan->refusal, "the newest version is %u, not %u", plan->rotation.newest,
+                     in->expect_newest);
+        return KM_FLOW_CONTINUE;
+    }
+
+    plan->existing = find_existing(plan);
+    if (plan->existing)
+        return KM_FLOW_CONTINUE;
+
+    check_state(call, plan);
+    if (is_refused(plan) ||
+        !km_rotation_check(call, &plan->rotation, (enum km_rotation_mode)in->mode, &plan->refusal))
+        return KM_FLOW_CONTINUE;
+
+    km_call_audit_text(call, "mode", km_rotation_mode_name(plan->rotation.mode));
+    return km_draft_version(call, &plan->rotation, &plan->public_key);
+}
+
+/* Describes the key as version 1, for its first rotation. */
+static enum km_flow build_first_version(struct km_call *call, struct plan *plan)
+{
+    const Kml__Metadata *key = plan->rotation.model.policy_object.metadata;
+    Kml__SeriesVersion *first = &plan->first;
+    struct km_identity *creator = km_call_alloc(call, 1, sizeof(*creator));
+
+    if (!creator)
+        return km_call_err(call, KM_ERR_NOMEM, "rotating the key");
+
+    kml__series_version__init(first);
+    first->ids = plan->first_ids;
+    if (plan->public_key.stored)
+        first->ids[first->n_ids++] = id_of(plan->public_key.stored);
+    first->ids[first->n_ids++] = key->id;
+
+    first->created_ms = key->created_ms;
+    if (km_identity_parse(key->owner, creator) == KM_OK)
+        first->creator = creator->who;
+
+    plan->version.first = first;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow build_creation(struct km_call *call, struct plan *plan)
+{
+    const struct km_rotation *rotation = &plan->rotation;
+    Kml__NewVersion *version = &plan->version;
+
+    kml__new_version__init(version);
+    version->series = series_of(&rotation->current);
+    version->mode = (Kml__Series__Mode)rotation->mode;
+    version->awaits_backup = rotation->class && rotation->class->rotation.needs_backup;
+    version->creator = (char *)(uintptr_t)call->identity->who;
+    version->replaces_current = plan->revoked.stored && is_current(&plan->revoked);
+
+    /* Concurrent requests must not leave several versions waiting. */
+    version->expect_newest = rotation->newest;
+    version->has_expectation = call->in->key_rotate->expect_newest > 0 || version->awaits_backup ||
+                               rotation->mode == KM_ROTATION_STAGED || plan->revoked.stored;
+
+    /* Without `first`, the store would begin a new series if this one is destroyed meanwhile. */
+    KM_STEP(build_first_version(call, plan));
+
+    kml__object_create__init(&plan->creation);
+    plan->creation.new_version = version;
+    if (rotation->current.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE)
+        plan->creation.source = id_of(rotation->current.stored);
+    if (!plan->revoked.stored)
+        return KM_FLOW_CONTINUE;
+
+    plan->creation.revocation = &plan->revocation;
+    return build_revocation(call, plan);
+}
+
+static enum km_flow reply_rotate(struct km_call *call, const Kml__Result *result)
+{
+    if (result->n_ids > 0)
+        km_call_audit_number(call, "version",
+                             km_store_version_of(call->service->store, result->ids[0].data).number);
+    return km_reply_result(call, result);
+}
+
+static enum km_flow reply_existing(struct km_call *call, const struct plan *plan)
+{
+    const Kml__SeriesVersion *version =
+        km_series_version(plan->rotation.series, plan->existing->policy_object.version.number);
+
+    if (plan->revoked.stored)
+        KM_STEP(km_change_await_revocations(call));
+
+    km_call_audit_number(call, "exists", 1);
+    return reply_rotate(call, &(Kml__Result){.ids = version->ids, .n_ids = version->n_ids});
+}
+
+static enum km_flow execute_rotate(struct km_call *call)
+{
+    struct plan *plan = call->prepared;
+
+    if (is_refused(plan))
+        return refuse(call, plan->refusal.reason);
+    if (plan->existing)
+        return reply_existing(call, plan);
+
+    KM_STEP(build_creation(call, plan));
+    call->creation = &plan->creation;
+    return km_generate_drafts(call);
+}
+
+const struct km_op km_op_key_rotate = {
+    .parse = parse_rotate,
+    .prepare = prepare_rotate,
+    .execute = execute_rotate,
+    .reply = reply_rotate,
+};
+
+/* --- KeyPromote and KeyRetire --- */
+
+/* Resolves the selected version into `*ret`, and makes it the call's key. */
+static enum km_flow select_version(struct km_call *call, struct km_resolved_object *ret)
+{
+    const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
+    uint32_t number = named->policy_object.version.number;
+
+    KM_STEP(km_rotation_resolve(call, named, number, ret));
+    if (!ret->stored)
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the version has been destroyed");
+
+    call->keys[KM_KEY_MAIN] = ret;
+    km_call_audit_number(call, "version", number);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow parse_promote(struct km_call *call)
+{
+    km_call_name_key(call, KM_KEY_MAIN, call->in->key_promote->key, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_promote(struct km_call *call)
+{
+    struct plan *plan = NULL;
+
+    KM_STEP(new_plan(call, &plan));
+    return select_version(call, &plan->rotation.pending);
+}
+
+static enum km_flow execute_promote(struct km_call *call)
+{
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    Kml__VersionPromote body = KML__VERSION_PROMOTE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (key->policy_object.version.mode == KML__SERIES__MODE__NONE)
+        return refuse(call, "the key has only one version; run `keymoot key rotate` first");
+
+    body.series = series_of(key);
+    body.number = key->policy_object.version.number;
+    command.body_case = KML__COMMAND__BODY_VERSION_PROMOTE;
+    command.version_promote = &body;
+    return km_change_commit(call, &command);
+}
+
+const struct km_op km_op_key_promote = {
+    .parse = parse_promote,
+    .prepare = prepare_promote,
+    .execute = execute_promote,
+};
+
+static enum km_flow parse_retire(struct km_call *call)
+{
+    km_call_name_key(call, KM_KEY_MAIN, call->in->key_retire->key, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_retire(struct km_call *call)
+{
+    struct plan *plan = NULL;
+
+    KM_STEP(new_plan(call, &plan));
+    KM_STEP(select_version(call, &plan->revoked));
+
+    const struct km_policy_object *key = &plan->revoked.policy_object;
+
+    if (!km_metadata_has_secret(key->metadata))
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
+                          "the object is not a secret key or a private key");
+
+    if (is_current(&plan->revoked))
+        km_error_set(&plan->refusal, "the current version cannot be retired; rotate the key or "
+                                     "promote another version first");
+    else if (key->state == KML__KEY_STATUS__STATE__SUSPENDED)
+        km_error_set(&plan->refusal,
+                     "the version is suspended; an officer must resume or revoke it");
+
+    set_revoked_status(plan, KML__KEY_STATUS__STATE__DEACTIVATED, true /* may_process */);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_retire(struct km_call *call)
+{
+    struct plan *plan = call->prepared;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (is_refused(plan))
+        return refuse(call, plan->refusal.reason);
+
+    KM_STEP(build_revocation(call, plan));
+    plan->revocation.spares_current = true;
+    command.body_case = KML__COMMAND__BODY_KEY_STATE;
+    command.key_state = &plan->revocation;
+    return km_change_commit(call, &command);
+}
+
+const struct km_op km_op_key_retire = {
+    .parse = parse_retire,
+    .prepare = prepare_retire,
+    .execute = execute_retire,
+};
