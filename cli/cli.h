@@ -23,7 +23,8 @@
     X(USAGE, 2, "invalid command line")                          \
     X(UNREACHABLE, 3, "the cluster is unreachable or timed out") \
     X(REFUSED, 4, "the cluster refused the request")             \
-    X(CONF, 5, "invalid or unreadable configuration")
+    X(CONF, 5, "invalid or unreadable configuration")            \
+    X(NONCOMPLIANT, 6, "`key list --noncompliant` found keys")
 
 enum cli_exit {
     CLI_PROCEED = -1, /* not an exit status: the command may proceed */
@@ -99,6 +100,9 @@ void cli_table_cell(struct cli_table *table, const char *format, ...)
 
 /* Adds a text cell from `len` arbitrary bytes, truncating a long label. */
 void cli_table_label(struct cli_table *table, const void *data, size_t len);
+
+/* Adds a text cell with `n` items and `separator` between them. A very long list is truncated. */
+void cli_table_list(struct cli_table *table, const char *separator, char *const *items, size_t n);
 
 /* Adds an integer cell, which right-aligns its column. */
 void cli_table_number(struct cli_table *table, json_int_t number);

@@ -128,6 +128,15 @@ enum cli_exit cluster_open_for_reconfigure(const char *config, unsigned timeout_
     return cluster_open(config, timeout_s < CLUSTER_STEP_S ? timeout_s : CLUSTER_STEP_S, ret);
 }
 
+bool cluster_has_client_role(struct km_client *client)
+{
+    struct km_tls *tls = km_client_tls(client);
+    bool is_client = tls && km_tls_self(tls)->role == KM_ROLE_CLIENT;
+
+    km_tls_unref(tls);
+    return is_client;
+}
+
 static enum cli_exit describe_failure(enum km_err err, struct km_error *error)
 {
     for (size_t i = 0; i < sizeof(failures) / sizeof(failures[0]); i++) {

@@ -5,6 +5,7 @@
  */
 #include "cli/key.h"
 
+#include "cli/key_template.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/hex.h"
@@ -12,15 +13,15 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
-
-#define ID_MAX 256 /* the longest CKA_ID that can be given or shown, in bytes */
+#include <sys/param.h>
 
 static const struct cli_column columns[] = {
+    {"TOKEN", "token"},
     {"ID", "id"},
     {"LABEL", "label"},
     {"CLASS", "class"},
-    {"TYPE", "type"},
+    {"ALGORITHM", "algorithm"},
+    {"VERSION", "version"},
     {"POLICY CLASS", "policy_class"},
     {"STATE", "state"},
     {"SINCE", "since"},
@@ -28,6 +29,9 @@ static const struct cli_column columns[] = {
     {"KEY SET", "key_set"},
     {"OBJECT", "object"},
     {"FINGERPRINT", "fingerprint"},
+    {NULL, "type"},
+    {NULL, "last_use"},
+    {NULL, "next_rotation"},
     {0},
 };
 
@@ -51,8 +55,10 @@ static const struct {
 static const char *const states[] = {
     [KMW__KEY_STATE__KEY_ACTIVE] = "active",
     [KMW__KEY_STATE__KEY_SUSPENDED] = "suspended",
-    [KMW__KEY_STATE__KEY_DEACTIVATED] = "retired",
+    [KMW__KEY_STATE__KEY_DEACTIVATED] = "deactivated",
     [KMW__KEY_STATE__KEY_COMPROMISED] = "compromised",
+    [KMW__KEY_STATE__KEY_PRE_ACTIVATION] = "pre-activation",
+    [KMW__KEY_STATE__KEY_DESTROYED] = "destroyed",
 };
 
 /* --- finding --- */
@@ -67,39 +73,34 @@ bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)
     return true;
 }
 
+bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len)
+{
+    if (key_read_hex(text, ret, KEY_ID_MAX, ret_len))
+        return true;
+
+    km_log(KM_LOG_ERROR, "--id takes the key's CKA_ID in hexadecimal, not '%s'", text);
+    return false;
+}
+
 /* Converts the selector to a search template. Logs an error and returns false if --id is
  * invalid. */
-static bool build_template(const struct key_selector *selector, Kmw__Template *template,
-                           Kmw__Attr *attrs, uint8_t id[ID_MAX])
+static bool build_template(const struct key_selector *selector, struct key_template *template,
+                           uint8_t id[KEY_ID_MAX])
 {
     size_t len = 0;
 
-    if (selector->id && !key_read_hex(selector->id, id, ID_MAX, &len)) {
-        km_log(KM_LOG_ERROR, "--id takes the key's CKA_ID in hexadecimal, not '%s'", selector->id);
+    if (selector->id && !key_read_id(selector->id, id, &len))
         return false;
-    }
 
-    const struct {
-        CK_ATTRIBUTE_TYPE type;
-        const void *data;
-        size_t len;
-    } given[] = {
-        {CKA_ID, selector->id ? id : NULL, len},
-        {CKA_LABEL, selector->label, selector->label ? strlen(selector->label) : 0},
-        {CKA_UNIQUE_ID, selector->object, selector->object ? strlen(selector->object) : 0},
-    };
-
-    for (size_t i = 0; i < sizeof(given) / sizeof(given[0]); i++) {
-        if (!given[i].data)
-            continue;
-
-        Kmw__Attr *attr = &attrs[template->n_attrs];
-        kmw__attr__init(attr);
-        attr->type = given[i].type;
-        attr->value = (ProtobufCBinaryData){given[i].len, (uint8_t *)(uintptr_t)given[i].data};
-        template->attrs[template->n_attrs++] = attr;
-    }
-
+    key_template_init(template);
+    if (selector->id)
+        key_template_add(template, CKA_ID, id, len);
+    if (selector->label)
+        key_template_add(template, CKA_LABEL, selector->label, strlen(selector->label));
+    if (selector->object)
+        key_template_add(template, CKA_UNIQUE_ID, selector->object, strlen(selector->object));
+    if (selector->wants_certificates)
+        key_template_add_ulong(template, CKA_CLASS, CKO_CERTIFICATE);
     return true;
 }
 
@@ -143,33 +144,31 @@ enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_
     return CLI_OK;
 }
 
-enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
-                       uint8_t ret_token[16], struct key_list *ret)
+/* Sends the requests through `login` or, if that is NULL, through `client` to `token`. */
+static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
+                                 ProtobufCBinaryData token, const struct key_selector *selector,
+                                 struct key_list *ret)
 {
-    Kmw__Template template = KMW__TEMPLATE__INIT;
-    Kmw__Attr attrs[3];
-    Kmw__Attr *pointers[3];
     Kmw__KeyList list = KMW__KEY_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
-    uint8_t id[ID_MAX];
+    struct key_template template;
+    uint8_t id[KEY_ID_MAX];
 
-    template.attrs = pointers;
-    if (!build_template(selector, &template, attrs, id))
+    if (!build_template(selector, &template, id))
         return CLI_USAGE;
 
-    enum cli_exit code = key_find_token(client, selector->token, ret_token);
-    if (code != CLI_OK)
-        return code;
-
-    list.template_ = &template;
+    list.template_ = &template.message;
+    list.by_key = selector->is_by_key;
     request.op_case = KMW__REQUEST__OP_KEY_LIST;
     request.key_list = &list;
-    request.token = (ProtobufCBinaryData){16, ret_token};
+    request.token = token;
 
     do {
         Kmw__Reply *reply = NULL;
-        code = cluster_call(client, &request, &reply);
-        if (code == CLI_OK && !reply->key_list) {
+        enum cli_exit code = login ? login_call(login, &request, false /* is_change */, &reply)
+                                   : cluster_call(client, &request, &reply);
+
+        if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_KEY_LIST) {
             km_log(KM_LOG_ERROR, "the server's reply is not a key list; check its version");
             kmw__reply__free_unpacked(reply, NULL);
             code = CLI_FAILED;
@@ -187,6 +186,138 @@ enum cli_exit key_find(struct km_client *client, const struct key_selector *sele
     return CLI_OK;
 }
 
+enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
+                          const struct key_selector *selector, struct key_list *ret)
+{
+    return fetch_pages(NULL, client, token, selector, ret);
+}
+
+enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
+                       uint8_t ret_token[16], struct key_list *ret)
+{
+    enum cli_exit code = key_find_token(client, selector->token, ret_token);
+
+    if (code != CLI_OK)
+        return code;
+    return key_find_in(client, (ProtobufCBinaryData){16, ret_token}, selector, ret);
+}
+
+enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
+                                  struct key_list *ret)
+{
+    return fetch_pages(login, NULL, (ProtobufCBinaryData){0}, selector, ret);
+}
+
+/* Anyone can give a public key any label, so one counts only if nothing else matches. */
+static void drop_public_keys(struct key_list *list)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < list->n; i++)
+        if (list->keys[i]->class_ != CKO_PUBLIC_KEY)
+            list->keys[n++] = list->keys[i];
+
+    if (n > 0)
+        list->n = n;
+}
+
+static int compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    size_t len = MIN(a.len, b.len);
+    int order = len > 0 ? memcmp(a.data, b.data, len) : 0;
+
+    return order != 0 ? order : (a.len > b.len) - (a.len < b.len);
+}
+
+/* Several versions match if the current one was destroyed. The newest then stands for them. */
+static void drop_older_versions(struct key_list *list)
+{
+    Kmw__KeyInfo *newest = list->keys[0];
+
+    for (size_t i = 1; i < list->n; i++) {
+        if (compare_bytes(list->keys[i]->series, newest->series) != 0)
+            return;
+        if (list->keys[i]->key_version > newest->key_version)
+            newest = list->keys[i];
+    }
+
+    list->keys[0] = newest;
+    list->n = 1;
+}
+
+enum cli_exit key_find_one(struct login *login, const struct key_selector *selector,
+                           struct key_list *ret)
+{
+    struct key_selector by_key = *selector;
+
+    if (!selector->id && !selector->label && !selector->object)
+        return KM_LOG_FAILURE(CLI_USAGE, "select a key with --label, --id or --object");
+
+    by_key.is_by_key = !selector->object;
+
+    enum cli_exit code = key_find_with_login(login, &by_key, ret);
+    if (code != CLI_OK)
+        return code;
+    if (ret->n == 0)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the token has no such key, or the policy hides it from this "
+                              "identity; see `keymoot key list`");
+
+    drop_public_keys(ret);
+    drop_older_versions(ret);
+    if (ret->n > 1)
+        return KM_LOG_FAILURE(CLI_REFUSED, "this names more than one key; select one with "
+                                           "--object, as `keymoot key list` shows it");
+    return CLI_OK;
+}
+
+enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret)
+{
+    Kmw__Key key = KMW__KEY__INIT;
+    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    key.id = id;
+    body.key = &key;
+    request.op_case = KMW__REQUEST__OP_KEY_SHOW;
+    request.key_show = &body;
+
+    enum cli_exit code = login_call(login, &request, false /* is_change */, &reply);
+    if (code != CLI_OK)
+        return code;
+
+    if (reply->result_case != KMW__REPLY__RESULT_KEY_SHOW || !reply->key_show->key ||
+        reply->key_show->n_versions == 0) {
+        kmw__reply__free_unpacked(reply, NULL);
+        return KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a key; check its version");
+    }
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+static int compare_keys(const void *first, const void *second)
+{
+    const Kmw__KeyInfo *a = *(Kmw__KeyInfo *const *)first;
+    const Kmw__KeyInfo *b = *(Kmw__KeyInfo *const *)second;
+    int order = compare_bytes(a->label, b->label);
+
+    if (order == 0)
+        order = (a->key_version > b->key_version) - (a->key_version < b->key_version);
+    if (order == 0)
+        order = compare_bytes(a->cka_id, b->cka_id);
+    if (order == 0)
+        order = (a->class_ < b->class_) - (a->class_ > b->class_);
+    return order != 0 ? order : compare_bytes(a->id, b->id);
+}
+
+void key_list_sort(struct key_list *list)
+{
+    if (list->n > 0)
+        qsort(list->keys, list->n, sizeof(*list->keys), compare_keys);
+}
+
 /* --- printing --- */
 
 static const char *type_name(uint64_t type)
@@ -199,15 +330,12 @@ static const char *type_name(uint64_t type)
     return "other";
 }
 
-static void hex_cell(struct cli_table *table, const ProtobufCBinaryData *data)
+const char *key_state_name(Kmw__KeyState state)
 {
-    char text[2 * ID_MAX + 1] = "";
-    km_hex_encode(data->data, data->len, text, sizeof(text));
-    cli_table_cell(table, "%s", text);
+    return (unsigned)state < sizeof(states) / sizeof(states[0]) ? states[state] : "unknown";
 }
 
-void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
-                    const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type)
+const char *key_class_name(uint64_t class)
 {
     static const char *const classes[] = {
         [CKO_DATA] = "data",         [CKO_CERTIFICATE] = "certificate",
@@ -215,35 +343,72 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
         [CKO_SECRET_KEY] = "secret",
     };
 
-    hex_cell(table, id);
+    return class <= CKO_SECRET_KEY ? classes[class] : "other";
+}
+
+void key_hex_cell(struct cli_table *table, const ProtobufCBinaryData *data)
+{
+    char text[KM_HEX_SIZE(KEY_ID_MAX)] = "";
+
+    km_hex_encode(data->data, data->len, text, sizeof(text));
+    cli_table_cell(table, "%s", text);
+}
+
+void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
+                    const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type)
+{
+    key_hex_cell(table, id);
     cli_table_label(table, label->data, label->len);
-    cli_table_cell(table, "%s", class <= CKO_SECRET_KEY ? classes[class] : "other");
+    cli_table_cell(table, "%s", key_class_name(class));
     cli_table_cell(table, "%s", class == CKO_CERTIFICATE ? "" : type_name(key_type));
+}
+
+void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
+{
+    cli_table_cell(table, "%s%s%s", key_state_name(key->state),
+                   key->may_process ? ", may process" : "",
+                   key->erase_ms != 0 ? ", to be erased" : "");
+}
+
+struct cli_table *key_table_new(bool has_tokens, bool is_json)
+{
+    return cli_table_new("keys", has_tokens ? columns : &columns[1], is_json);
+}
+
+void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInfo *key,
+                   bool is_json)
+{
+    if (token)
+        cli_table_cell(table, "%s", token);
+
+    key_hex_cell(table, &key->cka_id);
+    cli_table_label(table, key->label.data, key->label.len);
+    cli_table_cell(table, "%s", key_class_name(key->class_));
+    cli_table_cell(table, "%s", key->algorithm);
+    cli_table_number(table, key->key_version);
+    cli_table_cell(table, "%s", key->key_class);
+    key_state_cell(table, key);
+    cli_table_time(table, key->since_ms);
+
+    cli_table_cell(table, "%s", key->backend);
+    if (is_json || key->key_set > 0)
+        cli_table_number(table, key->key_set);
+    else
+        cli_table_cell(table, "%s", "");
+
+    key_hex_cell(table, &key->id);
+    key_hex_cell(table, &key->fingerprint);
+    cli_table_cell(table, "%s", type_name(key->key_type));
+    cli_table_time(table, key->last_use_ms);
+    cli_table_time(table, key->next_rotation_ms);
 }
 
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
 {
-    struct cli_table *table = cli_table_new("keys", columns, is_json);
+    struct cli_table *table = key_table_new(false /* has_tokens */, is_json);
 
-    for (size_t i = 0; i < n; i++) {
-        const Kmw__KeyInfo *key = keys[i];
-        const char *state = (unsigned)key->state < sizeof(states) / sizeof(states[0])
-                                ? states[key->state]
-                                : "unknown";
-
-        key_name_cells(table, &key->cka_id, &key->label, key->class_, key->key_type);
-        cli_table_label(table, (const uint8_t *)key->key_class, strlen(key->key_class));
-        cli_table_cell(table, "%s%s", state, key->may_process ? ", may process" : "");
-        cli_table_time(table, key->since_ms);
-        cli_table_cell(table, "%s", key->backend);
-        if (is_json || key->key_set > 0)
-            cli_table_number(table, key->key_set);
-        else
-            cli_table_cell(table, "%s", "");
-
-        hex_cell(table, &key->id);
-        hex_cell(table, &key->fingerprint);
-    }
+    for (size_t i = 0; i < n; i++)
+        key_table_add(table, NULL, keys[i], is_json);
 
     if (n > 0 || is_json)
         cli_table_print(table);

@@ -6,7 +6,9 @@
 #ifndef KM_CLI_KEY_H
 #define KM_CLI_KEY_H
 
-#include "cli/cluster.h"
+#include "cli/login.h"
+
+#define KEY_ID_MAX 256 /* the longest CKA_ID that can be given or shown, in bytes */
 
 /* The options that select keys. Each is NULL if it was not given. */
 struct key_selector {
@@ -15,16 +17,20 @@ struct key_selector {
     const char *id;          /* CKA_ID in hexadecimal */
     const char *object;      /* CKA_UNIQUE_ID */
     const char *fingerprint; /* in hexadecimal; only for state changes */
+    bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
+    bool wants_certificates; /* instead of keys */
 };
 
 /* clang-format off */
-#define KEY_SELECTOR_OPTIONS(selector) \
-    {"token", KM_OPT_TEXT, &(selector)->token, "LABEL", .help = "token label", \
-     .is_required = true}, \
+#define KEY_NAME_OPTIONS(selector) \
     {"id", KM_OPT_TEXT, &(selector)->id, "HEX", .help = "select by CKA_ID"}, \
     {"label", KM_OPT_TEXT, &(selector)->label, "LABEL", .help = "select by CKA_LABEL"}, \
     {"object", KM_OPT_TEXT, &(selector)->object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}
+#define KEY_SELECTOR_OPTIONS(selector) \
+    {"token", KM_OPT_TEXT, &(selector)->token, "LABEL", .help = "token label", \
+     .is_required = true}, \
+    KEY_NAME_OPTIONS(selector)
 /* clang-format on */
 
 struct key_list {
@@ -40,6 +46,27 @@ struct key_list {
 enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
                        uint8_t ret_token[16], struct key_list *ret);
 
+/* As key_find, in the token with the id `token`. */
+enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
+                          const struct key_selector *selector, struct key_list *ret);
+
+/* As key_find, in the token of `login`. This also works for clients. */
+enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
+                                  struct key_list *ret);
+
+/* As key_find_with_login, but refuses a selector that does not name exactly one key, and leaves
+ * only that key in the list. Of a pair, that is the private key. A label selects the current
+ * version. */
+enum cli_exit key_find_one(struct login *login, const struct key_selector *selector,
+                           struct key_list *ret);
+
+/* Describes the key that the object `id` belongs to. The reply's `key_show` has `key` and at least
+ * one version. The caller frees it with kmw__reply__free_unpacked. */
+enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret);
+
+/* Sorts the list by label, version and class. */
+void key_list_sort(struct key_list *list);
+
 /* Frees the list's content and zeroes it. */
 void key_list_free(struct key_list *list);
 
@@ -49,9 +76,31 @@ enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_
 /* Decodes 1 to `max` bytes of hexadecimal. Returns false, without logging, for any other text. */
 bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len);
 
+/* Decodes the value of --id. Returns false if it is invalid. */
+bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len);
+
 /* Adds the cells ID, LABEL, CLASS and TYPE of an object to `table`. */
 void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
                     const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type);
+
+/* Returns the name of a state in NIST SP 800-57 (static). */
+const char *key_state_name(Kmw__KeyState state);
+
+/* Returns "public", "private", "secret", "certificate" or "data" for a CKO_ class (static). */
+const char *key_class_name(uint64_t class);
+
+/* Adds a cell with at most KEY_ID_MAX bytes in hexadecimal. */
+void key_hex_cell(struct cli_table *table, const ProtobufCBinaryData *data);
+
+/* Adds a cell with the key's state, and whether it may process data or waits to be erased. */
+void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key);
+
+/* Creates a table for key_table_add. Free it with cli_table_free. */
+struct cli_table *key_table_new(bool has_tokens, bool is_json);
+
+/* Adds a row. `token` is a label if the table has tokens, and otherwise NULL. */
+void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInfo *key,
+                   bool is_json);
 
 /* Prints `n` keys as a table or as JSON. */
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json);

@@ -1,43 +1,213 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot key list: prints the keys of a token and their states. Main thread.
+ * keymoot key list: prints the keys of one token or of all, or those that do not comply with the
+ * policy. The servers decide on compliance. Main thread.
  */
 #include "cli/key.h"
 
+#include "common/util/log.h"
+
+#include <stdlib.h>
+
+static const struct cli_column violation_columns[] = {
+    {"TOKEN", "token"},
+    {"ID", "id"},
+    {"LABEL", "label"},
+    {"ALGORITHM", "algorithm"},
+    {"VERSION", "version"},
+    {"POLICY CLASS", "policy_class"},
+    {"ROTATION DUE", "next_rotation"},
+    {"REASON", "reason"},
+    {NULL, "object"},
+    {0},
+};
+
+struct listing {
+    struct login_options login;
+    struct key_selector selector;
+    bool has_all_versions;
+    bool is_noncompliant;
+    bool is_json;
+
+    struct cli_table *table;
+    size_t n_rows;
+};
+
+static bool shows_tokens(const struct listing *listing)
+{
+    return listing->is_json || !listing->login.token;
+}
+
+static void add_violations(struct cli_table *table, const char *token, const Kmw__KeyInfo *key)
+{
+    cli_table_cell(table, "%s", token);
+    key_hex_cell(table, &key->cka_id);
+    cli_table_label(table, key->label.data, key->label.len);
+    cli_table_cell(table, "%s", key->algorithm);
+    cli_table_number(table, key->key_version);
+    cli_table_cell(table, "%s", key->key_class);
+    cli_table_time(table, key->next_rotation_ms);
+    cli_table_list(table, "; ", key->violations, key->n_violations);
+    key_hex_cell(table, &key->id);
+}
+
+/* Frees `list`. */
+static void add_rows(struct listing *listing, const char *token, struct key_list *list)
+{
+    key_list_sort(list);
+
+    for (size_t i = 0; i < list->n; i++) {
+        const Kmw__KeyInfo *key = list->keys[i];
+
+        if (!listing->is_noncompliant)
+            key_table_add(listing->table, shows_tokens(listing) ? token : NULL, key,
+                          listing->is_json);
+        else if (key->n_violations > 0)
+            add_violations(listing->table, token, key);
+        else
+            continue;
+
+        listing->n_rows++;
+    }
+
+    key_list_free(list);
+}
+
+static enum cli_exit list_with_login(struct listing *listing, const char *token)
+{
+    struct login_options options = listing->login;
+    struct login *login = NULL;
+    struct key_list list = {0};
+
+    options.token = token;
+
+    enum cli_exit code = login_open(&options, &login);
+    if (code == CLI_OK)
+        code = key_find_with_login(login, &listing->selector, &list);
+
+    add_rows(listing, token, &list);
+    login_close(login);
+    return code;
+}
+
+static enum cli_exit list_token(struct listing *listing, struct km_client *client,
+                                const Kmw__TokenInfo *token)
+{
+    struct key_list list = {0};
+
+    if (token->objects == 0)
+        return CLI_OK;
+    if (cluster_has_client_role(client))
+        return list_with_login(listing, token->label);
+
+    enum cli_exit code = key_find_in(client, token->id, &listing->selector, &list);
+
+    add_rows(listing, token->label, &list);
+    return code;
+}
+
+static bool has_pin_file(const struct login_options *options)
+{
+    const char *from_environment = getenv("KEYMOOT_PIN_FILE");
+
+    return options->pin_file || (from_environment && from_environment[0] != '\0');
+}
+
+/* A token that refuses the request does not keep the others from being listed. */
+static enum cli_exit list_tokens(struct listing *listing, struct km_client *client,
+                                 const Kmw__TokenListReply *tokens)
+{
+    enum cli_exit result = CLI_OK;
+
+    /* Trying one PIN on every token would lock this identity out of the others. */
+    if (tokens->n_tokens > 1 && cluster_has_client_role(client) && has_pin_file(&listing->login))
+        return KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens; use --token to name "
+                                         "the one that the PIN file is for");
+
+    for (size_t i = 0; i < tokens->n_tokens; i++) {
+        enum cli_exit code = list_token(listing, client, tokens->tokens[i]);
+
+        if (code == CLI_OK)
+            continue;
+        if (code != CLI_REFUSED)
+            return code;
+
+        result =
+            KM_LOG_FAILURE(code, "the keys of token '%s' are not listed", tokens->tokens[i]->label);
+    }
+
+    return result;
+}
+
+static enum cli_exit list_all_tokens(struct listing *listing)
+{
+    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    struct km_client *client = NULL;
+
+    request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
+    request.token_list = &body;
+
+    enum cli_exit code = cluster_open(listing->login.config, listing->login.timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_call(client, &request, &reply);
+    if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_TOKEN_LIST)
+        code =
+            KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a token list; check its version");
+    if (code == CLI_OK)
+        code = list_tokens(listing, client, reply->token_list);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+static enum cli_exit run(struct listing *listing)
+{
+    listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object;
+    listing->table = listing->is_noncompliant
+                         ? cli_table_new("keys", violation_columns, listing->is_json)
+                         : key_table_new(shows_tokens(listing), listing->is_json);
+
+    enum cli_exit code = listing->login.token ? list_with_login(listing, listing->login.token)
+                                              : list_all_tokens(listing);
+
+    if (listing->n_rows > 0 || (code == CLI_OK && listing->is_json))
+        cli_table_print(listing->table);
+    else if (code == CLI_OK)
+        puts(listing->is_noncompliant ? "no noncompliant keys" : "no keys");
+
+    cli_table_free(listing->table);
+    if (code == CLI_OK && listing->is_noncompliant && listing->n_rows > 0)
+        return CLI_NONCOMPLIANT;
+    return code;
+}
+
 enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv)
 {
-    struct key_selector selector = {NULL};
-    const char *config = NULL;
-    unsigned timeout_s = 0;
-    bool is_json = false;
+    struct listing listing = {0};
     const struct km_option options[] = {
-        KEY_SELECTOR_OPTIONS(&selector),
-        CLUSTER_CONFIG_OPTION(&config),
-        CLUSTER_TIMEOUT_OPTION(&timeout_s),
-        CLI_JSON_OPTION(&is_json),
+        {"token", KM_OPT_TEXT, &listing.login.token, "LABEL",
+         .help = "token label (default: all visible tokens)"},
+        KEY_NAME_OPTIONS(&listing.selector),
+        {"versions", KM_OPT_FLAG, &listing.has_all_versions, NULL,
+         .help = "list every version, not only the current one"},
+        {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,
+         .help = "list only keys that violate the policy, with the reasons"},
+        LOGIN_OPTIONS(&listing.login),
+        CLI_JSON_OPTION(&listing.is_json),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "The command requires an operator, officer or auditor certificate.",
-        "--token web --config operator.conf",
+        "A key pair has one row for its private key and one for its public key.\n"
+        "A key is noncompliant if its rotation is overdue, or if its algorithm is retiring or no "
+        "longer allowed. If --noncompliant finds one, the exit status is 6.\n"
+        "A client needs the user PIN of each token. Operators, officers and auditors need none.",
+        "--noncompliant --config auditor.conf",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
-    if (code != CLI_PROCEED)
-        return code;
-
-    struct km_client *client = NULL;
-    struct key_list list = {0};
-    uint8_t token[16];
-
-    code = cluster_open(config, timeout_s, &client);
-    if (code == CLI_OK)
-        code = key_find(client, &selector, token, &list);
-    if (code == CLI_OK)
-        key_print(list.keys, list.n, is_json);
-
-    key_list_free(&list);
-    km_client_free(client);
-    return code;
+    return code == CLI_PROCEED ? run(&listing) : code;
 }

@@ -289,7 +289,7 @@ enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **ar
         STATE_OPTIONS,
         PROCESS_OPTION,
         {"retired", KM_OPT_FLAG, &is_retired, NULL,
-         .help = "mark the key as retired instead of compromised"},
+         .help = "mark the key as deactivated instead of compromised"},
         CLI_CONFIRM_OPTIONS(&opt.confirm),
         {0},
     };

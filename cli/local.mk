@@ -67,8 +67,15 @@ keymoot_SOURCES = \
 	cli/identity_revoke.c \
 	cli/key.c \
 	cli/key.h \
+	cli/key_create.c \
+	cli/key_file.c \
+	cli/key_file.h \
+	cli/key_import.c \
 	cli/key_list.c \
+	cli/key_show.c \
 	cli/key_state.c \
+	cli/key_template.c \
+	cli/key_template.h \
 	cli/load.c \
 	cli/load.h \
 	cli/login.c \

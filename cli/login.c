@@ -69,15 +69,6 @@ static enum km_err read_pin(struct login *login, struct km_error *error)
     return KM_OK;
 }
 
-static bool has_client_role(struct km_client *client)
-{
-    struct km_tls *tls = km_client_tls(client);
-    bool is_client = tls && km_tls_self(tls)->role == KM_ROLE_CLIENT;
-
-    km_tls_unref(tls);
-    return is_client;
-}
-
 enum cli_exit login_open(const struct login_options *options, struct login **ret)
 {
     const char *from_environment = getenv("KEYMOOT_PIN_FILE");
@@ -94,7 +85,7 @@ enum cli_exit login_open(const struct login_options *options, struct login **ret
         login->pin_file = from_environment;
 
     enum cli_exit code = cluster_open(options->config, options->timeout_s, &login->client);
-    login->is_client = code == CLI_OK && has_client_role(login->client);
+    login->is_client = code == CLI_OK && cluster_has_client_role(login->client);
 
     if (login->is_client && read_pin(login, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);

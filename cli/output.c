@@ -17,6 +17,7 @@
 #include <time.h>
 
 #define LABEL_SIZE 128
+#define LIST_SIZE 1024
 
 struct cli_table {
     const char *name;
@@ -130,6 +131,18 @@ void cli_table_label(struct cli_table *table, const void *data, size_t len)
         memcpy(text, data, len);
 
     km_sanitize_bytes(text, len);
+    cli_table_cell(table, "%s", text);
+}
+
+void cli_table_list(struct cli_table *table, const char *separator, char *const *items, size_t n)
+{
+    char text[LIST_SIZE] = "";
+    size_t len = 0;
+
+    for (size_t i = 0; i < n && len < sizeof(text); i++)
+        len += (size_t)snprintf(&text[len], sizeof(text) - len, "%s%s", i > 0 ? separator : "",
+                                items[i]);
+
     cli_table_cell(table, "%s", text);
 }
 

@@ -390,12 +390,16 @@ server_libkmserver_la_SOURCES = \
 	server/service/hsm_keys.c \
 	server/service/hsm_keys.h \
 	server/service/hsm_objects.h \
+	server/service/key_info.c \
+	server/service/key_info.h \
 	server/service/keygen_queue.c \
 	server/service/keygen_queue.h \
 	server/service/keyset_status.c \
 	server/service/keyset_status.h \
 	server/service/local_use.c \
 	server/service/local_use.h \
+	server/service/last_use.c \
+	server/service/last_use.h \
 	server/service/master_keys.c \
 	server/service/master_keys.h \
 	server/service/op_table.h \
@@ -422,6 +426,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/identity_enroll.c \
 	server/service/ops/identity_list.c \
 	server/service/ops/identity_revoke.c \
+	server/service/ops/key_list.c \
 	server/service/ops/key_state.c \
 	server/service/ops/key_state.h \
 	server/service/ops/keyset.c \
@@ -498,6 +503,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_identity.c \
 	server/store/store_identity.h \
 	server/store/store_keyset.c \
+	server/store/store_last_use.c \
+	server/store/store_last_use.h \
 	server/store/store_members.c \
 	server/store/store_members.h \
 	server/store/store_object.c \

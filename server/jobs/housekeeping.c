@@ -10,6 +10,7 @@
 #include "server/service/change.h"
 #include "server/service/health.h"
 #include "server/service/hsm_keys.h"
+#include "server/service/last_use.h"
 
 #include <limits.h>
 
@@ -119,6 +120,14 @@ unsigned km_job_record_sightings(void *arg)
     const struct km_housekeeping *state = arg;
 
     km_service_record_sightings(state->env->service);
+    return PERIOD_MS;
+}
+
+unsigned km_job_record_uses(void *arg)
+{
+    const struct km_housekeeping *state = arg;
+
+    km_last_use_commit(state->env->service);
     return PERIOD_MS;
 }
 

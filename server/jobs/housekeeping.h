@@ -37,6 +37,9 @@ unsigned km_job_advance_time(void *housekeeping);
 /* Records newly seen certificates for `keymoot identity list`. */
 unsigned km_job_record_sightings(void *housekeeping);
 
+/* Records which keys were used, for `keymoot key show`. */
+unsigned km_job_record_uses(void *housekeeping);
+
 /* Removes the Raft log that a recovery replaced, once this server is in service. */
 unsigned km_job_remove_old_log(void *housekeeping);
 

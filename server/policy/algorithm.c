@@ -10,11 +10,13 @@
 
 #include <string.h>
 #include <sys/param.h>
+#include <time.h>
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 #define RSA_LEGACY_BITS 1024
 #define RSA_MODERN_BITS 2048
+#define DATE_SIZE 16
 
 struct algorithm {
     const char *name;
@@ -122,6 +124,13 @@ static const struct algorithm *algorithm_of(const Kml__Metadata *key)
     return param_set ? find(type, 0, param_set->name) : NULL;
 }
 
+const char *km_algorithm_name_of(const Kml__Metadata *key)
+{
+    const struct algorithm *algorithm = algorithm_of(key);
+
+    return algorithm ? algorithm->name : "";
+}
+
 /* --- decisions --- */
 
 static struct km_decision deny(const struct algorithm *algorithm, CK_RV rv, const char *rule,
@@ -130,28 +139,41 @@ static struct km_decision deny(const struct algorithm *algorithm, CK_RV rv, cons
     return KM_POLICY_DENY(rv, rule, reason, algorithm->name);
 }
 
+/* Returns the `retiring` entry with the earliest date that names the algorithm, or NULL. */
+static const struct km_retiring_algorithm *find_retiring(const struct km_document *document,
+                                                         const struct algorithm *algorithm)
+{
+    const struct km_retiring_algorithm *earliest = NULL;
+
+    for (size_t i = 0; i < document->n_retiring; i++) {
+        const struct km_retiring_algorithm *entry = &document->retiring[i];
+
+        if (is_named_by(algorithm, entry->pattern) &&
+            (!earliest || entry->until_ms < earliest->until_ms))
+            earliest = entry;
+    }
+
+    return earliest;
+}
+
+static bool class_allows(const struct km_key_class *class, const struct algorithm *algorithm)
+{
+    return !class || class->algorithms.n == 0 || is_listed(algorithm, &class->algorithms);
+}
+
 static struct km_decision check(const struct km_document *document,
                                 const struct algorithm *algorithm, enum purpose purpose,
                                 uint64_t now_ms, CK_RV rv)
 {
-    bool is_retiring = false;
+    const struct km_retiring_algorithm *retiring = find_retiring(document, algorithm);
 
-    /* Of several entries, the one with the earliest date decides. */
-    for (size_t i = 0; i < document->n_retiring; i++) {
-        if (!is_named_by(algorithm, document->retiring[i].pattern))
-            continue;
-
-        if (purpose == NEW_KEY)
-            return deny(algorithm, rv, "algorithms.retiring",
-                        "the policy allows no new keys of the algorithm");
-        if (purpose == PROTECT && now_ms >= document->retiring[i].until_ms)
-            return deny(algorithm, rv, "algorithms.retiring",
-                        "the policy allows only old data to be processed with the algorithm");
-
-        is_retiring = true;
-    }
-
-    if (!is_retiring && !is_listed(algorithm, &document->algorithms))
+    if (retiring && purpose == NEW_KEY)
+        return deny(algorithm, rv, "algorithms.retiring",
+                    "the policy allows no new keys of the algorithm");
+    if (retiring && purpose == PROTECT && now_ms >= retiring->until_ms)
+        return deny(algorithm, rv, "algorithms.retiring",
+                    "the policy allows only old data to be processed with the algorithm");
+    if (!retiring && !is_listed(algorithm, &document->algorithms))
         return deny(algorithm, rv, "algorithms.allow", "the policy does not allow the algorithm");
 
     return KM_ALLOW;
@@ -169,7 +191,7 @@ static struct km_decision check_class(const struct km_document *document,
     const struct km_key_class *class = key->scope == KML__METADATA__SCOPE__TEMPORARY
                                            ? km_class_by_label(document, request->token, key)
                                            : km_class_of(document, request->token, key);
-    if (class && class->algorithms.n > 0 && !is_listed(algorithm, &class->algorithms))
+    if (!class_allows(class, algorithm))
         return deny(algorithm, rv, "classes.algorithms",
                     "the key's class does not allow the algorithm");
 
@@ -260,4 +282,42 @@ void km_algorithm_limit_mechanism(const struct km_document *document, const stru
     if (mech->key_type == CKK_RSA &&
         check(document, small_rsa, purpose, now_ms, CKR_KEY_SIZE_RANGE).rv != CKR_OK)
         info->ulMinKeySize = MAX(info->ulMinKeySize, RSA_MODERN_BITS);
+}
+
+/* --- compliance --- */
+
+/* Writes the last day on which the algorithm may still apply protection, and returns `ret`. */
+static const char *last_day(const struct km_retiring_algorithm *retiring, char ret[DATE_SIZE])
+{
+    time_t seconds = (time_t)((retiring->until_ms - 1) / 1000);
+    struct tm utc;
+
+    if (!gmtime_r(&seconds, &utc) || strftime(ret, DATE_SIZE, "%Y-%m-%d", &utc) == 0)
+        ret[0] = '\0';
+    return ret;
+}
+
+bool km_algorithm_complies(const struct km_document *document, const struct km_key_class *class,
+                           const Kml__Metadata *key, uint64_t now_ms, struct km_error *error)
+{
+    const struct algorithm *algorithm = algorithm_of(key);
+    char day[DATE_SIZE];
+
+    if (!algorithm)
+        return true;
+
+    const struct km_retiring_algorithm *retiring = find_retiring(document, algorithm);
+
+    if (!class_allows(class, algorithm))
+        km_error_set(error, "the class does not allow %s", algorithm->name);
+    else if (retiring)
+        km_error_set(error, "%s %s on %s", algorithm->name,
+                     now_ms < retiring->until_ms ? "retires" : "was retired",
+                     last_day(retiring, day));
+    else if (!is_listed(algorithm, &document->algorithms))
+        km_error_set(error, "the policy does not allow %s", algorithm->name);
+    else
+        return true;
+
+    return false;
 }

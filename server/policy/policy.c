@@ -139,7 +139,7 @@ static struct km_decision check_state(const struct km_policy_object *key, bool a
         [KML__KEY_STATUS__STATE__SUSPENDED] =
             "the key is suspended (`keymoot key list` shows since when)",
         [KML__KEY_STATUS__STATE__DEACTIVATED] =
-            "the key is revoked: retired (`keymoot key list` shows since when)",
+            "the key is revoked: deactivated (`keymoot key list` shows since when)",
         [KML__KEY_STATUS__STATE__COMPROMISED] =
             "the key is revoked: compromised (`keymoot key list` shows since when)",
     };

@@ -414,6 +414,20 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
     return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "creating the object");
 }
 
+static bool needs_unused_label(const Kmw__Request *request)
+{
+    switch (request->op_case) {
+    case KMW__REQUEST__OP_OBJECT_CREATE:
+        return request->object_create->needs_unused_label;
+    case KMW__REQUEST__OP_KEY_GENERATE:
+        return request->key_generate->needs_unused_label;
+    case KMW__REQUEST__OP_KEY_PAIR_GENERATE:
+        return request->key_pair_generate->needs_unused_label;
+    default:
+        return false;
+    }
+}
+
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
 {
     Kml__Object *stored[KM_DRAFTS_MAX];
@@ -440,6 +454,10 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
     if (call->action == KM_ACTION_OBJECT_COPY && source->stored)
         body.source = source->policy_object.metadata->id;
+
+    /* Without a login, a refusal would reveal the labels of private keys. */
+    body.needs_unused_label =
+        needs_unused_label(call->in) && call->drafts[call->n_drafts - 1]->is_private;
 
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;

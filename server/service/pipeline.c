@@ -30,6 +30,7 @@
 #include "server/service/authorize.h"
 #include "server/service/caller.h"
 #include "server/service/health.h"
+#include "server/service/last_use.h"
 #include "server/service/operations.h"
 #include "server/service/ops/login.h"
 #include "server/service/progress.h"
@@ -470,6 +471,17 @@ static void audit(struct km_call *call, bool is_withheld)
                     "writing the audit log");
 }
 
+static void note_last_use(const struct km_call *call)
+{
+    if (call->out.verdict != KMW__REPLY__VERDICT__ANSWER || call->out.rv != CKR_OK ||
+        !uses_secrets(call))
+        return;
+
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++)
+        if (call->keys[role] && call->keys[role]->stored)
+            km_last_use_note(call->service, call->keys[role]->stored->id);
+}
+
 static void count_outcome(const struct km_call *call)
 {
     struct km_op_counters *counters = &call->service->counters[call->row - rows];
@@ -496,6 +508,7 @@ void km_pipeline_finish(struct km_call *call)
     if (km_call_was_deferred(call) || call->is_pending)
         km_rate_limit_refund(call);
     km_alerts_observe(call);
+    note_last_use(call);
 
     /* A new policy can hide objects, so it invalidates the module's cache too. */
     if (call->has_token && km_store_token(service->store, call->token.id, &call->token))

@@ -23,6 +23,7 @@ struct query {
     size_t n_attrs;
     const ProtobufCBinaryData *value; /* CKA_VALUE, if it may be sealed; otherwise NULL */
     size_t max;
+    bool has_only_keys;
     bool names_object; /* the template has an attribute that differs between versions */
 };
 
@@ -85,15 +86,33 @@ static bool has_sealed_value(struct km_call *call, const struct km_object *objec
            CRYPTO_memcmp(sealed->value.data, value->data, value->len) == 0;
 }
 
+/* False if the object that applications find in place of `object` has been destroyed. */
+static bool has_representative(struct km_store *store, const struct km_object *object,
+                               const struct km_version *version)
+{
+    const struct km_object *found =
+        version->mode == KML__SERIES__MODE__TRANSPARENT
+            ? km_store_object(store, version->series)
+            : km_store_version_object(store, object->id, version->current);
+
+    km_object_unref(found);
+    return found != NULL;
+}
+
 /* An application that searches by label must get one key, however many versions it has, and none
  * that waits to be erased. */
 static bool is_version_found(const struct km_call *call, const struct query *query,
                              const struct km_object *object, const struct km_version *version)
 {
-    if (call->in->op_case != KMW__REQUEST__OP_OBJECT_FIND)
-        return true;
-    if (km_store_destruction(call->service->store, object->id).erase_ms != 0)
+    struct km_store *store = call->service->store;
+
+    if (call->in->op_case == KMW__REQUEST__OP_KEY_LIST) {
+        if (!call->in->key_list->by_key || !has_representative(store, object, version))
+            return true;
+    } else if (km_store_destruction(store, object->id).erase_ms != 0) {
         return false;
+    }
+
     if (version->mode == KML__SERIES__MODE__TRANSPARENT)
         return memcmp(object->id, version->series, KM_ID_LEN) == 0;
 
@@ -111,6 +130,8 @@ static bool is_match(struct km_call *call, const struct query *query,
         .version = km_store_version_of(call->service->store, object->id),
     };
 
+    if (query->has_only_keys && (object->class == CKO_DATA || object->class == CKO_CERTIFICATE))
+        return false;
     if (!is_version_found(call, query, object, &policy_object.version))
         return false;
     if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &policy_object))
@@ -203,6 +224,9 @@ enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
     if (after->len != 0 && after->len != KM_ID_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "invalid pagination cursor");
 
+    query.has_only_keys =
+        call->in->op_case == KMW__REQUEST__OP_KEY_LIST &&
+        !(template && km_attr_find(template->attrs, template->n_attrs, CKA_CLASS));
     if (template)
         build_query(call, template, &query);
     return scan(call, &query, after->len > 0 ? after->data : NULL, ret);

@@ -17,6 +17,7 @@
 #include "server/service/change.h"
 #include "server/service/keygen_queue.h"
 #include "server/service/keyset_status.h"
+#include "server/service/last_use.h"
 #include "server/service/ops/batch.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
@@ -199,6 +200,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->recent_reads = km_recent_reads_new();
     service->progress = km_progress_new();
     service->sightings = km_sightings_new();
+    service->use_queue = km_use_queue_new();
     service->keygen_queue = km_keygen_queue_new();
     service->keyset_status = km_keyset_status_new();
     service->rate_counters = km_rate_counters_new();
@@ -206,7 +208,8 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     if (!service->sightings || !service->progress || !service->keygen_queue ||
         !service->pin_locks || !service->metadata_cache || !service->master_keys ||
         !service->uncommitted || !service->keyset_status || !service->rate_counters ||
-        !service->alert_queue || !service->policy_cache || !service->recent_reads)
+        !service->alert_queue || !service->policy_cache || !service->recent_reads ||
+        !service->use_queue)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -259,6 +262,7 @@ void km_service_free(struct km_service *service)
     km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
     km_sightings_free(service->sightings);
+    km_use_queue_free(service->use_queue);
     km_recent_reads_free(service->recent_reads);
     km_progress_free(service->progress);
     km_policy_cache_free(service->policy_cache);

@@ -105,6 +105,18 @@ static bool check_adoption(const struct km_state *state, const struct creation *
     return true;
 }
 
+static bool check_label(const struct km_state *state, const struct creation *creation,
+                        struct km_outcome *ret)
+{
+    size_t last = creation->n - 1;
+
+    if (km_record_label_is_used(state, creation->tokens[last], creation->records[last]))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the token already has a key with this label; choose another label, or "
+                         "see `keymoot key list`");
+    return true;
+}
+
 bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *body,
                              struct km_outcome *ret)
 {
@@ -142,6 +154,8 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         is_valid = create_prepare(state, body->objects[i], &creation, ret);
     if (is_valid && body->is_adoption)
         is_valid = check_adoption(state, &creation, ret);
+    if (is_valid && body->needs_unused_label)
+        is_valid = check_label(state, &creation, ret);
     if (is_valid && body->new_version)
         is_valid =
             km_series_check_version(state, body->new_version, creation.records, creation.n, ret);

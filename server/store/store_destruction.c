@@ -90,6 +90,7 @@ static void erase(struct km_state *state, struct km_token_state *token,
             km_tombstone_put(state, token, record->object.fingerprint, &status);
 
         km_table_remove(state, KM_TABLE_DESTRUCTIONS, ids[i].data, ids[i].len);
+        km_table_remove(state, KM_TABLE_LAST_USES, ids[i].data, ids[i].len);
         km_record_drop(state, token, record);
     }
 }

@@ -19,7 +19,8 @@
 #include <string.h>
 
 #define SECRET_ID_LEN 16
-#define FIND_BATCH 64 /* candidates fetched per acquisition of the lock */
+#define FIND_BATCH 64             /* candidates fetched per acquisition of the lock */
+#define LABEL_CANDIDATES_MAX 2048 /* bounds the work on the event loop */
 
 /* Bytes charged to a quota for the numeric fields, key state and framing of an object. */
 #define NUMBERS_CHARGE 64
@@ -792,6 +793,37 @@ static bool matches(const struct search *search, const struct km_object *object)
     for (size_t i = 0; i < search->n_wanted; i++)
         if (!match_attr(&metadata, search->wanted[i]))
             return false;
+
+    return true;
+}
+
+bool km_record_label_is_used(const struct km_state *state, const struct km_token_state *token,
+                             const struct km_record *record)
+{
+    const struct km_object *object = &record->object;
+    struct cursor metadata = {object->metadata, object->metadata + object->metadata_len};
+    Kml__Attr label = KML__ATTR__INIT;
+    struct cursor value = {NULL, NULL};
+    struct search search;
+
+    while (label.type != CKA_LABEL)
+        if (!read_attr(&metadata, &label.type, &value))
+            return false;
+
+    label.value =
+        (ProtobufCBinaryData){(size_t)(value.end - value.at), (uint8_t *)(size_t)value.at};
+    search_init(&search, (Kml__Attr *[]){&label}, 1, true /* with_private */, NULL);
+    add_wanted(&search, &label);
+
+    for (size_t i = 0; i < LABEL_CANDIDATES_MAX; i++) {
+        const struct km_record *other = next_candidate(&search, state, token);
+
+        if (!other)
+            return false;
+        if (other->object.class != CKO_DATA && other->object.class != CKO_CERTIFICATE &&
+            matches(&search, &other->object))
+            return true;
+    }
 
     return true;
 }

@@ -243,6 +243,7 @@ static void remove_record(void *arg, struct km_tree_node *node)
     struct km_state *state = arg;
     struct km_record *record = KM_TREE_OF(node, struct km_record, by_class);
 
+    km_table_remove(state, KM_TABLE_LAST_USES, record->object.id, KM_ID_LEN);
     km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     state->n_objects--;
     km_usage_remove(state, record);

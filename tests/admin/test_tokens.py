@@ -3,55 +3,18 @@
 
 import json
 import os
-import pty
-import select
-import subprocess
 import urllib.request
 
-from fixture import BUILD, SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, made, slow, wait_until
+from fixture import SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, made, slow, wait_until
 from fixture.application import Application
 from fixture.backup import restore, take_backup
 from fixture.enrollment import enroll, revoke, succeeded
 from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import Hsm, adopt, try_adopt
+from fixture.terminal import Terminal
 
 PIN_TRIES = 10
 HTTP_PORT = 6499
-
-
-class Terminal:
-    """Runs the command-line tool with a controlling terminal."""
-
-    def __init__(self, *arguments):
-        self._fd, child = pty.openpty()
-        command = ["setsid", "--ctty", "--wait", BUILD / "keymoot", *arguments]
-        self._process = subprocess.Popen(command, stdin=child, stdout=child, stderr=child)
-        os.close(child)
-        self.output = b""
-
-    def _read(self):
-        if not select.select([self._fd], [], [], TIMEOUT_S)[0]:
-            raise AssertionError(f"the command is stuck after {self.output}")
-        try:
-            self.output += os.read(self._fd, 4096)
-        except OSError:  # the command has ended
-            return False
-        return True
-
-    def wait_for(self, prompt):
-        while not self.output.endswith(prompt):
-            if not self._read():
-                raise AssertionError(f"the command ended with {self.output}")
-
-    def answer(self, prompt, line):
-        self.wait_for(prompt)
-        os.write(self._fd, line + b"\n")
-
-    def finish(self):
-        while self._read():
-            pass
-        os.close(self._fd)
-        return self._process.wait(TIMEOUT_S)
 
 
 class TokenTest(ClusterTest):

@@ -131,6 +131,7 @@ static const char *const commands[] = {
     "} seal: 32 } source: " KEY_ID "}",
     "object_replace { object { metadata { id: 16 " IN_TOKEN "version: 2 " KEY
     "} seal: 32 } expect_version: 1 }",
+    "objects_used { ids: " KEY_ID "ids: 16 }",
     "key_state { token: 16 ids: " KEY_ID "status { state: COMPROMISED } }",
     "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1000 }",
     "destruction_cancel { token: 16 ids: " KEY_ID "}",

@@ -685,6 +685,10 @@ static void seed_administration(void)
     send_request(officer, CHANGE | LAST,
                  "key_rotate { key { id: $id.aes } mode: ROTATION_STAGED compromised_version: 1 }");
 
+    send_request(user, PLAIN, "key_list { by_key: 1 }");
+    send_request(user, PLAIN, "key_show { key { id: $id.aes } }");
+    send_request(officer, LAST, "key_show { key { id: $id.ec version: 1 } }");
+
     send_request(officer, PLAIN, "key_list { template { CKA_ID: 'aes' } }");
     send_request(officer, CHANGE | LAST, "key_state { fingerprint: $data.0 state: KEY_SUSPENDED }");
 

@@ -204,6 +204,10 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->key_decapsulate->mechanism = &mechanism;
         return km_mech(CKM_ML_KEM) ? request : NULL;
 
+    case KMW__REQUEST__OP_KEY_SHOW:
+        request->key_show->key = &key;
+        return request;
+
     case KMW__REQUEST__OP_KEY_STATE:
         request->key_state->ids = &key.id;
         request->key_state->n_ids = 1;

@@ -119,10 +119,10 @@ class Records(ClusterTest):
         self.assertEqual((records[-1]["outcome"], records[-1]["rv"]), ("answer", ck.CKR_OK))
 
     def test_a_denial_is_recorded_even_if_the_operation_is_not_audited(self):
-        self.assert_refused(self.user.call(key_list={}), "FUNCTION_REJECTED")
-        self.assert_ok(self.operator.call(key_list={}))
+        self.assert_refused(self.user.call(alert_list={}), "FUNCTION_REJECTED")
+        self.assert_ok(self.operator.call(alert_list={}))
 
-        record = self.last_record("key.list")
+        record = self.last_record("alert.list")
         self.assertRegex(record["identity"], "/client/app$")
         self.assertEqual(record["rv"], ck.CKR_FUNCTION_REJECTED)
         self.assertIn("rule", record)

@@ -64,7 +64,7 @@ class Floods(ClusterTest):
         self.start("alerts: [{id: probing, when: denials, rate: 1/d, block: true}]\n")
         other = self.cluster.connect("client/other", self.user.token)
         for _ in range(100):
-            other.call_once(key_list={})
+            other.call_once(alert_list={})
             other.call_once(client_register={})
             other.call_once(use={"operation": "ENCRYPT"})
 
@@ -122,7 +122,7 @@ class Floods(ClusterTest):
         nobody = self.cluster.connect("client/nobody", self.user.token)
         for client in (other, nobody):
             for _ in range(40):
-                client.call_once(key_list={}, token=os.urandom(16))
+                client.call_once(alert_list={}, token=os.urandom(16))
                 self.use_unknown_key(client)
             self.assertFalse(is_ok(client.encrypt(self.key)))
 

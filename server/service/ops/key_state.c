@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lists keys and changes their states (NIST SP 800-57 part 1 rev. 5, section 7). Officers
+ * Changes the states of keys (NIST SP 800-57 part 1 rev. 5, section 7). Officers
  * suspend, resume and revoke keys; operators only suspend them. A key that is not active applies no
  * protection: it does not sign, encrypt, wrap or derive. The standard leaves open whether it may
  * still process data that was protected earlier (verify, decrypt, unwrap). A server cannot tell
@@ -14,9 +14,8 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
-#include "server/backend/hsm.h"
 #include "server/object/metadata.h"
-#include "server/policy/key_class.h"
+#include "server/service/key_info.h"
 #include "server/service/operations.h"
 #include "server/service/resolve.h"
 #include "server/service/search.h"
@@ -24,92 +23,15 @@
 #include <stdio.h>
 #include <string.h>
 
-/* --- listing --- */
-
 static bool is_key(uint64_t class)
 {
     return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
-}
-
-static ProtobufCBinaryData value_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
-{
-    const ProtobufCBinaryData *value = km_metadata_value(metadata, type);
-
-    return value ? *value : (ProtobufCBinaryData){0, NULL};
 }
 
 static ProtobufCBinaryData fingerprint_of(const struct km_object *key)
 {
     return (ProtobufCBinaryData){key->fingerprint.len, (uint8_t *)(uintptr_t)key->fingerprint.data};
 }
-
-static enum km_flow put_key(struct km_call *call, const struct km_resolved_object *key)
-{
-    const struct km_object *object = key->stored;
-    const Kml__Metadata *metadata = key->policy_object.metadata;
-    Kmw__KeyListReply *out = call->out.key_list;
-
-    Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
-
-    if (!info)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
-
-    kmw__key_info__init(info);
-    info->id = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
-    info->fingerprint = fingerprint_of(object);
-    info->class_ = object->class;
-    info->key_type = object->key_type;
-    info->label = value_of(metadata, CKA_LABEL);
-    info->cka_id = value_of(metadata, CKA_ID);
-    info->key_class = (char *)(uintptr_t)km_class_name_of(call->document, &call->token, metadata);
-    info->state = (Kmw__KeyState)object->state;
-    info->may_process = object->may_process;
-
-    /* A public key is not held by any back end. */
-    info->backend = object->seal_len ? metadata->backend : (char *)(uintptr_t)"";
-    if (km_hsm_is_adopted(&key->record))
-        info->backend = (char *)(uintptr_t)"adopted";
-
-    info->key_set = km_hsm_set_of(&key->record);
-    info->since_ms = object->state_ms ? object->state_ms : metadata->created_ms;
-    out->keys[out->n_keys++] = info;
-    return KM_FLOW_CONTINUE;
-}
-
-static enum km_flow reply_page(struct km_call *call, const struct km_page *page)
-{
-    Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__KeyInfo **keys = km_call_alloc(call, page->n_objects, sizeof(*keys));
-
-    if (!out || !keys)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
-
-    kmw__key_list_reply__init(out);
-    out->keys = keys;
-    if (page->has_more)
-        out->next = page->objects[page->n_objects - 1].policy_object.metadata->id;
-
-    call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
-    call->out.key_list = out;
-
-    for (size_t i = 0; i < page->n_objects; i++)
-        if (is_key(page->objects[i].stored->class))
-            KM_STEP(put_key(call, &page->objects[i]));
-    return km_call_rv(call, CKR_OK, NULL);
-}
-
-static enum km_flow execute_list(struct km_call *call)
-{
-    const Kmw__KeyList *in = call->in->key_list;
-    struct km_page page;
-
-    KM_STEP(km_search(call, in->template_, &in->after, 0, &page));
-    return reply_page(call, &page);
-}
-
-const struct km_op km_op_key_list = {.execute = execute_list};
-
-/* --- changing --- */
 
 static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinaryData *fingerprint)
 {
@@ -433,7 +355,7 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
         KM_STEP(add_copies_to_page(call, fingerprint, &page));
     }
 
-    return reply_page(call, &page);
+    return km_reply_keys(call, &page);
 }
 
 static enum km_flow execute_state(struct km_call *call)

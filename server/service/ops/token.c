@@ -111,7 +111,7 @@ static void add_failures(void *arg, const char *identity, uint64_t user_type, ui
 static enum km_flow put_identities(struct km_call *call, const struct km_token *token,
                                    Kmw__TokenInfo *info)
 {
-    struct km_policy_request request = {.action = KM_ACTION_KEY_LIST, .token = token};
+    struct km_policy_request request = {.action = KM_ACTION_KEY_INSPECT, .token = token};
     struct failure_list list = {.call = call, .info = info};
 
     if (km_call_decide(call, &request).rv != CKR_OK)
