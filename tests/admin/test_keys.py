@@ -6,13 +6,14 @@ import json
 import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta
 
 from fixture import USER_PIN, ClusterTest, attribute, ck, made, mechanism, reference, slow
 from fixture import template, wait_until
 from fixture.clock import HOUR, Clock
+from fixture.rotation import GCM, version
 from fixture.terminal import Terminal
 
-GCM = mechanism("AES_GCM", iv=bytes(12), tag_bits=128)
 EXIT_USAGE, EXIT_REFUSED, EXIT_NONCOMPLIANT = 2, 4, 6
 
 POLICY = """
@@ -34,6 +35,9 @@ def openssl(*arguments, data=b""):
 
 class KeyTest(ClusterTest):
     def start(self, size=1, policy=POLICY + CARDS, **options):
+        if size == 1:
+            options["initial_election_ms"] = 100
+
         self.cluster = self.start_cluster(size, policy=policy, **options)
         self.user = self.cluster.new_token("pay")
         self.pin = self.file("pin", USER_PIN)
@@ -72,6 +76,14 @@ class KeyTest(ClusterTest):
 
     def rows(self, *arguments, **options):
         return json.loads(self.ok("list", "--json", *arguments, **options))["keys"]
+
+    def violations(self, *arguments):
+        process = self.key(
+            "list", "--noncompliant", "--json", *arguments, who="auditor/auditor", token=None
+        )
+        rows = json.loads(process.stdout)["keys"]
+        self.assertEqual(process.returncode, EXIT_NONCOMPLIANT if rows else 0, process.stderr)
+        return {row["label"]: row["reason"] for row in rows}
 
 
 class Create(KeyTest):
@@ -300,14 +312,6 @@ class Import(KeyTest):
 
 
 class Listing(KeyTest):
-    def violations(self, *arguments):
-        process = self.key(
-            "list", "--noncompliant", "--json", *arguments, who="auditor/auditor", token=None
-        )
-        rows = json.loads(process.stdout)["keys"]
-        self.assertEqual(process.returncode, EXIT_NONCOMPLIANT if rows else 0, process.stderr)
-        return {row["label"]: row["reason"] for row in rows}
-
     @slow
     def test_all_tokens_and_pages_are_listed(self):
         self.start()
@@ -378,6 +382,95 @@ class Listing(KeyTest):
         self.assertEqual({row["label"] for row in self.rows()}, {"pair"})
         self.assert_refused(show(self.user, card), "ACTION_PROHIBITED", "hide")
         self.assertFalse(show(self.cluster.auditor(self.user.token), card).HasField("key_show"))
+
+
+class Versions(KeyTest):
+    def rotate(self, key):
+        self.assert_ok(self.user.call(key_rotate={"key": reference(key)}))
+
+    def versions(self, label):
+        return [(v["version"], v["state"], v["position"]) for v in self.show(label)["versions"]]
+
+    @slow
+    def test_a_key_has_one_row_however_many_versions_it_has(self):
+        self.start()
+        first = self.create("tls", "--algorithm", "ec-p256")
+        for number in (2, 3, 4):
+            self.rotate(first)
+            if number < 4:
+                self.assert_ok(self.user.call(key_promote={"key": version(first, number)}))
+        self.assert_ok(self.user.call(key_retire={"key": version(first, 2)}))
+        self.assert_ok(self.user.call(key_destroy={"key": version(first, 1)}))
+
+        self.assertEqual(
+            self.versions("tls"),
+            [
+                (1, "destroyed", "previous"),
+                (2, "deactivated", "previous"),
+                (3, "active", "current"),
+                (4, "active", "prepared"),
+            ],
+        )
+        self.assertEqual(self.show("tls")["rotation_mode"], "staged")
+        self.assertEqual([row["version"] for row in self.rows()], [3, 3])
+        self.assertEqual([row["version"] for row in self.rows("--versions")], [2, 2, 3, 3, 4, 4])
+
+    @slow
+    def test_a_transparent_key_has_the_name_that_applications_see(self):
+        self.start()
+        key = self.create("old")
+        self.rotate(key)
+        self.assert_ok(self.user.set(key, LABEL=b"new"))
+        self.assert_ok(self.user.encrypt(key, GCM))
+
+        self.assertEqual([(row["label"], row["version"]) for row in self.rows()], [("new", 2)])
+        wait_until(lambda: self.show("new")["last_use"], "the use is recorded")
+        used = [bool(entry["last_use"]) for entry in self.show("new")["versions"]]
+        self.assertEqual(used, [False, True])
+
+    @slow
+    def test_an_overdue_rotation_is_reported_with_its_cause(self):
+        self.start()
+        for label in ("backup", "staged", "suspended", "yearly"):
+            self.create(label)
+        self.create("unsafe", "--mechanisms", "aes-cbc")
+        self.ok("suspend", "--label", "suspended", who="officer/officer")
+
+        self.cluster.apply_policy(
+            POLICY + "classes:\n"
+            "  a: {label: backup, rotation: {mode: transparent, every: 1s, backup_first: true}}\n"
+            "  b: {label: staged, rotation: {mode: staged, every: 1s}}\n"
+            "  c: {label: yearly, rotation: {mode: transparent, every: 365d}}\n"
+            "  d: {rotation: {mode: transparent, every: 1s}}\n"
+        )
+        causes = {
+            "backup": "overdue: version 2 waits for `keymoot backup`",
+            "staged": "overdue: version 2 is prepared",
+            "suspended": "current version is not active",
+            "unsafe": "transparent rotation is unsafe",
+        }
+
+        def all_are_explained():
+            found = self.violations()
+            return all(cause in found.get(label, "") for label, cause in causes.items())
+
+        wait_until(all_are_explained, "each key is reported with its cause")
+        self.assertEqual(set(self.violations()), set(causes))
+        self.assertEqual(self.versions("backup")[1], (2, "pre-activation", "prepared"))
+        self.assertIn(causes["unsafe"], self.show("unsafe")["rotation_problem"])
+
+        yearly = self.show("yearly")
+        created, due = (datetime.fromisoformat(yearly[t]) for t in ("created", "next_rotation"))
+        self.assertEqual((due - created, yearly["rotation_problem"]), (timedelta(365), None))
+
+    @slow
+    def test_a_key_that_waits_to_be_erased_stays_listed(self):
+        self.start(policy=POLICY + "classes: {all: {destruction: {wait: 30d}}}\n")
+        self.assert_ok(self.user.call(key_destroy={"key": reference(self.create("old"))}))
+
+        self.assertEqual([row["state"] for row in self.rows()], ["suspended, to be erased"])
+        self.assertIsNotNone(self.show("old")["versions"][0]["erase_at"])
+        self.assert_fails(EXIT_REFUSED, "already has a key", "create", "--label", "old")
 
 
 class LastUse(KeyTest):
