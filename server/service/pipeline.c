@@ -477,6 +477,10 @@ static void note_last_use(const struct km_call *call)
         !uses_secrets(call))
         return;
 
+    /* A rotation has a mechanism, but only to generate the new version. */
+    if (km_action_permission(call->action) == KM_PERMISSION_ROTATE)
+        return;
+
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++)
         if (call->keys[role] && call->keys[role]->stored)
             km_last_use_note(call->service, call->keys[role]->stored->id);

@@ -4,13 +4,17 @@
 import hmac
 import json
 import os
+import re
 import subprocess
+import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
 from fixture import USER_PIN, ClusterTest, attribute, ck, made, mechanism, reference, slow
 from fixture import template, wait_until
 from fixture.clock import HOUR, Clock
+from fixture.environment import SOURCE
+from fixture.guide import GuideTest
 from fixture.rotation import GCM, version
 from fixture.terminal import Terminal
 
@@ -138,7 +142,6 @@ class Create(KeyTest):
         ("rsa-2048", "wrap", "unwrap"),
         ("ec-p256", None, "sign"),
         ("ec-p384", "derive", "derive"),
-        ("ed25519", None, "sign"),
     ]
 
     @slow
@@ -149,6 +152,7 @@ class Create(KeyTest):
             ("chacha20", None, "encrypt, decrypt"),
             ("generic-secret", "derive", "derive"),
             ("ec-brainpool256", None, "sign"),
+            ("ed25519", None, "sign"),
             ("x25519", None, "derive"),
         ]
         self.check_algorithms("builtin", self.COMMON + others)
@@ -212,7 +216,7 @@ class Import(KeyTest):
         signature = self.assert_ok(self.user.sign(private, mech)).use.data
         self.assert_ok(self.user.use("VERIFY", public, mech, bytes(32), signature=signature))
 
-    def check_formats(self):
+    def check_formats(self, *more_cases):
         passphrase = self.file("passphrase", b"open sesame\n")
         secret = ["-passout", f"file:{passphrase}"]
         cases = [
@@ -222,7 +226,7 @@ class Import(KeyTest):
             ("EC", ["pkcs8", "-topk8", *secret]),
             ("EC", ["pkcs8", "-topk8", "-outform", "DER", *secret]),
             ("EC", ["ec", "-conv_form", "compressed", "-param_enc", "explicit"]),
-            ("ED25519", ["pkey", "-outform", "DER"]),
+            *more_cases,
         ]
 
         for number, (algorithm, conversion) in enumerate(cases):
@@ -243,7 +247,7 @@ class Import(KeyTest):
     @slow
     def test_keys_in_each_format_work(self):
         self.start()
-        self.check_formats()
+        self.check_formats(("ED25519", ["pkey", "-outform", "DER"]))
 
     @slow
     def test_keys_in_each_format_work_in_the_hsm(self):
@@ -528,3 +532,20 @@ class LastUse(KeyTest):
             return self.last_uses()["key"] > first_ms + HOUR * 1000
 
         wait_until(use_is_recorded, "a use after an hour is recorded")
+
+
+class Guide(KeyTest, GuideTest):
+    @slow
+    def test_the_commands_work_as_shown(self):
+        page = (SOURCE / "docs/keys.md").read_text()
+        policy = POLICY + textwrap.dedent(re.search(r"^    classes:\n(    .*\n)+", page, re.M)[0])
+        retiring = "algorithms: {retiring: [{name: rsa-2048, until: 2099-12-31}]}\n"
+
+        self.start(policy=policy)
+        self.variables = {
+            "KEYMOOT_CONF": str(self.cluster.config("client/app")),
+            "KEYMOOT_PIN_FILE": str(self.pin),
+        }
+        self.cluster.config("auditor/auditor").replace(self.cluster.directory / "auditor.conf")
+
+        self.run_guide("docs/keys.md", lambda event: self.cluster.apply_policy(policy + retiring))

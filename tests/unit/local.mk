@@ -27,6 +27,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr \
 	tests/unit/test_scheduler tests/unit/test_secret tests/unit/test_server_conf \
 	tests/unit/test_sp tests/unit/test_store tests/unit/test_store_client \
 	tests/unit/test_store_find tests/unit/test_store_master_key tests/unit/test_store_members \
+	tests/unit/test_store_last_use \
 	tests/unit/test_store_memory tests/unit/test_store_quota tests/unit/test_store_series \
 	tests/unit/test_store_destruction tests/unit/test_store_snapshot \
 	tests/unit/test_surface tests/unit/test_template tests/unit/test_transfer \
@@ -232,6 +233,9 @@ tests_unit_test_store_quota_SOURCES = tests/unit/test_store_quota.c \
 	tests/unit/store_fixture.c
 tests_unit_test_store_quota_LDADD = $(store_libs)
 
+tests_unit_test_store_last_use_SOURCES = tests/unit/test_store_last_use.c \
+	tests/unit/store_fixture.c
+tests_unit_test_store_last_use_LDADD = $(store_libs)
 tests_unit_test_store_series_SOURCES = tests/unit/test_store_series.c \
 	tests/unit/store_fixture.c
 tests_unit_test_store_series_LDADD = $(store_libs)
