@@ -77,6 +77,7 @@ common_libkmcommon_la_SOURCES = \
 	common/pkcs11/param_set.c \
 	common/pkcs11/param_set.def \
 	common/pkcs11/param_set.h \
+	common/pkcs11/secret_object.h \
 	common/pkcs11/error_rv.c \
 	common/pkcs11/error_rv.h \
 	common/pkcs11/hash.def \

@@ -437,6 +437,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/policy.c \
 	server/service/ops/rotate.c \
 	server/service/ops/rotate.h \
+	server/service/ops/secret.c \
 	server/service/ops/token.c \
 	server/service/ops/token.h \
 	server/service/ops/token_admin.c \
@@ -467,6 +468,10 @@ server_libkmserver_la_SOURCES = \
 	server/service/rotation.h \
 	server/service/search.c \
 	server/service/search.h \
+	server/service/secret_generate.c \
+	server/service/secret_generate.h \
+	server/service/secret_lookup.c \
+	server/service/secret_lookup.h \
 	server/service/service.c \
 	server/service/service.h \
 	server/service/service_private.h \

@@ -372,7 +372,7 @@ static bool is_read(const Kmw__Request *request)
            request->op_case == KMW__REQUEST__OP_OBJECT_FIND;
 }
 
-static bool carries_pin(const Kmw__Request *request)
+static bool carries_pin_or_secret(const Kmw__Request *request)
 {
     switch (request->op_case) {
     case KMW__REQUEST__OP_TOKEN_INIT:
@@ -382,6 +382,8 @@ static bool carries_pin(const Kmw__Request *request)
         return true;
     case KMW__REQUEST__OP_USE:
         return request->use->context_pin.len > 0;
+    case KMW__REQUEST__OP_SECRET_PUT:
+        return request->secret_put->value.len > 0;
     default:
         return false;
     }
@@ -472,7 +474,7 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
         km_client_reload_certificates(client, false /* may_change_identity */);
         km_client_reload_servers(client);
     }
-    if (carries_pin(request))
+    if (carries_pin_or_secret(request))
         km_client_check_servers(client);
 
     bool is_in_log = request->change || request->op_case == KMW__REQUEST__OP_CLIENT_REGISTER ||

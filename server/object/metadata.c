@@ -6,6 +6,7 @@
 #include "server/object/metadata.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 
 #include <openssl/rand.h>
@@ -168,6 +169,11 @@ bool km_metadata_has_sealed_value(const Kml__Metadata *metadata)
 {
     return km_metadata_has_secret(metadata) ||
            (metadata->class_ == CKO_DATA && !km_metadata_find(metadata, CKA_VALUE));
+}
+
+bool km_metadata_is_named_secret(const Kml__Metadata *metadata)
+{
+    return km_metadata_find(metadata, CKA_KEYMOOT_SECRET) != NULL;
 }
 
 bool km_metadata_is_readable(const Kml__Metadata *metadata)

@@ -64,6 +64,9 @@ bool km_metadata_has_secret(const Kml__Metadata *metadata);
 /* True for those keys, and for data objects whose value is sealed. */
 bool km_metadata_has_sealed_value(const Kml__Metadata *metadata);
 
+/* True for a version of a secret (common/pkcs11/secret_object.h). */
+bool km_metadata_is_named_secret(const Kml__Metadata *metadata);
+
 /* True if applications may read the key's secret: it is CKA_EXTRACTABLE and not CKA_SENSITIVE. */
 bool km_metadata_is_readable(const Kml__Metadata *metadata);
 

@@ -43,7 +43,7 @@ static const char *kind_of(const Kml__Metadata *object)
     case CKO_CERTIFICATE:
         return "certificate";
     default:
-        return "data object";
+        return km_metadata_is_named_secret(object) ? "secret" : "data object";
     }
 }
 
@@ -474,6 +474,8 @@ void km_subject_of_reading(struct km_subject *subject)
 
     require_export(subject, object);
     summarize(subject, "read the value of", object);
+    if (object->policy_object.version.mode != KML__SERIES__MODE__NONE)
+        km_subject_say(subject, "version %u", object->policy_object.version.number);
 }
 
 void km_subject_of_wrapping(struct km_subject *subject)

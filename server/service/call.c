@@ -7,6 +7,7 @@
 
 #include "common/util/clock.h"
 #include "server/backend/router.h"
+#include "server/service/call_audit.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
 #include "server/service/service_private.h"
@@ -107,6 +108,9 @@ enum km_flow km_call_run_on_worker(struct km_call *call, km_step_fn *step)
 void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key,
                       CK_RV invalid)
 {
+    if (role == KM_KEY_MAIN && key && key->secret[0] != '\0')
+        km_call_audit_text(call, "secret", key->secret);
+
     call->named[role].key = key;
     call->named[role].invalid = invalid;
 }

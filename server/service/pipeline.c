@@ -375,6 +375,7 @@ static bool was_refused_while_behind(const struct km_call *call)
 static bool depends_on_version(const struct km_call *call)
 {
     return call->row->op == KMW__REQUEST__OP_OBJECT_SET ||
+           call->row->op == KMW__REQUEST__OP_SECRET_PUT ||
            call->row->op == KMW__REQUEST__OP_TOKEN_INIT;
 }
 

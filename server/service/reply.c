@@ -61,6 +61,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     out->version = metadata->version;
     out->state = (Kmw__KeyState)object->state;
     out->may_process = object->may_process;
+    out->created_ms = km_metadata_is_named_secret(metadata) ? metadata->created_ms : 0;
     out->attrs = list;
 
     if (object->version.number > 0) {

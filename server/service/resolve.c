@@ -20,6 +20,7 @@
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
 #include "server/service/call_sync.h"
+#include "server/service/secret_lookup.h"
 #include "server/service/service_private.h"
 #include "server/service/template.h"
 #include "server/store/store_destruction.h"
@@ -486,6 +487,8 @@ static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
 
     if (!key)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no object");
+    if (key->secret[0] != '\0')
+        return km_secret_resolve(call, key, invalid, ret);
     if (key->public_key && (!takes_public_key || key->sealed.len > 0))
         return km_call_rv(call, invalid, "this key cannot be sent as a template");
     if (key->version > 0 && (key->public_key || key->sealed.len > 0))

@@ -145,6 +145,10 @@ static bool is_match(struct km_call *call, const struct query *query,
     if (object->class != CKO_DATA || object->seal_len == 0)
         return km_attr_is(km_metadata_find(metadata, CKA_VALUE), query->value);
 
+    /* A search would confirm a guess without an audit record or an approval. */
+    if (km_metadata_is_named_secret(metadata))
+        return false;
+
     return km_call_may(call, KM_ACTION_OBJECT_EXPORT, &policy_object) &&
            has_sealed_value(call, object, query->value, scratch);
 }

@@ -161,8 +161,8 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     uint32_t newest = series ? series->newest : version->first != NULL;
 
     if (version->has_expectation && version->expect_newest != newest)
-        return km_refuse(ret, CKR_ACTION_PROHIBITED, "the newest version is %u, not %u", newest,
-                         version->expect_newest);
+        return km_refuse(ret, version->may_retry ? CKR_FUNCTION_REJECTED : CKR_ACTION_PROHIBITED,
+                         "the newest version is %u, not %u", newest, version->expect_newest);
     if (!version->replaces_current && is_key_suspended(state, series, version->first))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the key is suspended; an officer must resume or revoke it first");

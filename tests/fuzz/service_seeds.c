@@ -692,6 +692,14 @@ static void seed_administration(void)
     send_request(officer, PLAIN, "key_list { template { CKA_ID: 'aes' } }");
     send_request(officer, CHANGE | LAST, "key_state { fingerprint: $data.0 state: KEY_SUSPENDED }");
 
+    send_request(user, CHANGE, "secret_put { name: 'a/b' value: '{}' has_fields: 1 }");
+    send_request(officer, CHANGE,
+                 "secret_put { name: 'a/b' generate { alphabet: ALPHANUMERIC len: 20 } }");
+    send_request(user, CHANGE,
+                 "secret_put { name: 'a/b' rotates: 1 has_expectation: 1 expect_newest: 2 }");
+    send_request(user, PLAIN, "object_get { key { secret: 'a/b' } with_secrets: 1 }");
+    send_request(user, LAST, "object_get { key { secret: 'a/b' version: 1 } with_secrets: 1 }");
+
     send_request(officer, CHANGE, "token_set { is_strict: 1 }");
     use(LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     send_request(officer, CHANGE, "token_set { is_strict: 0 }");

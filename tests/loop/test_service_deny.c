@@ -230,6 +230,11 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->key_retire->key = &key;
         return request;
 
+    case KMW__REQUEST__OP_SECRET_PUT:
+        request->secret_put->name = (char *)(uintptr_t)"password";
+        request->secret_put->value = key.id;
+        return request;
+
     case KMW__REQUEST__OP_POLICY_APPLY:
         request->policy_apply->is_trial = true; /* without a text, this ends a trial */
         return request;

@@ -13,6 +13,7 @@ PERMITTED = {
         key_decapsulate use batch progress random key_list key_show
         key_destroy
         key_rotate key_promote key_retire
+        secret_put
         identity_enroll identity_renew approval_list approval_reject""",
     "operator": """token_list server_list client_register key_list key_show key_state
         backup backup_done master_key_status master_key_change
@@ -23,6 +24,7 @@ PERMITTED = {
     "officer": """token_list server_list client_register key_list key_show key_state token_set
         token_create token_delete token_unlock pin_reset key_destroy
         key_rotate key_promote key_retire progress
+        secret_put
         cluster_status master_key_status policy_get policy_apply
         alert_list alert_clear audit_heads audit_read
         identity_list identity_invite identity_revoke

@@ -3,6 +3,7 @@
  * Creating, copying, changing, reading and finding objects (PKCS#11 v3.2 5.7). Runs on a thread
  * that may block.
  */
+#include "server/object/metadata.h"
 #include "server/policy/lineage.h"
 #include "server/service/local_use.h"
 #include "server/service/operations.h"
@@ -160,12 +161,16 @@ static enum km_flow reply_local_use(struct km_call *call)
 /* A request for a sensitive key's secrets still gets the other attributes (PKCS#11 v3.2 5.7.5). */
 static enum km_flow prepare_get(struct km_call *call)
 {
+    const struct km_policy_object *object = &call->keys[KM_KEY_MAIN]->policy_object;
+
     if (call->in->object_get->local_use_mechanism != 0)
         return prepare_local_use(call);
 
-    if (call->in->object_get->with_secrets &&
-        !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->policy_object.metadata))
+    if (call->in->object_get->with_secrets && !km_lineage_is_protected(object->metadata))
         call->action = KM_ACTION_OBJECT_EXPORT;
+    if (km_metadata_is_named_secret(object->metadata))
+        km_call_audit_number(call, "version", object->version.number);
+
     return KM_FLOW_CONTINUE;
 }
 

@@ -1,0 +1,28 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A version of a secret (docs/secrets.md) is a private data object that is labeled with the
+ * secret's name. Only SecretPut sets the attributes below: attr.def has no rows for them, so no
+ * template of a new or changed object can contain them.
+ */
+#ifndef KM_COMMON_PKCS11_SECRET_OBJECT_H
+#define KM_COMMON_PKCS11_SECRET_OBJECT_H
+
+#include "common/pkcs11/attr.h"
+
+#define CKA_KEYMOOT_SECRET (CKA_VENDOR_DEFINED | 0x4B4D0101UL)     /* CK_BBOOL, always true */
+#define CKA_KEYMOOT_HAS_FIELDS (CKA_VENDOR_DEFINED | 0x4B4D0102UL) /* CK_BBOOL */
+#define CKA_KEYMOOT_FORMAT                                                \
+    (CKA_VENDOR_DEFINED | 0x4B4D0103UL) /* if generated: kmw.SecretFormat \
+                                         */
+
+#define KM_SECRET_NAME_MAX 255                /* bytes */
+#define KM_SECRET_VALUE_MAX KM_ATTR_VALUE_MAX /* bytes */
+
+/* The range of SecretFormat.len. */
+#define KM_SECRET_RANDOM_MIN 8
+#define KM_SECRET_RANDOM_MAX 1024
+
+/* The result of a SecretPut whose expectation does not hold. */
+#define CKR_KEYMOOT_VERSION_MISMATCH (CKR_VENDOR_DEFINED | 0x4B4D0101UL)
+
+#endif

@@ -1,0 +1,36 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Finds a secret by its name. The id of its series is a hash of the token and the name, so a name
+ * has one series, and no object that a client labels with that name can take its place.
+ */
+#ifndef KM_SERVICE_SECRET_LOOKUP_H
+#define KM_SERVICE_SECRET_LOOKUP_H
+
+#include "server/service/call.h"
+
+/* A secret as the store had it at one moment. */
+struct km_secret_series {
+    uint8_t id[KM_ID_LEN];
+    uint32_t newest;        /* the highest number ever given; 0: the secret does not exist */
+    uint32_t current;       /* may be destroyed */
+    uint32_t last_existing; /* the newest version that is not destroyed */
+};
+
+/* Looks up the secret `name` in the call's token. A missing one is no error. Errors:
+ * CKR_ARGUMENTS_BAD for an invalid name; out of memory. */
+enum km_flow km_secret_lookup(struct km_call *call, const char *name, struct km_secret_series *ret);
+
+/* Resolves version `number` of `secret`. ret->stored is NULL if it does not exist. The caller asks
+ * km_call_may before it discloses anything. Errors: out of memory. */
+enum km_flow km_secret_resolve_version(struct km_call *call, const struct km_secret_series *secret,
+                                       uint32_t number, struct km_resolved_object *ret);
+
+/* Resolves a kmw.Key that names a secret. Errors: `invalid` if that secret or version is missing or
+ * hidden from the caller; as km_secret_lookup and km_call_sync. */
+enum km_flow km_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,
+                               struct km_resolved_object *ret);
+
+/* Replies with `rv` that the caller has no such secret. */
+enum km_flow km_secret_refuse_missing(struct km_call *call, CK_RV rv);
+
+#endif
