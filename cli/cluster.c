@@ -5,7 +5,7 @@
  */
 #include "cli/cluster.h"
 
-#include "common/pkcs11/cryptoki.h"
+#include "common/pkcs11/secret_object.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 
@@ -44,6 +44,7 @@ static const struct {
      "; the server may be older than this command"},
     {CKR_FUNCTION_FAILED, CLI_REFUSED, "CKR_FUNCTION_FAILED", ""},
     {CKR_DEVICE_ERROR, CLI_UNREACHABLE, "CKR_DEVICE_ERROR", "; see `keymoot cluster status`"},
+    {CKR_KEYMOOT_VERSION_MISMATCH, CLI_REFUSED, "check-and-set", ""},
     {CKR_GENERAL_ERROR, CLI_REFUSED, "CKR_GENERAL_ERROR", ""},
 };
 

@@ -54,6 +54,7 @@ keymoot_SOURCES = \
 	cli/drill_load.c \
 	cli/drill_report.c \
 	cli/enroll.c \
+	cli/exec.c \
 	cli/hsm.c \
 	cli/hsm_adopt.c \
 	cli/hsm_objects.c \
@@ -101,6 +102,14 @@ keymoot_SOURCES = \
 	cli/policy_show.c \
 	cli/renew.c \
 	cli/restore.c \
+	cli/secret.c \
+	cli/secret.h \
+	cli/secret_command.c \
+	cli/secret_command.h \
+	cli/secret_get.c \
+	cli/secret_history.c \
+	cli/secret_list.c \
+	cli/secret_put.c \
 	cli/token_create.c \
 	cli/token_delete.c \
 	cli/token_list.c \

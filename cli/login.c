@@ -12,11 +12,13 @@
 #include "server/backend/secret_source.h"
 
 #include <endian.h>
+#include <errno.h>
 #include <openssl/rand.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 
 #define TICKET_MAX 1024
 
@@ -73,8 +75,12 @@ enum cli_exit login_open(const struct login_options *options, struct login **ret
 {
     const char *from_environment = getenv("KEYMOOT_PIN_FILE");
     struct km_error error = {0};
-    struct login *login = calloc(1, sizeof(*login));
 
+    /* Requests and replies hold PINs, keys and secrets in ordinary memory. execve undoes this. */
+    if (prctl(PR_SET_DUMPABLE, 0) != 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot disable core dumps: %s", strerror(errno));
+
+    struct login *login = calloc(1, sizeof(*login));
     if (!login)
         return KM_LOG_FAILURE(CLI_FAILED, "out of memory");
 

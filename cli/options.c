@@ -127,7 +127,7 @@ enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *
     char command[NAME_SIZE];
 
     /* Help takes precedence over mistakes in the other arguments. */
-    for (int i = 1; i < argc; i++) {
+    for (int i = 1; i < argc && strcmp(argv[i], "--") != 0; i++) {
         if (strcmp(argv[i], "--help") == 0 || strcmp(argv[i], "-h") == 0) {
             print_help(self, usage);
             return CLI_OK;

@@ -1,0 +1,112 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads and writes the secrets of a token, for `keymoot secret`, `keymoot exec` and the agent. The
+ * functions block and log nothing. Any thread; several may share one login.
+ *
+ * On failure, they fill `error` and return one of these:
+ *
+ *     KM_ERR_NOT_FOUND  the secret or version does not exist, or the policy hides it
+ *     KM_ERR_DENIED     the cluster refused: role, policy, approval, quota or the version's state
+ *     KM_ERR_EXISTS     check-and-set failed
+ *     KM_ERR_ARG        the name or the value is invalid or too long
+ *     KM_ERR_NET        there is no answer now: the cluster is unreachable, the login failed or a
+ *                       rate limit is reached; a change may still take effect
+ *     KM_ERR_NOMEM, KM_ERR_PROTO
+ */
+#ifndef KM_CLI_SECRET_H
+#define KM_CLI_SECRET_H
+
+#include "cli/login.h"
+
+#include "common/pkcs11/secret_object.h"
+#include "common/util/secret.h"
+
+#define SECRET_CURRENT 0 /* in place of a version number */
+
+struct secret_value {
+    struct km_secret bytes; /* followed by a NUL byte that `len` does not count */
+    bool has_fields;        /* `bytes` is a JSON object, as Vault's KV API writes it */
+    uint32_t version;
+    uint64_t created_ms; /* UTC */
+};
+
+/* Reads a version of the secret `name`. Free `ret->bytes` with km_secret_free. */
+enum km_err secret_get(struct login *login, const char *name, uint32_t version,
+                       struct secret_value *ret, struct km_error *error) KM_CHECKED;
+
+/* A new version. */
+struct secret_update {
+    const uint8_t *data; /* borrowed; 1 to KM_SECRET_VALUE_MAX bytes */
+    size_t len;
+    bool has_fields;
+
+    /* Instead of `data`, one of these: */
+    Kmw__SecretFormat *format; /* the cluster generates the value */
+    bool rotates;              /* likewise, in the format of the newest version */
+
+    /* Check-and-set: fail unless the newest version is `expected_version`; 0: unless the secret
+     * is new. */
+    bool checks_version;
+    uint32_t expected_version;
+};
+
+/* Creates the secret `name` or its next version, exactly once, and returns that version's number.
+ */
+enum km_err secret_put(struct login *login, const char *name, const struct secret_update *update,
+                       uint32_t *ret_version, struct km_error *error) KM_CHECKED;
+
+struct secret_entry {
+    char *name;
+    uint32_t version;    /* the current one; 0 if that is destroyed */
+    uint64_t created_ms; /* of that version; UTC */
+};
+
+struct secret_list {
+    struct secret_entry *entries; /* sorted by name */
+    size_t n;
+};
+
+/* Lists the visible secrets whose names begin with `prefix`, which may be empty, except for
+ * those that wait to be erased. An empty list is no error. Free `ret` with secret_list_fini. */
+enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
+                        struct km_error *error) KM_CHECKED;
+
+/* Frees the entries and leaves `list` empty. */
+void secret_list_fini(struct secret_list *list);
+
+struct secret_version {
+    uint32_t number;
+    uint64_t created_ms; /* UTC */
+    bool is_destroyed;
+};
+
+struct secret_history {
+    uint32_t current;
+    struct secret_version *versions; /* oldest first; at least one */
+    size_t n;
+};
+
+/* Lists the versions of the secret `name`. Free `ret->versions` with free(). */
+enum km_err secret_history(struct login *login, const char *name, struct secret_history *ret,
+                           struct km_error *error) KM_CHECKED;
+
+/* --- for the commands; errors as above --- */
+
+/* As secret_put, but returns the new version as the cluster describes it. `*ret` points into
+ * `*ret_reply`, which the caller frees. */
+enum km_err secret_put_object(struct login *login, const char *name,
+                              const struct secret_update *update, Kmw__Reply **ret_reply,
+                              const Kmw__Object **ret, struct km_error *error) KM_CHECKED;
+
+/* As secret_history, but returns a reply whose `key_show` has at least one version. The caller
+ * frees it. */
+enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
+                        struct km_error *error) KM_CHECKED;
+
+/* Destroys version `version` of the secret `name`, or all versions if that is 0. If its class has a
+ * waiting period, `*ret_erase_ms` is the end of it (UTC), and otherwise 0. `cancels` instead undoes
+ * that during the period. */
+enum km_err secret_delete(struct login *login, const char *name, uint32_t version, bool cancels,
+                          uint64_t *ret_erase_ms, struct km_error *error) KM_CHECKED;
+
+#endif

@@ -1,0 +1,329 @@
+# SPDX-License-Identifier: Apache-2.0
+"""keymoot secret and keymoot exec, and the commands in docs/secrets.md."""
+
+import json
+import os
+import re
+import resource
+import signal
+import subprocess
+import sys
+
+from fixture import BUILD, USER_PIN, slow
+from fixture.environment import TIMEOUT_S
+from fixture.guide import GuideTest
+from fixture.terminal import Terminal
+
+APPROVAL_POLICY = """\
+format: 1
+rules:
+  - {id: everyone, who: anyone, allow: all}
+approvers:
+  %s
+approvals:
+  - {id: reading, action: [export], by: officer/*, need: 1}
+"""
+
+WAITING_POLICY = """\
+format: 1
+classes:
+  all: {destruction: {wait: 30d}}
+rules:
+  - {id: everyone, who: anyone, allow: all}
+"""
+
+# Prints what a program gets from `keymoot exec`.
+INSPECT = """
+import fcntl, json, os, sys
+path = os.environ["A"]
+links = [f"/dev/fd/{fd}" for fd in os.listdir("/dev/fd") if int(fd) > 2]
+print(json.dumps({
+    "values": [open(os.environ[name], "rb").read().hex() for name in "AAB"],
+    "seals": fcntl.fcntl(int(path.split("/")[-1]), fcntl.F_GET_SEALS),
+    "open": sorted(link for link in links if os.path.exists(link)),
+    "arguments": sys.argv[1:],
+    "environment": dict(os.environ),
+}))
+"""
+
+
+class SecretCommandTest(GuideTest):
+    def start(self, size=1, **options):
+        self.cluster = self.start_cluster(size, **options)
+        self.user = self.cluster.new_token("shop")
+        self.directory = self.cluster.directory
+
+        pin_file = self.directory / "shop.pin"
+        pin_file.touch(mode=0o600)
+        pin_file.write_bytes(USER_PIN)
+        self.variables = {
+            "PATH": f"{BUILD}:{os.environ['PATH']}",
+            "KEYMOOT_CONF": str(self.cluster.config("client/app")),
+            "KEYMOOT_PIN_FILE": str(pin_file),
+        }
+
+    def run_program(self, command, stdin=b""):
+        return subprocess.run(
+            command,
+            input=stdin,
+            capture_output=True,
+            cwd=self.directory,
+            env=os.environ | self.variables,
+            timeout=TIMEOUT_S,
+        )
+
+    def secret(self, *arguments, stdin=b""):
+        return self.run_program(["keymoot", "secret", *arguments, "--token", "shop"], stdin)
+
+    def execute(self, *arguments):
+        return self.run_program(["keymoot", "exec", "--token", "shop", *arguments])
+
+    def output(self, process):
+        self.assertEqual(process.returncode, 0, process.stderr)
+        return process.stdout
+
+    def assert_fails(self, process, status, text):
+        self.assertEqual((process.returncode, process.stdout), (status, b""), process.stderr)
+        self.assertIn(text, process.stderr.decode())
+
+    def on_terminal(self, arguments, *answers):
+        """Runs `keymoot secret` and answers its prompts. Returns its status and all it showed."""
+        options = ["--config", self.variables["KEYMOOT_CONF"], "--token", "shop"]
+        options += ["--pin-file", self.variables["KEYMOOT_PIN_FILE"]]
+        terminal = Terminal("secret", *arguments, *options)
+
+        for prompt, answer in zip((b"value: ", b"value again: "), answers):
+            terminal.answer(prompt, answer)
+        return terminal.finish(), terminal.output
+
+
+class Commands(SecretCommandTest):
+    @slow
+    def test_the_commands_in_the_documentation_work_as_shown(self):
+        self.start(3)
+        self.run_guide("docs/secrets.md")
+
+    @slow
+    def test_values_are_stored_exactly_and_mistakes_store_nothing(self):
+        self.start()
+        value = b"\0" + os.urandom(65534) + b"\n"
+        out = self.directory / "out"
+
+        self.assert_fails(self.secret("put", "a"), 1, "standard input is empty")
+        self.assert_fails(self.secret("put", "a", stdin=value + b"x"), 1, "longer than 64 KiB")
+        self.assert_fails(self.secret("put", "a", "--fields", stdin=b"[1]"), 1, "JSON object")
+        self.assert_fails(self.secret("put", "a", "--generate", "octal"), 2, "hex, base64")
+        self.assert_fails(self.secret("put", "a", "typed-by-mistake"), 2, "NAME is given twice")
+        self.assert_fails(self.secret("get", "a", "--out", out), 4, "no such secret")
+        self.assertFalse(out.exists())
+
+        stored = json.loads(self.output(self.secret("put", "a", "--json", stdin=value)))
+        self.assertEqual(stored, {"name": "a", "version": 1, "awaits_backup": False})
+        self.assertEqual(self.output(self.secret("get", "a")), value)
+        self.assert_fails(self.secret("get", "a", "--field", "x"), 1, "has no fields")
+
+        out.write_text("readable by all")
+        self.assertEqual(self.output(self.secret("get", "a", "--out", out)), b"")
+        self.assertEqual((out.read_bytes(), out.stat().st_mode & 0o777), (value, 0o600))
+
+        self.output(self.secret("put", "a", "--fields", stdin=b'{"x": "1\\n", "y": [2]}'))
+        self.assertEqual(self.output(self.secret("get", "a", "--field", "x")), b"1\n")
+        self.assertEqual(self.output(self.secret("get", "a", "--field", "y")), b"[2]")
+        self.assert_fails(self.secret("get", "a", "--field", "z"), 1, "no field 'z'")
+
+    @slow
+    def test_the_prompt_hides_the_value_and_a_terminal_gets_only_text(self):
+        self.start()
+
+        status, shown = self.on_terminal(["put", "a"], b"hunter2", b"hunter3")
+        self.assertEqual((status, b"differ" in shown), (1, True), shown)
+        status, shown = self.on_terminal(["put", "a"], b"hunter2", b"hunter2")
+        self.assertEqual((status, b"hunter" in shown), (0, False), shown)
+        self.assertEqual(self.on_terminal(["get", "a"]), (0, b"hunter2\r\n"))
+
+        self.assert_ok(self.user.put_secret("a", b"\x1b[2J"))
+        status, shown = self.on_terminal(["get", "a"])
+        self.assertEqual((status, b"\x1b" in shown), (1, False), shown)
+
+    @slow
+    def test_an_officer_manages_secrets_without_a_pin(self):
+        self.start()
+        self.variables["KEYMOOT_CONF"] = str(self.directory / "officer.conf")
+        del self.variables["KEYMOOT_PIN_FILE"]
+
+        self.output(self.secret("put", "1", "--generate", "hex"))
+        self.output(self.secret("rotate", "1"))
+        self.assert_fails(self.secret("get", "1"), 4, "role officer")
+        versions = json.loads(self.output(self.secret("history", "1", "--json")))["versions"]
+        self.assertEqual([version["version"] for version in versions], [1, 2])
+
+        self.assertEqual(self.secret("delete", "1").returncode, 1)  # not confirmed
+        self.assert_ok(self.user.get_secret("1", 1))
+        self.output(self.secret("delete", "1", "--yes"))
+        self.assertEqual(self.output(self.secret("list")), b"no secrets\n")
+
+    @slow
+    def test_a_deletion_can_be_canceled_during_the_waiting_period(self):
+        self.start(policy=WAITING_POLICY)
+        self.assert_ok(self.user.put_secret("a", b"1"))
+        self.assert_ok(self.user.put_secret("a", b"2"))
+
+        process = self.secret("delete", "a", "--version", "2", "--yes")
+        self.assertIn(b"this is the current version", process.stderr)
+        self.assertIn(b"Disabled all versions", self.output(self.secret("delete", "a", "--yes")))
+        self.assert_fails(self.secret("get", "a"), 4, "destruction")
+        self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "destruction")
+        self.assertEqual(self.output(self.secret("list")), b"no secrets\n")
+
+        self.output(self.secret("delete", "a", "--cancel"))
+        self.assertEqual(self.output(self.secret("get", "a")), b"2")
+        self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
+
+    @slow
+    def test_pkcs11_applications_read_the_current_version(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("a", b"old"))
+        self.assert_ok(self.user.put_secret("a", generate={"len": 32}))
+
+        self.check_command(
+            f'pkcs11-tool --module "$KEYMOOT_MODULE" --token-label shop --pin "{USER_PIN.decode()}"'
+            " --read-object --type data --label a --output-file read 2>/dev/null",
+            "...",
+        )
+        value = self.output(self.secret("get", "a"))
+        self.assertEqual((self.directory / "read").read_bytes(), value)
+
+    @slow
+    def test_a_list_has_each_name_once_and_no_keys(self):
+        self.start()
+        self.user.generate_aes(LABEL=b"s/key")
+        for i in range(300):  # more than one page
+            self.assert_ok(self.user.put_secret(f"s/{i % 3}", b"x"))
+        self.assert_ok(self.user.put_secret("t", b"x"))
+
+        listed = json.loads(self.output(self.secret("list", "s/", "--json")))["secrets"]
+        self.assertEqual(
+            [(entry["name"], entry["version"]) for entry in listed],
+            [(f"s/{i}", 100) for i in range(3)],
+        )
+        self.assertNotIn("s/0", self.cluster.run("key", "list", "--token", "shop"))
+
+    @slow
+    def test_an_outage_and_a_wrong_pin_have_their_own_exit_statuses(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("a", b"x"))
+
+        (self.directory / "shop.pin").write_text("wrong PIN")
+        self.assert_fails(self.secret("get", "a"), 4, "cannot log in")
+        self.cluster.stop()
+        self.assert_fails(self.secret("get", "a", "--timeout", "1"), 3, "no reply")
+
+
+class Exec(SecretCommandTest):
+    def test_a_program_gets_sealed_files_and_nothing_else(self):
+        self.start()
+        first, second = os.urandom(100), b"second value"
+        self.assert_ok(self.user.put_secret("a/1", first))
+        self.assert_ok(self.user.put_secret("b=2", second))
+
+        options = ["--secret", "A=a/1", "--secret", "B=b=2", "--", sys.executable, "-c", INSPECT]
+        output = self.output(self.execute(*options, "--help", "x={A},{B}", "{C} {} {A"))
+
+        seen = json.loads(output)
+        paths = [seen["environment"][name] for name in "AB"]
+        self.assertEqual(seen["values"], [first.hex(), first.hex(), second.hex()])
+        self.assertEqual(seen["seals"] & 0xF, 0xF)
+        self.assertEqual(seen["open"], paths)
+        self.assertEqual(seen["arguments"], ["--help", "x=" + ",".join(paths), "{C} {} {A"])
+        self.assertNotIn("KEYMOOT_PIN_FILE", seen["environment"])
+        for secret in (second, USER_PIN):
+            self.assertNotIn(secret, output)
+
+        process = self.execute("--secret", "A=a/1", "--secret", "B=missing", "echo", "started")
+        self.assert_fails(process, 125, "secret 'missing'")
+
+    @slow
+    def test_the_exit_statuses_are_those_of_env(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("a", b"x"))
+
+        def execute(*command):
+            return self.execute("--secret", "A=a", "--", *command)
+
+        self.assertEqual(execute("sh", "-c", "exit 7").returncode, 7)
+        self.assertEqual(execute("sh", "-c", "kill $$").returncode, -signal.SIGTERM)
+        self.assert_fails(execute(self.directory / "shop.pin", "x"), 126, "cannot run")
+        self.assert_fails(execute("no-such-program"), 127, "cannot run")
+        self.assert_fails(execute(), 125, "is missing")
+        for option in ("a", "=a", "1A=a", "A-B=a", "B="):
+            self.assert_fails(self.execute("--secret", option, "true"), 125, "VARIABLE=NAME")
+        self.assert_fails(self.execute("--secret", "A=a", "--secret", "A=b", "true"), 125, "twice")
+
+        signals = ["grep", "-E", "Sig(Ign|Blk)", "/proc/self/status"]
+        self.assertEqual(self.output(execute(*signals)), self.output(self.run_program(signals)))
+
+
+class Disclosure(SecretCommandTest):
+    def pending_approvals(self, process):
+        return re.findall(r"approval (\w+) is pending", process.stderr.decode())
+
+    @slow
+    def test_a_value_is_in_no_file_message_or_approval(self):
+        self.start(3)
+        for server in self.cluster.servers:
+            text = server.config.read_text()
+            server.config.write_text(re.sub("log_level = .*", "log_level = debug", text))
+        self.cluster.restart()
+
+        marker = os.urandom(16).hex().encode()
+        officer = self.directory / "officer.conf"
+        certificate = self.run_command("keymoot pki show pki/officer.crt").output
+        self.cluster.apply_policy(APPROVAL_POLICY % re.search(r"approver +(.*)", certificate)[1])
+
+        reading = ["--secret", "A=a", "--secret", "B=b", "--", "cp", "{A}", "/dev/stdout"]
+        processes = [
+            self.secret("put", "a", stdin=marker),
+            self.secret("put", "b", "--generate", "hex"),
+            self.secret("put", "a", "--if-version", "0", stdin=marker),
+            self.secret("put", "a", "--fields", stdin=marker),
+            self.secret("history", "a"),
+            self.execute(*reading),
+        ]
+        self.assertEqual([process.returncode for process in processes], [0, 0, 4, 1, 0, 125])
+
+        shown = ""
+        for approval in self.pending_approvals(processes[-1]):
+            shown += self.cluster.run("approval", "show", approval, config=officer)
+            self.cluster.run("approval", "approve", approval, "--yes", config=officer)
+        self.assertIn("read the value of secret 'a' in token 'shop'", shown)
+        self.assertEqual(self.output(self.execute(*reading)), marker)
+        self.assertEqual(len(self.pending_approvals(self.secret("get", "a"))), 1)
+
+        self.cluster.stop()
+        texts = [shown.encode(), *(process.stdout + process.stderr for process in processes)]
+        texts += [json.dumps(server.audit_records()).encode() for server in self.cluster.servers]
+        texts += [path.read_bytes() for path in self.directory.rglob("*") if path.is_file()]
+        for form in (marker, marker.hex().encode()):
+            self.assertFalse(any(form in text for text in texts))
+
+    @slow
+    def test_a_command_that_holds_a_value_dumps_no_core(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("a", b"x" * 65536))
+        hard_limit = resource.getrlimit(resource.RLIMIT_CORE)[1]
+
+        def dumps_core(*command):
+            """Aborts the command while it waits to write to a pipe."""
+            options = {"cwd": self.directory, "env": os.environ | self.variables, "pipesize": 4096}
+            with subprocess.Popen(command, stdout=subprocess.PIPE, **options) as process:
+                process.stdout.raw.read(1)
+                resource.prlimit(process.pid, resource.RLIMIT_CORE, (hard_limit, hard_limit))
+                process.send_signal(signal.SIGQUIT)
+                ended = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+
+            self.assertEqual(ended.si_status, signal.SIGQUIT)
+            return ended.si_code == os.CLD_DUMPED
+
+        if not dumps_core("yes"):
+            self.skipTest("this system writes no core dumps")
+        self.assertFalse(dumps_core("keymoot", "secret", "get", "a", "--token", "shop"))
