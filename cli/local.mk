@@ -73,6 +73,7 @@ keymoot_SOURCES = \
 	cli/key_file.h \
 	cli/key_import.c \
 	cli/key_list.c \
+	cli/key_rotate.c \
 	cli/key_show.c \
 	cli/key_state.c \
 	cli/key_template.c \

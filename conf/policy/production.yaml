@@ -21,6 +21,8 @@ classes:
     owner: web team
     purpose: TLS server keys
     classification: confidential
+    # The cluster prepares a version, and the deployment job certifies and promotes it.
+    rotation: {mode: staged, every: 365d}
   cardholder:
     token: pay
     label: card-*
@@ -29,6 +31,7 @@ classes:
     classification: restricted
     # Key pairs, because a caller that may encrypt with an AES key can also use it to decrypt.
     algorithms: [rsa-3072]
+    rotation: {mode: staged, every: 730d, backup_first: true}
 
 rules:
   # Administration. The officers create the tokens, with `keymoot token create`.
@@ -38,11 +41,12 @@ rules:
 
   # The web servers can only sign. The deployment job manages their keys.
   - {id: web-sign, who: web, allow: [sign], class: tls, from: [192.0.2.0/24]}
-  - {id: web-deploy, who: client/deploy, allow: [create, modify, destroy, sign], token: web}
+  - {id: web-deploy, who: client/deploy, token: web,
+     allow: [create, modify, rotate, revoke, destroy, sign]}
 
   # The shop stores card numbers, but only the settlement job reads them. The shop gets the
   # public key, and encrypts with RSA-OAEP on its own machine.
-  - {id: pay-keys, who: client/pay-admin, allow: [create, destroy], class: cardholder}
+  - {id: pay-keys, who: client/pay-admin, allow: [create, rotate, destroy], class: cardholder}
   - {id: checkout, who: client/shop, allow: [encrypt], class: cardholder}
   - id: settlement
     who: client/settlement

@@ -13,6 +13,7 @@
 #include "server/policy/key_class.h"
 #include "server/policy/rotation.h"
 #include "server/service/health.h"
+#include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
 #include "server/util/log_limiter.h"
 
@@ -50,13 +51,21 @@ static const Kml__SeriesVersion *last_version(const Kml__Series *series)
     return NULL;
 }
 
-static bool is_active(struct km_store *store, const uint8_t id[KM_ID_LEN], uint32_t number)
+static bool is_active(struct km_store *store, const struct km_object *object)
 {
-    const struct km_object *object = km_store_version_object(store, id, number);
-    bool is_active = object && object->state == KML__KEY_STATUS__STATE__ACTIVE;
+    return object->state == KML__KEY_STATUS__STATE__ACTIVE &&
+           km_store_destruction(store, object->id).erase_ms == 0;
+}
+
+/* True if `version` of the key `id` waits for a promotion or a backup. */
+static bool is_pending(struct km_store *store, const uint8_t id[KM_ID_LEN],
+                       const Kml__SeriesVersion *version)
+{
+    const struct km_object *object = km_store_version_object(store, id, version->number);
+    bool is_pending = version->is_prepared && object && is_active(store, object);
 
     km_object_unref(object);
-    return is_active;
+    return is_pending;
 }
 
 /* Returns the number of the newest version if the key with the current version `object` is due, or
@@ -78,7 +87,7 @@ static uint32_t newest_if_due(const struct round *round, const struct km_object 
 
     const Kml__SeriesVersion *last = last_version(series);
     bool is_due = last && km_rotation_due_ms(class, last->created_ms) <= round->horizon_ms &&
-                  !(last->is_prepared && is_active(store, object->id, last->number));
+                  !is_pending(store, object->id, last);
     uint32_t newest = is_due ? series->newest : 0;
 
     kml__series__free_unpacked(series, NULL);
@@ -122,7 +131,7 @@ static void rotate_key(struct round *round, const struct km_object *object, uint
 
 static void rotate_if_due(struct round *round, const struct km_object *object)
 {
-    if (object->seal_len == 0 || object->state != KML__KEY_STATUS__STATE__ACTIVE)
+    if (object->seal_len == 0 || !is_active(round->job->env->store, object))
         return;
 
     struct km_version version = km_store_version_of(round->job->env->store, object->id);

@@ -341,6 +341,15 @@ static struct km_decision check_destruction(const struct km_document *document,
         return KM_POLICY_DENY(uses_secret ? CKR_KEY_FUNCTION_NOT_PERMITTED : CKR_ACTION_PROHIBITED,
                               KM_RULE_DESTRUCTION, waiting, NULL);
 
+    /* A revoked version still decrypts, but no longer derives the keys of existing data. */
+    if (km_policy_client_revokes_version(request) &&
+        km_metadata_bool(request->key->metadata, CKA_DERIVE, false) &&
+        km_class_destruction_wait_ms(document, request->token, request->key->metadata) > 0)
+        return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION,
+                              "the version would never derive again, and its class has a waiting "
+                              "period for destruction; ask an officer",
+                              NULL);
+
     if (request->changes &&
         km_policy_change_is_permanent(request->key->metadata, request->changes) &&
         km_class_destruction_wait_ms(document, request->token, request->key->metadata) > 0)

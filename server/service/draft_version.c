@@ -6,71 +6,23 @@
  */
 #include "server/service/draft_version.h"
 
-#include "server/policy/key_class.h"
+#include "server/object/metadata.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
 #include "server/service/draft.h"
 #include "server/service/resolve.h"
 #include "server/service/service_private.h"
 
-#define COPIES_SEARCHED_MAX 64
-
 static enum km_flow check_memory(struct km_call *call, bool has_succeeded)
 {
     return has_succeeded ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "rotating the key");
-}
-
-/* --- the public key --- */
-
-static bool have_same(const Kml__Metadata *a, const Kml__Metadata *b, CK_ATTRIBUTE_TYPE type)
-{
-    const ProtobufCBinaryData *value = km_metadata_value(a, type);
-
-    return value && km_attr_is(km_metadata_find(b, type), value);
-}
-
-static bool is_public_half(const struct km_call *call, const struct km_resolved_object *candidate,
-                           const Kml__Metadata *key)
-{
-    const Kml__Metadata *metadata = candidate->policy_object.metadata;
-
-    return metadata->class_ == CKO_PUBLIC_KEY &&
-           candidate->policy_object.version.mode == KML__SERIES__MODE__NONE &&
-           (have_same(metadata, key, CKA_ID) || have_same(metadata, key, CKA_LABEL)) &&
-           km_class_of(call->document, &call->token, metadata) ==
-               km_class_of(call->document, &call->token, key);
-}
-
-/* Any client can import the public key again with other attributes, so the oldest one counts. */
-static enum km_flow search_public_key(struct km_call *call, const struct km_resolved_object *key,
-                                      struct km_resolved_object *ret)
-{
-    struct km_copy_cursor cursor = {0};
-
-    for (size_t i = 0; i < COPIES_SEARCHED_MAX; i++) {
-        struct km_resolved_object copy;
-        const struct km_object *object = km_store_next_copy(call->service->store, call->token.id,
-                                                            key->stored->fingerprint, &cursor);
-        if (!object)
-            break;
-
-        KM_STEP(km_resolve_stored(call, object, &copy));
-        if (!is_public_half(call, &copy, key->policy_object.metadata))
-            continue;
-
-        if (!ret->stored ||
-            copy.policy_object.metadata->created_ms < ret->policy_object.metadata->created_ms)
-            *ret = copy;
-    }
-
-    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow find_public_key(struct km_call *call, const struct km_rotation *rotation,
                                     struct km_resolved_object *ret)
 {
     if (!rotation->series)
-        return search_public_key(call, &rotation->model, ret);
+        return km_resolve_public_half(call, &rotation->model, ret);
 
     const Kml__SeriesVersion *version =
         km_series_version(rotation->series, rotation->model.policy_object.version.number);

@@ -312,11 +312,13 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
             continue;
 
         other = copy;
-        if (has_same(private_key, copy.policy_object.metadata, CKA_LABEL) &&
-            has_same(private_key, copy.policy_object.metadata, CKA_ID)) {
+
+        /* Any client can import the public key again, with other attributes. */
+        const Kml__Metadata *public_key = copy.policy_object.metadata;
+        if (has_same(private_key, public_key, CKA_LABEL) &&
+            has_same(private_key, public_key, CKA_ID) &&
+            (!ret->stored || public_key->created_ms < ret->policy_object.metadata->created_ms))
             *ret = copy;
-            return KM_FLOW_CONTINUE;
-        }
     }
 
     if (n == 2)

@@ -44,8 +44,8 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
                                     struct km_resolved_object *ret);
 
 /* Resolves the public key that forms a pair with the token object `key`, which was never rotated:
- * the one with the same fingerprint, label and CKA_ID, or else the only other object with that
- * fingerprint. ret->stored is NULL if there is none or `key` is no private key. Errors: out of
+ * the oldest one with the same fingerprint, label and CKA_ID, or else the only other object with
+ * that fingerprint. ret->stored is NULL if there is none or `key` is no private key. Errors: out of
  * memory. */
 enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolved_object *key,
                                     struct km_resolved_object *ret);

@@ -825,3 +825,24 @@ class Coverage(ApprovalTest):
         self.assertIn("secret key 'x? in token ?test???[2J'", shown)
         for path in (self.cluster.servers[0].directory / "data").rglob("*"):
             self.assertFalse(path.is_file() and SO_PIN in path.read_bytes(), path)
+
+
+class Versions(ApprovalTest):
+    @slow
+    def test_retiring_and_replacing_a_version_count_as_revoking_and_destroying(self):
+        for action in ("revoke", "destroy"):
+            self.start(entry(action, "class: cardholder"))
+            key = self.user.generate_aes(LABEL=b"card-1")
+            self.assert_ok(self.user.rotate(key))
+            self.assert_ok(self.user.promote(key, 2))
+            self.assert_ok(self.user.rotate(self.user.generate_aes(), compromised_version=1))
+
+            options = ["--token", "shared", "--label", "card-1", "--yes"]
+            text = self.command_needs_approval(
+                "officer/chi", "key", "retire", *options, "--version", "1"
+            )
+            self.assertIn("permanently retire version 1 of secret key 'card-1'", text)
+
+            self.approve(self.pending(self.user.rotate(key, compromised_version=2)))
+            self.pending(self.user.rotate(key, compromised_version=1))
+            self.assert_ok(self.user.rotate(key, compromised_version=2))

@@ -1,0 +1,483 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`keymoot key rotate`, `promote` and `retire`, and the schedule."""
+
+import json
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from fixture import USER_PIN, attribute, backup, ck, made, mechanism, outcome, reference, slow
+from fixture import TEST_POLICY, wait_until
+from fixture.clock import DAY, Clock
+from fixture.guide import GuideTest
+from fixture.rotation import GCM, GCM_ONLY, READABLE, RotationCase, new_version, version
+
+OFFICER = "officer/officer"
+
+
+def classes(**rotations):
+    """The policy's classes. Each has the keys whose labels begin with its name."""
+    rows = [f"  {name}: {{label: {name}*, rotation: {{{text}}}}}" for name, text in rotations.items()]
+    return "classes:\n" + "\n".join(rows) + "\n"
+
+
+def write_pin_file(cluster):
+    path = cluster.directory / "user.pin"
+    path.touch(0o600)
+    path.write_bytes(USER_PIN)
+    return path
+
+
+class CommandCase(RotationCase):
+    def attempt(self, command, label, *options, identity="client/app"):
+        arguments = ["key", command, "--token", "shared", "--label", label, *options]
+        if identity.startswith("client/"):
+            arguments += ["--pin-file", write_pin_file(self.cluster)]
+        return self.cluster.keymoot(*arguments, config=self.cluster.config(identity))
+
+    def key(self, *arguments, **options):
+        """Runs `keymoot key` and returns its output."""
+        process = self.attempt(*arguments, **options)
+        self.assertEqual(process.returncode, 0, process.stderr)
+        return process.stdout
+
+    def key_json(self, *arguments, **options):
+        return json.loads(self.key(*arguments, "--json", **options))
+
+    def assert_command_fails(self, process, text, status=4):
+        self.assertEqual(process.returncode, status, process.stdout + process.stderr)
+        self.assertIn(text, process.stderr)
+
+    def find(self, label, object_class=ck.CKO_SECRET_KEY, **attributes):
+        return made(self.user.find(LABEL=label, CLASS=object_class, **attributes))
+
+
+class Modes(CommandCase):
+    def check_staged_pair(self):
+        names = {"LABEL": b"tls", "ID": b"\1"}
+        old_public, old = self.user.generate_ec(names, **names)
+        signature = self.assert_ok(self.user.sign(old)).use.data
+
+        prepared = self.key_json("rotate", "tls")
+        self.assertEqual((prepared["version"], prepared["mode"]), (2, "staged"))
+        self.assertIn("Version 2 exists already", self.key("rotate", "tls"))
+        self.assertEqual(self.find(b"tls", ck.CKO_PRIVATE_KEY).id, old.id)
+
+        new = self.find(b"tls", ck.CKO_PRIVATE_KEY, ID=bytes.fromhex(prepared["id"]))
+        self.assert_ok(self.user.sign(new))
+
+        self.key("promote", "tls", identity=OFFICER)
+        self.assertEqual(self.find(b"tls", ck.CKO_PRIVATE_KEY).id, new.id)
+        self.assertEqual(self.find(b"tls", ck.CKO_PUBLIC_KEY).key_version, 2)
+        self.assert_ok(self.user.sign(old))
+
+        self.key("retire", "tls", "--version", "1", "--yes")
+        self.assert_refused(self.user.sign(old), "KEY_FUNCTION_NOT_PERMITTED")
+        ecdsa = mechanism("ECDSA")
+        self.assert_ok(self.user.use("VERIFY", old_public, ecdsa, bytes(32), signature=signature))
+
+    def check_symmetric_modes(self):
+        for label, mode in (("a", "transparent"), ("b", "versioned")):
+            key = self.user.generate_aes(LABEL=label.encode(), **GCM_ONLY)
+            ciphertexts = [self.encrypt(key)]
+
+            for number in (2, 3):
+                result = self.key_json("rotate", label, "--mode", mode)
+                self.assertEqual((result["version"], result["mode"]), (number, mode))
+                ciphertexts.append(self.encrypt(self.find(label.encode())))
+
+            self.assertEqual(len(set(ciphertexts)), 3)
+            self.assertEqual(self.find(label.encode()).id == key.id, mode == "transparent")
+
+            self.key("retire", label, "--version", "1", "--yes")
+            for number, ciphertext in enumerate(ciphertexts, 1):
+                self.assert_ok(self.decrypt(version(key, number), ciphertext))
+
+    def test_a_key_pair_is_prepared_promoted_and_retired(self):
+        self.start()
+        self.check_staged_pair()
+
+    @slow
+    def test_transparent_and_versioned_keys_keep_their_old_data(self):
+        self.start()
+        self.check_symmetric_modes()
+
+    @slow
+    def test_all_modes_work_in_an_hsm(self):
+        for mode in ("wrap", "native"):
+            self.start(hsm=True, hsm_settings=f"min_hsms = 1\nmode = {mode}")
+            self.check_staged_pair()
+            self.check_symmetric_modes()
+
+            for label in (b"tls", b"a", b"b"):
+                self.assertEqual({key.backend for key in self.versions(label).values()}, {"hsm"})
+
+    @slow
+    def test_a_new_version_stays_in_the_back_end_of_the_key(self):
+        self.start(hsm=True)
+        key = self.user.generate_aes(LABEL=b"k")
+        self.cluster.apply_policy(TEST_POLICY.replace("token: plain", "token: shared"))
+
+        self.assertFalse(self.user.generate_aes().needs_hsm)
+        self.assertTrue(new_version(self.user.rotate(key)).needs_hsm)
+
+    @slow
+    def test_an_unsafe_mode_is_refused_with_the_reason(self):
+        self.start(classes(wrong="mode: versioned, every: 1d"))
+        self.user.generate_aes(LABEL=b"any-mode")
+        self.user.generate_aes(LABEL=b"wrong-class")
+        self.user.generate_aes(LABEL=b"readable", **READABLE, **GCM_ONLY)
+        self.user.generate_aes(LABEL=b"base", DERIVE=True, **GCM_ONLY)
+        self.user.import_secret(os.urandom(32), LABEL=b"mac", KEY_TYPE=ck.CKK_GENERIC_SECRET)
+        self.user.generate_ec(LABEL=b"pair")
+        self.assert_ok(self.user.copy(self.user.generate_aes(LABEL=b"c", **GCM_ONLY), LABEL=b"d"))
+
+        for label, mode, reason in (
+            ("any-mode", "transparent", "CKA_ALLOWED_MECHANISMS"),
+            ("any-mode", "versioned", "CBC"),
+            ("readable", "transparent", "extractable"),
+            ("c", "transparent", "copy"),
+            ("base", "versioned", "deriving"),
+            ("mac", "versioned", "MAC"),
+            ("pair", "transparent", "AES"),
+            ("pair", "versioned", "public key"),
+        ):
+            process = self.attempt("rotate", label, "--mode", mode)
+            self.assert_command_fails(process, reason)
+            self.assertIn("use --mode staged", process.stderr)
+            self.assertEqual(list(self.versions(label.encode())), [1])
+
+        self.assert_command_fails(self.attempt("rotate", "wrong-class"), "the key's class the mode")
+        self.assertIn("CBC", self.key_json("show", "wrong-class")["rotation_problem"])
+        self.assert_command_fails(self.attempt("rotate", "wrong-class", "--mode", "staged"), "class")
+
+        self.assertEqual(self.key_json("rotate", "any-mode")["mode"], "staged")
+
+    @slow
+    def test_a_key_keeps_the_mode_of_its_first_rotation(self):
+        self.start()
+        self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
+        self.key("rotate", "k", "--mode", "versioned")
+        self.apply(classes(k="mode: transparent"))
+
+        self.assert_command_fails(self.attempt("rotate", "k", "--mode", "staged"), "versioned")
+        self.assertEqual(self.key_json("rotate", "k")["mode"], "versioned")
+
+    @slow
+    def test_a_private_key_without_a_public_key_gets_a_whole_pair(self):
+        self.start()
+        for generate, size in ((self.user.generate_rsa, "MODULUS"), (self.user.generate_ec, "EC_POINT")):
+            old_public, key = generate({"TOKEN": False}, LABEL=size.encode())
+
+            public, private = self.assert_ok(self.user.rotate(key)).objects.objects
+
+            self.assertEqual(len(attribute(public, size)), len(attribute(old_public, size)))
+            self.assertEqual(attribute(public, "ID"), attribute(private, "ID"))
+            self.assertEqual(attribute(public, "LABEL"), size.encode())
+            self.assertEqual(attribute(public, "VERIFY"), b"\1")
+
+    @slow
+    def test_promoting_a_previous_version_goes_back(self):
+        self.start()
+        key = self.user.generate_aes(LABEL=b"k")
+        self.assert_command_fails(self.attempt("promote", "k"), "only one version")
+        self.key("rotate", "k")
+        self.key("promote", "k")
+        self.assertIn("already", self.key("promote", "k"))
+
+        self.key("promote", "k", "--version", "1")
+
+        self.assertEqual(self.find(b"k").id, key.id)
+        self.assert_command_fails(self.attempt("promote", "k"), "no prepared version")
+        self.assert_command_fails(self.attempt("retire", "k", "--version", "1"), "current")
+        self.assert_command_fails(self.attempt("retire", "k", "--version", "7"), "no version 7")
+        self.assertEqual(self.key_json("rotate", "k")["version"], 3)
+
+    @slow
+    def test_rotation_is_refused_at_the_limit_and_destroys_nothing(self):
+        self.start()
+        key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
+        ciphertext = self.encrypt(key)
+        for _ in range(99):
+            self.assert_ok(self.user.rotate(key))
+
+        self.assert_command_fails(self.attempt("rotate", "k"), "limit of 100 versions")
+        self.apply(classes(k="mode: transparent, every: 1s"))
+        wait_until(lambda: self.key_json("show", "k")["noncompliant"], "the key is overdue")
+
+        self.assertEqual(len(self.versions(b"k")), 100)
+        self.assert_ok(self.decrypt(key, ciphertext))
+
+
+class Compromise(CommandCase):
+    @slow
+    def test_a_version_is_revoked_and_replaced_in_one_log_entry(self):
+        self.start()
+        key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
+        ciphertext = self.encrypt(key)
+
+        self.key("rotate", "k", "--compromised", "--dry-run")
+        self.assertNotEqual(self.attempt("rotate", "k", "--compromised").returncode, 0)
+        self.assertEqual(list(self.versions(b"k")), [1])
+
+        output = self.key("rotate", "k", "--compromised", "--yes")
+        self.assertIn("Version 1 is compromised. It still decrypts", output)
+        self.assertNotEqual(self.encrypt(key), ciphertext)
+        self.assert_ok(self.decrypt(key, ciphertext))
+
+        repeated = self.key_json("rotate", "k", "--compromised", "--version", "1", "--yes")
+        self.assertEqual((repeated["version"], repeated["is_new"]), (2, False))
+
+        self.key("revoke", "k", "--version", "1", "--yes", identity=OFFICER)
+        self.assertNotEqual(outcome(self.decrypt(key, ciphertext)), "OK")
+        self.encrypt(key)
+
+        records = self.cluster.final_audit_records("key.replace")
+        self.assertEqual([record["outcome"] for record in records].count("proposed"), 1)
+
+    @slow
+    def test_the_replacement_of_a_staged_key_is_current_at_once(self):
+        self.start()
+        _, key = self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
+
+        result = self.key_json("rotate", "tls", "--compromised", "--yes", identity=OFFICER)
+
+        self.assertTrue(result["is_current"])
+        self.assertFalse(result["revoked"]["may_process"])
+        self.assert_ok(self.user.sign(self.find(b"tls", ck.CKO_PRIVATE_KEY)))
+        self.assert_refused(self.user.sign(key), "KEY_FUNCTION_NOT_PERMITTED", "compromised")
+
+    @slow
+    def test_no_server_uses_the_version_once_the_request_has_returned(self):
+        self.start(size=3)
+        leader = self.cluster.leader()
+        follower = next(server for server in self.cluster.servers if server is not leader)
+        _, key = self.user.generate_ec()
+        at_leader, at_follower = (
+            self.cluster.connect(token=self.user.token, server=server).login()
+            for server in (leader, follower)
+        )
+        self.assert_ok(at_follower.sign(key))
+        body = {"key": reference(key), "mechanism": mechanism("ECDSA"), "data": bytes(32)}
+
+        with follower.paused():
+            self.assert_ok(at_leader.rotate(key, compromised_version=1))
+            at_follower.send(at_follower.request(use=body))
+
+        self.assertNotEqual(outcome(at_follower.receive()), "OK")
+
+
+class Backups(CommandCase):
+    @slow
+    def test_a_new_version_waits_for_a_backup(self):
+        self.start(classes(gcm="mode: transparent, backup_first: true"))
+        key = self.user.generate_aes(LABEL=b"gcm")
+        ciphertext = self.encrypt(key)
+
+        self.assertIn("`keymoot backup`", self.key("rotate", "gcm"))
+        repeated = self.key_json("rotate", "gcm")
+        self.assertEqual((repeated["version"], repeated["state"]), (2, "pre-activation"))
+        self.assert_command_fails(self.attempt("promote", "gcm"), "keymoot backup")
+        self.assertEqual(self.encrypt(key), ciphertext)
+
+        saved = backup.take_backup(self.cluster)
+        newer = self.encrypt(key)
+        self.assertNotEqual(newer, ciphertext)
+
+        backup.restore(self.cluster, saved)
+        self.reconnect()
+        self.assert_ok(self.decrypt(key, newer))
+
+    @slow
+    def test_a_backup_promotes_neither_a_staged_nor_a_retired_version(self):
+        self.start(
+            classes(tls="mode: staged, backup_first: true", gcm="mode: versioned, backup_first: true")
+        )
+        _, private = self.user.generate_ec(LABEL=b"tls")
+        prepared = new_version(self.user.rotate(private))
+        abandoned = self.user.generate_aes(LABEL=b"gcm", **GCM_ONLY)
+        self.assert_ok(self.user.rotate(abandoned))
+        self.assert_ok(self.user.retire(abandoned, 2))
+        self.assert_refused(self.user.sign(prepared), "KEY_FUNCTION_NOT_PERMITTED", "backup")
+
+        backup.take_backup(self.cluster)
+
+        self.assert_ok(self.user.sign(prepared))
+        self.assertEqual((self.current(b"tls"), self.current(b"gcm")), (1, 1))
+        self.key("promote", "tls")
+
+    @slow
+    def test_a_restore_does_not_reuse_the_number_of_a_lost_version(self):
+        self.start()
+        key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
+        saved = backup.take_backup(self.cluster)
+        self.assertEqual(self.key_json("rotate", "k", "--mode", "versioned")["version"], 2)
+
+        backup.restore(self.cluster, saved)
+        self.reconnect()
+        number = self.key_json("rotate", "k", "--mode", "versioned")["version"]
+
+        self.assertGreater(number, 1000)
+        self.assert_refused(self.user.encrypt(version(key, 2), GCM), "KEY_HANDLE_INVALID")
+        self.assertEqual(self.key_json("rotate", "k")["version"], number + 1)
+
+
+class Failover(CommandCase):
+    def kill_after_proposal(self, leader, client, request):
+        def count_proposals():
+            records = leader.audit_records()
+            return sum(r["op"] == "key.rotate" and r["outcome"] == "proposed" for r in records)
+
+        before = count_proposals()
+        client.send(request)
+        wait_until(lambda: count_proposals() > before, "the leader proposes the rotation")
+        leader.kill()
+
+    @slow
+    def test_a_request_that_is_retried_across_leader_kills_adds_one_version(self):
+        self.start(size=3)
+        key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
+
+        for number, is_committed in ((2, False), (3, True)):
+            leader = self.cluster.leader()
+            survivor = next(server for server in self.cluster.servers if server is not leader)
+            self.reconnect(survivor)
+            at_leader = self.cluster.connect(token=self.user.token, server=leader).login()
+            request = at_leader.request(key_rotate={"key": reference(key)})
+
+            if is_committed:
+                self.assert_ok(at_leader.submit(request))
+                leader.kill()
+            else:
+                self.kill_after_proposal(leader, at_leader, request)
+
+            self.assertEqual(new_version(self.user.submit(request)).key_version, number)
+            self.assertEqual(max(self.versions(b"k")), number)
+            leader.start()
+
+    @slow
+    def test_concurrent_requests_prepare_one_version(self):
+        self.start(size=3)
+        _, key = self.user.generate_ec(LABEL=b"tls")
+        clients = [self.cluster.officer(self.user.token, server) for server in self.cluster.servers]
+
+        with ThreadPoolExecutor() as pool:
+            replies = list(pool.map(lambda client: client.rotate(key), clients))
+
+        self.assertIn("OK", [outcome(reply) for reply in replies])
+        self.assertEqual(sorted(self.versions(b"tls")), [1, 2])
+
+
+class Schedule(CommandCase):
+    def start_with_clocks(self, policy, **options):
+        self.start(policy, **options)
+        self.clocks = [Clock(server) for server in self.cluster.servers]
+        self.cluster.restart()
+        self.reconnect()
+
+    def set_day(self, day):
+        for clock in self.clocks:
+            clock.set_offset(int(day * DAY))
+
+    def wait_for_version(self, label, number):
+        wait_until(lambda: number in self.versions(label), f"{label} has version {number}")
+
+    def scheduled_records(self):
+        records = self.cluster.final_audit_records("key.rotate")
+        return [record for record in records if record["who"] == "system"]
+
+    @slow
+    def test_the_leader_rotates_what_is_due_and_only_prepares_staged_keys(self):
+        policy = classes(
+            gcm="mode: transparent, every: 2d",
+            tls="mode: staged, every: 2d",
+            saved="mode: transparent, every: 2d, backup_first: true",
+            later="mode: transparent, every: 20d",
+            manual="mode: transparent",
+        )
+        self.start_with_clocks(policy, hsm=True)
+        for label in (b"gcm", b"saved", b"later", b"manual"):
+            self.user.generate_aes(LABEL=label)
+        self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", self.user.generate_aes(LABEL=b"gcm2")))
+
+        for day, number in ((3, 2), (6, 3), (9, 4)):
+            self.set_day(day)
+            self.wait_for_version(b"gcm", number)
+
+        expected = {b"gcm": 4, b"tls": 2, b"saved": 2, b"later": 1, b"manual": 1, b"gcm2": 1}
+        self.assertEqual({label: len(self.versions(label)) for label in expected}, expected)
+        self.assertEqual([self.current(label) for label in (b"gcm", b"tls", b"saved")], [4, 1, 1])
+        self.assertEqual(self.key_json("show", "gcm")["versions"][-1]["creator"], "system")
+
+        answers = [record for record in self.scheduled_records() if record["outcome"] == "answer"]
+        self.assertEqual([record["rv"] for record in answers], [0] * 5)
+
+    @slow
+    def test_a_generated_secret_is_rotated(self):
+        self.start_with_clocks(classes(db="mode: versioned, every: 2d"))
+        self.assert_ok(self.user.call(secret_put={"name": "db-given", "value": b"password"}))
+        put = self.user.call(secret_put={"name": "db", "generate": {"len": 16}})
+        secret = made(put)
+
+        for day, number in ((3, 2), (6, 3)):
+            self.set_day(day)
+            wait_until(lambda: self.find(b"db", ck.CKO_DATA).key_version == number, "it is rotated")
+
+        values = {attribute(made(self.user.get(version(secret, n))), "VALUE") for n in (1, 2, 3)}
+        self.assertEqual(len(values), 3)
+        self.assertEqual(self.find(b"db-given", ck.CKO_DATA).key_version, 1)
+
+    @slow
+    def test_a_key_that_cannot_be_rotated_is_tried_once_in_each_pass(self):
+        self.start_with_clocks(classes(bad="mode: versioned, every: 2d", ok="mode: staged, every: 2d"))
+        self.user.generate_aes(LABEL=b"bad")
+        self.user.generate_aes(LABEL=b"ok")
+        self.set_day(3)
+        self.wait_for_version(b"ok", 2)
+        log = self.cluster.servers[0].log
+        wait_until(lambda: "versioned rotation is unsafe" in log(), "the refusal is logged")
+
+        time.sleep(3)  # three rounds of the job, in which nothing must happen
+
+        self.assertIn("overdue", str(self.key_json("show", "bad")["noncompliant"]))
+        self.assertEqual(len([record for record in self.scheduled_records() if record.get("rv")]), 1)
+
+    @slow
+    def test_each_key_is_rotated_once_although_leaders_die(self):
+        self.start_with_clocks(classes(k="mode: transparent, every: 2d"), size=3)
+        labels = [b"k%d" % i for i in range(100)]
+        for label in labels:
+            self.user.generate_aes(LABEL=label)
+
+        def count_versions():
+            keys = self.assert_ok(self.officer.call(key_list={})).key_list.keys
+            return sum(key.key_version > 1 for key in keys)
+
+        self.set_day(3)
+        done = 0
+        for _ in range(2):
+            leader = self.cluster.leader()
+            self.reconnect(next(server for server in self.cluster.servers if server is not leader))
+            wait_until(lambda: count_versions() > done or done == len(labels), "keys are rotated")
+            leader.kill()
+            done = count_versions()
+            leader.start()
+
+        for label in labels:
+            self.wait_for_version(label, 2)
+        for label in labels:
+            self.assertEqual(sorted(self.versions(label)), [1, 2])
+
+
+class Guide(GuideTest):
+    @slow
+    def test_the_commands_in_the_documentation_print_what_it_shows(self):
+        self.cluster = self.start_cluster()
+        self.cluster.new_token()
+        self.variables = {
+            "KEYMOOT_CONF": str(self.cluster.config("client/app")),
+            "KEYMOOT_PIN_FILE": str(write_pin_file(self.cluster)),
+        }
+
+        self.run_guide("docs/rotation.md")

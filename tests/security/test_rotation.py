@@ -1,0 +1,250 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Attempts to gain a permission, or to get rid of a restriction, by rotating a key."""
+
+import os
+
+from fixture import attribute, ck, made, mechanism, reference, slow
+from fixture.client import P256_OID
+from fixture.rotation import GCM, GCM_ONLY, READABLE, RotationCase, new_version, version
+
+
+class Permissions(RotationCase):
+    def test_each_step_needs_its_permission_and_a_login(self):
+        self.start(
+            """\
+  - {id: rotates, who: client/rotator, allow: [rotate]}
+  - {id: revokes, who: client/revoker, allow: [revoke]}
+  - {id: careful, who: client/careful, allow: all}
+  - {id: keep, who: client/careful, forbid: [destroy]}
+"""
+        )
+        other, rotator, revoker, careful = (
+            self.cluster.connect(f"client/{name}", self.user.token).login()
+            for name in ("other", "rotator", "revoker", "careful")
+        )
+        public, key = self.user.generate_ec(PRIVATE=False)
+
+        for reply, expected, reason in (
+            (other.rotate(key), "ACTION_PROHIBITED", "action rotate"),
+            (self.user.without_login().rotate(key), "USER_NOT_LOGGED_IN", ""),
+            (self.user.as_so().rotate(key), "USER_NOT_LOGGED_IN", ""),
+            (rotator.rotate(key, compromised_version=1), "ACTION_PROHIBITED", "action revoke"),
+            (revoker.rotate(key, compromised_version=1), "ACTION_PROHIBITED", "action rotate"),
+            (careful.rotate(key, compromised_version=1), "ACTION_PROHIBITED", "action destroy"),
+        ):
+            self.assert_refused(reply, expected, reason)
+
+        self.assert_ok(rotator.rotate(key))
+        self.assert_refused(revoker.promote(key, 2), "ACTION_PROHIBITED", "action rotate")
+        self.assert_refused(self.user.without_login().promote(public, 2), "USER_NOT_LOGGED_IN")
+        self.assert_ok(rotator.promote(key, 2))
+
+        self.assert_refused(rotator.retire(key, 1), "ACTION_PROHIBITED", "action revoke")
+        self.assert_refused(careful.retire(key, 1), "ACTION_PROHIBITED", "action destroy")
+        self.assert_ok(revoker.retire(key, 1))
+
+    @slow
+    def test_only_token_keys_have_versions(self):
+        self.start()
+        public, private = self.user.generate_ec()
+        data = made(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, PRIVATE=True, VALUE=b"x"))
+        foreign = self.cluster.new_token("foreign", "client/rival").generate_aes()
+
+        for obj in (public, data, foreign, self.user.generate_aes(TOKEN=False)):
+            self.assert_refused(self.user.rotate(obj), "KEY_HANDLE_INVALID")
+            reply = self.user.call(key_retire={"key": reference(obj)})
+            self.assert_refused(reply, "KEY_HANDLE_INVALID")
+
+        self.assert_refused(self.user.rotate(private, compromised_version=2), "KEY_HANDLE_INVALID")
+        self.assert_ok(self.user.rotate(private))
+
+    @slow
+    def test_a_client_cannot_rotate_away_from_a_suspension_or_revocation(self):
+        self.start()
+        for state in ("KEY_SUSPENDED", "KEY_DEACTIVATED", "KEY_COMPROMISED"):
+            key = self.user.generate_aes(**GCM_ONLY)
+            self.assert_ok(self.officer.set_state(state, key))
+
+            self.assert_refused(self.user.rotate(key), "ACTION_PROHIBITED", "officer")
+            reply = self.user.rotate(key, compromised_version=1)
+            self.assert_refused(reply, "ACTION_PROHIBITED", "officer")
+            self.assert_refused(self.user.encrypt(key, GCM), "KEY_FUNCTION_NOT_PERMITTED")
+
+            self.assert_ok(self.officer.rotate(key, compromised_version=1))
+            self.encrypt(key)
+
+    @slow
+    def test_replacing_a_suspended_key_lets_it_decrypt_only_after_a_resumption(self):
+        self.start()
+        key = self.user.generate_aes(**GCM_ONLY)
+        ciphertext = self.encrypt(key)
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key))
+
+        self.assert_refused(self.officer.rotate(key), "ACTION_PROHIBITED", "suspended")
+        self.assert_ok(self.officer.rotate(key, compromised_version=1))
+        self.assertNotEqual(self.decrypt(key, ciphertext).rv, ck.CKR_OK)
+
+        self.assert_ok(self.officer.set_state("KEY_ACTIVE", key))
+        self.assert_ok(self.decrypt(key, ciphertext))
+        self.assert_ok(self.user.rotate(key))
+
+    @slow
+    def test_a_retired_or_suspended_version_cannot_return(self):
+        self.start()
+        key = self.user.generate_aes(**GCM_ONLY)
+        for _ in range(2):
+            self.assert_ok(self.user.rotate(key, "VERSIONED"))
+
+        self.assert_ok(self.user.retire(key, 1))
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, version=2))
+
+        for number in (1, 2):
+            self.assert_refused(self.user.promote(key, number), "ACTION_PROHIBITED", "not active")
+        self.assert_refused(self.user.retire(key, 2), "ACTION_PROHIBITED", "suspended")
+        self.assert_refused(self.user.retire(key, 3), "ACTION_PROHIBITED", "current")
+
+    @slow
+    def test_rotation_does_not_get_around_a_waiting_period(self):
+        self.start("classes:\n  kept: {destruction: {wait: 30d}}\n")
+        base, waiting = self.user.generate_aes(DERIVE=True), self.user.generate_aes()
+        self.assert_ok(self.user.destroy(waiting))
+
+        for client in (self.user, self.officer):
+            for fields in ({}, {"compromised_version": 1}):
+                reply = client.rotate(waiting, **fields)
+                self.assertIn("scheduled for destruction", reply.reason)
+
+        reply = self.user.rotate(base, compromised_version=1)
+        self.assert_refused(reply, "ACTION_PROHIBITED", "waiting period")
+        self.assert_ok(self.officer.rotate(base, compromised_version=1))
+
+
+class Inheritance(RotationCase):
+    @slow
+    def test_a_new_version_keeps_restrictions_but_not_the_trust_of_the_so(self):
+        self.start()
+        given = {"LABEL": b"k", "WRAP": True, "UNWRAP": True, "PRIVATE": False, "COPYABLE": False}
+        given |= {"DESTROYABLE": False, "END_DATE": b"29990101", "VALUE_LEN": 16, **GCM_ONLY}
+        key = self.user.generate_aes(**given)
+        self.assert_ok(self.user.set(key, UNWRAP=False))
+        key = made(self.user.as_so().set(key, TRUSTED=True))
+
+        self.assert_refused(self.user.rotate(key, "VERSIONED"), "ACTION_PROHIBITED", "CKA_TRUSTED")
+        new = new_version(self.user.rotate(key, "STAGED"))
+
+        changed = {attr.type for attr in key.attrs if attr not in new.attrs}
+        expected = {ck.CKA_ID, ck.CKA_UNIQUE_ID, ck.CKA_TRUSTED}
+        self.assertEqual(changed - {ck.CKA_CHECK_VALUE}, expected)
+
+    @slow
+    def test_an_expired_key_is_not_renewed(self):
+        self.start()
+        key = self.user.generate_aes(END_DATE=b"20200101", MODIFIABLE=False)
+
+        self.assert_refused(self.user.rotate(key), "ACTION_PROHIBITED", "CKA_END_DATE")
+
+    @slow
+    def test_only_the_version_of_a_key_encryption_key_is_one(self):
+        self.start()
+        wrapping = {"WRAP": True, "UNWRAP": True}
+        target = self.user.generate_aes(EXTRACTABLE=True)
+        restricted = self.user.generate_aes(DECRYPT=True, **wrapping)
+        self.assert_ok(self.user.set(restricted, DECRYPT=False))
+
+        for key in (restricted, self.user.import_secret(os.urandom(32), **wrapping)):
+            new = new_version(self.user.rotate(key))
+            self.assert_refused(self.user.wrap(new, target), "KEY_NOT_WRAPPABLE", "wrapping only")
+
+        new = new_version(self.user.rotate(self.user.generate_aes(**wrapping)))
+        self.assert_ok(self.user.wrap(new, target))
+
+    @slow
+    def test_a_renamed_key_keeps_its_class_or_the_lack_of_one(self):
+        self.start("classes:\n  card: {label: card-*}\n")
+
+        for before, after, expected in ((b"card-1", b"free", "card"), (b"plain", b"card-2", "")):
+            key = made(self.user.set(self.user.generate_aes(LABEL=before), LABEL=after))
+            self.assert_ok(self.user.rotate(key))
+            self.assertEqual(self.versions(after)[2].key_class, expected)
+
+    @slow
+    def test_a_public_key_that_is_imported_later_is_not_the_model(self):
+        self.start()
+        names = {"LABEL": b"tls", "ID": b"1"}
+        public, private = self.user.generate_ec(names, **names)
+        imported = {"CLASS": ck.CKO_PUBLIC_KEY, "KEY_TYPE": ck.CKK_EC, "EC_PARAMS": P256_OID}
+        imported |= {"EC_POINT": attribute(public, "EC_POINT"), "TOKEN": True, "VERIFY": False}
+        for _ in range(8):
+            self.assert_ok(self.user.without_login().create(**imported, **names))
+
+        new_public, _ = self.assert_ok(self.user.rotate(private)).objects.objects
+        self.assertEqual(attribute(new_public, "VERIFY"), b"\1")
+
+    @slow
+    def test_algorithms_and_quotas_apply(self):
+        self.start()
+        weak, strong = self.user.generate_aes(VALUE_LEN=16), self.user.generate_aes(**GCM_ONLY)
+        self.apply(
+            "algorithms: {allow: [default], retiring: [{name: aes-128, until: 2999-01-01}]}\n"
+            "quotas: {objects_per_identity: 3}\n"
+        )
+
+        self.assert_refused(self.user.rotate(weak), "KEY_SIZE_RANGE", "no new keys")
+        self.assert_ok(self.user.rotate(strong))
+
+        # A replacement that fails revokes nothing.
+        reply = self.user.rotate(strong, compromised_version=2)
+        self.assert_refused(reply, "DEVICE_MEMORY", "quota")
+        self.encrypt(strong)
+
+
+class RetiredVersions(RotationCase):
+    @slow
+    def test_a_retired_key_is_readable_but_a_suspended_one_is_not(self):
+        self.start()
+        key, suspended = (self.user.generate_aes(**READABLE, **GCM_ONLY) for _ in range(2))
+        value = attribute(made(self.user.get(key)), "VALUE")
+
+        self.assert_ok(self.user.rotate(key, "VERSIONED"))
+        self.assert_ok(self.user.retire(key, 1))
+        self.assertEqual(attribute(made(self.user.get(version(key, 1))), "VALUE"), value)
+
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", suspended, may_process=True))
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
+        for disabled in (key, suspended):
+            self.assert_refused(self.user.get(disabled), "KEY_FUNCTION_NOT_PERMITTED")
+
+    @slow
+    def test_a_key_that_a_retired_version_unwraps_can_be_used_and_wrapped_again(self):
+        self.start()
+        key = self.user.generate_aes(WRAP=True, UNWRAP=True)
+        data_key = self.user.generate_aes(TOKEN=False, SENSITIVE=True)
+        ciphertext = self.encrypt(data_key)
+        wrapped = self.assert_ok(self.user.wrap(key, data_key)).use.data
+
+        new = new_version(self.user.rotate(key))
+        self.assert_ok(self.user.promote(key, 2))
+        self.assert_ok(self.user.retire(key, 1))
+        self.assert_refused(self.user.wrap(key, data_key), "KEY_FUNCTION_NOT_PERMITTED")
+
+        unwrapped = made(self.user.unwrap(key, wrapped))
+        self.assert_ok(self.decrypt(unwrapped, ciphertext))
+        self.assert_ok(self.user.wrap(new, unwrapped))
+
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key, version=1))
+        self.assert_refused(self.decrypt(unwrapped, ciphertext), "KEY_FUNCTION_NOT_PERMITTED")
+
+    @slow
+    def test_a_compromised_mac_key_and_its_copies_verify_nothing(self):
+        self.start()
+        hmac = mechanism("SHA256_HMAC")
+        key = self.user.import_secret(os.urandom(32), KEY_TYPE=ck.CKK_GENERIC_SECRET)
+        copy = made(self.user.copy(key))
+        mac = self.assert_ok(self.user.sign(key, hmac)).use.data
+
+        new = new_version(self.user.rotate(key, compromised_version=1))
+
+        self.assert_ok(self.user.sign(new, hmac))
+        for revoked in (key, copy):
+            reply = self.user.use("VERIFY", revoked, hmac, bytes(32), signature=mac)
+            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "compromised")
