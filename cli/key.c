@@ -32,6 +32,7 @@ static const struct cli_column columns[] = {
     {NULL, "type"},
     {NULL, "last_use"},
     {NULL, "next_rotation"},
+    {NULL, "erase_at"},
     {0},
 };
 
@@ -221,6 +222,19 @@ static void drop_public_keys(struct key_list *list)
         list->n = n;
 }
 
+/* A label can be used again while its earlier key waits to be erased. */
+static void drop_by_waiting(struct key_list *list, bool prefers_waiting)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < list->n; i++)
+        if ((list->keys[i]->erase_ms != 0) == prefers_waiting)
+            list->keys[n++] = list->keys[i];
+
+    if (n > 0)
+        list->n = n;
+}
+
 static int compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
 {
     size_t len = MIN(a.len, b.len);
@@ -264,6 +278,7 @@ enum cli_exit key_find_one(struct login *login, const struct key_selector *selec
                               "identity; see `keymoot key list`");
 
     drop_public_keys(ret);
+    drop_by_waiting(ret, selector->prefers_waiting);
     drop_older_versions(ret);
     if (ret->n > 1)
         return KM_LOG_FAILURE(CLI_REFUSED, "this names more than one key; select one with "
@@ -365,9 +380,11 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
 
 void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
 {
-    cli_table_cell(table, "%s%s%s", key_state_name(key->state),
-                   key->may_process ? ", may process" : "",
-                   key->erase_ms != 0 ? ", to be erased" : "");
+    char time[CLI_TIME_SIZE];
+
+    cli_table_cell(
+        table, "%s%s%s%s", key_state_name(key->state), key->may_process ? ", may process" : "",
+        key->erase_ms != 0 ? ", to be erased at " : "", cli_format_time(key->erase_ms, time));
 }
 
 struct cli_table *key_table_new(bool has_tokens, bool is_json)
@@ -401,6 +418,7 @@ void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInf
     cli_table_cell(table, "%s", type_name(key->key_type));
     cli_table_time(table, key->last_use_ms);
     cli_table_time(table, key->next_rotation_ms);
+    cli_table_time(table, key->erase_ms);
 }
 
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)

@@ -19,6 +19,7 @@ struct key_selector {
     const char *fingerprint; /* in hexadecimal; only for state changes */
     bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
     bool wants_certificates; /* instead of keys */
+    bool prefers_waiting;    /* key_find_one: to a key that is not scheduled for destruction */
 };
 
 /* clang-format off */
@@ -101,6 +102,12 @@ struct cli_table *key_table_new(bool has_tokens, bool is_json);
 /* Adds a row. `token` is a label if the table has tokens, and otherwise NULL. */
 void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInfo *key,
                    bool is_json);
+
+/* Creates a table for key_versions_add, as in `keymoot key show`. Free it with cli_table_free. */
+struct cli_table *key_versions_new(bool is_json);
+
+/* Adds a row for one version. */
+void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool is_json);
 
 /* Prints `n` keys as a table or as JSON. */
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json);

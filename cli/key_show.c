@@ -141,7 +141,12 @@ static const char *position_of(const Kmw__KeyInfo *version)
     return version->is_prepared ? "prepared" : "previous";
 }
 
-static void add_version(struct cli_table *table, const Kmw__KeyInfo *version, bool is_json)
+struct cli_table *key_versions_new(bool is_json)
+{
+    return cli_table_new("versions", version_columns, is_json);
+}
+
+void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool is_json)
 {
     cli_table_number(table, version->key_version);
     if (is_json)
@@ -185,11 +190,11 @@ static void print_text(const json_t *key, const struct cli_table *versions)
 
 static void print_key(const char *token, const Kmw__KeyShowReply *show, bool is_json)
 {
-    struct cli_table *versions = cli_table_new("versions", version_columns, is_json);
+    struct cli_table *versions = key_versions_new(is_json);
     json_t *key = describe_key(token, show);
 
     for (size_t i = 0; i < show->n_versions; i++)
-        add_version(versions, show->versions[i], is_json);
+        key_versions_add(versions, show->versions[i], is_json);
 
     if (is_json) {
         cli_check_allocation(json_object_set(key, "versions", cli_table_get_json(versions)) == 0);

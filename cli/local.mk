@@ -69,6 +69,7 @@ keymoot_SOURCES = \
 	cli/key.c \
 	cli/key.h \
 	cli/key_create.c \
+	cli/key_destroy.c \
 	cli/key_file.c \
 	cli/key_file.h \
 	cli/key_import.c \

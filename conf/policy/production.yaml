@@ -32,6 +32,8 @@ classes:
     # Key pairs, because a caller that may encrypt with an AES key can also use it to decrypt.
     algorithms: [rsa-3072]
     rotation: {mode: staged, every: 730d, backup_first: true}
+    # A destroyed key is disabled at once, and can be restored until it is erased.
+    destruction: {wait: 30d}
 
 rules:
   # Administration. The officers create the tokens, with `keymoot token create`.

@@ -308,17 +308,18 @@ static bool is_waiting(const struct km_policy_object *object)
     return object && object->erase_ms != 0;
 }
 
-/* True for the actions that show a key to its administrators or change its state. */
+/* True for the actions that show a key, or by which administrators change its state. */
 static bool only_manages_key(enum km_action action)
 {
     switch (km_action_permission(action)) {
     case KM_PERMISSION_NONE:
         return action != KM_ACTION_OBJECT_GET;
+    case KM_PERMISSION_REVOKE:
+        return action != KM_ACTION_VERSION_RETIRE;
     case KM_PERMISSION_INSPECT:
     case KM_PERMISSION_DESTROY:
     case KM_PERMISSION_SUSPEND:
     case KM_PERMISSION_RESUME:
-    case KM_PERMISSION_REVOKE:
         return true;
     default:
         return false;

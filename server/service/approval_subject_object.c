@@ -175,15 +175,16 @@ static void add_affected(struct km_subject *subject, const char *verb,
     for (size_t i = 0; i < call->n_affected; i++) {
         const struct km_resolved_object *object = &call->affected[i];
         const struct km_version *version = &object->policy_object.version;
+        bool is_current = version->number == version->current;
 
         if (subject->is_commenting)
             km_subject_bind(subject, object->stored->id, KM_ID_LEN);
         else
             bind_object(subject, object->stored);
 
-        if (add_to_set(&set, object->stored, false /* must_show */) && has_versions)
+        if (add_to_set(&set, object->stored, is_current /* must_show */) && has_versions)
             km_subject_say(subject, "  version %" PRIu32 "%s", version->number,
-                           version->number == version->current ? ", the current one" : "");
+                           is_current ? ", the current one" : "");
     }
 
     end_set(&set, "objects");

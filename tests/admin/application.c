@@ -152,6 +152,11 @@ static CK_RV encrypt_part(void)
     return p11->C_EncryptUpdate(session, in, sizeof(in), out, &len);
 }
 
+static CK_RV destroy_private_key(void)
+{
+    return p11->C_DestroyObject(session, private_key);
+}
+
 static CK_RV list(void)
 {
     CK_ULONG n;
@@ -322,6 +327,7 @@ static const struct {
     {"unwrap-data-key", unwrap_data_key},
     {"begin-encryption", begin_encryption},
     {"encrypt-part", encrypt_part},
+    {"destroy-private-key", destroy_private_key},
     {"token-info", get_token_info},
     {"open-session", open_session},
     {"init-token", init_first_token},

@@ -523,6 +523,30 @@ class Coverage(ApprovalTest):
             )
 
     @slow
+    def test_a_canceled_destruction_needs_a_new_approval(self):
+        self.start(entry("destroy, resume", "class: cardholder"))
+        self.cluster.apply_policy(self.policy.replace("card-*", "card-*, destruction: {wait: 7d}"))
+        key = self.user.generate_aes(LABEL=b"card-1")
+        self.assert_ok(self.user.rotate(key, "STAGED"))
+        destroy = ["key", "destroy", "--token", "shared", "--label", "card-1", "--yes"]
+
+        self.assertRegex(
+            self.command_needs_approval("officer/chi", *destroy),
+            r"(?s)^destroy all versions of secret key 'card-1' in token 'shared'\n"
+            r".*version 1, the current one.*version 2.*erased after 7d",
+        )
+        self.succeeds("officer/chi", *destroy)
+
+        description = self.command_needs_approval("officer/chi", *destroy, "--cancel")
+        self.assertIn("cancel the destruction of all versions", description)
+        id_in(self.keymoot("officer/chi", *destroy).stderr)
+
+        self.needs_approval(lambda: self.user.destroy_key(key, 2))
+        self.assert_ok(self.user.destroy_key(key, 2, cancels=True))
+        self.pending(self.user.destroy_key(key, 2))
+        self.assert_ok(self.user.encrypt(key))
+
+    @slow
     def test_hashing_a_long_key_is_an_export(self):
         self.start(entry("export"))
         value = os.urandom(65)

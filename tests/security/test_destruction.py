@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Attempts to use a key during its waiting period, and to destroy one without that period."""
 
-from fixture import ck, made, mechanism, slow
+from fixture import attribute, ck, made, mechanism, slow
 from fixture.destruction import NO_WAIT_POLICY, POLICY, DestructionTest
+from fixture.rotation import GCM, GCM_ONLY, new_version, version
 
 READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 PRIVATE_DATA = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": True}
@@ -189,6 +190,7 @@ class AroundTheWait(DestructionTest):
 
 
 class Pairs(DestructionTest):
+    @slow
     def test_a_private_key_takes_its_public_key_along_but_not_the_reverse(self):
         self.start()
         _, private = self.user.generate_ec(public={"LABEL": b"another label"}, LABEL=b"a")
@@ -202,3 +204,92 @@ class Pairs(DestructionTest):
 
         self.assert_ok(self.officer.destroy_key(public))
         self.assertEqual(self.stored(), {private.id})
+
+    @slow
+    def test_the_public_key_of_a_rotated_pair_does_not_stand_for_the_private_keys(self):
+        self.start()
+        public, first = self.user.generate_ec(public={"LABEL": b"a"}, LABEL=b"a")
+        second = new_version(self.user.rotate(first, "STAGED"))
+
+        self.assert_ok(self.officer.destroy_key(public))
+        self.assertEqual(self.stored(), {first.id, second.id})
+
+
+class Versions(DestructionTest):
+    def make_transparent(self, label):
+        """Returns the handle of a key with three versions, and a ciphertext of each."""
+        key = self.user.generate_aes(LABEL=label, **GCM_ONLY)
+        ciphertexts = []
+        for number in 1, 2, 3:
+            if number > 1:
+                self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
+            ciphertexts.append(self.assert_ok(self.user.encrypt(key, GCM)).use.data)
+        return key, ciphertexts
+
+    def decryptable(self, key, ciphertexts):
+        """The numbers of the versions whose ciphertexts the handle decrypts."""
+        replies = [self.user.use("DECRYPT", key, GCM, data) for data in ciphertexts]
+        return [number for number, reply in enumerate(replies, 1) if reply.rv == ck.CKR_OK]
+
+    def check_transparent_key(self):
+        key, ciphertexts = self.make_transparent(b"kept")
+        current = self.officer.call(key_show={"key": {"id": key.id}}).key_show.versions[-1]
+
+        self.assert_refused(self.user.destroy_key(key, 1), "ACTION_PROHIBITED", "handle")
+        for reply in self.user.destroy_key(key, 3), self.user.destroy(current):
+            self.assert_refused(reply, "ACTION_PROHIBITED", "current version")
+
+        self.assert_ok(self.user.destroy_key(key, 2))
+        self.assertEqual(self.decryptable(key, ciphertexts), [1, 3])
+        self.assert_waiting(self.user.use("DECRYPT", version(key, 2), GCM, ciphertexts[1]))
+        for reply in self.user.promote(key, 2), self.user.retire(key, 2):
+            self.assert_waiting(reply, "ACTION_PROHIBITED")
+
+        self.assert_ok(self.user.destroy(key))
+        self.assertEqual((self.found(), self.decryptable(key, ciphertexts)), (set(), []))
+        self.assert_waiting(self.user.encrypt(key, GCM))
+        self.assertIn("scheduled for destruction", self.officer.rotate(key).reason)
+        self.assert_refused(self.user.destroy_key(key, 2, cancels=True), "ACTION_PROHIBITED")
+
+        self.assert_ok(self.user.destroy_key(key, cancels=True))
+        self.assertEqual(self.decryptable(key, ciphertexts), [1, 2, 3])
+
+        other, _ = self.make_transparent(b"other")
+        self.assert_ok(self.user.destroy(other))
+        self.assertEqual(len(self.stored()), 3)
+
+    @slow
+    def test_the_handle_of_a_transparent_key_stands_for_all_versions(self):
+        self.start()
+        self.check_transparent_key()
+
+    @slow
+    def test_likewise_in_an_hsm(self):
+        self.start(hsm=True)
+        self.check_transparent_key()
+
+    @slow
+    def test_a_key_is_not_erased_before_a_version_that_waits_already(self):
+        self.start()
+        key, ciphertexts = self.make_transparent(b"kept")
+        self.assert_ok(self.user.destroy_key(key, 2))
+
+        self.cluster.apply_policy(NO_WAIT_POLICY)
+        self.assert_ok(self.user.destroy(key))
+        self.assert_ok(self.user.destroy_key(key, cancels=True))
+        self.assertEqual(self.decryptable(key, ciphertexts), [1, 2, 3])
+
+    @slow
+    def test_no_older_version_takes_the_place_of_a_destroyed_current_one(self):
+        self.start()
+        first = self.user.generate_aes(LABEL=b"a", ID=b"1", **GCM_ONLY)
+        second = new_version(self.user.rotate(first, "VERSIONED"))
+
+        self.assert_ok(self.user.destroy(second))
+        self.assertEqual(self.found(LABEL=b"a"), set())
+        self.assertEqual(self.found(ID=attribute(first, "ID")), {first.id})
+
+        self.assert_ok(self.user.promote(first, 1))
+        self.assertEqual(self.found(LABEL=b"a"), {first.id})
+        self.assert_ok(self.user.destroy_key(first, 1))
+        self.assertEqual(self.stored(), set())

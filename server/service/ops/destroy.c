@@ -20,6 +20,11 @@ static bool is_officer(const struct km_call *call)
     return call->identity->role == KM_ROLE_OFFICER;
 }
 
+static bool is_cancellation(const struct km_call *call)
+{
+    return call->row->op == KMW__REQUEST__OP_KEY_DESTROY && call->in->key_destroy->cancels;
+}
+
 static Kml__Destruction destruction_of(const struct km_call *call, const uint8_t id[KM_ID_LEN])
 {
     return km_store_destruction(call->service->store, id);
@@ -27,22 +32,47 @@ static Kml__Destruction destruction_of(const struct km_call *call, const uint8_t
 
 /* --- selecting the objects --- */
 
-/* Adds an object to call->affected, unless it has just been erased. */
+/* Adds an object to call->affected, unless it has just been erased. A public key never selects a
+ * private key, because any client can relabel it without a PIN. */
 static enum km_flow select_object(struct km_call *call, const uint8_t id[KM_ID_LEN])
 {
     const struct km_object *object = km_store_object(call->service->store, id);
+    bool names_public_key = call->keys[KM_KEY_MAIN]->stored->class == CKO_PUBLIC_KEY;
 
-    if (!object)
-        return KM_FLOW_CONTINUE;
-    return km_resolve_stored(call, object, &call->affected[call->n_affected++]);
+    if (object && (object->class == CKO_PUBLIC_KEY || !names_public_key))
+        return km_resolve_stored(call, object, &call->affected[call->n_affected++]);
+
+    km_object_unref(object);
+    return KM_FLOW_CONTINUE;
 }
 
-/* A public key never selects a private key, because any client can relabel it without a PIN. */
+/* True if the token has a copy of the private key `key` that is not scheduled for destruction. */
+static bool has_private_copy(const struct km_call *call, const struct km_object *key)
+{
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *copy;
+    bool is_found = false;
+
+    while (!is_found && (copy = km_store_next_copy(call->service->store, call->token.id,
+                                                   key->fingerprint, &cursor))) {
+        is_found = copy->class == CKO_PRIVATE_KEY && memcmp(copy->id, key->id, KM_ID_LEN) != 0 &&
+                   destruction_of(call, copy->id).erase_ms == 0;
+        km_object_unref(copy);
+    }
+
+    return is_found;
+}
+
+/* The public key stays as long as a copy of the private key does. */
 static enum km_flow select_unrotated_key(struct km_call *call, const struct km_resolved_object *key)
 {
     struct km_resolved_object public_key;
 
     KM_STEP(select_object(call, key->stored->id));
+    if (key->stored->class != CKO_PRIVATE_KEY ||
+        (!is_cancellation(call) && has_private_copy(call, key->stored)))
+        return KM_FLOW_CONTINUE;
+
     KM_STEP(km_resolve_public_half(call, key, &public_key));
     return public_key.stored ? select_object(call, public_key.stored->id) : KM_FLOW_CONTINUE;
 }
@@ -96,7 +126,7 @@ static enum km_flow check_single_version(struct km_call *call, const Kml__Series
         return km_call_rv(
             call, CKR_ACTION_PROHIBITED,
             "version 1 of a transparent key is the applications' handle and is "
-            "destroyed only with the whole key; disable it with `keymoot key retire`");
+            "destroyed only with the whole key; disable it with `keymoot key revoke`");
     return km_call_rv(
         call, CKR_ACTION_PROHIBITED,
         "this is the current version; rotate the key first, or destroy the whole key");
@@ -112,11 +142,6 @@ static enum km_flow check_single_cancellation(struct km_call *call, const Kml__S
                           "a version");
 
     return KM_FLOW_CONTINUE;
-}
-
-static bool is_cancellation(const struct km_call *call)
-{
-    return call->row->op == KMW__REQUEST__OP_KEY_DESTROY && call->in->key_destroy->cancels;
 }
 
 /* `series` is NULL for a key that was never rotated. */
