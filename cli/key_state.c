@@ -20,12 +20,14 @@
     "command returns once no server uses the key.\n"                                            \
     "With --process, the key can still process data that it protected earlier (NIST SP "        \
     "800-57): it can verify, decrypt and unwrap, but not sign, encrypt, wrap or "               \
-    "derive. Adding --process to a key's current state counts as resuming it.\n"
+    "derive. Adding --process to a key's current state counts as resuming it.\n"                \
+    "Of a key that has been rotated, all versions are affected unless --version selects one.\n"
 
 struct options {
     struct key_selector selector;
     const char *config;
     unsigned timeout_s;
+    unsigned version; /* 0: all */
     bool may_process;
     bool is_json;
     struct km_confirm_options confirm;
@@ -36,16 +38,59 @@ static bool is_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
     return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
 }
 
-static bool is_one_key(const struct key_list *list)
+static void swap_keys(struct key_list *list, size_t i, size_t j)
 {
-    const Kmw__KeyInfo *first = list->keys[0];
+    Kmw__KeyInfo *key = list->keys[i];
+
+    list->keys[i] = list->keys[j];
+    list->keys[j] = key;
+}
+
+static const Kmw__KeyInfo *newest_version(const struct key_list *list)
+{
+    const Kmw__KeyInfo *newest = list->keys[0];
 
     for (size_t i = 1; i < list->n; i++)
-        if (!is_equal(list->keys[i]->fingerprint, first->fingerprint))
-            return false;
+        if (list->keys[i]->key_version > newest->key_version)
+            newest = list->keys[i];
+    return newest;
+}
 
-    /* Without a fingerprint, nothing shows that two objects hold the same key. */
-    return first->fingerprint.len > 0 || list->n == 1;
+/* Without a fingerprint, nothing shows that two objects hold the same key. */
+static bool is_same_key(const Kmw__KeyInfo *a, const Kmw__KeyInfo *b)
+{
+    return a->fingerprint.len > 0 && is_equal(a->fingerprint, b->fingerprint);
+}
+
+/* Moves version `number` of `series`, or all versions if that is 0, to the front of the list, and
+ * then their copies. Returns the number of both. */
+static size_t gather_versions(struct key_list *list, ProtobufCBinaryData series, unsigned number)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < list->n; i++) {
+        const Kmw__KeyInfo *key = list->keys[i];
+
+        if (is_equal(key->series, series) && (number == 0 || key->key_version == number))
+            swap_keys(list, n++, i);
+    }
+
+    size_t n_versions = n;
+    for (size_t i = n_versions; i < list->n; i++) {
+        bool is_copy = false;
+
+        for (size_t j = 0; j < n_versions; j++)
+            is_copy |= is_same_key(list->keys[i], list->keys[j]);
+        if (is_copy)
+            swap_keys(list, n++, i);
+    }
+
+    return n;
+}
+
+static bool is_one_key(struct key_list *list)
+{
+    return gather_versions(list, newest_version(list)->series, 0) == list->n;
 }
 
 static bool has_only_public_keys(const struct key_list *list)
@@ -57,8 +102,8 @@ static bool has_only_public_keys(const struct key_list *list)
 }
 
 /* Refuses a selection that a client may have steered to another key. */
-static enum cli_exit check_selection(const struct key_selector *selector,
-                                     const struct key_list *list, bool is_json)
+static enum cli_exit check_selection(const struct key_selector *selector, struct key_list *list,
+                                     bool is_json)
 {
     const char *problem = NULL;
 
@@ -86,16 +131,32 @@ static enum cli_exit check_selection(const struct key_selector *selector,
     return CLI_REFUSED;
 }
 
-static bool is_affected(const Kmw__KeyInfo *key, const Kmw__KeySetState *body)
+static bool is_rotated(const Kmw__KeyInfo *key)
 {
-    if (body->fingerprint.len > 0)
-        return is_equal(key->fingerprint, body->fingerprint);
+    return key->key_version > 1 || !key->is_current;
+}
 
-    for (size_t i = 0; i < body->n_ids; i++)
-        if (is_equal(key->id, body->ids[i]))
-            return true;
+/* Returns an object of the key that the server will select, or NULL. Of several objects with the
+ * fingerprint, that is the oldest one that has other versions. */
+static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__KeySetState *body)
+{
+    const Kmw__KeyInfo *named = NULL;
 
-    return false;
+    for (size_t i = 0; i < list->n; i++) {
+        const Kmw__KeyInfo *key = list->keys[i];
+
+        if (body->n_ids > 0 &&
+            (is_equal(key->id, body->ids[0]) || is_equal(key->series, body->ids[0])))
+            return key;
+        if (body->fingerprint.len == 0 || !is_equal(key->fingerprint, body->fingerprint))
+            continue;
+
+        if (!named || is_rotated(key) > is_rotated(named) ||
+            (is_rotated(key) == is_rotated(named) && key->created_ms < named->created_ms))
+            named = key;
+    }
+
+    return named;
 }
 
 /* Shows every object that a revocation would affect, copies included, and asks. That takes a
@@ -116,9 +177,9 @@ static enum cli_exit confirm_revocation(struct km_client *client, const struct o
     if (code != CLI_OK)
         return code;
 
-    for (size_t i = 0; i < list.n; i++)
-        if (is_affected(list.keys[i], body))
-            list.keys[n++] = list.keys[i];
+    const Kmw__KeyInfo *named = find_named(&list, body);
+    if (named)
+        n = gather_versions(&list, named->series, opt->version);
 
     fprintf(stderr,
             "These objects on token '%s' would be revoked. This cannot be undone; "
@@ -183,7 +244,9 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
         code = check_selection(selector, &list, opt->is_json);
 
     if (code == CLI_OK) {
-        body.fingerprint = list.keys[0]->fingerprint;
+        const Kmw__KeyInfo *key = newest_version(&list);
+
+        body.fingerprint = key->fingerprint;
         body.ids = ids;
         for (size_t i = 0; i < list.n && i < KEYS_MAX; i++)
             ids[body.n_ids++] = list.keys[i]->id;
@@ -235,6 +298,7 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
 
     body.state = state;
     body.may_process = opt->may_process;
+    body.version = opt->version;
     if (has_attributes)
         code = change_by_attributes(client, opt, body);
     else
@@ -249,6 +313,8 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
     KEY_SELECTOR_OPTIONS(&opt.selector), \
     {"fingerprint", KM_OPT_TEXT, &opt.selector.fingerprint, "HEX", \
      .help = "select by fingerprint, from `keymoot key list`"}, \
+    {"version", KM_OPT_NUMBER, &opt.version, "N", .min = 1, .max = INT32_MAX, \
+     .help = "change only this version of a rotated key"}, \
     CLUSTER_CONFIG_OPTION(&opt.config), \
     CLUSTER_TIMEOUT_OPTION(&opt.timeout_s), \
     CLI_JSON_OPTION(&opt.is_json)

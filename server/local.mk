@@ -429,6 +429,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/key_list.c \
 	server/service/ops/key_state.c \
 	server/service/ops/key_state.h \
+	server/service/ops/key_state_versions.c \
 	server/service/ops/keyset.c \
 	server/service/ops/login.c \
 	server/service/ops/login.h \

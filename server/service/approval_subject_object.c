@@ -281,7 +281,7 @@ struct bound_key {
 };
 
 static_assert(KM_ID_LEN == KM_FINGERPRINT_LEN, "bound_key.name holds either");
-static_assert(KM_SUBJECT_LINES_MAX >= 3 + 2 * (KM_OBJECTS_PER_COMMAND + OBJECTS_SHOWN_MAX),
+static_assert(KM_SUBJECT_LINES_MAX >= 4 + 2 * (KM_OBJECTS_PER_COMMAND + OBJECTS_SHOWN_MAX),
               "approvers see every key");
 
 struct state_change {
@@ -373,9 +373,8 @@ static int compare_keys(const void *a, const void *b)
 }
 
 /* The digest must not depend on the copies by which the request names its keys, or their order. */
-static void bind_keys(struct state_change *change)
+static void omit_key_names(struct km_subject *subject)
 {
-    struct km_subject *subject = change->set.subject;
     Kmw__KeySetState *request = km_call_alloc(subject->call, 1, sizeof(*request));
 
     if (!request) {
@@ -387,7 +386,13 @@ static void bind_keys(struct state_change *change)
     request->n_ids = 0;
     request->fingerprint.len = 0;
     subject->request = &request->base;
+}
 
+static void bind_keys(struct state_change *change)
+{
+    struct km_subject *subject = change->set.subject;
+
+    omit_key_names(subject);
     qsort(change->keys, change->n_keys, sizeof(change->keys[0]), compare_keys);
     km_subject_bind(subject, change->keys, change->n_keys * sizeof(change->keys[0]));
 }
@@ -402,15 +407,52 @@ static const char *verb_of_state_change(const struct km_call *call)
     return km_key_state_wanted(call).may_process ? "partly resume" : "resume";
 }
 
+/* A client could keep an officer from revoking a key by rotating it, so the digest covers only the
+ * versions whose restrictions a resumption lifts. */
+static void describe_all_versions(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const Kml__Series *series = call->series;
+    const struct km_resolved_object *newest = &call->listed[call->n_listed - 1];
+    const Kml__Metadata *metadata = newest->policy_object.metadata;
+
+    if (call->resumes_key)
+        km_subject_require(subject, KM_PERMISSION_RESUME, metadata);
+    if (km_action_permission(call->action) == KM_PERMISSION_REVOKE) {
+        km_subject_require(subject, KM_PERMISSION_REVOKE, metadata);
+        km_subject_require(subject, KM_PERMISSION_DESTROY, metadata);
+    }
+
+    km_subject_say(subject, "this applies to all %zu versions of the key, and to their copies",
+                   km_series_count(series));
+    say_object(subject, "the newest is ", metadata, newest->stored->fingerprint);
+
+    omit_key_names(subject);
+    km_subject_bind(subject, series->id.data, series->id.len);
+
+    for (size_t i = 0; i < series->n_versions && call->resumes_key; i++) {
+        struct km_version_state now;
+
+        if (!km_key_state_of_version(call, series->versions[i], &now) ||
+            now.status.state == KML__KEY_STATUS__STATE__ACTIVE)
+            continue;
+
+        const uint64_t lifted[] = {htobe64(series->versions[i]->number), htobe64(now.status.state),
+                                   htobe64(now.status.may_process != 0),
+                                   htobe64(now.status.since_ms)};
+        km_subject_bind(subject, lifted, sizeof(lifted));
+    }
+}
+
 void km_subject_of_key_state(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
-    const ProtobufCBinaryData *fingerprint = &call->in->key_state->fingerprint;
+    const struct km_fingerprint fingerprint = km_key_state_fingerprint(call);
     struct state_change change = {.set.subject = subject, .wanted = km_key_state_wanted(call)};
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
 
     subject->is_commenting = true;
-    km_hex_encode(fingerprint->data, fingerprint->len, hex, sizeof(hex));
+    km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex));
     km_subject_say(subject, "%s %s%s in token '%s'", verb_of_state_change(call),
                    *hex ? "key " : "keys", hex, call->token.label);
 
@@ -418,6 +460,14 @@ void km_subject_of_key_state(struct km_subject *subject)
         km_subject_say(subject, "the key may then verify, decrypt and unwrap");
     else
         km_subject_allow_repetition(subject);
+
+    if (call->series) {
+        describe_all_versions(subject);
+        return;
+    }
+
+    if (call->in->key_state->version > 0)
+        km_subject_say(subject, "this applies only to version %u", call->in->key_state->version);
 
     km_key_state_each(call, add_key_state, &change);
     end_set(&change.set, "copies and public halves of these keys");

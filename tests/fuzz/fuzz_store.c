@@ -144,6 +144,7 @@ static const char *const commands[] = {
     "token_set { token: 16 expect_instance: 1 is_strict: 1 }",
     "settings_change { election_ms: 300 lease_ms: 1000 sets_leader_zone: 1 leader_zone: 'a' }",
     "lease_settled { index: 18 }", /* the position of the previous command */
+    "key_state { token: 16 series: 16 status { state: SUSPENDED } }",
     "audit_head { server: 1 sequence: 7 hash: 32 }",
     "auto_promote { voters: 3 after_s: 600 }",
     "origin { session: 1 number: 1 hash: 32 identity: " ALICE "} tick { }",

@@ -680,7 +680,11 @@ static void seed_administration(void)
 
     send_request(user, CHANGE, "key_rotate { key { id: $id.ec } expect_newest: 1 }");
     send_request(officer, CHANGE, "key_promote { key { id: $id.ec version: 2 } }");
-    send_request(user, CHANGE | LAST, "key_retire { key { id: $id.ec version: 1 } }");
+    send_request(user, CHANGE, "key_retire { key { id: $id.ec version: 1 } }");
+    send_request(officer, CHANGE, "key_state { ids: $id.ec state: KEY_SUSPENDED }");
+    send_request(officer, CHANGE, "key_state { ids: $id.ec state: KEY_ACTIVE }");
+    send_request(officer, CHANGE | LAST,
+                 "key_state { ids: $id.ec state: KEY_COMPROMISED version: 2 }");
 
     send_request(officer, CHANGE | LAST,
                  "key_rotate { key { id: $id.aes } mode: ROTATION_STAGED compromised_version: 1 }");

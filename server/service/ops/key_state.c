@@ -123,6 +123,13 @@ Kml__KeyStatus km_key_state_wanted(const struct km_call *call)
     return status;
 }
 
+struct km_fingerprint km_key_state_fingerprint(const struct km_call *call)
+{
+    if (call->n_listed > 0)
+        return (struct km_fingerprint){0};
+    return km_fingerprint_from(call->in->key_state->fingerprint);
+}
+
 static void visit_copies(const struct km_call *call, struct km_fingerprint fingerprint,
                          km_key_state_fn *visit, void *arg)
 {
@@ -182,20 +189,24 @@ static void note_restriction(void *arg, Kml__KeyStatus status, struct km_fingerp
 
 static enum km_flow prepare_state(struct km_call *call)
 {
+    KM_STEP(km_call_sync(call));
+    KM_STEP(km_key_state_select_versions(call));
+
     call->affected = km_call_alloc(call, call->n_listed + 1, sizeof(*call->affected));
     if (!call->affected)
         return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
 
-    if (call->n_listed == 0) {
-        KM_STEP(km_call_sync(call));
-        KM_STEP(add_affected(call, km_fingerprint_from(call->in->key_state->fingerprint)));
-    }
+    if (call->n_listed == 0)
+        KM_STEP(add_affected(call, km_key_state_fingerprint(call)));
 
     for (size_t i = 0; i < call->n_listed; i++) {
         if (!is_key(call->listed[i].stored->class))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
         KM_STEP(add_affected(call, call->listed[i].stored->fingerprint));
     }
+
+    if (call->series)
+        return km_key_state_prepare_versions(call);
 
     if (only_allows_processing(call))
         call->action = KM_ACTION_KEY_RESUME;
@@ -233,11 +244,9 @@ static void select_copies(struct km_call *call, struct km_fingerprint fingerprin
     }
 }
 
-/* Applies the state in `command` to every object with this fingerprint: copies, and both halves
- * of a pair (SP 800-57 part 1, 7.3). Clients control how many there are, so each log entry
- * covers a bounded number. */
-static enum km_flow change_copies(struct km_call *call, Kml__Command command,
-                                  struct km_fingerprint fingerprint)
+/* Clients control how many copies there are, so each log entry covers a bounded number. */
+enum km_flow km_key_state_change_copies(struct km_call *call, Kml__Command command,
+                                        struct km_fingerprint fingerprint)
 {
     struct km_copy_cursor cursor = {0};
     uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
@@ -336,25 +345,43 @@ static enum km_flow add_copies_to_page(struct km_call *call, struct km_fingerpri
     return KM_FLOW_CONTINUE;
 }
 
-/* Lists the changed keys and their copies, up to one page. */
-static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
+static enum km_flow add_keys_to_page(struct km_call *call, const ProtobufCBinaryData *ids, size_t n,
+                                     struct km_page *page)
 {
-    struct km_page page = {0};
-
-    KM_STEP(add_copies_to_page(call, km_fingerprint_from(call->in->key_state->fingerprint), &page));
-
-    for (size_t i = 0; i < result->n_ids; i++) {
-        const ProtobufCBinaryData *id = &result->ids[i];
+    for (size_t i = 0; i < n && !page->has_more; i++) {
+        const ProtobufCBinaryData *id = &ids[i];
         const struct km_object *key =
             id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
         if (!key) /* destroyed since */
             continue;
 
         struct km_fingerprint fingerprint = key->fingerprint;
-        KM_STEP(add_to_page(call, key, &page));
-        KM_STEP(add_copies_to_page(call, fingerprint, &page));
+        KM_STEP(add_to_page(call, key, page));
+        KM_STEP(add_copies_to_page(call, fingerprint, page));
     }
 
+    return KM_FLOW_CONTINUE;
+}
+
+/* Lists the changed keys and their copies, up to one page. Versions are listed newest first. */
+static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
+{
+    const Kmw__KeySetState *in = call->in->key_state;
+    const Kml__Series *series;
+    struct km_page page = {0};
+
+    KM_STEP(km_key_state_find_series(call, &series));
+    if (!series)
+        KM_STEP(add_copies_to_page(call, km_fingerprint_from(in->fingerprint), &page));
+
+    for (size_t i = series ? series->n_versions : 0; i-- > 0;) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        if (in->version == 0 || in->version == version->number)
+            KM_STEP(add_keys_to_page(call, version->ids, version->n_ids, &page));
+    }
+
+    KM_STEP(add_keys_to_page(call, result->ids, result->n_ids, &page));
     return km_reply_keys(call, &page);
 }
 
@@ -370,6 +397,9 @@ static enum km_flow execute_state(struct km_call *call)
     if (call->action == KM_ACTION_KEY_RESUME && !call->resumes_key)
         return reply_state(call, &(Kml__Result){.ids = call->listed_ids, .n_ids = call->n_listed});
 
+    if (call->series)
+        return km_key_state_execute_versions(call, call->series);
+
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.status = &status;
     body.is_resumption = call->action == KM_ACTION_KEY_RESUME;
@@ -378,7 +408,7 @@ static enum km_flow execute_state(struct km_call *call)
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
 
-    struct km_fingerprint named = km_fingerprint_from(in->fingerprint);
+    struct km_fingerprint named = km_key_state_fingerprint(call);
     if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
         KM_STEP(name_fingerprints(call, &body));
     else if (named.len > 0)
@@ -391,9 +421,15 @@ static enum km_flow execute_state(struct km_call *call)
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 
-    KM_STEP(change_copies(call, command, named));
+    KM_STEP(km_key_state_change_copies(call, command, named));
     for (size_t i = 0; i < call->n_listed; i++)
-        KM_STEP(change_copies(call, command, call->listed[i].stored->fingerprint));
+        KM_STEP(km_key_state_change_copies(call, command, call->listed[i].stored->fingerprint));
+
+    /* The key's first rotation may have overtaken this request. */
+    const Kml__Series *series;
+    KM_STEP(km_key_state_find_series(call, &series));
+    if (series && in->version == 0 && !body.is_resumption)
+        return km_key_state_execute_versions(call, series);
 
     /* Only now may a retry find the change complete. */
     return km_change_commit(call, &command);

@@ -19,4 +19,40 @@ Kml__KeyStatus km_key_state_wanted(const struct km_call *call);
  */
 void km_key_state_each(const struct km_call *call, km_key_state_fn *visit, void *arg);
 
+/* Returns the fingerprint that selects the request's keys. It is empty if call->listed does. */
+struct km_fingerprint km_key_state_fingerprint(const struct km_call *call);
+
+/* Applies the state in `command` to every object with this fingerprint: copies, and both halves of
+ * a pair (SP 800-57 part 1, 7.3). Errors: those of km_change_propose; UNDECIDED at the deadline. */
+enum km_flow km_key_state_change_copies(struct km_call *call, Kml__Command command,
+                                        struct km_fingerprint fingerprint);
+
+/* --- key_state_versions.c --- */
+
+struct km_version_state {
+    Kml__KeyStatus status;
+    struct km_fingerprint fingerprint;
+    size_t bytes; /* about the size of its objects */
+};
+
+/* Reads the present state of `version` from the store. Returns false if it was destroyed. */
+bool km_key_state_of_version(const struct km_call *call, const Kml__SeriesVersion *version,
+                             struct km_version_state *ret);
+
+/* Sets `*ret` to the versions of the key that the request names, which the call owns, or to NULL if
+ * it was never rotated. Errors: out of memory. */
+enum km_flow km_key_state_find_series(struct km_call *call, const Kml__Series **ret);
+
+/* For a key that has versions, sets call->listed to the version that the request selects. If it
+ * selects all, that is the newest, and call->series is set too. Errors: CKR_OBJECT_HANDLE_INVALID
+ * (no such version), CKR_ARGUMENTS_BAD. */
+enum km_flow km_key_state_select_versions(struct km_call *call);
+
+/* Sets call->action and call->resumes_key for a change of call->series. Errors:
+ * CKR_ACTION_PROHIBITED. */
+enum km_flow km_key_state_prepare_versions(struct km_call *call);
+
+/* Changes all versions of `series` and their copies, and completes the call. */
+enum km_flow km_key_state_execute_versions(struct km_call *call, const Kml__Series *series);
+
 #endif
