@@ -83,11 +83,6 @@ bool km_call_has_hsm_key(const struct km_call *call)
     for (size_t i = 0; i < KM_KEY_ROLES; i++)
         if (call->keys[i] && km_seal_is_hsm(&call->keys[i]->record.seal))
             return true;
-
-    for (size_t i = 0; i < call->n_candidates; i++)
-        if (km_seal_is_hsm(&call->candidates[i].record.seal))
-            return true;
-
     return false;
 }
 

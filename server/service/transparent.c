@@ -2,8 +2,8 @@
  *
  * Uses a transparently rotated key through its handle. Encrypting and wrapping use the current
  * version. Decrypting and unwrapping try the versions whose states allow it, newest first. All
- * candidates have the handle's attributes, so one decision of the policy covers them. Runs on the
- * call's thread.
+ * candidates have the handle's attributes and back end, so one decision of the policy and one
+ * thread serve them all. Runs on the call's thread.
  */
 #include "server/service/transparent.h"
 
