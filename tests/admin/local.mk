@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 # Operator mistakes and interrupted commands, against real servers.
 noinst_PROGRAMS += tests/admin/keygen_application tests/admin/application
+noinst_PROGRAMS += tests/admin/encrypting_application
 noinst_LTLIBRARIES += tests/admin/scripted_hsm.la tests/admin/faulty_hsm.la
 TESTS += tests/admin/run
 EXTRA_DIST += tests/admin
 
 tests_admin_application_LDADD = -ldl
+
+tests_admin_encrypting_application_LDADD = -ldl -lpthread
 
 tests_admin_faulty_hsm_la_SOURCES = tests/admin/faulty_hsm.c
 tests_admin_faulty_hsm_la_LDFLAGS = $(test_library_ldflags)
