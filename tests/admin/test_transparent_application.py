@@ -18,7 +18,8 @@ class EncryptingApplication(Application):
 
 def read_recipe():
     """Returns the policy's classes, and the scripts that create and rotate the keys."""
-    section = (SOURCE / "docs/rotation.md").read_text().partition("\n## Transparent rotation\n")[2]
+    page = (SOURCE / "docs/rotation.md").read_text()
+    section = page.partition("### Recipe for an unchanged application")[2]
     return re.findall(r"(?ms)^```\w+\n(.*?)^```$", section)[:3]
 
 
