@@ -269,6 +269,22 @@ class Versions(DestructionTest):
         self.check_transparent_key()
 
     @slow
+    def test_a_key_that_is_suspended_during_the_wait_stays_so(self):
+        self.start()
+        key, ciphertexts = self.make_transparent(b"kept")
+
+        self.assert_ok(self.user.destroy(key))
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key))
+        self.assert_ok(self.user.destroy_key(key, cancels=True))
+        self.assertEqual(self.decryptable(key, ciphertexts), [])
+
+        self.assert_ok(self.user.destroy(key))
+        self.assert_ok(self.officer.set_state("KEY_ACTIVE", key))
+        self.assertEqual(self.decryptable(key, ciphertexts), [])
+        self.assert_ok(self.user.destroy_key(key, cancels=True))
+        self.assertEqual(self.decryptable(key, ciphertexts), [1, 2, 3])
+
+    @slow
     def test_a_key_is_not_erased_before_a_version_that_waits_already(self):
         self.start()
         key, ciphertexts = self.make_transparent(b"kept")
