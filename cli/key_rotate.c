@@ -190,6 +190,11 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
 
     printf("Version %u is still the current version.\n", show->key->key_version);
+    if (show->key->cka_id.len == 0)
+        km_log(KM_LOG_WARN,
+               "version %u has no CKA_ID, so applications cannot find it again after a promotion, "
+               "not even in a new worker process; give it one first (see docs/rotation.md)",
+               show->key->key_version);
 }
 
 static void print_revoked_version(const Kmw__KeyInfo *version)
