@@ -22,6 +22,18 @@ run_snip() {
 }
 uri() { echo "pkcs11:token=shared;object=$1;type=private"; }
 
+# uri_bytes HEX: prints the bytes as a PKCS#11 URI has them.
+# shellcheck disable=SC2001 # the replacement contains the match
+uri_bytes() { sed 's/../%&/g' <<<"$1"; }
+
+as_officer() { "$bin/keymoot" "$@" --config "$scratch/c/officer.conf"; }
+
+# version_id LABEL NUMBER: prints the CKA_ID of a version of a key, in hexadecimal.
+version_id() {
+    as_officer key show --token shared --json --label "$1" |
+        jq -er --argjson number "$2" '.versions[] | select(.version == $number) | .id'
+}
+
 # make_app_dir DIR USER IDENTITY: creates an application's directory (@DIR@ in the README), owned by
 # USER.
 make_app_dir() {

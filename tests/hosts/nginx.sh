@@ -3,9 +3,9 @@
 # nginx, in the foreground and as a daemon, across a reload, a killed worker and a leader failure.
 nginx_pid=
 
-# nginx_start provider|engine DAEMON: DAEMON is on or off.
+# nginx_start provider|engine DAEMON [KEY]: DAEMON is on or off. KEY replaces the key "ec".
 nginx_start() {
-    local method=$1 d=$scratch/nginx words=(DIR="$scratch/etc")
+    local method=$1 key=${3:-ec} d=$scratch/nginx words=(DIR="$scratch/etc")
     nginx_stop # a failed test may have left it running
     rm -rf "$d" && mkdir -p "$d/tmp" && chmod 711 "$scratch" "$d"
     {
@@ -19,12 +19,12 @@ http {
     fastcgi_temp_path $d/tmp/f; uwsgi_temp_path $d/tmp/u; scgi_temp_path $d/tmp/s;
     ssl_session_cache off; ssl_session_tickets off; ssl_protocols TLSv1.2 TLSv1.3;
 END
-        snip "nginx-$method.conf" KEY=ec LISTEN="127.0.0.1:$web" "${words[@]}"
+        snip "nginx-$method.conf" KEY="$key" LISTEN="127.0.0.1:$web" "${words[@]}"
         snip "nginx-$method.conf" KEY=rsa LISTEN="127.0.0.1:$((web + 1))" "${words[@]}"
         echo "}"
     } >"$d/nginx.conf"
     "with_$method" "$scratch/etc" nginx -c "$d/nginx.conf" -e "$d/error.log" 2>"$d/start.log" &
-    wait_until https "$web" "$scratch/etc/ec.crt" || {
+    wait_until https "$web" "$scratch/etc/$key.crt" || {
         cat "$d/start.log" "$d/error.log" >&2
         fail "nginx did not answer"
     }
