@@ -5,11 +5,19 @@ keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) \
 	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"'
 keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SMARTCOLS_LIBS) $(GFSHARE_LIBS) \
-	-lpthread -ldl
+	$(MICROHTTPD_LIBS) $(SYSTEMD_LIBS) -lpthread -ldl
 EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/identities.md \
 	docs/master-key.md docs/upgrade.md
 
 keymoot_SOURCES = \
+	cli/agent.c \
+	cli/agent.h \
+	cli/agent_answer.c \
+	cli/agent_http.c \
+	cli/agent_kv.c \
+	cli/agent_request.c \
+	cli/agent_request.h \
+	cli/agent_transit.c \
 	cli/alerts.c \
 	cli/audit_checkpoint.c \
 	cli/audit_cluster.c \

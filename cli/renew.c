@@ -20,6 +20,7 @@ struct renewal {
     const char *config;
     unsigned timeout_s;
     bool is_forced;
+    bool ignores_offline; /* a certificate from the offline CA is no error */
     const char *path;
     struct km_file_edit edit;
     X509 *cert;
@@ -47,6 +48,8 @@ static enum cli_exit read_certificate(struct renewal *renewal)
 
     if (!renewal->cert || km_identity_of(renewal->cert, &renewal->identity) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s contains no certificate of an identity", renewal->path);
+    if (!renewal->identity.is_enrolled && renewal->ignores_offline)
+        return CLI_OK;
     if (!renewal->identity.is_enrolled)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "%s is from the offline CA; use `keymoot pki renew`, or ask an "
@@ -116,6 +119,32 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
     return code;
 }
 
+static enum cli_exit renew(struct renewal *renewal)
+{
+    struct km_client_conf conf;
+
+    enum cli_exit code = cluster_read_conf(renewal->config, &conf);
+    if (code != CLI_OK)
+        return code;
+
+    renewal->path = conf.certificate;
+    code = read_certificate(renewal);
+    if (code == CLI_OK && renewal->identity.is_enrolled)
+        code = renew_if_due(renewal);
+
+    X509_free(renewal->cert);
+    km_file_edit_end(&renewal->edit);
+    km_client_conf_fini(&conf);
+    return code;
+}
+
+enum cli_exit identity_renew_if_due(const char *config, unsigned timeout_s)
+{
+    struct renewal renewal = {.config = config, .timeout_s = timeout_s, .ignores_offline = true};
+
+    return renew(&renewal);
+}
+
 enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
 {
     struct renewal renewal = {0};
@@ -132,23 +161,7 @@ enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
         "applications use the new certificate without a restart.",
         "--config /etc/keymoot/client.conf",
     };
-    struct km_client_conf conf;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    if (code != CLI_PROCEED)
-        return code;
-
-    code = cluster_read_conf(renewal.config, &conf);
-    if (code != CLI_OK)
-        return code;
-
-    renewal.path = conf.certificate;
-    code = read_certificate(&renewal);
-    if (code == CLI_OK)
-        code = renew_if_due(&renewal);
-
-    X509_free(renewal.cert);
-    km_file_edit_end(&renewal.edit);
-    km_client_conf_fini(&conf);
-    return code;
+    return code == CLI_PROCEED ? renew(&renewal) : code;
 }

@@ -136,20 +136,29 @@ static bool is_loopback(int fd)
     return ntohl(at.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
 }
 
+int km_http_listen(const char *address, struct km_error *error)
+{
+    int fd = listen_on(address, error);
+
+    if (fd >= 0 && !is_loopback(fd)) {
+        km_error_set(error,
+                     "%s: the address for HTTP must be a loopback address, such as 127.0.0.1",
+                     address);
+        close(fd);
+        return -1;
+    }
+
+    return fd;
+}
+
 enum km_err km_http_open(const char *address, const struct km_http_page *pages, void *arg,
                          struct km_http **ret, struct km_error *error)
 {
     sigset_t old;
-    int fd = listen_on(address, error);
+    int fd = km_http_listen(address, error);
 
     if (fd < 0)
         return KM_ERR_NET;
-    if (!is_loopback(fd)) {
-        km_error_set(error, "%s: http_address must be a loopback address, such as 127.0.0.1:7161",
-                     address);
-        close(fd);
-        return KM_ERR_NET;
-    }
 
     struct km_http *http = calloc(1, sizeof(*http));
     if (http) {

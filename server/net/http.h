@@ -20,6 +20,10 @@ struct km_http_page {
     bool (*write)(void *arg, FILE *out);
 };
 
+/* Returns a non-blocking socket that listens on `address` (host:port), or -1 with `error`. Refuses
+ * an address that is not a loopback address. */
+int km_http_listen(const char *address, struct km_error *error);
+
 struct km_http;
 
 /* Starts serving on `address` (host:port). `pages` and `arg` are borrowed until km_http_close.

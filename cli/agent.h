@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The parts of `keymoot agent`. agent_http.c receives and authenticates a request, agent_request.c
+ * parses it, and agent_answer.c passes it to a handler in agent_kv.c or agent_transit.c. Each
+ * connection has a thread, on which these functions block.
+ */
+#ifndef KM_CLI_AGENT_H
+#define KM_CLI_AGENT_H
+
+#include "cli/agent_request.h"
+#include "cli/login.h"
+
+#include "common/util/secret.h"
+
+#include <stdatomic.h>
+
+struct agent {
+    struct login *login;
+    const char *mount; /* the token's label */
+    struct km_secret bearer_token;
+    atomic_bool is_cluster_unavailable; /* until agent_check_cluster succeeds */
+};
+
+/* --- agent_http.c --- */
+
+struct agent_http;
+
+/* Starts serving on the loopback `address`. Its threads inherit the caller's signal mask. Borrows
+ * `agent`. Errors: KM_ERR_NET, KM_ERR_NOMEM. */
+enum km_err agent_http_open(struct agent *agent, const char *address, struct agent_http **ret,
+                            struct km_error *error) KM_CHECKED;
+
+/* Closes all connections, waits for their threads and frees `http`. */
+void agent_http_close(struct agent_http *http);
+
+/* --- agent_answer.c --- */
+
+#define AGENT_NO_STATUS 0 /* close the connection without a response */
+
+struct agent_response {
+    unsigned status;
+    json_t *body; /* may be NULL; the caller releases it */
+};
+
+/* Executes an authenticated request. Logs failures. */
+struct agent_response agent_answer(struct agent *agent, const struct agent_input *input);
+
+/* Logs a request that failed with `err`, and returns the response to it. */
+struct agent_response agent_refuse(const struct agent_input *input, enum km_err err,
+                                   const char *reason);
+
+/* Checks that the cluster answers and accepts the login, and updates is_cluster_unavailable.
+ * Errors: KM_ERR_NET. */
+enum km_err agent_check_cluster(struct agent *agent, struct km_error *error) KM_CHECKED;
+
+/* --- handlers ---
+ *
+ * Each stores the response's body in `*ret`, which is NULL if memory runs out. The errors are those
+ * of cli/secret.h. */
+
+/* agent_kv.c. agent_kv_read also has a body for KM_ERR_NOT_FOUND if the secret was deleted, and
+ * agent_kv_delete never has one. */
+enum km_err agent_kv_read(struct login *login, const struct agent_request *request, json_t **ret,
+                          struct km_error *error) KM_CHECKED;
+enum km_err agent_kv_write(struct login *login, const struct agent_request *request, json_t **ret,
+                           struct km_error *error) KM_CHECKED;
+enum km_err agent_kv_delete(struct login *login, const struct agent_request *request,
+                            struct km_error *error) KM_CHECKED;
+enum km_err agent_kv_metadata(struct login *login, const struct agent_request *request,
+                              json_t **ret, struct km_error *error) KM_CHECKED;
+enum km_err agent_kv_list(struct login *login, const struct agent_request *request, json_t **ret,
+                          struct km_error *error) KM_CHECKED;
+
+/* agent_transit.c. */
+enum km_err agent_encrypt(struct login *login, const struct agent_request *request, json_t **ret,
+                          struct km_error *error) KM_CHECKED;
+enum km_err agent_decrypt(struct login *login, const struct agent_request *request, json_t **ret,
+                          struct km_error *error) KM_CHECKED;
+
+/* Clients refuse to write beyond `max_versions`, because Vault then drops the oldest version. The
+ * cluster never does. */
+#define AGENT_MAX_VERSIONS INT32_MAX
+
+#endif

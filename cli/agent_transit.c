@@ -1,0 +1,141 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Vault's transit API: the cluster encrypts with AES-GCM under the key that has the given label. A
+ * ciphertext is "vault:vN:" and the base64 of IV, encrypted text and tag, where N is the version of
+ * the key. Any thread.
+ */
+#include "cli/agent.h"
+
+#include "common/pkcs11/cryptoki.h"
+
+#include <openssl/crypto.h>
+#include <openssl/evp.h>
+#include <openssl/rand.h>
+
+/* Results that are not listed, such as that of a rate limit, are not definite. */
+static enum km_err error_of(CK_RV rv)
+{
+    switch (rv) {
+    case CKR_OBJECT_HANDLE_INVALID:
+    case CKR_KEY_HANDLE_INVALID:
+        return KM_ERR_NOT_FOUND;
+    case CKR_KEY_FUNCTION_NOT_PERMITTED:
+    case CKR_ACTION_PROHIBITED:
+        return KM_ERR_DENIED;
+    case CKR_TEMPLATE_INCOMPLETE:
+    case CKR_KEY_TYPE_INCONSISTENT:
+    case CKR_MECHANISM_INVALID:
+    case CKR_DATA_LEN_RANGE:
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+    case CKR_AEAD_DECRYPT_FAILED:
+        return KM_ERR_ARG;
+    default:
+        return KM_ERR_NET;
+    }
+}
+
+/* Encrypts or decrypts `data` with the request's key and version. `(*ret)->use` is not NULL. */
+static enum km_err use_key(struct login *login, const struct agent_request *parsed,
+                           Kmw__CryptoRequest__Operation operation, uint8_t iv[AGENT_IV_LEN],
+                           ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Key key = KMW__KEY__INIT;
+    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *found = NULL;
+    Kmw__Reply *reply = NULL;
+    Kmw__Object *object = NULL;
+
+    if (login_try_find(login, CKO_SECRET_KEY, parsed->name, &found, &object, error) != CLI_OK)
+        return error_of(error->rv);
+
+    key.id = object->id;
+    key.version = parsed->version;
+
+    mechanism.type = CKM_AES_GCM;
+    mechanism.iv = (ProtobufCBinaryData){AGENT_IV_LEN, iv};
+    mechanism.tag_bits = 8 * AGENT_TAG_LEN;
+
+    use.operation = operation;
+    use.key = &key;
+    use.mechanism = &mechanism;
+    use.data = data;
+
+    request.op_case = KMW__REQUEST__OP_USE;
+    request.use = &use;
+    request.needs_hsm = object->needs_hsm;
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+    kmw__reply__free_unpacked(found, NULL);
+    if (code != CLI_OK)
+        return error_of(error->rv);
+
+    if (reply->result_case != KMW__REPLY__RESULT_USE) {
+        kmw__reply__free_unpacked(reply, NULL);
+        return km_fail(error, KM_ERR_PROTO, "the server's reply has no result");
+    }
+
+    *ret = reply;
+    return KM_OK;
+}
+
+/* Returns {"data": {FIELD: TEXT}}, or NULL if memory runs out. TEXT is `prefix` and the base64 of
+ * `iv`, if that is not NULL, and of `data`. */
+static json_t *describe(const char *field, const char *prefix, const uint8_t *iv,
+                        ProtobufCBinaryData data)
+{
+    _Static_assert(AGENT_IV_LEN % 3 == 0, "the IV's base64 must need no padding");
+
+    size_t size = (AGENT_IV_LEN + data.len + 2) / 3 * 4 + 1;
+    uint8_t *base64 = OPENSSL_malloc(size);
+    if (!base64)
+        return NULL;
+
+    int iv_len = iv ? EVP_EncodeBlock(base64, iv, AGENT_IV_LEN) : 0;
+    (void)EVP_EncodeBlock(base64 + iv_len, data.data, (int)data.len);
+
+    json_t *body = json_pack("{s:{s:s+}}", "data", field, prefix, (const char *)base64);
+    OPENSSL_clear_free(base64, size);
+    return body;
+}
+
+enum km_err agent_encrypt(struct login *login, const struct agent_request *request, json_t **ret,
+                          struct km_error *error)
+{
+    ProtobufCBinaryData plaintext = {request->len, request->data};
+    uint8_t iv[AGENT_IV_LEN];
+    char prefix[32];
+    Kmw__Reply *reply = NULL;
+
+    if (RAND_bytes(iv, sizeof(iv)) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot generate an IV");
+
+    enum km_err err = use_key(login, request, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, iv,
+                              plaintext, &reply, error);
+    if (err)
+        return err;
+
+    snprintf(prefix, sizeof(prefix), AGENT_CIPHERTEXT_PREFIX "%u:", reply->use->key_version);
+    *ret = describe("ciphertext", prefix, iv, reply->use->data);
+    kmw__reply__free_unpacked(reply, NULL);
+    return KM_OK;
+}
+
+enum km_err agent_decrypt(struct login *login, const struct agent_request *request, json_t **ret,
+                          struct km_error *error)
+{
+    ProtobufCBinaryData ciphertext = {request->len - AGENT_IV_LEN, request->data + AGENT_IV_LEN};
+    Kmw__Reply *reply = NULL;
+
+    enum km_err err = use_key(login, request, KMW__CRYPTO_REQUEST__OPERATION__DECRYPT,
+                              request->data, ciphertext, &reply, error);
+    if (err)
+        return err;
+
+    *ret = describe("plaintext", "", NULL /* iv */, reply->use->data);
+    km_wipe(reply->use->data.data, reply->use->data.len);
+    kmw__reply__free_unpacked(reply, NULL);
+    return KM_OK;
+}
