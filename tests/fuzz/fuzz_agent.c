@@ -1,0 +1,90 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Fuzzes the parser of the agent's requests. An input has four lines (method, path, and the values
+ * of `version` and `list`), followed by the body.
+ */
+#include "config.h"
+
+#include "tests/fuzz/fuzz.h"
+
+#include "cli/agent_request.h"
+#include "common/util/sanitize.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+void fuzz_seeds(void (*add)(const void *data, size_t len))
+{
+    static const char *const texts[] = {
+        "GET\n/v1/sys/mounts/db/tune\n\n\n",
+        "GET\n/v1/db/config\n\n\n",
+        "GET\n/v1/db/data/1\n4294967295\n\n",
+        "GET\n/v1/db/metadata/a/b\n\ntrue\n",
+        "LIST\n/v1/db/metadata\n\n\n",
+        "DELETE\n/v1/db/data/a\n\n\n",
+        "POST\n/v1/db/data/a\n\n\n{\"options\":{\"cas\":1},\"data\":{\"a\":[1,\"b\"]}}",
+        "PUT\n/v1/db/encrypt/k\n\n\n{\"plaintext\":\"YQ==\"}",
+        "PUT\n/v1/db/encrypt/k\n\n\n{\"plaintext\":\"\"}",
+        "PUT\n/v1/db/decrypt/k\n\n\n{\"ciphertext\":\"vault:v2:"
+        "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\"}",
+    };
+
+    for (size_t i = 0; i < ARRAY_LEN(texts); i++)
+        add(texts[i], strlen(texts[i]));
+}
+
+/* Removes a line from the front of the input, and returns a copy of it. */
+static char *take_line(const uint8_t **data, size_t *len)
+{
+    const uint8_t *end = memchr(*data, '\n', *len);
+    size_t line_len = end ? (size_t)(end - *data) : *len;
+    size_t taken = end ? line_len + 1 : line_len;
+    char *line = strndup((const char *)*data, line_len);
+
+    assert(line);
+    *data += taken;
+    *len -= taken;
+    return line;
+}
+
+static void check(const struct agent_request *request, size_t body_len)
+{
+    assert(km_is_printable(request->name));
+    assert(request->len <= body_len);
+    assert((request->operation == AGENT_WRITE) == (json_object_size(request->fields) > 0));
+
+    if (request->operation == AGENT_ENCRYPT)
+        assert(request->data && request->version == 0);
+    if (request->operation == AGENT_DECRYPT)
+        assert(request->len >= AGENT_IV_LEN + AGENT_TAG_LEN && request->version > 0);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+{
+    struct agent_request request;
+    struct km_error error = {0};
+    char *lines[4];
+
+    for (size_t i = 0; i < ARRAY_LEN(lines); i++)
+        lines[i] = take_line(&data, &len);
+
+    const struct agent_input input = {
+        .method = lines[0],
+        .path = lines[1],
+        .version = lines[2][0] != '\0' ? lines[2] : NULL,
+        .list = lines[3][0] != '\0' ? lines[3] : NULL,
+        .body = (const char *)data,
+        .body_len = len,
+    };
+
+    (void)agent_is_mariadb_read(&input);
+    if (agent_request_parse(&input, "db", &request, &error) == KM_OK)
+        check(&request, len);
+    else
+        assert(error.reason[0] != '\0');
+
+    agent_request_fini(&request);
+    for (size_t i = 0; i < ARRAY_LEN(lines); i++)
+        free(lines[i]);
+    return 0;
+}
