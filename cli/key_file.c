@@ -4,6 +4,7 @@
  */
 #include "cli/key_file.h"
 
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
 
@@ -36,22 +37,17 @@ static const char *name_of(const char *path)
 
 static enum cli_exit read_to_end(int fd, const char *name, struct km_secret *ret)
 {
-    size_t len = 0;
-    ssize_t n = 0;
-
     if (km_secret_new(ret, FILE_MAX + 1) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot allocate locked memory; raise the memlock limit");
 
-    while (len < ret->len && (n = read(fd, ret->data + len, ret->len - len)) > 0)
-        len += (size_t)n;
-
-    if (n < 0)
+    ssize_t len = km_file_read_all(fd, ret->data, ret->len);
+    if (len < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", name, strerror(errno));
     if (len == 0 || len > FILE_MAX)
         return KM_LOG_FAILURE(CLI_FAILED, "%s is %s", name,
                               len == 0 ? "empty" : "longer than 64 KiB");
 
-    km_secret_shrink(ret, len);
+    km_secret_shrink(ret, (size_t)len);
     return CLI_OK;
 }
 

@@ -7,8 +7,6 @@
 
 #include "common/util/log.h"
 
-#include <stdlib.h>
-
 static const struct cli_column violation_columns[] = {
     {"TOKEN", "token"},
     {"ID", "id"},
@@ -106,13 +104,6 @@ static enum cli_exit list_token(struct listing *listing, struct km_client *clien
     return code;
 }
 
-static bool has_pin_file(const struct login_options *options)
-{
-    const char *from_environment = getenv("KEYMOOT_PIN_FILE");
-
-    return options->pin_file || (from_environment && from_environment[0] != '\0');
-}
-
 /* A token that refuses the request does not keep the others from being listed. */
 static enum cli_exit list_tokens(struct listing *listing, struct km_client *client,
                                  const Kmw__TokenListReply *tokens)
@@ -120,7 +111,7 @@ static enum cli_exit list_tokens(struct listing *listing, struct km_client *clie
     enum cli_exit result = CLI_OK;
 
     /* Trying one PIN on every token would lock this identity out of the others. */
-    if (tokens->n_tokens > 1 && cluster_has_client_role(client) && has_pin_file(&listing->login))
+    if (tokens->n_tokens > 1 && cluster_has_client_role(client) && login_pin_file(&listing->login))
         return KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens; use --token to name "
                                          "the one that the PIN file is for");
 

@@ -46,6 +46,15 @@ struct login {
     struct km_error error;
 };
 
+const char *login_pin_file(const struct login_options *options)
+{
+    const char *from_environment = getenv("KEYMOOT_PIN_FILE");
+
+    if (options->pin_file)
+        return options->pin_file;
+    return from_environment && from_environment[0] != '\0' ? from_environment : NULL;
+}
+
 static enum km_err read_pin(struct login *login, struct km_error *error)
 {
     struct km_secret pin = KM_SECRET_EMPTY;
@@ -73,7 +82,6 @@ static enum km_err read_pin(struct login *login, struct km_error *error)
 
 enum cli_exit login_open(const struct login_options *options, struct login **ret)
 {
-    const char *from_environment = getenv("KEYMOOT_PIN_FILE");
     struct km_error error = {0};
 
     /* Requests and replies hold PINs, keys and secrets in ordinary memory. execve undoes this. */
@@ -86,9 +94,7 @@ enum cli_exit login_open(const struct login_options *options, struct login **ret
 
     pthread_mutex_init(&login->lock, NULL);
     login->label = options->token;
-    login->pin_file = options->pin_file;
-    if (!login->pin_file && from_environment && from_environment[0] != '\0')
-        login->pin_file = from_environment;
+    login->pin_file = login_pin_file(options);
 
     enum cli_exit code = cluster_open(options->config, options->timeout_s, &login->client);
     login->is_client = code == CLI_OK && cluster_has_client_role(login->client);

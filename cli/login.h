@@ -30,6 +30,9 @@ struct login_options {
 
 struct login;
 
+/* Returns the PIN file that `options` or the environment names (borrowed), or NULL. */
+const char *login_pin_file(const struct login_options *options);
+
 /* Reads the configuration and, for a client, the PIN. It does not contact the cluster: the first
  * request finds the token and logs in. Borrows the strings in `options`. Logs errors. Returns
  * CLI_OK or the exit status. */
