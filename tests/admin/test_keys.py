@@ -509,6 +509,19 @@ class LastUse(KeyTest):
         self.assertRegex(self.ok("show", "--label", "unused"), "Last use: +none recorded")
 
     @slow
+    def test_reading_a_secret_is_a_use_of_that_version(self):
+        self.start()
+        for value in (b"first", b"second"):
+            secret = made(self.user.call(secret_put={"name": "password", "value": value}))
+
+        def used_versions():
+            reply = self.assert_ok(self.user.call(key_show={"key": reference(secret)}))
+            return [key.key_version for key in reply.key_show.versions if key.last_use_ms]
+
+        self.assert_ok(self.user.get(secret))
+        self.assertEqual(wait_until(used_versions, "the use is recorded"), [2])
+
+    @slow
     def test_further_uses_are_recorded_only_after_an_hour(self):
         self.start()
         clock = Clock(self.cluster.servers[0])
