@@ -60,7 +60,10 @@ every_command_has_help() {
                 fail "the example of ${command[*]} lacks $option"
         done
 
-        expect 2 "unknown option '--nonsense'; see \`keymoot ${command[*]} --help\`" \
+        # The other statuses of exec are those of the program that it starts.
+        local usage_status=2
+        [ "${command[*]}" != exec ] || usage_status=125
+        expect $usage_status "unknown option '--nonsense'; see \`keymoot ${command[*]} --help\`" \
             "${command[@]}" --nonsense
     done <"$scratch/commands"
 }

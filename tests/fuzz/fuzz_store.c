@@ -124,6 +124,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 static const char *const commands[] = {
     "client_register { identity: " ALICE "}",
     "feature_level { level: 4 }",
+    "settings_change { election_ms: 300 lease_ms: 1000 sets_leader_zone: 1 leader_zone: 'a' }",
+    "lease_settled { index: 3 }", /* the position of the previous command */
+    "history_begin { history: 16 }", /* waiting periods count only within a history */
     "token_init { " TOKEN "}",
     "pin_change { token: 16 user_type: CKU_USER verifier: 32 expect_instance: 1 }",
     "object_create { objects { metadata { id: " KEY_ID IN_TOKEN "version: 1 " KEY "} seal: 32 } }",
@@ -136,14 +139,13 @@ static const char *const commands[] = {
     "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1000 }",
     "destruction_cancel { token: 16 ids: " KEY_ID "}",
     "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1 is_by_officer: 1 }",
-    "destruction_finish { token: 16 ids: " KEY_ID "}",
     "destruction_cancel { token: 16 ids: " KEY_ID "is_by_officer: 1 }",
-    "object_destroy { token: 16 ids: " KEY_ID "}",
+    "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1 }",
+    "destruction_finish { token: 16 ids: " KEY_ID "}",
+    "object_destroy { token: 16 ids: 16 }",
     "pin_attempt { " ATTEMPT "}",
     "pin_attempt { " ATTEMPT "is_good: 1 }",
     "token_set { token: 16 expect_instance: 1 is_strict: 1 }",
-    "settings_change { election_ms: 300 lease_ms: 1000 sets_leader_zone: 1 leader_zone: 'a' }",
-    "lease_settled { index: 18 }", /* the position of the previous command */
     "key_state { token: 16 series: 16 status { state: SUSPENDED } }",
     "audit_head { server: 1 sequence: 7 hash: 32 }",
     "auto_promote { voters: 3 after_s: 600 }",

@@ -24,6 +24,7 @@ PERMITTED = {
     "officer": """token_list server_list client_register key_list key_show key_state token_set
         token_create token_delete token_unlock pin_reset key_destroy
         key_rotate key_promote key_retire progress
+        object_create key_generate key_pair_generate
         secret_put
         cluster_status master_key_status policy_get policy_apply
         alert_list alert_clear audit_heads audit_read
