@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymoot, the administration command.
 bin_PROGRAMS += keymoot
-keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) \
+keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFLAGS) \
 	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"'
 keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SMARTCOLS_LIBS) $(GFSHARE_LIBS) \
-	$(MICROHTTPD_LIBS) $(SYSTEMD_LIBS) -lpthread -ldl
+	$(MICROHTTPD_LIBS) $(SODIUM_LIBS) $(SYSTEMD_LIBS) -lpthread -ldl
 EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/identities.md \
 	docs/master-key.md docs/upgrade.md
 
@@ -63,6 +63,15 @@ keymoot_SOURCES = \
 	cli/drill_report.c \
 	cli/enroll.c \
 	cli/exec.c \
+	cli/envelope.c \
+	cli/envelope_format.c \
+	cli/envelope_format.h \
+	cli/envelope_inspect.c \
+	cli/envelope_io.c \
+	cli/envelope_io.h \
+	cli/envelope_key.c \
+	cli/envelope_key.h \
+	cli/envelope_rewrap.c \
 	cli/hsm.c \
 	cli/hsm_adopt.c \
 	cli/hsm_objects.c \
@@ -110,6 +119,8 @@ keymoot_SOURCES = \
 	cli/policy_file.h \
 	cli/policy_fetch.h \
 	cli/policy_show.c \
+	cli/progress.c \
+	cli/progress.h \
 	cli/renew.c \
 	cli/restore.c \
 	cli/secret.c \
