@@ -6,6 +6,7 @@
  *     INTERRUPT_COUNTER  a file that grows by one byte per call, shared by the command's processes
  *     INTERRUPT_AT       N, from 1
  *     INTERRUPT_ERRNO    the error of that call; 0 kills the process and its session leader instead
+ *     INTERRUPT_NO_TMPFILE  if set, O_TMPFILE is not supported, as on NFS
  *
  * SoftHSMv2's token directory stands for the inside of a device, so calls on it are not counted.
  * Writes through stdio do not pass through these functions.
@@ -109,6 +110,11 @@ static int open_file(int dir, const char *path, int flags, va_list rest)
 {
     bool creates = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE;
     mode_t mode = creates ? va_arg(rest, mode_t) : 0;
+
+    if ((flags & O_TMPFILE) == O_TMPFILE && getenv("INTERRUPT_NO_TMPFILE")) {
+        errno = EOPNOTSUPP;
+        return -1;
+    }
 
     if ((creates || (flags & O_TRUNC)) && fails_on_path(path))
         return -1;

@@ -1,9 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 # Benchmarks.
-noinst_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup
+noinst_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
+	tests/bench/bare-stream
 EXTRA_PROGRAMS += tests/bench/net-echo
 EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/bench/gaps \
-	tests/bench/recovery tests/bench/regions
+	tests/bench/recovery tests/bench/regions tests/bench/envelope
+
+tests_bench_bare_stream_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
+tests_bench_bare_stream_LDADD = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
+	$(SODIUM_LIBS)
 
 tests_bench_fill_LDADD = $(unit_libs)
 
@@ -19,6 +24,7 @@ tests_bench_net_echo_LDADD = $(net_libs)
 bench: all
 	$(run_test)/bench/run
 	$(run_test)/bench/recovery
+	$(run_test)/bench/envelope
 
 # A token with KEYS (100,000) key pairs.
 check-keys: all

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Fuzz harnesses; see README.md. An ordinary build makes programs that only replay inputs.
 fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_template \
-	tests/fuzz/fuzz_segment tests/fuzz/fuzz_audit tests/fuzz/fuzz_agent \
+	tests/fuzz/fuzz_segment tests/fuzz/fuzz_audit tests/fuzz/fuzz_agent tests/fuzz/fuzz_envelope \
 	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
 	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
 	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile tests/fuzz/fuzz_policy
@@ -55,6 +55,10 @@ tests_fuzz_fuzz_peer_SOURCES = tests/fuzz/fuzz_peer.c $(fuzz_main)
 tests_fuzz_fuzz_peer_LDADD = $(unit_libs)
 tests_fuzz_fuzz_backup_SOURCES = tests/fuzz/fuzz_backup.c $(fuzz_main)
 tests_fuzz_fuzz_backup_LDADD = server/libkmserver.la $(fuzz_libs) $(GFSHARE_LIBS)
+tests_fuzz_fuzz_envelope_SOURCES = tests/fuzz/fuzz_envelope.c cli/envelope_format.c cli/progress.c \
+	$(fuzz_main)
+tests_fuzz_fuzz_envelope_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
+tests_fuzz_fuzz_envelope_LDADD = $(fuzz_libs) $(SODIUM_LIBS)
 tests_fuzz_fuzz_hsm_SOURCES = tests/fuzz/fuzz_hsm.c tests/unit/pki.c $(fuzz_main)
 tests_fuzz_fuzz_hsm_LDADD = $(unit_libs)
 tests_fuzz_fuzz_conf_SOURCES = tests/fuzz/fuzz_conf.c $(fuzz_main)
