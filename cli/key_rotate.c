@@ -186,8 +186,10 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         printf("Its class demands a backup first. It becomes %s when an operator has run `keymoot "
                "backup`.\n",
                is_staged ? "usable" : "the current version");
-    if (is_staged || version->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION)
+    if (is_staged)
         puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
+    else if (version->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION)
+        puts("Run `keymoot key promote` to make it the current version.");
 
     printf("Version %u is still the current version.\n", show->key->key_version);
     if (show->key->cka_id.len == 0)

@@ -9,6 +9,7 @@
  */
 #include "server/jobs/key_rotation.h"
 
+#include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rotation.h"
@@ -129,6 +130,29 @@ static void rotate_key(struct round *round, const struct km_object *object, uint
     send_request(round, object, &request);
 }
 
+static void rotate_secret(struct round *round, const struct km_object *object,
+                          const Kml__Metadata *metadata, uint32_t newest)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(metadata, CKA_LABEL);
+    Kmw__SecretPut body = KMW__SECRET_PUT__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    char name[KM_SECRET_NAME_MAX + 1];
+
+    if (!label || label->len == 0 || label->len > KM_SECRET_NAME_MAX)
+        return;
+
+    memcpy(name, label->data, label->len);
+    name[label->len] = '\0';
+
+    body.name = name;
+    body.rotates = true;
+    body.has_expectation = true;
+    body.expect_newest = newest;
+    request.op_case = KMW__REQUEST__OP_SECRET_PUT;
+    request.secret_put = &body;
+    send_request(round, object, &request);
+}
+
 static void rotate_if_due(struct round *round, const struct km_object *object)
 {
     if (object->seal_len == 0 || !is_active(round->job->env->store, object))
@@ -145,6 +169,8 @@ static void rotate_if_due(struct round *round, const struct km_object *object)
     uint32_t newest = newest_if_due(round, object, metadata);
     if (newest > 0 && km_metadata_has_secret(metadata))
         rotate_key(round, object, newest);
+    else if (newest > 0 && km_metadata_find(metadata, CKA_KEYMOOT_FORMAT))
+        rotate_secret(round, object, metadata, newest);
 
     kml__metadata__free_unpacked(metadata, NULL);
 }
