@@ -17,7 +17,9 @@ OFFICER = "officer/officer"
 
 def classes(**rotations):
     """The policy's classes. Each has the keys whose labels begin with its name."""
-    rows = [f"  {name}: {{label: {name}*, rotation: {{{text}}}}}" for name, text in rotations.items()]
+    rows = [
+        f"  {name}: {{label: {name}*, rotation: {{{text}}}}}" for name, text in rotations.items()
+    ]
     return "classes:\n" + "\n".join(rows) + "\n"
 
 
@@ -149,7 +151,8 @@ class Modes(CommandCase):
 
         self.assert_command_fails(self.attempt("rotate", "wrong-class"), "the key's class the mode")
         self.assertIn("CBC", self.key_json("show", "wrong-class")["rotation_problem"])
-        self.assert_command_fails(self.attempt("rotate", "wrong-class", "--mode", "staged"), "class")
+        result = self.attempt("rotate", "wrong-class", "--mode", "staged")
+        self.assert_command_fails(result, "class")
 
         self.assertEqual(self.key_json("rotate", "any-mode")["mode"], "staged")
 
@@ -166,7 +169,8 @@ class Modes(CommandCase):
     @slow
     def test_a_private_key_without_a_public_key_gets_a_whole_pair(self):
         self.start()
-        for generate, size in ((self.user.generate_rsa, "MODULUS"), (self.user.generate_ec, "EC_POINT")):
+        cases = ((self.user.generate_rsa, "MODULUS"), (self.user.generate_ec, "EC_POINT"))
+        for generate, size in cases:
             old_public, key = generate({"TOKEN": False}, LABEL=size.encode())
 
             public, private = self.assert_ok(self.user.rotate(key)).objects.objects
@@ -291,7 +295,9 @@ class Backups(CommandCase):
     @slow
     def test_a_backup_promotes_neither_a_staged_nor_a_retired_version(self):
         self.start(
-            classes(tls="mode: staged, backup_first: true", gcm="mode: versioned, backup_first: true")
+            classes(
+                tls="mode: staged, backup_first: true", gcm="mode: versioned, backup_first: true"
+            )
         )
         _, private = self.user.generate_ec(LABEL=b"tls")
         prepared = new_version(self.user.rotate(private))
@@ -399,7 +405,8 @@ class Schedule(CommandCase):
         for label in (b"gcm", b"saved", b"later", b"manual"):
             self.user.generate_aes(LABEL=label)
         self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
-        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", self.user.generate_aes(LABEL=b"gcm2")))
+        suspended = self.user.generate_aes(LABEL=b"gcm2")
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", suspended))
 
         for day, number in ((3, 2), (6, 3), (9, 4)):
             self.set_day(day)
@@ -430,7 +437,9 @@ class Schedule(CommandCase):
 
     @slow
     def test_a_key_that_cannot_be_rotated_is_tried_once_in_each_pass(self):
-        self.start_with_clocks(classes(bad="mode: versioned, every: 2d", ok="mode: staged, every: 2d"))
+        self.start_with_clocks(
+            classes(bad="mode: versioned, every: 2d", ok="mode: staged, every: 2d")
+        )
         self.user.generate_aes(LABEL=b"bad")
         self.user.generate_aes(LABEL=b"ok")
         self.set_day(3)
@@ -441,7 +450,8 @@ class Schedule(CommandCase):
         time.sleep(3)  # three rounds of the job, in which nothing must happen
 
         self.assertIn("overdue", str(self.key_json("show", "bad")["noncompliant"]))
-        self.assertEqual(len([record for record in self.scheduled_records() if record.get("rv")]), 1)
+        refusals = [record for record in self.scheduled_records() if record.get("rv")]
+        self.assertEqual(len(refusals), 1)
 
     @slow
     def test_each_key_is_rotated_once_although_leaders_die(self):

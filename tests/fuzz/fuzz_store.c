@@ -125,7 +125,7 @@ static const char *const commands[] = {
     "client_register { identity: " ALICE "}",
     "feature_level { level: 4 }",
     "settings_change { election_ms: 300 lease_ms: 1000 sets_leader_zone: 1 leader_zone: 'a' }",
-    "lease_settled { index: 3 }", /* the position of the previous command */
+    "lease_settled { index: 3 }",    /* the position of the previous command */
     "history_begin { history: 16 }", /* waiting periods count only within a history */
     "token_init { " TOKEN "}",
     "pin_change { token: 16 user_type: CKU_USER verifier: 32 expect_instance: 1 }",

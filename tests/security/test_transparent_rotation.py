@@ -212,7 +212,9 @@ class Limits(TransparentCase):
             (user.generate_aes(LABEL=b"card-1", EXTRACTABLE=True), "extractable"),
             (user.import_secret(TEXT, LABEL=b"card-2"), "not generated"),
             (
-                user.generate_aes(LABEL=b"card-3", ALLOWED_MECHANISMS=allowed("AES_GCM", "AES_ECB")),
+                user.generate_aes(
+                    LABEL=b"card-3", ALLOWED_MECHANISMS=allowed("AES_GCM", "AES_ECB")
+                ),
                 "CKA_ALLOWED_MECHANISMS",
             ),
         ]:

@@ -37,7 +37,8 @@ class VersionStates(ClusterTest):
         return key
 
     def attempt(self, *arguments):
-        return self.cluster.keymoot("key", *arguments, config=self.cluster.config("officer/officer"))
+        config = self.cluster.config("officer/officer")
+        return self.cluster.keymoot("key", *arguments, config=config)
 
     def change(self, command, *options, selector=SELECTOR):
         process = self.attempt(command, *selector, *options, "--json")
