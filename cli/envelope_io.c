@@ -18,6 +18,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#define LOCK_WAIT_S 30
+
 /* The temporary name of the open draft, or NULL. */
 static const char *volatile draft_name;
 
@@ -80,11 +82,21 @@ static enum cli_exit open_draft(struct envelope_io *io)
     if (exists && policy == KM_FILE_CREATE)
         return KM_LOG_FAILURE(CLI_FAILED, "%s exists already; add --force to replace it", path);
 
+    io->mode_limit = exists ? st.st_mode & 0666 : 0666;
     io->has_draft = true;
     remove_draft_on_signals(&io->draft);
     if (km_file_draft_open(&io->draft, path, policy, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     return CLI_OK;
+}
+
+static bool is_standard_output(int fd)
+{
+    struct stat input;
+    struct stat output;
+
+    return fstat(fd, &input) == 0 && fstat(STDOUT_FILENO, &output) == 0 && S_ISREG(input.st_mode) &&
+           input.st_dev == output.st_dev && input.st_ino == output.st_ino;
 }
 
 enum cli_exit envelope_io_open(struct envelope_io *io, const struct envelope_io_options *options)
@@ -101,6 +113,9 @@ enum cli_exit envelope_io_open(struct envelope_io *io, const struct envelope_io_
 
     if (!is_standard_stream(options->output))
         return open_draft(io);
+    if (is_standard_output(io->input_fd))
+        return KM_LOG_FAILURE(CLI_USAGE, "%s is also standard output; write to another file",
+                              io->input_name);
     if (options->writes_ciphertext && isatty(STDOUT_FILENO))
         return KM_LOG_FAILURE(CLI_USAGE,
                               "refusing to write encrypted data to a terminal; %s standard output",
@@ -116,7 +131,7 @@ enum km_err envelope_io_commit(struct envelope_io *io, struct km_error *error)
     if (!io->has_draft)
         return KM_OK;
 
-    mode_t mode = io->options->writes_ciphertext ? 0666 & ~mask : 0600;
+    mode_t mode = io->options->writes_ciphertext ? io->mode_limit & ~mask : 0600;
     return km_file_draft_commit(&io->draft, mode, error);
 }
 
@@ -134,21 +149,44 @@ void envelope_io_close(struct envelope_io *io)
 
 /* --- the header of an existing file --- */
 
+static void interrupt_wait(int signal_number)
+{
+    (void)signal_number;
+}
+
 /* Sets a lock of `type` on the header. A pipe has no locks and needs none. If a file system has
- * none, a reader may fail during a rewrap, but each writer still writes a whole, valid header. */
-static void lock_header(int fd, short type)
+ * none, a reader may fail during a rewrap, but each writer still writes a whole, valid header.
+ * Anyone who can read the file can hold a lock, so the wait is limited. */
+static enum km_err lock_header(int fd, short type, struct km_error *error)
 {
     struct flock range = {.l_type = type, .l_len = sizeof(struct envelope_header)};
 
-    (void)fcntl(fd, F_SETLKW, &range);
+    sigaction(SIGALRM, &(struct sigaction){.sa_handler = interrupt_wait}, NULL);
+    alarm(LOCK_WAIT_S);
+
+    bool has_timed_out = fcntl(fd, F_SETLKW, &range) != 0 && errno == EINTR;
+
+    alarm(0);
+    if (has_timed_out)
+        return km_fail(error, KM_ERR_TIMEOUT, "another process keeps it locked; see lslocks(8)");
+    return KM_OK;
+}
+
+static void unlock_header(int fd)
+{
+    struct flock range = {.l_type = F_UNLCK, .l_len = sizeof(struct envelope_header)};
+
+    (void)fcntl(fd, F_SETLK, &range);
 }
 
 enum km_err envelope_io_read_header(int fd, struct envelope_header *ret, struct km_error *error)
 {
-    lock_header(fd, F_RDLCK);
-    enum km_err err = envelope_read_header(fd, ret, error);
-    lock_header(fd, F_UNLCK);
+    enum km_err err = lock_header(fd, F_RDLCK, error);
 
+    if (!err)
+        err = envelope_read_header(fd, ret, error);
+
+    unlock_header(fd);
     return err;
 }
 
@@ -177,10 +215,12 @@ static enum km_err replace_locked_header(int fd, const struct envelope_header *o
 enum km_err envelope_io_replace_header(int fd, const struct envelope_header *old,
                                        const struct envelope_header *header, struct km_error *error)
 {
-    lock_header(fd, F_WRLCK);
-    enum km_err err = replace_locked_header(fd, old, header, error);
-    lock_header(fd, F_UNLCK);
+    enum km_err err = lock_header(fd, F_WRLCK, error);
 
+    if (!err)
+        err = replace_locked_header(fd, old, header, error);
+
+    unlock_header(fd);
     return err;
 }
 

@@ -38,6 +38,7 @@ struct envelope_io {
     int input_fd;
     bool has_draft; /* otherwise the result goes to standard output */
     struct km_file_draft draft;
+    mode_t mode_limit; /* the mode of the file that the draft replaces, or 0666 */
     struct progress progress;
 };
 
@@ -45,13 +46,13 @@ struct envelope_io {
  * errors. Returns CLI_OK or the exit status. Close `io` also after a failure. */
 enum cli_exit envelope_io_open(struct envelope_io *io, const struct envelope_io_options *options);
 
-/* Reads the header from the input. It waits while a rewrap is writing it. Errors: as
- * envelope_read_header. */
+/* Reads the header from the input. It waits while a rewrap is writing it. Errors:
+ * KM_ERR_TIMEOUT if the file stays locked, and those of envelope_read_header. */
 enum km_err envelope_io_read_header(int fd, struct envelope_header *ret,
                                     struct km_error *error) KM_CHECKED;
 
 /* Replaces the header of the open file in one write, if it is still `old`. Does not sync. Errors:
- * KM_ERR_BUSY if the file has another header, KM_ERR_IO. */
+ * KM_ERR_BUSY if the file has another header, KM_ERR_TIMEOUT, KM_ERR_IO. */
 enum km_err envelope_io_replace_header(int fd, const struct envelope_header *old,
                                        const struct envelope_header *header,
                                        struct km_error *error) KM_CHECKED;

@@ -6,7 +6,7 @@
  */
 #include "cli/envelope_key.h"
 
-#include "common/pkcs11/cryptoki.h"
+#include "common/pkcs11/attr.h"
 #include "common/util/log.h"
 
 #include <stdlib.h>
@@ -45,23 +45,51 @@ static void explain_missing_key(const struct envelope_key *key, struct km_error 
                  key->version, key->label, key->token);
 }
 
-enum cli_exit envelope_find_current(const struct envelope_token *token,
-                                    const struct envelope_key *key, struct envelope_key *ret,
-                                    struct km_error *error)
+static enum cli_exit show_key(const struct envelope_token *token, const struct envelope_key *key,
+                              Kmw__Reply **ret, struct km_error *error)
 {
-    struct envelope_key found = *key;
     Kmw__Key reference = KMW__KEY__INIT;
     Kmw__KeyShow show = KMW__KEY_SHOW__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
 
-    reference.id = (ProtobufCBinaryData){sizeof(found.series), found.series};
+    reference.id = (ProtobufCBinaryData){sizeof(key->series), (uint8_t *)key->series};
     reference.version = key->version;
     show.key = &reference;
     request.op_case = KMW__REQUEST__OP_KEY_SHOW;
     request.key_show = &show;
 
-    enum cli_exit code = login_try_call(token->login, &request, false, &reply, error);
+    return login_try_call(token->login, &request, false /* is_change */, ret, error);
+}
+
+bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key)
+{
+    struct km_error error = {0};
+    Kmw__Reply *reply = NULL;
+    bool is_compromised = false;
+
+    if (show_key(token, key, &reply, &error) != CLI_OK)
+        return false;
+
+    size_t n = reply->result_case == KMW__REPLY__RESULT_KEY_SHOW ? reply->key_show->n_versions : 0;
+    for (size_t i = 0; i < n; i++) {
+        const Kmw__KeyInfo *version = reply->key_show->versions[i];
+
+        if (version->key_version == key->version)
+            is_compromised = version->state == KMW__KEY_STATE__KEY_COMPROMISED;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return is_compromised;
+}
+
+enum cli_exit envelope_find_current(const struct envelope_token *token,
+                                    const struct envelope_key *key, struct envelope_key *ret,
+                                    struct km_error *error)
+{
+    struct envelope_key found = *key;
+    Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = show_key(token, key, &reply, error);
     if (code != CLI_OK) {
         explain_missing_key(key, error);
         return code;
@@ -100,7 +128,13 @@ enum cli_exit envelope_find_key(const struct envelope_token *token, const char *
         return code;
 
     struct envelope_key key = {.version = object->key_version};
-    if (object->series.len == sizeof(key.series)) {
+    if (!km_attr_bool(object->attrs, object->n_attrs, CKA_DECRYPT, false)) {
+        km_error_set(error,
+                     "key '%s' cannot decrypt (CKA_DECRYPT is false); use a key from "
+                     "`keymoot key create --usage encrypt`",
+                     label);
+        code = CLI_REFUSED;
+    } else if (object->series.len == sizeof(key.series)) {
         snprintf(key.token, sizeof(key.token), "%s", token->label);
         snprintf(key.label, sizeof(key.label), "%s", label);
         memcpy(key.series, object->series.data, sizeof(key.series));
@@ -137,6 +171,7 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
 
     if (strcmp(named.label, required->label) == 0) {
         *ret = *required;
+        ret->version = 1; /* only the first version can have been imported */
         return CLI_OK;
     }
 

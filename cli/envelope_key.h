@@ -25,7 +25,7 @@ struct envelope_token {
  * login_close, also after a failure. */
 enum cli_exit envelope_open_token(const struct login_options *options, struct envelope_token *ret);
 
-/* Finds the current version of the secret key with `label`. */
+/* Finds the current version of the secret key with `label`, which must be able to decrypt. */
 enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,
                                 struct envelope_key *ret, struct km_error *error);
 
@@ -33,6 +33,10 @@ enum cli_exit envelope_find_key(const struct envelope_token *token, const char *
 enum cli_exit envelope_find_current(const struct envelope_token *token,
                                     const struct envelope_key *key, struct envelope_key *ret,
                                     struct km_error *error);
+
+/* True if the cluster reports that this version is compromised; false also if it does not answer.
+ */
+bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key);
 
 /* True if `a` and `b` are versions of the same key. */
 bool envelope_is_same_key(const struct envelope_key *a, const struct envelope_key *b);

@@ -48,8 +48,8 @@ struct move {
 /* --- the steps for one input --- */
 
 /* Reads the header, and chooses the old and the new key. */
-static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move,
-                          struct km_error *error)
+static enum cli_exit choose_keys(const struct rewrap *rewrap, int fd, struct move *move,
+                                 struct km_error *error)
 {
     const struct side *from = &rewrap->from;
     const struct side *to = &rewrap->to;
@@ -74,6 +74,28 @@ static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move
     return envelope_find_current(&from->token, &move->old_key, &move->new_key, error);
 }
 
+/* Chooses the keys and unwraps the data key, which authenticates the header. */
+static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move,
+                          struct km_error *error)
+{
+    enum cli_exit code = choose_keys(rewrap, fd, move, error);
+
+    if (code != CLI_OK)
+        return code;
+
+    return envelope_unwrap(move->old_token, &move->old_key, rewrap->context, &move->old_header,
+                           &move->data_key, error);
+}
+
+static void warn_if_compromised(const char *name, const struct move *move)
+{
+    if (envelope_is_compromised(move->old_token, &move->old_key))
+        km_log(KM_LOG_WARN,
+               "%s: version %u of key '%s' is compromised, and a rewrap keeps the data key; "
+               "decrypt the file and encrypt it again",
+               name, move->old_key.version, move->old_key.label);
+}
+
 /* Makes the new header. It will be the only copy of the data key, so the caller must be able to
  * unwrap it. */
 static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
@@ -84,11 +106,8 @@ static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
 
     move->new_header = move->old_header;
 
-    enum cli_exit code = envelope_unwrap(move->old_token, &move->old_key, rewrap->context,
-                                         &move->old_header, &move->data_key, error);
-    if (code == CLI_OK)
-        code = envelope_wrap(new_token, &move->new_key, rewrap->context, &move->data_key,
-                             &move->new_header, error);
+    enum cli_exit code = envelope_wrap(new_token, &move->new_key, rewrap->context, &move->data_key,
+                                       &move->new_header, error);
     if (code == CLI_OK)
         code = envelope_unwrap(new_token, &move->new_key, rewrap->context, &move->new_header,
                                &check, error);
@@ -119,8 +138,10 @@ static enum cli_exit rewrap_pipe(const struct rewrap *rewrap, struct envelope_io
 
     km_secret_free(&move.data_key);
     if (code != CLI_OK)
-        km_log(KM_LOG_ERROR, "cannot rewrap standard input: %s", error.reason);
-    return code;
+        return KM_LOG_FAILURE(code, "cannot rewrap standard input: %s", error.reason);
+
+    warn_if_compromised("standard input", &move);
+    return CLI_OK;
 }
 
 /* --- files --- */
@@ -152,14 +173,14 @@ static enum cli_exit try_move(const struct rewrap *rewrap, int fd, struct move *
 {
     enum cli_exit code = plan(rewrap, fd, move, error);
 
-    if (code != CLI_OK || is_up_to_date(move))
-        return code;
-
-    code = make_header(rewrap, move, error);
+    if (code == CLI_OK && !is_up_to_date(move))
+        code = make_header(rewrap, move, error);
     if (code != CLI_OK)
         return code;
     if (!rewrap->is_header_only && check_data(rewrap, fd, move, error) != KM_OK)
         return CLI_FAILED;
+    if (is_up_to_date(move))
+        return CLI_OK;
 
     enum km_err err = envelope_io_replace_header(fd, &move->old_header, &move->new_header, error);
     if (err == KM_ERR_BUSY)
@@ -200,6 +221,7 @@ static enum cli_exit rewrap_open_file(const struct rewrap *rewrap, const char *p
         return CLI_FAILED;
     }
 
+    warn_if_compromised(path, &move);
     if (!rewrap->is_quiet)
         print_result(path, &move);
     return CLI_OK;
@@ -208,12 +230,14 @@ static enum cli_exit rewrap_open_file(const struct rewrap *rewrap, const char *p
 static enum cli_exit rewrap_file(const struct rewrap *rewrap, const char *path,
                                  struct km_error *error)
 {
-    int fd = open(path, O_RDWR | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
+    int fd = open(path, O_RDWR | O_CLOEXEC | O_NOCTTY | O_NONBLOCK | O_NOFOLLOW);
     enum cli_exit code = CLI_FAILED;
     struct stat st;
 
     if (fd < 0) {
-        km_error_set(error, "cannot open it for writing: %s", strerror(errno));
+        km_error_set(error, "cannot open it for writing: %s",
+                     errno == ELOOP ? "it is a symbolic link; name the file itself"
+                                    : strerror(errno));
         return CLI_FAILED;
     }
 
@@ -360,7 +384,7 @@ enum cli_exit cli_rewrap(const struct cli_command *self, int argc, char **argv)
         options,
         "Encrypts each file's data key with the current version of its key, or of --to-key, and "
         "replaces the file's header in one write. The data is not encrypted again. Files that are "
-        "up to date are skipped, so an interrupted command can be repeated.",
+        "up to date are only checked, so an interrupted command can be repeated.",
         "--token files /srv/backups/*.enc",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);

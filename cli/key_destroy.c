@@ -129,10 +129,11 @@ static enum cli_exit check_version(const struct options *opt, const struct targe
         return CLI_OK;
 
     if (show->mode == KMW__ROTATION_MODE__ROTATION_TRANSPARENT && opt->version == 1)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "%s is the applications' handle, and is destroyed only with the "
-                              "whole key; to disable it, use `keymoot key revoke --version 1`",
-                              target->name);
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "%s is the applications' handle, and is destroyed only with the "
+            "whole key; an officer can disable it with `keymoot key revoke --version 1`",
+            target->name);
     if (show->key->is_current && show->key->key_version == opt->version)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "%s is the current one; rotate the key first, or leave out --version "
@@ -163,7 +164,7 @@ static void explain(const struct options *opt, const struct target *target)
     printf("This destroys %s in token '%s'%s:\n\n", target->name, opt->login.token,
            target->listed->class_ == CKO_PRIVATE_KEY ? ", with its public key" : "");
     print_selected(opt, show);
-    puts("\nA version's last use can be up to an hour later than shown.");
+    puts("\nThe last use is a hint: a recent use may not be recorded yet.");
     puts("Without the key, data that it has encrypted cannot be decrypted.");
 
     if (show->destruction_wait_ms > 0)

@@ -204,8 +204,9 @@ static void print_revoked_version(const Kmw__KeyInfo *version)
     printf("Version %u is compromised. ", version->key_version);
 
     if (version->may_process)
-        printf("It still decrypts and unwraps. Encrypt its data again, for example with `keymoot "
-               "rewrap`, and then disable it with `keymoot key revoke --version %u`.\n",
+        printf("It still decrypts and unwraps. Decrypt its data and encrypt it again; `keymoot "
+               "rewrap` is not enough. Then an officer can disable it with `keymoot key revoke "
+               "--version %u`.\n",
                version->key_version);
     else
         puts("It cannot be used, not even to decrypt or verify.");

@@ -185,7 +185,7 @@ static void print_text(const json_t *key, const struct cli_table *versions)
 
     putchar('\n');
     cli_table_print(versions);
-    puts("\nA version's last use can be up to an hour later than shown.");
+    puts("\nThe last use is a hint: a recent use may not be recorded yet.");
 }
 
 static void print_key(const char *token, const Kmw__KeyShowReply *show, bool is_json)

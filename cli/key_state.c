@@ -296,6 +296,13 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
     if (code != CLI_OK)
         return code;
 
+    if (cluster_has_client_role(client)) {
+        km_client_free(client);
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the role client may not change a key's state; use "
+                              "--config with an officer's certificate, or `keymoot key retire`");
+    }
+
     body.state = state;
     body.may_process = opt->may_process;
     body.version = opt->version;

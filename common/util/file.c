@@ -48,7 +48,10 @@ enum km_err km_file_sync_parent(const char *path, struct km_error *error)
 
     int fd = open_parent(path, O_RDONLY | O_DIRECTORY);
 
-    if (fd < 0 || fsync(fd) != 0)
+    /* A directory that may only be written cannot be opened. */
+    if (fd < 0 && errno == EACCES)
+        sync();
+    else if (fd < 0 || fsync(fd) != 0)
         err = fail("sync the directory of", path, error);
 
     if (fd >= 0)
@@ -420,8 +423,10 @@ enum km_err km_directory_remove(const char *path, struct km_error *error)
 
 bool km_file_reserve_standard_fds(void)
 {
+    /* Reading a closed standard input must fail, and not look like an empty input. */
     for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
-        if (fcntl(fd, F_GETFD) < 0 && open("/dev/null", O_RDWR) != fd)
+        if (fcntl(fd, F_GETFD) < 0 &&
+            open("/dev/null", fd == STDIN_FILENO ? O_WRONLY : O_RDWR) != fd)
             return false;
     return true;
 }

@@ -10,7 +10,7 @@ import subprocess
 
 from envelope_case import CHUNK_LEN, DATA, HEADER_LEN, LABEL_FIELD, OVERHEAD, TOKEN_FIELD
 from envelope_case import EnvelopeCase, with_field, with_flipped_bit
-from fixture import BUILD, TEST_POLICY, USER_PIN, mechanism, slow, wait_until
+from fixture import BUILD, TEST_POLICY, USER_PIN, ck, mechanism, slow, wait_until
 from fixture.backup import restore, take_backup
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import LIBRARY, interruptions
@@ -139,6 +139,7 @@ class Encryption(EnvelopeCase):
     def test_a_key_that_is_imported_again_decrypts_its_files(self):
         self.start()
         attributes = {"LABEL": b"escrow", "ENCRYPT": True, "DECRYPT": True}
+        attributes |= {"ALLOWED_MECHANISMS": ck.CKM_AES_GCM}
         key = self.user.import_secret(bytes(range(32)), **attributes)
         path = self.encrypt_to("encrypted", key="escrow")
 
@@ -149,7 +150,10 @@ class Encryption(EnvelopeCase):
         self.refuse("another key with the same label", "decrypt", "--key", "escrow", path)
 
         self.assert_ok(self.user.destroy(other))
-        self.user.import_secret(bytes(range(32)), **attributes)
+        key = self.user.import_secret(bytes(range(32)), **attributes)
+        self.assert_decrypts(path, "--key", "escrow")
+
+        self.rotate(key)
         self.assert_decrypts(path, "--key", "escrow")
 
     @slow
@@ -271,6 +275,22 @@ class OutputFiles(EnvelopeCase):
         self.succeed("encrypt", "--key", "key", "--out", "old", "--force", "old", umask=0o027)
         self.assertEqual((self.files / "old").stat().st_mode & 0o777, 0o640)
         self.assertEqual(self.succeed("decrypt", "old"), b"old")
+
+    @slow
+    def test_unusable_standard_streams_are_refused(self):
+        path = self.files / "file"
+        path.write_bytes(DATA)
+        path.chmod(0o600)
+        command = ["prlimit", "--fsize=9999999", *self.command("encrypt", "--key", "key")]
+
+        for rest in ("file >>file", "--force --out file <&-"):
+            shell = ["sh", "-c", f'exec "$@" {rest}', "sh"]
+            process = self.spawn([*shell, *command], stderr=subprocess.DEVNULL)
+            self.assertIn(process.wait(TIMEOUT_S), (1, 2))
+            self.assertEqual(path.read_bytes(), DATA)
+
+        self.encrypt("--force", "--out", "file")
+        self.assertEqual(path.stat().st_mode & 0o777, 0o600)
 
     def start_decrypting(self, **variables):
         """Returns a process that has written a part of the file "out" and waits for more input."""

@@ -6,8 +6,8 @@ import os
 import subprocess
 from pathlib import Path
 
-from envelope_case import DATA, HEADER_LEN, EnvelopeCase, with_flipped_bit
-from fixture import USER_PIN, ck, slow, wait_until
+from envelope_case import DATA, HEADER_LEN, EnvelopeCase, with_field, with_flipped_bit
+from fixture import USER_PIN, ck, reference, slow, wait_until
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
 
@@ -121,7 +121,40 @@ class Rewrap(EnvelopeCase):
         path = self.encrypt_to("file")
 
         self.refuse("key 'one-way'", "rewrap", "--to-key", "one-way", path, status=4)
+        self.refuse("key 'one-way'", "encrypt", "--key", "one-way", stdin=DATA, status=4)
         self.assert_decrypts(path)
+
+    @slow
+    def test_a_file_that_claims_to_be_up_to_date_is_checked(self):
+        self.start()
+        file = self.encrypt()
+        self.rotate(self.key)
+        (self.files / "header").write_bytes(with_field(file, slice(168, 172), b"\2"))
+        (self.files / "short").write_bytes(self.encrypt()[:1000])
+
+        self.refuse("header was modified", "rewrap", "header")
+        self.refuse("truncated", "rewrap", "short")
+
+    @slow
+    def test_a_compromised_version_causes_a_warning(self):
+        self.start()
+        path = self.encrypt_to("file")
+        body = {"key": reference(self.key), "compromised_version": 1}
+        self.assert_ok(self.user.call(key_rotate=body, change=self.user.next_change()))
+
+        self.refuse("version 1 of key 'key' is compromised", "rewrap", path, status=0)
+
+    @slow
+    def test_a_link_or_a_lock_of_another_user_fails_only_that_file(self):
+        self.start()
+        paths = [self.encrypt_to(name) for name in ("victim", "locked", "good")]
+        (self.files / "link").symlink_to("victim")
+        self.rotate(self.key)
+
+        with open(paths[1], "rb") as file:
+            fcntl.lockf(file, fcntl.LOCK_SH)
+            self.refuse("2 of 3 files", "rewrap", "link", "locked", "good")
+        self.assertEqual([self.inspect(path)["version"] for path in paths], [1, 1, 2])
 
     @slow
     def test_a_wrong_pin_is_tried_once(self):
