@@ -17,10 +17,10 @@ OFFICER = "officer/officer"
 
 def classes(**rotations):
     """The policy's classes. Each has the keys whose labels begin with its name."""
-    rows = [
-        f"  {name}: {{label: {name}*, rotation: {{{text}}}}}" for name, text in rotations.items()
-    ]
-    return "classes:\n" + "\n".join(rows) + "\n"
+    text = "classes:\n"
+    for name, settings in rotations.items():
+        text += f"  {name}: {{label: {name}*, rotation: {{{settings}}}}}\n"
+    return text
 
 
 def write_pin_file(cluster):
@@ -49,6 +49,10 @@ class CommandCase(RotationCase):
     def assert_command_fails(self, process, text, status=4):
         self.assertEqual(process.returncode, status, process.stdout + process.stderr)
         self.assertIn(text, process.stderr)
+
+    def restart(self, server):
+        server.start()
+        self.cluster.operator(server=server).list_tokens()
 
     def find(self, label, object_class=ck.CKO_SECRET_KEY, **attributes):
         return made(self.user.find(LABEL=label, CLASS=object_class, **attributes))
@@ -151,8 +155,8 @@ class Modes(CommandCase):
 
         self.assert_command_fails(self.attempt("rotate", "wrong-class"), "the key's class the mode")
         self.assertIn("CBC", self.key_json("show", "wrong-class")["rotation_problem"])
-        result = self.attempt("rotate", "wrong-class", "--mode", "staged")
-        self.assert_command_fails(result, "class")
+        process = self.attempt("rotate", "wrong-class", "--mode", "staged")
+        self.assert_command_fails(process, "class has the mode versioned")
 
         self.assertEqual(self.key_json("rotate", "any-mode")["mode"], "staged")
 
@@ -169,8 +173,8 @@ class Modes(CommandCase):
     @slow
     def test_a_private_key_without_a_public_key_gets_a_whole_pair(self):
         self.start()
-        cases = ((self.user.generate_rsa, "MODULUS"), (self.user.generate_ec, "EC_POINT"))
-        for generate, size in cases:
+        generators = {"MODULUS": self.user.generate_rsa, "EC_POINT": self.user.generate_ec}
+        for size, generate in generators.items():
             old_public, key = generate({"TOKEN": False}, LABEL=size.encode())
 
             public, private = self.assert_ok(self.user.rotate(key)).objects.objects
@@ -294,11 +298,8 @@ class Backups(CommandCase):
 
     @slow
     def test_a_backup_promotes_neither_a_staged_nor_a_retired_version(self):
-        self.start(
-            classes(
-                tls="mode: staged, backup_first: true", gcm="mode: versioned, backup_first: true"
-            )
-        )
+        demand = "backup_first: true"
+        self.start(classes(tls=f"mode: staged, {demand}", gcm=f"mode: versioned, {demand}"))
         _, private = self.user.generate_ec(LABEL=b"tls")
         prepared = new_version(self.user.rotate(private))
         abandoned = self.user.generate_aes(LABEL=b"gcm", **GCM_ONLY)
@@ -359,7 +360,7 @@ class Failover(CommandCase):
 
             self.assertEqual(new_version(self.user.submit(request)).key_version, number)
             self.assertEqual(max(self.versions(b"k")), number)
-            leader.start()
+            self.restart(leader)
 
     @slow
     def test_concurrent_requests_prepare_one_version(self):
@@ -390,7 +391,7 @@ class Schedule(CommandCase):
 
     def scheduled_records(self):
         records = self.cluster.final_audit_records("key.rotate")
-        return [record for record in records if record["who"] == "system"]
+        return [record for record in records if record["identity"] == "system"]
 
     @slow
     def test_the_leader_rotates_what_is_due_and_only_prepares_staged_keys(self):
@@ -437,9 +438,8 @@ class Schedule(CommandCase):
 
     @slow
     def test_a_key_that_cannot_be_rotated_is_tried_once_in_each_pass(self):
-        self.start_with_clocks(
-            classes(bad="mode: versioned, every: 2d", ok="mode: staged, every: 2d")
-        )
+        policy = classes(bad="mode: versioned, every: 2d", ok="mode: staged, every: 2d")
+        self.start_with_clocks(policy)
         self.user.generate_aes(LABEL=b"bad")
         self.user.generate_aes(LABEL=b"ok")
         self.set_day(3)
@@ -472,7 +472,7 @@ class Schedule(CommandCase):
             wait_until(lambda: count_versions() > done or done == len(labels), "keys are rotated")
             leader.kill()
             done = count_versions()
-            leader.start()
+            self.restart(leader)
 
         for label in labels:
             self.wait_for_version(label, 2)
