@@ -120,6 +120,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 #define ATTEMPT                                                                          \
     "token: 16 user_type: CKU_USER attempt: 16 expect_instance: 1 expect_generation: 1 " \
     "identity: " ALICE
+#define V1 "'id of version 1.' "
+#define V2 "'id of version 2.' "
+#define V3 "'id of version 3.' "
+#define CREATE "object_create { objects { metadata { id: "
+#define AS_KEY IN_TOKEN "version: 1 class: CKO_SECRET_KEY owner: " ALICE "} seal: 32 } "
+#define STAGED "new_version { series: " V1 "mode: STAGED "
 
 static const char *const commands[] = {
     "client_register { identity: " ALICE "}",
@@ -143,6 +149,12 @@ static const char *const commands[] = {
     "object_destroy { token: 16 ids: " KEY_ID "wait_ms: 1 }",
     "destruction_finish { token: 16 ids: " KEY_ID "}",
     "object_destroy { token: 16 ids: 16 }",
+    CREATE V1 AS_KEY "}",
+    CREATE V2 AS_KEY STAGED "first { ids: " V1 "} replaces_current: 1 } "
+                            "revocation { token: 16 ids: " V1 "status { state: COMPROMISED } } }",
+    CREATE V3 AS_KEY STAGED "has_expectation: 1 expect_newest: 2 } }",
+    "version_promote { series: " V1 "number: 3 }",
+    "key_state { token: 16 ids: " V2 "status { state: DEACTIVATED } spares_current: 1 }",
     "pin_attempt { " ATTEMPT "}",
     "pin_attempt { " ATTEMPT "is_good: 1 }",
     "token_set { token: 16 expect_instance: 1 is_strict: 1 }",
