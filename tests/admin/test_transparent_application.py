@@ -28,7 +28,7 @@ class TransparentRotation(GuideTest):
         config = self.cluster.directory / "client.conf"
         self.variables = {"KEYMOOT_CONF": str(config), "PIN": USER_PIN.decode()} | variables
 
-        result = self.run_command("set -e\n" + script)
+        result = self.run_command(f"(set -e\n{script})")
         self.assertEqual(result.status, 0, result.output)
         return result.output
 
