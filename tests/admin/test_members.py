@@ -81,7 +81,8 @@ class Servers(MembersTest):
         client = cluster.connect("server/c")
         client.list_tokens()
         peers = [Peer(cluster, server, "c", 3, seed) for server in (self.a, self.b)]
-        destroy = log.Command(version=1, object_destroy={"token": self.user.token.id, "id": key.id})
+        body = {"token": self.user.token.id, "ids": [key.id]}
+        destroy = log.Command(version=1, object_destroy=body)
 
         def announce_and_destroy():
             for peer in peers:
