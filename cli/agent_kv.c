@@ -15,12 +15,6 @@
 #include <string.h>
 
 #define PLAIN_FIELD "data"
-#define NO_FIELDS "{}"
-
-static bool is_deleted(const struct secret_value *value)
-{
-    return value->has_fields && strcmp((const char *)value->bytes.data, NO_FIELDS) == 0;
-}
 
 /* Returns NULL if JSON cannot represent the value. */
 static json_t *fields_of(const struct secret_value *value)
@@ -50,17 +44,15 @@ enum km_err agent_kv_read(struct login *login, const struct agent_request *reque
     json_t *fields = NULL;
 
     enum km_err err = secret_get(login, request->name, request->version, &value, error);
+    if (value.is_deleted)
+        *ret = describe_version(&value, NULL);
     if (err)
         return err;
 
-    if (is_deleted(&value)) {
-        *ret = describe_version(&value, NULL);
-        err = km_fail(error, KM_ERR_NOT_FOUND, "the secret was deleted");
-    } else if ((fields = fields_of(&value))) {
+    if ((fields = fields_of(&value)))
         *ret = describe_version(&value, fields);
-    } else {
+    else
         err = km_fail(error, KM_ERR_ARG, "the secret is binary; store it in hexadecimal or base64");
-    }
 
     km_secret_free(&value.bytes);
     return err;
@@ -103,8 +95,8 @@ enum km_err agent_kv_delete(struct login *login, const struct agent_request *req
                             struct km_error *error)
 {
     const struct secret_update update = {
-        .data = (const uint8_t *)NO_FIELDS,
-        .len = strlen(NO_FIELDS),
+        .data = (const uint8_t *)KM_SECRET_NO_FIELDS,
+        .len = strlen(KM_SECRET_NO_FIELDS),
         .has_fields = true,
     };
     struct secret_value value = {0};
@@ -114,11 +106,8 @@ enum km_err agent_kv_delete(struct login *login, const struct agent_request *req
     if (err)
         return err == KM_ERR_NOT_FOUND ? KM_OK : err;
 
-    if (!is_deleted(&value))
-        err = secret_put(login, request->name, &update, &version, error);
-
     km_secret_free(&value.bytes);
-    return err;
+    return secret_put(login, request->name, &update, &version, error);
 }
 
 enum km_err agent_kv_metadata(struct login *login, const struct agent_request *request,

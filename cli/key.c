@@ -8,6 +8,7 @@
 #include "cli/key_template.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/cryptoki.h"
+#include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 
@@ -102,6 +103,13 @@ static bool build_template(const struct key_selector *selector, struct key_templ
         key_template_add(template, CKA_UNIQUE_ID, selector->object, strlen(selector->object));
     if (selector->wants_certificates)
         key_template_add_ulong(template, CKA_CLASS, CKO_CERTIFICATE);
+    if (selector->wants_secrets) {
+        static const uint8_t yes = CK_TRUE;
+
+        key_template_add_ulong(template, CKA_CLASS, CKO_DATA);
+        key_template_add(template, CKA_KEYMOOT_SECRET, &yes, sizeof(yes));
+    }
+
     return true;
 }
 

@@ -19,6 +19,7 @@ struct key_selector {
     const char *fingerprint; /* in hexadecimal; only for state changes */
     bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
     bool wants_certificates; /* instead of keys */
+    bool wants_secrets;      /* instead of keys */
     bool prefers_waiting;    /* key_find_one: to a key that is not scheduled for destruction */
 };
 
@@ -41,8 +42,9 @@ struct key_list {
     size_t n_replies;
 };
 
-/* Fetches the keys that match `selector` into the zeroed list `ret`, in the server's order, and the
- * token's id into `ret_token`. Free the list with key_list_free. Returns CLI_OK or the exit status.
+/* Fetches the keys that match `selector` to the end of the list `ret`, in the server's order, and
+ * the token's id into `ret_token`. Free the list with key_list_free. Returns CLI_OK or the exit
+ * status.
  */
 enum cli_exit key_find(struct km_client *client, const struct key_selector *selector,
                        uint8_t ret_token[16], struct key_list *ret);

@@ -71,9 +71,18 @@ static void add_rows(struct listing *listing, const char *token, struct key_list
     key_list_free(list);
 }
 
+static struct key_selector select_secrets(const struct listing *listing)
+{
+    struct key_selector selector = listing->selector;
+
+    selector.wants_secrets = true;
+    return selector;
+}
+
 static enum cli_exit list_with_login(struct listing *listing, const char *token)
 {
     struct login_options options = listing->login;
+    const struct key_selector secrets = select_secrets(listing);
     struct login *login = NULL;
     struct key_list list = {0};
 
@@ -82,6 +91,8 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
     enum cli_exit code = login_open(&options, &login);
     if (code == CLI_OK)
         code = key_find_with_login(login, &listing->selector, &list);
+    if (code == CLI_OK && listing->is_noncompliant)
+        code = key_find_with_login(login, &secrets, &list);
 
     add_rows(listing, token, &list);
     login_close(login);
@@ -91,6 +102,7 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
 static enum cli_exit list_token(struct listing *listing, struct km_client *client,
                                 const Kmw__TokenInfo *token)
 {
+    const struct key_selector secrets = select_secrets(listing);
     struct key_list list = {0};
 
     if (token->objects == 0)
@@ -99,6 +111,8 @@ static enum cli_exit list_token(struct listing *listing, struct km_client *clien
         return list_with_login(listing, token->label);
 
     enum cli_exit code = key_find_in(client, token->id, &listing->selector, &list);
+    if (code == CLI_OK && listing->is_noncompliant)
+        code = key_find_in(client, token->id, &secrets, &list);
 
     add_rows(listing, token->label, &list);
     return code;
@@ -185,7 +199,7 @@ enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv
         {"versions", KM_OPT_FLAG, &listing.has_all_versions, NULL,
          .help = "list every version, not only the current one"},
         {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,
-         .help = "list only keys that violate the policy, with the reasons"},
+         .help = "list only keys and secrets that violate the policy"},
         LOGIN_OPTIONS(&listing.login),
         CLI_JSON_OPTION(&listing.is_json),
         {0},

@@ -25,6 +25,7 @@
 
 struct options {
     struct key_selector selector;
+    const char *secret; /* a name, instead of the options that select a key */
     const char *config;
     unsigned timeout_s;
     unsigned version; /* 0: all */
@@ -107,6 +108,10 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
 {
     const char *problem = NULL;
 
+    if (list->n == 0 && selector->wants_secrets)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "token '%s' has no such secret; see `keymoot secret list`",
+                              selector->token);
     if (list->n == 0) {
         km_log(KM_LOG_ERROR,
                "token '%s' has no such key; see `keymoot key list`, or use --fingerprint if the "
@@ -165,7 +170,8 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
 static enum cli_exit confirm_revocation(struct km_client *client, const struct options *opt,
                                         const Kmw__KeySetState *body)
 {
-    const struct key_selector all = {.token = opt->selector.token};
+    const struct key_selector all = {.token = opt->selector.token,
+                                     .wants_secrets = opt->selector.wants_secrets};
     struct key_list list = {0};
     uint8_t token[16];
     size_t n = 0;
@@ -278,18 +284,23 @@ static enum cli_exit change_by_fingerprint(struct km_client *client, const struc
     return code == CLI_OK ? change(client, opt, token, body) : code;
 }
 
-static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
+static enum cli_exit run(struct options *opt, Kmw__KeyState state)
 {
-    const struct key_selector *selector = &opt->selector;
+    struct key_selector *selector = &opt->selector;
     Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
     struct km_client *client = NULL;
     bool has_attributes = selector->id || selector->label || selector->object;
 
-    if (has_attributes == (selector->fingerprint != NULL)) {
+    if (has_attributes + (selector->fingerprint != NULL) + (opt->secret != NULL) != 1) {
         km_log(KM_LOG_ERROR,
-               "select a key either with --id, --label or --object, or with --fingerprint alone; "
-               "see `keymoot key list`");
+               "select a key either with --id, --label or --object, or with --fingerprint alone, "
+               "or a secret with --secret alone; see `keymoot key list`");
         return CLI_USAGE;
+    }
+
+    if (opt->secret) {
+        selector->label = opt->secret;
+        selector->wants_secrets = true;
     }
 
     enum cli_exit code = cluster_open(opt->config, opt->timeout_s, &client);
@@ -306,7 +317,7 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
     body.state = state;
     body.may_process = opt->may_process;
     body.version = opt->version;
-    if (has_attributes)
+    if (!selector->fingerprint)
         code = change_by_attributes(client, opt, body);
     else
         code = change_by_fingerprint(client, opt, body);
@@ -320,6 +331,7 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
     KEY_SELECTOR_OPTIONS(&opt.selector), \
     {"fingerprint", KM_OPT_TEXT, &opt.selector.fingerprint, "HEX", \
      .help = "select by fingerprint, from `keymoot key list`"}, \
+    {"secret", KM_OPT_TEXT, &opt.secret, "NAME", .help = "select a secret instead of a key"}, \
     {"version", KM_OPT_NUMBER, &opt.version, "N", .min = 1, .max = INT32_MAX, \
      .help = "change only this version of a rotated key"}, \
     CLUSTER_CONFIG_OPTION(&opt.config), \

@@ -83,14 +83,20 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
     if (!attr || attr->value.len == 0 || attr->value.len > KM_SECRET_VALUE_MAX)
         return fail_reply(error);
 
+    ret->version = object->key_version;
+    ret->created_ms = object->created_ms;
+    ret->is_deleted = km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_DELETED, false);
+    if (ret->is_deleted)
+        return km_fail(error, KM_ERR_NOT_FOUND,
+                       "version %u marks the secret as deleted; see `keymoot secret history`",
+                       ret->version);
+
     enum km_err err = km_secret_new(&ret->bytes, attr->value.len + 1);
     if (!err) {
         memcpy(ret->bytes.data, attr->value.data, attr->value.len);
         km_secret_shrink(&ret->bytes, attr->value.len);
         ret->has_fields =
             km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_HAS_FIELDS, false);
-        ret->version = object->key_version;
-        ret->created_ms = object->created_ms;
     }
 
     km_wipe(attr->value.data, attr->value.len);
@@ -212,6 +218,7 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
             .name = name,
             .version = version->is_current ? version->key_version : 0,
             .created_ms = version->is_current ? version->created_ms : 0,
+            .is_overdue = version->n_violations > 0,
         };
     }
 
@@ -246,14 +253,15 @@ static void keep_one_entry_per_name(struct secret_list *list)
     list->n = n;
 }
 
-enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
-                        struct km_error *error)
+/* Considers only the versions in which the attribute `flag` is true. */
+static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTRIBUTE_TYPE flag,
+                                struct secret_list *ret, struct km_error *error)
 {
     uint8_t yes = CK_TRUE;
     uint8_t data[8];
     Kmw__Attr class = KMW__ATTR__INIT;
-    Kmw__Attr is_secret = KMW__ATTR__INIT;
-    Kmw__Attr *attrs[] = {&class, &is_secret};
+    Kmw__Attr flagged = KMW__ATTR__INIT;
+    Kmw__Attr *attrs[] = {&class, &flagged};
     Kmw__Template template = KMW__TEMPLATE__INIT;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -264,8 +272,8 @@ enum km_err secret_list(struct login *login, const char *prefix, struct secret_l
     km_attr_put_u64(data, CKO_DATA);
     class.type = CKA_CLASS;
     class.value = (ProtobufCBinaryData){sizeof(data), data};
-    is_secret.type = CKA_KEYMOOT_SECRET;
-    is_secret.value = (ProtobufCBinaryData){sizeof(yes), &yes};
+    flagged.type = flag;
+    flagged.value = (ProtobufCBinaryData){sizeof(yes), &yes};
     template.attrs = attrs;
     template.n_attrs = 2;
     body.template_ = &template;
@@ -294,6 +302,18 @@ enum km_err secret_list(struct login *login, const char *prefix, struct secret_l
     keep_one_entry_per_name(&list);
     *ret = list;
     return KM_OK;
+}
+
+enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
+                        struct km_error *error)
+{
+    return list_flagged(login, prefix, CKA_KEYMOOT_SECRET, ret, error);
+}
+
+enum km_err secret_list_deleted(struct login *login, const char *prefix, struct secret_list *ret,
+                                struct km_error *error)
+{
+    return list_flagged(login, prefix, CKA_KEYMOOT_DELETED, ret, error);
 }
 
 /* --- history --- */

@@ -26,11 +26,13 @@
 struct secret_value {
     struct km_secret bytes; /* followed by a NUL byte that `len` does not count */
     bool has_fields;        /* `bytes` is a JSON object, as Vault's KV API writes it */
+    bool is_deleted;        /* the version marks the secret as deleted, and has no `bytes` */
     uint32_t version;
     uint64_t created_ms; /* UTC */
 };
 
-/* Reads a version of the secret `name`. Free `ret->bytes` with km_secret_free. */
+/* Reads a version of the secret `name` into the zeroed `ret`. Free `ret->bytes` with
+ * km_secret_free. A version that marks a deletion fills `ret`, but is KM_ERR_NOT_FOUND. */
 enum km_err secret_get(struct login *login, const char *name, uint32_t version,
                        struct secret_value *ret, struct km_error *error) KM_CHECKED;
 
@@ -59,6 +61,7 @@ struct secret_entry {
     char *name;
     uint32_t version;    /* the current one; 0 if that is destroyed */
     uint64_t created_ms; /* of that version; UTC */
+    bool is_overdue;     /* for rotation */
 };
 
 struct secret_list {
@@ -91,6 +94,11 @@ enum km_err secret_history(struct login *login, const char *name, struct secret_
                            struct km_error *error) KM_CHECKED;
 
 /* --- for the commands; errors as above --- */
+
+/* As secret_list, but only the secrets of which some version marks a deletion. `version` is 0
+ * unless the current one does. */
+enum km_err secret_list_deleted(struct login *login, const char *prefix, struct secret_list *ret,
+                                struct km_error *error) KM_CHECKED;
 
 /* As secret_put, but returns the new version as the cluster describes it. `*ret` points into
  * `*ret_reply`, which the caller frees. */

@@ -128,20 +128,28 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
     return code;
 }
 
-static enum cli_exit delete(struct login *login, const struct delete_options *options) {
-    struct km_error error = {0}; uint64_t erase_ms = 0; char time[CLI_TIME_SIZE];
+static enum cli_exit delete_versions(struct login *login, const struct delete_options *options)
+{
+    struct km_error error = {0};
+    uint64_t erase_ms = 0;
+    char time[CLI_TIME_SIZE];
     char subject[32] = "all versions";
 
-    enum km_err err = secret_delete(login, options->name, options->version, options->cancels,
-                                    &erase_ms, &error);
-    if (err) return secret_log_failure(options->name, err, &error);
+    enum km_err err =
+        secret_delete(login, options->name, options->version, options->cancels, &erase_ms, &error);
+    if (err)
+        return secret_log_failure(options->name, err, &error);
 
-    if (options->version != 0) snprintf(subject, sizeof(subject), "version %u", options->version);
+    if (options->version != 0)
+        snprintf(subject, sizeof(subject), "version %u", options->version);
 
-    if (options->cancels) printf("Canceled the deletion; see `keymoot secret history`.\n");
-    else if (erase_ms == 0) printf("Deleted %s of secret '%s'.\n", subject, options->name);
-    else printf("Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",
-                subject, options->name, cli_format_time(erase_ms, time));
+    if (options->cancels)
+        printf("Canceled the deletion; see `keymoot secret history`.\n");
+    else if (erase_ms == 0)
+        printf("Deleted %s of secret '%s'.\n", subject, options->name);
+    else
+        printf("Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",
+               subject, options->name, cli_format_time(erase_ms, time));
     return CLI_OK;
 }
 
@@ -177,7 +185,7 @@ enum cli_exit cli_secret_delete(const struct cli_command *self, int argc, char *
     if (code == CLI_OK)
         code = wanted.cancels ? CLI_PROCEED : confirm_deletion(login, &wanted);
     if (code == CLI_PROCEED)
-        code = delete (login, &wanted);
+        code = delete_versions(login, &wanted);
 
     login_close(login);
     return code;

@@ -4,21 +4,34 @@
  */
 #include "cli/secret_command.h"
 
+#include <string.h>
+
 static const struct cli_column columns[] = {
-    {"NAME", "name"},
-    {"VERSION", "version"},
-    {"UPDATED", "updated"},
-    {0},
+    {"NAME", "name"}, {"VERSION", "version"}, {"UPDATED", "updated"}, {"STATUS", "status"}, {0},
 };
+
+static const char *status_of(const struct secret_entry *entry, const struct secret_list *deleted)
+{
+    for (size_t i = 0; i < deleted->n; i++)
+        if (deleted->entries[i].version > 0 && strcmp(deleted->entries[i].name, entry->name) == 0)
+            return "deleted";
+
+    return entry->is_overdue ? "overdue" : "ok";
+}
 
 static enum cli_exit print_list(struct login *login, const char *prefix, bool is_json)
 {
     struct km_error error = {0};
-    struct secret_list list;
+    struct secret_list list = {0};
+    struct secret_list deleted = {0};
 
     enum km_err err = secret_list(login, prefix, &list, &error);
-    if (err)
+    if (!err)
+        err = secret_list_deleted(login, prefix, &deleted, &error);
+    if (err) {
+        secret_list_fini(&list);
         return secret_log_failure(NULL, err, &error);
+    }
 
     struct cli_table *table = cli_table_new("secrets", columns, is_json);
 
@@ -29,6 +42,7 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
         else
             cli_table_cell(table, "%s", "");
         cli_table_time(table, list.entries[i].created_ms);
+        cli_table_cell(table, "%s", status_of(&list.entries[i], &deleted));
     }
 
     if (list.n > 0 || is_json)
@@ -37,6 +51,7 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
         puts("no secrets");
 
     cli_table_free(table);
+    secret_list_fini(&deleted);
     secret_list_fini(&list);
     return CLI_OK;
 }

@@ -11,9 +11,11 @@
 
 #define CKA_KEYMOOT_SECRET (CKA_VENDOR_DEFINED | 0x4B4D0101UL)     /* CK_BBOOL, always true */
 #define CKA_KEYMOOT_HAS_FIELDS (CKA_VENDOR_DEFINED | 0x4B4D0102UL) /* CK_BBOOL */
-#define CKA_KEYMOOT_FORMAT                                                \
-    (CKA_VENDOR_DEFINED | 0x4B4D0103UL) /* if generated: kmw.SecretFormat \
-                                         */
+#define CKA_KEYMOOT_FORMAT (CKA_VENDOR_DEFINED | 0x4B4D0103UL)     /* kmw.SecretFormat, if any */
+#define CKA_KEYMOOT_DELETED (CKA_VENDOR_DEFINED | 0x4B4D0104UL)    /* CK_BBOOL */
+
+/* A version with these fields marks the secret as deleted, and has CKA_KEYMOOT_DELETED set. */
+#define KM_SECRET_NO_FIELDS "{}"
 
 #define KM_SECRET_NAME_MAX 255                /* bytes */
 #define KM_SECRET_VALUE_MAX KM_ATTR_VALUE_MAX /* bytes */

@@ -6,6 +6,7 @@
 #include "server/policy/rules.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/secret_object.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/policy/permission.h"
@@ -163,6 +164,18 @@ static void add_effects(struct queries *queries, const struct km_policy_object *
         add_access(queries, KM_PERMISSION_EXPORT, key->metadata, true /* is_implied */);
 }
 
+/* True if the caller supplies the next value of a secret, or another format, which could be short
+ * enough to guess. */
+static bool chooses_secret(const struct km_policy_request *request)
+{
+    if (request->action != KM_ACTION_SECRET_UPDATE || request->n_drafts == 0)
+        return false;
+
+    const ProtobufCBinaryData *format = km_metadata_value(request->drafts[0], CKA_KEYMOOT_FORMAT);
+    return !format ||
+           !km_attr_is(km_metadata_find(request->key->metadata, CKA_KEYMOOT_FORMAT), format);
+}
+
 size_t km_policy_queries(const struct km_document *document,
                          const struct km_policy_request *request, uint64_t now_ms,
                          struct km_query ret[KM_QUERIES_MAX])
@@ -194,7 +207,8 @@ size_t km_policy_queries(const struct km_document *document,
         request->key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
         add_object(&queries, KM_PERMISSION_UNWRAP, request->drafts[0]);
 
-    bool creates = permission != KM_PERMISSION_MODIFY && permission != KM_PERMISSION_ROTATE;
+    bool creates = (permission != KM_PERMISSION_MODIFY && permission != KM_PERMISSION_ROTATE) ||
+                   chooses_secret(request);
     for (size_t i = 0; i < request->n_drafts && creates; i++)
         if (!request->drafts[i]->is_session)
             add_object(&queries, KM_PERMISSION_CREATE, request->drafts[i]);

@@ -5,6 +5,7 @@
  */
 #include "server/service/key_info.h"
 
+#include "common/pkcs11/secret_object.h"
 #include "server/backend/hsm.h"
 #include "server/object/metadata.h"
 #include "server/policy/algorithm.h"
@@ -78,6 +79,22 @@ static uint64_t schedule_base_ms(struct km_store *store, const struct km_object 
     return created_ms;
 }
 
+static void explain_secret(struct km_store *store, const struct km_resolved_object *secret,
+                           struct km_error *ret)
+{
+    Kml__Series *series = km_store_series(store, secret->stored->id);
+    const Kml__SeriesVersion *newest = series ? km_series_version(series, series->newest) : NULL;
+
+    if (newest && newest->n_ids > 0 && newest->awaits_backup)
+        km_error_set(ret, "version %u waits for `keymoot backup`", newest->number);
+    else if (secret->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
+        km_error_set(ret, "the schedule skips a secret whose current version is not active");
+    else if (!km_metadata_find(secret->policy_object.metadata, CKA_KEYMOOT_FORMAT))
+        km_error_set(ret, "the cluster did not generate the secret; use `keymoot secret put`");
+
+    kml__series__free_unpacked(series, NULL);
+}
+
 enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *object,
                                  struct km_error *ret)
 {
@@ -90,6 +107,9 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
         return KM_FLOW_CONTINUE;
 
     KM_STEP(km_resolve_stored(call, object, &key));
+
+    if (km_metadata_is_named_secret(key.policy_object.metadata))
+        explain_secret(call->service->store, &key, ret);
     if (!km_metadata_has_secret(key.policy_object.metadata))
         return KM_FLOW_CONTINUE;
 
@@ -233,7 +253,8 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
 
     /* The age and the algorithm of a revoked or destroyed key no longer matter. */
     if (info->is_current && object->seal_len > 0 && info->erase_ms == 0 &&
-        object->state <= KML__KEY_STATUS__STATE__SUSPENDED)
+        object->state <= KML__KEY_STATUS__STATE__SUSPENDED &&
+        !km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
         KM_STEP(put_compliance(call, object, metadata, info));
 
     *ret = info;

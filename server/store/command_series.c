@@ -2,14 +2,20 @@
  *
  * Changes the tables of series. Invariant: an object has a link exactly if a version lists it, and
  * every series lists at least one object. Event loop thread, under the store's write lock.
+ *
+ * Databases know a key only by its name and number, so a secret that reuses a name continues the
+ * numbers of the deleted one. Names with the same short hash share an entry, which bounds the
+ * table.
  */
 #include "server/store/store_series.h"
 #include "server/store/store_state.h"
 
+#include <endian.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define OBJECTS_PER_VERSION 2
+#define NAME_HASH_LEN 2
 
 /* A restore can lose versions that clients still have in their caches, so their numbers must not be
  * given again. The gap depends on the history, because a backup can be restored more than once. */
@@ -30,12 +36,27 @@ static Kml__Series *copy_series(const Kml__Series *series)
     return copy;
 }
 
+static void remove_series(struct km_state *state, const Kml__Series *series)
+{
+    ProtobufCBinaryData hash = series->name_hash;
+    const Kml__Series *used =
+        hash.len > 0 ? km_table_get(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len) : NULL;
+    Kml__Series numbers = KML__SERIES__INIT;
+
+    numbers.newest = series->newest;
+    numbers.newest_index = series->newest_index;
+    if (hash.len > 0 && (!used || used->newest < numbers.newest))
+        km_table_put(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len, &numbers.base);
+
+    km_table_remove(state, KM_TABLE_SERIES, series->id.data, series->id.len);
+}
+
 static void put_series(struct km_state *state, Kml__Series *series)
 {
     if (km_series_count(series) > 0)
         km_table_put(state, KM_TABLE_SERIES, series->id.data, series->id.len, &series->base);
     else
-        km_table_remove(state, KM_TABLE_SERIES, series->id.data, series->id.len);
+        remove_series(state, series);
 
     kml__series__free_unpacked(series, &km_xallocator);
 }
@@ -196,8 +217,10 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
 static uint32_t next_number(const struct km_state *state, const Kml__Series *series)
 {
     ProtobufCBinaryData history = state->cluster->history;
+    uint64_t restored_index = state->cluster->restored_index;
+    bool begins_key = series->newest == 0 && series->name_hash.len == 0;
 
-    if (series->newest == 0 || series->newest_index > state->cluster->restored_index ||
+    if (begins_key || restored_index == 0 || series->newest_index > restored_index ||
         history.len < 2)
         return series->newest + 1;
 
@@ -238,18 +261,41 @@ static void link_object(struct km_state *state, const Kml__Series *series,
     version->ids[version->n_ids++] = copy_bytes(id, KM_ID_LEN);
 }
 
+/* The hash covers the token's label and not its id, so that it outlasts the token. */
+static void continue_numbers(const struct km_state *state, Kml__Series *series,
+                             const struct km_record *secret)
+{
+    const char *label = km_token_find(state, secret->object.token, KM_ID_LEN)->token.label;
+    uint64_t name = htobe64(secret->label_hash);
+    uint8_t input[KM_DIGEST_LEN + sizeof(name)];
+    uint8_t digest[KM_DIGEST_LEN];
+
+    km_xsha256((const uint8_t *)label, km_token_label_len(label), input);
+    memcpy(input + KM_DIGEST_LEN, &name, sizeof(name));
+    km_xsha256(input, sizeof(input), digest);
+    series->name_hash = copy_bytes(digest, NAME_HASH_LEN);
+
+    const Kml__Series *used = km_table_get(state, KM_TABLE_USED_NUMBERS, digest, NAME_HASH_LEN);
+    if (used) {
+        series->newest = used->newest;
+        series->newest_index = used->newest_index;
+    }
+}
+
 static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *body,
-                                 const uint8_t token[KM_ID_LEN])
+                                 const struct km_record *record)
 {
     Kml__Series empty = KML__SERIES__INIT;
 
     empty.id = body->series;
-    empty.token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(size_t)token};
+    empty.token = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(size_t)record->object.token};
     empty.mode = body->mode;
 
     Kml__Series *series = copy_series(&empty);
-    if (!body->first)
+    if (!body->first) {
+        continue_numbers(state, series, record);
         return series;
+    }
 
     Kml__SeriesVersion *first = append_version(state, series, body->first->creator);
 
@@ -267,8 +313,7 @@ void km_series_add_version(struct km_state *state, const Kml__NewVersion *body,
                            struct km_record *const *records, size_t n)
 {
     const Kml__Series *old = km_series_find(state, body->series.data, body->series.len);
-    Kml__Series *series =
-        old ? copy_series(old) : begin_series(state, body, records[0]->object.token);
+    Kml__Series *series = old ? copy_series(old) : begin_series(state, body, records[0]);
     Kml__SeriesVersion *version = append_version(state, series, body->creator);
     bool is_first = series->current == 0;
     bool waits_for_promotion = series->mode == KML__SERIES__MODE__STAGED && !body->replaces_current;
@@ -435,6 +480,7 @@ static bool remove_if_in_token(void *arg, ProtobufCBinaryData key, const void *v
     const struct token_walk *walk = arg;
     const Kml__Series *series = value;
 
+    (void)key;
     if (km_bytes_cmp(series->token, walk->token) != 0)
         return true;
 
@@ -443,7 +489,7 @@ static bool remove_if_in_token(void *arg, ProtobufCBinaryData key, const void *v
             km_table_remove(walk->state, KM_TABLE_VERSION_LINKS, series->versions[i]->ids[j].data,
                             series->versions[i]->ids[j].len);
 
-    km_table_remove(walk->state, KM_TABLE_SERIES, key.data, key.len);
+    remove_series(walk->state, series);
     return true;
 }
 

@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The record of the last backup, and the number of keys created since. That number is derived
- * from the objects, so it is in neither the snapshot nor the digest. The km_store_ functions
- * take the store's lock; the others run on the event loop thread under it.
+ * The record of the last backup, and the number of keys and secrets created since. That number is
+ * derived from the objects, so it is in neither the snapshot nor the digest. The km_store_
+ * functions take the store's lock; the others run on the event loop thread under it.
  */
 #include "server/store/store_state.h"
 
 bool km_record_needs_backup(const struct km_state *state, const struct km_record *record)
 {
     const Kml__BackupRecord *last = state->cluster->last_backup;
+    bool is_key = record->object.class == CKO_PRIVATE_KEY || record->object.class == CKO_SECRET_KEY;
+    bool is_sealed_data = record->object.class == CKO_DATA && record->object.seal_len > 0;
 
-    if (record->object.class != CKO_PRIVATE_KEY && record->object.class != CKO_SECRET_KEY)
+    if (!is_key && !is_sealed_data)
         return false;
     return !last || record->created_index > last->index;
 }

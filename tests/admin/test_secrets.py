@@ -9,7 +9,8 @@ import signal
 import subprocess
 import sys
 
-from fixture import BUILD, USER_PIN, slow
+from fixture import BUILD, USER_PIN, slow, wait_until
+from fixture.backup import take_backup
 from fixture.environment import TIMEOUT_S
 from fixture.guide import GuideTest
 from fixture.terminal import Terminal
@@ -28,6 +29,14 @@ WAITING_POLICY = """\
 format: 1
 classes:
   all: {destruction: {wait: 30d}}
+rules:
+  - {id: everyone, who: anyone, allow: all}
+"""
+
+SCHEDULE_POLICY = """\
+format: 1
+classes:
+  all: {rotation: {mode: versioned, every: 2s}}
 rules:
   - {id: everyone, who: anyone, allow: all}
 """
@@ -81,6 +90,10 @@ class SecretCommandTest(GuideTest):
     def output(self, process):
         self.assertEqual(process.returncode, 0, process.stderr)
         return process.stdout
+
+    def listed(self, column):
+        entries = json.loads(self.output(self.secret("list", "--json")))["secrets"]
+        return {entry["name"]: entry[column] for entry in entries}
 
     def assert_fails(self, process, status, text):
         self.assertEqual((process.returncode, process.stdout), (status, b""), process.stderr)
@@ -178,6 +191,77 @@ class Commands(SecretCommandTest):
         self.output(self.secret("delete", "a", "--cancel"))
         self.assertEqual(self.output(self.secret("get", "a")), b"2")
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
+
+    @slow
+    def test_the_marker_of_a_deletion_is_not_a_value(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("plain", b"{}"))
+        self.assert_ok(self.user.put_secret("a", b"1"))
+        self.assert_ok(self.user.put_secret("a", b"{}", has_fields=True))
+
+        self.assert_fails(self.secret("get", "a"), 4, "as deleted")
+        self.assert_fails(self.execute("--secret", "A=a", "echo", "started"), 125, "as deleted")
+        self.assertEqual(self.listed("status"), {"a": "deleted", "plain": "ok"})
+        self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
+
+        self.assert_ok(self.user.put_secret("a", b"3"))
+        self.assertEqual(self.listed("status")["a"], "ok")
+
+    @slow
+    def test_the_schedule_rotates_generated_secrets_and_the_others_are_reported(self):
+        self.start(policy=SCHEDULE_POLICY)
+        self.assert_ok(self.user.put_secret("supplied", b"x"))
+        self.output(self.secret("put", "generated", "--generate", "hex"))
+        first = self.output(self.secret("get", "generated", "--version", "1"))
+
+        wait_until(lambda: self.listed("version")["generated"] > 1, "a scheduled rotation")
+        second = self.output(self.secret("get", "generated", "--version", "2"))
+        self.assertRegex(second, b"^[0-9a-f]{64}$")
+        self.assertNotEqual(first, second)
+
+        wait_until(lambda: self.listed("status")["supplied"] == "overdue", "an overdue secret")
+        self.assertEqual(self.listed("version")["supplied"], 1)
+        for options in (["--token", "shop"], ["--config", "officer.conf"]):
+            process = self.run_program(["keymoot", "key", "list", "--noncompliant", *options])
+            self.assertEqual(process.returncode, 6, process.stderr)
+            self.assertRegex(process.stdout, b"supplied .*overdue: the cluster did not generate")
+
+    @slow
+    def test_a_leaked_secret_can_be_suspended_and_revoked(self):
+        self.start()
+        self.user.generate_aes(LABEL=b"a")
+        for value in (b"1", b"2"):
+            self.assert_ok(self.user.put_secret("a", value))
+
+        def change(*arguments):
+            options = ["--token", "shop", "--secret", "a", "--config", "officer.conf"]
+            return self.output(self.run_program(["keymoot", "key", *arguments, *options]))
+
+        self.assertIn(b"2 objects", change("suspend"))
+        for version in ("1", "2"):
+            self.assert_fails(self.secret("get", "a", "--version", version), 4, "suspended")
+        self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "suspended")
+
+        change("resume")
+        self.assertEqual(change("revoke", "--dry-run").count(b" data "), 2)
+        change("revoke", "--version", "1", "--process", "--yes")
+        self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
+
+        change("revoke", "--yes")
+        self.assert_fails(self.secret("get", "a"), 4, "compromised")
+        self.assert_ok(self.user.put_secret("a", b"3"))
+        self.assertEqual(self.output(self.secret("get", "a")), b"3")
+
+    @slow
+    def test_the_status_counts_versions_that_no_backup_contains(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("a", b"1"))
+        self.assertEqual(self.cluster.status().keys_since_backup, 1)
+
+        take_backup(self.cluster)
+        self.assertEqual(self.cluster.status().keys_since_backup, 0)
+        self.assert_ok(self.user.put_secret("a", b"2"))
+        self.assertEqual(self.cluster.status().keys_since_backup, 1)
 
     @slow
     def test_pkcs11_applications_read_the_current_version(self):

@@ -75,7 +75,14 @@ class Access(SecretTest):
         self.assert_ok(creator.put_secret("db/a", b"1"))
         for client in (creator, reader):
             self.assert_refused(client.put_secret("db/a", b"0"), "ACTION_PROHIBITED", "rotate")
-        self.assert_ok(rotator.put_secret("db/a", b"2"))
+        self.assert_refused(rotator.put_secret("db/a", b"0"), "ACTION_PROHIBITED", "create")
+        self.assert_ok(self.user.put_secret("db/a", b"2"))
+
+        self.assert_ok(creator.put_secret("db/key", generate=HEX))
+        self.assert_ok(rotator.put_secret("db/key", rotates=True))
+        for chosen in ({"value": b"0"}, {"generate": HEX | {"len": 8}}):
+            reply = rotator.put_secret("db/key", **chosen)
+            self.assert_refused(reply, "ACTION_PROHIBITED", "create")
 
         for client in (creator, rotator):
             self.assert_refused(client.get_secret("db/a"), "KEY_FUNCTION_NOT_PERMITTED", "export")
@@ -88,6 +95,18 @@ class Access(SecretTest):
             [(is_allowed, {"secret": "db/a", "version": 2}) for is_allowed in (False, False, True)]
             + [(True, {"secret": "db/a", "version": 1})],
         )
+
+    @slow
+    def test_pkcs11_calls_cannot_destroy_the_current_version_and_leave_others(self):
+        self.start()
+        first, second = (made(self.user.put_secret("a", value)) for value in (b"1", b"2"))
+
+        self.assert_refused(self.user.destroy(second), "ACTION_PROHIBITED", "current version")
+        self.assertEqual(self.value("a"), b"2")
+
+        self.assert_ok(self.user.destroy(first))
+        self.assert_ok(self.user.destroy(second))
+        self.assert_refused(self.user.get_secret("a"), MISSING)
 
     @slow
     def test_a_hidden_secret_looks_like_a_missing_one(self):
@@ -225,6 +244,38 @@ class Writing(SecretTest):
             ids = {made(reply).id for reply in pool.map(lambda c: c.submit(request), clients)}
 
         self.assertEqual(ids, {made(self.user.get_secret("db/a")).id})
+
+    @slow
+    def test_a_number_is_never_given_again(self):
+        self.start()
+
+        def create(name="1"):
+            reply = self.user.put_secret(name, generate=HEX, has_expectation=True)
+            return made(reply).key_version
+
+        def delete():
+            self.assert_ok(self.user.call(key_destroy={"key": {"secret": "1"}}))
+
+        self.assertEqual(create(), 1)
+        delete()
+        self.assertEqual(create(), 2)
+
+        officer = self.cluster.directory / "officer.conf"
+        self.cluster.run("token", "delete", self.user.token.label, "--yes", config=officer)
+        self.cluster.restart()
+        self.user = self.cluster.new_token()
+        self.assertEqual(create(), 3)
+
+        delete()
+        older = backup.take_backup(self.cluster)
+        self.assertEqual((create(), create("2")), (4, 1))
+
+        backup.restore(self.cluster, older)
+        self.user = self.login()
+        number = create()
+        self.assertGreater(min(number, create("2")), 2000)
+        delete()
+        self.assertEqual(create(), number + 1)
 
     @slow
     def test_a_class_can_demand_a_backup_of_each_later_version(self):

@@ -6,6 +6,7 @@
  */
 #include "server/service/ops/destroy.h"
 
+#include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
 #include "server/service/operations.h"
@@ -150,14 +151,15 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
 {
     const struct km_resolved_object *named = plan->named;
     bool is_transparent = series && series->mode == KML__SERIES__MODE__TRANSPARENT;
+    bool is_secret = km_metadata_is_named_secret(named->policy_object.metadata);
     size_t n_versions = series ? series->n_versions : 1;
 
     call->affected = km_call_alloc(call, n_versions * OBJECTS_PER_VERSION, sizeof(*call->affected));
     if (!call->affected)
         return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
 
-    /* Applications see each version of the other modes as an object of its own. */
-    if (call->action == KM_ACTION_OBJECT_DESTROY && !is_transparent)
+    /* Applications see each version of the other keys as an object of its own. */
+    if (call->action == KM_ACTION_OBJECT_DESTROY && !is_transparent && !is_secret)
         return select_object(call, named->stored->id);
     if (!series)
         return select_unrotated_key(call, named);

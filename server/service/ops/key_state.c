@@ -200,7 +200,8 @@ static enum km_flow prepare_state(struct km_call *call)
         KM_STEP(add_affected(call, km_key_state_fingerprint(call)));
 
     for (size_t i = 0; i < call->n_listed; i++) {
-        if (!is_key(call->listed[i].stored->class))
+        if (!is_key(call->listed[i].stored->class) &&
+            !km_metadata_is_named_secret(call->listed[i].policy_object.metadata))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
         KM_STEP(add_affected(call, call->listed[i].stored->fingerprint));
     }

@@ -131,12 +131,16 @@ static enum km_flow draft_data_object(struct km_call *call)
 static enum km_flow mark_as_secret(struct km_call *call, const Kmw__SecretFormat *format)
 {
     Kml__Metadata *draft = call->drafts[0];
+    ProtobufCBinaryData value = call->in->secret_put->value;
     bool has_fields = call->in->secret_put->has_fields;
+    bool is_deleted = has_fields && value.len == strlen(KM_SECRET_NO_FIELDS) &&
+                      memcmp(value.data, KM_SECRET_NO_FIELDS, value.len) == 0;
     ProtobufCBinaryData packed;
 
     km_metadata_remove(draft, CKA_VALUE); /* the empty default; the value is in the seal */
     KM_STEP(check_memory(call, !km_metadata_put_bool(draft, CKA_KEYMOOT_SECRET, true)));
     KM_STEP(check_memory(call, !km_metadata_put_bool(draft, CKA_KEYMOOT_HAS_FIELDS, has_fields)));
+    KM_STEP(check_memory(call, !km_metadata_put_bool(draft, CKA_KEYMOOT_DELETED, is_deleted)));
     if (!format)
         return KM_FLOW_CONTINUE;
 
