@@ -256,7 +256,7 @@ class BuiltinKeys(RefusalCase):
         self.assertEqual(self.status()["keys_since_backup"], 1)
 
     def test_status_counts_the_keys_that_are_newer_than_the_last_backup(self):
-        self.assertIn("none; keys without a backup: 2", self.cluster.run("cluster", "status"))
+        self.assertIn("none; keys without a backup: 3", self.cluster.run("cluster", "status"))
         backup = take_backup(self.cluster)
         index = self.status()["last_backup"]["index"]
 

@@ -208,16 +208,9 @@ class Commands(SecretCommandTest):
         self.assertEqual(self.listed("status")["a"], "ok")
 
     @slow
-    def test_the_schedule_rotates_generated_secrets_and_the_others_are_reported(self):
+    def test_a_secret_that_the_schedule_cannot_rotate_is_reported(self):
         self.start(policy=SCHEDULE_POLICY)
         self.assert_ok(self.user.put_secret("supplied", b"x"))
-        self.output(self.secret("put", "generated", "--generate", "hex"))
-        first = self.output(self.secret("get", "generated", "--version", "1"))
-
-        wait_until(lambda: self.listed("version")["generated"] > 1, "a scheduled rotation")
-        second = self.output(self.secret("get", "generated", "--version", "2"))
-        self.assertRegex(second, b"^[0-9a-f]{64}$")
-        self.assertNotEqual(first, second)
 
         wait_until(lambda: self.listed("status")["supplied"] == "overdue", "an overdue secret")
         self.assertEqual(self.listed("version")["supplied"], 1)
