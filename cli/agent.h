@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The parts of `keymoot agent`. agent_http.c receives and authenticates a request, agent_request.c
- * parses it, and agent_answer.c passes it to a handler in agent_kv.c or agent_transit.c. Each
- * connection has a thread, on which these functions block.
+ * parses it, and agent_answer.c passes it to a handler in agent_kv.c, agent_mariadb.c or
+ * agent_transit.c. Each connection has a thread, on which these functions block.
  */
 #ifndef KM_CLI_AGENT_H
 #define KM_CLI_AGENT_H
@@ -19,6 +19,7 @@ struct agent {
     const char *mount; /* the token's label */
     struct km_secret bearer_token;
     atomic_bool is_cluster_unavailable; /* until agent_check_cluster succeeds */
+    atomic_uint n_waiting;              /* requests that agent_mariadb_read is retrying */
 };
 
 /* --- agent_http.c --- */
@@ -42,8 +43,8 @@ struct agent_response {
     json_t *body; /* may be NULL; the caller releases it */
 };
 
-/* Executes an authenticated request. Logs failures. */
-struct agent_response agent_answer(struct agent *agent, const struct agent_input *input);
+/* Executes an authenticated request that arrived on the socket `fd` (borrowed). Logs failures. */
+struct agent_response agent_answer(struct agent *agent, const struct agent_input *input, int fd);
 
 /* Logs a request that failed with `err`, and returns the response to it. */
 struct agent_response agent_refuse(const struct agent_input *input, enum km_err err,
@@ -70,6 +71,12 @@ enum km_err agent_kv_metadata(struct login *login, const struct agent_request *r
                               json_t **ret, struct km_error *error) KM_CHECKED;
 enum km_err agent_kv_list(struct login *login, const struct agent_request *request, json_t **ret,
                           struct km_error *error) KM_CHECKED;
+
+/* agent_mariadb.c. As agent_kv_read, but fails with KM_ERR_ARG unless MariaDB can use the value as
+ * a key, and with KM_ERR_CLOSED while the cluster is unavailable. A request for a specific version
+ * is retried until the socket `fd` is closed by the caller or shut down. */
+enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *request, int fd,
+                               json_t **ret, struct km_error *error) KM_CHECKED;
 
 /* agent_transit.c. */
 enum km_err agent_encrypt(struct login *login, const struct agent_request *request, json_t **ret,

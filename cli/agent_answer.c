@@ -82,22 +82,7 @@ static enum km_err describe_config(json_t **ret)
     return KM_OK;
 }
 
-/* Once MariaDB's cached version number is too old, it asks again for every page that it writes,
- * until it gets an answer. It would stall if each of these requests waited for a timeout, so they
- * fail with KM_ERR_CLOSED, which is not logged. */
-static enum km_err read_for_mariadb(struct agent *agent, const struct agent_request *request,
-                                    json_t **ret, struct km_error *error)
-{
-    if (request->version == 0 && agent->is_cluster_unavailable)
-        return KM_ERR_CLOSED;
-
-    enum km_err err = agent_kv_read(agent->login, request, ret, error);
-    if (err == KM_ERR_NET)
-        agent->is_cluster_unavailable = true;
-    return err;
-}
-
-static enum km_err execute(struct agent *agent, const struct agent_input *input,
+static enum km_err execute(struct agent *agent, const struct agent_input *input, int fd,
                            const struct agent_request *request, json_t **ret,
                            struct km_error *error)
 {
@@ -108,7 +93,7 @@ static enum km_err execute(struct agent *agent, const struct agent_input *input,
         return describe_config(ret);
     case AGENT_READ:
         if (agent_is_mariadb_read(input))
-            return read_for_mariadb(agent, request, ret, error);
+            return agent_mariadb_read(agent, request, fd, ret, error);
         return agent_kv_read(agent->login, request, ret, error);
     case AGENT_WRITE:
         return agent_kv_write(agent->login, request, ret, error);
@@ -127,7 +112,7 @@ static enum km_err execute(struct agent *agent, const struct agent_input *input,
     return km_fail(error, KM_ERR_UNSUPPORTED, "unknown operation");
 }
 
-struct agent_response agent_answer(struct agent *agent, const struct agent_input *input)
+struct agent_response agent_answer(struct agent *agent, const struct agent_input *input, int fd)
 {
     struct agent_request request;
     struct km_error error = {0};
@@ -135,7 +120,7 @@ struct agent_response agent_answer(struct agent *agent, const struct agent_input
 
     enum km_err err = agent_request_parse(input, agent->mount, &request, &error);
     if (!err)
-        err = execute(agent, input, &request, &body, &error);
+        err = execute(agent, input, fd, &request, &body, &error);
 
     bool has_content = request.operation != AGENT_DELETE;
     agent_request_fini(&request);

@@ -207,7 +207,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     input.list = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "list");
     input.body = upload->data;
     input.body_len = upload->len;
-    return respond(connection, agent_answer(http->agent, &input));
+    return respond(connection, agent_answer(http->agent, &input, socket_of(connection)));
 }
 
 static void on_request_end(void *arg, struct MHD_Connection *connection, void **state,

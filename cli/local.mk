@@ -15,6 +15,7 @@ keymoot_SOURCES = \
 	cli/agent_answer.c \
 	cli/agent_http.c \
 	cli/agent_kv.c \
+	cli/agent_mariadb.c \
 	cli/agent_request.c \
 	cli/agent_request.h \
 	cli/agent_transit.c \

@@ -6,6 +6,7 @@ tests/hosts runs the real MariaDB and sops. tests/security/test_agent_input.py h
 
 import base64
 import os
+import select
 import subprocess
 
 from fixture import BUILD, USER_PIN, ClusterTest, slow, wait_until
@@ -19,6 +20,7 @@ format: 1
 rules:
   - {id: everything, who: [client/*, operator/*, officer/*], allow: all}
 """
+KEY = "aa" * 32
 
 
 def encode(data):
@@ -173,13 +175,13 @@ class Clients(AgentTest):
             self.cluster.apply_policy(POLICY.replace("client/*, ", "") + rule)
 
         allow("export, create, rotate")
-        agent.write("1", data="aa")
+        agent.write("1", data=KEY)
         agent.write("old", data="bb")
         self.assertEqual(agent.status("DELETE", "db/data/old"), 204)
 
         allow("export")
         self.assertEqual(agent.status("GET", "sys/mounts/db/tune"), 200)
-        self.assertEqual(agent.read("1"), {"data": "aa"})
+        self.assertEqual(agent.read("1"), {"data": KEY})
         self.assertEqual(agent.data("GET", "db/metadata?list=true")["keys"], ["1", "old"])
         self.assertEqual(agent.data("GET", "db/metadata/old")["current_version"], 2)
         self.assertEqual(agent.status("DELETE", "db/data/1"), 403)
@@ -203,7 +205,7 @@ class Failures(AgentTest):
     def set_up_secrets(self, timeout_s=30, **options):
         """The name "1" is one of MariaDB's, and "other" is not."""
         agent = self.set_up(**options).start()
-        agent.write("1", data="aa")
+        agent.write("1", data=KEY)
         agent.write("other", data="aa")
 
         agent.stop()
@@ -249,6 +251,59 @@ class Failures(AgentTest):
 
         agent.read("other")
         self.assertEqual(self.statuses(), [None, None])
+
+    @slow
+    def test_mariadb_gets_only_valid_keys(self):
+        agent = self.set_up_secrets()
+
+        for key in ("0f" * 16, "0F" * 24, KEY):
+            self.keymoot("secret", "put", "1", stdin=key + "\n")
+            self.assertEqual(agent.read("1"), {"data": key})
+
+        for value in ("aa", KEY[1:], KEY + "aa", "g" + KEY[1:], KEY + "\r\n", KEY + "\n\n"):
+            version = agent.write("1", data=value)
+            self.assertIsNone(agent.status("GET", "db/data/1"))
+            self.assertIsNone(agent.status("GET", f"db/data/1?version={version}"))
+
+        agent.write("1", key=KEY)
+        self.assertIsNone(agent.status("GET", "db/data/1"))
+        self.assertIn("keymoot secret put 1 --generate hex", agent.log())
+
+    def ask_for_version_1(self):
+        """Sends MariaDB's request, and returns the connection."""
+        connection = self.agent.connect()
+        self.addCleanup(connection.close)
+        headers = f"Host: agent\r\nX-Vault-Token: {self.agent.bearer_token()}\r\n"
+        connection.sendall(f"GET /v1/db/data/1?version=1 HTTP/1.1\r\n{headers}\r\n".encode())
+        return connection
+
+    @slow
+    def test_mariadb_waits_for_a_version_that_is_refused(self):
+        agent = self.set_up_secrets()
+        self.cluster.apply_policy(POLICY + "  - {id: no, who: anyone, forbid: [export]}")
+
+        connection = self.ask_for_version_1()
+        wait_until(lambda: "waiting for version 1 of key 1" in agent.log(), "the request waits")
+
+        self.cluster.apply_policy(POLICY)
+        self.assertIn(b" 200 ", connection.recv(100))
+
+    @slow
+    def test_waiting_requests_are_limited_and_do_not_block_others(self):
+        agent = self.set_up_secrets(timeout_s=1)
+        self.cluster.stop()
+        self.assertEqual(self.statuses(), [None, None])
+
+        # The other requests keep the number of unauthenticated connections low.
+        connections = []
+        for _ in range(256 + 1):
+            connections.append(self.ask_for_version_1())
+            self.assertEqual(agent.status("GET", "db/config"), 200)
+
+        (closed,), _, _ = select.select(connections, [], [], TIMEOUT_S)
+        self.assertEqual(closed.recv(100), b"")
+        self.assertIsNone(agent.status("GET", "db/data/1"))
+        agent.stop()
 
     @slow
     def test_a_revoked_certificate_is_refused(self):

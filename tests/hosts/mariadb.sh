@@ -36,7 +36,8 @@ mariadb_create() {
 
     mariadb_stop
     agent_start
-    agent_recipe officer mariadb-key.sh >/dev/null
+    mariadb_secret get 1 >/dev/null 2>&1 || agent_recipe officer mariadb-key.sh >/dev/null
+    not agent_recipe officer mariadb-key.sh 2>/dev/null
 
     rm -rf "$mariadb_dir"
     mkdir "$mariadb_dir" && chmod 711 "$scratch" && chown mysql "$mariadb_dir"
@@ -48,6 +49,7 @@ socket = $mariadb_dir/socket
 skip-networking
 log-bin = binlog
 innodb-log-file-size = 16M
+innodb-buffer-pool-load-at-startup = OFF
 END
     mariadb-install-db --defaults-file="$mariadb_dir/my.cnf" --force >"$mariadb_dir/log" 2>&1 ||
         fail_with_log "$mariadb_dir/log" "mariadb-install-db failed"
@@ -170,6 +172,68 @@ mariadb_writes_through_rotations_a_leader_kill_and_a_loss_of_quorum() {
     mariadb_has_no_plaintext 1 2 3 4
 }
 
+mariadb_fill() { sql "USE test; CREATE TABLE $1 (id SERIAL) SELECT seq AS id FROM seq_1_to_2000"; }
+
+# Leaves the table test.cold at a key version that the running server has not fetched.
+mariadb_make_cold_table() {
+    mariadb_stop TERM
+    mariadb_rotate
+    mariadb_start
+    mariadb_fill cold
+    mariadb_stop TERM
+
+    # This rewrites the system's pages that have the same version.
+    mariadb_rotate
+    mariadb_start
+    mariadb_fill warm
+    mariadb_stop TERM
+    mariadb_start
+}
+
+mariadb_count_cold_rows() { sql "SELECT COUNT(*) FROM test.cold" >"$mariadb_dir/count" 2>&1 & }
+
+mariadb_waits_for_an_old_version_during_a_loss_of_quorum() {
+    local leader reader
+    mariadb_create
+    mariadb_make_cold_table
+    mariadb_writes_begin
+
+    leader=$(current_leader)
+    cluster_kill "$scratch/c" "$leader" KILL
+    wait_until another_leads "$leader"
+    agent_logs_after "is unavailable" cluster_kill "$scratch/c" "$(current_leader)" KILL
+    mariadb_keeps_writing
+
+    # The second line in the log shows that MariaDB has timed out and asked again.
+    agent_logs_after "MariaDB is waiting for version" mariadb_count_cold_rows
+    reader=$!
+    agent_logs_after "MariaDB is waiting for version" true
+
+    start_all_servers
+    wait "$reader" || fail_with_log "$mariadb_dir/count" "the query failed"
+    [ "$(cat "$mariadb_dir/count")" -eq 2000 ]
+    mariadb_writes_end
+}
+
+mariadb_put_key() { mariadb_secret put 1 "$@" >/dev/null; }
+
+mariadb_writes_while_the_newest_version_is_malformed() {
+    mariadb_create
+    mariadb_writes_begin
+
+    agent_logs_after "hexadecimal digits" mariadb_put_key --generate base64
+    mariadb_keeps_writing
+
+    # The value ends with a newline.
+    local next=$(($(mariadb_current_version) + 2))
+    openssl rand -hex 32 | mariadb_put_key
+    mariadb_uses_version "$next"
+
+    mariadb_put_key --generate hex
+    mariadb_writes_end
+    mariadb_restart TERM
+}
+
 # mariadb_survives_policy TEXT PATTERN: applies the policy until the agent has logged the pattern.
 mariadb_survives_policy() {
     agent_logs_after "$2" apply_test_policy "$1"
@@ -203,5 +267,7 @@ mariadb_writes_while_its_key_is_refused_or_the_agent_is_stopped() {
 
 tests_mariadb=(
     mariadb_writes_through_rotations_a_leader_kill_and_a_loss_of_quorum
+    mariadb_waits_for_an_old_version_during_a_loss_of_quorum
+    mariadb_writes_while_the_newest_version_is_malformed
     mariadb_writes_while_its_key_is_refused_or_the_agent_is_stopped
 )
