@@ -168,7 +168,9 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
 {
     const Kmw__KeyShowReply *show = command->after->key_show;
     bool is_new = !find_version(command->before, version->key_version);
-    bool is_staged = show->mode == KMW__ROTATION_MODE__ROTATION_STAGED;
+    bool replaces_current =
+        is_new && command->is_compromised && command->version == show->key->key_version;
+    bool needs_promotion = show->mode == KMW__ROTATION_MODE__ROTATION_STAGED && !replaces_current;
     char id[KM_HEX_SIZE(KEY_ID_MAX)];
 
     printf("Version %u %s (%s rotation", version->key_version,
@@ -185,8 +187,8 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
     if (version->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION)
         printf("Its class demands a backup first. It becomes %s when an operator has run `keymoot "
                "backup`.\n",
-               is_staged ? "usable" : "the current version");
-    if (is_staged)
+               needs_promotion ? "usable" : "the current version");
+    if (needs_promotion)
         puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
     else if (version->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION)
         puts("Run `keymoot key promote` to make it the current version.");
@@ -205,7 +207,7 @@ static void print_revoked_version(const Kmw__KeyInfo *version)
 
     if (version->may_process)
         printf("It still decrypts and unwraps. Decrypt its data and encrypt it again; `keymoot "
-               "rewrap` is not enough. Then an officer can disable it with `keymoot key revoke "
+               "rewrap` is not enough. Then disable it with `keymoot key revoke "
                "--version %u`.\n",
                version->key_version);
     else
@@ -298,7 +300,7 @@ enum cli_exit cli_key_rotate(const struct cli_command *self, int argc, char **ar
         {"mode", KM_OPT_TEXT, &mode, "MODE",
          .help = "transparent, versioned or staged, for a key that has no mode yet"},
         {"compromised", KM_OPT_FLAG, &command.is_compromised, NULL,
-         .help = "revoke a version in the same step"},
+         .help = "revoke a version in the same step (officers only)"},
         CLI_CONFIRM_OPTIONS(&command.confirm),
         {0},
     };

@@ -292,8 +292,8 @@ static struct km_decision check_object(const struct km_policy_request *request)
             return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive",
                            "the key is sensitive or unextractable");
 
-        /* An application that reads a key needs its value to decrypt old data. */
-        return check_state(object, object->state == KML__KEY_STATUS__STATE__SUSPENDED,
+        /* An application that reads a key needs a retired version's value to decrypt old data. */
+        return check_state(object, object->state != KML__KEY_STATUS__STATE__DEACTIVATED,
                            CKR_KEY_FUNCTION_NOT_PERMITTED);
 
     default:
@@ -342,12 +342,10 @@ static struct km_decision check_destruction(const struct km_document *document,
         return KM_POLICY_DENY(uses_secret ? CKR_KEY_FUNCTION_NOT_PERMITTED : CKR_ACTION_PROHIBITED,
                               KM_RULE_DESTRUCTION, waiting, NULL);
 
-    /* A revoked version still decrypts, but no longer derives the keys of existing data. */
-    if (km_policy_client_revokes_version(request) &&
-        km_metadata_bool(request->key->metadata, CKA_DERIVE, false) &&
+    if (km_policy_client_retires_version(request) &&
         km_class_destruction_wait_ms(document, request->token, request->key->metadata) > 0)
         return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION,
-                              "the version would never derive again, and its class has a waiting "
+                              "retiring cannot be undone, and the key's class has a waiting "
                               "period for destruction; ask an officer",
                               NULL);
 

@@ -140,11 +140,9 @@ static bool makes_keys_from_key(const struct km_policy_request *request)
            request->action == KM_ACTION_UNWRAP;
 }
 
-bool km_policy_client_revokes_version(const struct km_policy_request *request)
+bool km_policy_client_retires_version(const struct km_policy_request *request)
 {
-    return request->identity->role == KM_ROLE_CLIENT &&
-           (request->action == KM_ACTION_KEY_REPLACE ||
-            request->action == KM_ACTION_VERSION_RETIRE);
+    return request->identity->role == KM_ROLE_CLIENT && request->action == KM_ACTION_VERSION_RETIRE;
 }
 
 /* Adds what a request does with `key` in effect, so that it cannot get around a forbid rule. */
@@ -158,7 +156,7 @@ static void add_effects(struct queries *queries, const struct km_policy_object *
     if (!key->metadata->is_session &&
         km_policy_change_is_permanent(key->metadata, request->changes))
         add_access(queries, KM_PERMISSION_DESTROY, key->metadata, true /* is_implied */);
-    if (km_policy_client_revokes_version(request))
+    if (km_policy_client_retires_version(request))
         add_access(queries, KM_PERMISSION_DESTROY, key->metadata, true /* is_implied */);
     if (makes_keys_from_key(request) && km_separation_may_reveal(request, key->metadata))
         add_access(queries, KM_PERMISSION_EXPORT, key->metadata, true /* is_implied */);

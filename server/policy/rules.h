@@ -29,9 +29,9 @@
             return decision_;                   \
     } while (0)
 
-/* True if a client retires or replaces a version. Like a permanent change of attributes, that can
- * amount to destroying it. */
-bool km_policy_client_revokes_version(const struct km_policy_request *request);
+/* True if a client retires a version. Like a permanent change of attributes, that can amount to
+ * destroying it. */
+bool km_policy_client_retires_version(const struct km_policy_request *request);
 
 /* Applies the document's `rules`. An allowing decision names the rule. */
 struct km_decision km_rules_decide(const struct km_document *document,

@@ -389,8 +389,15 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
 
 enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
 {
+    const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+
     KM_STEP(draft_changed(call, km_template_copy, template));
-    return bind_to_call(call, call->drafts[0]);
+    KM_STEP(bind_to_call(call, call->drafts[0]));
+
+    /* Otherwise copying a key would postpone its rotation. */
+    if (km_metadata_has_secret(source))
+        call->drafts[0]->created_ms = source->created_ms;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template)

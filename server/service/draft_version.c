@@ -22,7 +22,7 @@ static enum km_flow find_public_key(struct km_call *call, const struct km_rotati
                                     struct km_resolved_object *ret)
 {
     if (!rotation->series)
-        return km_resolve_public_half(call, &rotation->model, ret);
+        return km_resolve_public_half(call, &rotation->model, true /* needs_same_name */, ret);
 
     const Kml__SeriesVersion *version =
         km_series_version(rotation->series, rotation->model.policy_object.version.number);

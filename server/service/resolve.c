@@ -288,7 +288,7 @@ static bool has_same(const Kml__Metadata *a, const Kml__Metadata *b, CK_ATTRIBUT
 }
 
 enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolved_object *key,
-                                    struct km_resolved_object *ret)
+                                    bool needs_same_name, struct km_resolved_object *ret)
 {
     const Kml__Metadata *private_key = key->policy_object.metadata;
     struct km_copy_cursor cursor = {0};
@@ -321,7 +321,7 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
             *ret = copy;
     }
 
-    if (n == 2)
+    if (n == 2 && !needs_same_name)
         *ret = other;
     return KM_FLOW_CONTINUE;
 }

@@ -78,21 +78,6 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
 
 /* --- checking --- */
 
-static bool has_copy(const struct km_call *call, const struct km_object *key)
-{
-    struct km_copy_cursor cursor = {0};
-    const struct km_object *object;
-    size_t n = 0;
-
-    while (n < 2 && (object = km_store_next_copy(call->service->store, call->token.id,
-                                                 key->fingerprint, &cursor))) {
-        km_object_unref(object);
-        n++;
-    }
-
-    return n > 1;
-}
-
 /* Returns why `mode` is unsafe for the key (static), or NULL. */
 static const char *refusal_of(const struct km_call *call, const struct km_rotation *rotation,
                               enum km_rotation_mode mode)
@@ -105,7 +90,7 @@ static const char *refusal_of(const struct km_call *call, const struct km_rotati
         return km_versioned_refusal(key);
 
     const char *refusal = km_transparent_refusal(key);
-    if (!refusal && has_copy(call, rotation->model.stored))
+    if (!refusal && km_store_has_copy(call->service->store, rotation->model.stored))
         return "the token has a copy of the key, which could not decrypt new data";
     return refusal;
 }

@@ -331,6 +331,30 @@ static bool check_fingerprints(const struct km_token_state *token, const Kml__Ke
     return true;
 }
 
+/* A client must neither reach another key through a copy nor make a suspension permanent. */
+static bool check_client_retirement(const struct km_state *state,
+                                    const struct km_token_state *token, const Kml__KeyState *body,
+                                    struct km_outcome *ret)
+{
+    const struct km_record *key =
+        body->n_ids > 0 ? km_record_find(state, body->ids[0].data, body->ids[0].len) : NULL;
+
+    if (!key)
+        return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such key");
+    if (km_fingerprint_has_copy(token, &key->object))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the version was copied meanwhile; ask an officer");
+
+    Kml__KeyStatus now = km_fingerprint_status(token, key->object.fingerprint);
+    if (key->object.state > now.state)
+        now = km_object_status(&key->object);
+
+    if (now.state != KML__KEY_STATUS__STATE__ACTIVE &&
+        !(now.state == KML__KEY_STATUS__STATE__DEACTIVATED && now.may_process))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "the version is not active; ask an officer");
+    return true;
+}
+
 /* Withdrawing may_process begins a new period too. An approval for lifting the earlier restriction
  * then does not match this one. */
 static Kml__KeyStatus next_status(const struct km_state *state, Kml__KeyStatus now,
@@ -377,6 +401,8 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
 
     if (body->n_ids + body->n_fingerprints == 0 || body->n_ids > KM_OBJECTS_PER_COMMAND)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no keys, or too many");
+    if (body->is_by_client && !check_client_retirement(state, token, body, ret))
+        return false;
     if (!check_fingerprints(token, body, ret))
         return false;
 

@@ -76,6 +76,24 @@ static void make_current(Kml__Series *series, Kml__SeriesVersion *version)
     version->is_prepared = false;
 }
 
+static bool is_version_suspended(const struct km_state *state, const Kml__SeriesVersion *version)
+{
+    for (size_t i = 0; i < version->n_ids; i++) {
+        const struct km_record *record =
+            km_record_find(state, version->ids[i].data, version->ids[i].len);
+
+        if (record && record->object.state == KML__KEY_STATUS__STATE__SUSPENDED)
+            return true;
+    }
+
+    return false;
+}
+
+static bool needs_promotion(const Kml__Series *series, const Kml__SeriesVersion *version)
+{
+    return series->mode == KML__SERIES__MODE__STAGED && !version->replaces_current;
+}
+
 static bool is_active(const struct km_state *state, const Kml__SeriesVersion *version)
 {
     for (size_t i = 0; i < version->n_ids; i++) {
@@ -160,15 +178,7 @@ static bool is_key_suspended(const struct km_state *state, const Kml__Series *se
 {
     const Kml__SeriesVersion *current = series ? km_series_version(series, series->current) : first;
 
-    for (size_t i = 0; current && i < current->n_ids; i++) {
-        const struct km_record *record =
-            km_record_find(state, current->ids[i].data, current->ids[i].len);
-
-        if (record && record->object.state == KML__KEY_STATUS__STATE__SUSPENDED)
-            return true;
-    }
-
-    return series && series->is_suspended;
+    return (current && is_version_suspended(state, current)) || (series && series->is_suspended);
 }
 
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
@@ -316,13 +326,13 @@ void km_series_add_version(struct km_state *state, const Kml__NewVersion *body,
     Kml__Series *series = old ? copy_series(old) : begin_series(state, body, records[0]);
     Kml__SeriesVersion *version = append_version(state, series, body->creator);
     bool is_first = series->current == 0;
-    bool waits_for_promotion = series->mode == KML__SERIES__MODE__STAGED && !body->replaces_current;
 
     for (size_t i = 0; i < n; i++)
         link_object(state, series, version, records[i]->object.id);
 
     version->awaits_backup = body->awaits_backup && !is_first;
-    if (is_first || (!version->awaits_backup && !waits_for_promotion))
+    version->replaces_current = body->replaces_current;
+    if (is_first || (!version->awaits_backup && !needs_promotion(series, version)))
         make_current(series, version);
 
     put_series(state, series);
@@ -345,6 +355,12 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
     if (!is_active(state, version))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "version %u is not active; see `keymoot key show`", body->number);
+
+    /* Otherwise applications could go on with a key that an administrator has disabled. */
+    const Kml__SeriesVersion *current = km_series_version(old, old->current);
+    if (!body->is_by_officer && current && current->n_ids > 0 && !is_active(state, current))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the current version is suspended or revoked; ask an officer");
 
     Kml__Series *series = copy_series(old);
 
@@ -386,10 +402,16 @@ static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *va
         if (!is_covered(version, walk->index))
             continue;
 
+        bool is_successor = !needs_promotion(series, version) && version->number > series->current;
+
+        /* Only a backup makes this version current, so it waits for one after its return. */
+        if (is_successor &&
+            (is_version_suspended(walk->state, version) ||
+             km_destruction_is_scheduled(walk->state, version->ids, version->n_ids)))
+            continue;
+
         version->awaits_backup = false;
-        if (series->mode != KML__SERIES__MODE__STAGED && is_active(walk->state, version) &&
-            version->number > series->current &&
-            !km_destruction_is_scheduled(walk->state, version->ids, version->n_ids))
+        if (is_successor && is_active(walk->state, version))
             make_current(series, version);
     }
 

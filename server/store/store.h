@@ -362,6 +362,9 @@ const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t
 Kml__KeyStatus km_store_fingerprint_status(struct km_store *store, const uint8_t token[KM_ID_LEN],
                                            struct km_fingerprint fingerprint);
 
+/* True if another secret or private key in the token of `key` has its fingerprint. */
+bool km_store_has_copy(struct km_store *store, const struct km_object *key);
+
 /* Returns false if a key with this fingerprint is suspended or revoked on the token, or was when
  * it was destroyed. */
 bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token[KM_ID_LEN],

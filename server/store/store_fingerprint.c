@@ -108,6 +108,27 @@ bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token_
            KML__KEY_STATUS__STATE__ACTIVE;
 }
 
+bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km_object *key)
+{
+    const struct km_record *record = NULL;
+
+    while ((record = next_with_fingerprint(token, key->fingerprint, record)))
+        if (record->object.class != CKO_PUBLIC_KEY &&
+            memcmp(record->object.id, key->id, KM_ID_LEN) != 0)
+            return true;
+
+    return false;
+}
+
+bool km_store_has_copy(struct km_store *store, const struct km_object *key)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    const struct km_token_state *token = km_token_find(store->state, key->token, KM_ID_LEN);
+    bool has_copy = token && km_fingerprint_has_copy(token, key);
+    pthread_rwlock_unlock(&store->lock);
+    return has_copy;
+}
+
 const struct km_object *km_store_next_copy(struct km_store *store,
                                            const uint8_t token_id[KM_ID_LEN],
                                            struct km_fingerprint fingerprint,

@@ -483,6 +483,9 @@ void km_fingerprint_index_remove(struct km_token_state *token, struct km_record 
 /* True if `a` restricts a key more than `b`. */
 bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b);
 
+/* As km_store_has_copy. */
+bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km_object *key);
+
 /* Returns the most restrictive state among the token's keys and tombstones with this
  * fingerprint, or active if there are none. */
 Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,

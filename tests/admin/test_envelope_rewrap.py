@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 from envelope_case import DATA, HEADER_LEN, EnvelopeCase, with_field, with_flipped_bit
-from fixture import USER_PIN, ck, reference, slow, wait_until
+from fixture import USER_PIN, ck, slow, wait_until
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
 
@@ -139,8 +139,8 @@ class Rewrap(EnvelopeCase):
     def test_a_compromised_version_causes_a_warning(self):
         self.start()
         path = self.encrypt_to("file")
-        body = {"key": reference(self.key), "compromised_version": 1}
-        self.assert_ok(self.user.call(key_rotate=body, change=self.user.next_change()))
+        officer = self.cluster.officer(self.user.token)
+        self.assert_ok(officer.rotate(self.key, compromised_version=1))
 
         self.refuse("version 1 of key 'key' is compromised", "rewrap", path, status=0)
 

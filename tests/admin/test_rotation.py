@@ -223,17 +223,19 @@ class Compromise(CommandCase):
         self.start()
         key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
         ciphertext = self.encrypt(key)
+        replace = ("rotate", "k", "--compromised")
 
-        self.key("rotate", "k", "--compromised", "--dry-run")
-        self.assertNotEqual(self.attempt("rotate", "k", "--compromised").returncode, 0)
+        self.key(*replace, "--dry-run", identity=OFFICER)
+        self.assertNotEqual(self.attempt(*replace, identity=OFFICER).returncode, 0)
+        self.assertNotEqual(self.attempt(*replace, "--yes").returncode, 0)
         self.assertEqual(list(self.versions(b"k")), [1])
 
-        output = self.key("rotate", "k", "--compromised", "--yes")
+        output = self.key(*replace, "--yes", identity=OFFICER)
         self.assertIn("Version 1 is compromised. It still decrypts", output)
         self.assertNotEqual(self.encrypt(key), ciphertext)
         self.assert_ok(self.decrypt(key, ciphertext))
 
-        repeated = self.key_json("rotate", "k", "--compromised", "--version", "1", "--yes")
+        repeated = self.key_json(*replace, "--version", "1", "--yes", identity=OFFICER)
         self.assertEqual((repeated["version"], repeated["is_new"]), (2, False))
 
         self.key("revoke", "k", "--version", "1", "--yes", identity=OFFICER)
@@ -261,10 +263,8 @@ class Compromise(CommandCase):
         leader = self.cluster.leader()
         follower = next(server for server in self.cluster.servers if server is not leader)
         _, key = self.user.generate_ec()
-        at_leader, at_follower = (
-            self.cluster.connect(token=self.user.token, server=server).login()
-            for server in (leader, follower)
-        )
+        at_leader = self.cluster.officer(self.user.token, leader)
+        at_follower = self.cluster.connect(token=self.user.token, server=follower).login()
         self.assert_ok(at_follower.sign(key))
         body = {"key": reference(key), "mechanism": mechanism("ECDSA"), "data": bytes(32)}
 
@@ -312,6 +312,28 @@ class Backups(CommandCase):
         self.assert_ok(self.user.sign(prepared))
         self.assertEqual((self.current(b"tls"), self.current(b"gcm")), (1, 1))
         self.key("promote", "tls")
+
+    @slow
+    def test_a_backup_during_a_suspension_leaves_the_version_to_the_next_one(self):
+        self.start(classes(gcm="mode: transparent, backup_first: true"))
+        key = self.user.generate_aes(LABEL=b"gcm")
+        self.assert_ok(self.user.rotate(key))
+
+        for state, current in (("KEY_SUSPENDED", 1), ("KEY_ACTIVE", 2)):
+            self.assert_ok(self.officer.set_state(state, key))
+            backup.take_backup(self.cluster)
+            self.assertEqual(self.current(b"gcm"), current)
+
+    @slow
+    def test_a_staged_replacement_is_current_after_the_backup(self):
+        self.start(classes(tls="mode: staged, backup_first: true"))
+        self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
+
+        output = self.key("rotate", "tls", "--compromised", "--yes", identity=OFFICER)
+        self.assertIn("It becomes the current version when", output)
+
+        backup.take_backup(self.cluster)
+        self.assert_ok(self.user.sign(self.find(b"tls", ck.CKO_PRIVATE_KEY)))
 
     @slow
     def test_a_restore_does_not_reuse_the_number_of_a_lost_version(self):

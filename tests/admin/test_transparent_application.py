@@ -69,14 +69,18 @@ class TransparentRotation(GuideTest):
                 cluster.operator(server=killed).list_tokens()
                 killed = None
 
-        application.run("stop-background", "check-all")
+        # These versions are lost in the restore, so they must not be used.
+        without_backup, n_removed = re.subn(r"(?m)^keymoot backup .*$", "", rotate)
+        self.assertEqual(n_removed, 1)
+        self.run_script(without_backup)
+        application.run("protect", "stop-background", "check-all")
 
         cluster.stop()
         numbers = set(range(1, ROTATIONS + 2))
         for operation in ("use.encrypt", "use.decrypt", "key.wrap", "key.unwrap"):
             self.assertEqual(self.versions_used(operation), numbers, operation)
 
-        # The backup was taken before the last versions were first used.
+        # The backup was taken before the last versions in it were first used.
         restore(cluster, backup)
         application.run("login", "find-keys", "check-all", "protect")
         self.rotate(rotate, ROTATIONS + 1)

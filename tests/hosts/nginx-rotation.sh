@@ -117,8 +117,24 @@ site_prepare() {
     site_survives old
 }
 
+# site_version_signs NUMBER: uses that version of the key by its CKA_ID.
+site_version_signs() {
+    local id
+    id=$(version_id "$site_key" "$1")
+
+    with_provider "$scratch/etc" openssl req -new -subj /CN=localhost -out /dev/null \
+        -key "pkcs11:token=shared;id=$(uri_bytes "$id");type=private" 2>"$scratch/step"
+}
+
 site_retire() {
+    local old_id
+
+    # Without a CKA_ID, a version that is not current cannot be found.
+    old_id=$(version_id "$site_key" 1) || old_id=
+    [ -z "$old_id" ] || site_version_signs 1 || fail_with_log "$scratch/step" "version 1 fails"
     rotation_step nginx-retire.sh OLD_VERSION=1
+    [ -z "$old_id" ] || not site_version_signs 1 || fail "the retired version still signs"
+
     site_survives new
     leader_dies 10
 

@@ -859,7 +859,8 @@ class Versions(ApprovalTest):
             key = self.user.generate_aes(LABEL=b"card-1")
             self.assert_ok(self.user.rotate(key))
             self.assert_ok(self.user.promote(key, 2))
-            self.assert_ok(self.user.rotate(self.user.generate_aes(), compromised_version=1))
+            officer = self.cluster.connect("officer/chi", self.user.token)
+            self.assert_ok(officer.rotate(self.user.generate_aes(), compromised_version=1))
 
             options = ["--token", "shared", "--label", "card-1", "--yes"]
             text = self.command_needs_approval(
@@ -867,6 +868,6 @@ class Versions(ApprovalTest):
             )
             self.assertIn("permanently retire version 1 of secret key 'card-1'", text)
 
-            self.approve(self.pending(self.user.rotate(key, compromised_version=2)))
-            self.pending(self.user.rotate(key, compromised_version=1))
-            self.assert_ok(self.user.rotate(key, compromised_version=2))
+            self.approve(self.pending(officer.rotate(key, compromised_version=2)))
+            self.pending(officer.rotate(key, compromised_version=1))
+            self.assert_ok(officer.rotate(key, compromised_version=2))

@@ -16,6 +16,7 @@ class Permissions(RotationCase):
   - {id: revokes, who: client/revoker, allow: [revoke]}
   - {id: careful, who: client/careful, allow: all}
   - {id: keep, who: client/careful, forbid: [destroy]}
+  - {id: no-revoke, who: officer/*, forbid: [revoke]}
 """
         )
         other, rotator, revoker, careful = (
@@ -28,9 +29,7 @@ class Permissions(RotationCase):
             (other.rotate(key), "ACTION_PROHIBITED", "action rotate"),
             (self.user.without_login().rotate(key), "USER_NOT_LOGGED_IN", ""),
             (self.user.as_so().rotate(key), "USER_NOT_LOGGED_IN", ""),
-            (rotator.rotate(key, compromised_version=1), "ACTION_PROHIBITED", "action revoke"),
-            (revoker.rotate(key, compromised_version=1), "ACTION_PROHIBITED", "action rotate"),
-            (careful.rotate(key, compromised_version=1), "ACTION_PROHIBITED", "action destroy"),
+            (self.officer.rotate(key, compromised_version=1), "ACTION_PROHIBITED", "action revoke"),
         ):
             self.assert_refused(reply, expected, reason)
 
@@ -55,7 +54,8 @@ class Permissions(RotationCase):
             reply = self.user.call(key_retire={"key": reference(obj)})
             self.assert_refused(reply, "KEY_HANDLE_INVALID")
 
-        self.assert_refused(self.user.rotate(private, compromised_version=2), "KEY_HANDLE_INVALID")
+        reply = self.officer.rotate(private, compromised_version=2)
+        self.assert_refused(reply, "KEY_HANDLE_INVALID")
         self.assert_ok(self.user.rotate(private))
 
     @slow
@@ -66,12 +66,54 @@ class Permissions(RotationCase):
             self.assert_ok(self.officer.set_state(state, key))
 
             self.assert_refused(self.user.rotate(key), "ACTION_PROHIBITED", "officer")
-            reply = self.user.rotate(key, compromised_version=1)
-            self.assert_refused(reply, "ACTION_PROHIBITED", "officer")
             self.assert_refused(self.user.encrypt(key, GCM), "KEY_FUNCTION_NOT_PERMITTED")
 
             self.assert_ok(self.officer.rotate(key, compromised_version=1))
             self.encrypt(key)
+
+    @slow
+    def test_a_client_cannot_promote_away_from_a_suspension_or_revocation(self):
+        self.start()
+        for state in ("KEY_SUSPENDED", "KEY_DEACTIVATED", "KEY_COMPROMISED"):
+            key = self.user.generate_aes(**GCM_ONLY)
+            self.assert_ok(self.user.rotate(key))
+            self.assert_ok(self.officer.set_state(state, key, version=2))
+
+            self.assert_refused(self.user.promote(key, 1), "ACTION_PROHIBITED", "ask an officer")
+            self.assert_ok(self.officer.promote(key, 1))
+            self.encrypt(key)
+
+    @slow
+    def test_only_an_officer_replaces_a_version(self):
+        self.start()
+        _, key = self.user.generate_ec()
+
+        self.assert_refused(self.user.rotate(key, compromised_version=1), "FUNCTION_REJECTED")
+        self.assert_ok(self.user.sign(key))
+
+    @slow
+    def test_a_client_retires_only_an_active_version_without_a_copy_or_waiting_period(self):
+        self.start("classes:\n  kept: {label: kept, destruction: {wait: 30d}}\n")
+        original = self.user.generate_aes(DERIVE=True, **GCM_ONLY)
+        copy = made(self.user.copy(original, DERIVE=False))
+        _, kept = self.user.generate_ec(LABEL=b"kept")
+        disabled, plain = self.user.generate_aes(), self.user.generate_aes()
+        for key in (copy, kept, disabled, plain):
+            self.assert_ok(self.user.rotate(key, "STAGED"))
+            self.assert_ok(self.user.promote(key, 2))
+        self.assert_ok(self.officer.set_state("KEY_DEACTIVATED", disabled, version=1))
+
+        for key, reason in ((copy, "copy"), (kept, "waiting period"), (disabled, "not active")):
+            reply = self.user.retire(key, 1)
+            self.assert_refused(reply, "ACTION_PROHIBITED", reason)
+            self.assertIn("ask an officer", reply.reason)
+
+        self.encrypt(original)
+        self.assert_ok(self.user.sign(kept))
+        for key in (copy, kept):
+            self.assert_ok(self.officer.retire(key, 1))
+        for _ in range(2):
+            self.assert_ok(self.user.retire(plain, 1))
 
     @slow
     def test_replacing_a_suspended_key_lets_it_decrypt_only_after_a_resumption(self):
@@ -106,17 +148,24 @@ class Permissions(RotationCase):
     @slow
     def test_rotation_does_not_get_around_a_waiting_period(self):
         self.start("classes:\n  kept: {destruction: {wait: 30d}}\n")
-        base, waiting = self.user.generate_aes(DERIVE=True), self.user.generate_aes()
+        waiting = self.user.generate_aes()
         self.assert_ok(self.user.destroy(waiting))
 
-        for client in (self.user, self.officer):
-            for fields in ({}, {"compromised_version": 1}):
-                reply = client.rotate(waiting, **fields)
-                self.assertIn("scheduled for destruction", reply.reason)
+        for reply in (
+            self.user.rotate(waiting),
+            self.officer.rotate(waiting),
+            self.officer.rotate(waiting, compromised_version=1),
+        ):
+            self.assertIn("scheduled for destruction", reply.reason)
 
-        reply = self.user.rotate(base, compromised_version=1)
-        self.assert_refused(reply, "ACTION_PROHIBITED", "waiting period")
-        self.assert_ok(self.officer.rotate(base, compromised_version=1))
+    @slow
+    def test_a_copy_has_the_age_of_the_original(self):
+        self.start()
+        key = self.user.generate_aes(LABEL=b"original")
+        self.assert_ok(self.user.copy(key, LABEL=b"copy"))
+
+        original, copy = (self.versions(label)[1] for label in (b"original", b"copy"))
+        self.assertEqual(copy.created_ms, original.created_ms)
 
 
 class Inheritance(RotationCase):
@@ -181,6 +230,19 @@ class Inheritance(RotationCase):
         self.assertEqual(attribute(new_public, "VERIFY"), b"\1")
 
     @slow
+    def test_a_public_key_with_another_name_does_not_join_the_key(self):
+        self.start()
+        public, private = self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
+        imported = {"CLASS": ck.CKO_PUBLIC_KEY, "KEY_TYPE": ck.CKK_EC, "EC_PARAMS": P256_OID}
+        imported |= {"EC_POINT": attribute(public, "EC_POINT"), "TOKEN": True, "LABEL": b"other"}
+        self.assert_ok(self.user.destroy(public))
+        other = made(self.user.create(**imported))
+
+        new_public, _ = self.assert_ok(self.user.rotate(private)).objects.objects
+        self.assertEqual(attribute(new_public, "LABEL"), b"tls")
+        self.assert_refused(self.user.promote(other, 2), "KEY_HANDLE_INVALID")
+
+    @slow
     def test_algorithms_and_quotas_apply(self):
         self.start()
         weak, strong = self.user.generate_aes(VALUE_LEN=16), self.user.generate_aes(**GCM_ONLY)
@@ -191,9 +253,12 @@ class Inheritance(RotationCase):
 
         self.assert_refused(self.user.rotate(weak), "KEY_SIZE_RANGE", "no new keys")
         self.assert_ok(self.user.rotate(strong))
+        self.assert_refused(self.user.rotate(strong), "DEVICE_MEMORY", "quota")
 
         # A replacement that fails revokes nothing.
-        reply = self.user.rotate(strong, compromised_version=2)
+        for _ in range(3):
+            self.assert_ok(self.officer.rotate(strong))
+        reply = self.officer.rotate(strong, compromised_version=5)
         self.assert_refused(reply, "DEVICE_MEMORY", "quota")
         self.encrypt(strong)
 
@@ -213,6 +278,16 @@ class RetiredVersions(RotationCase):
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
         for disabled in (key, suspended):
             self.assert_refused(self.user.get(disabled), "KEY_FUNCTION_NOT_PERMITTED")
+
+    @slow
+    def test_a_compromised_version_is_not_readable(self):
+        self.start()
+        key = self.user.generate_aes(**READABLE, **GCM_ONLY)
+        ciphertext = self.encrypt(key)
+
+        self.assert_ok(self.officer.rotate(key, compromised_version=1))
+        self.assert_ok(self.decrypt(key, ciphertext))
+        self.assert_refused(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED", "compromised")
 
     @slow
     def test_a_key_that_a_retired_version_unwraps_can_be_used_and_wrapped_again(self):
@@ -242,7 +317,7 @@ class RetiredVersions(RotationCase):
         copy = made(self.user.copy(key))
         mac = self.assert_ok(self.user.sign(key, hmac)).use.data
 
-        new = new_version(self.user.rotate(key, compromised_version=1))
+        new = new_version(self.officer.rotate(key, compromised_version=1))
 
         self.assert_ok(self.user.sign(new, hmac))
         for revoked in (key, copy):

@@ -210,6 +210,44 @@ static void erasing_a_token_removes_its_series(void **state)
     reload_from_snapshot(f);
 }
 
+static uint64_t set_state(struct fixture *f, uint64_t id, Kml__KeyStatus__State next,
+                          bool is_by_client)
+{
+    ProtobufCBinaryData key_id = id_data(id);
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+    Kml__KeyState body = KML__KEY_STATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    status.state = next;
+    status.may_process = true;
+    body.token = id_data(TOKEN);
+    body.ids = &key_id;
+    body.n_ids = 1;
+    body.status = &status;
+    body.is_by_client = is_by_client;
+
+    command.body_case = KML__COMMAND__BODY_KEY_STATE;
+    command.key_state = &body;
+    return rv_of(apply(f, &command, nobody));
+}
+
+static void a_retirement_loses_the_race_with_a_copy_or_a_suspension(void **state)
+{
+    const Kml__KeyStatus__State retired = KML__KEY_STATUS__STATE__DEACTIVATED;
+    struct fixture *f = *state;
+    struct test_object copies[] = {key(101), key(102)};
+
+    copies[0].secret_id = copies[1].secret_id = "0123456789abcdef";
+    OK(object_create(f, copies, 2, nobody));
+    assert_int_equal(set_state(f, 101, retired, true /* is_by_client */), CKR_ACTION_PROHIBITED);
+
+    OK(object_destroy(f, TOKEN, 102));
+    assert_int_equal(set_state(f, 101, retired, true /* is_by_client */), CKR_OK);
+
+    assert_int_equal(set_state(f, FIRST, KML__KEY_STATUS__STATE__SUSPENDED, false), CKR_OK);
+    assert_int_equal(set_state(f, FIRST, retired, true /* is_by_client */), CKR_ACTION_PROHIBITED);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, fixture_teardown)
 int main(void)
 {
@@ -221,6 +259,7 @@ int main(void)
         TEST(the_number_of_a_destroyed_version_is_not_given_again),
         TEST(at_the_limit_no_version_is_dropped),
         TEST(erasing_a_token_removes_its_series),
+        TEST(a_retirement_loses_the_race_with_a_copy_or_a_suspension),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -74,7 +74,7 @@ static enum km_flow select_unrotated_key(struct km_call *call, const struct km_r
         (!is_cancellation(call) && has_private_copy(call, key->stored)))
         return KM_FLOW_CONTINUE;
 
-    KM_STEP(km_resolve_public_half(call, key, &public_key));
+    KM_STEP(km_resolve_public_half(call, key, false /* needs_same_name */, &public_key));
     return public_key.stored ? select_object(call, public_key.stored->id) : KM_FLOW_CONTINUE;
 }
 

@@ -52,6 +52,11 @@ static bool is_current(const struct km_resolved_object *key)
     return key->policy_object.version.number == key->policy_object.version.current;
 }
 
+static bool is_officer(const struct km_call *call)
+{
+    return call->identity->role == KM_ROLE_OFFICER;
+}
+
 static enum km_flow refuse(struct km_call *call, const char *reason)
 {
     return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
@@ -189,13 +194,12 @@ static const struct km_resolved_object *find_existing(const struct plan *plan)
 static void check_state(const struct km_call *call, struct plan *plan)
 {
     Kml__KeyStatus__State state = plan->rotation.current.policy_object.state;
-    bool is_officer = call->identity->role == KM_ROLE_OFFICER;
     bool revokes_current = plan->revoked.stored && is_current(&plan->revoked);
 
-    if (state == KML__KEY_STATUS__STATE__SUSPENDED && !(is_officer && revokes_current))
+    if (state == KML__KEY_STATUS__STATE__SUSPENDED && !revokes_current)
         km_error_set(&plan->refusal, "the key is suspended; an officer can resume it, or replace "
                                      "it with `keymoot key rotate --compromised`");
-    else if (state != KML__KEY_STATUS__STATE__ACTIVE && !is_officer)
+    else if (state != KML__KEY_STATUS__STATE__ACTIVE && !is_officer(call))
         km_error_set(&plan->refusal,
                      "the key's current version is revoked; only an officer can rotate it");
 }
@@ -371,6 +375,7 @@ static enum km_flow execute_promote(struct km_call *call)
 
     body.series = series_of(key);
     body.number = key->policy_object.version.number;
+    body.is_by_officer = is_officer(call);
     command.body_case = KML__COMMAND__BODY_VERSION_PROMOTE;
     command.version_promote = &body;
     return km_change_commit(call, &command);
@@ -386,6 +391,19 @@ static enum km_flow parse_retire(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->key_retire->key, CKR_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
+}
+
+/* The store checks this again. Repeating a retirement changes nothing, and is allowed. */
+static void check_client_retirement(const struct km_call *call, struct plan *plan)
+{
+    const struct km_policy_object *key = &plan->revoked.policy_object;
+    bool is_retired = key->state == KML__KEY_STATUS__STATE__DEACTIVATED && key->may_process;
+
+    if (key->state != KML__KEY_STATUS__STATE__ACTIVE && !is_retired)
+        km_error_set(&plan->refusal, "the version is not active; ask an officer");
+    else if (km_store_has_copy(call->service->store, plan->revoked.stored))
+        km_error_set(&plan->refusal, "the token has a copy of the version, which would be retired "
+                                     "too; ask an officer");
 }
 
 static enum km_flow prepare_retire(struct km_call *call)
@@ -407,6 +425,8 @@ static enum km_flow prepare_retire(struct km_call *call)
     else if (key->state == KML__KEY_STATUS__STATE__SUSPENDED)
         km_error_set(&plan->refusal,
                      "the version is suspended; an officer must resume or revoke it");
+    else if (!is_officer(call))
+        check_client_retirement(call, plan);
 
     set_revoked_status(plan, KML__KEY_STATUS__STATE__DEACTIVATED, true /* may_process */);
     return KM_FLOW_CONTINUE;
@@ -422,6 +442,7 @@ static enum km_flow execute_retire(struct km_call *call)
 
     KM_STEP(build_revocation(call, plan));
     plan->revocation.spares_current = true;
+    plan->revocation.is_by_client = !is_officer(call);
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &plan->revocation;
     return km_change_commit(call, &command);
