@@ -58,6 +58,18 @@ static enum cli_exit create_object(struct login *login, struct key_template *tem
     return code;
 }
 
+/* The servers refuse other roles too, but only after the key has been sent. */
+static enum cli_exit open_as_client(const struct options *opt, struct login **ret)
+{
+    enum cli_exit code = login_open(&opt->key.login, ret);
+
+    if (code == CLI_OK && !login_is_client(*ret))
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "only a client can import a key; use --config with a client "
+                              "certificate, or `keymoot key create`");
+    return code;
+}
+
 /* --- secret keys --- */
 
 static enum cli_exit check_length(const struct key_algorithm *algorithm, size_t len)
@@ -91,7 +103,7 @@ static enum cli_exit import_secret(const struct options *opt)
 
     enum cli_exit code = new_key_init(&opt->key, algorithm->key_type, &key);
     if (code == CLI_OK)
-        code = login_open(&opt->key.login, &login);
+        code = open_as_client(opt, &login);
     if (code == CLI_OK)
         code = key_file_read(opt->file, &value);
     if (code == CLI_OK)
@@ -313,7 +325,7 @@ static enum cli_exit import_pair(const struct options *opt)
     struct login *login = NULL;
     struct pair pair = {0};
 
-    enum cli_exit code = login_open(&opt->key.login, &login);
+    enum cli_exit code = open_as_client(opt, &login);
     if (code == CLI_OK)
         code = read_pair(opt, &pair);
     if (code == CLI_OK)
@@ -350,7 +362,7 @@ enum cli_exit cli_key_import(const struct cli_command *self, int argc, char **ar
         "gets its public key. The attributes are those of `keymoot key create`. Delete the file "
         "and its copies afterwards.\n"
         "The command refuses a label that another key in the token has. It requires a client "
-        "certificate and the user PIN, or an officer certificate.",
+        "certificate and the user PIN.",
         "tls.key --token web --label tls --certificate tls.crt",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);

@@ -194,7 +194,8 @@ enum cli_exit cli_secret_put(const struct cli_command *self, int argc, char **ar
     const struct cli_usage usage = {
         options,
         "A file or standard input is stored exactly, including a final newline. Older versions "
-        "remain readable. The command requires a client or officer certificate.",
+        "remain readable. The command requires a client certificate or, with --generate, an "
+        "officer certificate.",
         "db/password --token web --generate alphanumeric",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);

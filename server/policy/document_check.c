@@ -59,15 +59,23 @@ static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, c
     return (struct km_verdict){.rule_id = rule_id, .rule = rule, .cause = cause};
 }
 
-/* Deleting a token and revoking a key also count as destruction. */
+/* Deleting a token and revoking a key also count as destruction, and an officer's destruction also
+ * counts as deleting the token. */
 static bool matches_approval(const struct km_approval_rule *entry, struct km_query query)
 {
+    enum km_role role;
+    bool is_officer = km_parse_who(query.who, &role) && role == KM_ROLE_OFFICER;
+
     if (km_selector_matches(&entry->selector, &query))
         return true;
-    if (query.permission != KM_PERMISSION_DELETE_TOKEN && query.permission != KM_PERMISSION_REVOKE)
+
+    if (query.permission == KM_PERMISSION_DELETE_TOKEN || query.permission == KM_PERMISSION_REVOKE)
+        query.permission = KM_PERMISSION_DESTROY;
+    else if (query.permission == KM_PERMISSION_DESTROY && is_officer)
+        query.permission = KM_PERMISSION_DELETE_TOKEN;
+    else
         return false;
 
-    query.permission = KM_PERMISSION_DESTROY;
     return km_selector_matches(&entry->selector, &query);
 }
 

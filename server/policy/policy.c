@@ -7,6 +7,7 @@
 #include "server/policy/rules.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/secret_object.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 
@@ -126,6 +127,44 @@ static struct km_decision check_login(const struct km_policy_request *request)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "private objects require a user login");
     if (permission == KM_PERMISSION_ROTATE || permission == KM_PERMISSION_REVOKE)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "changing versions requires a user login");
+
+    return KM_ALLOW;
+}
+
+static bool have_same_label(const Kml__Metadata *a, const Kml__Metadata *b)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(a, CKA_LABEL);
+
+    return label && km_attr_is(km_metadata_find(b, CKA_LABEL), label);
+}
+
+/* Officers need no PIN, so they must not be able to give an application a value that they know. */
+static struct km_decision check_officer(const struct km_policy_request *request)
+{
+    if (request->identity->role != KM_ROLE_OFFICER)
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < request->n_drafts; i++) {
+        const Kml__Metadata *draft = request->drafts[i];
+
+        if (draft->is_session)
+            return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
+                           "an officer cannot create session objects");
+        if (km_metadata_is_named_secret(draft) && !km_metadata_find(draft, CKA_KEYMOOT_FORMAT))
+            return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
+                           "an officer cannot supply the value of a secret; use --generate, or a "
+                           "client certificate and the user PIN");
+    }
+
+    if (request->mech && request->mech->scheme == KM_MS_PBKDF2)
+        return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
+                       "an officer cannot make a key from a password");
+
+    /* The store checks only that the private key's label is unused. */
+    if (request->action == KM_ACTION_GENERATE_PAIR && request->n_drafts == 2 &&
+        !have_same_label(request->drafts[0], request->drafts[1]))
+        return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
+                       "an officer must give both keys of a pair the same label");
 
     return KM_ALLOW;
 }
@@ -447,6 +486,7 @@ struct km_decision km_policy_decide(const struct km_document *document,
         return KM_ALLOW;
 
     KM_REQUIRE(check_login(request));
+    KM_REQUIRE(check_officer(request));
 
     struct km_decision decision = km_rules_decide(document, request, now_ms);
     KM_REQUIRE(decision);

@@ -153,13 +153,12 @@ static void end_set(const struct object_set *set, const char *what)
 
 /* Describes the objects that a destruction or its cancellation changes. The digest covers their
  * versions only for a client, which could otherwise have a key approved under another label. */
-static void add_affected(struct km_subject *subject, const char *verb,
-                         enum km_permission permission)
+static void add_affected(struct km_subject *subject, const char *verb, uint64_t permissions)
 {
     const struct km_call *call = subject->call;
     const struct km_policy_object *named = &call->destruction->named->policy_object;
     bool has_versions = named->version.mode != KML__SERIES__MODE__NONE;
-    struct object_set set = {.subject = subject, .permissions = KM_PERMISSION_BIT(permission)};
+    struct object_set set = {.subject = subject, .permissions = permissions};
     char name[NAME_SIZE];
     char scope[32] = "";
 
@@ -193,9 +192,14 @@ static void add_affected(struct km_subject *subject, const char *verb,
 void km_subject_of_destruction(struct km_subject *subject)
 {
     uint64_t wait_ms = subject->call->destruction->wait_ms;
+    uint64_t permissions = KM_PERMISSION_BIT(KM_PERMISSION_DESTROY);
     char wait[KM_DURATION_TEXT_MAX];
 
-    add_affected(subject, "destroy", KM_PERMISSION_DESTROY);
+    /* An officer needs no PIN, and could otherwise empty a token instead of deleting it. */
+    if (subject->call->identity->role == KM_ROLE_OFFICER)
+        permissions |= KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN);
+
+    add_affected(subject, "destroy", permissions);
 
     /* After a cancellation, a repeated request would destroy the key a second time. */
     if (wait_ms == 0)
@@ -207,7 +211,7 @@ void km_subject_of_destruction(struct km_subject *subject)
 
 void km_subject_of_recovery(struct km_subject *subject)
 {
-    add_affected(subject, "cancel the destruction of", KM_PERMISSION_RESUME);
+    add_affected(subject, "cancel the destruction of", KM_PERMISSION_BIT(KM_PERMISSION_RESUME));
 }
 
 void km_subject_of_modification(struct km_subject *subject)

@@ -421,7 +421,7 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
     return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "creating the object");
 }
 
-static bool needs_unused_label(const Kmw__Request *request)
+static bool asks_for_unused_label(const Kmw__Request *request)
 {
     switch (request->op_case) {
     case KMW__REQUEST__OP_OBJECT_CREATE:
@@ -433,6 +433,16 @@ static bool needs_unused_label(const Kmw__Request *request)
     default:
         return false;
     }
+}
+
+static bool needs_unused_label(const struct km_call *call)
+{
+    /* An officer must not add a key that applications would take for one of theirs. */
+    if (call->identity->role == KM_ROLE_OFFICER)
+        return call->action == KM_ACTION_GENERATE || call->action == KM_ACTION_GENERATE_PAIR;
+
+    /* Without a login, a refusal would reveal the labels of private keys. */
+    return asks_for_unused_label(call->in) && call->drafts[call->n_drafts - 1]->is_private;
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
@@ -462,9 +472,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     if (call->action == KM_ACTION_OBJECT_COPY && source->stored)
         body.source = source->policy_object.metadata->id;
 
-    /* Without a login, a refusal would reveal the labels of private keys. */
-    body.needs_unused_label =
-        needs_unused_label(call->in) && call->drafts[call->n_drafts - 1]->is_private;
+    body.needs_unused_label = needs_unused_label(call);
 
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;

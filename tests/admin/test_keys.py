@@ -265,8 +265,9 @@ class Import(KeyTest):
         pem, other = (openssl("genpkey", "-algorithm", "ED25519") for _ in range(2))
         certificate = self.certificate_for("tls", pem)
         arguments = ["import", "--label", "tls", "--certificate", certificate]
-        options = {"who": "officer/officer", "stdin": pem.decode()}
+        options = {"stdin": pem.decode()}
 
+        self.assert_fails(EXIT_REFUSED, "only a client", *arguments, who="officer/officer")
         self.assertIn("Imported key 'tls'", self.ok(*arguments, **options))
         self.assert_fails(EXIT_REFUSED, "already has this key", *arguments, **options)
 
@@ -305,10 +306,8 @@ class Import(KeyTest):
             self.assert_fails(1, reason, "import", "--label", "new", *arguments)
         self.assertEqual(self.rows(), [])
 
-        config = self.cluster.config("officer/officer")
-        terminal = Terminal(
-            "key", "import", path, "--token", "pay", "--label", "new", "--config", config
-        )
+        login = ["--config", self.cluster.config("client/app"), "--pin-file", self.pin]
+        terminal = Terminal("key", "import", path, "--token", "pay", "--label", "new", *login)
         terminal.answer(b"passphrase of the key: ", b"sesame")
         self.assertEqual(terminal.finish(), 0, terminal.output)
         self.assertNotIn(b"sesame", terminal.output)

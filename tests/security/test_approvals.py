@@ -826,6 +826,17 @@ class Coverage(ApprovalTest):
         self.succeeds("officer/ana", *delete)
 
     @slow
+    def test_emptying_a_token_needs_the_approval_for_deleting_it(self):
+        self.start(entry("delete-token"))
+        options = ["--token", "shared", "--yes"]
+        self.user.generate_aes(LABEL=b"tls")
+        self.assert_ok(self.user.put_secret("password", b"value"))
+
+        self.command_needs_approval("officer/ana", "key", "destroy", "--label", "tls", *options)
+        self.command_needs_approval("officer/ana", "secret", "delete", "password", *options)
+        self.assert_ok(self.user.destroy(self.user.generate_aes()))
+
+    @slow
     def test_commands_for_identities_and_tokens_can_need_approval(self):
         self.start(entry("invite, revoke-identity, unlock, reset-pin, delete-token"))
         invite = ["identity", "invite", "client/new", "--out", self.cluster.directory / "invited"]

@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import SO_PIN, USER_PIN, ClusterTest, ck, mechanism, outcome, wire
+from fixture import SO_PIN, USER_PIN, ClusterTest, ck, mechanism, outcome, slow, wire
 
 # Deliberately not read from the server's table: widening that table must fail a test.
 PERMITTED = {
@@ -24,7 +24,7 @@ PERMITTED = {
     "officer": """token_list server_list client_register key_list key_show key_state token_set
         token_create token_delete token_unlock pin_reset key_destroy
         key_rotate key_promote key_retire progress
-        object_create key_generate key_pair_generate
+        key_generate key_pair_generate
         secret_put
         cluster_status master_key_status policy_get policy_apply
         alert_list alert_clear audit_heads audit_read
@@ -58,6 +58,30 @@ class Roles(ClusterTest):
 
             with self.subTest(role=role):
                 self.assertEqual(permitted, set(expected.split()))
+
+    @slow
+    def test_an_officer_never_supplies_a_value_or_reuses_a_label(self):
+        officer = self.cluster.officer(self.user.token)
+        self.user.generate_aes(LABEL=b"used")
+        aes, key = mechanism("AES_KEY_GEN"), {"VALUE_LEN": 32, "TOKEN": True}
+        password = mechanism(
+            "PKCS5_PBKD2", kdf=ck.CKP_PKCS5_PBKD2_HMAC_SHA1, password=b"password", salt=b"salt"
+        )
+        password.iterations = 1000
+        public = {"MODULUS_BITS": 2048, "LABEL": b"used"}
+
+        for reply, reason in (
+            (officer.generate(password, KEY_TYPE=ck.CKK_AES, LABEL=b"new", **key), "password"),
+            (officer.generate(aes, VALUE_LEN=32, TOKEN=False), "session objects"),
+            (officer.generate(aes, LABEL=b"used", **key), "this label"),
+            (officer.generate(aes, LABEL=b"used", PRIVATE=False, **key), "this label"),
+            (officer.generate_pair("RSA_PKCS_KEY_PAIR_GEN", public, {"LABEL": b"new"}), "same"),
+        ):
+            self.assert_refused(reply, "ACTION_PROHIBITED", reason)
+
+        reply = officer.create(CLASS=ck.CKO_DATA, TOKEN=True, VALUE=b"known")
+        self.assert_refused(reply, "FUNCTION_REJECTED", "role officer")
+        self.assert_ok(officer.generate(aes, LABEL=b"new", **key))
 
     def test_an_operator_can_only_suspend_and_nobody_can_undo_a_revocation(self):
         operator = self.cluster.operator(self.user.token)

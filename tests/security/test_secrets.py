@@ -130,7 +130,6 @@ class Access(SecretTest):
         officer = self.cluster.officer(self.user.token)
 
         replies = [
-            officer.put_secret("a", b"given"),
             officer.put_secret("a", generate=HEX),
             officer.put_secret("a", rotates=True),
         ]
@@ -139,6 +138,9 @@ class Access(SecretTest):
             self.assertNotIn(self.value("a", version), reply.SerializeToString())
 
         self.assert_refused(officer.get_secret("a"), "FUNCTION_REJECTED", "role officer")
+
+        for name in ("a", "new"):
+            self.assert_refused(officer.put_secret(name, b"given"), "ACTION_PROHIBITED", "supply")
 
     @slow
     def test_a_new_version_keeps_the_class_of_the_secret(self):
