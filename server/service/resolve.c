@@ -166,8 +166,18 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_resolve_version(struct km_call *call, const struct km_object *object,
-                                struct km_resolved_object *ret)
+enum km_flow km_resolve_version(struct km_call *call, const uint8_t series[KM_ID_LEN],
+                                uint32_t number, struct km_resolved_object *ret)
+{
+    const struct km_object *object = km_store_version_object(call->service->store, series, number);
+
+    *ret = (struct km_resolved_object){0};
+    return object ? km_resolve_stored(call, object, ret) : KM_FLOW_CONTINUE;
+}
+
+/* As km_resolve_with_handle. Takes the reference to `object`, which may be NULL. */
+static enum km_flow resolve_with_handle(struct km_call *call, const struct km_object *object,
+                                        struct km_resolved_object *ret)
 {
     struct km_resolved_object handle;
 
@@ -189,6 +199,13 @@ enum km_flow km_resolve_version(struct km_call *call, const struct km_object *ob
     KM_STEP(km_resolve_stored(call, first, &handle));
     ret->policy_object.metadata = handle.policy_object.metadata;
     return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_resolve_with_handle(struct km_call *call, const uint8_t series[KM_ID_LEN],
+                                    uint32_t number, struct km_resolved_object *ret)
+{
+    return resolve_with_handle(call, km_store_version_object(call->service->store, series, number),
+                               ret);
 }
 
 /* Returns a reference to an object of the call's token, or NULL. `version` is as in kmw.Key. */
@@ -405,7 +422,7 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
         struct km_resolved_object ancestor;
 
         KM_STEP(
-            km_resolve_version(call, find_in_token(call, &metadata->ancestors[i], 0), &ancestor));
+            resolve_with_handle(call, find_in_token(call, &metadata->ancestors[i], 0), &ancestor));
         if (!ancestor.stored)
             return km_call_rv(call, invalid,
                               "a key that the session object was made from has been destroyed");
@@ -538,7 +555,7 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
         const struct km_object *stored = km_store_object(call->service->store, key->stored->id);
 
         if (km_transparent_is_handle(&key->policy_object))
-            KM_STEP(km_resolve_version(call, stored, &now));
+            KM_STEP(resolve_with_handle(call, stored, &now));
         else if (stored)
             KM_STEP(km_resolve_stored(call, stored, &now));
 

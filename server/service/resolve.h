@@ -33,10 +33,15 @@ enum km_flow km_recheck_keys(struct km_call *call);
 enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
                                struct km_resolved_object *ret);
 
-/* Like km_resolve_stored, but a version of a transparently rotated key gets the metadata of its
- * handle. ret->stored is NULL if `object` is NULL or that handle no longer exists. */
-enum km_flow km_resolve_version(struct km_call *call, const struct km_object *object,
-                                struct km_resolved_object *ret);
+/* Resolves the secret or private key, or the value of a secret, that is version `number` of
+ * `series`. ret->stored is NULL if there is none. Otherwise as km_resolve_stored. */
+enum km_flow km_resolve_version(struct km_call *call, const uint8_t series[KM_ID_LEN],
+                                uint32_t number, struct km_resolved_object *ret);
+
+/* As km_resolve_version, but a version of a transparently rotated key gets the metadata of its
+ * handle. ret->stored is also NULL if that handle no longer exists. */
+enum km_flow km_resolve_with_handle(struct km_call *call, const uint8_t series[KM_ID_LEN],
+                                    uint32_t number, struct km_resolved_object *ret);
 
 /* Resolves one key of the call's token that has this fingerprint: a public key only if there is no
  * other. ret->stored is NULL if there is none. Errors: out of memory. */

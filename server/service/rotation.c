@@ -15,30 +15,19 @@
 
 /* --- reading --- */
 
-enum km_flow km_rotation_resolve(struct km_call *call, const struct km_resolved_object *key,
-                                 uint32_t number, struct km_resolved_object *ret)
-{
-    const struct km_object *object =
-        km_store_version_object(call->service->store, key->policy_object.version.series, number);
-
-    *ret = (struct km_resolved_object){0};
-    return object ? km_resolve_stored(call, object, ret) : KM_FLOW_CONTINUE;
-}
-
-static enum km_flow read_series(struct km_call *call, const struct km_resolved_object *key,
-                                struct km_rotation *rotation)
+static enum km_flow read_versions(struct km_call *call, struct km_rotation *rotation)
 {
     const Kml__Series *series = rotation->series;
     struct km_resolved_object last = {0};
 
     for (size_t i = series->n_versions; i-- > 0 && !last.stored;)
-        KM_STEP(km_rotation_resolve(call, key, series->versions[i]->number, &last));
+        KM_STEP(km_resolve_version(call, series->id.data, series->versions[i]->number, &last));
 
-    KM_STEP(km_rotation_resolve(call, key, series->current, &rotation->current));
+    KM_STEP(km_resolve_version(call, series->id.data, series->current, &rotation->current));
     if (!rotation->current.stored)
         rotation->current = last;
     if (series->mode == KML__SERIES__MODE__TRANSPARENT)
-        KM_STEP(km_rotation_resolve(call, key, 1, &rotation->model));
+        KM_STEP(km_resolve_version(call, series->id.data, 1, &rotation->model));
 
     const struct km_policy_object *facts = &last.policy_object;
     if (facts->version.is_prepared && facts->state == KML__KEY_STATUS__STATE__ACTIVE)
@@ -56,15 +45,11 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
     if (series && !km_call_own_message(call, &series->base))
         return km_call_err(call, KM_ERR_NOMEM, "reading the key's versions");
 
-    /* `key` may have been resolved before the series began. */
-    struct km_resolved_object named = *key;
-    named.policy_object.version = km_store_version_of(call->service->store, key->stored->id);
-
     *ret = (struct km_rotation){.series = series, .newest = 1};
     if (series)
-        KM_STEP(read_series(call, &named, ret));
+        KM_STEP(read_versions(call, ret));
     else
-        KM_STEP(km_rotation_resolve(call, &named, 1, &ret->current));
+        KM_STEP(km_resolve_version(call, key->stored->id, 1, &ret->current));
 
     if (!ret->current.stored || !km_metadata_has_secret(ret->current.policy_object.metadata))
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID,

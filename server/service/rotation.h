@@ -31,11 +31,6 @@ struct km_rotation {
 enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_object *key,
                               struct km_rotation *ret);
 
-/* Resolves the secret or private key (or the value of a secret) of version `number` of the key that
- * `key` belongs to. ret->stored is NULL if there is none. Errors: out of memory. */
-enum km_flow km_rotation_resolve(struct km_call *call, const struct km_resolved_object *key,
-                                 uint32_t number, struct km_resolved_object *ret);
-
 /* Sets rotation->mode; `wanted` is the request's, or KM_ROTATION_NONE. Returns false, with the
  * reason and the remedy in `error`, if the key cannot get a new version. It considers neither the
  * key's state nor the policy's rules and algorithms. */

@@ -53,16 +53,6 @@ enum km_flow km_secret_lookup(struct km_call *call, const char *name, struct km_
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_secret_resolve_version(struct km_call *call, const struct km_secret_series *secret,
-                                       uint32_t number, struct km_resolved_object *ret)
-{
-    const struct km_object *object =
-        km_store_version_object(call->service->store, secret->id, number);
-
-    *ret = (struct km_resolved_object){0};
-    return object ? km_resolve_stored(call, object, ret) : KM_FLOW_CONTINUE;
-}
-
 enum km_flow km_secret_refuse_missing(struct km_call *call, CK_RV rv)
 {
     return km_call_rv(call, rv, "there is no such secret or version, or the caller may not see it");
@@ -91,7 +81,7 @@ enum km_flow km_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV 
         KM_STEP(km_call_sync(call));
 
     KM_STEP(km_secret_lookup(call, key->secret, &secret));
-    KM_STEP(km_secret_resolve_version(call, &secret, select_version(call, key, &secret), ret));
+    KM_STEP(km_resolve_version(call, secret.id, select_version(call, key, &secret), ret));
     if (!ret->stored)
         return km_secret_refuse_missing(call, invalid);
 

@@ -20,11 +20,6 @@ struct km_secret_series {
  * CKR_ARGUMENTS_BAD for an invalid name; out of memory. */
 enum km_flow km_secret_lookup(struct km_call *call, const char *name, struct km_secret_series *ret);
 
-/* Resolves version `number` of `secret`. ret->stored is NULL if it does not exist. The caller asks
- * km_call_may before it discloses anything. Errors: out of memory. */
-enum km_flow km_secret_resolve_version(struct km_call *call, const struct km_secret_series *secret,
-                                       uint32_t number, struct km_resolved_object *ret);
-
 /* Resolves a kmw.Key that names a secret. Errors: `invalid` if that secret or version is missing or
  * hidden from the caller; as km_secret_lookup and km_call_sync. */
 enum km_flow km_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,

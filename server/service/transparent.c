@@ -35,8 +35,7 @@ static enum km_flow resolve_number(struct km_call *call, uint32_t number,
 {
     const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
 
-    KM_STEP(km_resolve_version(
-        call, km_store_version_object(call->service->store, named->series, number), ret));
+    KM_STEP(km_resolve_with_handle(call, named->series, number, ret));
 
     /* A rotation during the request does not change what the request has selected. */
     ret->policy_object.version.current = named->current;

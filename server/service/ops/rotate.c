@@ -163,7 +163,8 @@ static enum km_flow parse_rotate(struct km_call *call)
 /* Data that a compromised version protects must stay readable. Its signatures prove nothing. */
 static enum km_flow find_compromised(struct km_call *call, struct plan *plan, uint32_t number)
 {
-    KM_STEP(km_rotation_resolve(call, &plan->rotation.current, number, &plan->revoked));
+    KM_STEP(
+        km_resolve_version(call, series_of(&plan->rotation.current).data, number, &plan->revoked));
     if (!plan->revoked.stored)
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
                           "the key has no such version; see `keymoot key show`");
@@ -341,7 +342,7 @@ static enum km_flow select_version(struct km_call *call, struct km_resolved_obje
     const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
     uint32_t number = named->policy_object.version.number;
 
-    KM_STEP(km_rotation_resolve(call, named, number, ret));
+    KM_STEP(km_resolve_version(call, named->policy_object.version.series, number, ret));
     if (!ret->stored)
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the version has been destroyed");
 

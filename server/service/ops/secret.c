@@ -59,8 +59,7 @@ static enum km_flow find_previous(struct km_call *call, struct put *put)
 {
     KM_STEP(km_call_sync(call));
     KM_STEP(km_secret_lookup(call, call->in->secret_put->name, &put->secret));
-    KM_STEP(
-        km_secret_resolve_version(call, &put->secret, put->secret.last_existing, &put->previous));
+    KM_STEP(km_resolve_version(call, put->secret.id, put->secret.last_existing, &put->previous));
 
     /* The newest version may come from an earlier attempt at this request. */
     KM_STEP(km_change_replay(call));
