@@ -17,7 +17,7 @@
 #define PERIOD_MS 1000
 #define PROPOSAL_TIMEOUT_MS 5000
 #define KEYS_PER_ROUND 64
-#define OBJECTS_PER_KEY (2 * KM_VERSIONS_MAX)
+#define OBJECTS_PER_KEY (KM_OBJECTS_PER_VERSION * KM_VERSIONS_MAX)
 
 /* --- finding what is due --- */
 

@@ -42,16 +42,6 @@ struct round {
 
 /* --- one key --- */
 
-/* Returns the newest version of `series` that is not destroyed, or NULL. */
-static const Kml__SeriesVersion *last_version(const Kml__Series *series)
-{
-    for (size_t i = series->n_versions; i-- > 0;)
-        if (series->versions[i]->n_ids > 0)
-            return series->versions[i];
-
-    return NULL;
-}
-
 static bool is_active(struct km_store *store, const struct km_object *object)
 {
     return object->state == KML__KEY_STATUS__STATE__ACTIVE &&
@@ -86,7 +76,7 @@ static uint32_t newest_if_due(const struct round *round, const struct km_object 
     if (!series)
         return 1;
 
-    const Kml__SeriesVersion *last = last_version(series);
+    const Kml__SeriesVersion *last = km_series_last(series);
     bool is_due = last && km_rotation_due_ms(class, last->created_ms) <= round->horizon_ms &&
                   !is_pending(store, object->id, last);
     uint32_t newest = is_due ? series->newest : 0;
@@ -159,7 +149,7 @@ static void rotate_if_due(struct round *round, const struct km_object *object)
         return;
 
     struct km_version version = km_store_version_of(round->job->env->store, object->id);
-    if (version.number != version.current)
+    if (!km_version_is_current(&version))
         return;
 
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);

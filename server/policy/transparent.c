@@ -100,7 +100,7 @@ bool km_transparent_is_rotated(const struct km_policy_object *key)
 bool km_transparent_is_handle(const struct km_policy_object *key)
 {
     return km_transparent_is_rotated(key) &&
-           memcmp(key->metadata->id.data, key->version.series, KM_ID_LEN) == 0;
+           km_version_is_handle(&key->version, key->metadata->id.data);
 }
 
 bool km_transparent_has_short_tag(const struct km_mech *mech, const Kmw__Mechanism *param)
@@ -127,7 +127,7 @@ struct km_decision km_transparent_decide_use(const struct km_policy_request *req
     bool is_rotated = km_transparent_is_rotated(key);
 
     KM_REQUIRE(check_not_hidden(key, CKR_KEY_HANDLE_INVALID));
-    if (is_rotated && applies_protection && key->version.number != key->version.current)
+    if (is_rotated && applies_protection && !km_version_is_current(&key->version))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "rotation",
                        "only the current version of this key may encrypt and wrap");
 

@@ -174,7 +174,7 @@ static void add_affected(struct km_subject *subject, const char *verb, uint64_t 
     for (size_t i = 0; i < call->n_affected; i++) {
         const struct km_resolved_object *object = &call->affected[i];
         const struct km_version *version = &object->policy_object.version;
-        bool is_current = version->number == version->current;
+        bool is_current = km_version_is_current(version);
 
         if (subject->is_commenting)
             km_subject_bind(subject, object->stored->id, KM_ID_LEN);

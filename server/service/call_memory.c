@@ -7,7 +7,7 @@
 
 #include "server/service/call.h"
 #include "server/service/call_result.h"
-#include "server/service/service.h"
+#include "server/service/service_private.h"
 #include "server/service/template.h"
 
 #include <stdlib.h>
@@ -118,6 +118,18 @@ void km_call_clean(struct km_call *call)
     km_template_secrets_free(call->secrets, call->n_secrets);
     call->secrets = NULL;
     call->n_secrets = 0;
+}
+
+enum km_flow km_call_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
+                            const Kml__Series **ret)
+{
+    Kml__Series *series = km_store_series(call->service->store, id);
+
+    if (series && !km_call_own_message(call, &series->base))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the versions");
+
+    *ret = series;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,

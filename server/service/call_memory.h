@@ -44,6 +44,10 @@ bool km_call_own_object(struct km_call *call, const struct km_object *object);
 /* Releases everything that the call took, and call->secrets. The arena is not affected. */
 void km_call_clean(struct km_call *call);
 
+/* As km_store_series, but the call owns `*ret`. Errors: out of memory. */
+enum km_flow km_call_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
+                            const Kml__Series **ret);
+
 /* Encodes `message` into the call's memory. Errors: out of memory. */
 enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
                             ProtobufCBinaryData *ret);

@@ -198,7 +198,7 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     struct km_identity creator;
 
     info->key_version = key->version.number;
-    info->is_current = key->version.number == key->version.current;
+    info->is_current = km_version_is_current(&key->version);
     info->is_prepared = key->version.is_prepared;
     KM_STEP(copy_bytes(call, key->version.series, KM_ID_LEN, &info->series));
 
@@ -315,8 +315,7 @@ static bool stands_for_key(const struct km_call *call, const struct km_resolved_
     const struct km_version *version = &object->policy_object.version;
 
     return call->in->op_case == KMW__REQUEST__OP_KEY_LIST && call->in->key_list->by_key &&
-           version->mode == KML__SERIES__MODE__TRANSPARENT &&
-           memcmp(object->stored->id, version->series, KM_ID_LEN) == 0;
+           km_version_is_handle(version, object->stored->id);
 }
 
 enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)

@@ -40,10 +40,9 @@ static enum km_flow read_versions(struct km_call *call, struct km_rotation *rota
 enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_object *key,
                               struct km_rotation *ret)
 {
-    Kml__Series *series = km_store_series(call->service->store, key->stored->id);
+    const Kml__Series *series;
 
-    if (series && !km_call_own_message(call, &series->base))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the key's versions");
+    KM_STEP(km_call_series(call, key->stored->id, &series));
 
     *ret = (struct km_rotation){.series = series, .newest = 1};
     if (series)

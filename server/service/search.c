@@ -114,9 +114,9 @@ static bool is_version_found(const struct km_call *call, const struct query *que
     }
 
     if (version->mode == KML__SERIES__MODE__TRANSPARENT)
-        return memcmp(object->id, version->series, KM_ID_LEN) == 0;
+        return km_version_is_handle(version, object->id);
 
-    return version->number == version->current || query->names_object;
+    return km_version_is_current(version) || query->names_object;
 }
 
 static bool is_match(struct km_call *call, const struct query *query,

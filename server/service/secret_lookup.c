@@ -6,6 +6,7 @@
 
 #include "common/pkcs11/secret_object.h"
 #include "common/util/sanitize.h"
+#include "server/service/call_memory.h"
 #include "server/service/call_result.h"
 #include "server/service/call_sync.h"
 #include "server/service/resolve.h"
@@ -36,20 +37,19 @@ static enum km_flow derive_id(struct km_call *call, const char *name, uint8_t re
 
 enum km_flow km_secret_lookup(struct km_call *call, const char *name, struct km_secret_series *ret)
 {
+    const Kml__Series *series;
+
     *ret = (struct km_secret_series){0};
     KM_STEP(derive_id(call, name, ret->id));
+    KM_STEP(km_call_series(call, ret->id, &series));
 
-    Kml__Series *series = km_store_series(call->service->store, ret->id);
-    if (!series)
+    const Kml__SeriesVersion *last = series ? km_series_last(series) : NULL;
+    if (!last)
         return KM_FLOW_CONTINUE;
 
     ret->newest = series->newest;
     ret->current = series->current;
-    for (size_t i = 0; i < series->n_versions; i++)
-        if (series->versions[i]->n_ids > 0)
-            ret->last_existing = series->versions[i]->number;
-
-    kml__series__free_unpacked(series, NULL);
+    ret->last_existing = last->number;
     return KM_FLOW_CONTINUE;
 }
 

@@ -61,12 +61,15 @@ static enum km_flow select_one(struct km_call *call, uint32_t number)
 static enum km_flow select_candidates(struct km_call *call)
 {
     const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
-    Kml__Series *series = km_store_series(call->service->store, named->series);
+    const Kml__Series *series;
+
+    KM_STEP(km_call_series(call, named->series, &series));
+
     size_t n_versions = series ? series->n_versions : 0;
     struct km_resolved_object *candidates = km_call_alloc(call, n_versions, sizeof(*candidates));
     size_t n = 0;
 
-    if ((series && !km_call_own_message(call, &series->base)) || !candidates)
+    if (!candidates)
         return km_call_err(call, KM_ERR_NOMEM, "selecting the key's version");
 
     for (size_t i = n_versions; i-- > 0;) {
@@ -98,8 +101,7 @@ static enum km_flow select_version(struct km_call *call)
     }
 
     /* The policy refuses a version that is named by the id of its own object. */
-    if (!km_transparent_is_rotated(key) ||
-        memcmp(named->id.data, key->version.series, KM_ID_LEN) != 0)
+    if (!km_version_is_handle(&key->version, named->id.data))
         return KM_FLOW_CONTINUE;
 
     if (named->version > 0)

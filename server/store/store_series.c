@@ -21,6 +21,14 @@ Kml__SeriesVersion *km_series_version(const Kml__Series *series, uint32_t number
     return NULL;
 }
 
+const Kml__SeriesVersion *km_series_last(const Kml__Series *series)
+{
+    for (size_t i = series->n_versions; i-- > 0;)
+        if (series->versions[i]->n_ids > 0)
+            return series->versions[i];
+    return NULL;
+}
+
 size_t km_series_limit(Kml__Series__Mode mode)
 {
     return mode == KML__SERIES__MODE__TRANSPARENT ? KM_TRANSPARENT_VERSIONS_MAX : KM_VERSIONS_MAX;
@@ -33,6 +41,17 @@ size_t km_series_count(const Kml__Series *series)
     for (size_t i = 0; i < series->n_versions; i++)
         n += series->versions[i]->n_ids > 0;
     return n;
+}
+
+bool km_version_is_current(const struct km_version *version)
+{
+    return version->number == version->current;
+}
+
+bool km_version_is_handle(const struct km_version *version, const uint8_t id[KM_ID_LEN])
+{
+    return version->mode == KML__SERIES__MODE__TRANSPARENT &&
+           memcmp(id, version->series, KM_ID_LEN) == 0;
 }
 
 /* Returns the series that has this id or contains the object with this id, or NULL. */

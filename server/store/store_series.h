@@ -18,6 +18,7 @@
 #define KM_TRANSPARENT_VERSIONS_MAX 100
 
 #define KM_DESTROYED_VERSIONS_MAX 16 /* that remain listed in a series */
+#define KM_OBJECTS_PER_VERSION 2     /* at most: the keys of a pair */
 
 /* The place of an object among the versions of its key. */
 struct km_version {
@@ -28,6 +29,12 @@ struct km_version {
     bool is_prepared;       /* as in kml.SeriesVersion */
     bool awaits_backup;
 };
+
+/* True for the current version, and for an object that was never rotated. */
+bool km_version_is_current(const struct km_version *version);
+
+/* True if `version` belongs to a transparently rotated key whose handle is the object `id`. */
+bool km_version_is_handle(const struct km_version *version, const uint8_t id[KM_ID_LEN]);
 
 /* Returns the version that the object `id` belongs to. Does not check that the object exists. */
 struct km_version km_store_version_of(struct km_store *store, const uint8_t id[KM_ID_LEN]);
@@ -44,6 +51,9 @@ const struct km_object *km_store_version_object(struct km_store *store, const ui
 
 /* Returns version `number` (borrowed), or NULL if `series` does not list it. */
 Kml__SeriesVersion *km_series_version(const Kml__Series *series, uint32_t number);
+
+/* Returns the newest version that is not destroyed (borrowed), or NULL. */
+const Kml__SeriesVersion *km_series_last(const Kml__Series *series);
 
 /* Returns the most versions that a key in this mode can have. */
 size_t km_series_limit(Kml__Series__Mode mode);

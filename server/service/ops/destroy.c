@@ -225,26 +225,20 @@ static enum km_flow prepare(struct km_call *call)
 {
     const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
     struct km_destruction_plan *plan = km_call_alloc(call, 1, sizeof(*plan));
+    const Kml__Series *series;
 
     if (!plan)
         return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
 
-    Kml__Series *series = km_store_series(call->service->store, named->stored->id);
-    Kml__Series__Mode mode = series ? series->mode : KML__SERIES__MODE__NONE;
-    enum km_flow flow;
+    KM_STEP(km_call_series(call, named->stored->id, &series));
+    if (named->policy_object.version.mode != (series ? series->mode : KML__SERIES__MODE__NONE))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the key was rotated during the request");
 
     plan->named = named;
     plan->newest = series ? series->newest : 0;
     plan->current = series ? series->current : 0;
-
-    if (mode == named->policy_object.version.mode)
-        flow = select_objects(call, series, plan);
-    else
-        flow = km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the key was rotated during the request");
-
-    kml__series__free_unpacked(series, NULL);
-    KM_STEP(flow);
+    KM_STEP(select_objects(call, series, plan));
 
     plan->wait_ms = longest_wait_ms(call);
     keep_changed_objects(call);

@@ -130,17 +130,14 @@ static enum km_flow put_version(struct km_call *call, const Kml__Series *series,
 
 static enum km_flow put_versions(struct km_call *call, Kmw__KeyShowReply *out)
 {
-    Kml__Series *series =
-        km_store_series(call->service->store, call->keys[KM_KEY_MAIN]->stored->id);
+    const Kml__Series *series;
 
+    KM_STEP(km_call_series(call, call->keys[KM_KEY_MAIN]->stored->id, &series));
     if (!series) {
         out->versions = &out->key;
         out->n_versions = 1;
         return KM_FLOW_CONTINUE;
     }
-
-    if (!km_call_own_message(call, &series->base))
-        return no_memory(call);
 
     out->mode = (Kmw__RotationMode)series->mode;
     out->versions = km_call_alloc(call, series->n_versions, sizeof(*out->versions));

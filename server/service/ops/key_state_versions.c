@@ -14,7 +14,7 @@
 
 #define ACTIVE KML__KEY_STATUS__STATE__ACTIVE
 #define SUSPENDED KML__KEY_STATUS__STATE__SUSPENDED
-#define VERSIONS_PER_COMMAND (KM_OBJECTS_PER_COMMAND / 2)
+#define VERSIONS_PER_COMMAND (KM_OBJECTS_PER_COMMAND / KM_OBJECTS_PER_VERSION)
 
 /* --- finding the versions --- */
 
@@ -22,10 +22,9 @@
 static enum km_flow read_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
                                 const Kml__Series **ret)
 {
-    Kml__Series *series = km_store_series(call->service->store, id);
+    const Kml__Series *series;
 
-    if (series && !km_call_own_message(call, &series->base))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the key's versions");
+    KM_STEP(km_call_series(call, id, &series));
 
     bool is_found = series && series->token.len == KM_ID_LEN &&
                     memcmp(series->token.data, call->token.id, KM_ID_LEN) == 0;
@@ -119,11 +118,9 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
     if (!series && number <= 1)
         return KM_FLOW_CONTINUE;
 
-    for (size_t i = 0; series && i < series->n_versions; i++)
-        if (series->versions[i]->n_ids > 0 &&
-            (number == 0 || series->versions[i]->number == number))
-            version = series->versions[i];
-    if (!version)
+    if (series)
+        version = number > 0 ? km_series_version(series, number) : km_series_last(series);
+    if (!version || version->n_ids == 0)
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
                           "the key has no such version; see `keymoot key show`");
 

@@ -30,7 +30,7 @@ struct plan {
     Kml__ObjectCreate creation;
     Kml__NewVersion version;
     Kml__SeriesVersion first;
-    ProtobufCBinaryData first_ids[2];
+    ProtobufCBinaryData first_ids[KM_OBJECTS_PER_VERSION];
     Kml__KeyState revocation;
     ProtobufCBinaryData revoked_ids[KM_OBJECTS_PER_COMMAND];
     ProtobufCBinaryData fingerprint;
@@ -49,7 +49,7 @@ static ProtobufCBinaryData series_of(const struct km_resolved_object *key)
 
 static bool is_current(const struct km_resolved_object *key)
 {
-    return key->policy_object.version.number == key->policy_object.version.current;
+    return km_version_is_current(&key->policy_object.version);
 }
 
 static bool is_officer(const struct km_call *call)
