@@ -13,10 +13,10 @@
 #include "server/policy/rotation.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
+#include "server/service/reply.h"
 #include "server/service/resolve.h"
 #include "server/service/rotation.h"
 #include "server/service/service_private.h"
-#include "server/store/store_destruction.h"
 #include "server/store/store_last_use.h"
 
 #include <string.h>
@@ -180,17 +180,6 @@ static enum km_flow put_names(struct km_call *call, const struct km_object *obje
     return copy_attr(call, metadata, CKA_ID, CKA_ID_MAX, &info->cka_id);
 }
 
-static Kmw__KeyState state_of(const struct km_policy_object *key, uint64_t erase_ms)
-{
-    if (key->state != KML__KEY_STATUS__STATE__ACTIVE)
-        return (Kmw__KeyState)key->state;
-    if (erase_ms != 0)
-        return KMW__KEY_STATE__KEY_SUSPENDED;
-
-    return key->version.awaits_backup ? KMW__KEY_STATE__KEY_PRE_ACTIVATION
-                                      : KMW__KEY_STATE__KEY_ACTIVE;
-}
-
 static enum km_flow put_history(struct km_call *call, const struct km_object *object,
                                 const struct km_policy_object *key, Kmw__KeyInfo *info)
 {
@@ -202,9 +191,9 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     info->is_prepared = key->version.is_prepared;
     KM_STEP(copy_bytes(call, key->version.series, KM_ID_LEN, &info->series));
 
-    info->erase_ms = km_store_destruction(call->service->store, object->id).erase_ms;
-    info->state = state_of(key, info->erase_ms);
-    info->may_process = object->may_process && info->erase_ms == 0;
+    info->erase_ms = key->erase_ms;
+    info->state = km_reply_state(key);
+    info->may_process = key->may_process;
     info->since_ms = object->state_ms ? object->state_ms : metadata->created_ms;
 
     info->created_ms = metadata->created_ms;
@@ -231,12 +220,7 @@ static enum km_flow put_backend(struct km_call *call, const struct km_object *ob
 static enum km_flow describe(struct km_call *call, const struct km_object *object,
                              const Kml__Metadata *metadata, Kmw__KeyInfo **ret)
 {
-    const struct km_policy_object key = {
-        .metadata = metadata,
-        .state = object->state,
-        .may_process = object->may_process,
-        .version = km_store_version_of(call->service->store, object->id),
-    };
+    const struct km_policy_object key = km_policy_object_of(call, object, metadata);
 
     *ret = NULL;
     if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &key))

@@ -30,6 +30,14 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
     return KM_FLOW_CONTINUE;
 }
 
+Kmw__KeyState km_reply_state(const struct km_policy_object *object)
+{
+    if (object->state == KML__KEY_STATUS__STATE__ACTIVE && object->version.awaits_backup)
+        return KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+
+    return (Kmw__KeyState)object->state;
+}
+
 static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type,
                           ProtobufCBinaryData value)
 {
@@ -59,8 +67,8 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     kmw__object__init(out);
     out->id = metadata->id;
     out->version = metadata->version;
-    out->state = (Kmw__KeyState)object->state;
-    out->may_process = object->may_process;
+    out->state = km_reply_state(object);
+    out->may_process = object->may_process && !object->version.awaits_backup;
     out->created_ms = km_metadata_is_named_secret(metadata) ? metadata->created_ms : 0;
     out->attrs = list;
 
@@ -68,11 +76,6 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
         memcpy(series, object->version.series, KM_ID_LEN);
         out->series = (ProtobufCBinaryData){KM_ID_LEN, series};
         out->key_version = object->version.number;
-    }
-
-    if (object->version.awaits_backup) {
-        out->state = KMW__KEY_STATE__KEY_PRE_ACTIVATION;
-        out->may_process = false;
     }
 
     /* A check value would describe only one of the versions. */

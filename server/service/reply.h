@@ -14,6 +14,9 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len);
 /* Begins a reply with room for `n` objects. */
 enum km_flow km_reply_objects(struct km_call *call, size_t n);
 
+/* Returns the state that replies report for `object`. */
+Kmw__KeyState km_reply_state(const struct km_policy_object *object);
+
 /* Appends an object's attributes and state, and the secret attributes in `secrets` (NULL: none). */
 enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object,
                              const Kmw__Template *secrets);

@@ -131,6 +131,27 @@ enum km_flow km_recheck_login(struct km_call *call)
 
 /* --- token objects --- */
 
+struct km_policy_object km_policy_object_of(const struct km_call *call,
+                                            const struct km_object *object,
+                                            const Kml__Metadata *metadata)
+{
+    struct km_policy_object ret = {
+        .metadata = metadata,
+        .state = object->state,
+        .may_process = object->may_process,
+        .version = km_store_version_of(call->service->store, object->id),
+        .erase_ms = km_store_destruction(call->service->store, object->id).erase_ms,
+    };
+
+    if (ret.erase_ms != 0) {
+        ret.may_process = false;
+        if (ret.state == KML__KEY_STATUS__STATE__ACTIVE)
+            ret.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    }
+
+    return ret;
+}
+
 enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
                                struct km_resolved_object *ret)
 {
@@ -143,21 +164,9 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     if (!shared || !km_call_own_shared_metadata(call, shared))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
-    ret->policy_object = (struct km_policy_object){
-        .metadata = km_shared_metadata(shared),
-        .state = object->state,
-        .may_process = object->may_process,
-        .version = km_store_version_of(call->service->store, object->id),
-        .erase_ms = km_store_destruction(call->service->store, object->id).erase_ms,
-    };
+    ret->policy_object = km_policy_object_of(call, object, km_shared_metadata(shared));
     ret->stored = object;
     ret->record = km_object_record(object);
-
-    if (ret->policy_object.erase_ms != 0) {
-        ret->policy_object.may_process = false;
-        if (object->state == KML__KEY_STATUS__STATE__ACTIVE)
-            ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
-    }
 
     /* Revoking many copies takes several log entries, but the first entry disables them all. */
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&

@@ -12,7 +12,6 @@
 #include "server/service/call_result.h"
 #include "server/service/resolve.h"
 #include "server/service/service_private.h"
-#include "server/store/store_destruction.h"
 
 #include <openssl/crypto.h>
 #include <string.h>
@@ -102,14 +101,15 @@ static bool has_representative(struct km_store *store, const struct km_object *o
 /* An application that searches by label must get one key, however many versions it has, and none
  * that waits to be erased. */
 static bool is_version_found(const struct km_call *call, const struct query *query,
-                             const struct km_object *object, const struct km_version *version)
+                             const struct km_object *object, const struct km_policy_object *facts)
 {
     struct km_store *store = call->service->store;
+    const struct km_version *version = &facts->version;
 
     if (call->in->op_case == KMW__REQUEST__OP_KEY_LIST) {
         if (!call->in->key_list->by_key || !has_representative(store, object, version))
             return true;
-    } else if (km_store_destruction(store, object->id).erase_ms != 0) {
+    } else if (facts->erase_ms != 0) {
         return false;
     }
 
@@ -123,16 +123,11 @@ static bool is_match(struct km_call *call, const struct query *query,
                      const struct km_object *object, const Kml__Metadata *metadata,
                      struct km_arena *scratch)
 {
-    const struct km_policy_object policy_object = {
-        .metadata = metadata,
-        .state = object->state,
-        .may_process = object->may_process,
-        .version = km_store_version_of(call->service->store, object->id),
-    };
+    const struct km_policy_object policy_object = km_policy_object_of(call, object, metadata);
 
     if (query->has_only_keys && (object->class == CKO_DATA || object->class == CKO_CERTIFICATE))
         return false;
-    if (!is_version_found(call, query, object, &policy_object.version))
+    if (!is_version_found(call, query, object, &policy_object))
         return false;
     if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &policy_object))
         return false;
