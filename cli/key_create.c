@@ -23,18 +23,6 @@ struct generation {
     struct key_template public_template;
 };
 
-/* Returns the first mechanism that generates keys of `type`, or NULL. */
-static const struct km_mech *find_generator(CK_KEY_TYPE type)
-{
-    size_t n = 0;
-    const struct km_mech *mechs = km_mechs(&n);
-
-    for (size_t i = 0; i < n; i++)
-        if (mechs[i].key_type == type && (mechs[i].flags & (CKF_GENERATE | CKF_GENERATE_KEY_PAIR)))
-            return &mechs[i];
-    return NULL;
-}
-
 /* An algorithm that names no parameter set has the first one of its key type. */
 static void add_param_set(const struct key_algorithm *algorithm, struct key_template *template)
 {
@@ -92,7 +80,7 @@ static void request_secret(const struct new_key *key, const struct key_algorithm
 
 static enum cli_exit generate(const struct new_key *key, const struct key_algorithm *algorithm)
 {
-    const struct km_mech *generator = find_generator(key->type);
+    const struct km_mech *generator = km_mech_generator(key->type);
     struct generation generation = {.request = KMW__REQUEST__INIT,
                                     .mechanism = KMW__MECHANISM__INIT};
     struct login *login = NULL;

@@ -34,6 +34,15 @@ const struct km_mech *km_mech(CK_MECHANISM_TYPE type)
     return NULL;
 }
 
+const struct km_mech *km_mech_generator(CK_KEY_TYPE key_type)
+{
+    for (size_t i = 0; i < COUNT(table); i++)
+        if ((table[i].flags & (CKF_GENERATE | CKF_GENERATE_KEY_PAIR)) &&
+            table[i].param == KM_MP_NONE && table[i].key_type == key_type)
+            return &table[i];
+    return NULL;
+}
+
 const struct km_mech *km_mechs(size_t *ret_n)
 {
     *ret_n = COUNT(table);

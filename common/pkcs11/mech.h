@@ -119,6 +119,9 @@ struct km_mech {
 /* Returns the row for `type`, or NULL if the mechanism is not supported. */
 const struct km_mech *km_mech(CK_MECHANISM_TYPE type);
 
+/* Returns the first mechanism that generates keys of `key_type` and has no parameter, or NULL. */
+const struct km_mech *km_mech_generator(CK_KEY_TYPE key_type);
+
 /* Returns the whole table, which has `*ret_n` rows. */
 const struct km_mech *km_mechs(size_t *ret_n);
 

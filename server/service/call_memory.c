@@ -84,16 +84,6 @@ bool km_call_own_policy(struct km_call *call, const struct km_active_policy *pol
     return add_cleanup(call, UNREF_POLICY, (void *)(uintptr_t)policy, 0);
 }
 
-bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata)
-{
-    return add_cleanup(call, FREE_MESSAGE, metadata, 0);
-}
-
-bool km_call_own_result(struct km_call *call, Kml__Result *result)
-{
-    return add_cleanup(call, FREE_MESSAGE, result, 0);
-}
-
 bool km_call_own_call(struct km_call *call, struct km_call *other)
 {
     return add_cleanup(call, FREE_CALL, other, 0);

@@ -26,12 +26,6 @@ bool km_call_own_message(struct km_call *call, ProtobufCMessage *message);
 /* Takes a reference to a policy. */
 bool km_call_own_policy(struct km_call *call, const struct km_active_policy *policy);
 
-/* Takes metadata that was unpacked with the default allocator. */
-bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata);
-
-/* Takes a result that was unpacked with the default allocator. */
-bool km_call_own_result(struct km_call *call, Kml__Result *result);
-
 /* Takes another call, such as a member of a batch. */
 bool km_call_own_call(struct km_call *call, struct km_call *other);
 

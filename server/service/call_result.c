@@ -95,6 +95,11 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
     }
 }
 
+enum km_flow km_call_no_memory(struct km_call *call)
+{
+    return km_call_err(call, KM_ERR_NOMEM, "handling the request");
+}
+
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision)
 {
     struct km_error error = {0};

@@ -35,6 +35,9 @@ enum km_flow km_call_done(struct km_call *call);
  * as "reading the object". */
 enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what);
 
+/* As km_call_err for KM_ERR_NOMEM. */
+enum km_flow km_call_no_memory(struct km_call *call);
+
 /* Replies with the policy's denial, and saves its rule for the audit log. */
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision);
 

@@ -117,7 +117,7 @@ enum km_flow km_change_replay(struct km_call *call)
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
                           "this change's session is unknown or expired, or its number was used for "
                           "a different change");
-    if (err || !km_call_own_result(call, result))
+    if (err || !km_call_own_message(call, &result->base))
         return km_call_err(call, err ? err : KM_ERR_NOMEM, "looking up the change");
 
     call->is_replay = true;
@@ -181,7 +181,7 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
     attributed.actor = &actor;
     enum km_err err = replicate(call, &attributed, &result);
 
-    if (!err && !km_call_own_result(call, result))
+    if (!err && !km_call_own_message(call, &result->base))
         err = KM_ERR_UNDECIDED;
     if (err == KM_ERR_TOO_LARGE)
         return km_call_err(call, err,

@@ -39,6 +39,38 @@ static enum km_flow check_memory(struct km_call *call, enum km_err err)
     return err ? km_call_err(call, err, "creating the object") : KM_FLOW_CONTINUE;
 }
 
+/* --- the server's own templates --- */
+
+enum km_flow km_draft_template(struct km_call *call, Kmw__Template **ret)
+{
+    Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
+    Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
+    Kmw__Attr *storage = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*storage));
+
+    if (!template || !attrs || !storage)
+        return km_call_no_memory(call);
+
+    kmw__template__init(template);
+    template->attrs = attrs;
+    for (size_t i = 0; i < KM_ATTRS_MAX; i++) {
+        kmw__attr__init(&storage[i]);
+        attrs[i] = &storage[i];
+    }
+
+    *ret = template;
+    return KM_FLOW_CONTINUE;
+}
+
+void km_draft_template_add(Kmw__Template *template, CK_ATTRIBUTE_TYPE type,
+                           const ProtobufCBinaryData *value)
+{
+    if (!value || template->n_attrs == KM_ATTRS_MAX)
+        return;
+
+    template->attrs[template->n_attrs]->type = type;
+    template->attrs[template->n_attrs++]->value = *value;
+}
+
 /* --- ancestors --- */
 
 static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryData *id,
@@ -173,7 +205,7 @@ const char *km_call_backend_for(const struct km_call *call, const char *label)
 static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
                            const Kmw__Template *template)
 {
-    if (!km_call_own_metadata(call, metadata))
+    if (!km_call_own_message(call, &metadata->base))
         return check_memory(call, KM_ERR_NOMEM);
 
     assert(call->n_drafts < KM_DRAFTS_MAX);

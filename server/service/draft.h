@@ -11,6 +11,15 @@
 #include "server/service/call.h"
 #include "server/service/template.h"
 
+/* Makes an empty template that the call owns, with room for KM_ATTRS_MAX attributes. Errors: out of
+ * memory. */
+enum km_flow km_draft_template(struct km_call *call, Kmw__Template **ret);
+
+/* Appends an attribute to such a template, which borrows its bytes. Does nothing if `value` is NULL
+ * or the template is full. */
+void km_draft_template_add(Kmw__Template *template, CK_ATTRIBUTE_TYPE type,
+                           const ProtobufCBinaryData *value);
+
 /* Drafts a new object of `class` (ignored where the template names it) for the call's mechanism.
  * The secret attributes of an import go to call->secrets. */
 enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,

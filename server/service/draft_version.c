@@ -13,11 +13,6 @@
 #include "server/service/resolve.h"
 #include "server/service/service_private.h"
 
-static enum km_flow check_memory(struct km_call *call, bool has_succeeded)
-{
-    return has_succeeded ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "rotating the key");
-}
-
 static enum km_flow find_public_key(struct km_call *call, const struct km_rotation *rotation,
                                     struct km_resolved_object *ret)
 {
@@ -34,35 +29,6 @@ static enum km_flow find_public_key(struct km_call *call, const struct km_rotati
 }
 
 /* --- templates --- */
-
-static enum km_flow new_template(struct km_call *call, Kmw__Template **ret)
-{
-    Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
-    Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
-    Kmw__Attr *storage = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*storage));
-
-    KM_STEP(check_memory(call, template && attrs && storage));
-
-    kmw__template__init(template);
-    template->attrs = attrs;
-    for (size_t i = 0; i < KM_ATTRS_MAX; i++) {
-        kmw__attr__init(&storage[i]);
-        attrs[i] = &storage[i];
-    }
-
-    *ret = template;
-    return KM_FLOW_CONTINUE;
-}
-
-/* Does nothing if `value` is NULL. */
-static void add(Kmw__Template *template, CK_ATTRIBUTE_TYPE type, const ProtobufCBinaryData *value)
-{
-    if (!value || template->n_attrs == KM_ATTRS_MAX)
-        return;
-
-    template->attrs[template->n_attrs]->type = type;
-    template->attrs[template->n_attrs++]->value = *value;
-}
 
 static bool is_inherited(const Kml__Metadata *key, const Kml__Attr *attr)
 {
@@ -83,7 +49,7 @@ static void add_inherited(Kmw__Template *template, const Kml__Metadata *key)
 {
     for (size_t i = 0; i < key->n_attrs; i++)
         if (is_inherited(key, key->attrs[i]))
-            add(template, key->attrs[i]->type, &key->attrs[i]->value);
+            km_draft_template_add(template, key->attrs[i]->type, &key->attrs[i]->value);
 }
 
 /* For a private key whose public key is not in the token. */
@@ -107,7 +73,8 @@ static void add_counterparts(Kmw__Template *template, const Kml__Metadata *key)
     };
 
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
-        add(template, rows[i].of_public, km_metadata_value(key, rows[i].of_private));
+        km_draft_template_add(template, rows[i].of_public,
+                              km_metadata_value(key, rows[i].of_private));
 }
 
 static enum km_flow add_modulus_bits(struct km_call *call, Kmw__Template *template,
@@ -120,12 +87,14 @@ static enum km_flow add_modulus_bits(struct km_call *call, Kmw__Template *templa
     uint8_t *bits = km_call_alloc(call, 8, 1);
     size_t len = modulus->len;
 
-    KM_STEP(check_memory(call, bits != NULL));
+    if (!bits)
+        return km_call_no_memory(call);
+
     while (len > 0 && modulus->data[modulus->len - len] == 0)
         len--;
 
     km_attr_put_u64(bits, 8 * len);
-    add(template, CKA_MODULUS_BITS, &(ProtobufCBinaryData){8, bits});
+    km_draft_template_add(template, CKA_MODULUS_BITS, &(ProtobufCBinaryData){8, bits});
     return KM_FLOW_CONTINUE;
 }
 
@@ -134,24 +103,19 @@ static enum km_flow add_modulus_bits(struct km_call *call, Kmw__Template *templa
 static enum km_flow choose_mechanism(struct km_call *call, const Kml__Metadata *key)
 {
     Kmw__Mechanism *param = km_call_alloc(call, 1, sizeof(*param));
-    size_t n;
-    const struct km_mech *mechs = km_mechs(&n);
+    const struct km_mech *mech = km_mech_generator(key->key_type);
 
-    KM_STEP(check_memory(call, param != NULL));
+    if (!param)
+        return km_call_no_memory(call);
+    if (!mech)
+        return km_call_rv(call, CKR_MECHANISM_INVALID,
+                          "keys of this type cannot be generated; import a new key instead");
+
     kmw__mechanism__init(param);
-
-    for (const struct km_mech *mech = mechs; mech < mechs + n; mech++) {
-        if ((mech->flags & (CKF_GENERATE | CKF_GENERATE_KEY_PAIR)) && mech->param == KM_MP_NONE &&
-            mech->key_type == key->key_type) {
-            param->type = mech->type;
-            call->param = param;
-            call->mech = mech;
-            return KM_FLOW_CONTINUE;
-        }
-    }
-
-    return km_call_rv(call, CKR_MECHANISM_INVALID,
-                      "keys of this type cannot be generated; import a new key instead");
+    param->type = mech->type;
+    call->param = param;
+    call->mech = mech;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow draft_public_key(struct km_call *call, const Kml__Metadata *key,
@@ -159,7 +123,7 @@ static enum km_flow draft_public_key(struct km_call *call, const Kml__Metadata *
 {
     Kmw__Template *template = NULL;
 
-    KM_STEP(new_template(call, &template));
+    KM_STEP(km_draft_template(call, &template));
     if (public_key->stored)
         add_inherited(template, public_key->policy_object.metadata);
     else
@@ -183,7 +147,7 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
         KM_STEP(draft_public_key(call, key, ret_public));
     }
 
-    KM_STEP(new_template(call, &template));
+    KM_STEP(km_draft_template(call, &template));
     add_inherited(template, key);
     KM_STEP(km_draft_successor(call, template, key->class_, key));
     if (is_pair)
@@ -195,6 +159,8 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
     /* Object ids are random. */
     const ProtobufCBinaryData *id = &call->drafts[call->n_drafts - 1]->id;
     for (size_t i = 0; i < call->n_drafts; i++)
-        KM_STEP(check_memory(call, !km_metadata_put(call->drafts[i], CKA_ID, id->data, id->len)));
+        if (km_metadata_put(call->drafts[i], CKA_ID, id->data, id->len) != KM_OK)
+            return km_call_no_memory(call);
+
     return KM_FLOW_CONTINUE;
 }

@@ -26,18 +26,13 @@
 #define CKA_ID_MAX 256
 #define VIOLATIONS_MAX 2 /* the algorithm and the rotation */
 
-static enum km_flow no_memory(struct km_call *call)
-{
-    return km_call_err(call, KM_ERR_NOMEM, "describing the keys");
-}
-
 /* The copy is followed by a NUL byte. */
 static enum km_flow copy_bytes(struct km_call *call, const void *data, size_t len,
                                ProtobufCBinaryData *ret)
 {
     *ret = (ProtobufCBinaryData){len, km_call_alloc(call, len + 1, 1)};
     if (!ret->data)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     if (len > 0)
         memcpy(ret->data, data, len);
@@ -144,7 +139,7 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
 
     info->violations = km_call_alloc(call, VIOLATIONS_MAX, sizeof(*info->violations));
     if (!info->violations)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     if (!km_algorithm_complies(call->document, class, metadata, now_ms, &violation))
         KM_STEP(copy_text(call, violation.reason, &info->violations[info->n_violations++]));
@@ -228,7 +223,7 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
 
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
     if (!info)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     kmw__key_info__init(info);
     KM_STEP(put_names(call, object, metadata, info));
@@ -250,7 +245,7 @@ enum km_flow km_describe_object(struct km_call *call, const struct km_object *ob
 {
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
     if (!metadata)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     enum km_flow flow = describe(call, object, metadata, ret);
 
@@ -308,7 +303,7 @@ enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
     Kmw__KeyInfo **keys = km_call_alloc(call, page->n_objects, sizeof(*keys));
 
     if (!out || !keys)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     kmw__key_list_reply__init(out);
     out->keys = keys;

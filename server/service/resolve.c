@@ -488,7 +488,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
         return km_call_rv(call, invalid, error.reason);
 
     km_template_secrets_free(secrets, n_secrets);
-    if (!km_call_own_metadata(call, metadata))
+    if (!km_call_own_message(call, &metadata->base))
         return km_call_err(call, KM_ERR_NOMEM, "reading the public key");
 
     metadata->scope = KML__METADATA__SCOPE__TEMPORARY;

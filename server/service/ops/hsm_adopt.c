@@ -26,11 +26,6 @@ static const struct {
     {CKA_EXTRACTABLE, false, false}, {CKA_COPYABLE, false, false},
 };
 
-static enum km_flow no_memory(struct km_call *call)
-{
-    return km_call_err(call, KM_ERR_NOMEM, "adopting the object");
-}
-
 static enum km_flow parse_adopt(struct km_call *call)
 {
     if (call->in->hsm_adopt->dry_run)
@@ -109,7 +104,7 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
     Kmw__Attr *storage = km_call_alloc(call, described->n_attrs + COUNT(fixed), sizeof(*storage));
 
     if (!template || !list || !storage)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     kmw__template__init(template);
     template->attrs = list;
@@ -160,14 +155,14 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     if (in->object->class_ == CKO_PRIVATE_KEY) {
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
         if (km_class_pair(call->drafts[1], call->drafts[0]) != KM_OK)
-            return no_memory(call);
+            return km_call_no_memory(call);
     }
 
     /* A recovered native key gets its former object id back, by which `hsm orphans` recognizes
      * it. */
     if (kind != KMW__HSM_OBJECT__KIND__FOREIGN &&
         km_metadata_set_id(call->drafts[0], in->object->id.data) != KM_OK)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     return description->locator ? km_call_encode(call, &description->locator->base, ret_locator)
                                 : KM_FLOW_CONTINUE;
@@ -217,7 +212,7 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
     if (!stored)
         return KM_FLOW_CONTINUE;
     if (!km_call_own_object(call, stored))
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     *record = km_object_record(stored);
     out->was_present = true;
@@ -235,7 +230,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
     char *text = km_call_alloc(call, KM_HEX_SIZE(KM_FINGERPRINT_LEN), 1);
 
     if (!fingerprint || !text)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     KM_STEP(km_call_local_hsm_result(
         call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0], &error), &error));
@@ -267,7 +262,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
     out->holders = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->holders));
     out->unknown = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->unknown));
     if (!members || !out->holders || !out->unknown)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     enum km_backend_result own = km_hsm_check_key(km_router_hsm(service->backend), record, &error);
     if (!out->was_present || own != KM_BE_RETRY_OTHER)
@@ -334,7 +329,7 @@ static enum km_flow execute_adopt(struct km_call *call)
 
     Kmw__HsmAdoptReply *out = km_call_alloc(call, 1, sizeof(*out));
     if (!out)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     kmw__hsm_adopt_reply__init(out);
 

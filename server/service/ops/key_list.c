@@ -54,11 +54,6 @@ static enum km_flow parse_show(struct km_call *call)
     return choose_action(call);
 }
 
-static enum km_flow no_memory(struct km_call *call)
-{
-    return km_call_err(call, KM_ERR_NOMEM, "showing the key");
-}
-
 static char *or_empty(const char *text)
 {
     return (char *)(uintptr_t)(text ? text : "");
@@ -79,7 +74,7 @@ static enum km_flow put_usages(struct km_call *call, const Kml__Metadata *key,
 
     out->usages = km_call_alloc(call, N_USAGES, sizeof(*out->usages));
     if (!out->usages)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     for (size_t i = 0; i < N_USAGES; i++)
         if (km_metadata_bool(key, usages[i].type, false))
@@ -97,7 +92,7 @@ static enum km_flow describe_destroyed(struct km_call *call, const Kml__Series *
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
 
     if (!info)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     kmw__key_info__init(info);
     info->state = KMW__KEY_STATE__KEY_DESTROYED;
@@ -142,7 +137,7 @@ static enum km_flow put_versions(struct km_call *call, Kmw__KeyShowReply *out)
     out->mode = (Kmw__RotationMode)series->mode;
     out->versions = km_call_alloc(call, series->n_versions, sizeof(*out->versions));
     if (!out->versions)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     for (size_t i = 0; i < series->n_versions; i++)
         KM_STEP(put_version(call, series, series->versions[i], out));
@@ -158,7 +153,7 @@ static enum km_flow execute_show(struct km_call *call)
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
     if (!out || !problem)
-        return no_memory(call);
+        return km_call_no_memory(call);
 
     kmw__key_show_reply__init(out);
     if (key->stored)

@@ -108,22 +108,16 @@ static enum km_flow draft_data_object(struct km_call *call)
         {CKA_MODIFIABLE, {1, &no}},
         {CKA_COPYABLE, {1, &no}},
     };
-    Kmw__Attr storage[sizeof(rows) / sizeof(rows[0])];
-    Kmw__Attr *attrs[sizeof(rows) / sizeof(rows[0])];
-    Kmw__Template template = KMW__TEMPLATE__INIT;
+    Kmw__Template *template = NULL;
 
     km_attr_put_u64(class, CKO_DATA);
-    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        kmw__attr__init(&storage[i]);
-        storage[i].type = rows[i].type;
-        storage[i].value = rows[i].value;
-        attrs[template.n_attrs++] = &storage[i];
-    }
+    KM_STEP(km_draft_template(call, &template));
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
+        km_draft_template_add(template, rows[i].type, &rows[i].value);
 
-    template.attrs = attrs;
-    enum km_flow flow = km_draft_new(call, &template, KM_PHASE_CREATE, CKO_DATA);
+    enum km_flow flow = km_draft_new(call, template, KM_PHASE_CREATE, CKO_DATA);
 
-    call->templates[0] = NULL; /* it does not outlive this function */
+    call->templates[0] = NULL; /* its values do not outlive this function */
     return flow;
 }
 
