@@ -323,8 +323,8 @@ server_libkmserver_la_SOURCES = \
 	server/policy/policy.c \
 	server/policy/policy.h \
 	server/policy/query.c \
+	server/policy/rotation.c \
 	server/policy/rotation.h \
-	server/policy/rotation_versioned.c \
 	server/policy/rule_index.c \
 	server/policy/rule_index.h \
 	server/policy/rules.h \
@@ -465,8 +465,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/draft_version.h \
 	server/service/executor.c \
 	server/service/executor.h \
-	server/service/rotation.c \
-	server/service/rotation.h \
+	server/service/rotation_plan.c \
+	server/service/rotation_plan.h \
 	server/service/search.c \
 	server/service/search.h \
 	server/service/secret_generate.c \
@@ -482,8 +482,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/template.h \
 	server/service/template_change.c \
 	server/service/template_rules.h \
-	server/service/transparent.c \
-	server/service/transparent.h \
+	server/service/version_select.c \
+	server/service/version_select.h \
 	server/service/thread_pool.c \
 	server/service/thread_pool.h \
 	server/store/command.c \

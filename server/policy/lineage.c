@@ -118,7 +118,7 @@ enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin
 }
 
 /* A key-encryption key follows other rules than other keys, so rotation must not create one. */
-void km_lineage_succeed(const Kml__Metadata *previous, Kml__Metadata *metadata)
+void km_lineage_inherit_limits(const Kml__Metadata *previous, Kml__Metadata *metadata)
 {
     const Kml__Lineage *old = previous->lineage;
     Kml__Lineage *lineage = metadata->lineage;

@@ -37,7 +37,7 @@ unsigned km_lineage_strength(const Kml__Metadata *metadata);
 enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin) KM_CHECKED;
 
 /* Gives the generated key `metadata` the limits in the lineage of its previous version. */
-void km_lineage_succeed(const Kml__Metadata *previous, Kml__Metadata *metadata);
+void km_lineage_inherit_limits(const Kml__Metadata *previous, Kml__Metadata *metadata);
 
 /* Gives both keys of a new pair the same lineage: that of the private key `metadata`, plus the
  * public key's permissions to wrap and encapsulate. */

@@ -111,8 +111,8 @@ static struct km_decision check_login(const struct km_policy_request *request)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login",
                        "setting the user PIN requires an SO login");
 
-    bool is_destruction =
-        request->action == KM_ACTION_KEY_DESTROY || request->action == KM_ACTION_KEY_RECOVER_OWN;
+    bool is_destruction = request->action == KM_ACTION_KEY_DESTROY ||
+                          request->action == KM_ACTION_DESTRUCTION_CANCEL_OWN;
     bool needs_user = is_destruction || is_private(request->key) || is_private(request->other) ||
                       is_private(request->target);
     for (size_t i = 0; i < request->n_drafts; i++)

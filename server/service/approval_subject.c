@@ -150,9 +150,9 @@ static describe_fn *describer_of(enum km_action action)
     switch (action) {
     case KM_ACTION_OBJECT_SET:
         return km_subject_of_modification;
-    case KM_ACTION_KEY_RECOVER:
-        return km_subject_of_recovery;
-    case KM_ACTION_KEY_RECOVER_OWN:
+    case KM_ACTION_DESTRUCTION_CANCEL:
+        return km_subject_of_cancellation;
+    case KM_ACTION_DESTRUCTION_CANCEL_OWN:
         return NULL;
     case KM_ACTION_PIN_INIT:
         return describe_pin_init;

@@ -61,7 +61,7 @@ void km_subject_allow_repetition(struct km_subject *subject);
 
 /* Each of these describes one kind of request. */
 void km_subject_of_destruction(struct km_subject *subject);
-void km_subject_of_recovery(struct km_subject *subject);
+void km_subject_of_cancellation(struct km_subject *subject);
 void km_subject_of_modification(struct km_subject *subject);
 void km_subject_of_erasure(struct km_subject *subject);
 void km_subject_of_key_state(struct km_subject *subject);

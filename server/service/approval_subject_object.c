@@ -209,7 +209,7 @@ void km_subject_of_destruction(struct km_subject *subject)
                        km_duration_text(wait_ms, wait));
 }
 
-void km_subject_of_recovery(struct km_subject *subject)
+void km_subject_of_cancellation(struct km_subject *subject)
 {
     add_affected(subject, "cancel the destruction of", KM_PERMISSION_BIT(KM_PERMISSION_RESUME));
 }
@@ -403,7 +403,7 @@ static void bind_keys(struct state_change *change)
 
 static const char *verb_of_state_change(const struct km_call *call)
 {
-    if (call->action == KM_ACTION_KEY_RETIRE)
+    if (call->action == KM_ACTION_KEY_DEACTIVATE)
         return "permanently retire";
     if (call->action == KM_ACTION_KEY_REVOKE)
         return "permanently revoke";
@@ -416,7 +416,7 @@ static const char *verb_of_state_change(const struct km_call *call)
 static void describe_all_versions(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
-    const Kml__Series *series = call->series;
+    const Kml__Series *series = call->whole_key_series;
     const struct km_resolved_object *newest = &call->listed[call->n_listed - 1];
     const Kml__Metadata *metadata = newest->policy_object.metadata;
 
@@ -465,7 +465,7 @@ void km_subject_of_key_state(struct km_subject *subject)
     else
         km_subject_allow_repetition(subject);
 
-    if (call->series) {
+    if (call->whole_key_series) {
         describe_all_versions(subject);
         return;
     }

@@ -91,7 +91,7 @@ struct km_call {
     const struct km_resolved_object *keys[KM_KEY_ROLES];
     const struct km_resolved_object *listed;
 
-    /* The versions of the main key that remain to be tried, itself first; see transparent.h: */
+    /* The versions of the main key that remain to be tried, itself first; see version_select.h: */
     const struct km_resolved_object *candidates;
     size_t n_candidates;
 
@@ -101,7 +101,7 @@ struct km_call {
     size_t n_drafts;
     Kml__Attr **secrets; /* to be sealed with the first draft */
     size_t n_secrets;
-    const Kml__ObjectCreate *creation; /* further fields of the drafts' command; may be NULL */
+    const Kml__ObjectCreate *create_command; /* further fields of the drafts' command, or NULL */
     /* Objects that the request changes without naming them. They are authorized too. */
     struct km_resolved_object *affected;
     size_t n_affected;
@@ -115,8 +115,9 @@ struct km_call {
     const char *allowing_rule; /* the document's rule that allowed the request, or NULL */
     const char *would_deny; /* the rule of the policy in report-only mode that denies it, or NULL */
 
-    bool resumes_key;          /* set by `prepare`: a resumption has found a restriction to lift */
-    const Kml__Series *series; /* set by `prepare`: a state change applies to all these versions */
+    /* Set by the `prepare` function of a state change: */
+    bool resumes_key;                    /* a resumption has found a restriction to lift */
+    const Kml__Series *whole_key_series; /* the change applies to all these versions, or NULL */
 
     /* Progress: */
     uint8_t hash[32];                    /* identifies the content of a change */

@@ -231,8 +231,8 @@ static void describe_command(struct record *record, const struct km_call *call,
     if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
         command->key_state->ids != call->listed_ids)
         for (size_t i = 0; i < command->key_state->n_ids; i++)
-            add_object(record, call->series ? "version" : "copy", &command->key_state->ids[i], NULL,
-                       NULL);
+            add_object(record, call->whole_key_series ? "version" : "copy",
+                       &command->key_state->ids[i], NULL, NULL);
 
     for (size_t i = 0; call->destruction && i < call->n_affected && i < KM_OBJECTS_PER_COMMAND;
          i++) {

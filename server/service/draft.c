@@ -291,7 +291,7 @@ enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *templ
 
     Kml__Metadata *draft = call->drafts[call->n_drafts - 1];
 
-    km_lineage_succeed(previous, draft);
+    km_lineage_inherit_limits(previous, draft);
     return check_memory(call, km_class_inherit(previous, draft));
 }
 
@@ -483,8 +483,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    if (call->creation)
-        body = *call->creation;
+    if (call->create_command)
+        body = *call->create_command;
 
     /* The session half of a key pair is stored in the command's result, so that a retry gets the
      * same pair. */

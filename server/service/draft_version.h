@@ -5,7 +5,7 @@
 #ifndef KM_SERVICE_DRAFT_VERSION_H
 #define KM_SERVICE_DRAFT_VERSION_H
 
-#include "server/service/rotation.h"
+#include "server/service/rotation_plan.h"
 
 /* Drafts a secret key or a key pair like rotation->model, and sets the call's mechanism to one that
  * generates it. `*ret_public` is the model's public key; its `stored` is NULL if the token has

@@ -15,7 +15,7 @@
 #include "server/service/call_result.h"
 #include "server/service/reply.h"
 #include "server/service/resolve.h"
-#include "server/service/rotation.h"
+#include "server/service/rotation_plan.h"
 #include "server/service/service_private.h"
 #include "server/store/store_last_use.h"
 

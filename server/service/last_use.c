@@ -23,21 +23,21 @@ struct use {
     UT_hash_handle hh;
 };
 
-struct km_use_queue {
+struct km_last_use_queue {
     pthread_mutex_t lock;
     struct use *uses; /* by id; only the committing thread removes entries */
 };
 
-struct km_use_queue *km_use_queue_new(void)
+struct km_last_use_queue *km_last_use_queue_new(void)
 {
-    struct km_use_queue *queue = calloc(1, sizeof(*queue));
+    struct km_last_use_queue *queue = calloc(1, sizeof(*queue));
 
     if (queue)
         pthread_mutex_init(&queue->lock, NULL);
     return queue;
 }
 
-static void remove_oldest(struct km_use_queue *queue, size_t n)
+static void remove_oldest(struct km_last_use_queue *queue, size_t n)
 {
     for (; n > 0 && queue->uses; n--) {
         struct use *use = queue->uses;
@@ -47,7 +47,7 @@ static void remove_oldest(struct km_use_queue *queue, size_t n)
     }
 }
 
-void km_use_queue_free(struct km_use_queue *queue)
+void km_last_use_queue_free(struct km_last_use_queue *queue)
 {
     if (!queue)
         return;
@@ -57,7 +57,7 @@ void km_use_queue_free(struct km_use_queue *queue)
     free(queue);
 }
 
-static void add(struct km_use_queue *queue, const uint8_t id[KM_ID_LEN])
+static void add(struct km_last_use_queue *queue, const uint8_t id[KM_ID_LEN])
 {
     struct use *use = NULL;
 
@@ -77,7 +77,7 @@ static void add(struct km_use_queue *queue, const uint8_t id[KM_ID_LEN])
 
 void km_last_use_note(struct km_service *service, const uint8_t id[KM_ID_LEN])
 {
-    struct km_use_queue *queue = service->use_queue;
+    struct km_last_use_queue *queue = service->last_use_queue;
 
     if (km_store_last_use_ms(service->store, id) + PRECISION_MS > km_store_time_ms(service->store))
         return;
@@ -89,7 +89,7 @@ void km_last_use_note(struct km_service *service, const uint8_t id[KM_ID_LEN])
 
 void km_last_use_commit(struct km_service *service)
 {
-    struct km_use_queue *queue = service->use_queue;
+    struct km_last_use_queue *queue = service->last_use_queue;
     ProtobufCBinaryData ids[KM_USES_PER_COMMAND];
     Kml__ObjectsUsed body = KML__OBJECTS_USED__INIT;
     Kml__Command command = KML__COMMAND__INIT;

@@ -8,13 +8,13 @@
 
 #include "server/service/service.h"
 
-struct km_use_queue;
+struct km_last_use_queue;
 
 /* Returns an empty queue, or NULL when out of memory. */
-struct km_use_queue *km_use_queue_new(void);
+struct km_last_use_queue *km_last_use_queue_new(void);
 
 /* Frees the queue. NULL is allowed. */
-void km_use_queue_free(struct km_use_queue *queue);
+void km_last_use_queue_free(struct km_last_use_queue *queue);
 
 /* Queues a use of the token object `id`, unless one was recorded within the last hour. If the queue
  * is full, the use is not recorded. */

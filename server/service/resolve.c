@@ -516,7 +516,7 @@ static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
     if (!key)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no object");
     if (key->secret[0] != '\0')
-        return km_secret_resolve(call, key, invalid, ret);
+        return km_named_secret_resolve(call, key, invalid, ret);
     if (key->public_key && (!takes_public_key || key->sealed.len > 0))
         return km_call_rv(call, invalid, "this key cannot be sent as a template");
     if (key->version > 0 && (key->public_key || key->sealed.len > 0))

@@ -39,8 +39,8 @@ static enum km_flow choose_characters(struct km_call *call, uint8_t *random, siz
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_secret_generate(struct km_call *call, const Kmw__SecretFormat *format,
-                                ProtobufCBinaryData *ret)
+enum km_flow km_named_secret_generate(struct km_call *call, const Kmw__SecretFormat *format,
+                                      ProtobufCBinaryData *ret)
 {
     size_t size = KM_HEX_SIZE(format->len); /* the longest of the encodings */
     uint8_t *random = km_call_alloc(call, format->len, 1);

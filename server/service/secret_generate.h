@@ -9,7 +9,7 @@
 
 /* Generates text in `format`, whose length has been checked, with the back end's random generator.
  * The call owns `*ret` and wipes it. Errors: as km_call_backend; out of memory. */
-enum km_flow km_secret_generate(struct km_call *call, const Kmw__SecretFormat *format,
-                                ProtobufCBinaryData *ret);
+enum km_flow km_named_secret_generate(struct km_call *call, const Kmw__SecretFormat *format,
+                                      ProtobufCBinaryData *ret);
 
 #endif

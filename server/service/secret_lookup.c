@@ -35,11 +35,12 @@ static enum km_flow derive_id(struct km_call *call, const char *name, uint8_t re
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_secret_lookup(struct km_call *call, const char *name, struct km_secret_series *ret)
+enum km_flow km_named_secret_lookup(struct km_call *call, const char *name,
+                                    struct km_named_secret *ret)
 {
     const Kml__Series *series;
 
-    *ret = (struct km_secret_series){0};
+    *ret = (struct km_named_secret){0};
     KM_STEP(derive_id(call, name, ret->id));
     KM_STEP(km_call_series(call, ret->id, &series));
 
@@ -53,7 +54,7 @@ enum km_flow km_secret_lookup(struct km_call *call, const char *name, struct km_
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_secret_refuse_missing(struct km_call *call, CK_RV rv)
+enum km_flow km_named_secret_refuse_missing(struct km_call *call, CK_RV rv)
 {
     return km_call_rv(call, rv, "there is no such secret or version, or the caller may not see it");
 }
@@ -61,7 +62,7 @@ enum km_flow km_secret_refuse_missing(struct km_call *call, CK_RV rv)
 /* A request for the secret as a whole must work even if the current version is destroyed. A reader
  * must not get another version in its place. */
 static uint32_t select_version(const struct km_call *call, const Kmw__Key *key,
-                               const struct km_secret_series *secret)
+                               const struct km_named_secret *secret)
 {
     if (key->version > 0)
         return key->version;
@@ -70,20 +71,20 @@ static uint32_t select_version(const struct km_call *call, const Kmw__Key *key,
                                                             : secret->last_existing;
 }
 
-enum km_flow km_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,
-                               struct km_resolved_object *ret)
+enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,
+                                     struct km_resolved_object *ret)
 {
-    struct km_secret_series secret;
+    struct km_named_secret secret;
 
     if (key->id.len > 0 || key->sealed.len > 0 || key->public_key)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names both a secret and a key");
     if (call->row->kind != KM_KIND_READ) /* a read has caught up already */
         KM_STEP(km_call_sync(call));
 
-    KM_STEP(km_secret_lookup(call, key->secret, &secret));
+    KM_STEP(km_named_secret_lookup(call, key->secret, &secret));
     KM_STEP(km_resolve_version(call, secret.id, select_version(call, key, &secret), ret));
     if (!ret->stored)
-        return km_secret_refuse_missing(call, invalid);
+        return km_named_secret_refuse_missing(call, invalid);
 
     struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &ret->policy_object};
     struct km_decision decision = km_call_decide(call, &request);
@@ -92,5 +93,5 @@ enum km_flow km_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV 
 
     /* Names can be guessed, so only the audit log tells a hidden secret from a missing one. */
     call->rule = decision.rule;
-    return km_secret_refuse_missing(call, invalid);
+    return km_named_secret_refuse_missing(call, invalid);
 }

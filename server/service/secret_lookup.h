@@ -9,7 +9,7 @@
 #include "server/service/call.h"
 
 /* A secret as the store had it at one moment. */
-struct km_secret_series {
+struct km_named_secret {
     uint8_t id[KM_ID_LEN];
     uint32_t newest;        /* the highest number ever given; 0: the secret does not exist */
     uint32_t current;       /* may be destroyed */
@@ -18,14 +18,15 @@ struct km_secret_series {
 
 /* Looks up the secret `name` in the call's token. A missing one is no error. Errors:
  * CKR_ARGUMENTS_BAD for an invalid name; out of memory. */
-enum km_flow km_secret_lookup(struct km_call *call, const char *name, struct km_secret_series *ret);
+enum km_flow km_named_secret_lookup(struct km_call *call, const char *name,
+                                    struct km_named_secret *ret);
 
 /* Resolves a kmw.Key that names a secret. Errors: `invalid` if that secret or version is missing or
- * hidden from the caller; as km_secret_lookup and km_call_sync. */
-enum km_flow km_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,
-                               struct km_resolved_object *ret);
+ * hidden from the caller; as km_named_secret_lookup and km_call_sync. */
+enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,
+                                     struct km_resolved_object *ret);
 
 /* Replies with `rv` that the caller has no such secret. */
-enum km_flow km_secret_refuse_missing(struct km_call *call, CK_RV rv);
+enum km_flow km_named_secret_refuse_missing(struct km_call *call, CK_RV rv);
 
 #endif

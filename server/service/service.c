@@ -200,7 +200,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->recent_reads = km_recent_reads_new();
     service->progress = km_progress_new();
     service->sightings = km_sightings_new();
-    service->use_queue = km_use_queue_new();
+    service->last_use_queue = km_last_use_queue_new();
     service->keygen_queue = km_keygen_queue_new();
     service->keyset_status = km_keyset_status_new();
     service->rate_counters = km_rate_counters_new();
@@ -209,7 +209,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
         !service->pin_locks || !service->metadata_cache || !service->master_keys ||
         !service->uncommitted || !service->keyset_status || !service->rate_counters ||
         !service->alert_queue || !service->policy_cache || !service->recent_reads ||
-        !service->use_queue)
+        !service->last_use_queue)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -262,7 +262,7 @@ void km_service_free(struct km_service *service)
     km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
     km_sightings_free(service->sightings);
-    km_use_queue_free(service->use_queue);
+    km_last_use_queue_free(service->last_use_queue);
     km_recent_reads_free(service->recent_reads);
     km_progress_free(service->progress);
     km_policy_cache_free(service->policy_cache);

@@ -9,7 +9,7 @@
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/service/operations.h"
-#include "server/service/transparent.h"
+#include "server/service/version_select.h"
 
 #define RANDOM_MAX (64u * 1024) /* bytes per request */
 
@@ -30,9 +30,9 @@ static enum km_flow use_key(struct km_call *call)
     do
         result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, &use,
                                    &data, &len, &error);
-    while (km_transparent_try_next(call, result, &error));
+    while (km_version_try_next(call, result, &error));
 
-    KM_STEP(km_transparent_conclude(call, result, &error));
+    KM_STEP(km_version_conclude(call, result, &error));
     return km_reply_bytes(call, data, len);
 }
 
@@ -88,7 +88,7 @@ static enum km_flow execute_use(struct km_call *call)
 
 const struct km_op km_op_use = {
     .parse = parse_use,
-    .prepare = km_transparent_select,
+    .prepare = km_version_select,
     .execute = execute_use,
 };
 

@@ -350,7 +350,8 @@ static enum km_flow parse_key(struct km_call *call)
     const Kmw__KeyDestroy *in = call->in->key_destroy;
 
     if (in->cancels)
-        call->action = is_officer(call) ? KM_ACTION_KEY_RECOVER : KM_ACTION_KEY_RECOVER_OWN;
+        call->action =
+            is_officer(call) ? KM_ACTION_DESTRUCTION_CANCEL : KM_ACTION_DESTRUCTION_CANCEL_OWN;
     if (in->key && in->key->sealed.len > 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the servers do not store session keys");
 

@@ -52,7 +52,7 @@ static enum km_flow parse_state(struct km_call *call)
     static const enum km_action actions[] = {
         [KMW__KEY_STATE__KEY_ACTIVE] = KM_ACTION_KEY_RESUME,
         [KMW__KEY_STATE__KEY_SUSPENDED] = KM_ACTION_KEY_SUSPEND,
-        [KMW__KEY_STATE__KEY_DEACTIVATED] = KM_ACTION_KEY_RETIRE,
+        [KMW__KEY_STATE__KEY_DEACTIVATED] = KM_ACTION_KEY_DEACTIVATE,
         [KMW__KEY_STATE__KEY_COMPROMISED] = KM_ACTION_KEY_REVOKE,
     };
     const Kmw__KeySetState *in = call->in->key_state;
@@ -206,7 +206,7 @@ static enum km_flow prepare_state(struct km_call *call)
         KM_STEP(add_affected(call, call->listed[i].stored->fingerprint));
     }
 
-    if (call->series)
+    if (call->whole_key_series)
         return km_key_state_prepare_versions(call);
 
     if (only_allows_processing(call))
@@ -398,8 +398,8 @@ static enum km_flow execute_state(struct km_call *call)
     if (call->action == KM_ACTION_KEY_RESUME && !call->resumes_key)
         return reply_state(call, &(Kml__Result){.ids = call->listed_ids, .n_ids = call->n_listed});
 
-    if (call->series)
-        return km_key_state_execute_versions(call, call->series);
+    if (call->whole_key_series)
+        return km_key_state_execute_versions(call, call->whole_key_series);
 
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.status = &status;

@@ -44,11 +44,11 @@ bool km_key_state_of_version(const struct km_call *call, const Kml__SeriesVersio
 enum km_flow km_key_state_find_series(struct km_call *call, const Kml__Series **ret);
 
 /* For a key that has versions, sets call->listed to the version that the request selects. If it
- * selects all, that is the newest, and call->series is set too. Errors: CKR_OBJECT_HANDLE_INVALID
- * (no such version), CKR_ARGUMENTS_BAD. */
+ * selects all, that is the newest, and call->whole_key_series is set too. Errors:
+ * CKR_OBJECT_HANDLE_INVALID (no such version), CKR_ARGUMENTS_BAD. */
 enum km_flow km_key_state_select_versions(struct km_call *call);
 
-/* Sets call->action and call->resumes_key for a change of call->series. Errors:
+/* Sets call->action and call->resumes_key for a change of call->whole_key_series. Errors:
  * CKR_ACTION_PROHIBITED. */
 enum km_flow km_key_state_prepare_versions(struct km_call *call);
 

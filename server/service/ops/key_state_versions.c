@@ -131,7 +131,7 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
 
     if (number == 0) {
         km_call_audit_number(call, "versions", km_series_count(series));
-        call->series = series;
+        call->whole_key_series = series;
     }
 
     return list_version(call, version);
@@ -193,7 +193,7 @@ static bool is_same_status(Kml__KeyStatus a, Kml__KeyStatus b)
 
 enum km_flow km_key_state_prepare_versions(struct km_call *call)
 {
-    const Kml__Series *series = call->series;
+    const Kml__Series *series = call->whole_key_series;
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
     const struct km_object *newest = call->listed[0].stored;
     bool restricts_any = false;

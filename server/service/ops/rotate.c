@@ -323,7 +323,7 @@ static enum km_flow execute_rotate(struct km_call *call)
         return reply_existing(call, plan);
 
     KM_STEP(build_creation(call, plan));
-    call->creation = &plan->creation;
+    call->create_command = &plan->creation;
     return km_generate_drafts(call);
 }
 

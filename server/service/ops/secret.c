@@ -16,7 +16,7 @@
 
 /* What `prepare` passes to `execute`. */
 struct put {
-    struct km_secret_series secret;
+    struct km_named_secret secret;
     struct km_resolved_object previous; /* the newest existing version, if there is one */
     const Kmw__SecretFormat *format;    /* NULL unless the value is generated */
 };
@@ -58,7 +58,7 @@ static enum km_flow parse_put(struct km_call *call)
 static enum km_flow find_previous(struct km_call *call, struct put *put)
 {
     KM_STEP(km_call_sync(call));
-    KM_STEP(km_secret_lookup(call, call->in->secret_put->name, &put->secret));
+    KM_STEP(km_named_secret_lookup(call, call->in->secret_put->name, &put->secret));
     KM_STEP(km_resolve_version(call, put->secret.id, put->secret.last_existing, &put->previous));
 
     /* The newest version may come from an earlier attempt at this request. */
@@ -79,7 +79,7 @@ static enum km_flow choose_format(struct km_call *call, struct put *put)
         return KM_FLOW_CONTINUE;
 
     if (!put->previous.stored || !km_call_may(call, KM_ACTION_OBJECT_SEE, previous))
-        return km_secret_refuse_missing(call, CKR_OBJECT_HANDLE_INVALID);
+        return km_named_secret_refuse_missing(call, CKR_OBJECT_HANDLE_INVALID);
 
     const ProtobufCBinaryData *packed = km_metadata_value(previous->metadata, CKA_KEYMOOT_FORMAT);
     if (!packed)
@@ -188,7 +188,7 @@ static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *fo
     value.type = CKA_VALUE;
     value.value = call->in->secret_put->value;
     if (format)
-        KM_STEP(km_secret_generate(call, format, &value.value));
+        KM_STEP(km_named_secret_generate(call, format, &value.value));
 
     enum km_backend_result result =
         backend->ops->import(backend, call->drafts[0], secrets, 1, ret, &error);

@@ -4,7 +4,7 @@
  * runs on the compute or HSM pool, unwrapping on a thread that may block.
  */
 #include "server/service/operations.h"
-#include "server/service/transparent.h"
+#include "server/service/version_select.h"
 
 static enum km_flow parse_wrap(struct km_call *call)
 {
@@ -41,7 +41,7 @@ static enum km_flow execute_wrap(struct km_call *call)
 
 const struct km_op km_op_key_wrap = {
     .parse = parse_wrap,
-    .prepare = km_transparent_select,
+    .prepare = km_version_select,
     .execute = execute_wrap,
 };
 
@@ -56,7 +56,7 @@ static enum km_flow parse_unwrap(struct km_call *call)
 
 static enum km_flow prepare_unwrap(struct km_call *call)
 {
-    KM_STEP(km_transparent_select(call));
+    KM_STEP(km_version_select(call));
     return km_draft_from_keys(call, call->in->key_unwrap->template_, CKA_UNWRAP_TEMPLATE,
                               KM_PHASE_UNWRAP, CKO_SECRET_KEY);
 }
@@ -72,9 +72,9 @@ static enum km_flow execute_unwrap(struct km_call *call)
         result =
             backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
                                  &call->in->key_unwrap->wrapped, call->drafts[0], &record, &error);
-    while (km_transparent_try_next(call, result, &error));
+    while (km_version_try_next(call, result, &error));
 
-    KM_STEP(km_transparent_conclude(call, result, &error));
+    KM_STEP(km_version_conclude(call, result, &error));
     KM_STEP(km_call_take_records(call, result, &record, &error));
     return km_drafts_publish(call, &record);
 }

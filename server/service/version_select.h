@@ -5,12 +5,12 @@
  *
  *     do
  *         result = the back end's operation with call->keys[KM_KEY_MAIN];
- *     while (km_transparent_try_next(call, result, &error));
+ *     while (km_version_try_next(call, result, &error));
  *
- *     KM_STEP(km_transparent_conclude(call, result, &error));
+ *     KM_STEP(km_version_conclude(call, result, &error));
  */
-#ifndef KM_SERVICE_TRANSPARENT_H
-#define KM_SERVICE_TRANSPARENT_H
+#ifndef KM_SERVICE_VERSION_SELECT_H
+#define KM_SERVICE_VERSION_SELECT_H
 
 #include "server/backend/backend.h"
 #include "server/service/call.h"
@@ -18,16 +18,16 @@
 /* Sets call->keys[KM_KEY_MAIN] to the version to use or to try first, and call->candidates to the
  * versions to try. An operation calls this in its `prepare` function, before it drafts anything.
  * Errors: as km_resolve_keys. */
-enum km_flow km_transparent_select(struct km_call *call);
+enum km_flow km_version_select(struct km_call *call);
 
 /* If the back end's `result` and `error` mean that the version does not fit, and there is another
  * candidate, makes that one the call's key, clears `error` and returns true. */
-bool km_transparent_try_next(struct km_call *call, enum km_backend_result result,
-                             struct km_error *error);
+bool km_version_try_next(struct km_call *call, enum km_backend_result result,
+                         struct km_error *error);
 
 /* Like km_call_backend, for the last attempt. If no version fits, the call continues on a thread
  * that may block. Errors: also BUSY, if this server lacked the current version. */
-enum km_flow km_transparent_conclude(struct km_call *call, enum km_backend_result result,
-                                     const struct km_error *error);
+enum km_flow km_version_conclude(struct km_call *call, enum km_backend_result result,
+                                 const struct km_error *error);
 
 #endif

@@ -3,8 +3,8 @@
  * Decides whether and how a key can get a new version (docs/rotation.md). Runs on the call's
  * thread.
  */
-#ifndef KM_SERVICE_ROTATION_H
-#define KM_SERVICE_ROTATION_H
+#ifndef KM_SERVICE_ROTATION_PLAN_H
+#define KM_SERVICE_ROTATION_PLAN_H
 
 #include "server/service/call.h"
 

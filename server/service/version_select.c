@@ -5,7 +5,7 @@
  * candidates have the handle's attributes and back end, so one decision of the policy and one
  * thread serve them all. Runs on the call's thread.
  */
-#include "server/service/transparent.h"
+#include "server/service/version_select.h"
 
 #include "server/policy/rotation.h"
 #include "server/policy/transparent.h"
@@ -114,7 +114,7 @@ static enum km_flow select_version(struct km_call *call)
     return select_candidates(call);
 }
 
-enum km_flow km_transparent_select(struct km_call *call)
+enum km_flow km_version_select(struct km_call *call)
 {
     KM_STEP(select_version(call));
     if (call->n_candidates == 0)
@@ -140,8 +140,8 @@ static bool is_mismatch(enum km_backend_result result, const struct km_error *er
     }
 }
 
-bool km_transparent_try_next(struct km_call *call, enum km_backend_result result,
-                             struct km_error *error)
+bool km_version_try_next(struct km_call *call, enum km_backend_result result,
+                         struct km_error *error)
 {
     if (call->n_candidates < 2 || !is_mismatch(result, error))
         return false;
@@ -173,8 +173,8 @@ static enum km_flow confirm_failure(struct km_call *call)
     return KM_FLOW_REPLY;
 }
 
-enum km_flow km_transparent_conclude(struct km_call *call, enum km_backend_result result,
-                                     const struct km_error *error)
+enum km_flow km_version_conclude(struct km_call *call, enum km_backend_result result,
+                                 const struct km_error *error)
 {
     if (call->n_candidates > 0 && result == KM_BE_OK)
         audit_version(call);

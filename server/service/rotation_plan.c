@@ -3,7 +3,7 @@
  * A key keeps the mode of its first rotation, because applications depend on it. Runs on the call's
  * thread.
  */
-#include "server/service/rotation.h"
+#include "server/service/rotation_plan.h"
 
 #include "common/pkcs11/attr.h"
 #include "server/policy/key_class.h"
