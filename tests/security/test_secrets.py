@@ -92,8 +92,8 @@ class Access(SecretTest):
         records = self.cluster.final_audit_records("object.export")
         self.assertEqual(
             [(record["rv"] == 0, record["args"]) for record in records],
-            [(is_allowed, {"secret": "db/a", "version": 2}) for is_allowed in (False, False, True)]
-            + [(True, {"secret": "db/a", "version": 1})],
+            [(allowed, {"secret": "db/a", "key_version": 2}) for allowed in (False, False, True)]
+            + [(True, {"secret": "db/a", "key_version": 1})],
         )
 
     @slow

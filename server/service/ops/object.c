@@ -169,7 +169,7 @@ static enum km_flow prepare_get(struct km_call *call)
     if (call->in->object_get->with_secrets && !km_lineage_is_protected(object->metadata))
         call->action = KM_ACTION_OBJECT_EXPORT;
     if (km_metadata_is_named_secret(object->metadata))
-        km_call_audit_number(call, "version", object->version.number);
+        km_call_audit_number(call, "key_version", object->version.number);
 
     return KM_FLOW_CONTINUE;
 }

@@ -296,7 +296,7 @@ static enum km_flow build_creation(struct km_call *call, struct plan *plan)
 static enum km_flow reply_rotate(struct km_call *call, const Kml__Result *result)
 {
     if (result->n_ids > 0)
-        km_call_audit_number(call, "version",
+        km_call_audit_number(call, "key_version",
                              km_store_version_of(call->service->store, result->ids[0].data).number);
     return km_reply_result(call, result);
 }
@@ -347,7 +347,7 @@ static enum km_flow select_version(struct km_call *call, struct km_resolved_obje
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the version has been destroyed");
 
     call->keys[KM_KEY_MAIN] = ret;
-    km_call_audit_number(call, "version", number);
+    km_call_audit_number(call, "key_version", number);
     return KM_FLOW_CONTINUE;
 }
 
