@@ -8,6 +8,8 @@
 #include "server/policy/selector.h"
 #include "server/policy/syntax.h"
 
+#define LOCAL_USE_DEFAULT_MS 1000
+
 const struct km_rule *km_document_decide(const struct km_document *document,
                                          const struct km_query *query)
 {
@@ -123,7 +125,10 @@ const struct km_key_class *km_document_classify(const struct km_document *docume
 struct km_token_settings km_document_token_settings(const struct km_document *document,
                                                     const char *token)
 {
-    struct km_token_settings settings = {.separation = KM_SEPARATION_LINEAGE, .local_use_ms = 1000};
+    struct km_token_settings settings = {
+        .separation = KM_SEPARATION_LINEAGE,
+        .local_use_ms = LOCAL_USE_DEFAULT_MS,
+    };
 
     /* Backward, so that the first entry with a setting decides. */
     for (size_t i = document->private->n_tokens; i-- > 0;) {

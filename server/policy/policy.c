@@ -458,14 +458,13 @@ static struct km_decision check_keys(const struct km_document *document,
 {
     const struct key_usage *usage = usage_of(request->action);
 
-    if (usage)
+    if (usage) {
         KM_REQUIRE(km_transparent_decide_use(request, usage->applies_protection));
-    if (usage)
         KM_REQUIRE(check_usage(request->key, usage, request->mech, now_ms));
-    if (usage && request->other)
-        KM_REQUIRE(check_usage(request->other, usage, request->mech, now_ms));
-    if (usage)
+        if (request->other)
+            KM_REQUIRE(check_usage(request->other, usage, request->mech, now_ms));
         KM_REQUIRE(km_algorithm_decide_use(document, request, usage->applies_protection, now_ms));
+    }
 
     KM_REQUIRE(km_transparent_decide_object(request));
     KM_REQUIRE(check_object(request));

@@ -202,7 +202,7 @@ enum km_err km_service_audit_result(struct km_service *service, struct km_audit_
 {
     event.utc_ms = km_utc_ms();
     event.priority = KM_AUDIT_ADMINISTRATION;
-    event.identity = "system";
+    event.identity = KM_SYSTEM_IDENTITY;
     event.outcome = "answer";
     event.rv = result->rv;
     event.reason = result->reason;

@@ -31,7 +31,8 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
 enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,
                                 CK_OBJECT_CLASS class, const Kml__Metadata *previous);
 
-/* Makes the call's two drafts, the public key first, a key pair with one class and lineage. */
+/* Makes the call's two drafts, the public key first, a key pair with one class and lineage. Errors:
+ * out of memory. */
 enum km_flow km_drafts_pair(struct km_call *call);
 
 /* As km_draft_new, for an object made from the call's keys. `imposed` is the attribute, such as

@@ -439,7 +439,7 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
             return km_call_rv(call, invalid,
                               "a key that the session object was made from has been changed");
 
-        /* Otherwise a retired key could unwrap, but the result would be useless. */
+        /* A session key stays usable while the key that unwrapped it may process data. */
         is_active &= ancestor.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE ||
                      (ancestor.policy_object.may_process && is_unwrapped);
     }

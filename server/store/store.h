@@ -28,8 +28,9 @@
 
 /* No release used level 3. It is kept so that the rolling-upgrade test has a level to upgrade
  * from. */
-#define KM_FEATURE_LEVEL_MIN 3    /* the level of an empty store; older data is refused */
-#define KM_FEATURE_LEVEL_QUOTAS 4 /* adds quotas, unique token labels and tombstones */
+#define KM_FEATURE_LEVEL_MIN 3            /* the level of an empty store; older data is refused */
+#define KM_FEATURE_LEVEL_QUOTAS 4         /* adds quotas, unique token labels and tombstones */
+#define KM_FEATURE_LEVEL_PAIR_TEMPLATES 4 /* adds km_lineage_share_template */
 
 /* Limits on client sessions. At the last three, the least recently used session is evicted. */
 #define KM_CLIENT_TTL_MS (60u * 60 * 1000) /* an idle session expires after this time */

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The commands that destroy objects, at once or after a waiting period. Invariant: every entry of
- * the table DESTRUCTIONS has an object, and only time in which the destruction could have been
- * canceled brings it closer. See store_state.h for the locking rules.
+ * the table DESTRUCTIONS has an object. Outages and clock jumps do not count toward the waiting
+ * period, because nobody could cancel during them. See store_state.h for the locking rules.
  */
 #include "server/store/store_destruction.h"
 

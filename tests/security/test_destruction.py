@@ -235,7 +235,7 @@ class Versions(DestructionTest):
         key, ciphertexts = self.make_transparent(b"kept")
         current = self.officer.call(key_show={"key": {"id": key.id}}).key_show.versions[-1]
 
-        self.assert_refused(self.user.destroy_key(key, 1), "ACTION_PROHIBITED", "handle")
+        self.assert_refused(self.user.destroy_key(key, 1), "ACTION_PROHIBITED", "whole key")
         for reply in self.user.destroy_key(key, 3), self.user.destroy(current):
             self.assert_refused(reply, "ACTION_PROHIBITED", "current version")
 

@@ -125,9 +125,9 @@ static enum km_flow check_single_version(struct km_call *call, const Kml__Series
 
     if (is_handle)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "version 1 of a transparent key is the applications' handle and is "
-                          "destroyed only with the whole key; an officer can disable it with "
-                          "`keymoot key revoke`");
+                          "applications use all versions of a transparent key through version 1, "
+                          "so it is destroyed only with the whole key; an officer can disable it "
+                          "with `keymoot key revoke`");
     return km_call_rv(
         call, CKR_ACTION_PROHIBITED,
         "this is the current version; rotate the key first, or destroy the whole key");

@@ -52,7 +52,8 @@ enum km_flow km_key_state_select_versions(struct km_call *call);
  * CKR_ACTION_PROHIBITED. */
 enum km_flow km_key_state_prepare_versions(struct km_call *call);
 
-/* Changes all versions of `series` and their copies, and completes the call. */
+/* Changes all versions of `series` and their copies, and completes the call. Errors: those of
+ * km_change_commit; BUSY if a version changes meanwhile; UNDECIDED if the deadline passes first. */
 enum km_flow km_key_state_execute_versions(struct km_call *call, const Kml__Series *series);
 
 #endif
