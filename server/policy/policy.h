@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The authorization decision. km_policy_decide is the only function that allows or denies a
- * request. It is pure: it reads no clock and no store, and changes nothing. Any thread.
+ * The authorization decision. km_policy_decide authorizes every request; a handler can only refuse
+ * more. It is pure: it reads no clock and no store, and changes nothing. Any thread.
  */
 #ifndef KM_POLICY_POLICY_H
 #define KM_POLICY_POLICY_H

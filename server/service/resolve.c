@@ -347,6 +347,7 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
             *ret = copy;
     }
 
+    /* If only one other object has the fingerprint, its name does not matter. */
     if (n == 2 && !needs_same_name)
         *ret = other;
     return KM_FLOW_CONTINUE;

@@ -14,7 +14,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define OBJECTS_PER_VERSION 2
 #define NAME_HASH_LEN 2
 
 /* A restore can lose versions that clients still have in their caches, so their numbers must not be
@@ -136,7 +135,7 @@ static bool is_in_token(const struct km_record *record, const uint8_t *token)
 static bool can_be_first(const struct km_state *state, const Kml__SeriesVersion *first,
                          ProtobufCBinaryData id, const uint8_t *token)
 {
-    if (first->n_ids == 0 || first->n_ids > OBJECTS_PER_VERSION ||
+    if (first->n_ids == 0 || first->n_ids > KM_OBJECTS_PER_VERSION ||
         km_bytes_cmp(first->ids[first->n_ids - 1], id) != 0 ||
         (first->n_ids > 1 && km_bytes_cmp(first->ids[0], id) == 0))
         return false;
@@ -151,7 +150,7 @@ static bool can_be_first(const struct km_state *state, const Kml__SeriesVersion 
 static bool is_well_formed(const Kml__NewVersion *version, struct km_record *const *records,
                            size_t n)
 {
-    if (version->series.len != KM_ID_LEN || n > OBJECTS_PER_VERSION)
+    if (version->series.len != KM_ID_LEN || n > KM_OBJECTS_PER_VERSION)
         return false;
     if (version->mode == KML__SERIES__MODE__NONE ||
         (unsigned)version->mode > KML__SERIES__MODE__STAGED)
@@ -246,7 +245,7 @@ static Kml__SeriesVersion *append_version(const struct km_state *state, Kml__Ser
 
     kml__series_version__init(version);
     version->number = next_number(state, series);
-    version->ids = km_xcalloc(OBJECTS_PER_VERSION * sizeof(*version->ids));
+    version->ids = km_xcalloc(KM_OBJECTS_PER_VERSION * sizeof(*version->ids));
     version->created_ms = state->time_ms;
     version->created_index = state->index;
     version->creator = km_xstrdup(creator);

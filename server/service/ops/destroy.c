@@ -14,8 +14,6 @@
 
 #include <string.h>
 
-#define OBJECTS_PER_VERSION 2
-
 static bool is_officer(const struct km_call *call)
 {
     return call->identity->role == KM_ROLE_OFFICER;
@@ -154,7 +152,8 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
     bool is_secret = km_metadata_is_named_secret(named->policy_object.metadata);
     size_t n_versions = series ? series->n_versions : 1;
 
-    call->affected = km_call_alloc(call, n_versions * OBJECTS_PER_VERSION, sizeof(*call->affected));
+    call->affected =
+        km_call_alloc(call, n_versions * KM_OBJECTS_PER_VERSION, sizeof(*call->affected));
     if (!call->affected)
         return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
 

@@ -21,11 +21,6 @@ struct put {
     const Kmw__SecretFormat *format;    /* NULL unless the value is generated */
 };
 
-static enum km_flow check_memory(struct km_call *call, bool has_succeeded)
-{
-    return has_succeeded ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "storing the secret");
-}
-
 /* --- parse --- */
 
 static enum km_flow parse_put(struct km_call *call)
@@ -88,7 +83,7 @@ static enum km_flow choose_format(struct km_call *call, struct put *put)
                           "the secret; use `keymoot secret put`");
 
     put->format = kmw__secret_format__unpack(&call->arena.allocator, packed->len, packed->data);
-    return check_memory(call, put->format != NULL);
+    return put->format ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 static enum km_flow draft_data_object(struct km_call *call)
@@ -131,21 +126,27 @@ static enum km_flow mark_as_secret(struct km_call *call, const Kmw__SecretFormat
     ProtobufCBinaryData packed;
 
     km_metadata_remove(draft, CKA_VALUE); /* the empty default; the value is in the seal */
-    KM_STEP(check_memory(call, !km_metadata_put_bool(draft, CKA_KEYMOOT_SECRET, true)));
-    KM_STEP(check_memory(call, !km_metadata_put_bool(draft, CKA_KEYMOOT_HAS_FIELDS, has_fields)));
-    KM_STEP(check_memory(call, !km_metadata_put_bool(draft, CKA_KEYMOOT_DELETED, is_deleted)));
+    if (km_metadata_put_bool(draft, CKA_KEYMOOT_SECRET, true) ||
+        km_metadata_put_bool(draft, CKA_KEYMOOT_HAS_FIELDS, has_fields) ||
+        km_metadata_put_bool(draft, CKA_KEYMOOT_DELETED, is_deleted))
+        return km_call_no_memory(call);
     if (!format)
         return KM_FLOW_CONTINUE;
 
     KM_STEP(km_call_encode(call, &format->base, &packed));
-    return check_memory(call, !km_metadata_put(draft, CKA_KEYMOOT_FORMAT, packed.data, packed.len));
+    if (km_metadata_put(draft, CKA_KEYMOOT_FORMAT, packed.data, packed.len))
+        return km_call_no_memory(call);
+
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_put(struct km_call *call)
 {
     struct put *put = km_call_alloc(call, 1, sizeof(*put));
 
-    KM_STEP(check_memory(call, put != NULL));
+    if (!put)
+        return km_call_no_memory(call);
+
     KM_STEP(find_previous(call, put));
     KM_STEP(choose_format(call, put));
 
