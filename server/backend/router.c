@@ -41,7 +41,7 @@ static struct km_backend *backend_for_new_key(struct router *r, const Kml__Metad
 {
     bool wants_hsm = metadata->backend && strcmp(metadata->backend, "hsm") == 0;
 
-    return wants_hsm && km_metadata_has_secret(metadata) ? r->hsm : r->builtin;
+    return wants_hsm && km_metadata_is_secret_or_private_key(metadata) ? r->hsm : r->builtin;
 }
 
 static bool should_fall_back(const struct router *r, const struct km_backend *target,

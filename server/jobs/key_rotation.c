@@ -157,7 +157,7 @@ static void rotate_if_due(struct round *round, const struct km_object *object)
         return;
 
     uint32_t newest = newest_if_due(round, object, metadata);
-    if (newest > 0 && km_metadata_has_secret(metadata))
+    if (newest > 0 && km_metadata_is_secret_or_private_key(metadata))
         rotate_key(round, object, newest);
     else if (newest > 0 && km_metadata_find(metadata, CKA_KEYMOOT_FORMAT))
         rotate_secret(round, object, metadata, newest);

@@ -160,14 +160,14 @@ CK_ULONG km_metadata_ulong(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type
     return attr && attr->value.len == 8 ? km_attr_get_u64(attr->value.data) : absent;
 }
 
-bool km_metadata_has_secret(const Kml__Metadata *metadata)
+bool km_metadata_is_secret_or_private_key(const Kml__Metadata *metadata)
 {
     return metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY;
 }
 
 bool km_metadata_has_sealed_value(const Kml__Metadata *metadata)
 {
-    return km_metadata_has_secret(metadata) ||
+    return km_metadata_is_secret_or_private_key(metadata) ||
            (metadata->class_ == CKO_DATA && !km_metadata_find(metadata, CKA_VALUE));
 }
 

@@ -59,7 +59,7 @@ bool km_metadata_bool(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, boo
 CK_ULONG km_metadata_ulong(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, CK_ULONG absent);
 
 /* True for private and secret keys. */
-bool km_metadata_has_secret(const Kml__Metadata *metadata);
+bool km_metadata_is_secret_or_private_key(const Kml__Metadata *metadata);
 
 /* True for those keys, and for data objects whose value is sealed. */
 bool km_metadata_has_sealed_value(const Kml__Metadata *metadata);

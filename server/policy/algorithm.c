@@ -262,7 +262,7 @@ struct km_decision km_algorithm_decide_drafts(const struct km_document *document
         const Kml__Metadata *draft = request->drafts[i];
 
         /* Until a pair is generated, only its public key has a size. */
-        if (km_metadata_has_secret(draft) || request->n_drafts > 1)
+        if (km_metadata_is_secret_or_private_key(draft) || request->n_drafts > 1)
             KM_REQUIRE(check_key(document, request, draft, NEW_KEY, now_ms));
     }
 

@@ -210,7 +210,7 @@ bool km_lineage_is_kek(const Kml__Metadata *metadata)
 
 bool km_lineage_is_protected(const Kml__Metadata *metadata)
 {
-    return km_metadata_has_secret(metadata) && !km_metadata_is_readable(metadata);
+    return km_metadata_is_secret_or_private_key(metadata) && !km_metadata_is_readable(metadata);
 }
 
 bool km_lineage_unwraps_sensitive(enum km_separation_mode mode, const Kml__Metadata *metadata)

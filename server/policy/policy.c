@@ -239,7 +239,7 @@ static struct km_decision check_wrap(const Kml__Metadata *wrapping_key,
     const Kml__Metadata *metadata = target->metadata;
 
     KM_REQUIRE(check_state(target, true /* applies_protection */, CKR_KEY_NOT_WRAPPABLE));
-    if (!km_metadata_has_secret(metadata))
+    if (!km_metadata_is_secret_or_private_key(metadata))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "key-type",
                        "only private and secret keys can be wrapped");
     if (!km_metadata_bool(metadata, CKA_EXTRACTABLE, false))

@@ -405,7 +405,7 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
     for (size_t i = 0; i < request->n_drafts; i++) {
         const Kml__Metadata *result = request->drafts[i];
 
-        if (!km_metadata_has_secret(result) ||
+        if (!km_metadata_is_secret_or_private_key(result) ||
             (result->class_ == CKO_SECRET_KEY && makes_keys(result) &&
              !km_lineage_has_one_purpose(result)))
             return true;
@@ -438,7 +438,7 @@ static struct km_decision check_single_purpose(const struct km_policy_request *r
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++)
-        if (km_metadata_has_secret(request->drafts[i]) &&
+        if (km_metadata_is_secret_or_private_key(request->drafts[i]) &&
             !km_lineage_has_one_purpose(request->drafts[i]))
             return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
                            "keys of this token have one purpose: encryption, signing, wrapping, "

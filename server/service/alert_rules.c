@@ -140,7 +140,7 @@ static bool selects_for_rate(const struct km_alert_rule *rule, const struct km_c
 static bool selects_export(const struct km_alert_rule *rule, const struct km_call *call)
 {
     const Kml__Metadata *object = object_of(call, true /* prefers_target */);
-    bool is_key = object && km_metadata_has_secret(object);
+    bool is_key = object && km_metadata_is_secret_or_private_key(object);
 
     for (size_t i = 0; i < call->n_queries; i++) {
         const struct km_query *query = &call->queries[i];

@@ -171,7 +171,7 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
     struct km_decision decision;
 
     request.made = metadata;
-    if (duplicate.stored && km_metadata_has_secret(duplicate.policy_object.metadata))
+    if (duplicate.stored && km_metadata_is_secret_or_private_key(duplicate.policy_object.metadata))
         request.duplicate = duplicate.policy_object.metadata;
 
     decision = km_call_decide(call, &request);
@@ -192,7 +192,7 @@ enum km_flow km_authorize_records(struct km_call *call, const Kml__Object *recor
         return KM_FLOW_CONTINUE;
 
     for (size_t i = 0; i < call->n_drafts; i++)
-        if (km_metadata_has_secret(call->drafts[i]))
+        if (km_metadata_is_secret_or_private_key(call->drafts[i]))
             KM_STEP(authorize_record(call, &records[i]));
 
     return KM_FLOW_CONTINUE;

@@ -427,7 +427,7 @@ enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
     KM_STEP(bind_to_call(call, call->drafts[0]));
 
     /* Otherwise copying a key would postpone its rotation. */
-    if (km_metadata_has_secret(source))
+    if (km_metadata_is_secret_or_private_key(source))
         call->drafts[0]->created_ms = source->created_ms;
     return KM_FLOW_CONTINUE;
 }

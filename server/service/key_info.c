@@ -105,7 +105,7 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
 
     if (km_metadata_is_named_secret(key.policy_object.metadata))
         explain_secret(call->service->store, &key, ret);
-    if (!km_metadata_has_secret(key.policy_object.metadata))
+    if (!km_metadata_is_secret_or_private_key(key.policy_object.metadata))
         return KM_FLOW_CONTINUE;
 
     KM_STEP(km_rotation_read(call, &key, &rotation));

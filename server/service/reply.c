@@ -85,7 +85,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
 
     for (size_t i = 0; i < n_secrets; i++)
         add_attribute(out, storage, secrets->attrs[i]->type, secrets->attrs[i]->value);
-    if (km_metadata_has_secret(metadata)) {
+    if (km_metadata_is_secret_or_private_key(metadata)) {
         add_attribute(
             out, storage, CKA_KEYMOOT_BACKEND,
             (ProtobufCBinaryData){strlen(metadata->backend), (uint8_t *)metadata->backend});

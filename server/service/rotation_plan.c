@@ -50,7 +50,8 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
     else
         KM_STEP(km_resolve_version(call, key->stored->id, 1, &ret->current));
 
-    if (!ret->current.stored || !km_metadata_has_secret(ret->current.policy_object.metadata))
+    if (!ret->current.stored ||
+        !km_metadata_is_secret_or_private_key(ret->current.policy_object.metadata))
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
                           "the object is not a secret key or a private key");
     if (!ret->model.stored)

@@ -229,7 +229,7 @@ static CK_RV add_origin(struct builder *builder, const struct km_mech *mech)
     bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, !metadata->is_session);
     bool is_extractable = km_metadata_bool(
         metadata, CKA_EXTRACTABLE, metadata->is_session || builder->phase == KM_PHASE_UNWRAP);
-    bool has_secret = km_metadata_has_secret(metadata);
+    bool has_secret = km_metadata_is_secret_or_private_key(metadata);
     enum km_err err = km_metadata_put_bool(metadata, CKA_LOCAL, is_generated);
 
     if (err == KM_OK)

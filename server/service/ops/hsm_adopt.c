@@ -297,7 +297,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
         call->n_drafts = 1;
 
     for (size_t i = 0; i < call->n_drafts; i++)
-        if (!km_metadata_has_secret(call->drafts[i]))
+        if (!km_metadata_is_secret_or_private_key(call->drafts[i]))
             KM_STEP(km_call_encode(call, &call->drafts[i]->base, &records[i].metadata));
 
     body.objects = objects;
@@ -333,7 +333,7 @@ static enum km_flow execute_adopt(struct km_call *call)
 
     kmw__hsm_adopt_reply__init(out);
 
-    if (km_metadata_has_secret(metadata)) {
+    if (km_metadata_is_secret_or_private_key(metadata)) {
         KM_STEP(make_key_record(call, &locator, records, out));
         KM_STEP(check_claim(call, &records[0], out));
         KM_STEP(find_holders(call, &records[0], out));

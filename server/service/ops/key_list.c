@@ -82,7 +82,7 @@ static enum km_flow put_usages(struct km_call *call, const Kml__Metadata *key,
 
     if (mechanisms)
         out->mechanisms = *mechanisms;
-    out->is_readable = km_metadata_has_secret(key) && km_metadata_is_readable(key);
+    out->is_readable = km_metadata_is_secret_or_private_key(key) && km_metadata_is_readable(key);
     return KM_FLOW_CONTINUE;
 }
 

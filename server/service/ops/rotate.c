@@ -416,7 +416,7 @@ static enum km_flow prepare_retire(struct km_call *call)
 
     const struct km_policy_object *key = &plan->revoked.policy_object;
 
-    if (!km_metadata_has_secret(key->metadata))
+    if (!km_metadata_is_secret_or_private_key(key->metadata))
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
                           "the object is not a secret key or a private key");
 
