@@ -370,9 +370,13 @@ static bool only_manages_key(enum km_action action)
 static struct km_decision check_destruction(const struct km_document *document,
                                             const struct km_policy_request *request)
 {
-    static const char waiting[] =
+    const char *waiting =
         "the key is scheduled for destruction; `keymoot key destroy --cancel` restores it";
     bool uses_secret = request->mech || request->action == KM_ACTION_OBJECT_EXPORT;
+
+    if (is_waiting(request->key) && km_metadata_is_named_secret(request->key->metadata))
+        waiting =
+            "the secret is scheduled for destruction; `keymoot secret delete --cancel` restores it";
 
     if (is_waiting(request->target))
         return KM_POLICY_DENY(CKR_KEY_NOT_WRAPPABLE, KM_RULE_DESTRUCTION, waiting, NULL);

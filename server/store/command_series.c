@@ -201,8 +201,9 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
         series ? km_series_version(series, series->current) : version->first;
     if (current && km_destruction_is_scheduled(state, current->ids, current->n_ids))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the current version is scheduled for destruction; `keymoot key destroy "
-                         "--cancel` restores it");
+                         "the current version is scheduled for destruction; `keymoot %s --cancel` "
+                         "restores it",
+                         version->first ? "key destroy" : "secret delete");
 
     if (!series) {
         if (version->first && !can_be_first(state, version->first, version->series, token))

@@ -184,8 +184,8 @@ class Commands(SecretCommandTest):
         process = self.secret("delete", "a", "--version", "2", "--yes")
         self.assertIn(b"this is the current version", process.stderr)
         self.assertIn(b"Disabled all versions", self.output(self.secret("delete", "a", "--yes")))
-        self.assert_fails(self.secret("get", "a"), 4, "destruction")
-        self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "destruction")
+        self.assert_fails(self.secret("get", "a"), 4, "secret delete --cancel")
+        self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "secret delete --cancel")
         self.assertEqual(self.output(self.secret("list")), b"no secrets\n")
 
         self.output(self.secret("delete", "a", "--cancel"))
