@@ -369,11 +369,11 @@ enum cli_exit cli_key_resume(const struct cli_command *self, int argc, char **ar
 enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **argv)
 {
     struct options opt = {0};
-    bool is_retired = false;
+    bool is_deactivated = false;
     const struct km_option options[] = {
         STATE_OPTIONS,
         PROCESS_OPTION,
-        {"retired", KM_OPT_FLAG, &is_retired, NULL,
+        {"deactivated", KM_OPT_FLAG, &is_deactivated, NULL,
          .help = "mark the key as deactivated instead of compromised"},
         CLI_CONFIRM_OPTIONS(&opt.confirm),
         {0},
@@ -382,7 +382,7 @@ enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **ar
                                     "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     Kmw__KeyState state =
-        is_retired ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
+        is_deactivated ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
 
     return code != CLI_PROCEED ? code : run(&opt, state);
 }

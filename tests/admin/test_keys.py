@@ -345,7 +345,7 @@ class Listing(KeyTest):
             "  allow: [aes-*, ec-*]\n"
             "  retiring: [{name: aes-128, until: 2099-12-31}, {name: aes-192, until: 2020-01-01}]\n"
         )
-        self.ok("revoke", "--label", "chacha20", "--retired", "--yes", who="officer/officer")
+        self.ok("revoke", "--label", "chacha20", "--deactivated", "--yes", who="officer/officer")
 
         expected = {
             "aes-128": "aes-128 retires on 2099-12-31",

@@ -75,7 +75,7 @@ class VersionStates(ClusterTest):
         self.change("revoke", "--version", "1", "--yes")
 
         for _ in range(2):
-            self.change("revoke", "--retired", "--process", "--yes")
+            self.change("revoke", "--deactivated", "--process", "--yes")
             self.assert_states(key, "COMPROMISED", "DEACTIVATED+", "DEACTIVATED+")
         for _ in range(2):
             self.change("revoke", "--process", "--yes")
