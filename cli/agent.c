@@ -132,9 +132,8 @@ enum cli_exit cli_agent(const struct cli_command *self, int argc, char **argv)
     const struct cli_usage usage = {
         options,
         "Serves the token's secrets through Vault's KV API, version 2, and its AES keys through "
-        "the "
-        "transit API. The mount is the token's label. It needs a client certificate, and renews it "
-        "if it was enrolled.\n"
+        "the transit API. The mount is the token's label. It needs a client certificate, and "
+        "renews it if it was enrolled.\n"
         "If the cluster does not answer within --timeout, here 5 seconds by default, the agent "
         "closes the connection without a status. It runs until SIGTERM or SIGINT.",
         "--token db --pin-file db.pin --bearer-file db.bearer --generate",

@@ -128,7 +128,7 @@ enum cli_exit envelope_find_key(const struct envelope_token *token, const char *
         return code;
 
     struct envelope_key key = {.version = object->key_version};
-    if (!km_attr_bool(object->attrs, object->n_attrs, CKA_DECRYPT, false)) {
+    if (!km_attr_bool(object->attrs, object->n_attrs, CKA_DECRYPT, false /* absent */)) {
         km_error_set(error,
                      "key '%s' cannot decrypt (CKA_DECRYPT is false); use a key from "
                      "`keymoot key create --usage encrypt`",

@@ -358,7 +358,7 @@ const char *key_state_name(Kmw__KeyState state)
     return (unsigned)state < sizeof(states) / sizeof(states[0]) ? states[state] : "unknown";
 }
 
-const char *key_class_name(uint64_t class)
+const char *object_class_name(uint64_t class)
 {
     static const char *const classes[] = {
         [CKO_DATA] = "data",         [CKO_CERTIFICATE] = "certificate",
@@ -382,7 +382,7 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
 {
     key_hex_cell(table, id);
     cli_table_label(table, label->data, label->len);
-    cli_table_cell(table, "%s", key_class_name(class));
+    cli_table_cell(table, "%s", object_class_name(class));
     cli_table_cell(table, "%s", class == CKO_CERTIFICATE ? "" : type_name(key_type));
 }
 
@@ -408,7 +408,7 @@ void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInf
 
     key_hex_cell(table, &key->cka_id);
     cli_table_label(table, key->label.data, key->label.len);
-    cli_table_cell(table, "%s", key_class_name(key->class_));
+    cli_table_cell(table, "%s", object_class_name(key->class_));
     cli_table_cell(table, "%s", key->algorithm);
     cli_table_number(table, key->key_version);
     cli_table_cell(table, "%s", key->key_class);

@@ -20,7 +20,8 @@ struct key_selector {
     bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
     bool wants_certificates; /* instead of keys */
     bool wants_secrets;      /* instead of keys */
-    bool prefers_waiting;    /* key_find_one: to a key that is not scheduled for destruction */
+    bool prefers_waiting;    /* if several keys match, key_find_one takes the one that waits to be
+                                erased */
 };
 
 /* clang-format off */
@@ -58,7 +59,7 @@ enum cli_exit key_find_with_login(struct login *login, const struct key_selector
                                   struct key_list *ret);
 
 /* As key_find_with_login, but refuses a selector that does not name exactly one key, and leaves
- * only that key in the list. Of a pair, that is the private key. A label selects the current
+ * only that key in the list. For a pair, that is the private key. A label selects the current
  * version. */
 enum cli_exit key_find_one(struct login *login, const struct key_selector *selector,
                            struct key_list *ret);
@@ -90,7 +91,7 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
 const char *key_state_name(Kmw__KeyState state);
 
 /* Returns "public", "private", "secret", "certificate" or "data" for a CKO_ class (static). */
-const char *key_class_name(uint64_t class);
+const char *object_class_name(uint64_t class);
 
 /* Adds a cell with at most KEY_ID_MAX bytes in hexadecimal. */
 void key_hex_cell(struct cli_table *table, const ProtobufCBinaryData *data);

@@ -131,8 +131,8 @@ static enum cli_exit check_version(const struct options *opt, const struct targe
     if (show->mode == KMW__ROTATION_MODE__ROTATION_TRANSPARENT && opt->version == 1)
         return KM_LOG_FAILURE(
             CLI_REFUSED,
-            "%s is the applications' handle, and is destroyed only with the "
-            "whole key; an officer can disable it with `keymoot key revoke --version 1`",
+            "%s is destroyed only with the whole key, because applications use all versions "
+            "through version 1; an officer can disable it with `keymoot key revoke --version 1`",
             target->name);
     if (show->key->is_current && show->key->key_version == opt->version)
         return KM_LOG_FAILURE(CLI_REFUSED,

@@ -47,8 +47,8 @@ static enum cli_exit create_object(struct login *login, struct key_template *tem
     Kmw__Reply *reply = NULL;
 
     body.template_ = &template->message;
-    body.needs_unused_label =
-        km_attr_bool(template->pointers, template->message.n_attrs, CKA_PRIVATE, false);
+    body.needs_unused_label = km_attr_bool(template->pointers, template->message.n_attrs,
+                                           CKA_PRIVATE, false /* absent */);
     request.op_case = KMW__REQUEST__OP_OBJECT_CREATE;
     request.object_create = &body;
 

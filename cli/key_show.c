@@ -106,7 +106,7 @@ static json_t *describe_key(const char *token, const Kmw__KeyShowReply *show)
 
     cli_table_cell(table, "%s", token);
     cli_table_label(table, key->label.data, key->label.len);
-    cli_table_cell(table, "%s", key_class_name(key->class_));
+    cli_table_cell(table, "%s", object_class_name(key->class_));
     cli_table_cell(table, "%s", key->algorithm);
     cli_table_list(table, ", ", show->usages, show->n_usages);
     mechanisms_cell(table, &show->mechanisms);
@@ -221,7 +221,7 @@ enum cli_exit cli_key_show(const struct cli_command *self, int argc, char **argv
     };
     const struct cli_usage usage = {
         options,
-        "The owner, purpose and classification are those of the key's class in the policy. Of a "
+        "The owner, purpose and classification are those of the key's class in the policy. For a "
         "key pair, the command shows the private key.\n"
         "A client needs the token's user PIN. Operators, officers and auditors need none.",
         "--token web --label tls",

@@ -21,7 +21,7 @@
     "With --process, the key can still process data that it protected earlier (NIST SP "        \
     "800-57): it can verify, decrypt and unwrap, but not sign, encrypt, wrap or "               \
     "derive. Adding --process to a key's current state counts as resuming it.\n"                \
-    "Of a key that has been rotated, all versions are affected unless --version selects one.\n"
+    "For a key that has been rotated, all versions are affected unless --version selects one.\n"
 
 struct options {
     struct key_selector selector;

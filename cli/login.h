@@ -59,7 +59,7 @@ enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is
 enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_change,
                          Kmw__Reply **ret);
 
-/* For clients: finds the one object of `class` (CKO_*) with `label`. Of a key with versions, that
+/* For clients: finds the one object of `class` (CKO_*) with `label`. For a key with versions, that
  * is the one that applications find. `*ret` points into `*ret_reply`. Errors: as login_try_call;
  * error->rv is CKR_OBJECT_HANDLE_INVALID if there is none, and CKR_TEMPLATE_INCOMPLETE if there are
  * several. */
