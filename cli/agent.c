@@ -152,7 +152,8 @@ enum cli_exit cli_agent(const struct cli_command *self, int argc, char **argv)
     agent.mount = settings.login.token;
     code = login_open(&settings.login, &agent.login);
     if (code == CLI_OK && !login_is_client(agent.login))
-        code = KM_LOG_FAILURE(CLI_CONF, "the agent needs a client's certificate; check --config");
+        code =
+            KM_LOG_FAILURE(CLI_REFUSED, "the agent needs a client's certificate; check --config");
     if (code == CLI_OK)
         code = read_bearer_token(&settings, &agent.bearer_token);
     if (code == CLI_OK)
