@@ -15,7 +15,6 @@
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/prctl.h>
 #include <systemd/sd-daemon.h>
 
 #define DEFAULT_ADDRESS "127.0.0.1:8200"
@@ -146,7 +145,6 @@ enum cli_exit cli_agent(const struct cli_command *self, int argc, char **argv)
 
     /* Secrets pass through JSON values and the HTTP library's buffers. */
     json_set_alloc_funcs(malloc, wipe_and_free);
-    (void)prctl(PR_SET_DUMPABLE, 0);
     setvbuf(stdout, NULL, _IOLBF, 0);
 
     agent.mount = settings.login.token;

@@ -127,11 +127,6 @@ bool login_is_client(const struct login *login)
     return login->is_client;
 }
 
-struct km_client *login_client(const struct login *login)
-{
-    return login->client;
-}
-
 /* --- logging in; the caller holds the lock --- */
 
 static enum cli_exit send_pin(struct login *login, struct access *access, struct km_error *error)

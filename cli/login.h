@@ -44,9 +44,6 @@ void login_close(struct login *login);
 /* True if the caller's certificate has the role `client`. */
 bool login_is_client(const struct login *login);
 
-/* Returns the client (borrowed), for requests outside the token. */
-struct km_client *login_client(const struct login *login);
-
 /* Sends `request` with the token and the login filled in. A change (`is_change`) is applied exactly
  * once. Returns CLI_OK and the reply if its result is CKR_OK. Otherwise `error` has the reason, and
  * error->rv is the result of a definite refusal of `request`, or CKR_DEVICE_ERROR if the cluster
