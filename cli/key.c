@@ -251,13 +251,18 @@ static int compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
     return order != 0 ? order : (a.len > b.len) - (a.len < b.len);
 }
 
+bool key_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    return compare_bytes(a, b) == 0;
+}
+
 /* Several versions match if the current one was destroyed. The newest then stands for them. */
 static void drop_older_versions(struct key_list *list)
 {
     Kmw__KeyInfo *newest = list->keys[0];
 
     for (size_t i = 1; i < list->n; i++) {
-        if (compare_bytes(list->keys[i]->series, newest->series) != 0)
+        if (!key_bytes_equal(list->keys[i]->series, newest->series))
             return;
         if (list->keys[i]->key_version > newest->key_version)
             newest = list->keys[i];

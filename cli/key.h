@@ -68,6 +68,9 @@ enum cli_exit key_find_one(struct login *login, const struct key_selector *selec
  * one version. The caller frees it with kmw__reply__free_unpacked. */
 enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret);
 
+/* True if two ids, labels or fingerprints are equal. Not in constant time. */
+bool key_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b);
+
 /* Sorts the list by label, version and class. */
 void key_list_sort(struct key_list *list);
 

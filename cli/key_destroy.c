@@ -207,11 +207,6 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
 
 /* --- canceling --- */
 
-static bool is_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
-{
-    return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
-}
-
 /* The servers do not refuse a label that is in use, because any application could then keep a key
  * from being saved. Returns CLI_PROCEED or the exit status. */
 static enum cli_exit confirm_label(struct login *login, const struct options *opt,
@@ -234,7 +229,7 @@ static enum cli_exit confirm_label(struct login *login, const struct options *op
         Kmw__KeyInfo *other = list.keys[i];
 
         if (other->erase_ms == 0 && other->class_ == key->class_ &&
-            !is_equal(other->series, key->series))
+            !key_bytes_equal(other->series, key->series))
             list.keys[n++] = other;
     }
 

@@ -8,8 +8,6 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
 
-#include <string.h>
-
 #define FINGERPRINT_LEN 16
 #define KEYS_MAX 64 /* object ids in one request */
 
@@ -34,11 +32,6 @@ struct options {
     struct km_confirm_options confirm;
 };
 
-static bool is_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
-{
-    return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
-}
-
 static void swap_keys(struct key_list *list, size_t i, size_t j)
 {
     Kmw__KeyInfo *key = list->keys[i];
@@ -60,7 +53,7 @@ static const Kmw__KeyInfo *newest_version(const struct key_list *list)
 /* Without a fingerprint, nothing shows that two objects hold the same key. */
 static bool is_same_key(const Kmw__KeyInfo *a, const Kmw__KeyInfo *b)
 {
-    return a->fingerprint.len > 0 && is_equal(a->fingerprint, b->fingerprint);
+    return a->fingerprint.len > 0 && key_bytes_equal(a->fingerprint, b->fingerprint);
 }
 
 /* Moves version `number` of `series`, or all versions if that is 0, to the front of the list, and
@@ -72,7 +65,7 @@ static size_t gather_versions(struct key_list *list, ProtobufCBinaryData series,
     for (size_t i = 0; i < list->n; i++) {
         const Kmw__KeyInfo *key = list->keys[i];
 
-        if (is_equal(key->series, series) && (number == 0 || key->key_version == number))
+        if (key_bytes_equal(key->series, series) && (number == 0 || key->key_version == number))
             swap_keys(list, n++, i);
     }
 
@@ -151,9 +144,9 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
         const Kmw__KeyInfo *key = list->keys[i];
 
         if (body->n_ids > 0 &&
-            (is_equal(key->id, body->ids[0]) || is_equal(key->series, body->ids[0])))
+            (key_bytes_equal(key->id, body->ids[0]) || key_bytes_equal(key->series, body->ids[0])))
             return key;
-        if (body->fingerprint.len == 0 || !is_equal(key->fingerprint, body->fingerprint))
+        if (body->fingerprint.len == 0 || !key_bytes_equal(key->fingerprint, body->fingerprint))
             continue;
 
         if (!named || is_rotated(key) > is_rotated(named) ||
