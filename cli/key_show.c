@@ -8,6 +8,7 @@
 #include "common/pkcs11/mech.h"
 #include "server/policy/document.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 /* One row, which is printed as "HEADING: value" lines. */
@@ -55,16 +56,21 @@ static const struct cli_column version_columns[] = {
 
 static void mechanisms_cell(struct cli_table *table, const ProtobufCBinaryData *list)
 {
-    struct km_error text = {0};
+    size_t n = list->len / 8;
+    const char **names = calloc(n + 1, sizeof(*names));
 
-    for (size_t i = 0; i + 8 <= list->len; i += 8) {
-        const struct km_mech *mech = km_mech(km_attr_get_u64(&list->data[i]));
+    cli_check_allocation(names != NULL);
+    for (size_t i = 0; i < n; i++) {
+        const struct km_mech *mech = km_mech(km_attr_get_u64(&list->data[8 * i]));
 
-        km_error_set(&text, "%s%s%s", text.reason, i > 0 ? ", " : "",
-                     mech ? mech->name : "unknown");
+        names[i] = mech ? mech->name : "unknown";
     }
 
-    cli_table_cell(table, "%s", list->len > 0 ? text.reason : "any");
+    if (n > 0)
+        cli_table_list(table, ", ", (char *const *)names, n);
+    else
+        cli_table_cell(table, "any");
+    free(names);
 }
 
 static void destruction_cell(struct cli_table *table, const Kmw__KeyShowReply *show)

@@ -19,6 +19,7 @@
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 #define RANDOM_ID_LEN 8
+#define NAMES_SIZE 1024
 #define NONE CK_UNAVAILABLE_INFORMATION
 
 static const struct key_algorithm algorithms[] = {
@@ -99,24 +100,31 @@ void key_template_add_ulong(struct key_template *template, CK_ATTRIBUTE_TYPE typ
 
 /* --- options --- */
 
+static void append_name(char names[NAMES_SIZE], const char *name)
+{
+    size_t len = strlen(names);
+
+    snprintf(names + len, NAMES_SIZE - len, " %s", name);
+}
+
 const struct key_algorithm *key_algorithm_find(const char *name)
 {
-    struct km_error names = {0};
+    char names[NAMES_SIZE] = "";
 
     for (size_t i = 0; i < COUNT(algorithms); i++) {
         if (strcmp(algorithms[i].name, name) == 0)
             return &algorithms[i];
         if (!algorithms[i].is_legacy)
-            km_error_set(&names, "%s %s", names.reason, algorithms[i].name);
+            append_name(names, algorithms[i].name);
     }
 
-    km_log(KM_LOG_ERROR, "there is no algorithm '%s'; choose one of:%s", name, names.reason);
+    km_log(KM_LOG_ERROR, "there is no algorithm '%s'; choose one of:%s", name, names);
     return NULL;
 }
 
 static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name)
 {
-    struct km_error names = {0};
+    char names[NAMES_SIZE] = "";
 
     for (size_t i = 0; i < COUNT(purposes); i++) {
         if (purposes[i].type != type)
@@ -124,11 +132,10 @@ static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name
         if (!name || strcmp(purposes[i].name, name) == 0)
             return &purposes[i];
 
-        km_error_set(&names, "%s %s", names.reason, purposes[i].name);
+        append_name(names, purposes[i].name);
     }
 
-    km_log(KM_LOG_ERROR, "--usage %s does not fit this algorithm; choose one of:%s", name,
-           names.reason);
+    km_log(KM_LOG_ERROR, "--usage %s does not fit this algorithm; choose one of:%s", name, names);
     return NULL;
 }
 
