@@ -10,7 +10,7 @@ from fixture import USER_PIN, attribute, backup, ck, made, mechanism, outcome, r
 from fixture import TEST_POLICY, wait_until
 from fixture.clock import DAY, Clock
 from fixture.guide import GuideTest
-from fixture.rotation import GCM, GCM_ONLY, READABLE, RotationCase, new_version, version
+from fixture.rotation import GCM, GCM_ONLY, READABLE, RotationTest, new_version, version
 
 OFFICER = "officer/officer"
 
@@ -30,7 +30,7 @@ def write_pin_file(cluster):
     return path
 
 
-class CommandCase(RotationCase):
+class CommandCase(RotationTest):
     def attempt(self, command, label, *options, identity="client/app"):
         arguments = ["key", command, "--token", "shared", "--label", label, *options]
         if identity.startswith("client/"):

@@ -5,10 +5,10 @@ import os
 
 from fixture import attribute, ck, made, mechanism, reference, slow
 from fixture.client import P256_OID
-from fixture.rotation import GCM, GCM_ONLY, READABLE, RotationCase, new_version, version
+from fixture.rotation import GCM, GCM_ONLY, READABLE, RotationTest, new_version, version
 
 
-class Permissions(RotationCase):
+class Permissions(RotationTest):
     def test_each_step_needs_its_permission_and_a_login(self):
         self.start(
             """\
@@ -168,7 +168,7 @@ class Permissions(RotationCase):
         self.assertEqual(copy.created_ms, original.created_ms)
 
 
-class Inheritance(RotationCase):
+class Inheritance(RotationTest):
     @slow
     def test_a_new_version_keeps_restrictions_but_not_the_trust_of_the_so(self):
         self.start()
@@ -263,7 +263,7 @@ class Inheritance(RotationCase):
         self.encrypt(strong)
 
 
-class RetiredVersions(RotationCase):
+class RetiredVersions(RotationTest):
     @slow
     def test_a_retired_key_is_readable_but_a_suspended_one_is_not(self):
         self.start()
