@@ -10,12 +10,12 @@ import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
-from fixture import USER_PIN, ClusterTest, attribute, ck, made, mechanism, reference, slow
+from fixture import GCM, USER_PIN, ClusterTest, attribute, ck, made, mechanism, reference, slow
 from fixture import template, wait_until
 from fixture.clock import HOUR, Clock
 from fixture.environment import SOURCE
 from fixture.guide import GuideTest
-from fixture.rotation import GCM, version
+from fixture.rotation import version
 from fixture.terminal import Terminal
 
 EXIT_USAGE, EXIT_REFUSED, EXIT_NONCOMPLIANT = 2, 4, 6

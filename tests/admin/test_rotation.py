@@ -6,11 +6,11 @@ import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import USER_PIN, attribute, backup, ck, made, mechanism, outcome, reference, slow
-from fixture import TEST_POLICY, wait_until
+from fixture import GCM, READABLE, TEST_POLICY, USER_PIN, attribute, backup, ck, made, mechanism
+from fixture import outcome, reference, slow, wait_until
 from fixture.clock import DAY, Clock
 from fixture.guide import GuideTest
-from fixture.rotation import GCM, GCM_ONLY, READABLE, RotationTest, new_version, version
+from fixture.rotation import GCM_ONLY, RotationTest, new_version, version
 
 OFFICER = "officer/officer"
 

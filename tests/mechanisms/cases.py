@@ -9,12 +9,12 @@ import functools
 from ctypes import c_ulong
 from dataclasses import replace
 
-from fixture import ck
+from fixture import READABLE, ck
 
 from . import keys
 from .calls import MESSAGE, MESSAGE_PARTS, ONCE, PARTS, RECOVER, Call, split
 from .cryptoki import mechanism, sized
-from .keys import PROTECTED, READABLE
+from .keys import PROTECTED
 from .table import ANY, KEY_LIMIT, OK, Choice, digest
 
 # They differ between any two generated keys.

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from fixture import ck
 from fixture.pkcs8 import openssl
 
-READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 PROTECTED = {"SENSITIVE": True, "EXTRACTABLE": False}
 
 # Key type, bits, name and OID.

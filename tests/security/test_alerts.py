@@ -8,14 +8,13 @@ import subprocess
 import time
 import urllib.request
 
-from fixture import BUILD, USER_PIN, ClusterTest, ck, made, mechanism, slow, wait_until
+from fixture import BUILD, GCM, USER_PIN, ClusterTest, ck, made, mechanism, slow, wait_until
 from fixture.application import Application
 from fixture.enrollment import connect_enrolled, enroll
 from fixture.environment import TIMEOUT_S
 from fixture.network import Network
 
 HTTP_PORT = 6499
-GCM = mechanism("AES_GCM", iv=bytes(12), tag_bits=128)
 DAYS = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"]
 
 POLICY = """

@@ -8,12 +8,11 @@ import re
 import subprocess
 from types import SimpleNamespace
 
-from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, backup, ck, is_ok, keyset
-from fixture import made, mechanism, members, reference, slow, wait_until
+from fixture import BUILD, READABLE, SO_PIN, USER_PIN, ClusterTest, attribute, backup, ck, is_ok
+from fixture import keyset, made, mechanism, members, reference, slow, wait_until
 from fixture.enrollment import succeeded, try_enroll
 
 OFFICERS = ["officer/ana", "officer/ben", "officer/chi"]
-READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 
 POLICY = """\
 format: 1

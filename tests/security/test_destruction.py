@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Attempts to use a key during its waiting period, and to destroy one without that period."""
 
-from fixture import attribute, ck, made, mechanism, slow
+from fixture import GCM, READABLE, attribute, ck, made, mechanism, slow
 from fixture.destruction import NO_WAIT_POLICY, POLICY, DestructionTest
-from fixture.rotation import GCM, GCM_ONLY, new_version, version
+from fixture.rotation import GCM_ONLY, new_version, version
 
-READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 PRIVATE_DATA = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": True}
 DERIVATION = mechanism("AES_ECB_ENCRYPT_DATA", shared_data=bytes(32))
 SESSION_AES = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_AES, "VALUE_LEN": 32}

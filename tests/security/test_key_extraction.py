@@ -3,10 +3,10 @@
 
 import os
 
-from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference, template
+from fixture import READABLE, TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference
+from fixture import template
 
 DERIVE_ONLY = {"DERIVE": True, "ENCRYPT": False, "DECRYPT": False, "SIGN": False, "VERIFY": False}
-READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 
 HKDF = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True, shared_data=b"info")
 

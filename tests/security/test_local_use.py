@@ -4,7 +4,7 @@
 import os
 import time
 
-from fixture import ClusterTest, ck, made, reference, slow, wait_until
+from fixture import READABLE, ClusterTest, ck, made, reference, slow, wait_until
 from fixture.application import Application
 
 RULES = """
@@ -13,7 +13,6 @@ rules:
   - {id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}
   - {id: work, who: client/*, allow: all}
 """
-READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 APPROVAL = f"""
 approvers: {{officer/ana: "sha256:{64 * '1'}"}}
 approvals: [{{id: ask, action: export, by: officer/ana, need: 1}}]

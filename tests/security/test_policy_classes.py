@@ -4,10 +4,9 @@
 import json
 from pathlib import Path
 
-from fixture import TEST_POLICY, ClusterTest, ck, made, mechanism, reference, slow
+from fixture import READABLE, TEST_POLICY, ClusterTest, ck, made, mechanism, reference, slow
 
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"
-READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 VALUE = bytes(range(32))
 
 CLASSES = """

@@ -3,13 +3,12 @@
 
 import datetime
 
-from fixture import TEST_POLICY, USER_PIN, ClusterTest, attribute, ck, is_ok, made, mechanism
-from fixture import slow, wait_until
+from fixture import READABLE, TEST_POLICY, USER_PIN, ClusterTest, attribute, ck, is_ok, made
+from fixture import mechanism, slow, wait_until
 from fixture.application import Application
 from fixture.clock import HOUR, Clock
 
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"
-READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 
 
 def policy(*rules):

@@ -3,9 +3,9 @@
 
 import os
 
-from fixture import attribute, ck, made, mechanism, reference, slow
+from fixture import GCM, READABLE, attribute, ck, made, mechanism, reference, slow
 from fixture.client import P256_OID
-from fixture.rotation import GCM, GCM_ONLY, READABLE, RotationTest, new_version, version
+from fixture.rotation import GCM_ONLY, RotationTest, new_version, version
 
 
 class Permissions(RotationTest):

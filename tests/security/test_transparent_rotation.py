@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keys with transparent rotation: their limits, their use, and hostile use of their versions."""
 
-from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, outcome
+from fixture import GCM, TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, outcome
 from fixture import reference, slow, wait_until, wire
 from fixture.network import Network
 
-GCM = mechanism("AES_GCM", iv=bytes(12), tag_bits=128)
 SHORT_GCM = mechanism("AES_GCM", iv=bytes(12), tag_bits=96)
 KW = mechanism("AES_KEY_WRAP")
 KWP = mechanism("AES_KEY_WRAP_KWP")

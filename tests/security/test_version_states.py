@@ -4,10 +4,9 @@
 import json
 import threading
 
-from fixture import ClusterTest, is_ok, made, mechanism, slow, wait_until, wire
+from fixture import GCM, ClusterTest, is_ok, made, slow, wait_until, wire
 from test_approvals import ApprovalTest, entry, id_in
 
-GCM = mechanism("AES_GCM", iv=bytes(12), tag_bits=128)
 ONLY_GCM = {"ALLOWED_MECHANISMS": GCM.type}
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"
 SELECTOR = ["--token", "shared", "--label", "k"]
