@@ -131,6 +131,9 @@ void cli_table_free(struct cli_table *table);
 /* Prints `value` to standard output and releases it. NULL counts as a failed allocation. */
 void cli_json_print(json_t *value);
 
+/* The reason for a failure of km_secret_new. */
+#define CLI_NO_LOCKED_MEMORY "cannot allocate locked memory; raise `ulimit -l`"
+
 /* Logs "out of memory" and exits unless `has_succeeded`. */
 void cli_check_allocation(bool has_succeeded);
 

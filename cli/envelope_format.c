@@ -7,6 +7,7 @@
 
 #include "cli/envelope_format.h"
 
+#include "cli/cli.h"
 #include "common/util/file.h"
 #include "common/util/sanitize.h"
 
@@ -42,7 +43,7 @@ typedef enum km_err (*convert_fn)(void *state, const struct envelope_stream *str
 enum km_err envelope_new_secret(struct km_secret *ret, size_t len, struct km_error *error)
 {
     if (km_secret_new(ret, len) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, "cannot lock memory for the data key; see ulimit -l");
+        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
     return KM_OK;
 }
 

@@ -38,7 +38,7 @@ static const char *name_of(const char *path)
 static enum cli_exit read_to_end(int fd, const char *name, struct km_secret *ret)
 {
     if (km_secret_new(ret, FILE_MAX + 1) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot allocate locked memory; raise the memlock limit");
+        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
 
     ssize_t len = km_file_read_all(fd, ret->data, ret->len);
     if (len < 0)

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads the files of `keymoot key import`. The path "-" stands for standard input. The functions
- * log their own errors, and return CLI_OK or the exit status. Main thread only.
+ * Reads the files of `keymoot key import` and `keymoot secret put`. The path "-" stands for
+ * standard input. The functions log their own errors, and return CLI_OK or the exit status. Main
+ * thread only.
  */
 #ifndef KM_CLI_KEY_FILE_H
 #define KM_CLI_KEY_FILE_H
@@ -12,7 +13,7 @@
 
 #include <openssl/x509.h>
 
-/* Reads at most 64 KiB. The caller frees `ret`, also after a failure. */
+/* Reads 1 byte to 64 KiB into locked memory. The caller frees `ret`, also after a failure. */
 enum cli_exit key_file_read(const char *path, struct km_secret *ret);
 
 /* Reads a private key in PEM or DER form. If it is encrypted, the passphrase comes from

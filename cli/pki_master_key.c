@@ -23,7 +23,7 @@ static enum km_err write_key(const char *path, struct km_error *error)
 
     if (km_secret_new(&key, MASTER_KEY_LEN) != KM_OK ||
         km_secret_new(&text, KM_HEX_SIZE(MASTER_KEY_LEN)) != KM_OK) {
-        err = km_fail(error, KM_ERR_NOMEM, "no locked memory for the master key; see ulimit -l");
+        err = km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
         goto out;
     }
 

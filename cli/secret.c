@@ -28,7 +28,7 @@ static enum km_err fail_reply(struct km_error *error)
 
 static enum km_err fail_memory(struct km_error *error)
 {
-    return km_fail(error, KM_ERR_NOMEM, "out of memory, or over the limit of `ulimit -l`");
+    return km_fail(error, KM_ERR_NOMEM, "out of memory");
 }
 
 static enum km_err send_request(struct login *login, Kmw__Request *request, bool is_change,
@@ -100,7 +100,7 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
     }
 
     km_wipe(attr->value.data, attr->value.len);
-    return err ? fail_memory(error) : KM_OK;
+    return err ? km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY) : KM_OK;
 }
 
 enum km_err secret_get(struct login *login, const char *name, uint32_t version,

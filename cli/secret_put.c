@@ -3,13 +3,12 @@
  * keymoot secret put and rotate. Values come from a file, standard input, the terminal or the
  * cluster, and never from an argument. Main thread.
  */
+#include "cli/key_file.h"
 #include "cli/secret_command.h"
 
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
 
-#include <errno.h>
-#include <fcntl.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -41,46 +40,6 @@ struct put_options {
 };
 
 /* --- reading the value; the caller frees `ret`, also after a failure --- */
-
-static enum cli_exit read_stream(int fd, const char *source, struct km_secret *ret)
-{
-    size_t len = 0;
-
-    if (km_secret_new(ret, KM_SECRET_VALUE_MAX + 1) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot lock memory for the value; raise `ulimit -l`");
-
-    while (len < ret->len) {
-        ssize_t n = read(fd, ret->data + len, ret->len - len);
-
-        if (n == 0)
-            break;
-        if (n < 0 && errno != EINTR)
-            return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", source, strerror(errno));
-        if (n > 0)
-            len += (size_t)n;
-    }
-
-    if (len == 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is empty; nothing was stored", source);
-    if (len > KM_SECRET_VALUE_MAX)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is longer than %d KiB; see `keymoot encrypt`", source,
-                              KM_SECRET_VALUE_MAX / 1024);
-
-    km_secret_shrink(ret, len);
-    return CLI_OK;
-}
-
-static enum cli_exit read_file(const char *path, struct km_secret *ret)
-{
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
-
-    if (fd < 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", path, strerror(errno));
-
-    enum cli_exit code = read_stream(fd, path, ret);
-    close(fd);
-    return code;
-}
 
 static enum cli_exit read_terminal(struct km_secret *ret)
 {
@@ -114,14 +73,9 @@ static enum cli_exit check_fields(const struct km_secret *value)
 
 static enum cli_exit read_value(const struct put_options *options, struct km_secret *ret)
 {
-    enum cli_exit code;
-
-    if (options->file)
-        code = read_file(options->file, ret);
-    else if (isatty(STDIN_FILENO))
-        code = read_terminal(ret);
-    else
-        code = read_stream(STDIN_FILENO, "standard input", ret);
+    const char *path = options->file ? options->file : "-";
+    bool is_terminal = strcmp(path, "-") == 0 && isatty(STDIN_FILENO);
+    enum cli_exit code = is_terminal ? read_terminal(ret) : key_file_read(path, ret);
 
     return code == CLI_OK && options->has_fields ? check_fields(ret) : code;
 }

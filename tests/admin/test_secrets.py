@@ -123,6 +123,7 @@ class Commands(SecretCommandTest):
         out = self.directory / "out"
 
         self.assert_fails(self.secret("put", "a"), 1, "standard input is empty")
+        self.assert_fails(self.secret("put", "a", "--in", "-"), 1, "standard input is empty")
         self.assert_fails(self.secret("put", "a", stdin=value + b"x"), 1, "longer than 64 KiB")
         self.assert_fails(self.secret("put", "a", "--fields", stdin=b"[1]"), 1, "JSON object")
         self.assert_fails(self.secret("put", "a", "--generate", "octal"), 2, "hex, base64")
