@@ -55,7 +55,7 @@ enum km_err agent_check_cluster(struct agent *agent, struct km_error *error)
 
     /* Any search will do, whatever it finds. */
     bool has_failed = login_try_find(agent->login, CKO_DATA, "1", &reply, &object, error) != CLI_OK;
-    bool is_unavailable = has_failed && error->rv == CKR_DEVICE_ERROR;
+    bool is_unavailable = has_failed && login_is_unavailable(error);
 
     kmw__reply__free_unpacked(reply, NULL);
     agent->is_cluster_unavailable = is_unavailable;

@@ -12,29 +12,6 @@
 #include <openssl/evp.h>
 #include <openssl/rand.h>
 
-/* Results that are not listed, such as that of a rate limit, are not definite. */
-static enum km_err error_of(CK_RV rv)
-{
-    switch (rv) {
-    case CKR_OBJECT_HANDLE_INVALID:
-    case CKR_KEY_HANDLE_INVALID:
-        return KM_ERR_NOT_FOUND;
-    case CKR_KEY_FUNCTION_NOT_PERMITTED:
-    case CKR_ACTION_PROHIBITED:
-        return KM_ERR_DENIED;
-    case CKR_TEMPLATE_INCOMPLETE:
-    case CKR_KEY_TYPE_INCONSISTENT:
-    case CKR_MECHANISM_INVALID:
-    case CKR_DATA_LEN_RANGE:
-    case CKR_ENCRYPTED_DATA_INVALID:
-    case CKR_ENCRYPTED_DATA_LEN_RANGE:
-    case CKR_AEAD_DECRYPT_FAILED:
-        return KM_ERR_ARG;
-    default:
-        return KM_ERR_NET;
-    }
-}
-
 /* Encrypts or decrypts `data` with the request's key and version. `(*ret)->use` is not NULL. */
 static enum km_err use_key(struct login *login, const struct agent_request *parsed,
                            Kmw__CryptoRequest__Operation operation, uint8_t iv[AGENT_IV_LEN],
@@ -49,7 +26,7 @@ static enum km_err use_key(struct login *login, const struct agent_request *pars
     Kmw__Object *object = NULL;
 
     if (login_try_find(login, CKO_SECRET_KEY, parsed->name, &found, &object, error) != CLI_OK)
-        return error_of(error->rv);
+        return login_classify(error);
 
     key.id = object->id;
     key.version = parsed->version;
@@ -70,7 +47,7 @@ static enum km_err use_key(struct login *login, const struct agent_request *pars
     enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
     kmw__reply__free_unpacked(found, NULL);
     if (code != CLI_OK)
-        return error_of(error->rv);
+        return login_classify(error);
 
     if (reply->result_case != KMW__REPLY__RESULT_USE) {
         kmw__reply__free_unpacked(reply, NULL);

@@ -242,7 +242,7 @@ static enum cli_exit use_key(const struct envelope_token *token, const struct en
     if (code == CLI_OK)
         return take_result(reply, key->version, ret, error);
 
-    if (error->rv != CKR_DEVICE_ERROR)
+    if (!login_is_unavailable(error))
         km_error_set(error, "version %u of key '%s': %s", key->version, key->label, error->reason);
     explain_missing_key(key, error);
     return code;

@@ -266,7 +266,7 @@ static enum cli_exit rewrap_files(const struct rewrap *rewrap, const struct km_o
         }
 
         result = KM_LOG_FAILURE(code, "cannot rewrap %s: %s", paths->items[i], error.reason);
-        if (error.rv == CKR_DEVICE_ERROR)
+        if (login_is_unavailable(&error))
             break;
     }
 

@@ -6,6 +6,7 @@
 #include "cli/login.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/pkcs11/secret_object.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
@@ -214,7 +215,7 @@ static enum cli_exit renew_access(struct login *login, struct access *access,
     enum cli_exit code = login->code;
     *access = login->access;
     if (code != CLI_OK)
-        km_fail_rv(error, CKR_DEVICE_ERROR, "%s", login->error.reason);
+        km_error_set(error, "%s", login->error.reason);
 
     pthread_mutex_unlock(&login->lock);
     return code;
@@ -253,7 +254,7 @@ enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is
     if (code == CLI_OK)
         code = send_request(login, &access, request, ret, error);
     else
-        error->rv = CKR_DEVICE_ERROR;
+        error->rv = CKR_OK; /* it is not the result of `request` */
 
     /* A change keeps its number, because it may have been made before the login ended. */
     if (has_lost_access(error->rv)) {
@@ -263,7 +264,7 @@ enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is
     }
 
     if (code != CLI_OK && (error->rv == CKR_OK || has_lost_access(error->rv)))
-        error->rv = CKR_DEVICE_ERROR;
+        error->rv = code == CLI_REFUSED ? CKR_USER_NOT_LOGGED_IN : CKR_DEVICE_ERROR;
 
     request->token = request->ticket = (ProtobufCBinaryData){0};
     request->change = NULL;
@@ -278,6 +279,44 @@ enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_cha
     enum cli_exit code = login_try_call(login, request, is_change, ret, &error);
 
     return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+bool login_is_unavailable(const struct km_error *error)
+{
+    return error->rv == CKR_DEVICE_ERROR || error->rv == CKR_USER_NOT_LOGGED_IN;
+}
+
+enum km_err login_classify(const struct km_error *error)
+{
+    switch (error->rv) {
+    case CKR_OK:
+        return KM_ERR_PROTO;
+    case CKR_KEY_HANDLE_INVALID:
+    case CKR_OBJECT_HANDLE_INVALID:
+        return KM_ERR_NOT_FOUND;
+    case CKR_KEYMOOT_VERSION_MISMATCH:
+        return KM_ERR_EXISTS;
+    case CKR_ACTION_PROHIBITED:
+    case CKR_ATTRIBUTE_SENSITIVE:
+    case CKR_DEVICE_MEMORY:
+    case CKR_FUNCTION_NOT_SUPPORTED:
+    case CKR_FUNCTION_REJECTED:
+    case CKR_KEY_FUNCTION_NOT_PERMITTED:
+    case CKR_TEMPLATE_INCONSISTENT:
+    case CKR_TOKEN_WRITE_PROTECTED:
+        return KM_ERR_DENIED;
+    case CKR_AEAD_DECRYPT_FAILED:
+    case CKR_ARGUMENTS_BAD:
+    case CKR_DATA_LEN_RANGE:
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+    case CKR_KEY_TYPE_INCONSISTENT:
+    case CKR_MECHANISM_INVALID:
+    case CKR_TEMPLATE_INCOMPLETE:
+        return KM_ERR_ARG;
+    default:
+        return KM_ERR_NET;
+    }
 }
 
 enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,

@@ -46,15 +46,30 @@ bool login_is_client(const struct login *login);
 
 /* Sends `request` with the token and the login filled in. A change (`is_change`) is applied exactly
  * once. Returns CLI_OK and the reply if its result is CKR_OK. Otherwise `error` has the reason, and
- * error->rv is the result of a definite refusal of `request`, or CKR_DEVICE_ERROR if the cluster
- * did not answer, the token was not found or the login failed. A PIN that was refused is not sent
- * again unless its file changes. */
+ * error->rv is the result of the refusal of `request`, or CKR_USER_NOT_LOGGED_IN if the token was
+ * not found or the login was refused, or CKR_DEVICE_ERROR if the cluster did not answer. A PIN that
+ * was refused is not sent again unless its file changes. */
 enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
                              Kmw__Reply **ret, struct km_error *error);
 
 /* As login_try_call, but logs the reason. */
 enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_change,
                          Kmw__Reply **ret);
+
+/* True if a request failed with `error` because the token cannot be reached, so that any other
+ * request would fail too. */
+bool login_is_unavailable(const struct km_error *error);
+
+/* Returns the kind of a request's failure:
+ *
+ *     KM_ERR_NOT_FOUND  the object or version does not exist, or the policy hides it
+ *     KM_ERR_DENIED     the cluster refused: role, policy, approval, quota or the version's state
+ *     KM_ERR_EXISTS     check-and-set failed
+ *     KM_ERR_ARG        the request's data is invalid or too long, or does not fit the key
+ *     KM_ERR_PROTO      the reply is malformed (error->rv is CKR_OK)
+ *     KM_ERR_NET        anything else. There is no definite answer: the token is unavailable or a
+ *                       rate limit is reached, for example. A change may still take effect. */
+enum km_err login_classify(const struct km_error *error);
 
 /* For clients: finds the one object of `class` (CKO_*) with `label`. For a key with versions, that
  * is the one that applications find. `*ret` points into `*ret_reply`. Errors: as login_try_call;

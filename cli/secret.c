@@ -8,19 +8,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Refusals that are not KM_ERR_DENIED. */
-static const struct {
-    CK_RV rv;
-    enum km_err err;
-} refusals[] = {
-    {CKR_OBJECT_HANDLE_INVALID, KM_ERR_NOT_FOUND},
-    {CKR_KEY_HANDLE_INVALID, KM_ERR_NOT_FOUND},
-    {CKR_KEYMOOT_VERSION_MISMATCH, KM_ERR_EXISTS},
-    {CKR_ARGUMENTS_BAD, KM_ERR_ARG},
-    {CKR_DEVICE_ERROR, KM_ERR_NET},
-    {CKR_FUNCTION_FAILED, KM_ERR_NET}, /* a rate limit */
-};
-
 static enum km_err fail_reply(struct km_error *error)
 {
     return km_fail(error, KM_ERR_PROTO, "the server's reply is malformed; check its version");
@@ -36,18 +23,7 @@ static enum km_err send_request(struct login *login, Kmw__Request *request, bool
 {
     enum cli_exit code = login_try_call(login, request, is_change, ret, error);
 
-    if (code == CLI_OK)
-        return KM_OK;
-
-    if (code == CLI_REFUSED && error->rv == CKR_DEVICE_ERROR) {
-        error->rv = CKR_USER_NOT_LOGGED_IN;
-        return KM_ERR_NET;
-    }
-
-    for (size_t i = 0; i < sizeof(refusals) / sizeof(refusals[0]); i++)
-        if (refusals[i].rv == error->rv)
-            return refusals[i].err;
-    return KM_ERR_DENIED;
+    return code == CLI_OK ? KM_OK : login_classify(error);
 }
 
 static enum km_err name_secret(const char *name, uint32_t version, Kmw__Key *ret,

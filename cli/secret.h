@@ -3,15 +3,7 @@
  * Reads and writes the secrets of a token, for `keymoot secret`, `keymoot exec` and the agent. The
  * functions block and log nothing. Any thread; several may share one login.
  *
- * On failure, they fill `error` and return one of these:
- *
- *     KM_ERR_NOT_FOUND  the secret or version does not exist, or the policy hides it
- *     KM_ERR_DENIED     the cluster refused: role, policy, approval, quota or the version's state
- *     KM_ERR_EXISTS     check-and-set failed
- *     KM_ERR_ARG        the name or the value is invalid or too long
- *     KM_ERR_NET        there is no answer now: the cluster is unreachable, the login failed or a
- *                       rate limit is reached; a change may still take effect
- *     KM_ERR_NOMEM, KM_ERR_PROTO
+ * On failure, they fill `error` and return KM_ERR_NOMEM or a result of login_classify.
  */
 #ifndef KM_CLI_SECRET_H
 #define KM_CLI_SECRET_H
