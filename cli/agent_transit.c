@@ -5,6 +5,7 @@
  * the key. Any thread.
  */
 #include "cli/agent.h"
+#include "cli/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -17,45 +18,23 @@ static enum km_err use_key(struct login *login, const struct agent_request *pars
                            Kmw__CryptoRequest__Operation operation, uint8_t iv[AGENT_IV_LEN],
                            ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error)
 {
-    Kmw__Key key = KMW__KEY__INIT;
-    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
-    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *found = NULL;
-    Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
 
     if (login_try_find(login, CKO_SECRET_KEY, parsed->name, &found, &object, error) != CLI_OK)
         return login_classify(error);
 
-    key.id = object->id;
-    key.version = parsed->version;
+    const struct key_gcm gcm = {
+        .operation = operation,
+        .key = key_reference(object->id, parsed->version),
+        .needs_hsm = object->needs_hsm,
+        .iv = {AGENT_IV_LEN, iv},
+        .data = data,
+    };
+    enum cli_exit code = key_request_gcm(login, gcm, ret, error);
 
-    mechanism.type = CKM_AES_GCM;
-    mechanism.iv = (ProtobufCBinaryData){AGENT_IV_LEN, iv};
-    mechanism.tag_bits = 8 * AGENT_TAG_LEN;
-
-    use.operation = operation;
-    use.key = &key;
-    use.mechanism = &mechanism;
-    use.data = data;
-
-    request.op_case = KMW__REQUEST__OP_USE;
-    request.use = &use;
-    request.needs_hsm = object->needs_hsm;
-
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
     kmw__reply__free_unpacked(found, NULL);
-    if (code != CLI_OK)
-        return login_classify(error);
-
-    if (reply->result_case != KMW__REPLY__RESULT_USE) {
-        kmw__reply__free_unpacked(reply, NULL);
-        return km_fail(error, KM_ERR_PROTO, "the server's reply has no result");
-    }
-
-    *ret = reply;
-    return KM_OK;
+    return code == CLI_OK ? KM_OK : login_classify(error);
 }
 
 /* Returns {"data": {FIELD: TEXT}}, or NULL if memory runs out. TEXT is `prefix` and the base64 of

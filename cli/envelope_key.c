@@ -6,6 +6,7 @@
  */
 #include "cli/envelope_key.h"
 
+#include "cli/key_request.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/log.h"
 
@@ -45,38 +46,23 @@ static void explain_missing_key(const struct envelope_key *key, struct km_error 
                  key->version, key->label, key->token);
 }
 
-static enum cli_exit show_key(const struct envelope_token *token, const struct envelope_key *key,
-                              Kmw__Reply **ret, struct km_error *error)
+static Kmw__Key reference_to(const struct envelope_key *key)
 {
-    Kmw__Key reference = KMW__KEY__INIT;
-    Kmw__KeyShow show = KMW__KEY_SHOW__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
+    ProtobufCBinaryData series = {sizeof(key->series), (uint8_t *)key->series};
 
-    reference.id = (ProtobufCBinaryData){sizeof(key->series), (uint8_t *)key->series};
-    reference.version = key->version;
-    show.key = &reference;
-    request.op_case = KMW__REQUEST__OP_KEY_SHOW;
-    request.key_show = &show;
-
-    return login_try_call(token->login, &request, false /* is_change */, ret, error);
+    return key_reference(series, key->version);
 }
 
 bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key)
 {
     struct km_error error = {0};
     Kmw__Reply *reply = NULL;
-    bool is_compromised = false;
 
-    if (show_key(token, key, &reply, &error) != CLI_OK)
+    if (key_request_show(token->login, reference_to(key), &reply, &error) != CLI_OK)
         return false;
 
-    size_t n = reply->result_case == KMW__REPLY__RESULT_KEY_SHOW ? reply->key_show->n_versions : 0;
-    for (size_t i = 0; i < n; i++) {
-        const Kmw__KeyInfo *version = reply->key_show->versions[i];
-
-        if (version->key_version == key->version)
-            is_compromised = version->state == KMW__KEY_STATE__KEY_COMPROMISED;
-    }
+    const Kmw__KeyInfo *version = key_find_version(reply->key_show, key->version);
+    bool is_compromised = version && version->state == KMW__KEY_STATE__KEY_COMPROMISED;
 
     kmw__reply__free_unpacked(reply, NULL);
     return is_compromised;
@@ -89,26 +75,22 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
     struct envelope_key found = *key;
     Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = show_key(token, key, &reply, error);
+    enum cli_exit code = key_request_show(token->login, reference_to(key), &reply, error);
     if (code != CLI_OK) {
         explain_missing_key(key, error);
         return code;
     }
 
-    if (reply->result_case == KMW__REPLY__RESULT_KEY_SHOW && reply->key_show->key) {
-        const Kmw__KeyInfo *current = reply->key_show->key;
+    const Kmw__KeyInfo *current = reply->key_show->key;
 
-        snprintf(found.token, sizeof(found.token), "%s", token->label);
-        snprintf(found.label, sizeof(found.label), "%.*s", (int)current->label.len,
-                 current->label.len > 0 ? (const char *)current->label.data : "");
-        found.version = current->key_version;
-        *ret = found;
-    } else {
-        code = fail_reply(error);
-    }
+    snprintf(found.token, sizeof(found.token), "%s", token->label);
+    snprintf(found.label, sizeof(found.label), "%.*s", (int)current->label.len,
+             current->label.len > 0 ? (const char *)current->label.data : "");
+    found.version = current->key_version;
+    *ret = found;
 
     kmw__reply__free_unpacked(reply, NULL);
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,
@@ -201,44 +183,30 @@ static ProtobufCBinaryData new_associated_data(const struct envelope_header *hea
 static enum cli_exit take_result(Kmw__Reply *reply, uint32_t version, ProtobufCBinaryData ret,
                                  struct km_error *error)
 {
-    Kmw__CryptoReply *result = reply->result_case == KMW__REPLY__RESULT_USE ? reply->use : NULL;
-    bool is_valid = result && result->data.len == ret.len && result->key_version == version;
+    Kmw__CryptoReply *result = reply->use;
+    bool is_valid = result->data.len == ret.len && result->key_version == version;
 
     if (is_valid)
         memcpy(ret.data, result->data.data, ret.len);
-    if (result)
-        km_wipe(result->data.data, result->data.len);
+    km_wipe(result->data.data, result->data.len);
 
     kmw__reply__free_unpacked(reply, NULL);
     return is_valid ? CLI_OK : fail_reply(error);
 }
 
-/* Completes and sends `use`, which has the operation and the data. */
+/* Completes and sends `gcm`, which has the operation and the data. */
 static enum cli_exit use_key(const struct envelope_token *token, const struct envelope_key *key,
                              const char *context, const struct envelope_header *header,
-                             Kmw__CryptoRequest use, ProtobufCBinaryData ret,
-                             struct km_error *error)
+                             struct key_gcm gcm, ProtobufCBinaryData ret, struct km_error *error)
 {
-    Kmw__Key reference = KMW__KEY__INIT;
-    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    reference.id = (ProtobufCBinaryData){sizeof(key->series), (uint8_t *)key->series};
-    reference.version = key->version;
+    gcm.key = reference_to(key);
+    gcm.iv = (ProtobufCBinaryData){sizeof(header->nonce), (uint8_t *)header->nonce};
+    gcm.aad = new_associated_data(header, context);
 
-    mechanism.type = CKM_AES_GCM;
-    mechanism.iv = (ProtobufCBinaryData){sizeof(header->nonce), (uint8_t *)header->nonce};
-    mechanism.aad = new_associated_data(header, context);
-    mechanism.tag_bits = 8 * ENVELOPE_TAG_LEN;
-
-    use.key = &reference;
-    use.mechanism = &mechanism;
-    request.op_case = KMW__REQUEST__OP_USE;
-    request.use = &use;
-
-    enum cli_exit code = login_try_call(token->login, &request, false, &reply, error);
-    free(mechanism.aad.data);
+    enum cli_exit code = key_request_gcm(token->login, gcm, &reply, error);
+    free(gcm.aad.data);
     if (code == CLI_OK)
         return take_result(reply, key->version, ret, error);
 
@@ -253,15 +221,15 @@ enum cli_exit envelope_wrap(const struct envelope_token *token, const struct env
                             struct envelope_header *header, struct km_error *error)
 {
     ProtobufCBinaryData wrapped = {sizeof(header->wrapped_key), header->wrapped_key};
-    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
+    struct key_gcm gcm = {0};
 
     envelope_set_key(header, key);
     randombytes_buf(header->nonce, sizeof(header->nonce));
 
-    use.operation = KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
-    use.data = (ProtobufCBinaryData){data_key->len, data_key->data};
+    gcm.operation = KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
+    gcm.data = (ProtobufCBinaryData){data_key->len, data_key->data};
 
-    enum cli_exit code = use_key(token, key, context, header, use, wrapped, error);
+    enum cli_exit code = use_key(token, key, context, header, gcm, wrapped, error);
     if (error->rv == CKR_KEY_TYPE_INCONSISTENT || error->rv == CKR_MECHANISM_INVALID)
         km_error_set(error, "%s; use an AES key that allows CKM_AES_GCM", error->reason);
     return code;
@@ -294,7 +262,7 @@ enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct e
                               const char *context, const struct envelope_header *header,
                               struct km_secret *ret, struct km_error *error)
 {
-    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
+    struct key_gcm gcm = {0};
     enum cli_exit code = check_context(header, context, error);
 
     if (code != CLI_OK)
@@ -302,10 +270,10 @@ enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct e
     if (envelope_new_secret(ret, ENVELOPE_KEY_LEN, error) != KM_OK)
         return CLI_FAILED;
 
-    use.operation = KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
-    use.data = (ProtobufCBinaryData){sizeof(header->wrapped_key), (uint8_t *)header->wrapped_key};
+    gcm.operation = KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
+    gcm.data = (ProtobufCBinaryData){sizeof(header->wrapped_key), (uint8_t *)header->wrapped_key};
 
-    code = use_key(token, key, context, header, use, (ProtobufCBinaryData){ret->len, ret->data},
+    code = use_key(token, key, context, header, gcm, (ProtobufCBinaryData){ret->len, ret->data},
                    error);
     if (code == CLI_OK)
         return CLI_OK;

@@ -5,6 +5,7 @@
  */
 #include "cli/key.h"
 
+#include "cli/key_request.h"
 #include "cli/key_template.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/cryptoki.h"
@@ -301,28 +302,10 @@ enum cli_exit key_find_one(struct login *login, const struct key_selector *selec
 
 enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret)
 {
-    Kmw__Key key = KMW__KEY__INIT;
-    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    struct km_error error = {0};
+    enum cli_exit code = key_request_show(login, key_reference(id, 0 /* version */), ret, &error);
 
-    key.id = id;
-    body.key = &key;
-    request.op_case = KMW__REQUEST__OP_KEY_SHOW;
-    request.key_show = &body;
-
-    enum cli_exit code = login_call(login, &request, false /* is_change */, &reply);
-    if (code != CLI_OK)
-        return code;
-
-    if (reply->result_case != KMW__REPLY__RESULT_KEY_SHOW || !reply->key_show->key ||
-        reply->key_show->n_versions == 0) {
-        kmw__reply__free_unpacked(reply, NULL);
-        return KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a key; check its version");
-    }
-
-    *ret = reply;
-    return CLI_OK;
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
 static int compare_keys(const void *first, const void *second)

@@ -4,6 +4,7 @@
  * period. The request names an object that was shown, and never a label. Main thread.
  */
 #include "cli/key.h"
+#include "cli/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/duration.h"
@@ -92,30 +93,11 @@ static void print_selected(const struct options *opt, const Kmw__KeyShowReply *s
 static enum cli_exit send_request(struct login *login, const struct options *opt,
                                   const struct target *target, uint64_t *ret_erase_ms)
 {
-    Kmw__Key key = KMW__KEY__INIT;
-    Kmw__KeyDestroy body = KMW__KEY_DESTROY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
+    struct km_error error = {0};
+    Kmw__Key key = key_reference(target->listed->id, opt->version);
+    enum cli_exit code = key_request_destroy(login, key, opt->cancels, ret_erase_ms, &error);
 
-    key.id = target->listed->id;
-    key.version = opt->version;
-    body.key = &key;
-    body.cancels = opt->cancels;
-    request.op_case = KMW__REQUEST__OP_KEY_DESTROY;
-    request.key_destroy = &body;
-
-    enum cli_exit code = login_call(login, &request, true /* is_change */, &reply);
-    if (code != CLI_OK)
-        return code;
-
-    *ret_erase_ms = 0;
-    if (reply->result_case == KMW__REPLY__RESULT_KEY_LIST)
-        for (size_t i = 0; i < reply->key_list->n_keys; i++)
-            if (reply->key_list->keys[i]->erase_ms > *ret_erase_ms)
-                *ret_erase_ms = reply->key_list->keys[i]->erase_ms;
-
-    kmw__reply__free_unpacked(reply, NULL);
-    return CLI_OK;
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
 /* --- destroying --- */

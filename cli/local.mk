@@ -92,6 +92,8 @@ keymoot_SOURCES = \
 	cli/key_file.h \
 	cli/key_import.c \
 	cli/key_list.c \
+	cli/key_request.c \
+	cli/key_request.h \
 	cli/key_rotate.c \
 	cli/key_show.c \
 	cli/key_state.c \

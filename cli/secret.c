@@ -5,6 +5,8 @@
  */
 #include "cli/secret.h"
 
+#include "cli/key_request.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -298,27 +300,12 @@ enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
                         struct km_error *error)
 {
     Kmw__Key key;
-    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
-
-    body.key = &key;
-    request.op_case = KMW__REQUEST__OP_KEY_SHOW;
-    request.key_show = &body;
 
     enum km_err err = name_secret(name, 0 /* version */, &key, error);
-    if (!err)
-        err = send_request(login, &request, false /* is_change */, &reply, error);
     if (err)
         return err;
 
-    if (reply->result_case != KMW__REPLY__RESULT_KEY_SHOW || reply->key_show->n_versions == 0) {
-        kmw__reply__free_unpacked(reply, NULL);
-        return fail_reply(error);
-    }
-
-    *ret = reply;
-    return KM_OK;
+    return key_request_show(login, key, ret, error) == CLI_OK ? KM_OK : login_classify(error);
 }
 
 static enum km_err copy_history(const Kmw__KeyShowReply *shown, struct secret_history *ret,
@@ -362,25 +349,11 @@ enum km_err secret_delete(struct login *login, const char *name, uint32_t versio
                           uint64_t *ret_erase_ms, struct km_error *error)
 {
     Kmw__Key key;
-    Kmw__KeyDestroy body = KMW__KEY_DESTROY__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
-
-    body.key = &key;
-    body.cancels = cancels;
-    request.op_case = KMW__REQUEST__OP_KEY_DESTROY;
-    request.key_destroy = &body;
 
     enum km_err err = name_secret(name, version, &key, error);
-    if (!err)
-        err = send_request(login, &request, true /* is_change */, &reply, error);
     if (err)
         return err;
 
-    bool is_waiting =
-        reply->result_case == KMW__REPLY__RESULT_KEY_LIST && reply->key_list->n_keys > 0;
-
-    *ret_erase_ms = is_waiting ? reply->key_list->keys[0]->erase_ms : 0;
-    kmw__reply__free_unpacked(reply, NULL);
-    return KM_OK;
+    enum cli_exit code = key_request_destroy(login, key, cancels, ret_erase_ms, error);
+    return code == CLI_OK ? KM_OK : login_classify(error);
 }

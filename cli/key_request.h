@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Requests about one key or secret that several commands send. The functions log nothing. Their
+ * errors are those of login_try_call, or CLI_FAILED with CKR_OK in error->rv if the reply is
+ * malformed. The caller frees replies with kmw__reply__free_unpacked(reply, NULL). Any thread.
+ */
+#ifndef KM_CLI_KEY_REQUEST_H
+#define KM_CLI_KEY_REQUEST_H
+
+#include "cli/login.h"
+
+/* Returns a reference to a version (0: none is selected) of the key that the object or series `id`
+ * belongs to. It borrows `id`. */
+Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version);
+
+/* Describes `key`. The reply's `key_show` has `key` and at least one version. */
+enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                               struct km_error *error);
+
+/* Returns version `number` (borrowed), or NULL if it does not exist or is destroyed. */
+const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number);
+
+/* Destroys `key` or, with `cancels`, undoes that during the waiting period. Sets `*ret_erase_ms` to
+ * the last time at which something will be erased (UTC), or to 0. */
+enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancels,
+                                  uint64_t *ret_erase_ms, struct km_error *error);
+
+/* An encryption or decryption with AES-GCM and a tag of 128 bits. All data is borrowed. */
+struct key_gcm {
+    Kmw__CryptoRequest__Operation operation;
+    Kmw__Key key;
+    bool needs_hsm; /* as in kmw.Request */
+    ProtobufCBinaryData iv;
+    ProtobufCBinaryData aad;
+    ProtobufCBinaryData data;
+};
+
+/* Lets the cluster compute `gcm`. The reply has `use`; the caller wipes a plaintext in it. */
+enum cli_exit key_request_gcm(struct login *login, struct key_gcm gcm, Kmw__Reply **ret,
+                              struct km_error *error);
+
+#endif
