@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Templates, and the attributes that `keymoot key create` and `keymoot key import` give a new key.
- * All functions log their own errors. Main thread only.
+ * All functions log their own errors. Main thread only, except for the key_template_ functions.
  */
 #ifndef KM_CLI_KEY_TEMPLATE_H
 #define KM_CLI_KEY_TEMPLATE_H

@@ -5,6 +5,7 @@
  */
 #include "cli/login.h"
 
+#include "cli/key_template.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/file.h"
@@ -12,7 +13,6 @@
 #include "common/util/secret.h"
 #include "server/backend/secret_source.h"
 
-#include <endian.h>
 #include <errno.h>
 #include <openssl/rand.h>
 #include <pthread.h>
@@ -322,21 +322,16 @@ enum km_err login_classify(const struct km_error *error)
 enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
                              Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
 {
-    uint64_t class_value = htole64(class);
-    Kmw__Attr attrs[] = {KMW__ATTR__INIT, KMW__ATTR__INIT};
-    Kmw__Attr *pointers[] = {&attrs[0], &attrs[1]};
-    Kmw__Template template = KMW__TEMPLATE__INIT;
+    struct key_template template;
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    attrs[0].type = CKA_CLASS;
-    attrs[0].value = (ProtobufCBinaryData){sizeof(class_value), (uint8_t *)&class_value};
-    attrs[1].type = CKA_LABEL;
-    attrs[1].value = (ProtobufCBinaryData){strlen(label), (uint8_t *)(uintptr_t)label};
-    template.attrs = pointers;
-    template.n_attrs = 2;
-    body.template_ = &template;
+    key_template_init(&template);
+    key_template_add_ulong(&template, CKA_CLASS, class);
+    key_template_add(&template, CKA_LABEL, label, strlen(label));
+
+    body.template_ = &template.message;
     body.max = 2;
     request.op_case = KMW__REQUEST__OP_OBJECT_FIND;
     request.object_find = &body;
