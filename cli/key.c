@@ -105,10 +105,8 @@ static bool build_template(const struct key_selector *selector, struct key_templ
     if (selector->wants_certificates)
         key_template_add_ulong(template, CKA_CLASS, CKO_CERTIFICATE);
     if (selector->wants_secrets) {
-        static const uint8_t yes = CK_TRUE;
-
         key_template_add_ulong(template, CKA_CLASS, CKO_DATA);
-        key_template_add(template, CKA_KEYMOOT_SECRET, &yes, sizeof(yes));
+        key_template_add_bool(template, CKA_KEYMOOT_SECRET, true);
     }
 
     return true;

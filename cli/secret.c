@@ -6,6 +6,7 @@
 #include "cli/secret.h"
 
 #include "cli/key_request.h"
+#include "cli/key_template.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -63,7 +64,8 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
 
     ret->version = object->key_version;
     ret->created_ms = object->created_ms;
-    ret->is_deleted = km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_DELETED, false);
+    ret->is_deleted =
+        km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_DELETED, false /* absent */);
     if (ret->is_deleted)
         return km_fail(error, KM_ERR_NOT_FOUND,
                        "version %u marks the secret as deleted; see `keymoot secret history`",
@@ -73,8 +75,8 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
     if (!err) {
         memcpy(ret->bytes.data, attr->value.data, attr->value.len);
         km_secret_shrink(&ret->bytes, attr->value.len);
-        ret->has_fields =
-            km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_HAS_FIELDS, false);
+        ret->has_fields = km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_HAS_FIELDS,
+                                       false /* absent */);
     }
 
     km_wipe(attr->value.data, attr->value.len);
@@ -235,26 +237,18 @@ static void keep_one_entry_per_name(struct secret_list *list)
 static enum km_err list_flagged(struct login *login, const char *prefix, CK_ATTRIBUTE_TYPE flag,
                                 struct secret_list *ret, struct km_error *error)
 {
-    uint8_t yes = CK_TRUE;
-    uint8_t data[8];
-    Kmw__Attr class = KMW__ATTR__INIT;
-    Kmw__Attr flagged = KMW__ATTR__INIT;
-    Kmw__Attr *attrs[] = {&class, &flagged};
-    Kmw__Template template = KMW__TEMPLATE__INIT;
+    struct key_template template;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *previous = NULL; /* holds body.after */
     struct secret_list list = {0};
     enum km_err err;
 
-    km_attr_put_u64(data, CKO_DATA);
-    class.type = CKA_CLASS;
-    class.value = (ProtobufCBinaryData){sizeof(data), data};
-    flagged.type = flag;
-    flagged.value = (ProtobufCBinaryData){sizeof(yes), &yes};
-    template.attrs = attrs;
-    template.n_attrs = 2;
-    body.template_ = &template;
+    key_template_init(&template);
+    key_template_add_ulong(&template, CKA_CLASS, CKO_DATA);
+    key_template_add_bool(&template, flag, true);
+
+    body.template_ = &template.message;
     request.op_case = KMW__REQUEST__OP_KEY_LIST;
     request.key_list = &body;
 
