@@ -4,6 +4,7 @@
  * version and the next step. Repeating an interrupted command is safe. Main thread.
  */
 #include "cli/key.h"
+#include "cli/key_request.h"
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -31,18 +32,6 @@ struct command {
 
 /* --- common steps --- */
 
-static const Kmw__KeyInfo *find_version(const Kmw__Reply *versions, uint32_t number)
-{
-    const Kmw__KeyShowReply *show = versions->key_show;
-
-    for (size_t i = 0; i < show->n_versions; i++)
-        if (show->versions[i]->key_version == number &&
-            show->versions[i]->state != KMW__KEY_STATE__KEY_DESTROYED)
-            return show->versions[i];
-
-    return NULL;
-}
-
 static enum cli_exit fetch_key(struct command *command)
 {
     const struct key_selector *selector = &command->selector;
@@ -55,7 +44,8 @@ static enum cli_exit fetch_key(struct command *command)
         command->version = list.keys[0]->key_version;
 
     key_list_free(&list);
-    if (code == CLI_OK && command->version > 0 && !find_version(command->before, command->version))
+    if (code == CLI_OK && command->version > 0 &&
+        !key_find_version(command->before->key_show, command->version))
         return KM_LOG_FAILURE(CLI_REFUSED, "the key has no version %u; see `keymoot key show`",
                               command->version);
     return code;
@@ -78,11 +68,7 @@ static enum cli_exit run(struct command *command, enum cli_exit (*step)(struct c
 
 static Kmw__Key reference_to(const struct command *command, uint32_t number)
 {
-    Kmw__Key key = KMW__KEY__INIT;
-
-    key.id = command->before->key_show->key->series;
-    key.version = number;
-    return key;
+    return key_reference(command->before->key_show->key->series, number);
 }
 
 /* Sends the change. `*ret` is then the version that it made, or else command->version. */
@@ -101,7 +87,7 @@ static enum cli_exit change(struct command *command, Kmw__Request *request,
     kmw__reply__free_unpacked(reply, NULL);
 
     code = key_fetch_versions(command->login, command->before->key_show->key->id, &command->after);
-    *ret = code == CLI_OK ? find_version(command->after, number) : NULL;
+    *ret = code == CLI_OK ? key_find_version(command->after->key_show, number) : NULL;
     if (*ret)
         return CLI_OK;
 
@@ -167,7 +153,7 @@ static enum cli_exit confirm_replacement(const struct command *command)
 static void print_new_version(const struct command *command, const Kmw__KeyInfo *version)
 {
     const Kmw__KeyShowReply *show = command->after->key_show;
-    bool is_new = !find_version(command->before, version->key_version);
+    bool is_new = !key_find_version(command->before->key_show, version->key_version);
     bool replaces_current =
         is_new && command->is_compromised && command->version == show->key->key_version;
     bool needs_promotion = show->mode == KMW__ROTATION_MODE__ROTATION_STAGED && !replaces_current;
@@ -219,8 +205,9 @@ static void print_revoked_version(const Kmw__KeyInfo *version)
 
 static void print_rotation(const struct command *command, const Kmw__KeyInfo *version)
 {
-    const Kmw__KeyInfo *revoked =
-        command->is_compromised ? find_version(command->after, command->version) : NULL;
+    const Kmw__KeyInfo *revoked = command->is_compromised
+                                      ? key_find_version(command->after->key_show, command->version)
+                                      : NULL;
 
     if (!command->is_json) {
         print_new_version(command, version);
@@ -230,7 +217,7 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
     }
 
     json_t *result = version_json(command, version);
-    bool is_new = !find_version(command->before, version->key_version);
+    bool is_new = !key_find_version(command->before->key_show, version->key_version);
 
     cli_check_allocation(json_object_set_new(result, "is_new", json_boolean(is_new)) == 0);
     if (revoked)
@@ -394,7 +381,7 @@ enum cli_exit cli_key_promote(const struct cli_command *self, int argc, char **a
 
 static enum cli_exit confirm_retirement(const struct command *command)
 {
-    const Kmw__KeyInfo *version = find_version(command->before, command->version);
+    const Kmw__KeyInfo *version = key_find_version(command->before->key_show, command->version);
     char time[CLI_TIME_SIZE];
 
     if (command->confirm.yes && !command->confirm.dry_run)
@@ -418,7 +405,7 @@ static enum cli_exit retire(struct command *command)
 
     if (command->version == 0)
         return KM_LOG_FAILURE(CLI_USAGE, "name the version with --version; see `keymoot key show`");
-    if (find_version(command->before, command->version)->is_current)
+    if (key_find_version(command->before->key_show, command->version)->is_current)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u is the current version; rotate the key or promote "
                               "another version first",

@@ -3,6 +3,7 @@
  * keymoot secret history and delete, which both show the versions of a secret. Main thread.
  */
 #include "cli/key.h"
+#include "cli/key_request.h"
 #include "cli/secret_command.h"
 
 #include "common/util/log.h"
@@ -96,15 +97,6 @@ enum cli_exit cli_secret_history(const struct cli_command *self, int argc, char 
 
 /* --- delete --- */
 
-static bool has_version(const Kmw__KeyShowReply *shown, uint32_t number)
-{
-    for (size_t i = 0; i < shown->n_versions; i++)
-        if (shown->versions[i]->key_version == number)
-            return shown->versions[i]->state != KMW__KEY_STATE__KEY_DESTROYED;
-
-    return false;
-}
-
 /* Returns CLI_PROCEED or the exit status. */
 static enum cli_exit confirm_deletion(struct login *login, const struct delete_options *options)
 {
@@ -114,7 +106,7 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
     if (code != CLI_OK)
         return code;
 
-    if (options->version != 0 && !has_version(reply->key_show, options->version)) {
+    if (options->version != 0 && !key_find_version(reply->key_show, options->version)) {
         code = KM_LOG_FAILURE(CLI_REFUSED,
                               "secret '%s' has no version %u; see `keymoot secret "
                               "history`",
