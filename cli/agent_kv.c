@@ -63,7 +63,8 @@ enum km_err agent_kv_write(struct login *login, const struct agent_request *requ
 {
     const char *plain = json_string_value(json_object_get(request->fields, PLAIN_FIELD));
     bool is_plain = plain && plain[0] != '\0' && json_object_size(request->fields) == 1;
-    uint32_t version = 0;
+    Kmw__Reply *reply = NULL;
+    const Kmw__Object *stored = NULL;
 
     char *text = is_plain ? strdup(plain) : json_dumps(request->fields, JSON_COMPACT);
     if (!text)
@@ -76,7 +77,7 @@ enum km_err agent_kv_write(struct login *login, const struct agent_request *requ
         .checks_version = request->checks_version,
         .expected_version = request->version,
     };
-    enum km_err err = secret_put(login, request->name, &update, &version, error);
+    enum km_err err = secret_put(login, request->name, &update, &reply, &stored, error);
 
     km_wipe(text, update.len);
     free(text);
@@ -87,7 +88,8 @@ enum km_err agent_kv_write(struct login *login, const struct agent_request *requ
     if (err)
         return err;
 
-    *ret = json_pack("{s:{s:I}}", "data", "version", (json_int_t)version);
+    *ret = json_pack("{s:{s:I}}", "data", "version", (json_int_t)stored->key_version);
+    kmw__reply__free_unpacked(reply, NULL);
     return KM_OK;
 }
 
@@ -100,29 +102,40 @@ enum km_err agent_kv_delete(struct login *login, const struct agent_request *req
         .has_fields = true,
     };
     struct secret_value value = {0};
-    uint32_t version = 0;
+    Kmw__Reply *reply = NULL;
+    const Kmw__Object *stored = NULL;
 
     enum km_err err = secret_get(login, request->name, SECRET_CURRENT, &value, error);
     if (err)
         return err == KM_ERR_NOT_FOUND ? KM_OK : err;
 
     km_secret_free(&value.bytes);
-    return secret_put(login, request->name, &update, &version, error);
+
+    err = secret_put(login, request->name, &update, &reply, &stored, error);
+    kmw__reply__free_unpacked(reply, NULL);
+    return err;
 }
 
 enum km_err agent_kv_metadata(struct login *login, const struct agent_request *request,
                               json_t **ret, struct km_error *error)
 {
-    struct secret_history history = {0};
+    Kmw__Reply *reply = NULL;
 
-    enum km_err err = secret_history(login, request->name, &history, error);
+    enum km_err err = secret_show(login, request->name, &reply, error);
     if (err)
         return err;
 
-    *ret = json_pack("{s:{s:I, s:I, s:i}}", "data", "current_version", (json_int_t)history.current,
-                     "oldest_version", (json_int_t)history.versions[0].number, "max_versions",
-                     AGENT_MAX_VERSIONS);
-    free(history.versions);
+    const Kmw__KeyShowReply *show = reply->key_show;
+    json_int_t current = 0;
+
+    for (size_t i = 0; i < show->n_versions; i++)
+        if (show->versions[i]->is_current)
+            current = show->versions[i]->key_version;
+
+    *ret =
+        json_pack("{s:{s:I, s:I, s:i}}", "data", "current_version", current, "oldest_version",
+                  (json_int_t)show->versions[0]->key_version, "max_versions", AGENT_MAX_VERSIONS);
+    kmw__reply__free_unpacked(reply, NULL);
     return KM_OK;
 }
 

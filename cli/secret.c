@@ -109,9 +109,8 @@ enum km_err secret_get(struct login *login, const char *name, uint32_t version,
 
 /* --- put --- */
 
-enum km_err secret_put_object(struct login *login, const char *name,
-                              const struct secret_update *update, Kmw__Reply **ret_reply,
-                              const Kmw__Object **ret, struct km_error *error)
+enum km_err secret_put(struct login *login, const char *name, const struct secret_update *update,
+                       Kmw__Reply **ret_reply, const Kmw__Object **ret, struct km_error *error)
 {
     Kmw__SecretPut body = KMW__SECRET_PUT__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -139,20 +138,6 @@ enum km_err secret_put_object(struct login *login, const char *name,
     *ret_reply = reply;
     *ret = object_of(reply);
     return KM_OK;
-}
-
-enum km_err secret_put(struct login *login, const char *name, const struct secret_update *update,
-                       uint32_t *ret_version, struct km_error *error)
-{
-    Kmw__Reply *reply = NULL;
-    const Kmw__Object *object = NULL;
-
-    enum km_err err = secret_put_object(login, name, update, &reply, &object, error);
-    if (!err)
-        *ret_version = object->key_version;
-
-    kmw__reply__free_unpacked(reply, NULL);
-    return err;
 }
 
 /* --- list --- */
@@ -300,41 +285,6 @@ enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
         return err;
 
     return key_request_show(login, key, ret, error) == CLI_OK ? KM_OK : login_classify(error);
-}
-
-static enum km_err copy_history(const Kmw__KeyShowReply *shown, struct secret_history *ret,
-                                struct km_error *error)
-{
-    struct secret_version *versions = calloc(shown->n_versions, sizeof(*versions));
-
-    if (!versions)
-        return fail_memory(error);
-
-    *ret = (struct secret_history){.versions = versions, .n = shown->n_versions};
-    for (size_t i = 0; i < shown->n_versions; i++) {
-        const Kmw__KeyInfo *version = shown->versions[i];
-
-        versions[i].number = version->key_version;
-        versions[i].created_ms = version->created_ms;
-        versions[i].is_destroyed = version->state == KMW__KEY_STATE__KEY_DESTROYED;
-        if (version->is_current)
-            ret->current = version->key_version;
-    }
-
-    return KM_OK;
-}
-
-enum km_err secret_history(struct login *login, const char *name, struct secret_history *ret,
-                           struct km_error *error)
-{
-    Kmw__Reply *reply = NULL;
-
-    enum km_err err = secret_show(login, name, &reply, error);
-    if (!err)
-        err = copy_history(reply->key_show, ret, error);
-
-    kmw__reply__free_unpacked(reply, NULL);
-    return err;
 }
 
 /* --- delete --- */

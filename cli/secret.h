@@ -44,10 +44,11 @@ struct secret_update {
     uint32_t expected_version;
 };
 
-/* Creates the secret `name` or its next version, exactly once, and returns that version's number.
- */
+/* Creates the secret `name` or its next version, exactly once. `*ret` describes that version and
+ * points into `*ret_reply`, which the caller frees. */
 enum km_err secret_put(struct login *login, const char *name, const struct secret_update *update,
-                       uint32_t *ret_version, struct km_error *error) KM_CHECKED;
+                       Kmw__Reply **ret_reply, const Kmw__Object **ret,
+                       struct km_error *error) KM_CHECKED;
 
 struct secret_entry {
     char *name;
@@ -69,37 +70,13 @@ enum km_err secret_list(struct login *login, const char *prefix, struct secret_l
 /* Frees the entries and leaves `list` empty. */
 void secret_list_fini(struct secret_list *list);
 
-struct secret_version {
-    uint32_t number;
-    uint64_t created_ms; /* UTC */
-    bool is_destroyed;
-};
-
-struct secret_history {
-    uint32_t current;
-    struct secret_version *versions; /* oldest first; at least one */
-    size_t n;
-};
-
-/* Lists the versions of the secret `name`. Free `ret->versions` with free(). */
-enum km_err secret_history(struct login *login, const char *name, struct secret_history *ret,
-                           struct km_error *error) KM_CHECKED;
-
-/* --- for the commands; errors as above --- */
-
 /* As secret_list, but only the secrets of which some version marks a deletion. `version` is 0
  * unless the current one does. */
 enum km_err secret_list_deleted(struct login *login, const char *prefix, struct secret_list *ret,
                                 struct km_error *error) KM_CHECKED;
 
-/* As secret_put, but returns the new version as the cluster describes it. `*ret` points into
- * `*ret_reply`, which the caller frees. */
-enum km_err secret_put_object(struct login *login, const char *name,
-                              const struct secret_update *update, Kmw__Reply **ret_reply,
-                              const Kmw__Object **ret, struct km_error *error) KM_CHECKED;
-
-/* As secret_history, but returns a reply whose `key_show` has at least one version. The caller
- * frees it. */
+/* Lists the versions of the secret `name`. The reply's `key_show` has at least one, oldest first.
+ * The caller frees it. */
 enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
                         struct km_error *error) KM_CHECKED;
 

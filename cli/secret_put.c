@@ -110,7 +110,7 @@ static enum cli_exit store(struct login *login, const struct put_options *option
     update.checks_version = options->expected_version != NO_EXPECTATION;
     update.expected_version = options->expected_version;
 
-    enum km_err err = secret_put_object(login, options->name, &update, &reply, &object, &error);
+    enum km_err err = secret_put(login, options->name, &update, &reply, &object, &error);
     if (err)
         return secret_log_failure(options->name, err, &error);
 
