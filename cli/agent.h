@@ -59,16 +59,23 @@ enum km_err agent_check_cluster(struct agent *agent, struct km_error *error) KM_
  * Each stores the response's body in `*ret`, which is NULL if memory runs out. The errors are those
  * of cli/secret.h. */
 
-/* agent_kv.c. agent_kv_read also has a body for KM_ERR_NOT_FOUND if the secret was deleted, and
- * agent_kv_delete never has one. */
+/* GET MOUNT/data/NAME. KM_ERR_NOT_FOUND also has a body if the secret was deleted. */
 enum km_err agent_kv_read(struct login *login, const struct agent_request *request, json_t **ret,
                           struct km_error *error) KM_CHECKED;
+
+/* POST MOUNT/data/NAME stores the next version. */
 enum km_err agent_kv_write(struct login *login, const struct agent_request *request, json_t **ret,
                            struct km_error *error) KM_CHECKED;
+
+/* DELETE MOUNT/data/NAME marks the secret as deleted. There is no body. */
 enum km_err agent_kv_delete(struct login *login, const struct agent_request *request,
                             struct km_error *error) KM_CHECKED;
+
+/* GET MOUNT/metadata/NAME returns the current and the oldest version number. */
 enum km_err agent_kv_metadata(struct login *login, const struct agent_request *request,
                               json_t **ret, struct km_error *error) KM_CHECKED;
+
+/* LIST MOUNT/metadata/DIR returns the names in a directory. */
 enum km_err agent_kv_list(struct login *login, const struct agent_request *request, json_t **ret,
                           struct km_error *error) KM_CHECKED;
 
@@ -78,11 +85,13 @@ enum km_err agent_kv_list(struct login *login, const struct agent_request *reque
 enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *request, int fd,
                                json_t **ret, struct km_error *error) KM_CHECKED;
 
-/* agent_transit.c. */
-enum km_err agent_encrypt(struct login *login, const struct agent_request *request, json_t **ret,
-                          struct km_error *error) KM_CHECKED;
-enum km_err agent_decrypt(struct login *login, const struct agent_request *request, json_t **ret,
-                          struct km_error *error) KM_CHECKED;
+/* POST MOUNT/encrypt/KEY encrypts with the key's current version. */
+enum km_err agent_transit_encrypt(struct login *login, const struct agent_request *request,
+                                  json_t **ret, struct km_error *error) KM_CHECKED;
+
+/* POST MOUNT/decrypt/KEY decrypts with the version that the ciphertext names. */
+enum km_err agent_transit_decrypt(struct login *login, const struct agent_request *request,
+                                  json_t **ret, struct km_error *error) KM_CHECKED;
 
 /* Clients refuse to write beyond `max_versions`, because Vault then drops the oldest version. The
  * cluster never does. */

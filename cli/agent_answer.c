@@ -104,9 +104,9 @@ static enum km_err execute(struct agent *agent, const struct agent_input *input,
     case AGENT_LIST:
         return agent_kv_list(agent->login, request, ret, error);
     case AGENT_ENCRYPT:
-        return agent_encrypt(agent->login, request, ret, error);
+        return agent_transit_encrypt(agent->login, request, ret, error);
     case AGENT_DECRYPT:
-        return agent_decrypt(agent->login, request, ret, error);
+        return agent_transit_decrypt(agent->login, request, ret, error);
     }
 
     return km_fail(error, KM_ERR_UNSUPPORTED, "unknown operation");

@@ -57,8 +57,8 @@ static json_t *describe(const char *field, const char *prefix, const uint8_t *iv
     return body;
 }
 
-enum km_err agent_encrypt(struct login *login, const struct agent_request *request, json_t **ret,
-                          struct km_error *error)
+enum km_err agent_transit_encrypt(struct login *login, const struct agent_request *request,
+                                  json_t **ret, struct km_error *error)
 {
     ProtobufCBinaryData plaintext = {request->len, request->data};
     uint8_t iv[AGENT_IV_LEN];
@@ -79,8 +79,8 @@ enum km_err agent_encrypt(struct login *login, const struct agent_request *reque
     return KM_OK;
 }
 
-enum km_err agent_decrypt(struct login *login, const struct agent_request *request, json_t **ret,
-                          struct km_error *error)
+enum km_err agent_transit_decrypt(struct login *login, const struct agent_request *request,
+                                  json_t **ret, struct km_error *error)
 {
     ProtobufCBinaryData ciphertext = {request->len - AGENT_IV_LEN, request->data + AGENT_IV_LEN};
     Kmw__Reply *reply = NULL;
