@@ -471,7 +471,8 @@ class Versions(KeyTest):
         self.start(policy=POLICY + "classes: {all: {destruction: {wait: 30d}}}\n")
         self.assert_ok(self.user.call(key_destroy={"key": reference(self.create("old"))}))
 
-        self.assertEqual([row["state"] for row in self.rows()], ["suspended, to be erased"])
+        (row,) = self.rows()
+        self.assertEqual(row["state"], f"suspended, to be erased at {row['erase_at']}")
         self.assertIsNotNone(self.show("old")["versions"][0]["erase_at"])
         self.assert_fails(EXIT_REFUSED, "already has a key", "create", "--label", "old")
 
