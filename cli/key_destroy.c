@@ -10,6 +10,7 @@
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "server/object/metadata.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -138,6 +139,73 @@ static enum cli_exit check_whole_key(const struct options *opt, const struct tar
                           target->listed->key_version, target->name, target->listed->key_version);
 }
 
+static bool is_copy(const struct options *opt, const struct target *target,
+                    const Kmw__KeyInfo *other)
+{
+    if (other->class_ != target->listed->class_ || other->erase_ms != 0 ||
+        other->fingerprint.len == 0 || km_bytes_are_equal(&other->series, &target->listed->series))
+        return false;
+
+    for (size_t i = 0; i < target->show->n_versions; i++)
+        if (is_selected(opt, target->show->versions[i]) &&
+            km_bytes_are_equal(&other->fingerprint, &target->show->versions[i]->fingerprint))
+            return true;
+
+    return false;
+}
+
+static bool is_its_certificate(const struct options *opt, const struct target *target,
+                               const Kmw__KeyInfo *certificate)
+{
+    if (opt->version == 0 && certificate->label.len > 0 &&
+        km_bytes_are_equal(&certificate->label, &target->listed->label))
+        return true;
+
+    for (size_t i = 0; i < target->show->n_versions && certificate->cka_id.len > 0; i++)
+        if (is_selected(opt, target->show->versions[i]) &&
+            km_bytes_are_equal(&certificate->cka_id, &target->show->versions[i]->cka_id))
+            return true;
+
+    return false;
+}
+
+/* Prints the key's certificates, or its copies, if it has any. */
+static enum cli_exit print_remaining(struct login *login, const struct options *opt,
+                                     const struct target *target, bool wants_certificates)
+{
+    const struct key_selector selector = {.wants_certificates = wants_certificates};
+    struct key_list list = {0};
+    size_t n = 0;
+
+    enum cli_exit code = key_find_with_login(login, &selector, &list);
+    for (size_t i = 0; i < list.n; i++)
+        if (wants_certificates ? is_its_certificate(opt, target, list.keys[i])
+                               : is_copy(opt, target, list.keys[i]))
+            list.keys[n++] = list.keys[i];
+
+    if (n > 0) {
+        puts(wants_certificates
+                 ? "\nThese certificates remain. Remove them with a PKCS#11 tool, such as\n"
+                   "`pkcs11-tool --delete-object --type cert`:\n"
+                 : "\nThese copies of the key remain. Remove each with `keymoot key destroy "
+                   "--object`:\n");
+        key_print(list.keys, n, false /* is_json */);
+    }
+
+    key_list_free(&list);
+    return code;
+}
+
+static bool has_backend(const struct options *opt, const Kmw__KeyShowReply *show,
+                        const char *backend)
+{
+    for (size_t i = 0; i < show->n_versions; i++)
+        if (is_selected(opt, show->versions[i]) && !strcmp(show->versions[i]->backend, backend))
+            return true;
+
+    return false;
+}
+
 static void explain(const struct options *opt, const struct target *target)
 {
     const Kmw__KeyShowReply *show = target->show;
@@ -156,6 +224,12 @@ static void explain(const struct options *opt, const struct target *target)
         puts("A waiting period has begun, and nothing is erased before it ends.");
     else
         puts("It is erased at once. This cannot be undone.");
+
+    if (has_backend(opt, show, "adopted"))
+        puts("Of an adopted key, only the record is erased. The key itself stays in the HSMs until "
+             "you\ndelete it with the vendor's tools.");
+    if (has_backend(opt, show, "hsm"))
+        puts("If the HSMs are in native mode, no keymoot backup can bring the key back.");
 }
 
 static enum cli_exit destroy(struct login *login, const struct options *opt,
@@ -171,6 +245,12 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
         return code;
 
     explain(opt, target);
+    code = print_remaining(login, opt, target, false /* wants_certificates */);
+    if (code == CLI_OK)
+        code = print_remaining(login, opt, target, true /* wants_certificates */);
+    if (code != CLI_OK)
+        return code;
+
     code = cli_confirm(&opt->confirm, "Destroy it?");
     if (code != CLI_PROCEED)
         return code;
@@ -297,7 +377,8 @@ enum cli_exit cli_key_destroy(const struct cli_command *self, int argc, char **a
     const struct cli_usage usage = {
         options,
         "The command destroys all versions of the key, and both keys of a pair. It leaves copies "
-        "and certificates, and older backups still hold the key. If the key's class has a waiting "
+        "and certificates, and an adopted key stays in its HSMs. Older backups still hold the "
+        "key, unless it is an adopted or native HSM key. If the key's class has a waiting "
         "period, the key is disabled at once and erased when that ends.\n"
         "A client needs the token's user PIN. An officer needs none.",
         "--token pay --label card-2019 --dry-run",

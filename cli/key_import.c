@@ -35,6 +35,7 @@ struct pair {
     Kmw__Template *secrets;
 
     /* What the token has already: */
+    bool is_waiting; /* the token's private key is scheduled for destruction */
     bool has_private;
     bool has_public;
     bool has_certificate;
@@ -268,6 +269,7 @@ static void note_halves(const struct key_list *list, struct pair *pair)
             continue;
 
         pair->has_private = true;
+        pair->is_waiting = key->erase_ms != 0;
         pair->key.id_len = key->cka_id.len;
         if (key->cka_id.len > 0)
             memcpy(pair->key.id, key->cka_id.data, key->cka_id.len);
@@ -301,6 +303,10 @@ static enum cli_exit create_missing(struct login *login, const struct pair *pair
     bool needs_certificate = pair->certificate && !pair->has_certificate;
     enum cli_exit code = CLI_OK;
 
+    if (pair->is_waiting)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the token has this key, but it is scheduled for "
+                              "destruction; `keymoot key destroy --cancel` restores it");
     if (pair->has_private && pair->has_public && !needs_certificate)
         return KM_LOG_FAILURE(CLI_REFUSED, "the token already has this key%s; nothing was changed",
                               pair->certificate ? " and a certificate for it" : "");

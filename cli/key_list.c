@@ -28,6 +28,7 @@ struct listing {
     bool is_json;
 
     struct cli_table *table;
+    size_t n_matches; /* of the selector */
     size_t n_rows;
 };
 
@@ -53,6 +54,7 @@ static void add_violations(struct cli_table *table, const char *token, const Kmw
 static void add_rows(struct listing *listing, const char *token, struct key_list *list)
 {
     key_list_sort(list);
+    listing->n_matches += list->n;
 
     for (size_t i = 0; i < list->n; i++) {
         const Kmw__KeyInfo *key = list->keys[i];
@@ -178,10 +180,19 @@ static enum cli_exit run(struct listing *listing)
     enum cli_exit code = listing->login.token ? list_with_login(listing, listing->login.token)
                                               : list_all_tokens(listing);
 
+    /* A mistyped name must not pass the check. */
+    const struct key_selector *selector = &listing->selector;
+    if (code == CLI_OK && listing->is_noncompliant && listing->n_matches == 0 &&
+        (selector->label || selector->id || selector->object))
+        code = KM_LOG_FAILURE(CLI_REFUSED, "no key or secret that this identity can see matches; "
+                                           "see `keymoot key list`");
+
     if (listing->n_rows > 0 || (code == CLI_OK && listing->is_json))
         cli_table_print(listing->table);
     else if (code == CLI_OK)
-        puts(listing->is_noncompliant ? "no noncompliant keys" : "no keys");
+        puts(listing->is_noncompliant
+                 ? "no noncompliant keys among the keys that this identity can see"
+                 : "no keys");
 
     cli_table_free(listing->table);
     if (code == CLI_OK && listing->is_noncompliant && listing->n_rows > 0)

@@ -170,13 +170,17 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         return;
     }
 
-    if (version->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION)
+    /* If the current version has this state too, the cause is the key's CKA_START_DATE. */
+    bool awaits_backup = version->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION &&
+                         show->key->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+
+    if (awaits_backup)
         printf("Its class demands a backup first. It becomes %s when an operator has run `keymoot "
                "backup`.\n",
                needs_promotion ? "usable" : "the current version");
     if (needs_promotion)
         puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
-    else if (version->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION)
+    else if (!awaits_backup)
         puts("Run `keymoot key promote` to make it the current version.");
 
     printf("Version %u is still the current version.\n", show->key->key_version);

@@ -5,6 +5,7 @@
  */
 #include "server/service/key_info.h"
 
+#include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "server/backend/hsm.h"
 #include "server/object/metadata.h"
@@ -175,6 +176,48 @@ static enum km_flow put_names(struct km_call *call, const struct km_object *obje
     return copy_attr(call, metadata, CKA_ID, CKA_ID_MAX, &info->cka_id);
 }
 
+static void apply_dates(const Kml__Metadata *metadata, uint64_t now_ms, Kmw__KeyInfo *info)
+{
+    const ProtobufCBinaryData *start = km_metadata_value(metadata, CKA_START_DATE);
+    const ProtobufCBinaryData *end = km_metadata_value(metadata, CKA_END_DATE);
+
+    if (km_attr_is_within_dates(start, end, now_ms, true /* checks_end */))
+        return;
+
+    info->may_process = km_attr_is_within_dates(start, end, now_ms, false /* checks_end */);
+    info->state =
+        info->may_process ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+    info->since_ms = 0;
+}
+
+/* Shows an active key outside its dates in the state that it is in effect. The dates of a
+ * transparent key are those of its handle. */
+static enum km_flow put_dates(struct km_call *call, const struct km_policy_object *key,
+                              Kmw__KeyInfo *info)
+{
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    const struct km_object *handle = NULL;
+
+    if (info->state != KMW__KEY_STATE__KEY_ACTIVE)
+        return KM_FLOW_CONTINUE;
+
+    if (key->version.mode == KML__SERIES__MODE__TRANSPARENT)
+        handle = km_store_object(call->service->store, key->version.series);
+    if (!handle) {
+        apply_dates(key->metadata, now_ms, info);
+        return KM_FLOW_CONTINUE;
+    }
+
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, handle->metadata_len, handle->metadata);
+    km_object_unref(handle);
+    if (!metadata)
+        return km_call_err(call, KM_ERR_NOMEM, "describing the keys");
+
+    apply_dates(metadata, now_ms, info);
+    kml__metadata__free_unpacked(metadata, NULL);
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow put_history(struct km_call *call, const struct km_object *object,
                                 const struct km_policy_object *key, Kmw__KeyInfo *info)
 {
@@ -229,6 +272,8 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
     KM_STEP(put_names(call, object, metadata, info));
     KM_STEP(put_history(call, object, &key, info));
     KM_STEP(put_backend(call, object, metadata, info));
+    if (object->class != CKO_CERTIFICATE)
+        KM_STEP(put_dates(call, &key, info));
 
     /* The age and the algorithm of a revoked or destroyed key no longer matter. */
     if (info->is_current && object->seal_len > 0 && info->erase_ms == 0 &&

@@ -113,7 +113,8 @@ static bool check_label(const struct km_state *state, const struct creation *cre
     if (km_record_label_is_used(state, creation->tokens[last], creation->records[last]))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the token already has a key with this label; choose another label, or "
-                         "see `keymoot key list`");
+                         "see `keymoot key list`; if that key is scheduled for destruction, "
+                         "`keymoot key destroy --cancel` restores it");
     return true;
 }
 

@@ -104,6 +104,16 @@ class Command(CommandTest):
         self.assertEqual(self.stored(), set())
 
     @slow
+    def test_the_prompt_names_the_copies_that_remain(self):
+        self.start()
+        self.assert_ok(self.user.copy(self.user.generate_aes(LABEL=b"key"), LABEL=b"twin"))
+        self.user.generate_aes(LABEL=b"unrelated")
+
+        prompt = self.key("destroy", "--label", "key", "--dry-run")
+        self.assertRegex(prompt, "(?s)copies of the key remain.*twin")
+        self.assertNotIn("unrelated", prompt)
+
+    @slow
     def test_versions_that_have_lost_the_current_one_are_listed_and_destroyed(self):
         self.start()
         first = self.user.generate_aes(LABEL=b"a", **GCM_ONLY)
@@ -203,6 +213,7 @@ class Erasure(CommandTest):
         self.start(hsm=True, hsm_settings="mode = native")
         hsm = Hsm(self.cluster.servers[0])
         key = self.user.generate_aes(LABEL=b"kept", SENSITIVE=True)
+        self.assertIn("no keymoot backup", self.key("destroy", "--label", "kept", "--dry-run"))
 
         self.assert_ok(self.user.destroy(key))
         self.cluster.restart()

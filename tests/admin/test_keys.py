@@ -188,6 +188,12 @@ class Create(KeyTest):
         self.assert_fails(EXIT_REFUSED, "role", "create", "--label", "new", who="operator/ops")
 
     @slow
+    def test_an_id_that_is_in_use_is_refused(self):
+        self.start()
+        self.create("first", "--id", "01")
+        self.assert_fails(EXIT_REFUSED, "this CKA_ID", "create", "--label", "new", "--id", "01")
+
+    @slow
     def test_concurrent_commands_create_one_key(self):
         self.start(3)
         config = self.cluster.config("officer/officer")
@@ -281,6 +287,10 @@ class Import(KeyTest):
         self.assertEqual(attribute(stored, "VALUE"), der)
         self.assertEqual(attribute(stored, "ID").hex(), self.show("tls")["versions"][0]["id"])
 
+        prompt = self.ok("destroy", "--label", "tls", "--dry-run")
+        self.assertIn("certificates remain", prompt)
+        self.assertNotIn("copies", prompt)
+
         self.assert_fails(1, "is for another key", *arguments, stdin=other.decode())
         self.assert_fails(
             EXIT_REFUSED, "a key with this label", *arguments[:3], stdin=other.decode()
@@ -315,6 +325,25 @@ class Import(KeyTest):
 
 
 class Listing(KeyTest):
+    @slow
+    def test_dates_show_in_the_state(self):
+        self.start()
+        self.user.generate_aes(LABEL=b"early", START_DATE=b"29990101")
+        late = self.create("late")
+        self.ok("rotate", "--label", "late", "--mode", "transparent")
+        self.assert_ok(self.user.set(late, END_DATE=b"20000101"))
+
+        states = [row["state"] for row in self.rows()]
+        self.assertEqual(states, ["pre-activation", "deactivated, may process"])
+
+    @slow
+    def test_a_mistyped_name_fails_the_compliance_check(self):
+        self.start()
+        self.create("key")
+
+        self.assertIn("can see", self.ok("list", "--noncompliant", "--label", "key"))
+        self.assert_fails(EXIT_REFUSED, "matches", "list", "--noncompliant", "--label", "kye")
+
     @slow
     def test_all_tokens_and_pages_are_listed(self):
         self.start()
