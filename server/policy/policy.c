@@ -15,6 +15,8 @@
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
+#define OFFICER_KEY_LEN_MIN 16 /* bytes */
+
 #define CLIENT (1u << KM_ROLE_CLIENT)
 #define OPERATOR (1u << KM_ROLE_OPERATOR)
 #define OFFICER (1u << KM_ROLE_OFFICER)
@@ -150,6 +152,10 @@ static struct km_decision check_officer(const struct km_policy_request *request)
         if (draft->is_session)
             return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
                            "an officer cannot create session objects");
+        if (request->action == KM_ACTION_GENERATE &&
+            km_metadata_ulong(draft, CKA_VALUE_LEN, 0) < OFFICER_KEY_LEN_MIN)
+            return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
+                           "an officer cannot generate a key that is short enough to guess");
         if (km_metadata_is_named_secret(draft) && !km_metadata_find(draft, CKA_KEYMOOT_FORMAT))
             return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
                            "an officer cannot supply the value of a secret; use --generate, or a "

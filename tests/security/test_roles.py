@@ -68,11 +68,13 @@ class Roles(ClusterTest):
             "PKCS5_PBKD2", kdf=ck.CKP_PKCS5_PBKD2_HMAC_SHA1, password=b"password", salt=b"salt"
         )
         password.iterations = 1000
+        generic = mechanism("GENERIC_SECRET_KEY_GEN")
         public = {"MODULUS_BITS": 2048, "LABEL": b"used"}
 
         for reply, reason in (
             (officer.generate(password, KEY_TYPE=ck.CKK_AES, LABEL=b"new", **key), "password"),
             (officer.generate(aes, VALUE_LEN=32, TOKEN=False), "session objects"),
+            (officer.generate(generic, VALUE_LEN=1, TOKEN=True), "guess"),
             (officer.generate(aes, LABEL=b"used", **key), "this label"),
             (officer.generate(aes, LABEL=b"used", PRIVATE=False, **key), "this label"),
             (officer.generate_pair("RSA_PKCS_KEY_PAIR_GEN", public, {"LABEL": b"new"}), "same"),
