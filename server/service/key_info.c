@@ -211,7 +211,7 @@ static enum km_flow put_dates(struct km_call *call, const struct km_policy_objec
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, handle->metadata_len, handle->metadata);
     km_object_unref(handle);
     if (!metadata)
-        return km_call_err(call, KM_ERR_NOMEM, "describing the keys");
+        return km_call_no_memory(call);
 
     apply_dates(metadata, now_ms, info);
     kml__metadata__free_unpacked(metadata, NULL);
