@@ -238,7 +238,7 @@ class Commands(SecretCommandTest):
 
         change("resume")
         self.assertEqual(change("revoke", "--dry-run").count(b" data "), 2)
-        change("revoke", "--version", "1", "--process", "--yes")
+        change("revoke", "--version", "1", "--deactivated", "--process", "--yes")
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 
         change("revoke", "--yes")
