@@ -304,14 +304,6 @@ static struct km_decision check_copy(const struct km_policy_object *source,
     return KM_ALLOW;
 }
 
-/* An application needs the value of a retired key, or of a revoked secret, to decrypt old data. */
-static bool is_read_to_process(const struct km_policy_object *object)
-{
-    return object->state == KML__KEY_STATUS__STATE__DEACTIVATED ||
-           (object->state == KML__KEY_STATUS__STATE__COMPROMISED &&
-            object->metadata->class_ == CKO_DATA);
-}
-
 static struct km_decision check_object(const struct km_policy_request *request)
 {
     const struct km_policy_object *object = request->key;
@@ -345,7 +337,10 @@ static struct km_decision check_object(const struct km_policy_request *request)
             return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive",
                            "the key is sensitive or unextractable");
 
-        return check_state(object, !is_read_to_process(object), CKR_KEY_FUNCTION_NOT_PERMITTED);
+        /* An application that reads a key or secret needs a revoked version to decrypt old data.
+         * Revocation is permanent, so refusing that would lose the data. */
+        return check_state(object, object->state < KML__KEY_STATUS__STATE__DEACTIVATED,
+                           CKR_KEY_FUNCTION_NOT_PERMITTED);
 
     default:
         return KM_ALLOW;

@@ -280,13 +280,16 @@ class RetiredVersions(RotationTest):
             self.assert_refused(self.user.get(disabled), "KEY_FUNCTION_NOT_PERMITTED")
 
     @slow
-    def test_a_compromised_version_is_not_readable(self):
+    def test_a_compromised_version_is_readable_only_while_it_may_process(self):
         self.start()
         key = self.user.generate_aes(**READABLE, **GCM_ONLY)
         ciphertext = self.encrypt(key)
 
         self.assert_ok(self.officer.rotate(key, compromised_version=1))
         self.assert_ok(self.decrypt(key, ciphertext))
+        self.assert_ok(self.user.get(key))
+
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
         self.assert_refused(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED", "compromised")
 
     @slow
