@@ -268,6 +268,17 @@ static enum km_flow check_work(struct km_call *call)
     return rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_rv(call, rv, error.reason);
 }
 
+/* A key may be missing because an earlier attempt at this request has just destroyed it. */
+static enum km_flow resolve_keys(struct km_call *call)
+{
+    enum km_flow flow = km_resolve_keys(call);
+
+    if (flow == KM_FLOW_REPLY && call->row->kind == KM_KIND_CHANGE &&
+        call->out.verdict == KMW__REPLY__VERDICT__ANSWER)
+        KM_STEP(km_change_replay(call));
+    return flow;
+}
+
 static enum km_flow resolve(struct km_call *call)
 {
     struct km_error login_error = {0};
@@ -283,7 +294,7 @@ static enum km_flow resolve(struct km_call *call)
     if (login_error.reason[0] != '\0')
         return km_call_login_ended(call, login_error.reason);
 
-    KM_STEP(km_resolve_keys(call));
+    KM_STEP(resolve_keys(call));
     if (call->row->kind != KM_KIND_LOCAL)
         KM_STEP(check_master_key(call)); /* the keys may be newer than the keyring */
     if (call->row->functions->prepare)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Attempts to use a key during its waiting period, and to destroy one without that period."""
 
+import time
+
 from fixture import GCM, READABLE, attribute, ck, made, mechanism, slow
 from fixture.destruction import NO_WAIT_POLICY, POLICY, DestructionTest
 from fixture.rotation import GCM_ONLY, new_version, version
@@ -308,3 +310,26 @@ class Versions(DestructionTest):
         self.assertEqual(self.found(LABEL=b"a"), {first.id})
         self.assert_ok(self.user.destroy_key(first, 1))
         self.assertEqual(self.stored(), set())
+
+
+class Retries(DestructionTest):
+    @slow
+    def test_overlapping_retries_all_get_the_first_result(self):
+        self.start_with_token(NO_WAIT_POLICY, size=3)
+        clients = [
+            self.cluster.connect(token=self.user.token, server=server).login()
+            for server in self.cluster.servers
+        ]
+
+        for attempt in range(300):
+            key = self.user.generate_aes()
+            request = self.user.request(object_destroy={"id": key.id})
+            self.user.send(request)
+
+            time.sleep(attempt % 30 / 10000)  # varies the overlap
+            for client in clients:
+                client.send(request)
+
+            for client in (self.user, *clients):
+                reply = client.receive()
+                self.assert_ok(reply if reply.verdict == reply.ANSWER else client.submit(request))
