@@ -81,7 +81,9 @@ approvals:
   - id: two-officers
     # Without invite and reset-pin, one officer could become any client and use its keys.
     # delete-token also covers an officer's destruction of single keys and secrets.
-    action: [policy, revoke-officer, invite, reset-pin, delete-token, resume, backup, membership]
+    # Revoking a key is permanent; in an emergency, one person can suspend it.
+    action: [policy, revoke-officer, invite, reset-pin, delete-token, revoke, resume, backup,
+             membership]
     by: officers
     need: 2
     within: 24h
@@ -113,6 +115,7 @@ tests:
   - {who: client/deploy, action: export, token: web, class: tls, expect: deny, rule: no-export}
   - {who: officer/ana, action: policy, expect: approval, rule: two-officers}
   - {who: officer/ana, action: destroy, token: web, class: tls, expect: approval}
+  - {who: officer/ana, action: revoke, token: web, class: tls, expect: approval}
   - {who: client/deploy, action: destroy, token: web, class: tls, expect: allow}
   - {who: officer/ana, action: invite, expect: approval}
   - {who: officer/ana, action: revoke-officer, expect: approval}
