@@ -78,20 +78,6 @@ static void request_secret(const struct new_key *key, const struct key_algorithm
     ret->request.key_generate = &ret->secret;
 }
 
-/* Applications that search by CKA_ID would find both keys. */
-static enum cli_exit check_id(struct login *login, const char *id)
-{
-    struct key_list list = {0};
-
-    enum cli_exit code = key_find_with_login(login, &(struct key_selector){.id = id}, &list);
-    if (code == CLI_OK && list.n > 0)
-        code = KM_LOG_FAILURE(CLI_REFUSED, "the token already has a key with this CKA_ID; choose "
-                                           "another --id, or leave it out");
-
-    key_list_free(&list);
-    return code;
-}
-
 static enum cli_exit generate(const struct new_key *key, const struct key_algorithm *algorithm)
 {
     const struct km_mech *generator = km_mech_generator(key->type);
@@ -111,8 +97,6 @@ static enum cli_exit generate(const struct new_key *key, const struct key_algori
         request_secret(key, algorithm, &generation);
 
     enum cli_exit code = login_open(&key->options->login, &login);
-    if (code == CLI_OK && key->options->id)
-        code = check_id(login, key->options->id);
     if (code == CLI_OK)
         code = login_call(login, &generation.request, true /* is_change */, &reply);
     if (code == CLI_OK)

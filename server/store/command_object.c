@@ -110,11 +110,16 @@ static bool check_label(const struct km_state *state, const struct creation *cre
 {
     size_t last = creation->n - 1;
 
-    if (km_record_label_is_used(state, creation->tokens[last], creation->records[last]))
+    if (km_record_name_is_used(state, creation->tokens[last], creation->records[last], CKA_LABEL))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the token already has a key with this label; choose another label, or "
                          "see `keymoot key list`; if that key is scheduled for destruction, "
                          "`keymoot key destroy --cancel` restores it");
+    if (km_record_name_is_used(state, creation->tokens[last], creation->records[last], CKA_ID))
+        return km_refuse(
+            ret, CKR_ACTION_PROHIBITED,
+            "the token already has a key with this CKA_ID; choose another --id, or leave it out");
+
     return true;
 }
 

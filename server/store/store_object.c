@@ -797,23 +797,25 @@ static bool matches(const struct search *search, const struct km_object *object)
     return true;
 }
 
-bool km_record_label_is_used(const struct km_state *state, const struct km_token_state *token,
-                             const struct km_record *record)
+bool km_record_name_is_used(const struct km_state *state, const struct km_token_state *token,
+                            const struct km_record *record, CK_ATTRIBUTE_TYPE type)
 {
     const struct km_object *object = &record->object;
     struct cursor metadata = {object->metadata, object->metadata + object->metadata_len};
-    Kml__Attr label = KML__ATTR__INIT;
+    Kml__Attr name = KML__ATTR__INIT;
     struct cursor value = {NULL, NULL};
     struct search search;
 
-    while (label.type != CKA_LABEL)
-        if (!read_attr(&metadata, &label.type, &value))
+    while (name.type != type)
+        if (!read_attr(&metadata, &name.type, &value))
             return false;
 
-    label.value =
-        (ProtobufCBinaryData){(size_t)(value.end - value.at), (uint8_t *)(size_t)value.at};
-    search_init(&search, (Kml__Attr *[]){&label}, 1, true /* with_private */, NULL);
-    add_wanted(&search, &label);
+    name.value = (ProtobufCBinaryData){(size_t)(value.end - value.at), (uint8_t *)(size_t)value.at};
+    if (type == CKA_ID && name.value.len == 0)
+        return false;
+
+    search_init(&search, (Kml__Attr *[]){&name}, 1, true /* with_private */, NULL);
+    add_wanted(&search, &name);
 
     for (size_t i = 0; i < LABEL_CANDIDATES_MAX; i++) {
         const struct km_record *other = next_candidate(&search, state, token);

@@ -312,6 +312,18 @@ class Versions(DestructionTest):
         self.assertEqual(self.stored(), set())
 
 
+class Suspensions(DestructionTest):
+    @slow
+    def test_a_client_cannot_remove_a_suspended_current_version(self):
+        self.start_with_token(NO_WAIT_POLICY)
+        key = self.user.generate_aes(**GCM_ONLY)
+        current = new_version(self.user.rotate(key, "VERSIONED"))
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, version=2))
+
+        self.assert_refused(self.user.destroy(current), "ACTION_PROHIBITED", "current version")
+        self.assert_refused(self.user.promote(key, 1), "ACTION_PROHIBITED")
+
+
 class Retries(DestructionTest):
     @slow
     def test_overlapping_retries_all_get_the_first_result(self):

@@ -326,3 +326,30 @@ class RetiredVersions(RotationTest):
         for revoked in (key, copy):
             reply = self.user.use("VERIFY", revoked, hmac, bytes(32), signature=mac)
             self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "compromised")
+
+
+class ChosenValues(RotationTest):
+    @slow
+    def test_an_old_value_of_a_secret_cannot_be_promoted(self):
+        self.start()
+        for value in (b"leaked", b"new"):
+            self.assert_ok(self.user.put_secret("password", value))
+
+        for caller in (self.user, self.officer):
+            reply = caller.call(key_promote={"key": {"secret": "password", "version": 1}})
+            self.assert_refused(reply, "KEY_HANDLE_INVALID")
+
+    @slow
+    def test_an_officer_cannot_generate_a_short_secret_or_reuse_an_id(self):
+        self.start()
+        for alphabet, least in (("ALPHANUMERIC", 22), ("HEX", 16)):
+            short = self.officer.put_secret("a", generate={"alphabet": alphabet, "len": least - 1})
+            self.assert_refused(short, "ACTION_PROHIBITED", "guess")
+            self.assert_ok(
+                self.officer.put_secret("a", generate={"alphabet": alphabet, "len": least})
+            )
+
+        self.user.generate_aes(LABEL=b"key", ID=b"1")
+        twin = {"TOKEN": True, "VALUE_LEN": 32, "LABEL": b"other", "ID": b"1"}
+        reply = self.officer.generate(mechanism("AES_KEY_GEN"), **twin)
+        self.assert_refused(reply, "ACTION_PROHIBITED", "CKA_ID")

@@ -157,8 +157,12 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
     if (!call->affected)
         return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
 
-    /* Applications see each version of the other keys as an object of its own. */
-    if (call->action == KM_ACTION_OBJECT_DESTROY && !is_transparent && !is_secret)
+    /* Applications see each version of the other keys as an object of its own. A disabled current
+     * version is what keeps clients from promoting another one, so they must not remove it. */
+    bool is_disabled = series && named->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE;
+
+    if (call->action == KM_ACTION_OBJECT_DESTROY && !is_transparent && !is_secret &&
+        !(is_disabled && named->policy_object.version.number == series->current))
         return select_object(call, named->stored->id);
     if (!series)
         return select_unrotated_key(call, named);

@@ -345,6 +345,9 @@ static enum km_flow select_version(struct km_call *call, struct km_resolved_obje
     KM_STEP(km_resolve_version(call, named->policy_object.version.series, number, ret));
     if (!ret->stored)
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the version has been destroyed");
+    if (!km_metadata_is_secret_or_private_key(ret->policy_object.metadata))
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
+                          "the object is not a secret key or a private key");
 
     call->keys[KM_KEY_MAIN] = ret;
     km_call_audit_number(call, "key_version", number);
@@ -415,10 +418,6 @@ static enum km_flow prepare_retire(struct km_call *call)
     KM_STEP(select_version(call, &plan->revoked));
 
     const struct km_policy_object *key = &plan->revoked.policy_object;
-
-    if (!km_metadata_is_secret_or_private_key(key->metadata))
-        return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
-                          "the object is not a secret key or a private key");
 
     if (is_current(&plan->revoked))
         km_error_set(&plan->refusal, "the current version cannot be retired; rotate the key or "

@@ -23,6 +23,12 @@ struct put {
 
 /* --- parse --- */
 
+/* True if a value has fewer than 128 random bits. */
+static bool is_guessable(const Kmw__SecretFormat *format)
+{
+    return format->len < (format->alphabet == KMW__SECRET_FORMAT__ALPHABET__ALPHANUMERIC ? 22 : 16);
+}
+
 static enum km_flow parse_put(struct km_call *call)
 {
     const Kmw__SecretPut *in = call->in->secret_put;
@@ -42,6 +48,10 @@ static enum km_flow parse_put(struct km_call *call)
         (in->generate->len < KM_SECRET_RANDOM_MIN || in->generate->len > KM_SECRET_RANDOM_MAX))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a generated value needs a length from 8 to 1024");
+    if (in->generate && call->identity->role == KM_ROLE_OFFICER && is_guessable(in->generate))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "an officer cannot generate a secret that is short enough to guess; use "
+                          "at least 16 bytes, or 22 alphanumeric characters");
     if (in->expect_newest != 0 && !in->has_expectation)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "expect_newest needs has_expectation");
 
