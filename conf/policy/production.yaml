@@ -81,12 +81,12 @@ approvals:
   - id: two-officers
     # Without invite and reset-pin, one officer could become any client and use its keys.
     # delete-token also covers an officer's destruction of single keys and secrets.
-    # Revoking a key is permanent; in an emergency, one person can suspend it.
-    action: [policy, revoke-officer, invite, reset-pin, delete-token, revoke, resume, backup,
-             membership]
+    action: [policy, revoke-officer, invite, reset-pin, delete-token, resume, backup, membership]
     by: officers
     need: 2
     within: 24h
+  # Revoking a key is permanent. In an emergency, one person can suspend it.
+  - {id: revoke-key, who: officers, action: [revoke], by: officers, need: 2}
   - {id: destroy-card-key, action: [destroy], class: cardholder, by: officers, need: 2}
 
 alerts:
@@ -116,6 +116,7 @@ tests:
   - {who: officer/ana, action: policy, expect: approval, rule: two-officers}
   - {who: officer/ana, action: destroy, token: web, class: tls, expect: approval}
   - {who: officer/ana, action: revoke, token: web, class: tls, expect: approval}
+  - {who: client/deploy, action: revoke, token: web, class: tls, expect: allow}
   - {who: client/deploy, action: destroy, token: web, class: tls, expect: allow}
   - {who: officer/ana, action: invite, expect: approval}
   - {who: officer/ana, action: revoke-officer, expect: approval}
