@@ -393,6 +393,7 @@ class Disclosure(SecretCommandTest):
         def dumps_core(*command):
             """Aborts the command while it waits to write to a pipe."""
             options = {"cwd": self.directory, "env": os.environ | self.variables, "pipesize": 4096}
+            command = ["env", "--default-signal=QUIT", *command]  # background jobs ignore it
             with subprocess.Popen(command, stdout=subprocess.PIPE, **options) as process:
                 process.stdout.raw.read(1)
                 resource.prlimit(process.pid, resource.RLIMIT_CORE, (hard_limit, hard_limit))
