@@ -698,7 +698,7 @@ static void seed_administration(void)
 
     send_request(user, CHANGE, "secret_put { name: 'a/b' value: '{}' has_fields: 1 }");
     send_request(officer, CHANGE,
-                 "secret_put { name: 'a/b' generate { alphabet: ALPHANUMERIC len: 20 } }");
+                 "secret_put { name: 'a/b' generate { alphabet: ALPHANUMERIC len: 22 } }");
     send_request(user, CHANGE,
                  "secret_put { name: 'a/b' rotates: 1 has_expectation: 1 expect_newest: 2 }");
     send_request(user, PLAIN, "object_get { key { secret: 'a/b' } with_secrets: 1 }");
