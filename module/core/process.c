@@ -22,6 +22,7 @@
 #include "module/core/remote.h"
 #include "module/core/token_list.h"
 
+#include <dlfcn.h>
 #include <errno.h>
 #include <limits.h>
 #include <linux/futex.h>
@@ -201,6 +202,22 @@ static void reload_conf(void)
         km_log(KM_LOG_WARN, "keeping the previous configuration: %s", error.reason);
 }
 
+/* p11-kit loads every registered module into programs that may know nothing of keymoot. On a
+ * machine that is not enrolled, they must not get an error. */
+static bool is_unconfigured_under_p11_kit(void)
+{
+    if (km_file_exists(CONF_DEFAULT))
+        return false;
+
+    void *p11_kit = dlopen("libp11-kit.so.0", RTLD_LAZY | RTLD_NOLOAD);
+    if (!p11_kit)
+        return false;
+
+    dlclose(p11_kit);
+    return true;
+}
+
+/* May succeed without a client, and the module then has no slots. */
 static enum km_err configure(struct km_error *error)
 {
     const char *name = secure_getenv("KEYMOOT_CONF");
@@ -212,6 +229,9 @@ static enum km_err configure(struct km_error *error)
         reload_conf();
         return KM_OK;
     }
+
+    if (!has_name && is_unconfigured_under_p11_kit())
+        return KM_OK;
 
     if (!has_name)
         name = CONF_DEFAULT;
@@ -273,7 +293,8 @@ static CK_RV start(void)
         return KM_LOG_FAILURE(err == KM_ERR_NOMEM ? CKR_HOST_MEMORY : CKR_GENERAL_ERROR,
                               "C_Initialize: %s", error.reason);
 
-    km_client_reload_certificates(km_remote_client(), true /* may_change_identity */);
+    if (km_remote_client())
+        km_client_reload_certificates(km_remote_client(), true /* may_change_identity */);
 
     km_module_lock();
     km_token_table_reset_events();
@@ -309,7 +330,8 @@ static CK_RV stop(void)
     forget_sessions();
     km_token_table.listed_ms = INT64_MIN;
     km_module_unlock();
-    km_client_disconnect(km_remote_client());
+    if (km_remote_client())
+        km_client_disconnect(km_remote_client());
     return CKR_OK;
 }
 

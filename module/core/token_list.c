@@ -36,6 +36,10 @@ CK_RV km_tokens_refresh(int64_t age_ms)
     Kmw__Reply *reply = NULL;
     CK_RV rv = CKR_OK;
 
+    /* Without a configuration there are no tokens, so no other request can be made. */
+    if (!km_remote_client())
+        return CKR_OK;
+
     km_fork_barrier_lock(&listing);
     if (!is_listed_since(age_ms)) {
         rv = km_remote_token_list(false, &reply);
