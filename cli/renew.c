@@ -150,14 +150,17 @@ enum cli_exit cli_renew(const struct cli_command *self, int argc, char **argv)
     struct renewal renewal = {0};
     const struct km_option options[] = {
         {"force", KM_OPT_FLAG, &renewal.is_forced, NULL, .help = "renew even if it is not due"},
+        {"if-enrolled", KM_OPT_FLAG, &renewal.ignores_offline, NULL,
+         .help = "do nothing if the certificate is from the offline CA"},
         CLUSTER_CONFIG_OPTION(&renewal.config),
         CLUSTER_TIMEOUT_OPTION(&renewal.timeout_s),
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "Run it from a timer. In the first half of the certificate's lifetime it does nothing and "
-        "prints nothing. The key is kept, and so are the file's owner and mode. Running "
+        "keymoot-renew.timer runs this command. In the first half of the certificate's lifetime it "
+        "does nothing and prints nothing. The key is kept, and so are the file's owner and mode. "
+        "Running "
         "applications use the new certificate without a restart.",
         "--config /etc/keymoot/client.conf",
     };
