@@ -15,7 +15,7 @@ EXTRA_PROGRAMS =
 EXTRA_LTLIBRARIES =
 pkglib_LTLIBRARIES =
 dist_check_SCRIPTS =
-EXTRA_DIST = contrib/install-deps contrib/keymootd.service contrib/keymoot-agent.service
+EXTRA_DIST =
 BUILT_SOURCES =
 CLEANFILES =
 MOSTLYCLEANFILES =
@@ -35,7 +35,9 @@ include common/local.mk
 include module/local.mk
 include server/local.mk
 include cli/local.mk
+include contrib/local.mk
 include docs/local.mk
+include docs/man/local.mk
 include tests/local.mk
 
 EXTRA_DIST += .ci/run .clang-format .shellcheckrc tests/lint tests/nested-conditionals

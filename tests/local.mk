@@ -43,6 +43,14 @@ EXTRA_DIST += tests/tsan.supp docs/faults.md tests/lib.sh tests/run tests/debian
 	contrib/hosts/README.md contrib/hosts/snippet contrib/hosts/uri-pem contrib/cluster.sh \
 	contrib/quickstart tests/dev.sh tests/fixture
 
+# The tarball and the packages.
+dist_check_SCRIPTS += tests/dist-files
+TESTS += tests/dist-files
+EXTRA_DIST += tests/packages/run
+.PHONY: print-dist-files
+print-dist-files:
+	@printf '%s\n' $(patsubst $(srcdir)/%,%,$(DISTFILES))
+
 # The tests that use threads, for a build with --enable-sanitize=thread.
 tsan_tests = tests/unit/test_key_cache tests/unit/test_builtin tests/unit/test_secret \
 	tests/unit/test_log tests/unit/test_store_find tests/unit/test_disk \

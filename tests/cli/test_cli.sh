@@ -68,6 +68,32 @@ every_command_has_help() {
     done <"$scratch/commands"
 }
 
+the_manual_page_has_every_command() {
+    [ "$(grep -c '^\.SS ' "$build/docs/man/keymoot.1")" -eq \
+        "$(grep -c '^COMMAND(' "$src/cli/commands.def")" ]
+    grep -qF 'if\-enrolled' "$build/docs/man/keymoot.1"
+}
+
+# completions WORD...: prints what bash offers for the last word.
+completions() {
+    local COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)) COMPREPLY
+    # shellcheck source=contrib/completion/keymoot
+    . "$src/contrib/completion/keymoot"
+
+    _keymoot "$1" "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}" || true
+    echo "${COMPREPLY[*]}"
+}
+
+bash_completes_commands_and_options() {
+    [ "$(completions "$keymoot" mas)" = master-key ]
+    [ "$(completions "$keymoot" cluster transfer)" = transfer-leader ]
+    [ "$(completions "$keymoot" backup v)" = verify ]
+    [ "$(completions "$keymoot" backup --cus)" = --custodians ]
+    [ "$(completions "$keymoot" pki init --dir pki --cl)" = --cluster ]
+    [ "$(completions "$keymoot" pki init --dir '')" = "" ]
+    [ "$(completions "$bin/keymootd" --ch)" = --check ]
+}
+
 an_invalid_command_line_exits_with_2() {
     local issue=(pki issue --dir "$pki" --name n)
     local add=(cluster add --id 4 --zone d --peer h:2)
@@ -291,6 +317,8 @@ a_write_error_on_standard_output_is_a_failure() {
 
 run_tests \
     every_command_has_help \
+    the_manual_page_has_every_command \
+    bash_completes_commands_and_options \
     an_invalid_command_line_exits_with_2 \
     options_cannot_be_abbreviated \
     a_ca_issues_certificates_that_verify \

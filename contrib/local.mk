@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: Apache-2.0
+# What `make install` adds to the programs and the module; see docs/install.md.
+systemdunitdir = $(prefix)/lib/systemd/system
+sysusersdir = $(prefix)/lib/sysusers.d
+tmpfilesdir = $(prefix)/lib/tmpfiles.d
+p11kitdir = $(datadir)/p11-kit/modules
+completiondir = $(datadir)/bash-completion/completions
+examplesdir = $(docdir)/examples
+policyexamplesdir = $(examplesdir)/policy
+
+systemdunit_DATA = contrib/systemd/keymootd.service contrib/systemd/keymoot-agent.service \
+	contrib/systemd/keymoot-backup.service contrib/systemd/keymoot-renew.service
+dist_systemdunit_DATA = contrib/systemd/keymoot-backup.timer contrib/systemd/keymoot-renew.timer
+dist_pkglibexec_SCRIPTS = contrib/systemd/scheduled-backup
+dist_sysusers_DATA = contrib/systemd/sysusers.d/keymoot-server.conf \
+	contrib/systemd/sysusers.d/keymoot-tools.conf
+dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/keymoot-server.conf \
+	contrib/systemd/tmpfiles.d/keymoot-tools.conf
+p11kit_DATA = contrib/keymoot.module
+dist_completion_DATA = contrib/completion/keymoot
+dist_examples_DATA = conf/backup.conf conf/client.conf conf/server.conf
+dist_policyexamples_DATA = conf/policy/migration.yaml conf/policy/production.yaml \
+	conf/policy/starter.yaml
+
+# A filter that fills in the installation's directories.
+substitute = sed -e 's|@bindir[@]|$(bindir)|g' -e 's|@sbindir[@]|$(sbindir)|g' \
+	-e 's|@pkglibdir[@]|$(pkglibdir)|g' -e 's|@pkglibexecdir[@]|$(pkglibexecdir)|g' \
+	-e 's|@docdir[@]|$(docdir)|g' -e 's|@VERSION[@]|$(VERSION)|g'
+
+substituted = $(systemdunit_DATA) $(p11kit_DATA)
+$(substituted): %: %.in Makefile
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && $(substitute) $< >$@.tmp && mv $@.tmp $@
+CLEANFILES += $(substituted)
+EXTRA_DIST += $(substituted:=.in)
+
+EXTRA_DIST += contrib/build-packages contrib/debian contrib/install-deps

@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: Apache-2.0
+# The manual pages. docs/man/generate fills them from --help and the sample configurations.
+man_MANS = docs/man/keymoot.1 docs/man/keymoot-backup.conf.5 docs/man/keymoot-client.conf.5 \
+	docs/man/keymoot-server.conf.5 docs/man/keymoot-pkcs11.7 docs/man/keymootd.8
+man_tools = docs/man/generate docs/man/help.awk docs/man/conf.awk docs/man/roff.awk \
+	docs/man/table.awk
+
+$(man_MANS): %: %.in $(man_tools) Makefile
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && $(srcdir)/docs/man/generate $< >$@.tmp && \
+		$(substitute) $@.tmp >$@ && rm $@.tmp
+docs/man/keymoot.1: keymoot$(EXEEXT) docs/cli.md
+docs/man/keymootd.8: keymootd$(EXEEXT)
+docs/man/keymoot-backup.conf.5: conf/backup.conf
+docs/man/keymoot-client.conf.5: conf/client.conf
+docs/man/keymoot-server.conf.5: conf/server.conf
+CLEANFILES += $(man_MANS)
+EXTRA_DIST += $(man_MANS:=.in) $(man_tools)
+
+# The manual pages refer to these documents.
+guidesdir = $(docdir)/docs
+dist_guides_DATA = $(patsubst $(srcdir)/%,%,$(wildcard $(srcdir)/docs/*.md))
+dist_doc_DATA = README.md SECURITY.md
