@@ -105,6 +105,8 @@ keymoot_SOURCES = \
 	cli/login.h \
 	cli/main.c \
 	cli/master_key.c \
+	cli/metrics.c \
+	cli/metrics.h \
 	cli/options.c \
 	cli/output.c \
 	cli/pin.c \

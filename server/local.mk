@@ -434,6 +434,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/login.c \
 	server/service/ops/login.h \
 	server/service/ops/master_key.c \
+	server/service/ops/metrics.c \
 	server/service/ops/object.c \
 	server/service/ops/policy.c \
 	server/service/ops/rotate.c \
@@ -478,6 +479,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/service_private.h \
 	server/service/sightings.c \
 	server/service/sightings.h \
+	server/service/statistics.c \
+	server/service/statistics.h \
 	server/service/template.c \
 	server/service/template.h \
 	server/service/template_change.c \
@@ -540,7 +543,11 @@ server_libkmserver_la_SOURCES = \
 	server/util/log_limiter.h \
 	server/util/fair_share.c \
 	server/util/fair_share.h \
+	server/util/named_counters.c \
+	server/util/named_counters.h \
 	server/util/rate_counters.c \
 	server/util/rate_counters.h \
+	server/util/samples.c \
+	server/util/samples.h \
 	server/util/thread.c \
 	server/util/thread.h

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The /metrics and /health pages. Metric names follow the Prometheus naming conventions. Runs on
- * the HTTP server's thread, and reads only state that any thread may read.
+ * The metrics that describe a server's state; server/service/statistics.c has those of requests.
+ * Names follow the Prometheus conventions. Reads only state that any thread may read.
  */
 #include "server/metrics.h"
 
@@ -14,163 +14,14 @@
 #include "server/service/alert_queue.h"
 #include "server/service/health.h"
 #include "server/store/store_alerts.h"
+#include "server/store/store_table.h"
 
-#include <inttypes.h>
+#include <raft.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/statvfs.h>
 
-static void begin(FILE *out, const char *name, const char *type, const char *help)
-{
-    fprintf(out, "# HELP keymoot_%s %s\n# TYPE keymoot_%s %s\n", name, help, name, type);
-}
-
-static void put(FILE *out, const char *name, const char *type, const char *help, uint64_t value)
-{
-    begin(out, name, type, help);
-    fprintf(out, "keymoot_%s %" PRIu64 "\n", name, value);
-}
-
-static void put_request_count(FILE *out, const char *operation, const char *outcome, uint64_t n)
-{
-    fprintf(out, "keymoot_requests_total{operation=\"%s\",outcome=\"%s\"} %" PRIu64 "\n", operation,
-            outcome, n);
-}
-
-static void put_requests(const struct km_metrics *metrics, FILE *out)
-{
-    struct km_request_counts counts;
-
-    begin(out, "requests_total", "counter",
-          "Requests by operation and outcome; retry means that the client was told to try again");
-
-    for (unsigned i = 0; km_service_request_counts(metrics->service, i, &counts); i++) {
-        put_request_count(out, counts.operation, "success", counts.succeeded);
-        put_request_count(out, counts.operation, "error", counts.failed);
-        put_request_count(out, counts.operation, "retry", counts.retried);
-    }
-}
-
-static void put_alerts(const struct km_metrics *metrics, FILE *out)
-{
-    struct km_alert_queue *queue = km_service_alert_queue(metrics->service);
-    struct km_alert_totals totals = km_store_alert_totals(metrics->store);
-
-    put(out, "alerts_open", "gauge", "Alerts in the cluster that no officer has cleared",
-        totals.open);
-    put(out, "identities_blocked", "gauge", "Identities that an open alert blocks", totals.blocked);
-    put(out, "rate_limited_total", "counter", "Requests that a rate limit of the policy refused",
-        km_service_rate_limited(metrics->service));
-
-    begin(out, "alert_events_total", "counter", "Requests that raised an alert or added to one");
-
-    for (enum km_alert_kind kind = 0; kind < KM_N_ALERT_KINDS; kind++)
-        fprintf(out, "keymoot_alert_events_total{kind=\"%s\"} %" PRIu64 "\n", km_alert_kinds[kind],
-                km_alert_queue_total(queue, kind));
-}
-
-static void put_connections(const struct km_metrics *metrics, FILE *out)
-{
-    struct km_client_listener_counts counts;
-
-    km_client_listener_counts(metrics->listener, &counts);
-    put(out, "client_connections", "gauge", "Open client connections", counts.open_now);
-    put(out, "client_connections_accepted_total", "counter", "Accepted client connections",
-        counts.accepted);
-    begin(out, "client_connections_rejected_total", "counter",
-          "Client connections that were closed before their first request");
-
-    const struct {
-        const char *reason;
-        uint64_t n;
-    } rows[] = {{"certificate", counts.refused_tls},
-                {"limit", counts.refused_limit},
-                {"timeout", counts.timed_out},
-                {"malformed", counts.malformed}};
-
-    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++)
-        fprintf(out, "keymoot_client_connections_rejected_total{reason=\"%s\"} %" PRIu64 "\n",
-                rows[i].reason, rows[i].n);
-}
-
-static void put_cluster(const struct km_metrics *metrics, FILE *out)
-{
-    struct km_replica_status status;
-    struct km_member *members = calloc(KM_SERVERS_MAX, sizeof(*members));
-
-    km_replica_status(metrics->replica, &status, members, members ? KM_SERVERS_MAX : 0);
-    put(out, "raft_is_leader", "gauge", "1 if this server is the Raft leader",
-        status.leader == metrics->conf->id);
-    put(out, "raft_term", "gauge", "Current Raft term", status.term);
-    put(out, "raft_commit_index", "gauge", "Index of the last log entry known to be committed",
-        status.commit_index);
-    put(out, "raft_applied_index", "gauge",
-        "Index of the last log entry that this server has applied", status.applied);
-
-    begin(out, "member_up", "gauge", "1 if this server is in contact with the cluster member");
-
-    for (size_t i = 0; i < status.n_members; i++)
-        fprintf(out, "keymoot_member_up{member=\"%s\",zone=\"%s\"} %d\n", members[i].name,
-                members[i].zone, members[i].is_up);
-
-    begin(out, "member_round_trip_seconds", "gauge",
-          "Shortest recent round trip to the cluster member");
-
-    for (size_t i = 0; i < status.n_members; i++)
-        if (members[i].round_trip_us != 0)
-            fprintf(out, "keymoot_member_round_trip_seconds{member=\"%s\",zone=\"%s\"} %.6f\n",
-                    members[i].name, members[i].zone, members[i].round_trip_us / 1e6);
-    free(members);
-}
-
-static void put_hsm(const struct km_metrics *metrics, FILE *out)
-{
-    struct km_backend *hsm = km_router_hsm(metrics->backend);
-    struct km_hsm_status status;
-
-    if (!hsm)
-        return;
-
-    km_hsm_status(hsm, &status);
-    put(out, "hsm_up", "gauge", "1 if this server's HSM is available", status.state == KM_HSM_UP);
-    put(out, "hsm_keys_loaded", "gauge", "Keys currently loaded in the HSM", status.loaded);
-    put(out, "hsm_restarts_total", "counter", "Restarts of the process that runs the HSM's library",
-        status.restarts);
-}
-
-static void count_lockout(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
-{
-    (void)identity, (void)user_type;
-    *(uint64_t *)arg += failed >= KM_PIN_TRIES;
-}
-
-static void put_lockouts(const struct km_metrics *metrics, FILE *out)
-{
-    uint64_t n = 0;
-
-    km_store_each_pin_failures(metrics->store, NULL /* all tokens */, count_lockout, &n);
-    put(out, "pin_lockouts", "gauge", "Pairs of a PIN and an identity for which it is locked", n);
-}
-
-static void put_audit(const struct km_metrics *metrics, FILE *out)
-{
-    struct km_audit_status status;
-
-    km_audit_status(metrics->audit, &status);
-    put(out, "audit_bytes", "gauge", "Size of this server's audit log", status.bytes);
-    put(out, "audit_limit_bytes", "gauge", "Size that the quota and the disk allow the audit log",
-        status.limit_bytes);
-    put(out, "audit_copy_bytes", "gauge", "Size of the copies of other servers' audit logs",
-        status.copy_bytes);
-    put(out, "audit_disk_free_bytes", "gauge", "Free space on the disk of the audit log",
-        status.free_bytes);
-    put(out, "audit_disk_reserve_bytes", "gauge", "Free space below which applications are refused",
-        status.reserve_bytes);
-    put(out, "audit_early_drops_total", "counter",
-        "Segments of the audit log that were dropped before their retention ended",
-        status.early_drops);
-    put(out, "audit_damage_timestamp_seconds", "gauge",
-        "When the audit log was last found damaged, as a Unix time, or 0", status.damage_ms / 1000);
-    put(out, "audit_warnings", "gauge", "Warnings about the audit log; see /health",
-        status.n_warnings);
-}
+#define EXPIRIES_MAX 32 /* identities that are named: so many valid ones, and so many expired */
 
 /* A server whose certificate seems invalid reaches nobody, so only these pages can report it. */
 static bool check_health(const struct km_metrics *metrics, struct km_error *error)
@@ -185,26 +36,329 @@ static bool check_health(const struct km_metrics *metrics, struct km_error *erro
     return false;
 }
 
+static void collect_server(const struct km_metrics *metrics, struct km_samples *out)
+{
+    const struct km_server_conf *conf = metrics->conf;
+
+    km_samples_begin(out, "server_info", "gauge", "Identity and version of this server");
+    km_samples_add(out,
+                   KM_LABELS("cluster", conf->cluster, "server", conf->name, "zone", conf->zone,
+                             "version", PACKAGE_VERSION),
+                   1);
+
+    km_samples_gauge(out, "healthy", "1 if applications can use keys on this server; see /health",
+                     check_health(metrics, NULL));
+    km_samples_gauge(out, "time_seconds", "This server's clock, as a Unix time",
+                     (double)km_utc_ms() / 1e3);
+    km_samples_gauge(out, "start_time_seconds", "When this server started, as a Unix time",
+                     (double)metrics->start_ms / 1e3);
+    km_samples_gauge(out, "certificate_expiry_timestamp_seconds",
+                     "Expiry of this server's certificate, as a Unix time",
+                     (double)metrics->certificate_end);
+}
+
+static void collect_members(const struct km_replica_status *status, const struct km_member *members,
+                            struct km_samples *out)
+{
+    const struct km_member *end = members + MIN(status->n_members, KM_SERVERS_MAX);
+
+    km_samples_begin(out, "member_up", "gauge", "1 if this server is in contact with the member");
+    for (const struct km_member *member = members; member < end; member++)
+        km_samples_add(out, KM_LABELS("member", member->name, "zone", member->zone), member->is_up);
+
+    km_samples_begin(out, "member_is_voter", "gauge", "1 if the member counts towards the quorum");
+    for (const struct km_member *member = members; member < end; member++)
+        km_samples_add(out, KM_LABELS("member", member->name, "zone", member->zone),
+                       member->role == RAFT_VOTER);
+
+    km_samples_begin(out, "member_round_trip_seconds", "gauge",
+                     "Shortest recent round trip to the member");
+    for (const struct km_member *member = members; member < end; member++)
+        if (member->round_trip_us != 0)
+            km_samples_add(out, KM_LABELS("member", member->name, "zone", member->zone),
+                           member->round_trip_us / 1e6);
+
+    km_samples_begin(out, "member_lag_entries", "gauge",
+                     "Committed log entries that the member has not reported as applied");
+    for (const struct km_member *member = members; member < end; member++)
+        if (member->is_up)
+            km_samples_add(
+                out, KM_LABELS("member", member->name, "zone", member->zone),
+                (double)(status->commit_index - MIN(member->applied, status->commit_index)));
+}
+
+static void collect_cluster(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct km_replica_status status;
+    struct km_member *members = km_arena_array(out->arena, KM_SERVERS_MAX, sizeof(*members));
+
+    if (!members) {
+        out->has_failed = true;
+        return;
+    }
+
+    km_replica_status(metrics->replica, &status, members, KM_SERVERS_MAX);
+    km_samples_gauge(out, "raft_is_leader", "1 if this server is the Raft leader",
+                     status.leader == metrics->conf->id);
+    km_samples_gauge(out, "raft_has_quorum",
+                     "1 if this server hears from the leader, or as the leader from a majority",
+                     status.has_quorum);
+    km_samples_gauge(out, "raft_term", "Current Raft term", (double)status.term);
+    km_samples_gauge(out, "raft_commit_index", "Index of the last log entry known to be committed",
+                     (double)status.commit_index);
+    km_samples_gauge(out, "raft_applied_index",
+                     "Index of the last log entry that this server has applied",
+                     (double)status.applied);
+
+    collect_members(&status, members, out);
+}
+
+static void collect_hsm(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct km_backend *hsm = km_router_hsm(metrics->backend);
+    struct km_hsm_status status;
+
+    if (!hsm)
+        return;
+
+    km_hsm_status(hsm, &status);
+    km_samples_gauge(out, "hsm_up", "1 if this server's HSM is available",
+                     status.state == KM_HSM_UP);
+    km_samples_gauge(out, "hsm_keys_loaded", "Keys currently loaded in the HSM",
+                     (double)status.loaded);
+    km_samples_counter(out, "hsm_restarts_total",
+                       "Restarts of the process that runs the HSM's library", status.restarts);
+}
+
+static void count_lockout(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
+{
+    (void)identity, (void)user_type;
+    *(uint64_t *)arg += failed >= KM_PIN_TRIES;
+}
+
+static void collect_tokens(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct km_token *tokens = NULL;
+    size_t n_tokens = 0;
+    uint64_t n_objects = 0;
+    uint64_t n_lockouts = 0;
+
+    out->has_failed |= km_store_tokens(metrics->store, &tokens, &n_tokens) != KM_OK;
+    for (size_t i = 0; i < n_tokens; i++)
+        n_objects += tokens[i].objects;
+    free(tokens);
+
+    km_store_each_pin_failures(metrics->store, NULL /* all tokens */, count_lockout, &n_lockouts);
+
+    km_samples_gauge(out, "tokens", "Tokens in the cluster", (double)n_tokens);
+    km_samples_gauge(out, "objects", "Keys and other objects in all tokens", (double)n_objects);
+    km_samples_gauge(out, "pin_lockouts", "Pairs of a PIN and an identity for which it is locked",
+                     (double)n_lockouts);
+}
+
+static void collect_backup(const struct km_metrics *metrics, struct km_samples *out)
+{
+    uint64_t index;
+    uint64_t time_ms;
+    uint64_t n_keys = km_store_keys_since_backup(metrics->store, &index, &time_ms);
+
+    km_samples_gauge(out, "backup_timestamp_seconds",
+                     "When the cluster's last backup was taken, as a Unix time, or 0",
+                     (double)time_ms / 1e3);
+    km_samples_gauge(out, "keys_since_backup",
+                     "Private and secret keys that are newer than the last backup", (double)n_keys);
+}
+
+/* --- clients' certificates --- */
+
+/* The identities whose expiry is closest to the present, closest first. */
+struct expiries {
+    struct {
+        char who[KM_WHO_MAX];
+        uint64_t not_after_s;
+        uint64_t distance_s;
+    } rows[EXPIRIES_MAX];
+    uint64_t n; /* including those that did not fit */
+};
+
+/* Expired certificates have their own list, so that abandoned ones cannot hide the next to expire. */
+struct certificate_survey {
+    uint64_t now_s;
+    struct expiries valid;
+    struct expiries expired;
+};
+
+static void insert_expiry(struct expiries *list, const char *who, uint64_t not_after_s,
+                          uint64_t distance_s)
+{
+    size_t i = MIN(list->n, EXPIRIES_MAX);
+
+    list->n++;
+    while (i > 0 && list->rows[i - 1].distance_s > distance_s)
+        i--;
+    if (i == EXPIRIES_MAX)
+        return;
+
+    memmove(&list->rows[i + 1], &list->rows[i], (EXPIRIES_MAX - 1 - i) * sizeof(list->rows[0]));
+    snprintf(list->rows[i].who, KM_WHO_MAX, "%s", who);
+    list->rows[i].not_after_s = not_after_s;
+    list->rows[i].distance_s = distance_s;
+}
+
+/* The certificate that expires last supersedes the identity's others. */
+static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct certificate_survey *survey = arg;
+    const Kml__Identity *record = value;
+    uint64_t not_after_s = 0;
+
+    (void)key;
+    for (size_t i = 0; i < record->n_keys; i++)
+        if (!record->keys[i]->revocation)
+            not_after_s = MAX(not_after_s, record->keys[i]->not_after_s);
+
+    if (not_after_s >= survey->now_s)
+        insert_expiry(&survey->valid, record->who, not_after_s, not_after_s - survey->now_s);
+    else if (not_after_s > 0)
+        insert_expiry(&survey->expired, record->who, not_after_s, survey->now_s - not_after_s);
+    return true;
+}
+
+static void collect_expiries(const struct expiries *list, struct km_samples *out)
+{
+    for (size_t i = 0; i < MIN(list->n, EXPIRIES_MAX); i++)
+        km_samples_add(out, KM_LABELS("identity", list->rows[i].who),
+                       (double)list->rows[i].not_after_s);
+}
+
+static void collect_client_certificates(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct certificate_survey survey = {.now_s = km_replica_time_ms(metrics->replica) / 1000};
+
+    km_store_table_each(metrics->store, KM_TABLE_IDENTITIES, survey_identity, &survey);
+
+    km_samples_begin(out, "client_certificates", "gauge",
+                     "Identities by the state of their latest certificate that is not revoked");
+    km_samples_add(out, KM_LABELS("state", "valid"), (double)survey.valid.n);
+    km_samples_add(out, KM_LABELS("state", "expired"), (double)survey.expired.n);
+
+    km_samples_begin(out, "client_certificate_expiry_timestamp_seconds", "gauge",
+                     "Expiry of the certificates that expire next or expired last, as a Unix time");
+    collect_expiries(&survey.valid, out);
+    collect_expiries(&survey.expired, out);
+}
+
+/* --- disks, connections and alerts --- */
+
+static void collect_data_disk(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct statvfs disk;
+
+    if (statvfs(metrics->conf->data_dir, &disk) != 0)
+        return;
+
+    km_samples_gauge(out, "data_disk_free_bytes", "Free space on the disk of the data directory",
+                     (double)disk.f_bavail * (double)disk.f_frsize);
+    km_samples_gauge(out, "data_disk_size_bytes", "Size of the disk of the data directory",
+                     (double)disk.f_blocks * (double)disk.f_frsize);
+}
+
+static void collect_audit(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct km_audit_status status;
+
+    km_audit_status(metrics->audit, &status);
+    km_samples_gauge(out, "audit_bytes", "Size of this server's audit log", (double)status.bytes);
+    km_samples_gauge(out, "audit_limit_bytes",
+                     "Size that the quota and the disk allow the audit log",
+                     (double)status.limit_bytes);
+    km_samples_gauge(out, "audit_copy_bytes", "Size of the copies of other servers' audit logs",
+                     (double)status.copy_bytes);
+    km_samples_gauge(out, "audit_disk_free_bytes", "Free space on the disk of the audit log",
+                     (double)status.free_bytes);
+    km_samples_gauge(out, "audit_disk_reserve_bytes",
+                     "Free space below which applications are refused",
+                     (double)status.reserve_bytes);
+    km_samples_counter(out, "audit_early_drops_total",
+                       "Segments of the audit log that were dropped before their retention ended",
+                       (double)status.early_drops);
+    km_samples_gauge(out, "audit_damage_timestamp_seconds",
+                     "When the audit log was last found damaged, as a Unix time, or 0",
+                     (double)(status.damage_ms / 1000));
+    km_samples_gauge(out, "audit_warnings", "Warnings about the audit log; see /health",
+                     (double)status.n_warnings);
+}
+
+static void collect_connections(const struct km_metrics *metrics, struct km_samples *out)
+{
+    const struct km_client_listener *listener = metrics->listener;
+    struct km_client_listener_counts counts = {0};
+
+    if (listener)
+        km_client_listener_counts(listener, &counts);
+
+    km_samples_gauge(out, "client_connections", "Open client connections", (double)counts.open_now);
+    km_samples_counter(out, "client_connections_accepted_total", "Accepted client connections",
+                       (double)counts.accepted);
+
+    km_samples_begin(out, "client_connections_rejected_total", "counter",
+                     "Client connections that were closed before their first request");
+    km_samples_add(out, KM_LABELS("reason", "certificate"), (double)counts.refused_tls);
+    km_samples_add(out, KM_LABELS("reason", "limit"), (double)counts.refused_limit);
+    km_samples_add(out, KM_LABELS("reason", "timeout"), (double)counts.timed_out);
+    km_samples_add(out, KM_LABELS("reason", "malformed"), (double)counts.malformed);
+}
+
+static void collect_alerts(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct km_alert_queue *queue = km_service_alert_queue(metrics->service);
+    struct km_alert_totals totals = km_store_alert_totals(metrics->store);
+
+    km_samples_gauge(out, "alerts_open", "Alerts in the cluster that no officer has cleared",
+                     (double)totals.open);
+    km_samples_gauge(out, "identities_blocked", "Identities that an open alert blocks",
+                     (double)totals.blocked);
+    km_samples_counter(out, "rate_limited_total",
+                       "Requests that a rate limit of the policy refused",
+                       (double)km_service_rate_limited(metrics->service));
+
+    km_samples_begin(out, "alert_events_total", "counter",
+                     "Requests that raised an alert or added to one");
+    for (enum km_alert_kind kind = 0; kind < KM_N_ALERT_KINDS; kind++)
+        km_samples_add(out, KM_LABELS("kind", km_alert_kinds[kind]),
+                       (double)km_alert_queue_total(queue, kind));
+}
+
+void km_metrics_collect(void *metrics, struct km_samples *samples)
+{
+    collect_server(metrics, samples);
+    collect_cluster(metrics, samples);
+    collect_hsm(metrics, samples);
+    collect_tokens(metrics, samples);
+    collect_backup(metrics, samples);
+    collect_client_certificates(metrics, samples);
+    collect_data_disk(metrics, samples);
+    collect_audit(metrics, samples);
+    collect_connections(metrics, samples);
+    collect_alerts(metrics, samples);
+}
+
+/* --- pages --- */
+
 static bool write_metrics(void *arg, FILE *out)
 {
     const struct km_metrics *metrics = arg;
+    struct km_arena arena;
+    struct km_samples samples;
 
-    begin(out, "server_info", "gauge", "Identity and version of this server");
-    fprintf(out, "keymoot_server_info{cluster=\"%s\",server=\"%s\",zone=\"%s\",version=\"%s\"} 1\n",
-            metrics->conf->cluster, metrics->conf->name, metrics->conf->zone, PACKAGE_VERSION);
-    put(out, "healthy", "gauge", "1 if applications can use keys on this server; see /health",
-        check_health(metrics, NULL));
-    put(out, "certificate_expiry_timestamp_seconds", "gauge",
-        "Expiry of this server's certificate, as a Unix time", (uint64_t)metrics->certificate_end);
+    km_arena_init(&arena);
+    km_samples_init(&samples, &arena);
+    km_service_collect_metrics(metrics->service, &samples);
+    if (!samples.has_failed)
+        km_samples_print(&samples.reply, out);
 
-    put_cluster(metrics, out);
-    put_hsm(metrics, out);
-    put_lockouts(metrics, out);
-    put_audit(metrics, out);
-    put_connections(metrics, out);
-    put_requests(metrics, out);
-    put_alerts(metrics, out);
-    return true;
+    km_arena_fini(&arena);
+    return !samples.has_failed;
 }
 
 static bool write_health(void *arg, FILE *out)

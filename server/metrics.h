@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The HTTP pages for monitoring. They never name an application, a token or a key.
+ * The metrics of a server's state, and the HTTP pages for monitoring.
  */
 #ifndef KM_SERVER_METRICS_H
 #define KM_SERVER_METRICS_H
@@ -18,12 +18,17 @@ struct km_metrics {
     struct km_service *service;
     struct km_store *store;
     struct km_replica *replica;
-    const struct km_client_listener *listener;
     struct km_backend *backend;
     struct km_audit *audit;
-    atomic_llong certificate_start; /* Unix times */
+    const struct km_client_listener *_Atomic listener; /* NULL until it is open */
+    uint64_t start_ms;                                 /* km_utc_ms */
+    atomic_llong certificate_start;                    /* Unix times */
     atomic_llong certificate_end;
 };
+
+/* Adds the metrics of the server's state to `samples`; `metrics` is a struct km_metrics. The time
+ * that this takes does not depend on the number of keys. Any thread. */
+void km_metrics_collect(void *metrics, struct km_samples *samples);
 
 /* The pages, which take a struct km_metrics as `arg`. /metrics uses the Prometheus text format,
  * version 0.0.4. /health reports whether applications are served, and if not, why. */

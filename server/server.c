@@ -7,6 +7,7 @@
  */
 #include "server/server.h"
 
+#include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/audit/audit.h"
 #include "server/backend/builtin/builtin.h"
@@ -356,6 +357,21 @@ static unsigned keygen_threads(const struct km_server_conf *conf, unsigned cores
     return 2 * cores;
 }
 
+static void init_metrics(struct km_server *server)
+{
+    server->metrics = (struct km_metrics){
+        .conf = server->conf,
+        .store = server->store,
+        .service = server->service,
+        .replica = server->replica,
+        .backend = server->backend,
+        .audit = server->audit,
+        .start_ms = km_utc_ms(),
+        .certificate_start = km_tls_self(server->server_tls)->not_before,
+        .certificate_end = km_tls_self(server->server_tls)->not_after,
+    };
+}
+
 static enum km_err start_service(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
@@ -373,6 +389,8 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .keygen_threads = keygen_threads(conf, cores),
         .queue_max = conf->queue_max,
         .request_timeout_ms = conf->request_timeout_ms,
+        .collect_metrics = km_metrics_collect,
+        .collect_metrics_arg = &server->metrics,
         .min_hsms = conf->hsm.min_hsms,
         .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
         .credentials = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
@@ -393,8 +411,11 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         return err;
     }
 
-    return km_client_listener_open(&listener, server->server_tls, km_service_on_request,
-                                   server->service, &server->listener, error);
+    init_metrics(server);
+    err = km_client_listener_open(&listener, server->server_tls, km_service_on_request,
+                                  server->service, &server->listener, error);
+    server->metrics.listener = server->listener;
+    return err;
 }
 
 static enum km_err start_jobs(struct km_server *server, struct km_error *error)
@@ -423,16 +444,6 @@ static enum km_err start_http(struct km_server *server, struct km_error *error)
     if (!server->conf->http_address)
         return KM_OK;
 
-    server->metrics =
-        (struct km_metrics){.conf = server->conf,
-                            .store = server->store,
-                            .service = server->service,
-                            .replica = server->replica,
-                            .listener = server->listener,
-                            .backend = server->backend,
-                            .audit = server->audit,
-                            .certificate_start = km_tls_self(server->server_tls)->not_before,
-                            .certificate_end = km_tls_self(server->server_tls)->not_after};
     return km_http_open(server->conf->http_address, km_metrics_pages, &server->metrics,
                         &server->http, error);
 }

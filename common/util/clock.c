@@ -22,6 +22,14 @@ int64_t km_now_ms(void)
     return read_ms(CLOCK_MONOTONIC);
 }
 
+int64_t km_now_us(void)
+{
+    struct timespec now;
+
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return (int64_t)now.tv_sec * 1000000 + now.tv_nsec / 1000;
+}
+
 int64_t km_boot_ms(void)
 {
     return read_ms(CLOCK_BOOTTIME);

@@ -11,6 +11,9 @@
 /* Returns CLOCK_MONOTONIC, which stops while the machine is suspended. Use it for timeouts. */
 int64_t km_now_ms(void);
 
+/* Returns the same clock in microseconds. Use it to measure durations. */
+int64_t km_now_us(void);
+
 /* Returns CLOCK_BOOTTIME, which includes suspended time. Use it for anything that must expire. */
 int64_t km_boot_ms(void);
 

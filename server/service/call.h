@@ -55,6 +55,7 @@ struct km_call {
     const struct km_identity *identity;
     Kmw__Request *in;
     int64_t received_ms;
+    int64_t received_us; /* from km_now_us */
     int64_t deadline_ms;
     enum km_exec_context context;
     km_step_fn *continuation; /* where the next thread resumes; NULL: at the first stage */

@@ -79,6 +79,7 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
                           "this server does not know the operation");
 
     call->received_ms = km_now_ms();
+    call->received_us = km_now_us();
     km_call_renew_deadline(call);
 
     return KM_FLOW_CONTINUE;
@@ -498,17 +499,6 @@ static void note_last_use(const struct km_call *call)
             km_last_use_note(call->service, call->keys[role]->stored->id);
 }
 
-static void count_outcome(const struct km_call *call)
-{
-    struct km_op_counters *counters = &call->service->counters[call->row - rows];
-    atomic_ullong *counter = &counters->retried;
-
-    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER)
-        counter = call->out.rv == CKR_OK ? &counters->succeeded : &counters->failed;
-
-    atomic_fetch_add_explicit(counter, 1, memory_order_relaxed);
-}
-
 void km_pipeline_finish(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -536,20 +526,5 @@ void km_pipeline_finish(struct km_call *call)
     call->out.history = km_replica_history_tag(service->replica);
 
     if (call->row)
-        count_outcome(call);
-}
-
-bool km_service_request_counts(const struct km_service *service, unsigned i,
-                               struct km_request_counts *ret)
-{
-    if (i >= KM_N_OPS)
-        return false;
-
-    *ret = (struct km_request_counts){
-        .operation = rows[i].name,
-        .succeeded = service->counters[i].succeeded,
-        .failed = service->counters[i].failed,
-        .retried = service->counters[i].retried,
-    };
-    return true;
+        km_statistics_count(service->statistics, call, (unsigned)(call->row - rows));
 }

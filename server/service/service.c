@@ -205,11 +205,12 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->keyset_status = km_keyset_status_new();
     service->rate_counters = km_rate_counters_new();
     service->alert_queue = km_alert_queue_new();
+    service->statistics = km_statistics_new();
     if (!service->sightings || !service->progress || !service->keygen_queue ||
         !service->pin_locks || !service->metadata_cache || !service->master_keys ||
         !service->uncommitted || !service->keyset_status || !service->rate_counters ||
         !service->alert_queue || !service->policy_cache || !service->recent_reads ||
-        !service->last_use_queue)
+        !service->last_use_queue || !service->statistics)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -257,6 +258,7 @@ void km_service_free(struct km_service *service)
         km_hsm_follow_log(km_router_hsm(service->backend), NULL);
 
     km_peer_checker_free(service->peer_checker);
+    km_statistics_free(service->statistics);
     km_alert_queue_free(service->alert_queue);
     km_rate_counters_free(service->rate_counters);
     km_keyset_status_free(service->keyset_status);
@@ -271,6 +273,13 @@ void km_service_free(struct km_service *service)
     km_metadata_cache_free(service->metadata_cache);
     km_master_keys_free(service->master_keys);
     free(service);
+}
+
+void km_service_collect_metrics(struct km_service *service, struct km_samples *samples)
+{
+    if (service->conf.collect_metrics)
+        service->conf.collect_metrics(service->conf.collect_metrics_arg, samples);
+    km_statistics_collect(service->statistics, samples);
 }
 
 uint64_t km_service_rate_limited(const struct km_service *service)
@@ -326,6 +335,11 @@ struct km_keyset_status *km_service_keyset_status(const struct km_service *servi
 struct km_alert_queue *km_service_alert_queue(const struct km_service *service)
 {
     return service->alert_queue;
+}
+
+struct km_statistics *km_service_statistics(const struct km_service *service)
+{
+    return service->statistics;
 }
 
 void km_service_evict_key(struct km_service *service, const struct km_object *object)

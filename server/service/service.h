@@ -12,6 +12,7 @@
 #include "server/raft/replica.h"
 #include "server/service/peer_hsm_check.h"
 #include "server/service/policy_cache.h"
+#include "server/util/samples.h"
 
 struct km_service;
 struct km_audit;
@@ -30,6 +31,10 @@ struct km_service_conf {
     unsigned keygen_threads;   /* threads for slow key generation; 0: as many as `workers` */
     unsigned queue_max;        /* queued and running requests, before the reply is BUSY */
     unsigned request_timeout_ms;
+
+    /* Adds the metrics that the service does not keep itself; may be NULL. Any thread. */
+    void (*collect_metrics)(void *arg, struct km_samples *samples);
+    void *collect_metrics_arg;
 
     /* For a server with an HSM: */
     unsigned min_hsms;    /* HSMs, including this one, on which a new key must work */
@@ -65,17 +70,8 @@ bool km_service_is_revoked(void *service, const struct km_identity *identity);
 void km_service_call(struct km_service *service, const struct km_identity *identity,
                      const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len);
 
-/* The requests for one operation since the server started, by outcome. */
-struct km_request_counts {
-    const char *operation; /* the name in dispatch.def */
-    uint64_t succeeded;
-    uint64_t failed;  /* with an error for the application */
-    uint64_t retried; /* the client was told to retry, on this server or another */
-};
-
-/* Reads the counts of the `i`-th operation. Returns false if `i` is out of range. Any thread. */
-bool km_service_request_counts(const struct km_service *service, unsigned i,
-                               struct km_request_counts *ret);
+/* Adds all metrics of this server to `samples`. Any thread. */
+void km_service_collect_metrics(struct km_service *service, struct km_samples *samples);
 
 /* Returns how many requests the policy's rate limits have refused. Any thread. */
 uint64_t km_service_rate_limited(const struct km_service *service);
@@ -104,6 +100,9 @@ struct km_keyset_status *km_service_keyset_status(const struct km_service *servi
 
 /* Returns the service's alert queue, borrowed. */
 struct km_alert_queue *km_service_alert_queue(const struct km_service *service);
+
+/* Returns the service's statistics, borrowed. */
+struct km_statistics *km_service_statistics(const struct km_service *service);
 
 /* Makes the back end wipe its cached key for an object that has left the store. */
 void km_service_evict_key(struct km_service *service, const struct km_object *object);

@@ -12,15 +12,10 @@
 #include "server/service/call.h"
 #include "server/service/master_keys.h"
 #include "server/service/service.h"
+#include "server/service/statistics.h"
 #include "server/util/rate_counters.h"
 
 #include <stdatomic.h>
-
-struct km_op_counters {
-    atomic_ullong succeeded;
-    atomic_ullong failed;
-    atomic_ullong retried;
-};
 
 /* Constant after km_service_new, except for the atomic fields. */
 struct km_service {
@@ -47,12 +42,12 @@ struct km_service {
     struct km_keyset_status *keyset_status;
     struct km_rate_counters *rate_counters; /* of rate limits and alert rules */
     struct km_alert_queue *alert_queue;
+    struct km_statistics *statistics;
     struct km_fair_share *uncommitted;    /* bytes of changes that are being replicated */
     struct km_peer_checker *peer_checker; /* NULL: the service has no certificate */
 
     atomic_bool is_backend_up;
     atomic_ullong n_rate_limited;
-    struct km_op_counters counters[KM_N_OPS];
 };
 
 /* Continues the call on the thread pool for `context`. If the identity is over a limit, finishes

@@ -714,6 +714,7 @@ static void seed_administration(void)
     use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     use(MAY_FAIL, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
     send_request(officer, PLAIN, "alert_list { }");
+    send_request(officer, PLAIN, "metrics { }");
     send_request(officer, CHANGE | MAY_FAIL | LAST, "alert_clear { id: 1 }");
 
     send_request(officer, CHANGE | LAST,

@@ -19,20 +19,20 @@ PERMITTED = {
         backup backup_done master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
         cluster_move cluster_set cluster_transfer cluster_upgrade
-        hsm_retire hsm_reset hsm_survey policy_get
+        hsm_retire hsm_reset hsm_survey policy_get metrics
         alert_list identity_list approval_list approval_reject""",
     "officer": """token_list server_list client_register key_list key_show key_state token_set
         token_create token_delete token_unlock pin_reset key_destroy
         key_rotate key_promote key_retire progress
         key_generate key_pair_generate
         secret_put
-        cluster_status master_key_status policy_get policy_apply
+        cluster_status master_key_status policy_get policy_apply metrics
         alert_list alert_clear audit_heads audit_read
         identity_list identity_invite identity_revoke
         approval_list approval_approve approval_reject""",
     "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove audit_copy",
     "auditor": """token_list server_list key_list key_show cluster_status master_key_status
-        policy_get alert_list audit_heads audit_read
+        policy_get metrics alert_list audit_heads audit_read
         identity_list approval_list""",
     "custodian": "",
 }

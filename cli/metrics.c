@@ -1,0 +1,75 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The Metrics request, and lookups in its reply.
+ */
+#include "cli/metrics.h"
+
+#include <string.h>
+
+static const Kmw__Metrics empty_body = KMW__METRICS__INIT;
+
+static Kmw__Request metrics_request(void)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    request.op_case = KMW__REQUEST__OP_METRICS;
+    request.metrics = (Kmw__Metrics *)(uintptr_t)&empty_body;
+    return request;
+}
+
+/* Hands `reply` over to `*ret` if it has metrics, and frees it otherwise. */
+static enum cli_exit take_reply(Kmw__Reply *reply, Kmw__Reply **ret, struct km_error *error)
+{
+    if (reply->result_case == KMW__REPLY__RESULT_METRICS) {
+        *ret = reply;
+        return CLI_OK;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_error_set(error, "the server's reply contains no metrics");
+    return CLI_FAILED;
+}
+
+enum cli_exit metrics_fetch(const char *config, const Kmw__Server *server, Kmw__Reply **ret,
+                            struct km_error *error)
+{
+    Kmw__Request request = metrics_request();
+    Kmw__Reply *reply = NULL;
+    enum cli_exit code = cluster_try_call_server(config, server, &request, &reply, error);
+
+    return code == CLI_OK ? take_reply(reply, ret, error) : code;
+}
+
+enum cli_exit metrics_fetch_from(struct km_client *client, Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Request request = metrics_request();
+    Kmw__Reply *reply = NULL;
+    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
+
+    return code == CLI_OK ? take_reply(reply, ret, error) : code;
+}
+
+const Kmw__MetricFamily *metrics_family(const Kmw__MetricsReply *metrics, const char *name)
+{
+    static const Kmw__MetricFamily empty = KMW__METRIC_FAMILY__INIT;
+
+    for (size_t i = 0; i < metrics->n_families; i++)
+        if (strcmp(metrics->families[i]->name, name) == 0)
+            return metrics->families[i];
+    return &empty;
+}
+
+double metrics_value(const Kmw__MetricsReply *metrics, const char *name, double otherwise)
+{
+    const Kmw__MetricFamily *family = metrics_family(metrics, name);
+
+    return family->n_samples > 0 ? family->samples[0]->value : otherwise;
+}
+
+const char *metrics_label(const Kmw__MetricSample *sample, const char *name)
+{
+    for (size_t i = 0; i < sample->n_labels; i++)
+        if (strcmp(sample->labels[i]->name, name) == 0)
+            return sample->labels[i]->value;
+    return "";
+}
