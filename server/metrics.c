@@ -181,7 +181,8 @@ struct expiries {
     uint64_t n; /* including those that did not fit */
 };
 
-/* Expired certificates have their own list, so that abandoned ones cannot hide the next to expire. */
+/* Expired certificates have their own list, so that abandoned ones cannot hide the next to expire.
+ */
 struct certificate_survey {
     uint64_t now_s;
     struct expiries valid;
@@ -345,9 +346,8 @@ void km_metrics_collect(void *metrics, struct km_samples *samples)
 
 /* --- pages --- */
 
-static bool write_metrics(void *arg, FILE *out)
+static enum km_http_status write_local_metrics(const struct km_metrics *metrics, FILE *out)
 {
-    const struct km_metrics *metrics = arg;
     struct km_arena arena;
     struct km_samples samples;
 
@@ -358,22 +358,68 @@ static bool write_metrics(void *arg, FILE *out)
         km_samples_print(&samples.reply, out);
 
     km_arena_fini(&arena);
-    return !samples.has_failed;
+    return samples.has_failed ? KM_HTTP_UNAVAILABLE : KM_HTTP_OK;
 }
 
-static bool write_health(void *arg, FILE *out)
+/* The pipeline checks the role, revocations and the policy, and audits a denial. */
+static enum km_http_status write_metrics_for(const struct km_metrics *metrics,
+                                             const struct km_identity *identity, FILE *out)
+{
+    Kmw__Metrics body = KMW__METRICS__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    enum km_http_status status = KM_HTTP_OK;
+
+    request.op_case = KMW__REQUEST__OP_METRICS;
+    request.metrics = &body;
+
+    Kmw__Reply *reply = km_service_call_as(metrics->service, identity, &request);
+    if (!reply)
+        return KM_HTTP_UNAVAILABLE;
+
+    if (reply->result_case == KMW__REPLY__RESULT_METRICS) {
+        km_samples_print(reply->metrics, out);
+    } else {
+        bool is_refused = reply->verdict == KMW__REPLY__VERDICT__ANSWER;
+
+        fprintf(out, "%s\n", reply->reason);
+        status = is_refused ? KM_HTTP_FORBIDDEN : KM_HTTP_UNAVAILABLE;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return status;
+}
+
+static enum km_http_status write_metrics(void *arg, const struct km_http_caller *caller, FILE *out)
+{
+    if (caller->is_local)
+        return write_local_metrics(arg, out);
+    if (caller->identity)
+        return write_metrics_for(arg, caller->identity, out);
+
+    fputs("this page requires the certificate of an auditor, an operator or an officer\n", out);
+    return KM_HTTP_FORBIDDEN;
+}
+
+static enum km_http_status write_health(void *arg, const struct km_http_caller *caller, FILE *out)
 {
     const struct km_metrics *metrics = arg;
     struct km_error error = {0};
     struct km_audit_status audit;
     bool is_healthy = check_health(metrics, &error);
+    enum km_http_status status = is_healthy ? KM_HTTP_OK : KM_HTTP_UNAVAILABLE;
+
+    /* The reasons name servers, paths and HSMs. */
+    if (!caller->is_local) {
+        fputs(is_healthy ? "ok\n" : "unavailable\n", out);
+        return status;
+    }
 
     fprintf(out, "%s\n", is_healthy ? "ok" : error.reason);
 
     km_audit_status(metrics->audit, &audit);
     for (size_t i = 0; i < audit.n_warnings; i++)
         fprintf(out, "warning: %s\n", audit.warnings[i].reason);
-    return is_healthy;
+    return status;
 }
 
 const struct km_http_page km_metrics_pages[] = {

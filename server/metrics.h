@@ -31,7 +31,7 @@ struct km_metrics {
 void km_metrics_collect(void *metrics, struct km_samples *samples);
 
 /* The pages, which take a struct km_metrics as `arg`. /metrics uses the Prometheus text format,
- * version 0.0.4. /health reports whether applications are served, and if not, why. */
+ * version 0.0.4. /health reports whether applications are served, and on loopback also why not. */
 extern const struct km_http_page km_metrics_pages[];
 
 #endif

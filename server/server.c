@@ -444,8 +444,8 @@ static enum km_err start_http(struct km_server *server, struct km_error *error)
     if (!server->conf->http_address)
         return KM_OK;
 
-    return km_http_open(server->conf->http_address, km_metrics_pages, &server->metrics,
-                        &server->http, error);
+    return km_http_open(server->conf->http_address, server->server_tls, km_metrics_pages,
+                        &server->metrics, &server->http, error);
 }
 
 static void on_start_aborted(void *arg, bool is_failed)
@@ -523,6 +523,7 @@ void km_server_reload_certificates(struct km_server *server)
 
     km_peers_set_tls(server->link, server_tls, client_tls);
     km_client_listener_set_tls(server->listener, server_tls);
+    km_http_set_tls(server->http, server_tls);
     km_tls_unref(server->server_tls);
     km_tls_unref(server->client_tls);
     server->server_tls = server_tls;

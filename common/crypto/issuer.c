@@ -14,6 +14,10 @@
 #define BACKDATE_S 300 /* allows for clock skew between machines */
 #define SERIAL_BITS 127
 
+/* HTTPS clients such as Prometheus verify a DNS name, and cannot verify a URI. All servers share
+ * this one, which never has to resolve; .internal is reserved for private use. */
+#define SERVER_DNS_NAME "keymoot.internal"
+
 const char *km_openssl_reason(void)
 {
     const char *reason = ERR_reason_error_string(ERR_peek_last_error());
@@ -131,11 +135,31 @@ void km_issuer_fini(struct km_issuer *issuer)
     *issuer = (struct km_issuer){0};
 }
 
+static bool has_dns_subtree(const STACK_OF(GENERAL_SUBTREE) * subtrees)
+{
+    for (int i = 0; i < sk_GENERAL_SUBTREE_num(subtrees); i++)
+        if (sk_GENERAL_SUBTREE_value(subtrees, i)->base->type == GEN_DNS)
+            return true;
+    return false;
+}
+
+/* A name that a corporate CA may not certify would make the whole certificate invalid. */
+static bool restricts_dns_names(const X509 *ca)
+{
+    NAME_CONSTRAINTS *constraints = X509_get_ext_d2i(ca, NID_name_constraints, NULL, NULL);
+    bool restricts = constraints && (has_dns_subtree(constraints->permittedSubtrees) ||
+                                     has_dns_subtree(constraints->excludedSubtrees));
+
+    NAME_CONSTRAINTS_free(constraints);
+    return restricts;
+}
+
 enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_identity *id,
                               EVP_PKEY *key, int days, X509 **ret, struct km_error *error)
 {
     struct km_issuer for_cluster = {issuer->cert, issuer->key, ""};
-    char alt_name[KM_IDENTITY_MAX + 8];
+    bool has_dns_name = id->role == KM_ROLE_SERVER && !restricts_dns_names(issuer->cert);
+    char alt_name[KM_IDENTITY_MAX + sizeof("URI:,DNS:" SERVER_DNS_NAME)];
     const struct km_cert_extension extensions[] = {
         {NID_basic_constraints, "critical,CA:FALSE"},
         {NID_key_usage, "critical,digitalSignature"},
@@ -146,7 +170,8 @@ enum km_err km_issuer_certify(const struct km_issuer *issuer, const struct km_id
         {0},
     };
 
-    snprintf(alt_name, sizeof(alt_name), "URI:%s", id->uri);
+    snprintf(alt_name, sizeof(alt_name), "URI:%s%s", id->uri,
+             has_dns_name ? ",DNS:" SERVER_DNS_NAME : "");
     snprintf(for_cluster.cluster, sizeof(for_cluster.cluster), "%s", id->cluster);
     return km_issuer_sign(&for_cluster, id->name, extensions, key, days, ret, error);
 }

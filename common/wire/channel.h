@@ -97,6 +97,16 @@ void km_channel_accept_enrolled(struct km_channel *channel, km_issuer_check is_i
  * makes it keep them, which is faster for a busy connection. */
 void km_channel_keep_buffers(struct km_channel *channel);
 
+/* Makes a server's new channel run ordinary TLS on the socket `fd`, which is borrowed, instead of
+ * in frames. The client need not present a certificate, but one that it presents must be valid.
+ * Returns the connection for SSL_read and SSL_write, which belongs to the channel, or NULL when out
+ * of memory. */
+SSL *km_channel_use_socket(struct km_channel *channel, int fd);
+
+/* For a channel on a socket: returns true, and the client's identity in `ret`, if the handshake is
+ * complete and the client has presented a certificate. */
+bool km_channel_socket_peer(struct km_channel *channel, struct km_identity *ret) KM_CHECKED;
+
 /* Advances the handshake with the received frame `in`, which is NULL in a client's first step.
  * If `*ret_len` is not 0, the caller sends `*ret_frame`, which is valid until the next call;
  * after a failure it is an alert to send before closing. `*ret_done` is set when both sides are

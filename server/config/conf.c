@@ -204,8 +204,6 @@ static enum km_err check_addresses(const struct km_server_conf *conf, struct km_
 
     if (conf->http_address && !km_is_address(conf->http_address))
         return fail_key("http_address", KM_ADDRESS_SYNTAX, error);
-    if (conf->http_address && km_is_wildcard_address(conf->http_address))
-        return fail_key("http_address", "a loopback address, such as 127.0.0.1:7161", error);
 
     return KM_OK;
 }

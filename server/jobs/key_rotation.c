@@ -14,6 +14,8 @@
 #include "server/policy/key_class.h"
 #include "server/policy/rotation.h"
 #include "server/service/health.h"
+#include "server/service/key_info.h"
+#include "server/service/statistics.h"
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
 #include "server/util/log_limiter.h"
@@ -143,12 +145,43 @@ static void rotate_secret(struct round *round, const struct km_object *object,
     send_request(round, object, &request);
 }
 
-static void rotate_if_due(struct round *round, const struct km_object *object)
+/* Agrees with `keymoot key list --noncompliant`. */
+static bool is_overdue(const struct round *round, const struct km_object *object,
+                       const Kml__Metadata *metadata)
 {
-    if (object->seal_len == 0 || !is_active(round->job->env->store, object))
+    const struct km_job_env *env = round->job->env;
+    const struct km_key_class *class = km_class_of(round->document, round->token, metadata);
+    uint64_t due_ms = km_rotation_due_ms(class, metadata->created_ms);
+    uint64_t now_ms = round->job->pass_ms;
+
+    if (due_ms == 0 || due_ms > now_ms || km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
+        return false;
+
+    uint64_t base_ms = km_schedule_base_ms(env->store, object, metadata->created_ms);
+    return km_rotation_due_ms(class, base_ms) <= now_ms;
+}
+
+static void rotate_if_due(struct round *round, const struct km_object *object,
+                          const Kml__Metadata *metadata)
+{
+    uint32_t newest = newest_if_due(round, object, metadata);
+
+    if (newest > 0 && km_metadata_is_secret_or_private_key(metadata))
+        rotate_key(round, object, newest);
+    else if (newest > 0 && km_metadata_find(metadata, CKA_KEYMOOT_FORMAT))
+        rotate_secret(round, object, metadata, newest);
+}
+
+/* A suspended key is not rotated, but can be overdue. */
+static void visit_object(struct round *round, const struct km_object *object)
+{
+    struct km_store *store = round->job->env->store;
+
+    if (object->seal_len == 0 || object->state > KML__KEY_STATUS__STATE__SUSPENDED ||
+        km_store_destruction(store, object->id).erase_ms != 0)
         return;
 
-    struct km_version version = km_store_version_of(round->job->env->store, object->id);
+    struct km_version version = km_store_version_of(store, object->id);
     if (!km_version_is_current(&version))
         return;
 
@@ -156,16 +189,19 @@ static void rotate_if_due(struct round *round, const struct km_object *object)
     if (!metadata)
         return;
 
-    uint32_t newest = newest_if_due(round, object, metadata);
-    if (newest > 0 && km_metadata_is_secret_or_private_key(metadata))
-        rotate_key(round, object, newest);
-    else if (newest > 0 && km_metadata_find(metadata, CKA_KEYMOOT_FORMAT))
-        rotate_secret(round, object, metadata, newest);
+    if (object->state == KML__KEY_STATUS__STATE__ACTIVE)
+        rotate_if_due(round, object, metadata);
+    round->job->n_overdue += is_overdue(round, object, metadata);
 
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
 /* --- passes --- */
+
+static void report_overdue(const struct km_key_rotation *job, long long n)
+{
+    km_statistics_set_overdue(km_service_statistics(job->env->service), n);
+}
 
 static bool has_budget(const struct round *round)
 {
@@ -190,7 +226,7 @@ static bool visit_token(struct round *round)
         job->has_last_id = true;
         round->n_objects++;
 
-        rotate_if_due(round, object);
+        visit_object(round, object);
         km_object_unref(object);
     }
 
@@ -218,6 +254,8 @@ static void continue_pass(struct round *round)
     }
 
     job->is_in_pass = !is_complete;
+    if (is_complete)
+        report_overdue(job, job->n_overdue);
     free(tokens);
 }
 
@@ -247,6 +285,7 @@ static void run_round(struct km_key_rotation *job, const struct km_active_policy
 
     if (interval_ms == 0) {
         job->is_in_pass = false;
+        report_overdue(job, 0);
         return;
     }
 
@@ -255,6 +294,7 @@ static void run_round(struct km_key_rotation *job, const struct km_active_policy
         job->pass_ms = now_ms;
         job->policy_version = policy->version;
         job->must_retry = false;
+        job->n_overdue = 0;
         job->slot = 0;
         job->has_last_id = false;
     }
@@ -277,6 +317,7 @@ unsigned km_job_rotate_keys(void *arg)
     if (!km_replica_is_leader(env->replica)) {
         job->is_in_pass = false;
         job->pass_ms = 0;
+        report_overdue(job, -1 /* unknown */);
         return IDLE_MS;
     }
 

@@ -20,6 +20,7 @@ struct km_key_rotation {
     uint64_t pass_ms;        /* when the latest pass began; 0: none has on this leader */
     uint64_t policy_version; /* at that time */
     bool must_retry;         /* a rotation in that pass failed for a temporary reason */
+    long long n_overdue;     /* keys that remained overdue in that pass */
 
     /* Where the pass continues: */
     uint64_t slot;

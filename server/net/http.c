@@ -1,92 +1,179 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Serves a fixed list of pages with libmicrohttpd, which runs one thread. nng's HTTP server is not
- * used because it has no connection limit and no timeouts.
+ * Accepts HTTP connections and polls them on one thread. Anybody may connect, so every connection
+ * has a fixed deadline, and at a limit the source with the most connections loses its oldest one.
+ * docs/internals/decisions.md explains why no HTTP library is used.
  */
 #include "server/net/http.h"
 
+#include "common/util/clock.h"
 #include "common/wire/sp.h"
+#include "server/net/http_exchange.h"
+#include "server/net/remote_address.h"
 #include "server/util/thread.h"
 
 #include <errno.h>
-#include <microhttpd.h>
 #include <netdb.h>
 #include <netinet/in.h>
+#include <poll.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-#define CONNECTIONS_MAX 16u
-#define IDLE_TIMEOUT_S 5u
-#define CONNECTION_BYTES ((size_t)8 * 1024) /* for a request with its headers */
+#define ACCEPTS_PER_ROUND 256
+#define ROUND_MS 1000       /* the longest wait, and so the precision of deadlines */
+#define ACCEPT_PAUSE_MS 100 /* after accept has failed for lack of descriptors or memory */
 
-struct km_http {
-    struct MHD_Daemon *daemon;
-    const struct km_http_page *pages;
-    void *arg;
+struct connection {
+    int fd;
+    short events; /* to wait for */
+    int64_t deadline_ms;
+    struct sockaddr_storage peer;
+    struct km_remote_source source;
+    struct km_http_exchange *exchange; /* NULL until data arrives */
 };
 
-static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned status,
-                                 const char *type, char *text, size_t len,
-                                 enum MHD_ResponseMemoryMode mode)
+struct km_http {
+    int fd;
+    bool is_local;
+    const struct km_http_page *pages;
+    void *arg;
+    pthread_t thread;
+    atomic_bool is_stopping;
+
+    pthread_mutex_t lock; /* for `tls` */
+    struct km_tls *tls;
+
+    /* Only the thread uses these. */
+    struct connection connections[KM_HTTP_CONNECTIONS_MAX]; /* oldest first */
+    size_t n_connections;
+};
+
+/* --- connections --- */
+
+static void close_connection(struct km_http *http, size_t i)
 {
-    struct MHD_Response *response = MHD_create_response_from_buffer(len, text, mode);
-    if (!response) {
-        if (mode == MHD_RESPMEM_MUST_FREE)
-            free(text);
-        return MHD_NO;
+    struct connection *connection = &http->connections[i];
+
+    km_http_exchange_free(connection->exchange);
+    close(connection->fd);
+
+    http->n_connections--;
+    memmove(connection, connection + 1, (http->n_connections - i) * sizeof(*connection));
+}
+
+/* Returns the number of connections from `source`, and the index of the oldest if there is one. */
+static size_t count_connections(const struct km_http *http, const struct km_remote_source *source,
+                                size_t *ret_oldest)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < http->n_connections; i++)
+        if (memcmp(&http->connections[i].source, source, sizeof(*source)) == 0 && n++ == 0)
+            *ret_oldest = i;
+    return n;
+}
+
+static void make_room(struct km_http *http, const struct km_remote_source *source)
+{
+    size_t victim = 0;
+    size_t most = count_connections(http, source, &victim);
+
+    if (most >= KM_HTTP_CONNECTIONS_PER_SOURCE) {
+        close_connection(http, victim);
+        return;
     }
 
-    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, type);
-    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
+    if (http->n_connections < KM_HTTP_CONNECTIONS_MAX)
+        return;
 
-    enum MHD_Result result = MHD_queue_response(connection, status, response);
-    MHD_destroy_response(response);
-    return result;
+    for (size_t i = 0; i < http->n_connections; i++) {
+        size_t oldest = 0;
+        size_t n = count_connections(http, &http->connections[i].source, &oldest);
+
+        if (n > most) {
+            most = n;
+            victim = oldest;
+        }
+    }
+
+    close_connection(http, victim);
 }
 
-static enum MHD_Result refuse(struct MHD_Connection *connection, unsigned status,
-                              const char *reason)
+static void accept_connections(struct km_http *http)
 {
-    return send_text(connection, status, "text/plain", (char *)(uintptr_t)reason, strlen(reason),
-                     MHD_RESPMEM_PERSISTENT);
+    for (int i = 0; i < ACCEPTS_PER_ROUND; i++) {
+        struct connection new = {.events = POLLIN, .deadline_ms = km_now_ms() + KM_HTTP_TIMEOUT_MS};
+        struct sockaddr *peer = (struct sockaddr *)&new.peer;
+        socklen_t len = sizeof(new.peer);
+
+        new.fd = accept4(http->fd, peer, &len, SOCK_CLOEXEC | SOCK_NONBLOCK);
+        if (new.fd < 0) {
+            if (errno == EMFILE || errno == ENFILE || errno == ENOBUFS || errno == ENOMEM)
+                (void)poll(NULL, 0, ACCEPT_PAUSE_MS);
+            return;
+        }
+
+        new.source = km_remote_source_of(peer);
+        make_room(http, &new.source);
+        http->connections[http->n_connections++] = new;
+    }
 }
 
-static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,
-                                  const char *method, const char *version, const char *upload,
-                                  size_t *upload_len, void **state)
+static void advance(struct km_http *http, struct connection *connection)
+{
+    if (!connection->exchange) {
+        pthread_mutex_lock(&http->lock);
+        connection->exchange =
+            km_http_exchange_new(connection->fd, (struct sockaddr *)&connection->peer,
+                                 http->is_local ? NULL : http->tls, http->pages, http->arg);
+        pthread_mutex_unlock(&http->lock);
+    }
+
+    connection->events = connection->exchange ? km_http_exchange_advance(connection->exchange) : 0;
+}
+
+static void run_round(struct km_http *http)
+{
+    struct pollfd polled[KM_HTTP_CONNECTIONS_MAX + 1];
+    size_t n = http->n_connections;
+
+    for (size_t i = 0; i < n; i++)
+        polled[i] = (struct pollfd){http->connections[i].fd, http->connections[i].events, 0};
+    polled[n] = (struct pollfd){http->fd, POLLIN, 0};
+
+    if (poll(polled, n + 1, ROUND_MS) < 0)
+        return;
+
+    /* Backwards, because closing a connection moves the later ones. */
+    for (size_t i = n; i-- > 0;) {
+        struct connection *connection = &http->connections[i];
+
+        if (polled[i].revents != 0)
+            advance(http, connection);
+        if (connection->events == 0 || km_now_ms() >= connection->deadline_ms)
+            close_connection(http, i);
+    }
+
+    if (polled[n].revents != 0)
+        accept_connections(http);
+}
+
+static void *run(void *arg)
 {
     struct km_http *http = arg;
-    const struct km_http_page *page = http->pages;
-    char *text = NULL;
-    size_t len = 0;
 
-    (void)version;
-    (void)upload;
-    (void)upload_len;
-    (void)state;
-    if (strcmp(method, MHD_HTTP_METHOD_GET) != 0 && strcmp(method, MHD_HTTP_METHOD_HEAD) != 0)
-        return refuse(connection, MHD_HTTP_METHOD_NOT_ALLOWED, "only GET and HEAD\n");
+    while (!http->is_stopping)
+        run_round(http);
 
-    while (page->path && strcmp(page->path, url) != 0)
-        page++;
-    if (!page->path)
-        return refuse(connection, MHD_HTTP_NOT_FOUND, "no such page\n");
-
-    FILE *out = open_memstream(&text, &len);
-    if (!out)
-        return MHD_NO;
-
-    bool is_ok = page->write(http->arg, out);
-    if (fclose(out) != 0) {
-        free(text);
-        return MHD_NO;
-    }
-
-    return send_text(connection, is_ok ? MHD_HTTP_OK : MHD_HTTP_SERVICE_UNAVAILABLE, page->type,
-                     text, len, MHD_RESPMEM_MUST_FREE);
+    while (http->n_connections > 0)
+        close_connection(http, http->n_connections - 1);
+    return NULL;
 }
+
+/* --- opening and closing --- */
 
 /* Returns a non-blocking listening socket, or -1 with `error`. */
 static int listen_on(const char *address, struct km_error *error)
@@ -151,33 +238,37 @@ int km_http_listen(const char *address, struct km_error *error)
     return fd;
 }
 
-enum km_err km_http_open(const char *address, const struct km_http_page *pages, void *arg,
-                         struct km_http **ret, struct km_error *error)
+static void free_server(struct km_http *http)
 {
-    sigset_t old;
-    int fd = km_http_listen(address, error);
+    close(http->fd);
+    km_tls_unref(http->tls);
+    pthread_mutex_destroy(&http->lock);
+    free(http);
+}
 
+enum km_err km_http_open(const char *address, struct km_tls *tls, const struct km_http_page *pages,
+                         void *arg, struct km_http **ret, struct km_error *error)
+{
+    int fd = listen_on(address, error);
     if (fd < 0)
         return KM_ERR_NET;
 
     struct km_http *http = calloc(1, sizeof(*http));
-    if (http) {
-        *http = (struct km_http){.pages = pages, .arg = arg};
-        km_thread_block_signals(&old);
-        http->daemon =
-            MHD_start_daemon(MHD_USE_EPOLL_INTERNAL_THREAD, 0, NULL, NULL, on_request, http,
-                             MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT,
-                             CONNECTIONS_MAX, MHD_OPTION_CONNECTION_TIMEOUT, IDLE_TIMEOUT_S,
-                             MHD_OPTION_CONNECTION_MEMORY_LIMIT, CONNECTION_BYTES, MHD_OPTION_END);
-        km_thread_restore_signals(&old);
+    if (!http) {
+        close(fd);
+        return km_fail(error, KM_ERR_NOMEM, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
     }
 
-    if (!http || !http->daemon) {
-        km_error_set(error, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
-        if (!http) /* otherwise the library owns it, and may have closed it */
-            close(fd);
+    http->fd = fd;
+    http->is_local = is_loopback(fd);
+    http->pages = pages;
+    http->arg = arg;
+    http->tls = km_tls_ref(tls);
+    pthread_mutex_init(&http->lock, NULL);
 
-        free(http);
+    if (!km_thread_start(&http->thread, NULL, "km-http", run, http)) {
+        km_error_set(error, "%s: cannot start a thread: %s", address, strerror(errno));
+        free_server(http);
         return KM_ERR_NOMEM;
     }
 
@@ -185,10 +276,26 @@ enum km_err km_http_open(const char *address, const struct km_http_page *pages, 
     return KM_OK;
 }
 
+void km_http_set_tls(struct km_http *http, struct km_tls *tls)
+{
+    if (!http)
+        return;
+
+    pthread_mutex_lock(&http->lock);
+    struct km_tls *old = http->tls;
+    http->tls = km_tls_ref(tls);
+    pthread_mutex_unlock(&http->lock);
+
+    km_tls_unref(old);
+}
+
 void km_http_close(struct km_http *http)
 {
     if (!http)
         return;
-    MHD_stop_daemon(http->daemon);
-    free(http);
+
+    http->is_stopping = true;
+    (void)shutdown(http->fd, SHUT_RD); /* wakes the thread */
+    pthread_join(http->thread, NULL);
+    free_server(http);
 }

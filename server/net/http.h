@@ -1,23 +1,40 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A small HTTP server for local monitoring. It has no authentication, so it listens only on a
- * loopback address and allows only a few short connections.
+ * A small HTTP server for monitoring. On a loopback address it speaks plain HTTP. On any other
+ * address it speaks TLS with the server's certificate, and accepts but does not demand a client's.
  */
 #ifndef KM_NET_HTTP_H
 #define KM_NET_HTTP_H
 
-#include "common/util/error.h"
+#include "common/wire/channel.h"
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdio.h>
 
+#define KM_HTTP_CONNECTIONS_MAX 128
+#define KM_HTTP_CONNECTIONS_PER_SOURCE 16
+#define KM_HTTP_TIMEOUT_MS 10000 /* from accepting a connection to the end of the response */
+
+enum km_http_status {
+    KM_HTTP_OK = 200,
+    KM_HTTP_BAD_REQUEST = 400,
+    KM_HTTP_FORBIDDEN = 403,
+    KM_HTTP_NOT_FOUND = 404,
+    KM_HTTP_METHOD_NOT_ALLOWED = 405,
+    KM_HTTP_UNAVAILABLE = 503,
+};
+
+struct km_http_caller {
+    bool is_local;                      /* the server listens on a loopback address */
+    const struct km_identity *identity; /* of a valid certificate, perhaps revoked; or NULL */
+};
+
 struct km_http_page {
     const char *path; /* "/metrics"; NULL ends a list of pages */
     const char *type; /* Content-Type */
-    /* Writes the page to `out`. Returns true for status 200, or false for 503 (Service
-     * Unavailable). Runs on the HTTP thread. */
-    bool (*write)(void *arg, FILE *out);
+    /* Writes the page, or the reason for a refusal, to `out`. Runs on the HTTP thread. */
+    enum km_http_status (*write)(void *arg, const struct km_http_caller *caller, FILE *out);
 };
 
 /* Returns a non-blocking socket that listens on `address` (host:port), or -1 with `error`. Refuses
@@ -26,10 +43,13 @@ int km_http_listen(const char *address, struct km_error *error);
 
 struct km_http;
 
-/* Starts serving on `address` (host:port). `pages` and `arg` are borrowed until km_http_close.
- * Errors, with `error`: KM_ERR_NET (cannot listen, or not a loopback address), KM_ERR_NOMEM. */
-enum km_err km_http_open(const char *address, const struct km_http_page *pages, void *arg,
-                         struct km_http **ret, struct km_error *error) KM_CHECKED;
+/* Starts serving on `address` (host:port), and takes a reference to `tls`. `pages` and `arg` are
+ * borrowed until km_http_close. Errors, with `error`: KM_ERR_NET (cannot listen), KM_ERR_NOMEM. */
+enum km_err km_http_open(const char *address, struct km_tls *tls, const struct km_http_page *pages,
+                         void *arg, struct km_http **ret, struct km_error *error) KM_CHECKED;
+
+/* Makes new connections use `tls`, and takes a reference to it. `http` may be NULL. Any thread. */
+void km_http_set_tls(struct km_http *http, struct km_tls *tls);
 
 /* Waits for a page that is being written, then stops and frees the server. `http` may be NULL. */
 void km_http_close(struct km_http *http);

@@ -59,10 +59,8 @@ static enum km_flow copy_attr(struct km_call *call, const Kml__Metadata *metadat
 
 /* --- compliance --- */
 
-/* Returns the creation time that the schedule counts from. After a return to an older version, that
- * is still the newest version's. */
-static uint64_t schedule_base_ms(struct km_store *store, const struct km_object *object,
-                                 uint64_t created_ms)
+uint64_t km_schedule_base_ms(struct km_store *store, const struct km_object *object,
+                             uint64_t created_ms)
 {
     Kml__Series *series = km_store_series(store, object->id);
 
@@ -148,8 +146,8 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
     if (km_rotation_due_ms(class, info->created_ms) == 0)
         return KM_FLOW_CONTINUE;
 
-    info->next_rotation_ms =
-        km_rotation_due_ms(class, schedule_base_ms(call->service->store, object, info->created_ms));
+    info->next_rotation_ms = km_rotation_due_ms(
+        class, km_schedule_base_ms(call->service->store, object, info->created_ms));
     if (now_ms < info->next_rotation_ms)
         return KM_FLOW_CONTINUE;
 

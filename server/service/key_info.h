@@ -17,6 +17,11 @@ enum km_flow km_describe_object(struct km_call *call, const struct km_object *ob
 enum km_flow km_describe_key(struct km_call *call, const struct km_object *object,
                              Kmw__KeyInfo **ret);
 
+/* Returns the creation time that the schedule counts from, for an `object` that was created at
+ * `created_ms`. After a return to an older version, that is still the newest version's. */
+uint64_t km_schedule_base_ms(struct km_store *store, const struct km_object *object,
+                             uint64_t created_ms);
+
 /* Explains in `ret` why the schedule cannot give the key of `object` a new current version. Leaves
  * `ret` unchanged if it can, or if `object` is not a secret or private key. */
 enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *object,

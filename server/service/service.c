@@ -294,27 +294,34 @@ const struct km_active_policy *km_service_policy(const struct km_service *servic
     return km_policy_cache_get(service->policy_cache, NULL);
 }
 
-Kmw__Reply *km_service_call_as_system(struct km_service *service, Kmw__Request *request)
+Kmw__Reply *km_service_call_as(struct km_service *service, const struct km_identity *identity,
+                               Kmw__Request *request)
 {
-    struct km_identity identity = {
-        .role = KM_ROLE_SERVER, .uri = KM_SYSTEM_IDENTITY, .who = KM_SYSTEM_IDENTITY};
     uint8_t *packed_reply = NULL;
     size_t reply_len = 0;
 
-    snprintf(identity.cluster, sizeof(identity.cluster), "%s", service->conf.cluster);
     request->version = KM_WIRE_VERSION;
 
     uint8_t *packed = malloc(kmw__request__get_packed_size(request));
     if (!packed)
         return NULL;
 
-    km_service_call(service, &identity, packed, kmw__request__pack(request, packed), &packed_reply,
+    km_service_call(service, identity, packed, kmw__request__pack(request, packed), &packed_reply,
                     &reply_len);
     free(packed);
 
     Kmw__Reply *reply = packed_reply ? kmw__reply__unpack(NULL, reply_len, packed_reply) : NULL;
     free(packed_reply);
     return reply;
+}
+
+Kmw__Reply *km_service_call_as_system(struct km_service *service, Kmw__Request *request)
+{
+    struct km_identity identity = {
+        .role = KM_ROLE_SERVER, .uri = KM_SYSTEM_IDENTITY, .who = KM_SYSTEM_IDENTITY};
+
+    snprintf(identity.cluster, sizeof(identity.cluster), "%s", service->conf.cluster);
+    return km_service_call_as(service, &identity, request);
 }
 
 struct km_master_keys *km_service_master_keys(const struct km_service *service)

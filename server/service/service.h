@@ -86,6 +86,10 @@ const struct km_active_policy *km_service_policy(const struct km_service *servic
  * Returns the reply, which the caller frees, or NULL when out of memory. Blocks. */
 Kmw__Reply *km_service_call_as_system(struct km_service *service, Kmw__Request *request);
 
+/* As km_service_call_as_system, for an authenticated `identity`. */
+Kmw__Reply *km_service_call_as(struct km_service *service, const struct km_identity *identity,
+                               Kmw__Request *request);
+
 /* Returns the service's master keys, borrowed. */
 struct km_master_keys *km_service_master_keys(const struct km_service *service);
 

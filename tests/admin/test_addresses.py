@@ -190,7 +190,6 @@ class Addresses(AddressTest):
     @slow
     def test_a_failed_listener_is_explained(self):
         (server,) = self.create(["192.0.2.1"], listen="192.0.2.1")
-        self.network.add_address("192.0.2.2")
 
         def start():
             command = [BUILD / "keymootd", "--config", server.config]
@@ -198,8 +197,8 @@ class Addresses(AddressTest):
 
         self.assertIn("set listen_address and peer_listen_address", start())
         set_listening(server, "0.0.0.0")
-        set_setting(server, "http_address", "192.0.2.2:6499")
-        self.assertIn("must be a loopback address", start())
+        set_setting(server, "http_address", "192.0.2.1:6499")
+        self.assertIn("192.0.2.1:6499: Cannot assign requested address", start())
 
     @slow
     def test_configured_addresses_are_used_if_the_advertised_ones_are_blocked(self):

@@ -107,9 +107,6 @@ health_and_metrics_show_whether_keys_are_usable() {
     cluster_stop "$alone"
     [ "${output%%$'\n'*}" = 503 ] && grep -q 'missing b, c' <<<"$output" ||
         fail "a server without a quorum reports: $output"
-    sed "s/^http_address.*/http_address = 0.0.0.0:$web/; s/^log = .*/log = stderr/" "$conf" \
-        >"$scratch/changed.conf"
-    refused 78 'expected a loopback address' --config "$scratch/changed.conf" --check
 }
 
 cluster_make "$c" 1 "$port" >/dev/null

@@ -108,7 +108,7 @@ static void errors_name_the_problem(void **state)
         {"[members]\n2 = b z [::1]:3 [::]:4\n", "listen_address"},
         {"listen_address = ::1:7\n", "[IPV6]:PORT"},
         {"listen_address = [::]:7\npeer_listen_address = [::]:7\n", "different"},
-        {"http_address = [::]:7\n", "loopback"},
+        {"http_address = 7002\n", "HOST:PORT"},
         {"[access]\napp = all\n", "keymoot policy"},
         {"[key_separation]\nshared = loose\n", "keymoot policy"},
         {"[backend]\ndefault = here\n", "keymoot policy"},

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Returns this server's metrics. Collecting them takes up to milliseconds, so it runs on the
- * compute pool, which is also available while requests that wait for a quorum fill the blocking one.
+ * compute pool, which is also available while requests that wait for a quorum fill the blocking
+ * one.
  */
 #include "server/service/operations.h"
 
