@@ -7,6 +7,8 @@ p11kitdir = $(datadir)/p11-kit/modules
 completiondir = $(datadir)/bash-completion/completions
 examplesdir = $(docdir)/examples
 policyexamplesdir = $(examplesdir)/policy
+grafanaexamplesdir = $(examplesdir)/grafana
+prometheusexamplesdir = $(examplesdir)/prometheus
 
 systemdunit_DATA = contrib/systemd/keymootd.service contrib/systemd/keymoot-agent.service \
 	contrib/systemd/keymoot-backup.service contrib/systemd/keymoot-renew.service
@@ -21,6 +23,9 @@ dist_completion_DATA = contrib/completion/keymoot
 dist_examples_DATA = conf/backup.conf conf/client.conf conf/server.conf
 dist_policyexamples_DATA = conf/policy/migration.yaml conf/policy/production.yaml \
 	conf/policy/starter.yaml
+dist_grafanaexamples_DATA = contrib/grafana/keymoot.json
+dist_prometheusexamples_DATA = contrib/prometheus/keymoot.rules.test.yml \
+	contrib/prometheus/keymoot.rules.yml contrib/prometheus/prometheus.yml
 
 # A filter that fills in the installation's directories.
 substitute = sed -e 's|@bindir[@]|$(bindir)|g' -e 's|@sbindir[@]|$(sbindir)|g' \

@@ -4,6 +4,8 @@
  * has a fixed deadline, and at a limit the source with the most connections loses its oldest one.
  * docs/internals/decisions.md explains why no HTTP library is used.
  */
+#include "config.h"
+
 #include "server/net/http.h"
 
 #include "common/util/clock.h"

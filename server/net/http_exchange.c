@@ -3,6 +3,8 @@
  * Only the request line is interpreted. Headers are skipped and each response closes the
  * connection, so there are no bodies, encodings or pipelined requests to parse (RFC 9112 9.6).
  */
+#include "config.h"
+
 #include "server/net/http_exchange.h"
 
 #include "server/net/remote_address.h"

@@ -22,6 +22,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr \
 	tests/unit/test_key_cache tests/unit/test_lease tests/unit/test_listener \
 	tests/unit/test_log tests/unit/test_login \
 	tests/unit/test_master_key tests/unit/test_mech tests/unit/test_mech_param \
+	tests/unit/test_named_counters \
 	tests/unit/test_nng_sockets tests/unit/test_operation tests/unit/test_p11 \
 	tests/unit/test_peers tests/unit/test_platform_uv tests/unit/test_remote \
 	tests/unit/test_scheduler tests/unit/test_secret tests/unit/test_server_conf \
@@ -175,6 +176,8 @@ tests_unit_test_master_key_LDADD = $(unit_libs)
 tests_unit_test_mech_LDADD = $(unit_libs)
 
 tests_unit_test_mech_param_LDADD = $(unit_libs)
+
+tests_unit_test_named_counters_LDADD = $(store_libs)
 
 tests_unit_test_nng_sockets_SOURCES = tests/unit/test_nng_sockets.c $(net_fixture)
 tests_unit_test_nng_sockets_LDADD = $(net_libs)

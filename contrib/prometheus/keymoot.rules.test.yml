@@ -1,0 +1,318 @@
+# SPDX-License-Identifier: Apache-2.0
+# Unit tests of the alerting rules: promtool test rules keymoot.rules.test.yml
+# Each test lists all alerts that fire before, during and after an incident.
+rule_files: [keymoot.rules.yml]
+evaluation_interval: 1m
+
+tests:
+  - name: one server is down, then all
+    interval: 1m
+    input_series:
+      - series: up{job="keymoot", instance="a"}
+        values: 1 0x9 1x9
+      - series: up{job="keymoot", instance="b"}
+        values: 1x5 0x4 1x9
+    promql_expr_test:
+      - expr: &firing group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="KeymootServerDown"}', value: 1}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootClusterUnavailable"}', value: 1}
+          - {labels: '{alertname="KeymootServerDown"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: one server is unhealthy, then all
+    interval: 1m
+    input_series:
+      - series: keymoot_healthy{job="keymoot", instance="a"}
+        values: 1 0x9 1x9
+      - series: keymoot_healthy{job="keymoot", instance="b"}
+        values: 1x5 0x4 1x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="KeymootServerUnhealthy"}', value: 1}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootClusterUnavailable"}', value: 1}
+          - {labels: '{alertname="KeymootServerUnhealthy"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: a minority is cut off, then the quorum is lost
+    interval: 1m
+    input_series:
+      - series: keymoot_raft_has_quorum{job="keymoot", instance="a"}
+        values: 0x10 1x9
+      - series: keymoot_raft_has_quorum{job="keymoot", instance="b"}
+        values: 1x5 0x4 1x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootNoQuorum"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: one link between servers fails
+    interval: 1m
+    input_series:
+      - series: keymoot_member_up{job="keymoot", instance="a", member="c"}
+        values: 0x10 1x9
+      - series: keymoot_member_up{job="keymoot", instance="b", member="c"}
+        values: 1x20
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootMemberUnreachable"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: a member falls behind
+    interval: 1m
+    input_series:
+      - series: keymoot_member_lag_entries{job="keymoot", instance="a", member="c"}
+        values: 900x6 5000x9 0x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 6m, exp_samples: []}
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="KeymootMemberLagging"}', value: 1}
+      - {expr: *firing, eval_time: 18m, exp_samples: []}
+
+  - name: elections repeat
+    interval: 1m
+    input_series:
+      - series: keymoot_raft_term{job="keymoot", instance="a"}
+        values: 1+1x6 7x30
+    promql_expr_test:
+      - {expr: *firing, eval_time: 3m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="KeymootFrequentElections"}', value: 1}
+      - {expr: *firing, eval_time: 30m, exp_samples: []}
+
+  - name: a clock is 30 seconds ahead
+    interval: 1m
+    input_series:
+      - series: keymoot_time_seconds{job="keymoot", instance="a"}
+        values: 30+60x10 660+60x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootClockSkew"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: a server turns away a tenth of requests
+    interval: 1m
+    input_series:
+      - series: keymoot_requests_total{job="keymoot", instance="a", outcome="success"}
+        values: 0+90x40
+      - series: keymoot_requests_total{job="keymoot", instance="a", outcome="retry"}
+        values: 0+10x20 200x20
+    promql_expr_test:
+      - {expr: *firing, eval_time: 8m, exp_samples: []}
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="KeymootRequestsRetried"}', value: 1}
+      - {expr: *firing, eval_time: 30m, exp_samples: []}
+
+  - name: key operations are slow
+    interval: 1m
+    input_series:
+      - series: keymoot_request_duration_seconds_bucket{job="keymoot", operation="use", le="0.1"}
+        values: 0x20 100+100x20
+      - series: keymoot_request_duration_seconds_bucket{job="keymoot", operation="use", le="1"}
+        values: 0+100x41
+      - series: keymoot_request_duration_seconds_bucket{job="keymoot", operation="use", le="+Inf"}
+        values: 0+100x41
+    promql_expr_test:
+      - {expr: *firing, eval_time: 8m, exp_samples: []}
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="KeymootHighLatency"}', value: 1}
+      - {expr: *firing, eval_time: 30m, exp_samples: []}
+
+  - name: an HSM fails
+    interval: 1m
+    input_series:
+      - series: keymoot_hsm_up{job="keymoot", instance="a"}
+        values: 1 0x4 1x60
+      - series: keymoot_hsm_restarts_total{job="keymoot", instance="a"}
+        values: 0+1x5 5x60
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="KeymootHsmDown"}', value: 1}
+          - {labels: '{alertname="KeymootHsmRestarting"}', value: 1}
+      - {expr: *firing, eval_time: 50m, exp_samples: []}
+
+  - name: the data disk fills
+    interval: 1m
+    input_series:
+      - series: keymoot_data_disk_free_bytes{job="keymoot", instance="a"}
+        values: 20x6 5x9 50x9
+      - series: keymoot_data_disk_size_bytes{job="keymoot", instance="a"}
+        values: 100x30
+    promql_expr_test:
+      - {expr: *firing, eval_time: 6m, exp_samples: []}
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="KeymootDataDiskLow"}', value: 1}
+      - {expr: *firing, eval_time: 18m, exp_samples: []}
+
+  - name: the audit log runs out of space
+    interval: 1m
+    input_series:
+      - series: keymoot_audit_warnings{job="keymoot", instance="a"}
+        values: 1x15 0x90
+      - series: keymoot_audit_early_drops_total{job="keymoot", instance="a"}
+        values: 0x10 1x90
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootAuditWarning"}', value: 1}
+      - expr: *firing
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{alertname="KeymootAuditRecordsDropped"}', value: 1}
+          - {labels: '{alertname="KeymootAuditWarning"}', value: 1}
+      - {expr: *firing, eval_time: 80m, exp_samples: []}
+
+  - name: a backup ages, and another is taken
+    interval: 1m
+    input_series:
+      - series: keymoot_backup_timestamp_seconds{job="keymoot", instance="a"}
+        values: -169200x150 9000x30
+      - series: keymoot_objects{job="keymoot", instance="a"}
+        values: 5x180
+    promql_expr_test:
+      - {expr: *firing, eval_time: 110m, exp_samples: []}
+      - expr: *firing
+        eval_time: 140m
+        exp_samples:
+          - {labels: '{alertname="KeymootBackupOld"}', value: 1}
+      - {expr: *firing, eval_time: 160m, exp_samples: []}
+
+  - name: an empty cluster needs no backup
+    interval: 1m
+    input_series:
+      - series: keymoot_backup_timestamp_seconds{job="keymoot", instance="a"}
+        values: -900000x150
+      - series: keymoot_objects{job="keymoot", instance="a"}
+        values: 0x150
+    promql_expr_test:
+      - {expr: *firing, eval_time: 140m, exp_samples: []}
+
+  - name: a server's certificate is renewed late
+    interval: 1m
+    input_series:
+      - series: keymoot_certificate_expiry_timestamp_seconds{job="keymoot", instance="a"}
+        values: 1209900x10 9000000x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootServerCertificateExpiring"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: a client's certificate is renewed late
+    interval: 1m
+    input_series:
+      - series: keymoot_client_certificate_expiry_timestamp_seconds{job="keymoot", identity="x"}
+        values: 605100x10 9000000x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootClientCertificateExpiring"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: a rotation is overdue
+    interval: 1m
+    input_series:
+      - series: keymoot_rotations_overdue{job="keymoot", instance="a"}
+        values: 1x150 0x30
+    promql_expr_test:
+      - {expr: *firing, eval_time: 110m, exp_samples: []}
+      - expr: *firing
+        eval_time: 140m
+        exp_samples:
+          - {labels: '{alertname="KeymootRotationOverdue"}', value: 1}
+      - {expr: *firing, eval_time: 160m, exp_samples: []}
+
+  - name: a PIN is locked
+    interval: 1m
+    input_series:
+      - series: keymoot_pin_lockouts{job="keymoot", instance="a"}
+        values: 0x5 1x4 0x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootPinLockedOut"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: decryptions fail
+    interval: 1m
+    input_series:
+      - series: keymoot_decryptions_total{job="keymoot", instance="a", outcome="error"}
+        values: 0+1x10 50+50x5 300x30
+      - series: keymoot_decryptions_total{job="keymoot", instance="a", outcome="success"}
+        values: 0+500x50
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="KeymootDecryptionsFailing"}', value: 1}
+      - {expr: *firing, eval_time: 30m, exp_samples: []}
+
+  - name: requests are denied
+    interval: 1m
+    input_series:
+      - series: keymoot_requests_total{job="keymoot", instance="a", outcome="denied"}
+        values: 0+1x10 50+50x5 300x30
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="KeymootRequestsDenied"}', value: 1}
+      - {expr: *firing, eval_time: 30m, exp_samples: []}
+
+  - name: the policy raises an alert
+    interval: 1m
+    input_series:
+      - series: keymoot_alerts_open{job="keymoot", instance="a"}
+        values: 0x5 1x4 0x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootPolicyAlertOpen"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}

@@ -1,0 +1,194 @@
+# SPDX-License-Identifier: Apache-2.0
+# Alerting rules for keymoot. Each Prometheus job is one cluster. Adjust the thresholds to your
+# traffic, and test changes with `promtool test rules keymoot.rules.test.yml`.
+groups:
+  - name: keymoot-availability
+    rules:
+      - alert: KeymootClusterUnavailable
+        expr: |
+          max by (job) (up{job=~"keymoot.*"}) == 0
+          or max by (job) (keymoot_healthy) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No server of {{ $labels.job }} is reachable and healthy."
+          runbook_url: docs/runbooks.md#keymootclusterunavailable
+
+      - alert: KeymootNoQuorum
+        expr: max by (job) (keymoot_raft_has_quorum) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has no leader with a majority."
+          runbook_url: docs/runbooks.md#keymootnoquorum
+
+      - alert: KeymootServerDown
+        expr: up{job=~"keymoot.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          runbook_url: docs/runbooks.md#keymootserverdown
+
+      - alert: KeymootServerUnhealthy
+        expr: keymoot_healthy == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Applications cannot use all keys on {{ $labels.instance }}."
+          runbook_url: docs/runbooks.md#keymootserverunhealthy
+
+      - alert: KeymootMemberUnreachable
+        expr: min by (job, member) (keymoot_member_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server of {{ $labels.job }} has no contact with {{ $labels.member }}."
+          runbook_url: docs/runbooks.md#keymootmemberunreachable
+
+      - alert: KeymootMemberLagging
+        expr: max by (job, member) (keymoot_member_lag_entries) > 1000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Server {{ $labels.member }} is {{ $value }} log entries behind."
+          runbook_url: docs/runbooks.md#keymootmemberlagging
+
+      - alert: KeymootFrequentElections
+        expr: max by (job) (changes(keymoot_raft_term[15m])) > 4
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has held {{ $value }} elections in 15 minutes."
+          runbook_url: docs/runbooks.md#keymootfrequentelections
+
+      - alert: KeymootClockSkew
+        expr: abs(keymoot_time_seconds - timestamp(keymoot_time_seconds)) > 15
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from that of Prometheus."
+          runbook_url: docs/runbooks.md#keymootclockskew
+
+      - alert: KeymootRequestsRetried
+        expr: |
+          sum by (job, instance) (rate(keymoot_requests_total{outcome="retry"}[5m]))
+            / sum by (job, instance) (rate(keymoot_requests_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} tells clients to retry over 5% of requests."
+          runbook_url: docs/runbooks.md#keymootrequestsretried
+
+      - alert: KeymootHighLatency
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (
+            rate(keymoot_request_duration_seconds_bucket{operation="use"}[5m]))) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1% of key operations on {{ $labels.instance }} take over 250 ms."
+          runbook_url: docs/runbooks.md#keymoothighlatency
+
+      - alert: KeymootHsmDown
+        expr: keymoot_hsm_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The HSM of {{ $labels.instance }} is unavailable."
+          runbook_url: docs/runbooks.md#keymoothsmdown
+
+      - alert: KeymootHsmRestarting
+        expr: increase(keymoot_hsm_restarts_total[30m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "The HSM library of {{ $labels.instance }} keeps crashing or hanging."
+          runbook_url: docs/runbooks.md#keymoothsmrestarting
+
+  - name: keymoot-storage
+    rules:
+      - alert: KeymootDataDiskLow
+        expr: keymoot_data_disk_free_bytes / keymoot_data_disk_size_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data disk of {{ $labels.instance }} is over 90% full."
+          runbook_url: docs/runbooks.md#keymootdatadisklow
+
+      - alert: KeymootAuditWarning
+        expr: keymoot_audit_warnings > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The audit log of {{ $labels.instance }} is short of space or was damaged."
+          runbook_url: docs/runbooks.md#keymootauditwarning
+
+      - alert: KeymootAuditRecordsDropped
+        expr: increase(keymoot_audit_early_drops_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped audit records before their retention ended."
+          runbook_url: docs/runbooks.md#keymootauditrecordsdropped
+
+      - alert: KeymootBackupOld
+        expr: |
+          time() - max by (job) (keymoot_backup_timestamp_seconds) > 2 * 86400
+          and max by (job) (keymoot_objects) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has no backup from the last two days."
+          runbook_url: docs/runbooks.md#keymootbackupold
+
+  - name: keymoot-security
+    rules:
+      - alert: KeymootServerCertificateExpiring
+        expr: keymoot_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 14 days."
+          runbook_url: docs/runbooks.md#keymootservercertificateexpiring
+
+      - alert: KeymootClientCertificateExpiring
+        expr: |
+          max by (job, identity) (keymoot_client_certificate_expiry_timestamp_seconds)
+            - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.identity }} expires within 7 days, or has."
+          runbook_url: docs/runbooks.md#keymootclientcertificateexpiring
+
+      - alert: KeymootRotationOverdue
+        expr: max by (job) (keymoot_rotations_overdue) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} keys or secrets in {{ $labels.job }} are overdue for rotation."
+          runbook_url: docs/runbooks.md#keymootrotationoverdue
+
+      - alert: KeymootPinLockedOut
+        expr: max by (job) (keymoot_pin_lockouts) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "An application of {{ $labels.job }} is locked out of a PIN."
+          runbook_url: docs/runbooks.md#keymootpinlockedout
+
+      - alert: KeymootDecryptionsFailing
+        expr: sum by (job) (increase(keymoot_decryptions_total{outcome="error"}[10m])) > 100
+        labels: {severity: warning}
+        annotations:
+          summary: "Over 100 decryptions have failed in {{ $labels.job }} within 10 minutes."
+          runbook_url: docs/runbooks.md#keymootdecryptionsfailing
+
+      - alert: KeymootRequestsDenied
+        expr: sum by (job) (increase(keymoot_requests_total{outcome="denied"}[10m])) > 100
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has denied over 100 requests within 10 minutes."
+          runbook_url: docs/runbooks.md#keymootrequestsdenied
+
+      - alert: KeymootPolicyAlertOpen
+        expr: max by (job) (keymoot_alerts_open) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A rule in the policy of {{ $labels.job }} has raised an alert."
+          runbook_url: docs/runbooks.md#keymootpolicyalertopen

@@ -1,0 +1,23 @@
+# SPDX-License-Identifier: Apache-2.0
+# A Prometheus configuration that scrapes a keymoot cluster over TLS; see docs/monitoring.md.
+# Change the targets. Relative paths begin at the directory of this file.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files:
+  - keymoot.rules.yml
+
+scrape_configs:
+  # One job for each cluster. The rules and the dashboard expect its name to begin with "keymoot".
+  - job_name: keymoot
+    scheme: https
+    tls_config:
+      ca_file: keymoot/ca.crt
+      # From `keymoot pki issue --role auditor --name prometheus`.
+      cert_file: keymoot/prometheus.crt
+      key_file: keymoot/prometheus.key
+      # Every server's certificate has this name. It is not looked up.
+      server_name: keymoot.internal
+    static_configs:
+      - targets: ["192.0.2.1:7002", "192.0.2.2:7002", "192.0.2.3:7002"]

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads a server's metrics, through the Metrics request or over HTTPS."""
+
+import http.client
+import socket
+import ssl
+
+from fixture.case import ClusterTest
+from fixture.client import require_ok
+from fixture.environment import TIMEOUT_S, wait_until
+
+SERVER_NAME = "keymoot.internal"
+
+
+def samples(client, name, **labels):
+    """The labels and the value of each sample of keymoot_`name` that has `labels`."""
+    found = []
+    for family in require_ok(client.call(metrics={})).metrics.families:
+        for sample in family.samples:
+            own = {label.name: label.value for label in sample.labels}
+            if sample.name == f"keymoot_{name}" and labels.items() <= own.items():
+                found.append((own, sample.value))
+    return found
+
+
+def total(client, name, **labels):
+    return sum(value for _, value in samples(client, name, **labels))
+
+
+def https_address(server):
+    """The server listens on all addresses, so its port must differ from other clusters' too."""
+    return (server.address[0], server.https_port)
+
+
+def _unused_port():
+    with socket.create_server(("0.0.0.0", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+class MonitoringTest(ClusterTest):
+    def start_with_https(self, size=1, **options):
+        """Sets self.cluster, whose servers have an http_address that is not a loopback address."""
+        if size == 1:
+            options["initial_election_ms"] = 100
+
+        self.cluster = self.start_cluster(size, **options)
+        self.cluster.stop()
+        for server in self.cluster.servers:
+            server.https_port = _unused_port()
+            setting = f"http_address = 0.0.0.0:{server.https_port}\n"
+            server.config.write_text(setting + server.config.read_text())
+
+        self.cluster.start()
+        for server in self.cluster.servers:
+            self.wait_for_https(server)
+
+    def wait_for_https(self, server):
+        def is_listening():
+            with socket.socket() as probe:
+                return probe.connect_ex(https_address(server)) == 0
+
+        wait_until(is_listening, f"server {server.name} listens for HTTPS")
+
+    def files_of(self, identity):
+        """The paths of an identity's certificate and key."""
+        self.cluster.config(identity)
+        prefix = self.cluster.directory / "pki" / identity.partition("/")[2]
+        return f"{prefix}.crt", f"{prefix}.key"
+
+    def connect_tls(self, files=None, source=None):
+        """Connects to the first server and verifies its certificate and name."""
+        context = ssl.create_default_context(cafile=self.cluster.directory / "pki/ca.crt")
+        if files:
+            context.load_cert_chain(*files)
+
+        address = https_address(self.cluster.servers[0])
+        plain = socket.create_connection(address, TIMEOUT_S, source and (source, 0))
+        return self.enterContext(context.wrap_socket(plain, server_hostname=SERVER_NAME))
+
+    def get(self, path, identity=None, method="GET", connection=None):
+        """Returns the status and the text of a page."""
+        web = http.client.HTTPConnection(SERVER_NAME)
+        web.sock = connection or self.connect_tls(identity and self.files_of(identity))
+        web.request(method, path)
+
+        with web.getresponse() as response:
+            return response.status, response.read().decode()

@@ -1,0 +1,160 @@
+# SPDX-License-Identifier: Apache-2.0
+"""/metrics and /health on an address that is not a loopback address."""
+
+import socket
+import ssl
+import subprocess
+
+from fixture.case import slow
+from fixture.cluster import TEST_POLICY
+from fixture.enrollment import revoke, succeeded
+from fixture.environment import TIMEOUT_S, wait_until
+from monitoring_case import MonitoringTest, https_address
+
+CONNECTIONS_MAX = 128
+
+
+def has_ended(connection):
+    """True if the server has closed a connection on which it would otherwise send nothing."""
+    try:
+        return connection.recv(1, socket.MSG_DONTWAIT) == b""
+    except BlockingIOError:
+        return False
+    except ConnectionError:
+        return True
+
+
+class Https(MonitoringTest):
+    def connect_plain(self, source):
+        address = https_address(self.cluster.servers[0])
+        connection = self.enterContext(socket.create_connection(address, TIMEOUT_S, (source, 0)))
+        connection.settimeout(None)
+        return connection
+
+    def test_metrics_need_an_administrator_and_health_needs_nobody(self):
+        self.start_with_https()
+        self.assertEqual(self.get("/health"), (200, "ok\n"))
+        self.assertEqual(self.get("/health?probe=1", method="HEAD"), (200, ""))
+        self.assertEqual(self.get("/health", method="DELETE")[0], 405)
+        self.assertEqual(self.get("/")[0], 404)
+
+        for identity in (None, "client/app", "server/a", "custodian/alice"):
+            status, text = self.get("/metrics", identity)
+            self.assertEqual(status, 403, identity)
+            self.assertNotIn("keymoot_", text)
+
+        status, text = self.get("/metrics", "auditor/prometheus")
+        self.assertEqual(status, 200)
+        self.assertIn("\nkeymoot_healthy 1\n", text)
+
+        succeeded(revoke(self.cluster, "auditor/prometheus"))
+        status, text = self.get("/metrics", "auditor/prometheus")
+        self.assertEqual(status, 403)
+        self.assertIn("revoked", text)
+
+    @slow
+    def test_the_policy_can_limit_an_auditor_to_metrics_or_deny_them(self):
+        rules = """
+  - {id: monitoring, who: auditor/prometheus, forbid: [audit]}
+  - {id: blind, who: auditor/blind, forbid: [inspect]}
+"""
+        self.start_with_https(policy=TEST_POLICY + rules)
+
+        self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
+        reply = self.cluster.connect("auditor/prometheus").call(audit_heads={})
+        self.assert_refused(reply, "ACTION_PROHIBITED", "monitoring")
+        self.assertEqual(self.get("/metrics", "auditor/blind")[0], 403)
+
+    @slow
+    def test_a_certificate_of_another_ca_is_refused(self):
+        self.start_with_https()
+        other = self.cluster.directory / "other"
+        name = self.cluster.status().cluster
+        self.cluster.run_offline("pki", "init", "--dir", other, "--cluster", name)
+        self.cluster.run_offline("pki", "issue", "--dir", other, "--role", "auditor", "--name", "x")
+
+        with self.assertRaises(OSError):
+            self.get("/metrics", connection=self.connect_tls((other / "x.crt", other / "x.key")))
+        wait_until(lambda: "its CA is not in" in self.cluster.servers[0].log(), "it is logged")
+
+    @slow
+    def test_health_gives_no_reason(self):
+        self.start_with_https(3)
+        for server in self.cluster.servers[1:]:
+            server.kill()
+
+        wait_until(lambda: self.get("/health")[0] != 200, "the lease has ended")
+        self.assertEqual(self.get("/health"), (503, "unavailable\n"))
+        self.assertIn("\nkeymoot_healthy 0\n", self.get("/metrics", "auditor/prometheus")[1])
+
+    @slow
+    def test_a_renewed_certificate_is_used_without_a_restart(self):
+        self.start_with_https()
+        pki = self.cluster.directory / "pki"
+
+        self.cluster.run_offline("pki", "renew", pki / "a.crt", "--dir", pki, "--days", "99")
+        renewed = ssl.PEM_cert_to_DER_cert((pki / "a.crt").read_text())
+        wait_until(lambda: self.connect_tls().getpeercert(True) == renewed, "it is presented")
+        self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
+
+    @slow
+    def test_a_ca_that_restricts_dns_names_still_issues_valid_certificates(self):
+        self.start_with_https()
+        corp = self.cluster.directory / "corp"
+        corp.mkdir()
+
+        def openssl(arguments):
+            command = ["openssl", *arguments.split()]
+            subprocess.run(command, cwd=corp, check=True, capture_output=True)
+
+        openssl(
+            "req -x509 -noenc -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=corp -days 999"
+            " -addext nameConstraints=critical,permitted;DNS:example.com -keyout ca.key -out ca.crt"
+        )
+        options = ["--cluster", "prod", "--role", "server", "--name", "a"]
+        self.cluster.run_offline("pki", "issue", "--dir", corp, *options)
+        openssl("verify -CAfile ca.crt a.crt")
+
+    @slow
+    def test_floods_do_not_displace_a_scrape_from_another_host(self):
+        self.start_with_https()
+        scrape = self.connect_tls(self.files_of("auditor/prometheus"), source="127.0.1.1")
+
+        # Ten hosts exceed both the limit for each source and the total.
+        flood = [self.connect_plain(f"127.0.2.{i % 10 + 1}") for i in range(2 * CONNECTIONS_MAX)]
+        wait_until(lambda: sum(map(has_ended, flood)) > CONNECTIONS_MAX, "the excess is closed")
+
+        self.assertEqual(self.get("/metrics", connection=scrape)[0], 200)
+        probe = self.connect_tls(source="127.0.1.2")
+        self.assertEqual(self.get("/health", connection=probe)[0], 200)
+        self.cluster.new_token()
+
+    @slow
+    def test_a_request_that_never_ends_is_cut_off(self):
+        self.start_with_https()
+        connection = self.connect_plain("127.0.2.1")
+        connection.sendall(b"\x16\x03\x01\x3f\xff")  # the header of a TLS record of 16 KiB
+
+        def trickle():
+            try:
+                connection.sendall(b"\x01")
+            except ConnectionError:
+                return True
+            return False
+
+        wait_until(trickle, "the server closes the connection")
+
+    @slow
+    def test_malformed_requests_are_refused(self):
+        self.start_with_https()
+
+        for request, expected in (
+            (b"\r\n\r\n", b"HTTP/1.1 400"),
+            (b"GET /health\r\n\r\n", b"HTTP/1.1 400"),
+            (b"GET /" + b"x" * 4000 + b" HTTP/1.1\r\n\r\n", b"HTTP/1.1 400"),
+            (b"GET /%s%n HTTP/1.0\n\n", b"HTTP/1.1 404"),
+            (b"GET /health HTTP/1.1\r\n".ljust(8192, b"x"), b""),
+        ):
+            connection = self.connect_tls()
+            connection.sendall(request)
+            self.assertEqual(connection.recv(12), expected)

@@ -1,0 +1,162 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The files in contrib/prometheus and contrib/grafana, and the documents that describe them."""
+
+import json
+import re
+import shutil
+import subprocess
+import unittest
+import urllib.error
+import urllib.parse
+import urllib.request
+
+from fixture.case import slow
+from fixture.environment import SOURCE, TIMEOUT_S, wait_until
+from fixture.messages import GCM
+from monitoring_case import MonitoringTest, https_address
+
+CONTRIB = SOURCE / "contrib/prometheus"
+RULES = (CONTRIB / "keymoot.rules.yml").read_text()
+ALERTS = re.findall(r"- alert: (\w+)", RULES)
+DASHBOARD = json.loads((SOURCE / "contrib/grafana/keymoot.json").read_text())
+HOSTILE_LABELS = (b'a"} 1 \\', b"other", "schl\u00fcssel".encode(), b"b\n# x", b"c\xff", b"c\xfe")
+PIN_TRIES = 10
+PORT = 9090
+
+
+def require_prometheus(test):
+    if not shutil.which("promtool"):
+        test.skipTest("Prometheus is not installed; run contrib/install-deps monitoring")
+
+
+def promtool(test, *arguments, stdin=None):
+    options = {"input": stdin, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
+    process = subprocess.run(["promtool", *arguments], **options)
+    test.assertEqual(process.returncode, 0, process.stdout + process.stderr)
+
+
+class Rules(unittest.TestCase):
+    def test_each_alert_links_to_its_runbook_and_has_a_unit_test(self):
+        runbooks = re.findall(r"^## (\w+)$", (SOURCE / "docs/runbooks.md").read_text(), re.M)
+        links = re.findall(r"runbook_url: (\S+)", RULES)
+        tested = re.findall(r'alertname="(\w+)"', (CONTRIB / "keymoot.rules.test.yml").read_text())
+
+        self.assertTrue(ALERTS)
+        self.assertEqual(runbooks, ALERTS)
+        self.assertEqual(links, [f"docs/runbooks.md#{alert.lower()}" for alert in ALERTS])
+        self.assertEqual(set(tested), set(ALERTS))
+
+    @slow
+    def test_the_unit_tests_pass(self):
+        require_prometheus(self)
+        promtool(self, "check", "rules", CONTRIB / "keymoot.rules.yml")
+        promtool(self, "test", "rules", CONTRIB / "keymoot.rules.test.yml")
+
+
+class Prometheus(MonitoringTest):
+    def setUp(self):
+        require_prometheus(self)
+
+    def start_prometheus(self):
+        """Runs the sample configuration. Only its targets and intervals are changed."""
+        directory = self.cluster.directory / "prometheus"
+        shutil.copytree(CONTRIB, directory)
+        (directory / "keymoot").mkdir()
+        for path in (*self.files_of("auditor/prometheus"), self.cluster.directory / "pki/ca.crt"):
+            shutil.copy(path, directory / "keymoot")
+
+        targets = ["%s:%d" % https_address(server) for server in self.cluster.servers]
+        config = directory / "prometheus.yml"
+        text = re.sub(r"targets: .*", f"targets: {json.dumps(targets)}", config.read_text())
+        config.write_text(text.replace("15s", "2s"))
+
+        self.address = f"{self.cluster.servers[0].address[0]}:{PORT}"
+        command = ["setpriv", "--pdeathsig", "KILL", "prometheus", "--log.level=error"]
+        command += [f"--config.file={config}", f"--storage.tsdb.path={directory}/data"]
+        process = subprocess.Popen([*command, f"--web.listen-address={self.address}"])
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+
+    def query(self, expression):
+        """Returns the series, or None until Prometheus is ready."""
+        url = f"http://{self.address}/api/v1/query?{urllib.parse.urlencode({'query': expression})}"
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+        try:
+            with opener.open(url, timeout=TIMEOUT_S) as response:
+                return json.load(response)["data"]["result"]
+        except urllib.error.HTTPError as error:
+            self.assertEqual(error.code, 503, f"{expression}: {error.read()}")
+        except urllib.error.URLError:
+            pass
+        return None
+
+    def wait_for_data(self, expression, meanwhile=lambda: None):
+        def has_data():
+            meanwhile()
+            return any(row["value"][1] != "NaN" for row in self.query(expression) or [])
+
+        wait_until(has_data, f"this has data: {expression}")
+
+    @slow
+    def test_a_page_with_hostile_labels_is_valid_and_documented(self):
+        self.start_with_https(hsm=True)
+        client = self.cluster.connect()
+
+        for label in HOSTILE_LABELS:
+            # Protobuf's Python library refuses to encode invalid UTF-8.
+            placeholder = "_" * len(label)
+            slot = self.assert_ok(client.call(token_list={})).token_list.free_slot
+            init = {"slot": slot, "label": placeholder, "so_pin": b"so-secret"}
+            request = client.request(token_init=init).SerializeToString()
+            client.channel.send(request.replace(placeholder.encode(), label))
+            client.channel.receive()
+
+            token = self.assert_ok(client.call(token_list={})).token_list.tokens[-1]
+            client.call(object_find={}, token=token.id)
+
+        def scrape():
+            text = self.get("/metrics", "auditor/prometheus")[1]
+            return text if "keymoot_rotations_overdue" in text else None
+
+        page = wait_until(scrape, "the leader has checked the rotations")
+        promtool(self, "check", "metrics", stdin=page)
+        self.assertIn(r'token="a\"} 1 \\"', page)
+        self.assertIn('token="schl\u00fcssel"', page)
+
+        series = [line.rpartition(" ")[0] for line in page.splitlines() if line[0] != "#"]
+        self.assertEqual(len(series), len(set(series)))
+
+        document = (SOURCE / "docs/monitoring.md").read_text()
+        documented = re.findall(r"^\| `(\w+)` \|", document, re.M)
+        self.assertCountEqual(re.findall(r"^# TYPE keymoot_(\w+)", page, re.M), documented)
+
+    @slow
+    def test_the_rules_and_the_dashboard_work_with_a_real_cluster(self):
+        self.start_with_https(3, hsm=True)
+        user = self.cluster.new_token()
+        key = user.generate_aes()
+        self.start_prometheus()
+        self.wait_for_data("sum(up) == 3")
+
+        def make_traffic():
+            user.encrypt(key)
+            user.use("DECRYPT", key, GCM, bytes(32))
+
+        for selector in sorted(set(re.findall(r"keymoot_\w+(?:\{[^}]*\})?", RULES))):
+            self.wait_for_data(selector, make_traffic)
+
+        for panel in DASHBOARD["panels"]:
+            for target in panel.get("targets", []):
+                expression = target["expr"].replace("$job", "keymoot")
+                self.wait_for_data(expression.replace("$__rate_interval", "1m"), make_traffic)
+
+        firing = 'ALERTS{alertname="KeymootPinLockedOut", alertstate="firing"}'
+        self.assertEqual(self.query(firing), [])
+        for _ in range(PIN_TRIES):
+            user.try_pin(b"wrong-pin")
+        self.wait_for_data(firing)
+
+        officer = self.cluster.config("officer/officer")
+        self.cluster.run("token", "unlock", "shared", "--all", config=officer)
+        wait_until(lambda: self.query(firing) == [], "the alert clears")
