@@ -9,6 +9,7 @@ from fixture.cluster import TEST_POLICY
 from fixture.enrollment import enroll, revoke, succeeded
 from fixture.environment import wait_until
 from fixture.messages import GCM
+from fixture.rotation import GCM_ONLY
 from monitoring_case import samples, total
 
 NAMES_MAX = 200
@@ -84,10 +85,10 @@ class Metrics(ClusterTest):
         self.start()
         user = self.cluster.new_token()
         officer = self.cluster.officer(user.token)
-        user.generate_aes(LABEL=b"auto-rotated")
-        stuck = user.generate_aes(LABEL=b"auto-stuck")
+        user.generate_aes(LABEL=b"auto-rotated", **GCM_ONLY)
+        stuck = user.generate_aes(LABEL=b"auto-stuck", **GCM_ONLY)
 
-        self.assert_ok(user.rotate(user.generate_aes(LABEL=b"manual"), "VERSIONED"))
+        self.assert_ok(user.rotate(user.generate_aes(LABEL=b"manual", **GCM_ONLY), "VERSIONED"))
         self.assertEqual(self.total("rotations_total", trigger="request"), 1)
         self.assertEqual(self.total("rotations_total", trigger="schedule"), 0)
 

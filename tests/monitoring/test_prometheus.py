@@ -104,7 +104,7 @@ class Prometheus(MonitoringTest):
         client = self.cluster.connect()
 
         for label in HOSTILE_LABELS:
-            # Protobuf's Python library refuses to encode invalid UTF-8.
+            # Protobuf's Python library cannot encode invalid UTF-8. The server may refuse a label.
             placeholder = "_" * len(label)
             slot = self.assert_ok(client.call(token_list={})).token_list.free_slot
             init = {"slot": slot, "label": placeholder, "so_pin": b"so-secret"}
@@ -127,7 +127,7 @@ class Prometheus(MonitoringTest):
         series = [line.rpartition(" ")[0] for line in page.splitlines() if line[0] != "#"]
         self.assertEqual(len(series), len(set(series)))
 
-        document = (SOURCE / "docs/monitoring.md").read_text()
+        document = (SOURCE / "docs/monitoring.md").read_text().partition("## /metrics")[2]
         documented = re.findall(r"^\| `(\w+)` \|", document, re.M)
         self.assertCountEqual(re.findall(r"^# TYPE keymoot_(\w+)", page, re.M), documented)
 
