@@ -79,6 +79,9 @@ enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *
 /* Calls km_confirm. Returns CLI_PROCEED if the command may proceed, or the exit status. */
 enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *question);
 
+/* Keeps the secrets in this process's memory out of core dumps, until it executes a program. */
+enum cli_exit cli_disable_core_dumps(void);
+
 /* --- output; these functions exit the process if memory runs out --- */
 
 /* One column of a table. A list of them ends with {0}. */

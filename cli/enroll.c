@@ -8,22 +8,18 @@
  */
 #include "config.h"
 
-#include "cli/identity.h"
-#include "cli/pki.h"
+#include "cli/invitation.h"
 
-#include "common/crypto/invitation.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
 
 #include <errno.h>
-#include <openssl/pem.h>
+#include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
 #include <sys/stat.h>
-#include <time.h>
 #include <unistd.h>
 
 #define DIR_MAX (PATH_MAX - 64)
@@ -39,9 +35,12 @@ struct enrollment {
     const char *source;
     const char *dir;
     const char *zone;
+    const char *user;
     unsigned timeout_s;
     bool is_forced;
 
+    uid_t uid; /* of `user` */
+    gid_t gid;
     Kmw__InvitationFile *invitation;
     struct km_identity identity; /* of the invitation */
     char paths[N_FILES][PATH_MAX];
@@ -50,76 +49,6 @@ struct enrollment {
     bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
     X509 *cert;
 };
-
-/* --- the invitation --- */
-
-static enum cli_exit read_invitation(struct enrollment *job)
-{
-    bool is_stdin = strcmp(job->source, "-") == 0;
-    const char *name = is_stdin ? "standard input" : job->source;
-    FILE *file = is_stdin ? stdin : fopen(job->source, "re");
-
-    if (!file)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", name, strerror(errno));
-
-    char *text = malloc(KM_INVITATION_TEXT_MAX);
-    cli_check_allocation(text != NULL);
-
-    setbuf(file, NULL);
-    size_t len = fread(text, 1, KM_INVITATION_TEXT_MAX, file);
-    enum km_err err = km_invitation_decode(text, len, &job->invitation);
-
-    km_wipe(text, len);
-    free(text);
-    if (!is_stdin)
-        fclose(file);
-
-    if (!err) {
-        const ProtobufCBinaryData *pem = &job->invitation->certificate;
-        BIO *bio = BIO_new_mem_buf(pem->data, (int)pem->len);
-        X509 *cert = bio ? PEM_read_bio_X509(bio, NULL, NULL, (char *)"") : NULL;
-
-        err = cert ? km_identity_of(cert, &job->identity) : KM_ERR_PROTO;
-        X509_free(cert);
-        BIO_free(bio);
-    }
-
-    if (err)
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "%s is not a complete invitation from `keymoot identity invite`", name);
-    if (job->identity.not_after < (long long)time(NULL))
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "the invitation has expired; ask an officer for a new one");
-    return CLI_OK;
-}
-
-/* Returns the text of a client.conf with these names for its files. Free it with BIO_free. */
-static BIO *format_conf(const struct enrollment *job, const char *const names[N_FILES])
-{
-    const Kmw__InvitationFile *invitation = job->invitation;
-    BIO *text = BIO_new(BIO_s_mem());
-
-    cli_check_allocation(text != NULL);
-    bool is_written = BIO_printf(text,
-                                 "# Written by `keymoot enroll` for %s.\n"
-                                 "cluster = %s\ncertificate = %s\nkey = %s\nca = %s\n",
-                                 job->identity.who, invitation->cluster, names[CERTIFICATE],
-                                 names[KEY], names[CA]) > 0;
-
-    if (job->zone)
-        is_written &= BIO_printf(text, "zone = %s\n", job->zone) > 0;
-
-    is_written &= BIO_puts(text, "\n[servers]\n") > 0;
-    for (size_t i = 0; i < invitation->n_servers; i++) {
-        const Kmw__Server *server = invitation->servers[i];
-
-        is_written &=
-            BIO_printf(text, "%s = %s %s\n", server->name, server->zone, server->address) > 0;
-    }
-
-    cli_check_allocation(is_written);
-    return text;
-}
 
 /* --- the key --- */
 
@@ -196,45 +125,9 @@ static enum cli_exit choose_key(struct enrollment *job)
 
 /* --- the request --- */
 
-/* A file that only this process can open, so that the invitation's key does not reach a disk. */
-struct memory_file {
-    int fd;
-    char path[32];
-};
-
-static bool open_memory_file(ProtobufCBinaryData content, struct memory_file *ret)
-{
-    ret->fd = memfd_create("invitation", MFD_CLOEXEC);
-    snprintf(ret->path, sizeof(ret->path), "/proc/self/fd/%d", ret->fd);
-
-    return ret->fd >= 0 && fchmod(ret->fd, 0600) == 0 &&
-           km_file_write_all(ret->fd, content.data, content.len);
-}
-
-/* The client trusts only the invitation's CA, and accepts only the servers that it names. */
-static enum cli_exit open_client(const struct enrollment *job, struct memory_file files[N_FILES],
-                                 struct km_client **ret)
-{
-    const char *const names[N_FILES] = {files[KEY].path, files[CERTIFICATE].path, files[CA].path};
-    bool is_open = open_memory_file(job->invitation->key, &files[KEY]) &&
-                   open_memory_file(job->invitation->certificate, &files[CERTIFICATE]) &&
-                   open_memory_file(job->invitation->ca, &files[CA]);
-
-    if (is_open) {
-        BIO *conf = format_conf(job, names);
-
-        is_open = open_memory_file(identity_bio_bytes(conf), &files[CONFIG]);
-        BIO_free(conf);
-    }
-
-    if (!is_open)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot create a file in memory: %s", strerror(errno));
-    return cluster_open(files[CONFIG].path, job->timeout_s, ret);
-}
-
 static enum cli_exit request_certificate(struct enrollment *job)
 {
-    struct memory_file files[N_FILES] = {{.fd = -1}, {.fd = -1}, {.fd = -1}, {.fd = -1}};
+    struct invitation_files files = {0};
     Kmw__IdentityEnroll body = KMW__IDENTITY_ENROLL__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     struct km_error error = {0};
@@ -246,7 +139,9 @@ static enum cli_exit request_certificate(struct enrollment *job)
     request.op_case = KMW__REQUEST__OP_IDENTITY_ENROLL;
     request.identity_enroll = &body;
 
-    enum cli_exit code = open_client(job, files, &client);
+    enum cli_exit code = invitation_files_open(job->invitation, &files);
+    if (code == CLI_OK)
+        code = cluster_open(files.config.path, job->timeout_s, &client);
     if (code != CLI_OK)
         goto out;
 
@@ -266,9 +161,7 @@ out:
     kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     OPENSSL_free(body.public_key.data);
-    for (enum file file = 0; file < N_FILES; file++)
-        if (files[file].fd >= 0)
-            close(files[file].fd);
+    invitation_files_close(&files);
     return code;
 }
 
@@ -317,18 +210,47 @@ static bool conf_fits(const struct enrollment *job)
     return fits;
 }
 
+/* Returns the text of client.conf. Free it with BIO_free. */
+static BIO *format_conf(const struct enrollment *job)
+{
+    char comment[KM_WHO_MAX + 40];
+
+    snprintf(comment, sizeof(comment), "Written by `keymoot enroll` for %s.", job->identity.who);
+    return client_settings_format(&(struct client_settings){
+        .comment = comment,
+        .cluster = job->invitation->cluster,
+        .certificate = file_names[CERTIFICATE],
+        .key = file_names[KEY],
+        .ca = file_names[CA],
+        .zone = job->zone,
+        .servers = job->invitation->servers,
+        .n_servers = job->invitation->n_servers,
+    });
+}
+
+/* Gives the key to the application's user. The other files are public. */
+static enum km_err give_key(const struct enrollment *job, struct km_error *error)
+{
+    if (job->user && lchown(job->paths[KEY], job->uid, job->gid) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", job->paths[KEY],
+                       job->user, strerror(errno));
+    return KM_OK;
+}
+
 static enum cli_exit write_files(const struct enrollment *job)
 {
     struct km_error error = {0};
     char expiry[PKI_TIME_SIZE];
     BIO *key = identity_key_pem(job->key);
     BIO *cert = identity_certificate_pem(job->cert);
-    BIO *conf = format_conf(job, file_names);
+    BIO *conf = format_conf(job);
 
     /* What a finished run wrote may have been edited since. */
     bool was_finished = job->is_retry && !km_file_exists(job->pending);
 
     enum km_err err = install(job->paths[KEY], 0600, identity_bio_bytes(key), &error);
+    if (!err)
+        err = give_key(job, &error);
     if (!err)
         err = install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), &error);
     if (!err && !was_finished && !has_content(job->paths[CA], job->invitation->ca))
@@ -347,11 +269,26 @@ static enum cli_exit write_files(const struct enrollment *job)
     unlink(job->pending);
     printf("Enrolled %s, valid until %s.\n"
            "  configuration: %s%s\n"
-           "  private key:   %s (the application's user must be able to read it)\n"
+           "  private key:   %s (%s%s)\n"
            "Run `keymoot renew --config %s` from a timer, or the certificate will expire.\n",
            job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
            job->paths[CONFIG], keeps_conf ? " (unchanged)" : "", job->paths[KEY],
-           job->paths[CONFIG]);
+           job->user ? "owned by " : "the application's user must be able to read it; see --user",
+           job->user ? job->user : "", job->paths[CONFIG]);
+    return CLI_OK;
+}
+
+static enum cli_exit find_user(struct enrollment *job)
+{
+    const struct passwd *user = getpwnam(job->user);
+
+    if (!user)
+        return KM_LOG_FAILURE(CLI_USAGE, "there is no user %s; check --user", job->user);
+    if (geteuid() != 0 && user->pw_uid != geteuid())
+        return KM_LOG_FAILURE(CLI_FAILED, "only root can give the key to user %s", job->user);
+
+    job->uid = user->pw_uid;
+    job->gid = user->pw_gid;
     return CLI_OK;
 }
 
@@ -365,6 +302,8 @@ enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
          .help = "where to write the files (default: /etc/keymoot)"},
         {"zone", KM_OPT_TEXT, &job.zone, "ZONE",
          .help = "this machine's zone, whose servers are preferred"},
+        {"user", KM_OPT_TEXT, &job.user, "USER",
+         .help = "the application's user, who gets the private key (default: the caller)"},
         {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace existing files"},
         {"timeout", KM_OPT_NUMBER, &job.timeout_s, "SECONDS",
          .help = "time to wait for a reply (default: 15)", .min = 1, .max = 86400},
@@ -384,7 +323,9 @@ enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
     if (job.zone && !km_is_name(job.zone))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid zone '%s': expected " KM_NAME_SYNTAX, job.zone);
 
-    code = read_invitation(&job);
+    code = job.user ? find_user(&job) : CLI_OK;
+    if (code == CLI_OK)
+        code = invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity);
     if (code == CLI_OK)
         code = prepare_directory(&job);
     if (code == CLI_OK)

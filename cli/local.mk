@@ -43,7 +43,10 @@ keymoot_SOURCES = \
 	cli/cluster.c \
 	cli/cluster.h \
 	cli/cluster_add.c \
+	cli/cluster_create.c \
 	cli/cluster_init.c \
+	cli/cluster_invite.c \
+	cli/cluster_join.c \
 	cli/cluster_remove.c \
 	cli/cluster_role.c \
 	cli/cluster_set.c \
@@ -84,6 +87,8 @@ keymoot_SOURCES = \
 	cli/identity_invite.c \
 	cli/identity_list.c \
 	cli/identity_revoke.c \
+	cli/invitation.c \
+	cli/invitation.h \
 	cli/key.c \
 	cli/key.h \
 	cli/key_create.c \
@@ -136,6 +141,8 @@ keymoot_SOURCES = \
 	cli/secret_history.c \
 	cli/secret_list.c \
 	cli/secret_put.c \
+	cli/setup.c \
+	cli/setup.h \
 	cli/token_create.c \
 	cli/token_delete.c \
 	cli/token_list.c \

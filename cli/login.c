@@ -19,7 +19,6 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/prctl.h>
 
 #define TICKET_MAX 1024
 
@@ -86,8 +85,8 @@ enum cli_exit login_open(const struct login_options *options, struct login **ret
     struct km_error error = {0};
 
     /* Requests and replies hold PINs, keys and secrets in ordinary memory. execve undoes this. */
-    if (prctl(PR_SET_DUMPABLE, 0) != 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot disable core dumps: %s", strerror(errno));
+    if (cli_disable_core_dumps() != CLI_OK)
+        return CLI_FAILED;
 
     struct login *login = calloc(1, sizeof(*login));
     if (!login)

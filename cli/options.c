@@ -6,7 +6,9 @@
 
 #include "common/util/log.h"
 
+#include <errno.h>
 #include <string.h>
+#include <sys/prctl.h>
 
 #define HELP_WIDTH 78 /* leaves two columns for the backslash of a continued example */
 #define NAME_SIZE 64
@@ -149,4 +151,11 @@ enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *
     };
 
     return codes[km_confirm(options, question)];
+}
+
+enum cli_exit cli_disable_core_dumps(void)
+{
+    if (prctl(PR_SET_DUMPABLE, 0) != 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot disable core dumps: %s", strerror(errno));
+    return CLI_OK;
 }

@@ -6,6 +6,7 @@
 #define KM_CLI_PKI_H
 
 #include "common/crypto/issuer.h"
+#include "common/util/secret.h"
 
 #include <stdbool.h>
 
@@ -46,6 +47,17 @@ enum km_err pki_csr_read_key(const char *path, EVP_PKEY **ret, struct km_error *
  * be repeated after an interruption. Errors: KM_ERR_EXISTS, KM_ERR_IO, KM_ERR_CRYPTO. */
 enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *key, bool is_forced,
                            struct km_error *error) KM_CHECKED;
+
+/* Issues the certificate of ROLE/NAME in `cluster` for `key`, valid for PKI_DAYS. Free it with
+ * X509_free. Errors: KM_ERR_IDENTITY, KM_ERR_CONF (the CA expires earlier), KM_ERR_CRYPTO. */
+enum km_err pki_certify(const struct km_issuer *ca, const char *cluster, const char *role,
+                        const char *name, EVP_PKEY *key, X509 **ret,
+                        struct km_error *error) KM_CHECKED;
+
+/* Writes a master key file with `key`, or with a new key if that is NULL. It never replaces a file.
+ * Errors: KM_ERR_EXISTS, KM_ERR_IO, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+enum km_err pki_master_key_write(const char *path, const struct km_secret *key,
+                                 struct km_error *error) KM_CHECKED;
 
 /* Formats `time` as "2027-01-31T12:00:00Z" and returns `ret`. */
 const char *pki_format_time(const ASN1_TIME *time, char ret[PKI_TIME_SIZE]);

@@ -101,6 +101,20 @@ static enum km_err check_ca_lifetime(const struct km_issuer *ca, unsigned days,
                    expiry);
 }
 
+enum km_err pki_certify(const struct km_issuer *ca, const char *cluster, const char *role,
+                        const char *name, EVP_PKEY *key, X509 **ret, struct km_error *error)
+{
+    struct km_identity id;
+    char who[KM_WHO_MAX];
+
+    snprintf(who, sizeof(who), "%s/%s", role, name);
+    if (km_identity_parse_who(cluster, who, &id) != KM_OK)
+        return km_fail(error, KM_ERR_IDENTITY, "invalid identity %s of cluster %s", who, cluster);
+
+    enum km_err err = check_ca_lifetime(ca, PKI_DAYS, error);
+    return err ? err : km_issuer_certify(ca, &id, key, PKI_DAYS, ret, error);
+}
+
 static enum km_err make_identity(const struct issue_options *opt, const struct km_issuer *ca,
                                  struct km_identity *ret, struct km_error *error)
 {

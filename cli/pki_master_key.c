@@ -4,6 +4,7 @@
  * encrypts all stored keys under this master key. Main thread.
  */
 #include "cli/cli.h"
+#include "cli/pki.h"
 
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -15,29 +16,30 @@
 
 #define MASTER_KEY_LEN 32
 
-static enum km_err write_key(const char *path, struct km_error *error)
+enum km_err pki_master_key_write(const char *path, const struct km_secret *key,
+                                 struct km_error *error)
 {
-    struct km_secret key = KM_SECRET_EMPTY;
+    struct km_secret random = KM_SECRET_EMPTY;
     struct km_secret text = KM_SECRET_EMPTY;
     enum km_err err;
 
-    if (km_secret_new(&key, MASTER_KEY_LEN) != KM_OK ||
+    if (km_secret_new(&random, MASTER_KEY_LEN) != KM_OK ||
         km_secret_new(&text, KM_HEX_SIZE(MASTER_KEY_LEN)) != KM_OK) {
         err = km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
         goto out;
     }
 
-    if (RAND_priv_bytes(key.data, MASTER_KEY_LEN) != 1) {
+    if (!key && RAND_priv_bytes(random.data, MASTER_KEY_LEN) != 1) {
         err = km_fail(error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
         goto out;
     }
 
-    km_hex_encode(key.data, key.len, (char *)text.data, text.len);
+    km_hex_encode(key ? key->data : random.data, MASTER_KEY_LEN, (char *)text.data, text.len);
     text.data[2 * MASTER_KEY_LEN] = '\n';
     err = km_file_write(path, 0600, text.data, text.len, KM_FILE_CREATE, error);
 
 out:
-    km_secret_free(&key);
+    km_secret_free(&random);
     km_secret_free(&text);
     return err;
 }
@@ -65,7 +67,7 @@ enum cli_exit cli_pki_master_key(const struct cli_command *self, int argc, char 
         return code;
 
     /* There is no --force: replacing a master key in use would lose every key that it sealed. */
-    if (write_key(out, &error) != KM_OK)
+    if (pki_master_key_write(out, NULL, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     printf("Created the master key %s. Keep it secret, and keep a copy in a safe place.\n", out);

@@ -213,6 +213,8 @@ server_libkmserver_la_SOURCES = \
 	server/config/conf.h \
 	server/config/conf_hsm.c \
 	server/config/conf_hsm.h \
+	server/config/service_user.c \
+	server/config/service_user.h \
 	server/disk/crc32c.c \
 	server/disk/crc32c.h \
 	server/disk/directory.c \
@@ -414,6 +416,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/backup.c \
 	server/service/ops/batch.c \
 	server/service/ops/batch.h \
+	server/service/ops/cluster_invite.c \
 	server/service/ops/crypto.c \
 	server/service/ops/derive.c \
 	server/service/ops/destroy.c \
@@ -494,6 +497,7 @@ server_libkmserver_la_SOURCES = \
 	server/store/command.c \
 	server/store/command.def \
 	server/store/command_identity.c \
+	server/store/command_invitation.c \
 	server/store/command_master_key.c \
 	server/store/command_object.c \
 	server/store/command_series.c \

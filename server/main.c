@@ -6,6 +6,7 @@
  */
 #include "server/tools/ceremony.h"
 #include "server/config/conf.h"
+#include "server/config/service_user.h"
 #include "server/disk/disk_full.h"
 #include "server/tools/dev.h"
 #include "server/backend/pkcs11/child/child.h"
@@ -246,8 +247,9 @@ static int init(const struct km_server_conf *conf, bool is_join)
     struct km_error error = {0};
     bool is_repeat = false;
 
-    enum km_err err = km_data_dir_init(conf, is_join, &is_repeat, &error);
-
+    enum km_err err = km_service_user_enter(conf, true /* creates_dirs */, &error);
+    if (!err)
+        err = km_data_dir_init(conf, is_join, &is_repeat, &error);
     if (err) {
         fprintf(stderr, "keymootd: %s\n", error.reason);
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;

@@ -33,19 +33,31 @@ enum km_err km_invitation_encode(const Kmw__InvitationFile *invitation, BIO *out
     return is_written ? KM_OK : KM_ERR_NOMEM;
 }
 
+static bool is_server_valid(const Kmw__Server *server)
+{
+    return km_is_name(server->name) && km_is_name(server->zone) && km_is_address(server->address);
+}
+
+static bool is_invited_valid(const Kmw__InvitationFile *invitation)
+{
+    const Kmw__Server *invited = invitation->invited;
+
+    return is_server_valid(invited) && km_is_address(invited->peer_address) &&
+           km_is_name(invited->role) && invitation->server_certificate.len > 0 &&
+           invitation->sealed.len > 0;
+}
+
 static bool is_valid(const Kmw__InvitationFile *invitation)
 {
     if (!km_is_name(invitation->cluster) || invitation->n_servers == 0 ||
         invitation->n_servers > SERVERS_MAX)
         return false;
 
-    for (size_t i = 0; i < invitation->n_servers; i++) {
-        const Kmw__Server *server = invitation->servers[i];
-
-        if (!km_is_name(server->name) || !km_is_name(server->zone) ||
-            !km_is_address(server->address))
+    for (size_t i = 0; i < invitation->n_servers; i++)
+        if (!is_server_valid(invitation->servers[i]))
             return false;
-    }
+    if (invitation->invited && !is_invited_valid(invitation))
+        return false;
 
     return invitation->ca.len > 0 && invitation->certificate.len > 0 && invitation->key.len > 0;
 }

@@ -412,8 +412,8 @@ static EVP_MAC_CTX *take_mac(struct km_keyring *keyring, const char *name)
     if (ctx)
         return ctx;
 
-    /* This one alone grants access, so a retired master key must not yield it. */
-    if (strcmp(name, "session") == 0)
+    /* These alone grant access, so a retired master key must not yield them. */
+    if (strcmp(name, "session") == 0 || strcmp(name, KM_INVITATION_PURPOSE) == 0)
         return new_mac(keyring->crypto, &keyring->keys.masters[0].secret, name);
 
     return new_mac(keyring->crypto, &keyring->keys.mac_root, name);

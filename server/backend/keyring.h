@@ -14,6 +14,9 @@
 #define KM_MASTER_KEY_LEN 32
 #define KM_OLD_MASTER_KEYS_MAX 16 /* not yet retired */
 
+/* For km_keyring_mac: derives the key that seals a server's invitation from its nonce. */
+#define KM_INVITATION_PURPOSE "invitation"
+
 struct km_algorithms;
 struct km_keyring;
 
@@ -59,8 +62,8 @@ enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryDat
 enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                               const ProtobufCBinaryData *seal, struct km_secret *ret) KM_CHECKED;
 
-/* Computes HMAC-SHA-256 under the key for `purpose`. The key for "session" changes
- * with the master key; all others never change. Errors: KM_ERR_CRYPTO. */
+/* Computes HMAC-SHA-256 under the key for `purpose`. The keys for "session" and
+ * KM_INVITATION_PURPOSE change with the master key; all others never change. Errors: KM_ERR_CRYPTO. */
 enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data,
                            size_t len, uint8_t ret[32]) KM_CHECKED;
 

@@ -8,6 +8,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/options.h"
+#include "server/config/service_user.h"
 
 #include <signal.h>
 #include <stdio.h>
@@ -52,12 +53,17 @@ static enum km_err run(const char *command, const struct km_server_conf *conf,
                        const struct arguments *arguments)
 {
     const struct km_restore_options *options = &arguments->restore;
+    struct km_error error = {0};
+    bool is_restore = strcmp(command, "--restore") == 0;
+
+    if (conf && km_service_user_enter(conf, is_restore /* creates_dirs */, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
 
     if (strcmp(command, "--recover") == 0 && conf)
         return km_recover(conf, &arguments->recover);
     if (strcmp(command, "--verify") == 0 && options->from && !options->allow_unusable_keys)
         return km_verify_backup(conf, options);
-    if (strcmp(command, "--restore") == 0 && conf && options->from && !options->header_only &&
+    if (is_restore && conf && options->from && !options->header_only &&
         !arguments->recover.confirm.dry_run)
         return km_restore(conf, options);
 

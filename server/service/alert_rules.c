@@ -299,7 +299,8 @@ void km_alerts_observe(struct km_call *call)
         return;
 
     /* Whoever holds an invitation for the identity's name can make these requests. */
-    if (call->action == KM_ACTION_IDENTITY_ENROLL || call->action == KM_ACTION_SERVER_LIST)
+    if (call->action == KM_ACTION_IDENTITY_ENROLL || call->action == KM_ACTION_CLUSTER_JOIN ||
+        call->action == KM_ACTION_SERVER_LIST)
         return;
 
     /* A request that will be sent again counts then. Without a lease, the rules and the known

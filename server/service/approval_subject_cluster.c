@@ -5,6 +5,7 @@
  */
 #include "server/service/approval_subject.h"
 
+#include "common/util/duration.h"
 #include "common/util/hex.h"
 #include "server/service/call_memory.h"
 #include "server/service/service_private.h"
@@ -108,7 +109,9 @@ static void describe_addition(struct km_subject *subject, const Kmw__ClusterAdd 
     char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
 
     target_server(subject, server->id);
-    if (add->replaces != 0)
+    if (subject->call->action == KM_ACTION_CLUSTER_INVITE)
+        km_subject_say(subject, "invite a new %s", role);
+    else if (add->replaces != 0)
         km_subject_say(subject, "replace %s with a new %s, id %" PRIu64,
                        name_server(subject, add->replaces, name), role, server->id);
     else
@@ -128,7 +131,23 @@ static void describe_addition(struct km_subject *subject, const Kmw__ClusterAdd 
     km_subject_say(subject, "key: %s",
                    km_hex_encode(server->first_key.data, KM_TLS_KEY_LEN, hex, sizeof(hex)));
     km_subject_say(subject, "the holder of this key will be able to bypass all approvals");
-    km_subject_say(subject, "compare it with `keymoot pki show` on the new server");
+    if (subject->call->action == KM_ACTION_CLUSTER_INVITE)
+        km_subject_say(subject, "compare it with the key that `keymoot cluster invite` printed");
+    else
+        km_subject_say(subject, "compare it with `keymoot pki show` on the new server");
+}
+
+/* The digest leaves out the invitation's own key, which can add only the server described here. */
+static void describe_invitation(struct km_subject *subject, const Kmw__ClusterInvite *in)
+{
+    Kmw__ClusterAdd add = KMW__CLUSTER_ADD__INIT;
+    char duration[KM_DURATION_TEXT_MAX];
+
+    add.server = in->server;
+    subject->request = &in->server->base;
+    describe_addition(subject, &add);
+    km_subject_say(subject, "the invitation is valid for %s",
+                   km_duration_text((uint64_t)in->valid_s * 1000, duration));
 }
 
 static void describe_removal(struct km_subject *subject, const Kmw__ClusterRemove *in)
@@ -165,6 +184,10 @@ void km_subject_of_membership(struct km_subject *subject)
     if (in->op_case == KMW__REQUEST__OP_CLUSTER_REMOVE && in->cluster_remove->notice.len > 0)
         return;
 
+    /* Withdrawing an invitation changes no member. */
+    if (in->op_case == KMW__REQUEST__OP_CLUSTER_INVITE && in->cluster_invite->valid_s == 0)
+        return;
+
     /* Repeating one of these changes nothing, until another change of its target ends that. */
     km_subject_require(subject, KM_PERMISSION_MEMBERSHIP, NULL);
     km_subject_allow_repetition(subject);
@@ -172,6 +195,10 @@ void km_subject_of_membership(struct km_subject *subject)
     switch (in->op_case) {
     case KMW__REQUEST__OP_CLUSTER_ADD:
         describe_addition(subject, in->cluster_add);
+        break;
+
+    case KMW__REQUEST__OP_CLUSTER_INVITE:
+        describe_invitation(subject, in->cluster_invite);
         break;
 
     case KMW__REQUEST__OP_CLUSTER_REMOVE:

@@ -42,6 +42,12 @@ enum km_flow km_caller_check_standing(struct km_call *call)
             return KM_FLOW_CONTINUE;
         return deny(call, "not-enrolled", "an invitation can only be used with `keymoot enroll`");
 
+    case KM_STANDING_JOINING:
+        if (call->action == KM_ACTION_CLUSTER_JOIN || call->action == KM_ACTION_SERVER_LIST)
+            return KM_FLOW_CONTINUE;
+        return deny(call, "not-enrolled",
+                    "a server's invitation can only be used with `keymoot cluster join`");
+
     case KM_STANDING_REVOKED:
         return deny(call, "revoked",
                     "this certificate is revoked; an officer sees why in `keymoot identity list`");
@@ -51,7 +57,7 @@ enum km_flow km_caller_check_standing(struct km_call *call)
             return km_call_no_lease(call);
         return deny(call, "not-enrolled",
                     "this key is not enrolled, or its invitation has expired or was withdrawn; ask "
-                    "an officer for a new invitation");
+                    "for a new invitation");
     }
 }
 

@@ -263,6 +263,8 @@ static bool may_leave_secrets(const Kml__Command *command)
     case KML__COMMAND__BODY_PIN_ATTEMPT:
     case KML__COMMAND__BODY_POLICY_CHANGE:
     case KML__COMMAND__BODY_SERVER_BIND:
+    case KML__COMMAND__BODY_SERVER_CLAIM:
+    case KML__COMMAND__BODY_SERVER_INVITE:
     case KML__COMMAND__BODY_TICK:
     case KML__COMMAND__BODY_TOKEN_UNLOCK:
         return false;

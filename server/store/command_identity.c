@@ -96,7 +96,8 @@ bool km_identity_check_actor(const struct km_state *state, struct km_outcome *re
     const Kml__Credential *actor = state->command->actor;
     enum km_standing standing = actor ? km_identity_standing(state, actor) : KM_STANDING_ACTIVE;
 
-    if (standing == KM_STANDING_ACTIVE || standing == KM_STANDING_INVITED)
+    if (standing == KM_STANDING_ACTIVE || standing == KM_STANDING_INVITED ||
+        standing == KM_STANDING_JOINING)
         return true;
     return km_refuse(ret, CKR_FUNCTION_REJECTED,
                      "the caller's certificate was revoked, or its invitation has expired");

@@ -8,6 +8,7 @@
 
 #include "server/store/store_state.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 Kml__Credential km_credential_of(const struct km_identity *identity)
@@ -42,14 +43,39 @@ static bool is_revoked(const struct km_state *state, const char *who, ProtobufCB
     return entry ? entry->revocation != NULL : record && record->revocation;
 }
 
-static bool is_invited(const struct km_state *state, const Kml__Identity *record,
+static bool is_invited(const struct km_state *state, const Kml__Invitation *invitation,
                        ProtobufCBinaryData key)
 {
-    const Kml__Invitation *invitation = record ? record->invitation : NULL;
-
     return invitation && km_bytes_cmp(invitation->key, key) == 0 &&
            state->time_ms < invitation->expires_ms && invitation->inviter &&
            !is_revoked(state, invitation->inviter->who, invitation->inviter->key);
+}
+
+struct invitation_search {
+    const struct km_state *state;
+    ProtobufCBinaryData key;
+    const Kml__ServerInvitation *found;
+};
+
+static bool match_invitation(void *arg, ProtobufCBinaryData name, const void *value)
+{
+    struct invitation_search *search = arg;
+    const Kml__ServerInvitation *record = value;
+
+    (void)name;
+    if (is_invited(search->state, record->invitation, search->key))
+        search->found = record;
+    return !search->found;
+}
+
+const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *state,
+                                                       const Kml__Credential *credential)
+{
+    struct invitation_search search = {.state = state, .key = credential->key};
+
+    if (credential->is_enrolled && strcmp(credential->who, KM_JOINING_WHO) == 0)
+        km_table_each(state, KM_TABLE_SERVER_INVITATIONS, match_invitation, &search);
+    return search.found;
 }
 
 enum km_standing km_identity_standing(const struct km_state *state,
@@ -66,7 +92,9 @@ enum km_standing km_identity_standing(const struct km_state *state,
         return KM_STANDING_REVOKED;
     if (entry && entry->is_enrolled)
         return KM_STANDING_ACTIVE;
-    return is_invited(state, record, credential->key) ? KM_STANDING_INVITED : KM_STANDING_UNKNOWN;
+    if (record && is_invited(state, record->invitation, credential->key))
+        return KM_STANDING_INVITED;
+    return km_server_invitation_find(state, credential) ? KM_STANDING_JOINING : KM_STANDING_UNKNOWN;
 }
 
 static bool may_be_forgotten(const Kml__Identity *record, const Kml__IdentityKey *entry)
@@ -123,6 +151,25 @@ enum km_standing km_store_standing(struct km_store *store, const Kml__Credential
     enum km_standing standing = km_identity_standing(store->state, credential);
     pthread_rwlock_unlock(&store->lock);
     return standing;
+}
+
+Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
+                                                  const Kml__Credential *credential)
+{
+    Kml__ServerInvitation *copy = NULL;
+
+    pthread_rwlock_rdlock(&store->lock);
+    const Kml__ServerInvitation *record = km_server_invitation_find(store->state, credential);
+    if (record) {
+        uint8_t *packed = km_xcalloc(kml__server_invitation__get_packed_size(record));
+        size_t len = kml__server_invitation__pack(record, packed);
+
+        copy = kml__server_invitation__unpack(NULL, len, packed);
+        free(packed);
+    }
+
+    pthread_rwlock_unlock(&store->lock);
+    return copy;
 }
 
 bool km_store_is_revoked(struct km_store *store, const char *who, const uint8_t key[KM_TLS_KEY_LEN])

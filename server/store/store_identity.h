@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The table of identities: which are revoked, which keys are enrolled, and which certificates have
- * been seen. docs/identities.md describes the rules. These functions read; they take microseconds
- * and allocate nothing. Any thread.
+ * been seen. docs/identities.md describes the rules. These functions read; they take
+ * microseconds. Any thread.
  */
 #ifndef KM_STORE_STORE_IDENTITY_H
 #define KM_STORE_STORE_IDENTITY_H
@@ -21,10 +21,15 @@
 #define KM_INVITATION_MAX_S (7 * 24 * 3600)
 #define KM_ENROLLED_DAYS_MAX 365
 
+/* The identity in the certificate of every server's invitation. It is not a server's, so that the
+ * invitation cannot pose as one. */
+#define KM_JOINING_WHO "client/server-invitation"
+
 /* What the holder of a valid certificate may do. */
 enum km_standing {
     KM_STANDING_ACTIVE,  /* what its role and the policy allow */
     KM_STANDING_INVITED, /* enroll */
+    KM_STANDING_JOINING, /* join as a server */
     KM_STANDING_REVOKED, /* nothing */
     KM_STANDING_UNKNOWN, /* nothing: the cluster issued it, but its key is not enrolled or invited
                           */
@@ -43,6 +48,11 @@ bool km_store_is_revoked(struct km_store *store, const char *who,
 
 /* True if an IdentitySeen command with `sighting` would change the table. */
 bool km_store_is_sighting_new(struct km_store *store, const Kml__Sighting *sighting);
+
+/* Returns a copy of the server's invitation that `credential` holds, or NULL if there is none, it
+ * has expired or its inviter is revoked. Free it with kml__server_invitation__free_unpacked. */
+Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
+                                                  const Kml__Credential *credential);
 
 /* Returns the entry for `key` in `record` (borrowed), or NULL. `record` may be NULL. */
 Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryData key);

@@ -235,10 +235,17 @@ int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
 /* True if `text` has 1 to `len_max` bytes. */
 bool km_text_fits(const char *text, size_t len_max);
 
-/* --- store_identity.c, command_identity.c --- */
+/* --- store_identity.c, command_identity.c, command_invitation.c --- */
 
 /* Returns the record of the identity `who` (borrowed), or NULL. */
 const Kml__Identity *km_identity_find(const struct km_state *state, const char *who);
+
+/* As km_store_server_invitation, but the result is borrowed. */
+const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *state,
+                                                       const Kml__Credential *credential);
+
+/* Withdraws the invitations of all servers. */
+void km_server_invitations_clear(struct km_state *state);
 
 /* As km_store_standing. */
 enum km_standing km_identity_standing(const struct km_state *state,

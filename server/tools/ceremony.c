@@ -5,6 +5,7 @@
  * the running server, with that server's own certificate. One thread.
  */
 #include "server/config/conf.h"
+#include "server/config/service_user.h"
 #include "server/tools/ceremony.h"
 #include "server/tools/ceremony_cluster.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
@@ -513,6 +514,8 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     int code;
     if (!w.conf.hsm.is_there)
         code = failed("%s has no [hsm] section; see docs/hsm.md for examples", ceremony->config);
+    else if (km_service_user_enter(&w.conf, false /* creates_dirs */, &error) != KM_OK)
+        code = failed("%s", error.reason);
     else if (commands[i].run == status)
         code = status(&w);
     else

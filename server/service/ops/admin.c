@@ -212,8 +212,7 @@ static unsigned step_ms(const struct km_call *call)
     return km_call_left_ms(call) * 3 / 4;
 }
 
-/* Translates the result of a membership change into a reply for the operator. */
-static enum km_flow member_result(struct km_call *call, enum km_err err, const char *what)
+enum km_flow km_call_member_result(struct km_call *call, enum km_err err, const char *what)
 {
     switch (err) {
     case KM_OK:
@@ -264,14 +263,13 @@ static enum km_flow pack_member(struct km_call *call, const struct km_member *me
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow parse_add(struct km_call *call)
+enum km_flow km_call_audit_server(struct km_call *call, const Kmw__Server *server)
 {
-    const Kmw__Server *server = call->in->cluster_add->server;
-
     if (!server)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no server");
 
-    km_call_audit_number(call, "id", server->id);
+    if (server->id != 0)
+        km_call_audit_number(call, "id", server->id);
     km_call_audit_text(call, "name", server->name);
     km_call_audit_text(call, "zone", server->zone);
     km_call_audit_text(call, "address", server->address);
@@ -292,28 +290,42 @@ static enum km_flow parse_add(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server,
+                                 struct km_member *ret, char ret_packed[KM_MEMBER_PACKED_MAX])
+{
+    *ret = (struct km_member){.id = server->id};
+    if (!copy_text(ret->name, sizeof(ret->name), server->name) ||
+        !copy_text(ret->zone, sizeof(ret->zone), server->zone) ||
+        !copy_text(ret->address, sizeof(ret->address), server->address) ||
+        !copy_text(ret->peer_address, sizeof(ret->peer_address), server->peer_address))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a server needs a name, a zone and two addresses");
+
+    ret->role = strcmp(server->role, role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
+    ret->has_first_key = server->first_key.len > 0;
+    if (ret->has_first_key)
+        memcpy(ret->first_key, server->first_key.data, KM_TLS_KEY_LEN);
+    return pack_member(call, ret, ret_packed);
+}
+
+static enum km_flow parse_add(struct km_call *call)
+{
+    return km_call_audit_server(call, call->in->cluster_add->server);
+}
+
 static enum km_flow execute_add(struct km_call *call)
 {
     const Kmw__Server *server = call->in->cluster_add->server;
-    struct km_member member = {0};
+    struct km_member member;
     char packed[KM_MEMBER_PACKED_MAX];
 
-    if (server->id == 0 || !copy_text(member.name, sizeof(member.name), server->name) ||
-        !copy_text(member.zone, sizeof(member.zone), server->zone) ||
-        !copy_text(member.address, sizeof(member.address), server->address) ||
-        !copy_text(member.peer_address, sizeof(member.peer_address), server->peer_address))
+    if (server->id == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a server needs an id, a name, a zone and two addresses");
 
-    member.id = server->id;
-    member.role = strcmp(server->role, role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
-    member.has_first_key = server->first_key.len > 0;
-    if (member.has_first_key)
-        memcpy(member.first_key, server->first_key.data, KM_TLS_KEY_LEN);
-    KM_STEP(pack_member(call, &member, packed));
-
+    KM_STEP(km_call_read_member(call, server, &member, packed));
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)),
+    return km_call_member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)),
                          "adding the server");
 }
 
@@ -354,7 +366,7 @@ static enum km_flow execute_move(struct km_call *call)
 
     const Kml__ServerRecord *record = km_server_record(cluster, in->id);
     if (!record || km_member_unpack(record->address, &member) != KM_OK)
-        return member_result(call, KM_ERR_NOT_FOUND, "moving the server");
+        return km_call_member_result(call, KM_ERR_NOT_FOUND, "moving the server");
 
     if (!copy_text(member.address, sizeof(member.address), in->address) ||
         !copy_text(member.peer_address, sizeof(member.peer_address), in->peer_address))
@@ -397,7 +409,7 @@ static enum km_flow execute_remove(struct km_call *call)
         return store_notice(call);
 
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return member_result(
+    return km_call_member_result(
         call,
         km_replica_remove(call->service->replica, call->in->cluster_remove->id, step_ms(call)),
         "removing the server");
@@ -421,7 +433,7 @@ static enum km_flow execute_assign(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role must be voter or standby");
 
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return member_result(call,
+    return km_call_member_result(call,
                          km_replica_assign(call->service->replica, in->id, role, step_ms(call)),
                          "changing the server's role");
 }
@@ -448,7 +460,7 @@ static enum km_flow execute_transfer(struct km_call *call)
     case KM_ERR_TIMEOUT:
         return km_call_rv(call, CKR_DEVICE_ERROR, "that server did not take over in time");
     default:
-        return member_result(call, err, "transferring leadership");
+        return km_call_member_result(call, err, "transferring leadership");
     }
 }
 

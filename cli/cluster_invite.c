@@ -1,0 +1,404 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster invite: writes a server's invitation. It holds the server's certificate, and its
+ * TLS key and the master key in sealed form. Neither key is sent to the cluster. Main thread.
+ */
+#include "cli/invitation.h"
+#include "cli/setup.h"
+
+#include "common/util/duration.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "server/backend/keyring.h"
+#include "server/backend/secret_source.h"
+
+#include <openssl/pem.h>
+#include <openssl/x509v3.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define DEFAULT_CONFIG SETUP_DIR "/admin/operator.conf"
+#define CONF_FILE_MAX (1024 * 1024)
+
+struct invite {
+    /* The options: */
+    struct member_options member;
+    const char *config;
+    const char *pki;
+    const char *master_key_source;
+    const char *out;
+    unsigned valid_ms;
+    unsigned timeout_s;
+    bool is_standby;
+    bool is_forced;
+    bool withdraws;
+
+    Kmw__Server server;
+    struct km_identity identity; /* in the server's certificate */
+    struct invitation_draft draft;
+    struct km_secret master_key;
+    EVP_PKEY *tls_key;
+    BIO *certificate;
+};
+
+/* Returns the path of `name`, relative to the directory of the operator's configuration. */
+static struct setup_path beside_config(const struct invite *job, const char *name)
+{
+    const char *slash = strrchr(job->config, '/');
+    struct setup_path path;
+
+    snprintf(path.text, sizeof(path.text), "%.*s%s", slash ? (int)(slash - job->config) + 1 : 0,
+             job->config, name);
+    return path;
+}
+
+/* --- the secrets --- */
+
+static enum cli_exit read_master_key(struct invite *job)
+{
+    struct setup_path usual = beside_config(job, "../server/master.key");
+    const char *given = job->master_key_source ? job->master_key_source : usual.text;
+    struct km_error error = {0};
+    char source[PATH_MAX + 8];
+    char path[PATH_MAX];
+
+    snprintf(source, sizeof(source), "%s%s", km_source_path(given, path) ? "" : "file:", given);
+    if (km_master_key_read(source, job->draft.conf.cluster, &job->master_key, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s; the invitation needs the master key; name a copy of it with "
+                              "--master-key",
+                              error.reason);
+    return CLI_OK;
+}
+
+/* True if the cluster, which trusts the file `trusted`, would accept `cert` from `ca`. */
+static bool is_trusted(const char *trusted, X509 *ca, X509 *cert)
+{
+    X509_STORE *store = X509_STORE_new();
+    X509_STORE_CTX *context = X509_STORE_CTX_new();
+    STACK_OF(X509) *chain = sk_X509_new_null();
+
+    cli_check_allocation(store && context && chain && sk_X509_push(chain, ca) > 0);
+    bool is_valid = X509_STORE_load_file(store, trusted) == 1 &&
+                    X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN) == 1 &&
+                    X509_STORE_CTX_init(context, store, cert, chain) == 1 &&
+                    X509_verify_cert(context) == 1;
+
+    X509_STORE_CTX_free(context);
+    sk_X509_free(chain);
+    X509_STORE_free(store);
+    return is_valid;
+}
+
+static enum cli_exit certify_server(struct invite *job, const char *dir, const struct km_issuer *ca)
+{
+    const struct km_client_conf *conf = &job->draft.conf;
+    struct km_error error = {0};
+    X509 *cert = NULL;
+
+    enum km_err err =
+        pki_certify(ca, conf->cluster, "server", job->server.name, job->tls_key, &cert, &error);
+    if (!err && !is_trusted(conf->ca, ca->cert, cert))
+        err = km_fail(&error, KM_ERR_IDENTITY, "%s is not the CA of cluster %s; check --pki", dir,
+                      conf->cluster);
+    if (!err)
+        err = km_identity_of(cert, &job->identity);
+
+    if (!err) {
+        job->certificate = identity_certificate_pem(cert);
+        if (X509_self_signed(ca->cert, 0 /* verify_signature */) != 1)
+            cli_check_allocation(PEM_write_bio_X509(job->certificate, ca->cert) == 1);
+
+        job->draft.file.server_certificate = identity_bio_bytes(job->certificate);
+        job->server.first_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, job->identity.tls_key};
+    }
+
+    X509_free(cert);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+static enum cli_exit issue_certificate(struct invite *job)
+{
+    struct setup_path usual = beside_config(job, "pki");
+    const char *dir = job->pki ? job->pki : usual.text;
+    struct km_issuer ca = {0};
+    struct km_error error = {0};
+    enum cli_exit code;
+
+    if (!km_file_exists(dir))
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s does not exist; name the CA's directory with --pki",
+                              dir);
+    else if (pki_ca_read(dir, &ca, &error) != KM_OK)
+        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    else
+        code = invitation_draft_pending_key(&job->draft, &job->tls_key);
+
+    if (code == CLI_OK)
+        code = certify_server(job, dir, &ca);
+
+    km_issuer_fini(&ca);
+    return code;
+}
+
+/* --- the administrators' configurations --- */
+
+/* Returns `text` with `line` as the last one of [servers], which may be empty, and without another
+ * line for the server `name`. Free it with BIO_free. */
+static BIO *with_server_line(const char *text, const char *name, const char *line)
+{
+    BIO *result = BIO_new(BIO_s_mem());
+    bool is_written = result != NULL;
+    bool is_in_section = false;
+    size_t name_len = strlen(name);
+
+    for (size_t len; is_written && (len = strcspn(text, "\n")) + (*text == '\n') > 0;
+         text += len + (text[len] == '\n')) {
+        const char *start = text + strspn(text, " \t");
+
+        if (*start == '[' && is_in_section)
+            is_written = BIO_printf(result, "%s", line) >= 0;
+        if (*start == '[')
+            is_in_section = strncmp(start, "[servers]", strlen("[servers]")) == 0;
+
+        if (!is_in_section || strcspn(start, " \t=") != name_len ||
+            strncmp(start, name, name_len) != 0)
+            is_written &= BIO_printf(result, "%.*s\n", (int)len, text) > 0;
+    }
+
+    cli_check_allocation(is_written && BIO_printf(result, "%s", is_in_section ? line : "") >= 0);
+    return result;
+}
+
+static void edit_conf(const struct invite *job, const char *path, const char *line)
+{
+    struct km_file_edit edit;
+    struct km_error error = {0};
+    uint8_t *old = NULL;
+    size_t old_len = 0;
+
+    enum km_err err = km_file_edit_begin(&edit, path, CONF_FILE_MAX, &old, &old_len, &error);
+    if (!err) {
+        BIO *text = with_server_line((const char *)old, job->server.name, line);
+        ProtobufCBinaryData bytes = identity_bio_bytes(text);
+
+        if (bytes.len != old_len || memcmp(bytes.data, old, old_len) != 0)
+            err = km_file_edit_commit(&edit, bytes.data, bytes.len, &error);
+        BIO_free(text);
+    }
+
+    if (err)
+        km_log(KM_LOG_WARN, "%s; update server %s under [servers] there", error.reason,
+               job->server.name);
+
+    free(old);
+    km_file_edit_end(&edit);
+}
+
+/* Puts `line` into the operator's configuration, and into the others that `cluster create` wrote
+ * beside it, so that they keep working without the first server. */
+static void edit_confs(const struct invite *job, const char *cluster, const char *line)
+{
+    static const char *const others[] = {"operator.conf", "officer.conf", "auditor.conf"};
+
+    edit_conf(job, job->config, line);
+
+    for (size_t i = 0; i < sizeof(others) / sizeof(others[0]); i++) {
+        struct setup_path path = beside_config(job, others[i]);
+        struct km_client_conf conf;
+
+        if (strcmp(path.text, job->config) == 0 ||
+            km_client_conf_read(path.text, &conf, NULL) != KM_OK)
+            continue;
+
+        if (strcmp(conf.cluster, cluster) == 0)
+            edit_conf(job, path.text, line);
+        km_client_conf_fini(&conf);
+    }
+}
+
+/* --- the requests --- */
+
+/* Registers the invitation of the holder of `key`, and seals the secrets. */
+static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509 **ret)
+{
+    Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    uint8_t check[KM_MASTER_CHECK_LEN];
+
+    cli_check_allocation(km_master_key_check(&job->master_key, check) == KM_OK);
+    body.server = &job->server;
+    body.public_key = identity_public_key(key);
+    body.valid_s = job->valid_ms / 1000;
+    body.master_key_check = (ProtobufCBinaryData){sizeof(check), check};
+    request.op_case = KMW__REQUEST__OP_CLUSTER_INVITE;
+    request.cluster_invite = &body;
+
+    enum cli_exit code = cluster_call_once(job->draft.client, &request, &reply);
+    if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_CLUSTER_INVITE) {
+        const uint8_t *der = reply->cluster_invite->certificate.data;
+
+        *ret = d2i_X509(NULL, &der, (long)reply->cluster_invite->certificate.len);
+    }
+
+    if (code == CLI_OK && (!*ret || reply->cluster_invite->nonce.len == 0))
+        code = KM_LOG_FAILURE(CLI_FAILED, "the server's reply is incomplete; check its version");
+    if (code == CLI_OK)
+        code = invitation_seal(&job->draft.file, reply->cluster_invite->nonce, &job->master_key,
+                               job->tls_key);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    OPENSSL_free(body.public_key.data);
+    return code;
+}
+
+static enum cli_exit write_invitation(struct invite *job)
+{
+    struct km_error error = {0};
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+    char line[2 * KM_NAME_MAX + SETUP_ADDRESS_SIZE + 8];
+    EVP_PKEY *key = NULL;
+    X509 *cert = NULL;
+
+    if (km_issuer_generate_key(&key, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    /* Approvers compare this with the key in the request. */
+    fprintf(job->draft.messages, "Key of server %s: %s\n", job->server.name,
+            km_hex_encode(job->identity.tls_key, KM_TLS_KEY_LEN, hex, sizeof(hex)));
+    fflush(job->draft.messages);
+
+    job->draft.file.invited = &job->server;
+    enum cli_exit code = register_invitation(job, key, &cert);
+    if (code == CLI_OK) {
+        snprintf(line, sizeof(line), "%s = %s %s\n", job->server.name, job->server.zone,
+                 job->server.address);
+        edit_confs(job, job->draft.conf.cluster, line);
+        code = invitation_draft_write(&job->draft, cert, key);
+    }
+
+    X509_free(cert);
+    EVP_PKEY_free(key);
+    return code;
+}
+
+static enum cli_exit invite(struct invite *job)
+{
+    struct invitation_draft *draft = &job->draft;
+    char duration[KM_DURATION_TEXT_MAX];
+
+    enum cli_exit code = member_options_read(&job->member, &job->server);
+    if (code != CLI_OK)
+        return code;
+
+    job->server.role = job->is_standby ? "standby" : "voter";
+    code = invitation_draft_open(draft, job->server.name, job->out, job->is_forced, job->config,
+                                 job->timeout_s);
+    if (code == CLI_OK)
+        code = cli_disable_core_dumps();
+    if (code == CLI_OK)
+        code = read_master_key(job);
+    if (code == CLI_OK)
+        code = issue_certificate(job);
+    if (code == CLI_OK)
+        code = write_invitation(job);
+
+    if (code == CLI_OK)
+        fprintf(draft->messages,
+                "Invited server %s. The invitation works once, within %s. Keep it secret: its user "
+                "gets the\nmaster key.\n",
+                job->server.name, km_duration_text(job->valid_ms, duration));
+    if (code == CLI_OK && draft->messages == stdout)
+        printf("Copy %s to %s, and run `keymoot cluster join` with it there.\n", draft->out,
+               job->member.host);
+
+    free(draft->file.sealed.data);
+    BIO_free(job->certificate);
+    EVP_PKEY_free(job->tls_key);
+    km_secret_free(&job->master_key);
+    invitation_draft_close(draft);
+    return code;
+}
+
+static bool is_member(const Kmw__ClusterStatusReply *status, const char *name)
+{
+    for (size_t i = 0; i < status->n_servers; i++)
+        if (strcmp(status->servers[i]->name, name) == 0)
+            return true;
+    return false;
+}
+
+static enum cli_exit withdraw(struct invite *job)
+{
+    Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+    Kmw__Reply *status = NULL;
+
+    kmw__server__init(&job->server);
+    job->server.name = (char *)(uintptr_t)job->member.name;
+    body.server = &job->server;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_INVITE;
+    request.cluster_invite = &body;
+
+    enum cli_exit code = cluster_open(job->config, job->timeout_s, &client);
+    if (code == CLI_OK)
+        code = cluster_call_once(client, &request, &reply);
+    if (code == CLI_OK) {
+        printf("Withdrew the invitation of server %s.\n", job->server.name);
+        code = cluster_fetch_status(client, job->config, &status);
+    }
+
+    if (code == CLI_OK && is_member(status->cluster_status, job->server.name))
+        km_log(KM_LOG_WARN, "server %s is a member; see `keymoot cluster remove`", job->server.name);
+    else if (code == CLI_OK)
+        edit_confs(job, status->cluster_status->cluster, "");
+
+    kmw__reply__free_unpacked(status, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return code;
+}
+
+enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char **argv)
+{
+    struct invite job = {.valid_ms = INVITATION_VALID_DEFAULT_MS};
+    const struct km_option options[] = {
+        MEMBER_OPTIONS(&job.member, false),
+        {"standby", KM_OPT_FLAG, &job.is_standby, NULL,
+         .help = "invite a standby, which serves clients but does not vote"},
+        INVITATION_OUT_OPTION(&job.out),
+        INVITATION_VALID_OPTION(&job.valid_ms),
+        {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace an existing file"},
+        {"withdraw", KM_OPT_FLAG, &job.withdraws, NULL,
+         .help = "withdraw the invitation for --name instead"},
+        {"pki", KM_OPT_TEXT, &job.pki, "DIR",
+         .help = "the CA's directory (default: pki, beside the configuration)"},
+        {"master-key", KM_OPT_TEXT, &job.master_key_source, "FILE",
+         .help = "the master key (default: ../server/master.key, from the configuration)"},
+        {"config", KM_OPT_TEXT, &job.config, "FILE",
+         .help = "client configuration (default: $KEYMOOT_CONF, or " DEFAULT_CONFIG ")"},
+        CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Whoever has the invitation can become this server, once, with `keymoot cluster join`, and "
+        "so gets the master key. A new invitation withdraws the previous one for the same name. "
+        "The command requires an operator certificate, the CA's key and the master key. It also "
+        "lists the server in the administrators' configurations.",
+        "--name b --zone b --host 192.0.2.2",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_PROCEED)
+        return code;
+
+    if (!job.config)
+        job.config = getenv("KEYMOOT_CONF");
+    if (!job.config || job.config[0] == '\0')
+        job.config = DEFAULT_CONFIG;
+
+    return job.withdraws ? withdraw(&job) : invite(&job);
+}

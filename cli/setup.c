@@ -1,0 +1,687 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Writes a server's configuration, creates its data directory and starts it. Everything that can be
+ * checked is checked before the first file is written. Main thread.
+ */
+#include "config.h"
+
+#include "cli/setup.h"
+
+#include "cli/daemon.h"
+#include "cli/invitation.h"
+
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "server/backend/secret_source.h"
+#include "server/config/service_user.h"
+
+#include <arpa/inet.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <netdb.h>
+#include <pwd.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <systemd/sd-daemon.h>
+#include <time.h>
+#include <unistd.h>
+
+#define DATA_DIR "/var/lib/keymoot"
+#define SERVICE_USER "keymoot"
+#define PENDING_CONF "server.conf.pending"
+#define DIR_MAX (PATH_MAX - 128)
+#define FILE_MAX (1024 * 1024)
+#define TIMEOUT_S 120
+#define ATTEMPT_MS 3000
+#define POLL_INTERVAL_NS (250 * 1000 * 1000)
+
+/* --- addresses --- */
+
+/* Writes HOST:PORT, with brackets around an IPv6 address. Returns false if that is invalid. */
+static bool format_address(const char *host, unsigned port, char ret[SETUP_ADDRESS_SIZE])
+{
+    struct in6_addr ipv6;
+    bool needs_brackets = inet_pton(AF_INET6, host, &ipv6) == 1;
+    int len = snprintf(ret, SETUP_ADDRESS_SIZE, needs_brackets ? "[%s]:%u" : "%s:%u", host, port);
+
+    return len < SETUP_ADDRESS_SIZE && km_is_address(ret);
+}
+
+/* `address` must be valid. */
+static unsigned port_of(const char *address)
+{
+    return (unsigned)strtoul(strrchr(address, ':') + 1, NULL, 10);
+}
+
+/* Resolves a valid address. Free the result with freeaddrinfo. Returns NULL on failure. */
+static struct addrinfo *resolve(const char *address, int flags)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = flags};
+    const char *colon = strrchr(address, ':');
+    int brackets = address[0] == '[';
+    char host[SETUP_ADDRESS_SIZE];
+    struct addrinfo *list = NULL;
+
+    snprintf(host, sizeof(host), "%.*s", (int)(colon - address) - 2 * brackets, address + brackets);
+    return getaddrinfo(host, colon + 1, &hints, &list) == 0 ? list : NULL;
+}
+
+/* Tries to bind `address`, or to connect to it. Returns 0 or an errno value. */
+static int try_address(const char *address, bool connects)
+{
+    const int on = 1;
+    const struct timeval timeout = {.tv_sec = 1};
+    struct addrinfo *list = resolve(address, 0);
+    int result = EADDRNOTAVAIL;
+
+    for (const struct addrinfo *at = list; at && result != 0; at = at->ai_next) {
+        int fd = socket(at->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
+        setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
+        setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
+        if (connects)
+            result = connect(fd, at->ai_addr, at->ai_addrlen) == 0 ? 0 : errno;
+        else
+            result = bind(fd, at->ai_addr, at->ai_addrlen) == 0 ? 0 : errno;
+        close(fd);
+    }
+
+    if (list)
+        freeaddrinfo(list);
+    return result;
+}
+
+enum cli_exit member_options_read(struct member_options *options, Kmw__Server *ret)
+{
+    unsigned port = options->port ? options->port : 7000;
+    unsigned peer_port = options->peer_port ? options->peer_port : 7001;
+
+    if (!options->zone || !options->host)
+        return KM_LOG_FAILURE(CLI_USAGE, "--zone and --host are required");
+    if (!km_is_name(options->name) || !km_is_name(options->zone))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX,
+                              km_is_name(options->name) ? options->zone : options->name);
+    if (!format_address(options->host, port, options->address) ||
+        !format_address(options->host, peer_port, options->peer_address))
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "invalid host '%s': expected an IP address or a host name; the port "
+                              "belongs in --port",
+                              options->host);
+    if (km_is_wildcard_address(options->address))
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "invalid host '%s': others cannot connect to a wildcard; that "
+                              "belongs in --listen",
+                              options->host);
+    if (port == peer_port)
+        return KM_LOG_FAILURE(CLI_USAGE, "--port and --peer-port are both %u; choose two", port);
+
+    kmw__server__init(ret);
+    ret->name = (char *)(uintptr_t)options->name;
+    ret->zone = (char *)(uintptr_t)options->zone;
+    ret->address = options->address;
+    ret->peer_address = options->peer_address;
+    return CLI_OK;
+}
+
+/* A server with a host name listens on all addresses, because many machines resolve their own name
+ * to a loopback address. */
+static enum cli_exit choose_listen_addresses(struct setup *setup)
+{
+    const Kmw__Server *self = setup->self;
+    const char *host = setup->options.listen;
+    struct addrinfo *numeric = resolve(self->address, AI_NUMERICHOST);
+
+    if (numeric)
+        freeaddrinfo(numeric);
+    else if (!host && strncmp(self->address, "localhost:", strlen("localhost:")) != 0)
+        host = try_address("[::]:0", false /* connects */) == 0 ? "::" : "0.0.0.0";
+
+    if (!host) {
+        snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", self->address);
+        snprintf(setup->peer_listen_address, SETUP_ADDRESS_SIZE, "%s", self->peer_address);
+    } else if (!format_address(host, port_of(self->address), setup->listen_address) ||
+               !format_address(host, port_of(self->peer_address), setup->peer_listen_address)) {
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid --listen '%s': expected an IP address", host);
+    }
+
+    return CLI_OK;
+}
+
+static enum cli_exit check_ports(const struct setup *setup)
+{
+    const char *const addresses[] = {setup->listen_address, setup->peer_listen_address,
+                                     setup->options.metrics};
+
+    for (size_t i = 0; i < 3 && addresses[i]; i++) {
+        int problem = try_address(addresses[i], false /* connects */);
+
+        if (problem == EADDRNOTAVAIL)
+            return KM_LOG_FAILURE(CLI_FAILED,
+                                  "cannot listen on %s: this machine does not have that address; "
+                                  "check it, or behind NAT add --listen 0.0.0.0",
+                                  addresses[i]);
+        if (problem != 0)
+            return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s: %s; free the port or choose "
+                                  "another", addresses[i], strerror(problem));
+    }
+
+    return CLI_OK;
+}
+
+/* --- server.conf --- */
+
+struct setup_path setup_path(const struct setup *setup, const char *name)
+{
+    struct setup_path path;
+
+    snprintf(path.text, sizeof(path.text), "%.*s/%s", DIR_MAX, setup->dir, name);
+    return path;
+}
+
+__attribute__((format(printf, 2, 3))) static void append(BIO *text, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    cli_check_allocation(BIO_vprintf(text, format, args) > 0);
+    va_end(args);
+}
+
+/* Appends nothing if `value` is NULL. */
+static void append_setting(BIO *text, const char *key, const char *value)
+{
+    if (value)
+        append(text, "%s = %s\n", key, value);
+}
+
+static void append_member(BIO *text, const Kmw__Server *server)
+{
+    append(text, "%" PRIu64 " = %s %s %s %s\n", server->id, server->name, server->zone,
+           server->address, server->peer_address);
+}
+
+static bool has_hsm(const struct setup_options *options)
+{
+    return options->hsm_preset || options->hsm_library || options->hsm_token ||
+           options->hsm_pin_file || options->hsm_env.n > 0;
+}
+
+static void append_hsm(BIO *text, const struct setup *setup)
+{
+    const struct setup_options *options = &setup->options;
+
+    append(text, "\n[hsm]\n");
+    append_setting(text, "preset", options->hsm_preset);
+    append_setting(text, "library", options->hsm_library);
+    append_setting(text, "token", options->hsm_token);
+    append(text, "pin = file:%s\n", setup_path(setup, "server/hsm.pin").text);
+
+    for (size_t i = 0; i < options->hsm_env.n; i++) {
+        const char *item = options->hsm_env.items[i];
+        int name_len = (int)strcspn(item, "=");
+
+        append(text, "env.%.*s = %s\n", name_len, item, item + name_len + 1);
+    }
+}
+
+/* Returns the text of server.conf. Free it with BIO_free. */
+static BIO *format_conf(const struct setup *setup, Kmw__Server *const *members, size_t n_members)
+{
+    const Kmw__Server *self = setup->self;
+    BIO *text = BIO_new(BIO_s_mem());
+
+    cli_check_allocation(text != NULL);
+    append(text, "# Written by keymoot. The sample server.conf describes all settings.\n");
+    append_setting(text, "cluster", setup->cluster);
+    append_setting(text, "name", self->name);
+    append(text, "id = %" PRIu64 "\n", self->id);
+    append_setting(text, "zone", self->zone);
+    append_setting(text, "address", self->address);
+    append_setting(text, "peer_address", self->peer_address);
+    if (strcmp(setup->listen_address, self->address) != 0) {
+        append_setting(text, "listen_address", setup->listen_address);
+        append_setting(text, "peer_listen_address", setup->peer_listen_address);
+    }
+    append_setting(text, "http_address", setup->options.metrics);
+
+    append(text, "\ndata_dir = %s\n", setup->data_dir);
+    append_setting(text, "certificate", setup_path(setup, "server/server.crt").text);
+    append_setting(text, "key", setup_path(setup, "server/server.key").text);
+    append_setting(text, "ca", setup_path(setup, "server/ca.crt").text);
+    append(text, "master_key = file:%s\n", setup_path(setup, "server/master.key").text);
+
+    append(text, "\n[members]\n");
+    for (size_t i = 0; i < n_members; i++)
+        if (members[i]->id != self->id)
+            append_member(text, members[i]);
+    append_member(text, self);
+
+    if (has_hsm(&setup->options))
+        append_hsm(text, setup);
+    return text;
+}
+
+/* Refuses a value that the file's syntax would change. NULL is fine. */
+static bool is_plain(const char *value)
+{
+    if (!value || (km_is_printable(value) && !strpbrk(value, "#$\"'\\")))
+        return true;
+    return KM_LOG_FAILURE(false, "cannot write '%s' to server.conf: avoid # $ \\ and quotes", value);
+}
+
+static bool are_options_valid(const struct setup *setup)
+{
+    const struct setup_options *options = &setup->options;
+
+    if (has_hsm(options) && !(options->hsm_library && options->hsm_token && options->hsm_pin_file))
+        return KM_LOG_FAILURE(false, "an HSM needs --hsm-library, --hsm-token and --hsm-pin-file");
+    if (options->hsm_library && access(options->hsm_library, R_OK) != 0)
+        return KM_LOG_FAILURE(false, "cannot read %s: %s; check --hsm-library",
+                              options->hsm_library, strerror(errno));
+
+    for (size_t i = 0; i < options->hsm_env.n; i++) {
+        const char *item = options->hsm_env.items[i];
+
+        if (!strchr(item, '='))
+            return KM_LOG_FAILURE(false, "invalid --hsm-env '%s': expected NAME=VALUE", item);
+        if (!is_plain(item))
+            return false;
+    }
+
+    return is_plain(setup->dir) && is_plain(setup->data_dir) && is_plain(options->metrics) &&
+           is_plain(options->hsm_preset) && is_plain(options->hsm_library) &&
+           is_plain(options->hsm_token);
+}
+
+/* Reads the settings as the server would. A joining server does not know its id yet. */
+static enum cli_exit check_settings(struct setup *setup)
+{
+    struct memory_file file = {0};
+    struct km_server_conf conf;
+    struct km_error error = {0};
+
+    if (!are_options_valid(setup))
+        return CLI_USAGE;
+
+    setup->self->id = 1;
+    BIO *text = format_conf(setup, NULL, 0);
+    enum cli_exit code = memory_file_open(identity_bio_bytes(text), &file);
+
+    if (code == CLI_OK && km_server_conf_read(file.path, &conf, &error) == KM_OK) {
+        km_server_conf_fini(&conf);
+    } else if (code == CLI_OK) {
+        const char *space = strchr(error.reason, ' '); /* after the file's name */
+
+        code = KM_LOG_FAILURE(CLI_USAGE, "the options make an invalid server.conf:%s",
+                              space ? space : "");
+    }
+
+    memory_file_close(&file);
+    BIO_free(text);
+    return code;
+}
+
+static enum cli_exit check_existing_conf(struct setup *setup)
+{
+    struct setup_path path = setup_path(setup, "server.conf");
+    Kmw__Server *self = setup->self;
+    struct km_server_conf conf;
+    struct km_error error = {0};
+    enum cli_exit code = CLI_OK;
+
+    if (km_server_conf_read(path.text, &conf, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s; correct that file, or move it away", error.reason);
+
+    if (strcmp(conf.cluster, setup->cluster) != 0 || strcmp(conf.name, self->name) != 0 ||
+        strcmp(conf.zone, self->zone) != 0 || strcmp(conf.address, self->address) != 0 ||
+        strcmp(conf.peer_address, self->peer_address) != 0)
+        code = KM_LOG_FAILURE(CLI_FAILED,
+                              "%s exists already, for server %s of cluster %s in zone %s at %s; "
+                              "nothing was changed; choose another --dir for another server",
+                              path.text, conf.name, conf.cluster, conf.zone, conf.address);
+    else
+        printf("%s exists already and is kept as it is.\n", path.text);
+
+    self->id = conf.id;
+    snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", conf.listen_address);
+    km_server_conf_fini(&conf);
+    return code;
+}
+
+/* --- directories and files --- */
+
+static enum cli_exit choose_directories(struct setup *setup)
+{
+    const struct setup_options *options = &setup->options;
+
+    if (!km_path_absolute(options->dir ? options->dir : SETUP_DIR, setup->dir) ||
+        strlen(setup->dir) > DIR_MAX)
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --dir is too long");
+
+    struct setup_path inside = setup_path(setup, "data");
+    const char *usual = strcmp(setup->dir, SETUP_DIR) == 0 ? DATA_DIR : inside.text;
+
+    if (!km_path_absolute(options->data_dir ? options->data_dir : usual, setup->data_dir) ||
+        strlen(setup->data_dir) > DIR_MAX)
+        return KM_LOG_FAILURE(CLI_USAGE, "the path of --data-dir is too long");
+    return CLI_OK;
+}
+
+static enum cli_exit choose_user(struct setup *setup)
+{
+    const struct setup_options *options = &setup->options;
+    const char *name = options->user ? options->user : SERVICE_USER;
+    const struct passwd *user = getpwnam(name);
+
+    if (geteuid() != 0 && !options->dir)
+        return KM_LOG_FAILURE(CLI_FAILED, "only root can set up " SETUP_DIR
+                                          "; use sudo, or choose another directory with --dir");
+    if (!user && (options->user || !options->dir))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "there is no user %s; install the server's package, create the user, "
+                              "or name another with --user",
+                              name);
+    if (geteuid() != 0 && options->user && user->pw_uid != geteuid())
+        return KM_LOG_FAILURE(CLI_FAILED, "only root can set up a server for user %s", name);
+
+    if (geteuid() == 0 && user && user->pw_uid != 0) {
+        setup->user = name;
+        setup->uid = user->pw_uid;
+        setup->gid = user->pw_gid;
+    }
+
+    return CLI_OK;
+}
+
+/* An earlier run writes the pending server.conf before it creates the log. */
+static enum cli_exit check_data_dir(const struct setup *setup)
+{
+    char log[PATH_MAX];
+
+    snprintf(log, sizeof(log), "%.*s/raft", DIR_MAX, setup->data_dir);
+    if (km_file_exists(log) && !km_file_exists(setup_path(setup, PENDING_CONF).text))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s already holds a server's data, possibly the only copy of its "
+                              "keys; nothing was changed; keep it, and choose another --data-dir",
+                              setup->data_dir);
+    return CLI_OK;
+}
+
+static enum cli_exit read_hsm_pin(struct setup *setup)
+{
+    struct km_error error = {0};
+    char source[PATH_MAX + 8];
+
+    snprintf(source, sizeof(source), "file:%s", setup->options.hsm_pin_file);
+    if (km_pin_read(source, &setup->hsm_pin, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "--hsm-pin-file: %s", error.reason);
+    return CLI_OK;
+}
+
+static enum cli_exit create_directories(struct setup *setup)
+{
+    struct km_error error = {0};
+
+    /* The server's user must be able to read server.conf. */
+    umask(022);
+    if (mkdir(setup->dir, 0755) != 0 && errno != EEXIST)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", setup->dir,
+                              strerror(errno));
+
+    setup->lock_fd = open(setup->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (setup->lock_fd < 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot open %s: %s", setup->dir, strerror(errno));
+    if (flock(setup->lock_fd, LOCK_EX | LOCK_NB) != 0 ||
+        km_file_exists(setup_path(setup, "server.conf").text))
+        return KM_LOG_FAILURE(CLI_FAILED, "another command is setting up %s; wait for it to end",
+                              setup->dir);
+
+    if (km_file_sync_parent(setup->dir, &error) != KM_OK ||
+        km_service_directory_create(setup_path(setup, "server").text, setup->uid, setup->gid,
+                                    &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    return CLI_OK;
+}
+
+enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *self)
+{
+    setup->cluster = cluster;
+    setup->self = self;
+    if (setup->options.timeout_s == 0)
+        setup->options.timeout_s = TIMEOUT_S;
+
+    enum cli_exit code = cli_disable_core_dumps();
+    if (code == CLI_OK)
+        code = choose_directories(setup);
+    if (code == CLI_OK)
+        code = choose_user(setup);
+    if (code != CLI_OK)
+        return code;
+
+    setup->is_done = km_file_exists(setup_path(setup, "server.conf").text);
+    if (setup->is_done)
+        return check_existing_conf(setup);
+
+    code = choose_listen_addresses(setup);
+    if (code == CLI_OK)
+        code = check_settings(setup);
+    if (code == CLI_OK)
+        code = check_data_dir(setup);
+    if (code == CLI_OK)
+        code = check_ports(setup);
+    if (code == CLI_OK && setup->options.hsm_pin_file)
+        code = read_hsm_pin(setup);
+    return code == CLI_OK ? create_directories(setup) : code;
+}
+
+void setup_close(struct setup *setup)
+{
+    if (setup->lock_fd > 0)
+        close(setup->lock_fd);
+    km_secret_free(&setup->hsm_pin);
+    free(setup->options.hsm_env.items);
+}
+
+void setup_act_as_server(const struct setup *setup, bool is_server)
+{
+    if (!setup->user)
+        return;
+
+    bool is_done = is_server ? setegid(setup->gid) == 0 && seteuid(setup->uid) == 0
+                             : seteuid(0) == 0 && setegid(getgid()) == 0;
+    if (!is_done)
+        exit(KM_LOG_FAILURE(CLI_FAILED, "cannot act as user %s: %s", setup->user, strerror(errno)));
+    if (cli_disable_core_dumps() != CLI_OK) /* seteuid resets this */
+        exit(CLI_FAILED);
+}
+
+bool setup_has_file(const struct setup *setup, const char *name, ProtobufCBinaryData content)
+{
+    uint8_t *data = NULL;
+    size_t len = 0;
+    bool is_equal = km_file_read(setup_path(setup, name).text, FILE_MAX, &data, &len, NULL) == KM_OK &&
+                    len == content.len && CRYPTO_memcmp(data, content.data, len) == 0;
+
+    km_wipe(data, len);
+    free(data);
+    return is_equal;
+}
+
+enum cli_exit setup_refuse_file(const struct setup *setup, const char *name)
+{
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s is from another setup and was left as it is; move it to a safe "
+                          "place, or choose another --dir",
+                          setup_path(setup, name).text);
+}
+
+enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode_t mode,
+                               ProtobufCBinaryData content)
+{
+    struct km_error error = {0};
+
+    if (setup_has_file(setup, name, content))
+        return CLI_OK;
+
+    enum km_err err = km_file_write(setup_path(setup, name).text, mode, content.data, content.len,
+                                    KM_FILE_CREATE, &error);
+    if (err == KM_ERR_EXISTS)
+        return setup_refuse_file(setup, name);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+}
+
+/* Runs keymootd or a program in PATH, and discards its standard output. True if it succeeds. */
+static bool run(char **arguments)
+{
+    int status = 0;
+
+    fflush(NULL);
+    pid_t pid = fork();
+    if (pid == 0) {
+        dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDOUT_FILENO);
+        if (strcmp(arguments[0], "keymootd") == 0)
+            cli_exec_daemon(arguments);
+        else
+            execvp(arguments[0], arguments);
+        _exit(CLI_FAILED);
+    }
+
+    return pid > 0 && waitpid(pid, &status, 0) == pid && status == 0;
+}
+
+enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members)
+{
+    struct setup_path pending = setup_path(setup, PENDING_CONF);
+    char *init[] = {"keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL, NULL};
+    struct km_error error = {0};
+    enum km_err err = KM_OK;
+
+    setup_act_as_server(setup, true);
+    if (setup->hsm_pin.data)
+        err = km_file_write(setup_path(setup, "server/hsm.pin").text, 0600, setup->hsm_pin.data,
+                            setup->hsm_pin.len, KM_FILE_REPLACE, &error);
+    setup_act_as_server(setup, false);
+
+    BIO *text = format_conf(setup, members, n_members);
+    ProtobufCBinaryData bytes = identity_bio_bytes(text);
+
+    if (!err)
+        err = km_file_write(pending.text, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, &error);
+    BIO_free(text);
+
+    if (!err && !run(init))
+        err = km_fail(&error, KM_ERR_IO, "cannot create the data directory %s", setup->data_dir);
+    if (!err)
+        err = km_file_rename(pending.text, setup_path(setup, "server.conf").text, &error);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command", error.reason);
+
+    printf("Set up server %s (%" PRIu64 ") of cluster %s.\n"
+           "  configuration: %s\n"
+           "  data:          %s\n",
+           setup->self->name, setup->self->id, setup->cluster, setup_path(setup, "server.conf").text,
+           setup->data_dir);
+    return CLI_OK;
+}
+
+/* --- starting --- */
+
+static bool uses_systemd(const struct setup *setup)
+{
+    return strcmp(setup->dir, SETUP_DIR) == 0 && geteuid() == 0 && sd_booted() > 0;
+}
+
+static const char *log_hint(const struct setup *setup)
+{
+    return uses_systemd(setup) ? "`journalctl -u keymootd`" : "the server's log";
+}
+
+enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
+{
+    char *start[] = {"systemctl", "enable", "--quiet", "--now", "keymootd.service", NULL};
+
+    setup->deadline_ms = km_boot_ms() + (int64_t)setup->options.timeout_s * 1000;
+    *ret_is_started = try_address(setup->listen_address, true /* connects */) == 0;
+    if (*ret_is_started)
+        return CLI_OK;
+
+    if (!uses_systemd(setup)) {
+        printf("Start the server with:\n  ");
+        if (setup->user)
+            printf("runuser -u %s -- ", setup->user);
+        printf("keymootd --config %s\n", setup_path(setup, "server.conf").text);
+        fflush(stdout);
+        return CLI_OK;
+    }
+
+    if (!run(start))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot start keymootd.service; see %s, and repeat this command",
+                              log_hint(setup));
+
+    printf("Started keymootd.service.\n");
+    fflush(stdout);
+    *ret_is_started = true;
+    return CLI_OK;
+}
+
+bool setup_pause(const struct setup *setup)
+{
+    const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
+
+    if (km_boot_ms() >= setup->deadline_ms)
+        return false;
+
+    nanosleep(&pause, NULL);
+    return true;
+}
+
+enum cli_exit setup_await_listening(const struct setup *setup)
+{
+    while (try_address(setup->listen_address, true /* connects */) != 0)
+        if (!setup_pause(setup))
+            return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                                  "server %s is not running after %u s; start it or see %s, and "
+                                  "repeat this command",
+                                  setup->self->name, setup->options.timeout_s, log_hint(setup));
+    return CLI_OK;
+}
+
+enum cli_exit setup_await_serving(const struct setup *setup, const char *config, size_t *ret_n)
+{
+    struct km_client_server server = cluster_address_of(setup->self);
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    snprintf(server.address, sizeof(server.address), "%s", setup->listen_address);
+    request.op_case = KMW__REQUEST__OP_SERVER_LIST;
+    request.server_list = &body;
+    *ret_n = 0;
+
+    /* A server without a lease lists no members. */
+    do {
+        struct km_client *client = cluster_open_server(config, &server, ATTEMPT_MS, true);
+        Kmw__Reply *reply = NULL;
+
+        if (!client)
+            return CLI_CONF;
+        if (cluster_try_call(client, &request, &reply, NULL) == CLI_OK &&
+            reply->result_case == KMW__REPLY__RESULT_SERVER_LIST)
+            *ret_n = reply->server_list->n_servers;
+
+        kmw__reply__free_unpacked(reply, NULL);
+        km_client_free(client);
+    } while (*ret_n == 0 && setup_pause(setup));
+
+    if (*ret_n == 0)
+        return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                              "server %s does not serve after %u s; see %s, and repeat this command",
+                              setup->self->name, setup->options.timeout_s, log_hint(setup));
+    return CLI_OK;
+}

@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Keeps commands that root runs from leaving files that the server cannot read, including those
+ * that an HSM's library writes. Main thread.
+ */
+#include "config.h"
+
+#include "server/config/service_user.h"
+
+#include "common/util/file.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <grp.h>
+#include <linux/capability.h>
+#include <pwd.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+/* A new file system counts as empty. */
+static bool is_empty(DIR *dir)
+{
+    const struct dirent *entry;
+
+    while ((entry = readdir(dir)))
+        if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
+            strcmp(entry->d_name, "lost+found") != 0)
+            return false;
+    return true;
+}
+
+enum km_err km_service_directory_create(const char *path, uid_t uid, gid_t gid,
+                                        struct km_error *error)
+{
+    struct stat st;
+
+    enum km_err err = km_directory_create(path, error);
+    if (err || uid == 0)
+        return err;
+
+    DIR *dir = opendir(path);
+    bool is_done = dir && fstat(dirfd(dir), &st) == 0;
+
+    if (is_done && st.st_uid == 0 && is_empty(dir))
+        is_done = fchmod(dirfd(dir), 0700) == 0 && fchown(dirfd(dir), uid, gid) == 0;
+    if (!is_done)
+        err = km_fail(error, KM_ERR_IO, "cannot give %s to user %u: %s", path, (unsigned)uid,
+                      strerror(errno));
+
+    if (dir)
+        closedir(dir);
+    return err;
+}
+
+/* Sets `ret` to the status of a file of the server's user. Returns false if there is none. */
+static bool find_owner(const struct km_server_conf *conf, struct stat *ret)
+{
+    DIR *dir = opendir(conf->data_dir);
+    bool is_found = dir && fstat(dirfd(dir), ret) == 0 && (ret->st_uid != 0 || !is_empty(dir));
+
+    if (dir)
+        closedir(dir);
+    return is_found || stat(conf->key, ret) == 0;
+}
+
+/* Keeps only the capability to open any file, which execve(2) clears. */
+static bool switch_user(uid_t uid, gid_t gid, const char *name)
+{
+    struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
+    struct __user_cap_data_struct had[_LINUX_CAPABILITY_U32S_3] = {0};
+    struct __user_cap_data_struct kept[_LINUX_CAPABILITY_U32S_3] = {0};
+
+    if (syscall(SYS_capget, &header, had) != 0)
+        return false;
+
+    kept[0].permitted = had[0].permitted & CAP_TO_MASK(CAP_DAC_OVERRIDE);
+    kept[0].effective = kept[0].permitted;
+
+    /* An HSM's device or socket may belong to one of the user's groups. */
+    return (name ? initgroups(name, gid) : setgroups(0, NULL)) == 0 && setgid(gid) == 0 &&
+           prctl(PR_SET_KEEPCAPS, 1) == 0 && setuid(uid) == 0 &&
+           syscall(SYS_capset, &header, kept) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0;
+}
+
+enum km_err km_service_user_enter(const struct km_server_conf *conf, bool creates_dirs,
+                                  struct km_error *error)
+{
+    struct stat owner;
+
+    if (geteuid() != 0 || !find_owner(conf, &owner) || owner.st_uid == 0)
+        return KM_OK;
+
+    const struct passwd *user = getpwuid(owner.st_uid);
+    gid_t gid = user ? user->pw_gid : owner.st_gid;
+    enum km_err err = KM_OK;
+
+    if (creates_dirs)
+        err = km_service_directory_create(conf->data_dir, owner.st_uid, gid, error);
+    if (creates_dirs && !err)
+        err = km_service_directory_create(conf->watermark_dir, owner.st_uid, gid, error);
+    if (!err && !switch_user(owner.st_uid, gid, user ? user->pw_name : NULL))
+        err = km_fail(error, KM_ERR_IO,
+                      "cannot switch to user %u, who owns the server's files: %s; run the command "
+                      "as that user",
+                      (unsigned)owner.st_uid, strerror(errno));
+    return err;
+}

@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The user that a server runs as, for commands that root runs on the server's files.
+ */
+#ifndef KM_CONFIG_SERVICE_USER_H
+#define KM_CONFIG_SERVICE_USER_H
+
+#include "server/config/conf.h"
+
+#include <sys/types.h>
+
+/* Creates the directory `path` with mode 0700, unless it exists. If it is then empty and belongs to
+ * root, and `uid` is not 0, it is given to `uid` and `gid`. Errors: KM_ERR_IO. */
+enum km_err km_service_directory_create(const char *path, uid_t uid, gid_t gid,
+                                        struct km_error *error) KM_CHECKED;
+
+/* If the process runs as root, it continues as the server's user: the owner of data_dir or, while
+ * that is missing or empty, of the TLS key. New files then belong to that user. The process can
+ * still open the files that root names, but programs that it executes cannot. With `creates_dirs`,
+ * data_dir and watermark_dir are first created for that user. Call it before starting a thread.
+ * Errors: KM_ERR_IO. */
+enum km_err km_service_user_enter(const struct km_server_conf *conf, bool creates_dirs,
+                                  struct km_error *error) KM_CHECKED;
+
+#endif
