@@ -33,7 +33,8 @@ static enum km_err open_ca(const struct setup *setup, struct km_issuer *ret, str
 
     if (!km_file_exists(paths.cert)) {
         err = km_issuer_init(ret, setup->cluster, PKI_CA_DAYS, error);
-        return err ? err : pki_pair_write(&paths, ret->cert, ret->key, false /* is_forced */, error);
+        return err ? err
+                   : pki_pair_write(&paths, ret->cert, ret->key, false /* is_forced */, error);
     }
 
     err = pki_ca_read(dir.text, ret, error);

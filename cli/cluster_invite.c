@@ -351,7 +351,8 @@ static enum cli_exit withdraw(struct invite *job)
     }
 
     if (code == CLI_OK && is_member(status->cluster_status, job->server.name))
-        km_log(KM_LOG_WARN, "server %s is a member; see `keymoot cluster remove`", job->server.name);
+        km_log(KM_LOG_WARN, "server %s is a member; see `keymoot cluster remove`",
+               job->server.name);
     else if (code == CLI_OK)
         edit_confs(job, status->cluster_status->cluster, "");
 

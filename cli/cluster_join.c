@@ -3,13 +3,13 @@
  * keymoot cluster join: uses a server's invitation, sets the server up and has it added.
  *
  * An invitation answers only the claim with which it was first used. So the claim is written to a
- * file before it is sent, and a repeated command continues with it. The cluster is asked to add the
- * server only once that is running. Main thread.
+ * file before it is sent, and a repeated command continues with it. That file also marks a join as
+ * unfinished, which a new invitation may complete. The cluster is asked to add the server only once
+ * that is running. Main thread.
  */
 #include "cli/invitation.h"
 #include "cli/setup.h"
 
-#include "common/util/hex.h"
 #include "common/util/log.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
@@ -25,7 +25,6 @@
 struct join {
     struct setup setup;
     Kmw__InvitationFile *invitation;
-    struct km_identity holder;
     struct invitation_files files;
     struct km_client *client;
     struct setup_path claim_path;
@@ -81,25 +80,51 @@ static enum cli_exit send_claim(struct join *job, bool is_ready, Kmw__Reply **re
 
 /* --- the files --- */
 
+static bool has_invited_certificate(const struct join *job)
+{
+    return setup_has_file(&job->setup, "server/server.crt", job->invitation->server_certificate);
+}
+
+static enum cli_exit refuse_earlier_server(const struct setup *setup)
+{
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "an earlier server %s was set up here; to start afresh, stop it and move "
+                          "server.conf, server/ and its data directory out of the way",
+                          setup->self->name);
+}
+
 /* Checked first, so that the invitation is not used up on the wrong machine. */
 static enum cli_exit check_existing_files(const struct join *job)
 {
     const struct setup *setup = &job->setup;
-    const char *const certificate = "server/server.crt";
     const char *const ca = "server/ca.crt";
-    bool is_invited = setup_has_file(setup, certificate, job->invitation->server_certificate);
 
-    if (setup->is_done && !is_invited)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "server %s was set up here with another invitation; to start afresh, "
-                              "stop it and move server.conf, server/ and its data directory away",
-                              setup->self->name);
-    if (!is_invited && km_file_exists(setup_path(setup, certificate).text))
-        return setup_refuse_file(setup, "server");
-    if (!is_invited && km_file_exists(setup_path(setup, ca).text) &&
+    if (has_invited_certificate(job))
+        return CLI_OK;
+    if (km_file_exists(setup_path(setup, ca).text) &&
         !setup_has_file(setup, ca, job->invitation->ca))
         return setup_refuse_file(setup, ca);
+    if (km_file_exists(job->claim_path.text))
+        return CLI_OK;
+    if (setup->is_done)
+        return refuse_earlier_server(setup);
+    if (km_file_exists(setup_path(setup, "server/server.key").text))
+        return setup_refuse_file(setup, "server");
     return CLI_OK;
+}
+
+/* An existing pair is from an unfinished join. The certificate comes last, and marks the end. */
+static enum cli_exit write_tls_pair(const struct join *job, const struct km_secret *key)
+{
+    ProtobufCBinaryData cert = job->invitation->server_certificate;
+    struct km_error error = {0};
+
+    enum km_err err = km_file_write(setup_path(&job->setup, "server/server.key").text, 0600,
+                                    key->data, key->len, KM_FILE_REPLACE, &error);
+    if (!err)
+        err = km_file_write(setup_path(&job->setup, "server/server.crt").text, 0644, cert.data,
+                            cert.len, KM_FILE_REPLACE, &error);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
 
 static enum cli_exit write_master_key(const struct setup *setup, const struct km_secret *key)
@@ -136,11 +161,7 @@ static enum cli_exit write_credentials(const struct join *job, ProtobufCBinaryDa
     if (code == CLI_OK)
         code = write_master_key(setup, &master_key);
     if (code == CLI_OK)
-        code = setup_write_file(setup, "server/server.crt", 0644,
-                                job->invitation->server_certificate);
-    if (code == CLI_OK)
-        code = setup_write_file(setup, "server/server.key", 0600,
-                                (ProtobufCBinaryData){tls_key.len, tls_key.data});
+        code = write_tls_pair(job, &tls_key);
     setup_act_as_server(setup, false);
 
     km_secret_free(&tls_key);
@@ -153,10 +174,7 @@ static enum cli_exit create_files(struct join *job)
     struct km_error error = {0};
     Kmw__Reply *reply = NULL;
 
-    /* After any other failure, the cluster may have accepted the claim. */
     enum cli_exit code = send_claim(job, false /* is_ready */, &reply, &error);
-    if (code == CLI_REFUSED && error.rv == CKR_ACTION_PROHIBITED)
-        unlink(job->claim_path.text);
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "%s", error.reason);
 
@@ -167,10 +185,16 @@ static enum cli_exit create_files(struct join *job)
         goto out;
     }
 
+    /* No server has been a member under the id that the cluster assigns. */
+    if (job->setup.is_done && job->setup.self->id != answer->id) {
+        code = refuse_earlier_server(&job->setup);
+        goto out;
+    }
+
     job->setup.self->id = answer->id;
     code = write_credentials(job, answer->seal_key);
     km_wipe(answer->seal_key.data, answer->seal_key.len);
-    if (code == CLI_OK)
+    if (code == CLI_OK && !job->setup.is_done)
         code = setup_finish(&job->setup, answer->members, answer->n_members);
 
 out:
@@ -233,14 +257,10 @@ static void print_outcome(const struct setup *setup, size_t n_members)
 static enum cli_exit join(struct join *job)
 {
     struct setup *setup = &job->setup;
-    char tag[KM_HEX_SIZE(8)];
-    char name[64];
     bool is_started = false;
     size_t n_members = 0;
 
-    km_hex_encode(job->holder.tls_key, KM_TLS_KEY_LEN, tag, sizeof(tag));
-    snprintf(name, sizeof(name), "server/pending-%s.claim", tag);
-    job->claim_path = setup_path(setup, name);
+    job->claim_path = setup_path(setup, "server/claim.pending");
 
     enum cli_exit code = check_existing_files(job);
     if (code == CLI_OK && setup->is_done && !km_file_exists(job->claim_path.text)) {
@@ -254,7 +274,7 @@ static enum cli_exit join(struct join *job)
         code = invitation_files_open(job->invitation, &job->files);
     if (code == CLI_OK)
         code = cluster_open(job->files.config.path, 0 /* timeout_s */, &job->client);
-    if (code == CLI_OK && !setup->is_done)
+    if (code == CLI_OK && !(setup->is_done && has_invited_certificate(job)))
         code = create_files(job);
     if (code == CLI_OK)
         code = setup_start(setup, &is_started);
@@ -278,6 +298,7 @@ static enum cli_exit join(struct join *job)
 enum cli_exit cli_cluster_join(const struct cli_command *self, int argc, char **argv)
 {
     struct join job = {0};
+    struct km_identity holder;
     const char *source = NULL;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &source, "FILE",
@@ -299,7 +320,7 @@ enum cli_exit cli_cluster_join(const struct cli_command *self, int argc, char **
     if (code != CLI_PROCEED)
         goto out;
 
-    code = invitation_read(source, true /* is_for_server */, &job.invitation, &job.holder);
+    code = invitation_read(source, true /* is_for_server */, &job.invitation, &holder);
     if (code == CLI_OK)
         code = setup_open(&job.setup, job.invitation->cluster, job.invitation->invited);
     if (code == CLI_OK)

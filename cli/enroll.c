@@ -325,7 +325,8 @@ enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
 
     code = job.user ? find_user(&job) : CLI_OK;
     if (code == CLI_OK)
-        code = invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity);
+        code =
+            invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity);
     if (code == CLI_OK)
         code = prepare_directory(&job);
     if (code == CLI_OK)

@@ -219,8 +219,9 @@ enum cli_exit invitation_read(const char *source, bool is_for_server, Kmw__Invit
         fclose(file);
 
     if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is not a complete invitation from `keymoot %s invite`",
-                              name, is_for_server ? "cluster" : "identity");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s is not a complete invitation from `keymoot %s invite`", name,
+                              is_for_server ? "cluster" : "identity");
     if (is_for_server && !(*ret)->invited)
         return KM_LOG_FAILURE(CLI_FAILED, "%s invites an application; use `keymoot enroll`", name);
     if (!is_for_server && (*ret)->invited)
@@ -287,10 +288,9 @@ BIO *client_settings_format(const struct client_settings *settings)
     BIO *text = BIO_new(BIO_s_mem());
 
     cli_check_allocation(text != NULL);
-    bool is_written =
-        BIO_printf(text, "# %s\ncluster = %s\ncertificate = %s\nkey = %s\nca = %s\n",
-                   settings->comment, settings->cluster, settings->certificate, settings->key,
-                   settings->ca) > 0;
+    bool is_written = BIO_printf(text, "# %s\ncluster = %s\ncertificate = %s\nkey = %s\nca = %s\n",
+                                 settings->comment, settings->cluster, settings->certificate,
+                                 settings->key, settings->ca) > 0;
 
     if (settings->zone)
         is_written &= BIO_printf(text, "zone = %s\n", settings->zone) > 0;

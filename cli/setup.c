@@ -167,8 +167,10 @@ static enum cli_exit check_ports(const struct setup *setup)
                                   "check it, or behind NAT add --listen 0.0.0.0",
                                   addresses[i]);
         if (problem != 0)
-            return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s: %s; free the port or choose "
-                                  "another", addresses[i], strerror(problem));
+            return KM_LOG_FAILURE(CLI_FAILED,
+                                  "cannot listen on %s: %s; free the port or choose "
+                                  "another",
+                                  addresses[i], strerror(problem));
     }
 
     return CLI_OK;
@@ -272,7 +274,8 @@ static bool is_plain(const char *value)
 {
     if (!value || (km_is_printable(value) && !strpbrk(value, "#$\"'\\")))
         return true;
-    return KM_LOG_FAILURE(false, "cannot write '%s' to server.conf: avoid # $ \\ and quotes", value);
+    return KM_LOG_FAILURE(false, "cannot write '%s' to server.conf: avoid # $ \\ and quotes",
+                          value);
 }
 
 static bool are_options_valid(const struct setup *setup)
@@ -505,8 +508,9 @@ bool setup_has_file(const struct setup *setup, const char *name, ProtobufCBinary
 {
     uint8_t *data = NULL;
     size_t len = 0;
-    bool is_equal = km_file_read(setup_path(setup, name).text, FILE_MAX, &data, &len, NULL) == KM_OK &&
-                    len == content.len && CRYPTO_memcmp(data, content.data, len) == 0;
+    bool is_equal =
+        km_file_read(setup_path(setup, name).text, FILE_MAX, &data, &len, NULL) == KM_OK &&
+        len == content.len && CRYPTO_memcmp(data, content.data, len) == 0;
 
     km_wipe(data, len);
     free(data);
@@ -558,7 +562,8 @@ static bool run(char **arguments)
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members)
 {
     struct setup_path pending = setup_path(setup, PENDING_CONF);
-    char *init[] = {"keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL, NULL};
+    char *init[] = {"keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL,
+                    NULL};
     struct km_error error = {0};
     enum km_err err = KM_OK;
 
@@ -580,13 +585,14 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
     if (!err)
         err = km_file_rename(pending.text, setup_path(setup, "server.conf").text, &error);
     if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command",
+                              error.reason);
 
     printf("Set up server %s (%" PRIu64 ") of cluster %s.\n"
            "  configuration: %s\n"
            "  data:          %s\n",
-           setup->self->name, setup->self->id, setup->cluster, setup_path(setup, "server.conf").text,
-           setup->data_dir);
+           setup->self->name, setup->self->id, setup->cluster,
+           setup_path(setup, "server.conf").text, setup->data_dir);
     return CLI_OK;
 }
 
@@ -680,8 +686,8 @@ enum cli_exit setup_await_serving(const struct setup *setup, const char *config,
     } while (*ret_n == 0 && setup_pause(setup));
 
     if (*ret_n == 0)
-        return KM_LOG_FAILURE(CLI_UNREACHABLE,
-                              "server %s does not serve after %u s; see %s, and repeat this command",
-                              setup->self->name, setup->options.timeout_s, log_hint(setup));
+        return KM_LOG_FAILURE(
+            CLI_UNREACHABLE, "server %s does not serve after %u s; see %s, and repeat this command",
+            setup->self->name, setup->options.timeout_s, log_hint(setup));
     return CLI_OK;
 }

@@ -63,7 +63,8 @@ enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryD
                               const ProtobufCBinaryData *seal, struct km_secret *ret) KM_CHECKED;
 
 /* Computes HMAC-SHA-256 under the key for `purpose`. The keys for "session" and
- * KM_INVITATION_PURPOSE change with the master key; all others never change. Errors: KM_ERR_CRYPTO. */
+ * KM_INVITATION_PURPOSE change with the master key; all others never change. Errors: KM_ERR_CRYPTO.
+ */
 enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data,
                            size_t len, uint8_t ret[32]) KM_CHECKED;
 

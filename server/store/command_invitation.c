@@ -3,6 +3,7 @@
  * Command handlers for the table of invited servers. Event loop thread, under the store's write
  * lock.
  */
+#include "server/store/store_members.h"
 #include "server/store/store_state.h"
 
 #include <openssl/sha.h>
@@ -60,6 +61,15 @@ static bool has_invitation(const struct km_state *state, const char *name)
     return km_table_get(state, KM_TABLE_SERVER_INVITATIONS, name, strlen(name)) != NULL;
 }
 
+/* Returns the id of an unfinished join, which may be in that server's files already, or 0. */
+static uint64_t unused_id(const struct km_state *state, const char *name)
+{
+    const Kml__ServerInvitation *old =
+        km_table_get(state, KM_TABLE_SERVER_INVITATIONS, name, strlen(name));
+
+    return old && !km_server_record(state->cluster, old->id) ? old->id : 0;
+}
+
 static bool withdraw(struct km_state *state, const char *name, struct km_outcome *ret)
 {
     if (!has_invitation(state, name))
@@ -93,6 +103,7 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
                          "the master key is not the cluster's; see `keymoot master-key status`, "
                          "and name the right file with --master-key");
 
+    record.id = unused_id(state, body->name);
     km_table_each(state, KM_TABLE_SERVER_INVITATIONS, remove_if_expired, state);
     if (!has_invitation(state, body->name) &&
         state->tables[KM_TABLE_SERVER_INVITATIONS].n >= INVITATIONS_MAX)
@@ -158,7 +169,8 @@ bool km_apply_server_claim(struct km_state *state, const Kml__ServerClaim *body,
 
     invitation.used_by = body->claim_hash;
     record.invitation = &invitation;
-    record.id = next_id(state);
+    if (record.id == 0)
+        record.id = next_id(state);
     km_table_put(state, KM_TABLE_SERVER_INVITATIONS, old->name, strlen(old->name), &record.base);
     return true;
 }

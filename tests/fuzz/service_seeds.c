@@ -664,6 +664,11 @@ static void seed_administration(void)
     send_request(admin, MAY_FAIL,
                  "cluster_add { server { id: 2 name: 'b' zone: 'b' role: 'standby' "
                  "address: '127.0.0.1:3' peer_address: '127.0.0.1:4' } }");
+    send_request(admin, CHANGE | MAY_FAIL,
+                 "cluster_invite { server { name: 'c' zone: 'c' address: 'c:1' peer_address: 'c:2' "
+                 "first_key: 32 } valid_s: 60 master_key_check: 16 " PUBLIC_KEY "}");
+    send_request(admin, CHANGE | MAY_FAIL, "cluster_invite { server { name: 'c' } }");
+    send_request(client, MAY_FAIL, "cluster_join { claim: 32 }");
     send_request(admin, MAY_FAIL, "cluster_move { id: 2 address: '[::1]:3' peer_address: 'h:4' }");
     send_request(admin, MAY_FAIL, "cluster_assign { id: 2 role: 'voter' }");
     send_request(admin, MAY_FAIL, "cluster_transfer { id: 1 }");

@@ -132,6 +132,7 @@ static Kmw__Request *make_valid(Kmw__Request *request)
     static Kmw__Key key = KMW__KEY__INIT;
     static Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     static Kmw__Server member = KMW__SERVER__INIT;
+    static uint8_t claim[32];
     static Kmw__HsmObject hsm_object = KMW__HSM_OBJECT__INIT;
     static Kmw__Template *template;
 
@@ -276,6 +277,15 @@ static Kmw__Request *make_valid(Kmw__Request *request)
 
     case KMW__REQUEST__OP_CLUSTER_ADD:
         request->cluster_add->server = &member;
+        return request;
+
+    case KMW__REQUEST__OP_CLUSTER_INVITE:
+        member.name = (char *)"b";
+        request->cluster_invite->server = &member;
+        return request;
+
+    case KMW__REQUEST__OP_CLUSTER_JOIN:
+        request->cluster_join->claim = (ProtobufCBinaryData){sizeof(claim), claim};
         return request;
 
     default:

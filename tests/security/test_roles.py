@@ -14,11 +14,11 @@ PERMITTED = {
         key_destroy
         key_rotate key_promote key_retire
         secret_put
-        identity_enroll identity_renew approval_list approval_reject""",
+        cluster_join identity_enroll identity_renew approval_list approval_reject""",
     "operator": """token_list server_list client_register key_list key_show key_state
         backup backup_done master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
-        cluster_move cluster_set cluster_transfer cluster_upgrade
+        cluster_invite cluster_move cluster_set cluster_transfer cluster_upgrade
         hsm_retire hsm_reset hsm_survey policy_get metrics
         alert_list identity_list approval_list approval_reject""",
     "officer": """token_list server_list client_register key_list key_show key_state token_set

@@ -325,8 +325,8 @@ static enum km_flow execute_add(struct km_call *call)
 
     KM_STEP(km_call_read_member(call, server, &member, packed));
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return km_call_member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)),
-                         "adding the server");
+    return km_call_member_result(
+        call, km_replica_add(call->service->replica, &member, step_ms(call)), "adding the server");
 }
 
 const struct km_op km_op_cluster_add = {.parse = parse_add, .execute = execute_add};
@@ -433,9 +433,9 @@ static enum km_flow execute_assign(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role must be voter or standby");
 
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return km_call_member_result(call,
-                         km_replica_assign(call->service->replica, in->id, role, step_ms(call)),
-                         "changing the server's role");
+    return km_call_member_result(
+        call, km_replica_assign(call->service->replica, in->id, role, step_ms(call)),
+        "changing the server's role");
 }
 
 const struct km_op km_op_cluster_assign = {.parse = parse_assign, .execute = execute_assign};

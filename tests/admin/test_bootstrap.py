@@ -1,0 +1,436 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`keymoot cluster create`, `invite` and `join`."""
+
+import json
+import os
+import pwd
+import re
+import shutil
+import subprocess
+import unittest
+
+from fixture import BUILD, backup, master_key, slow, wait_until, wire
+from fixture.bootstrap import BootstrapTest, contents
+from fixture.enrollment import connect_with, read_invitation, succeeded
+from fixture.environment import TIMEOUT_S
+from fixture.interrupt import interruptions
+
+OPERATIONS = [field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields]
+SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
+CLAIM = bytes(32)
+
+APPROVAL_POLICY = """\
+format: 1
+rules:
+  - {{id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}}
+approvers:
+  {approver}
+approvals:
+  - {{id: servers, action: [membership], by: officer/*, need: 1}}
+"""
+
+
+def master_key_of(server):
+    return (server.directory / "server/master.key").read_text()
+
+
+class FirstDeployment(BootstrapTest):
+    @slow
+    def test_three_servers_and_an_application_sign_within_twelve_commands(self):
+        web = self.cluster.directory / "web"
+        token = ["--token", "web", "--pin-file", "web.pin", "--config", web / "client.conf"]
+        pins = ["--generate", "--so-pin-file", "web.so-pin", "--user-pin-file", "web.pin"]
+
+        self.assertIn("Back up the master key", self.create().stdout)
+        self.assertIn("invite a third", self.join(self.b, self.invite(self.b)))
+        self.join(self.c, "-", stdin=succeeded(self.try_invite(self.c, "--out", "-")).stdout)
+        invited = self.administer("officer", "identity", "invite", "client/web-1", "--out", "-")
+        succeeded(self.keymoot("enroll", "-", "--dir", web, stdin=succeeded(invited).stdout))
+        owner = ["--owner", "client/web-1"]
+        succeeded(self.administer("officer", "token", "create", "web", *owner, *pins))
+        key = [*token, "--label", "tls"]
+        succeeded(self.keymoot("key", "create", *key, "--algorithm", "ec-p256"))
+        request = succeeded(self.keymoot("key", "csr", *key, "--subject", "/CN=web")).stdout
+
+        self.assertEqual(len(self.commands), 10)
+        verify = ["openssl", "req", "-verify", "-noout"]
+        checked = subprocess.run(verify, input=request, capture_output=True, text=True, check=True)
+        self.assertIn("verify OK", checked.stdout + checked.stderr)
+        for secret in (master_key_of(self.a), (self.cluster.directory / "web.pin").read_text()):
+            self.assertNotIn(secret.strip(), str(self.commands))
+        self.assertEqual(self.members(), {"a": (1, "voter"), "b": (2, "voter"), "c": (3, "voter")})
+        self.assertEqual(list(self.cluster.directory.rglob("*pending*")), [])
+
+        # The administrators' files work in another place, and without the first server.
+        self.admin = self.admin.rename(self.cluster.directory / "laptop")
+        self.a.stop()
+        succeeded(self.administer("operator", "cluster", "remove", "--id", "1", "--yes"))
+        for role in ("operator", "officer", "auditor"):
+            self.assertIn("web", succeeded(self.administer(role, "token", "list")).stdout)
+        succeeded(self.keymoot("key", "csr", *key, "--subject", "/CN=web"))
+
+    @slow
+    def test_invitations_can_be_used_in_any_order_and_for_a_standby(self):
+        self.create()
+        first, second = self.invite(self.b, "--standby"), self.invite(self.c)
+
+        self.join(self.c, second)
+        self.join(self.b, first)
+        expected = {"a": (1, "voter"), "c": (2, "voter"), "b": (3, "standby")}
+        self.assertEqual(self.members(), expected)
+        self.assertIn("has joined already", succeeded(self.try_join(self.b, first)).stdout)
+        self.assert_fails(self.try_invite(self.b), "is a member already")
+
+    @slow
+    def test_a_server_can_join_after_a_master_key_rotation(self):
+        self.create()
+        earlier = self.invite(self.b)
+        old, new = (self.a.directory / f"server/master.key{end}" for end in ("", ".next"))
+        master_key.write_key(new, master_key.new_key())
+        succeeded(self.administer("operator", "master-key", "rotate"))
+
+        self.assert_fails(self.try_join(self.b, earlier), "the master key was replaced")
+        self.assert_fails(self.try_invite(self.b, "--master-key", old), "not the cluster's")
+        self.join(self.b, self.invite(self.b, "--master-key", new))
+        self.assertEqual(master_key_of(self.b).strip(), new.read_text().strip())
+
+
+class Mistakes(BootstrapTest):
+    def test_invalid_options_leave_no_file(self):
+        hsm = ["--hsm-library", "/dev/null", "--hsm-token", "a", "--hsm-pin-file", "missing"]
+
+        for options, text in (
+            (["--host", "192.0.2.1"], "does not have that address"),
+            (["--host", "0.0.0.0"], "wildcard"),
+            (["--host", "127.0.0.1:7000"], "belongs in --port"),
+            (["--host", "127.0.0.1", "--port", "7001"], "choose two"),
+            (["--host", "127.0.0.1", "--metrics", "7002"], "http_address"),
+            (["--host", "127.0.0.1", "--data-dir", "a#b"], "cannot write"),
+            (["--host", "127.0.0.1", "--hsm-token", "a"], "--hsm-library"),
+            (["--host", "127.0.0.1", *hsm, "--hsm-preset", "unknown"], "preset"),
+        ):
+            names = ["--cluster", "prod", "--name", "a", "--zone", "a", *self.machine(self.a)]
+            self.assert_fails(self.keymoot("cluster", "create", *names, *options), text)
+            self.assertFalse(self.a.directory.exists())
+
+    def test_create_replaces_nothing(self):
+        arguments = self.create_arguments()
+        succeeded(self.keymoot(*arguments))
+        shutil.rmtree(self.admin)
+        before = contents(self.a.directory)
+
+        succeeded(self.keymoot(*arguments))
+        other = [word if word != "prod" else "test" for word in arguments]
+        self.assert_fails(self.keymoot(*other), "exists already, for server a of cluster prod")
+
+        self.a.config.unlink()
+        del before[self.a.config]
+        self.assert_fails(self.keymoot(*arguments), "already holds a server's data")
+        self.assert_fails(self.keymoot(*arguments, "--data-dir", "new"), "from another setup")
+        self.assertEqual(contents(self.a.directory), before)
+
+    @slow
+    def test_a_mistake_does_not_use_up_the_invitation(self):
+        self.create()
+        invitation = self.invite(self.b)
+        succeeded(self.administer("officer", "identity", "invite", "client/web"))
+        succeeded(self.keymoot("pki", "init", "--dir", "other", "--cluster", "prod"))
+
+        self.assert_fails(self.try_invite(self.b, "--pki", "other"), "is not the CA")
+        self.assert_fails(self.try_join(self.a, invitation), "exists already, for server a")
+        self.assert_fails(self.try_join(self.b, invitation, "--metrics", "x"), "http_address")
+        self.assert_fails(self.try_join(self.b, "web.invitation"), "use `keymoot enroll`")
+        self.assert_fails(self.keymoot("enroll", invitation, "--dir", "web"), "cluster join")
+        self.join(self.b, invitation)
+
+
+class Interruptions(BootstrapTest):
+    @slow
+    def test_an_interrupted_create_can_be_repeated(self):
+        for run in interruptions(step=3):
+            with self.subTest(str(run)):
+                shutil.rmtree(self.a.directory, ignore_errors=True)
+                run([BUILD / "keymoot", *self.create_arguments()])
+                names = ("server/master.key", "admin/pki/ca.crt")
+                paths = [self.a.directory / name for name in names]
+                kept = {path: path.read_bytes() for path in paths if path.exists()}
+
+                succeeded(self.keymoot(*self.create_arguments()))
+                self.assertEqual(kept, {path: path.read_bytes() for path in kept})
+                self.a.start()
+                for role in ("operator", "officer", "auditor"):
+                    succeeded(self.administer(role, "token", "list"))
+                self.a.stop()
+
+    @slow
+    def test_an_interrupted_join_can_be_repeated(self):
+        self.create()
+
+        for run in interruptions("kill", step=3):
+            with self.subTest(str(run)):
+                shutil.rmtree(self.b.directory, ignore_errors=True)
+                invitation = self.invite(self.b)
+                options = [*self.machine(self.b), "--timeout", "1"]
+                run([BUILD / "keymoot", "cluster", "join", invitation, *options])
+
+                self.assert_fails(self.try_join(self.b, invitation), "is not running")
+                self.assertEqual(master_key_of(self.b), master_key_of(self.a))
+
+        self.assertEqual(self.members(), {"a": (1, "voter")})
+        self.join(self.b, invitation)
+        self.assertEqual(self.members()["b"][1], "voter")
+
+    @slow
+    def test_a_server_that_never_starts_gets_no_vote(self):
+        self.create()
+        file = read_invitation(self.invite(self.b))
+        holder = connect_with(self.cluster, file.certificate, file.key)
+
+        for state in ("added as a standby", "no contact", "no contact"):
+            reply = holder.call(cluster_join={"claim": CLAIM, "is_ready": True})
+            self.assert_refused(reply, "DEVICE_ERROR", state)
+
+        self.join(self.c, self.invite(self.c))
+        expected = {"a": (1, "voter"), "b": (2, "standby"), "c": (3, "voter")}
+        self.assertEqual(self.members(), expected)
+
+    @slow
+    def test_a_new_invitation_completes_an_unfinished_join(self):
+        self.create()
+        self.assert_fails(self.try_join(self.b, self.invite(self.b)), "is not running")
+        self.join(self.c, self.invite(self.c))
+
+        self.b.start()
+        self.join(self.b, self.invite(self.b))
+        self.assertEqual(self.members(), {"a": (1, "voter"), "b": (2, "voter"), "c": (3, "voter")})
+
+        self.b.stop()
+        succeeded(self.administer("operator", "cluster", "remove", "--id", "2", "--yes"))
+        self.assert_fails(self.try_join(self.b, self.invite(self.b)), "an earlier server b")
+
+    @slow
+    def test_a_server_whose_invitation_has_ended_can_be_added_by_hand(self):
+        self.create()
+        invitation = self.invite(self.b)
+        self.assert_fails(self.try_join(self.b, invitation), "is not running")
+        succeeded(self.administer("operator", "cluster", "invite", "--name", "b", "--withdraw"))
+
+        self.b.start()
+        refused = self.keymoot("cluster", "join", invitation, *self.machine(self.b))
+        (command,) = re.findall(r"keymoot (cluster add .*)", refused.stderr)
+        succeeded(self.administer("operator", *command.split()))
+        self.assertEqual(self.members()["b"], (2, "voter"))
+
+
+class Attacks(BootstrapTest):
+    def assert_worthless(self, invitation, text):
+        shutil.rmtree(self.b.directory, ignore_errors=True)
+        self.assert_fails(self.try_join(self.b, invitation), text)
+        self.assertFalse((self.b.directory / "server/master.key").exists())
+
+    @slow
+    def test_a_used_replaced_withdrawn_or_expired_invitation_is_worthless(self):
+        self.create()
+        used = self.invite(self.b)
+        self.assert_fails(self.try_join(self.b, used), "is not running")
+        tls_key = (self.b.directory / "server/server.key").read_bytes().splitlines()[1]
+        key = master_key_of(self.b).strip()
+        for secret in (tls_key, key.encode(), bytes.fromhex(key)):
+            self.assertNotIn(secret, read_invitation(used).SerializeToString())
+        self.assert_worthless(used, "has been used")
+
+        replaced, withdrawn = self.invite(self.b), self.invite(self.b)
+        self.assert_worthless(replaced, "was withdrawn")
+        succeeded(self.administer("operator", "cluster", "invite", "--name", "b", "--withdraw"))
+        self.assert_worthless(withdrawn, "was withdrawn")
+        self.assertNotIn("\nb = ", (self.admin / "officer.conf").read_text())
+
+        expired = self.invite(self.b, "--valid", "1s")
+        file = read_invitation(expired)
+
+        def has_expired():
+            self.cluster.operator().next_change()  # advances the cluster's time
+            return connect_with(self.cluster, file.certificate, file.key).call(server_list={}).rv
+
+        wait_until(has_expired, "the invitation has expired")
+        self.assert_worthless(expired, "has expired")
+
+        orphaned = self.invite(self.b)
+        succeeded(self.administer("officer", "identity", "revoke", "operator/admin", "--yes"))
+        self.assert_worthless(orphaned, "was withdrawn")
+
+    @slow
+    def test_an_invitation_can_only_join_and_nobody_else_can(self):
+        self.create()
+        file = read_invitation(self.invite(self.b))
+        holder = connect_with(self.cluster, file.certificate, file.key)
+
+        for operation in set(OPERATIONS) - {"cluster_join", "server_list"}:
+            reply = holder.call(change=None, **{operation: {}})
+            self.assert_refused(reply, "FUNCTION_REJECTED", "cluster join")
+
+        own = [(self.a.directory / f"server/server.{end}").read_bytes() for end in ("crt", "key")]
+        for client, expected in (
+            (self.cluster.operator(), "FUNCTION_REJECTED"),
+            (connect_with(self.cluster, *own), "FUNCTION_REJECTED"),
+            (self.cluster.connect("client/server-invitation"), "ACTION_PROHIBITED"),
+        ):
+            self.assert_refused(client.call(cluster_join={"claim": CLAIM}), expected)
+
+        self.assert_ok(holder.call(cluster_join={"claim": CLAIM}))
+        reply = holder.call(cluster_join={"claim": b"x" * 32, "is_ready": True})
+        self.assert_refused(reply, "ACTION_PROHIBITED", "has been used")
+
+        records = self.cluster.final_audit_records("cluster.join")
+        self.assertIn('"invited_by": "operator/admin"', json.dumps(records))
+
+    @slow
+    def test_an_operator_cannot_reopen_an_old_invitation(self):
+        self.create()
+        invitation = self.invite(self.b)
+        file = read_invitation(invitation)
+        operator = self.cluster.operator()
+        export = ["openssl", "pkey", "-pubout", "-outform", "DER"]
+        body = {
+            "server": file.invited,
+            "public_key": subprocess.check_output(export, input=file.key, timeout=TIMEOUT_S),
+            "valid_s": 3600,
+            "master_key_check": operator.call(master_key_status={}).master_key_status.check,
+        }
+
+        self.assert_ok(operator.call(cluster_invite=body))
+        self.assert_worthless(invitation, "cannot open the invitation")
+
+    @slow
+    def test_a_restore_withdraws_invitations(self):
+        self.create()
+        invitation = self.invite(self.b)
+        options = ["--out", "cluster.kmb", "--quorum", "1", "--shares", "1"]
+        output = succeeded(self.administer("operator", "backup", *options)).stdout
+
+        backup.wipe(self.a)
+        restore = ["restore", "--from", "cluster.kmb", "--config", self.a.config]
+        succeeded(self.keymoot(*restore, stdin=backup.printed_shares(output)))
+        self.a.start()
+        self.cluster.operator().list_tokens()
+        self.assert_worthless(invitation, "was withdrawn")
+
+    @slow
+    def test_an_approval_for_membership_covers_the_invited_key(self):
+        self.create()
+        shown = succeeded(self.keymoot("pki", "show", self.admin / "officer.crt")).stdout
+        policy = APPROVAL_POLICY.format(approver=re.search(r"(?m)^approver +(.*)", shown)[1])
+        (self.cluster.directory / "policy.yaml").write_text(policy)
+        succeeded(self.administer("officer", "policy", "apply", "policy.yaml", "--yes"))
+
+        pending = self.try_invite(self.b)
+        (approval,) = re.findall(r"approval ([0-9a-f]{16}) is pending", pending.stderr)
+        (key,) = re.findall(r"Key of server b: (\w+)", pending.stdout)
+        self.assertIn(key, self.administer("officer", "approval", "show", approval).stdout)
+        succeeded(self.administer("officer", "approval", "approve", approval, "--yes"))
+
+        self.assert_fails(self.try_invite(self.b, "--out", "another-key"), "is pending")
+        self.assert_fails(self.try_invite(self.b, "--standby"), "is pending")
+        succeeded(self.try_invite(self.b))
+        self.join(self.b, self.cluster.directory / "b.invitation")
+
+        status = succeeded(self.administer("operator", "cluster", "status", "--json"))
+        self.assertEqual(json.loads(status.stdout)["servers"][1]["key"], key)
+
+
+@unittest.skipUnless(os.geteuid() == 0, "only root can give files to another user")
+class AsRoot(BootstrapTest):
+    def setUp(self):
+        super().setUp()
+        self.user = "nobody"
+        self.owner = pwd.getpwnam(self.user)
+        self.cluster.directory.chmod(0o755)
+        self.program = shutil.copy(BUILD / "keymootd", self.cluster.directory)
+
+    def as_user(self, *command):
+        ids = [f"--reuid={self.owner.pw_uid}", f"--regid={self.owner.pw_gid}", "--clear-groups"]
+        return ["setpriv", *ids, "--pdeathsig", "KILL", *command]
+
+    def start(self, server):
+        with open(server.directory / "out", "ab") as output:
+            command = self.as_user(self.program, "--config", server.config)
+            server.process = subprocess.Popen(command, stdout=output, stderr=output)
+
+    def assert_owned(self, *directories):
+        for directory in directories:
+            paths = [directory, *directory.rglob("*")]
+            self.assertEqual([p for p in paths if p.stat().st_uid != self.owner.pw_uid], [])
+
+    def assert_starts(self, server):
+        self.assert_owned(*(server.directory / name for name in ("server", "data", "data-mark")))
+        self.start(server)
+        self.cluster.operator(server=server).list_tokens()
+        self.assertNotIn("watermark_dir", server.log())
+        server.stop()
+
+    def hsm_options(self, server):
+        """Creates a SoftHSMv2 token as the server's user."""
+        directory = self.cluster.directory / f"hsm-{server.name}"
+        directory.mkdir()
+        os.chown(directory, self.owner.pw_uid, self.owner.pw_gid)
+        config = directory.with_suffix(".conf")
+        config.write_text(f"directories.tokendir = {directory}\n")
+        for name in ("pin", "so-pin"):
+            master_key.write_key(self.cluster.directory / name, name * 3)
+
+        pins = ["--pin", "pin" * 3, "--so-pin", "so-pin" * 3]
+        command = self.as_user("softhsm2-util", "--init-token", "--free", "--label", "hsm", *pins)
+        subprocess.check_output(command, env=os.environ | {"SOFTHSM2_CONF": str(config)})
+        return [
+            *("--hsm-preset", "softhsm", "--hsm-library", SOFTHSM, "--hsm-token", "hsm"),
+            *("--hsm-pin-file", self.cluster.directory / "pin"),
+            *("--hsm-env", f"SOFTHSM2_CONF={config}"),
+        ]
+
+    @slow
+    def test_init_restore_and_recover_leave_the_files_to_the_servers_user(self):
+        self.create()
+        self.assertEqual(self.admin.stat().st_uid, 0)
+        self.assertEqual(self.admin.stat().st_mode & 0o777, 0o700)
+        path = self.admin / "only-for-root.kmb"
+        options = ["--out", path, "--quorum", "1", "--shares", "1"]
+        shares = backup.printed_shares(self.administer("operator", "backup", *options).stdout)
+        self.a.stop()
+
+        succeeded(self.keymoot("recover", "--yes", "--config", self.a.config))
+        self.assert_starts(self.a)
+
+        for command in (["restore", "--from", path], ["cluster", "init"]):
+            for name in ("data", "data-mark"):
+                shutil.rmtree(self.a.directory / name)
+            succeeded(self.keymoot(*command, "--config", self.a.config, stdin=shares))
+            self.assert_starts(self.a)
+
+    @slow
+    @unittest.skipUnless(os.path.exists(SOFTHSM), "SoftHSMv2 is not installed")
+    def test_the_ceremony_leaves_the_hsms_files_to_the_servers_user(self):
+        def hsm(server, *arguments):
+            return succeeded(self.keymoot("hsm", *arguments, "--config", server.config)).stdout
+
+        self.create(*self.hsm_options(self.a))
+        self.join(self.b, self.invite(self.b), *self.hsm_options(self.b))
+        hsm(self.a, "init")
+        (fingerprint,) = re.findall(r"\d{5}(?:-\d{5}){7}", hsm(self.b, "join"))
+        so_pin = f"file:{self.cluster.directory}/so-pin"
+        hsm(self.a, "sponsor", "b.request", "--fingerprint", fingerprint, "--so-pin", so_pin)
+        hsm(self.b, "join", "b.grant")
+
+        self.assert_owned(self.cluster.directory / "hsm-a", self.cluster.directory / "hsm-b")
+        for server in (self.a, self.b):
+            status = ["hsm", "status", "--config", server.config]
+            wait_until(lambda: "its HSM is up" in self.keymoot(*status).stdout, "the HSM is up")
+
+    @slow
+    def test_enroll_gives_the_key_to_the_applications_user(self):
+        self.create()
+        succeeded(self.administer("officer", "identity", "invite", "client/web"))
+        succeeded(self.keymoot("enroll", "web.invitation", "--dir", "web", "--user", self.user))
+
+        program = shutil.copy(BUILD / "keymoot", self.cluster.directory)
+        config = self.cluster.directory / "web/client.conf"
+        subprocess.check_output(self.as_user(program, "token", "list", "--config", config))
