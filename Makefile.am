@@ -15,7 +15,7 @@ EXTRA_PROGRAMS =
 EXTRA_LTLIBRARIES =
 pkglib_LTLIBRARIES =
 dist_check_SCRIPTS =
-EXTRA_DIST =
+EXTRA_DIST = LICENSE
 BUILT_SOURCES =
 CLEANFILES =
 MOSTLYCLEANFILES =
@@ -40,7 +40,8 @@ include docs/local.mk
 include docs/man/local.mk
 include tests/local.mk
 
-EXTRA_DIST += .ci/run .clang-format .shellcheckrc tests/lint tests/nested-conditionals
+EXTRA_DIST += .ci/run .clang-format .editorconfig .git-blame-ignore-revs .gitignore .shellcheckrc \
+	tests/lint tests/nested-conditionals
 .PHONY: lint format
 lint:
 	$(srcdir)/tests/lint

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # The module against a development server, and the service on a replica in one process.
-dist_check_SCRIPTS += tests/loop/exports tests/loop/test_tool_pair.sh \
+dist_check_SCRIPTS += tests/loop/exports tests/loop/run tests/loop/test_tool_pair.sh \
 	tests/loop/test_tool_import.sh tests/loop/test_tool_secret.sh
 TESTS += tests/loop/exports tests/loop/test_tool_import.sh tests/loop/test_tool_pair.sh \
 	tests/loop/test_tool_secret.sh
