@@ -520,7 +520,7 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
         "Test the file with `keymoot backup verify`. A custodian obtains a share with "
         "`keymoot backup share`.",
         "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt "
-        "--master-key /etc/keymoot/master.key",
+        "--master-key /etc/keymoot/server/master.key",
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);

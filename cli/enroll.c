@@ -22,6 +22,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#define DEFAULT_DIR "/etc/keymoot"
+
 #define DIR_MAX (PATH_MAX - 64)
 #define FILE_MAX (4 * 1024 * 1024)
 
@@ -269,12 +271,18 @@ static enum cli_exit write_files(const struct enrollment *job)
     unlink(job->pending);
     printf("Enrolled %s, valid until %s.\n"
            "  configuration: %s%s\n"
-           "  private key:   %s (%s%s)\n"
-           "Run `keymoot renew --config %s` from a timer, or the certificate will expire.\n",
+           "  private key:   %s (%s%s)\n",
            job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
            job->paths[CONFIG], keeps_conf ? " (unchanged)" : "", job->paths[KEY],
            job->user ? "owned by " : "the application's user must be able to read it; see --user",
-           job->user ? job->user : "", job->paths[CONFIG]);
+           job->user ? job->user : "");
+
+    if (strcmp(job->dir, DEFAULT_DIR) == 0)
+        printf("keymoot-renew.timer renews the certificate. Without it, run `keymoot renew` "
+               "daily.\n");
+    else
+        printf("Run `keymoot renew --config %s` from a timer, or the certificate will expire.\n",
+               job->paths[CONFIG]);
     return CLI_OK;
 }
 
@@ -294,12 +302,12 @@ static enum cli_exit find_user(struct enrollment *job)
 
 enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
 {
-    struct enrollment job = {.source = "-", .dir = "/etc/keymoot"};
+    struct enrollment job = {.source = "-", .dir = DEFAULT_DIR};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &job.source, "FILE",
          .help = "the invitation, from `keymoot identity invite` (default: standard input)"},
         {"dir", KM_OPT_TEXT, &job.dir, "DIR",
-         .help = "where to write the files (default: /etc/keymoot)"},
+         .help = "where to write the files (default: " DEFAULT_DIR ")"},
         {"zone", KM_OPT_TEXT, &job.zone, "ZONE",
          .help = "this machine's zone, whose servers are preferred"},
         {"user", KM_OPT_TEXT, &job.user, "USER",

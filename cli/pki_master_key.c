@@ -58,7 +58,7 @@ enum cli_exit cli_pki_master_key(const struct cli_command *self, int argc, char 
         "servers and name it in server.conf: master_key = file:/path.\n"
         "Anyone who has this file and a server's data can decrypt those keys. If every copy of "
         "the file is lost, so are the keys.",
-        "--out /etc/keymoot/master.key",
+        "--out /etc/keymoot/server/master.key",
     };
     struct km_error error = {0};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);

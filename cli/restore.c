@@ -68,7 +68,8 @@ enum cli_exit cli_restore(const struct cli_command *self, int argc, char **argv)
         "The command reads the shares from standard input, one per line, and tests every key "
         "before it writes anything. It never replaces a server's data. Repeat it if it is "
         "interrupted.",
-        "--from monday.kmb --config /etc/keymoot/server.conf --master-key /etc/keymoot/master.key"};
+        "--from monday.kmb --config /etc/keymoot/server.conf "
+        "--master-key /etc/keymoot/server/master.key"};
 
     return run_in_daemon(self, &usage, "--restore", argc, argv);
 }
