@@ -106,6 +106,8 @@ keymoot_SOURCES = \
 	cli/key_template.h \
 	cli/load.c \
 	cli/load.h \
+	cli/local_http.c \
+	cli/local_http.h \
 	cli/login.c \
 	cli/login.h \
 	cli/main.c \
