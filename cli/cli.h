@@ -125,6 +125,9 @@ void cli_table_bool(struct cli_table *table, bool value);
 /* Prints the table to standard output. */
 void cli_table_print(const struct cli_table *table);
 
+/* Prints each row of a JSON table as one line. */
+void cli_table_print_lines(const struct cli_table *table);
+
 /* Returns the rows of a JSON table as an array (borrowed), to embed in a larger object. */
 json_t *cli_table_get_json(const struct cli_table *table);
 

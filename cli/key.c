@@ -116,15 +116,24 @@ static bool build_template(const struct key_selector *selector, struct key_templ
 static void add_page(struct key_list *list, Kmw__Reply *reply)
 {
     const Kmw__KeyListReply *page = reply->key_list;
+    size_t n_kept = page->n_keys;
+
+    if (list->consume) {
+        list->consume(list->arg, page->keys, page->n_keys);
+        n_kept = 0;
+        if (list->n_replies > 0)
+            kmw__reply__free_unpacked(list->replies[--list->n_replies], NULL);
+    }
+
     Kmw__Reply **replies = realloc(list->replies, (list->n_replies + 1) * sizeof(*replies));
-    Kmw__KeyInfo **keys = realloc(list->keys, (list->n + page->n_keys + 1) * sizeof(*keys));
+    Kmw__KeyInfo **keys = realloc(list->keys, (list->n + n_kept + 1) * sizeof(*keys));
 
     cli_check_allocation(replies && keys);
     list->replies = replies;
     list->keys = keys;
     list->replies[list->n_replies++] = reply;
 
-    for (size_t i = 0; i < page->n_keys; i++)
+    for (size_t i = 0; i < n_kept; i++)
         list->keys[list->n++] = page->keys[i];
 }
 

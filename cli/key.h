@@ -41,6 +41,10 @@ struct key_list {
     size_t n;
     Kmw__Reply **replies;
     size_t n_replies;
+
+    /* If this is set, it gets each page instead of the list, which stays empty. */
+    void (*consume)(void *arg, Kmw__KeyInfo *const *keys, size_t n);
+    void *arg;
 };
 
 /* Fetches the keys that match `selector` to the end of the list `ret`, in the server's order, and

@@ -26,7 +26,9 @@ struct listing {
     bool has_all_versions;
     bool is_noncompliant;
     bool is_json;
+    bool is_json_lines;
 
+    const char *token; /* the label of the one that is being listed */
     struct cli_table *table;
     size_t n_matches; /* of the selector */
     size_t n_rows;
@@ -50,26 +52,51 @@ static void add_violations(struct cli_table *table, const char *token, const Kmw
     key_hex_cell(table, &key->id);
 }
 
-/* Frees `list`. */
-static void add_rows(struct listing *listing, const char *token, struct key_list *list)
+static struct cli_table *new_table(const struct listing *listing)
 {
-    key_list_sort(list);
-    listing->n_matches += list->n;
+    if (listing->is_noncompliant)
+        return cli_table_new("keys", violation_columns, listing->is_json);
+    return key_table_new(shows_tokens(listing), listing->is_json);
+}
 
-    for (size_t i = 0; i < list->n; i++) {
-        const Kmw__KeyInfo *key = list->keys[i];
+static void add_rows(struct listing *listing, struct cli_table *table, Kmw__KeyInfo *const *keys,
+                     size_t n)
+{
+    listing->n_matches += n;
 
+    for (size_t i = 0; i < n; i++) {
         if (!listing->is_noncompliant)
-            key_table_add(listing->table, shows_tokens(listing) ? token : NULL, key,
+            key_table_add(table, shows_tokens(listing) ? listing->token : NULL, keys[i],
                           listing->is_json);
-        else if (key->n_violations > 0)
-            add_violations(listing->table, token, key);
+        else if (keys[i]->n_violations > 0)
+            add_violations(table, listing->token, keys[i]);
         else
             continue;
 
         listing->n_rows++;
     }
+}
 
+static void print_page(void *listing, Kmw__KeyInfo *const *keys, size_t n)
+{
+    struct cli_table *table = new_table(listing);
+
+    add_rows(listing, table, keys, n);
+    cli_table_print_lines(table);
+    cli_table_free(table);
+}
+
+static struct key_list begin_token(struct listing *listing, const char *token)
+{
+    listing->token = token;
+    return (struct key_list){.consume = listing->is_json_lines ? print_page : NULL, .arg = listing};
+}
+
+/* Frees `list`. */
+static void end_token(struct listing *listing, struct key_list *list)
+{
+    key_list_sort(list);
+    add_rows(listing, listing->table, list->keys, list->n);
     key_list_free(list);
 }
 
@@ -86,7 +113,7 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
     struct login_options options = listing->login;
     const struct key_selector secrets = select_secrets(listing);
     struct login *login = NULL;
-    struct key_list list = {0};
+    struct key_list list = begin_token(listing, token);
 
     options.token = token;
 
@@ -96,7 +123,7 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
     if (code == CLI_OK && listing->is_noncompliant)
         code = key_find_with_login(login, &secrets, &list);
 
-    add_rows(listing, token, &list);
+    end_token(listing, &list);
     login_close(login);
     return code;
 }
@@ -105,7 +132,7 @@ static enum cli_exit list_token(struct listing *listing, struct km_client *clien
                                 const Kmw__TokenInfo *token)
 {
     const struct key_selector secrets = select_secrets(listing);
-    struct key_list list = {0};
+    struct key_list list = begin_token(listing, token->label);
 
     if (token->objects == 0)
         return CLI_OK;
@@ -116,7 +143,7 @@ static enum cli_exit list_token(struct listing *listing, struct km_client *clien
     if (code == CLI_OK && listing->is_noncompliant)
         code = key_find_in(client, token->id, &secrets, &list);
 
-    add_rows(listing, token->label, &list);
+    end_token(listing, &list);
     return code;
 }
 
@@ -170,12 +197,21 @@ static enum cli_exit list_all_tokens(struct listing *listing)
     return code;
 }
 
+static void print_table(const struct listing *listing, enum cli_exit code)
+{
+    if (listing->n_rows > 0 || (code == CLI_OK && listing->is_json))
+        cli_table_print(listing->table);
+    else if (code == CLI_OK)
+        puts(listing->is_noncompliant
+                 ? "no noncompliant keys among the keys that this identity can see"
+                 : "no keys");
+}
+
 static enum cli_exit run(struct listing *listing)
 {
     listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object;
-    listing->table = listing->is_noncompliant
-                         ? cli_table_new("keys", violation_columns, listing->is_json)
-                         : key_table_new(shows_tokens(listing), listing->is_json);
+    listing->is_json |= listing->is_json_lines;
+    listing->table = new_table(listing);
 
     enum cli_exit code = listing->login.token ? list_with_login(listing, listing->login.token)
                                               : list_all_tokens(listing);
@@ -187,12 +223,8 @@ static enum cli_exit run(struct listing *listing)
         code = KM_LOG_FAILURE(CLI_REFUSED, "no key or secret that this identity can see matches; "
                                            "see `keymoot key list`");
 
-    if (listing->n_rows > 0 || (code == CLI_OK && listing->is_json))
-        cli_table_print(listing->table);
-    else if (code == CLI_OK)
-        puts(listing->is_noncompliant
-                 ? "no noncompliant keys among the keys that this identity can see"
-                 : "no keys");
+    if (!listing->is_json_lines)
+        print_table(listing, code);
 
     cli_table_free(listing->table);
     if (code == CLI_OK && listing->is_noncompliant && listing->n_rows > 0)
@@ -213,6 +245,8 @@ enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv
          .help = "list only keys and secrets that violate the policy"},
         LOGIN_OPTIONS(&listing.login),
         CLI_JSON_OPTION(&listing.is_json),
+        {"json-lines", KM_OPT_FLAG, &listing.is_json_lines, NULL,
+         .help = "print a line of JSON for each key as it arrives, unsorted"},
         {0},
     };
     const struct cli_usage usage = {

@@ -45,7 +45,7 @@ void cli_json_print(json_t *value)
     cli_check_allocation(value != NULL);
 
     /* main() reports write errors. */
-    json_dumpf(value, stdout, JSON_INDENT(2) | JSON_REAL_PRECISION(10));
+    json_dumpf(value, stdout, JSON_INDENT(2) | JSON_REAL_PRECISION(15));
     putchar('\n');
     json_decref(value);
 }
@@ -188,6 +188,14 @@ void cli_table_print(const struct cli_table *table)
         cli_json_print(json_pack("{s:O}", table->name, table->rows));
     else
         cli_check_allocation(scols_print_table(table->text) == 0);
+}
+
+void cli_table_print_lines(const struct cli_table *table)
+{
+    for (size_t i = 0; i < json_array_size(table->rows); i++) {
+        json_dumpf(json_array_get(table->rows, i), stdout, JSON_COMPACT);
+        putchar('\n');
+    }
 }
 
 void cli_table_free(struct cli_table *table)
