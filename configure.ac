@@ -68,6 +68,14 @@ AS_CASE([$with_openssl],
   [AC_MSG_ERROR([--with-openssl takes static or shared, not $with_openssl])])
 AC_SUBST([MODULE_LIBS])
 
+dnl `keymoot console` reads this file when it starts, so the build does not need it.
+AC_ARG_WITH([chart-js],
+  [AS_HELP_STRING([--with-chart-js=FILE],
+    [Chart.js 3 or later for the console (default: /usr/share/javascript/chart.js/chart.min.js)])],
+  [], [with_chart_js=/usr/share/javascript/chart.js/chart.min.js])
+AS_CASE([$with_chart_js], [/*], [], [AC_MSG_ERROR([--with-chart-js takes an absolute path])])
+AC_SUBST([CHART_JS], [$with_chart_js])
+
 AC_ARG_ENABLE([sanitize],
   [AS_HELP_STRING([--enable-sanitize=address|thread], [build with ASan and UBSan, or with TSan])],
   [], [enable_sanitize=no])

@@ -2,12 +2,27 @@
 # keymoot, the administration command.
 bin_PROGRAMS += keymoot
 keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFLAGS) \
-	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"'
+	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"' -DKM_CHART_JS='"$(CHART_JS)"'
 keymoot_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SMARTCOLS_LIBS) $(GFSHARE_LIBS) \
 	$(MICROHTTPD_LIBS) $(SODIUM_LIBS) $(SYSTEMD_LIBS) -lpthread -ldl
 EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/identities.md \
 	docs/master-key.md docs/upgrade.md
+
+# The console's page is compiled into the program, as rows of {"/NAME", "CONTENT"}.
+console_files = cli/console/charts.js cli/console/dom.js cli/console/icon.svg \
+	cli/console/index.html cli/console/main.js cli/console/problems.js cli/console/style.css \
+	cli/console/traffic.js cli/console/view_audit.js cli/console/view_governance.js \
+	cli/console/view_keys.js cli/console/view_overview.js
+EXTRA_DIST += $(console_files) docs/console.md docs/images/console.png
+BUILT_SOURCES += cli/console_files.inc
+CLEANFILES += cli/console_files.inc
+cli/console_files.inc: $(console_files)
+	$(AM_V_GEN)$(MKDIR_P) cli && for file in $(console_files); do \
+		echo "{\"/$${file##*/}\","; \
+		od -An -v -to1 $(srcdir)/$$file | sed 's/ /\\/g; s/.*/"&"/'; \
+		echo "},"; \
+	done >$@.tmp && mv $@.tmp $@
 
 keymoot_SOURCES = \
 	cli/agent.c \
@@ -47,6 +62,7 @@ keymoot_SOURCES = \
 	cli/cluster_init.c \
 	cli/cluster_invite.c \
 	cli/cluster_join.c \
+	cli/cluster_metrics.c \
 	cli/cluster_remove.c \
 	cli/cluster_role.c \
 	cli/cluster_set.c \
@@ -54,6 +70,13 @@ keymoot_SOURCES = \
 	cli/cluster_transfer.c \
 	cli/cluster_upgrade.c \
 	cli/commands.def \
+	cli/console.c \
+	cli/console.h \
+	cli/console_audit.c \
+	cli/console_command.c \
+	cli/console_http.c \
+	cli/console_keys.c \
+	cli/console_sources.c \
 	cli/custodian.c \
 	cli/custodian.h \
 	cli/daemon.c \

@@ -1,0 +1,237 @@
+// SPDX-License-Identifier: Apache-2.0
+//
+// Decides whether anything is wrong. The verdict is good only if every source that the caller may
+// read has a current result. docs/console.md lists the checks.
+
+import { count, duration, sentence, total } from "./dom.js";
+
+const DAY_S = 86400;
+const CERTIFICATE_WARNING_S = 14 * DAY_S;
+const LAG_WARNING = 1000; // log entries
+const TONES = ["critical", "warning", "info"];
+
+const SUBJECTS = {
+  metrics: "the metrics",
+  alerts: "the alerts",
+  approvals: "the approvals",
+  tokens: "the tokens",
+  policy: "the policy",
+  keys: "the keys",
+  violations: "the policy violations",
+  verification: "the audit log",
+};
+
+const problem = (tone, view, title, cause, remedy) => ({ tone, view, title, cause, remedy });
+const list = (items) => new Intl.ListFormat("en-US").format(items);
+
+function* checkQuorum(status) {
+  const voters = status.servers.filter((server) => server.role === "voter");
+  const needed = Math.floor(voters.length / 2) + 1;
+  const up = voters.filter((server) => server.up).length;
+
+  if (up < needed) {
+    yield problem("critical", "cluster", "The quorum is lost",
+      `${up} of ${voters.length} voters are in contact, and ${needed} are needed. ` +
+      "Changes fail, and keys work only until the lease expires.",
+      "Start the missing servers or repair the network. If they are lost for good, see " +
+      "`keymoot recover --help`.");
+  } else if (status.leader_id === null || !status.lease_valid) {
+    yield problem("critical", "cluster", "No server has confirmed a leader",
+      "This report may be out of date.",
+      "An election takes seconds. If this lasts, check the network between the servers.");
+  }
+
+  const isVital = (zone) => voters.filter((server) => server.zone !== zone).length < needed;
+  const zone = voters.map((server) => server.zone).find(isVital);
+  if (zone !== undefined) {
+    yield problem("warning", "cluster", `The cluster would not survive the loss of zone ${zone}`,
+      "The other zones do not have a majority of the voters.",
+      "Spread the voters over at least three zones with `keymoot cluster invite`.");
+  }
+}
+
+function* checkServer(server) {
+  const { name } = server;
+
+  if (!server.up) {
+    yield problem("critical", "cluster", `Server ${name} in zone ${server.zone} is down`,
+      sentence(server.problem),
+      "Run `systemctl status keymootd` and `keymoot doctor` on its machine. If it is lost, run " +
+      "`keymoot cluster replace`.");
+    return;
+  }
+
+  if (!server.serving) {
+    yield problem("critical", "cluster", `Server ${name} is not serving keys`,
+      sentence(server.problem), "Run `keymoot doctor` on its machine, and read its log.");
+  } else if (server.hsm.includes(":")) {
+    yield problem("warning", "cluster", `The HSM of server ${name} is not in use`,
+      sentence(server.hsm), "Run `keymoot hsm status` on its machine.");
+  }
+
+  if (server.lag > LAG_WARNING) {
+    yield problem("warning", "cluster", `Server ${name} is behind`,
+      `It has not applied ${count(server.lag, "log entry", "log entries")}.`,
+      "If this lasts, check its disk and its network.");
+  }
+  if (server.warning) {
+    yield problem("warning", "cluster", `Check the master key of server ${name}`,
+      sentence(server.warning), "Run `keymoot master-key status`.");
+  }
+  for (const warning of server.audit?.warnings ?? []) {
+    yield problem("warning", "audit", `Check the audit log of server ${name}`, sentence(warning),
+      server.audit.damage_ms
+        ? "Run `keymoot audit verify`. Treat unexplained damage as a security incident."
+        : "Export the records, and add disk space or change `audit` in the policy.");
+  }
+}
+
+function* checkBackup(status) {
+  const backup = status.last_backup;
+  const remedy = "Run `keymoot backup` as an operator.";
+
+  if (status.backup_needs_old_master_key) {
+    yield problem("warning", "cluster", "The last backup needs an earlier master key", "", remedy);
+  } else if (status.keys_since_backup > 0 && !backup) {
+    yield problem("warning", "cluster", "The keys have no backup",
+      "If all servers are lost, so are the keys.", remedy);
+  } else if (status.keys_since_backup > 0 && backup.age_s > 2 * DAY_S) {
+    yield problem("warning", "cluster", `The last backup is ${duration(backup.age_s)} old`,
+      `It lacks ${count(status.keys_since_backup, "newer key")}.`, remedy);
+  }
+}
+
+function* checkStatus(status) {
+  yield* checkQuorum(status);
+  for (const server of status.servers) yield* checkServer(server);
+  yield* checkBackup(status);
+
+  if (status.timers_remedy) {
+    yield problem("warning", "cluster", "The round trips are too long for the election timeout",
+      "Elections may fail.", `Run \`${status.timers_remedy}\`.`);
+  }
+  if (status.open_alerts > 0) {
+    const blocked = status.blocked_identities;
+
+    yield problem(blocked ? "critical" : "warning", "alerts",
+      count(status.open_alerts, "alert is open", "alerts are open"),
+      blocked ? `${count(blocked, "identity is", "identities are")} blocked.` : "",
+      "Look up the identity in the audit log. An officer then runs `keymoot alerts clear ID`.");
+  }
+}
+
+function* checkCertificates(metrics) {
+  for (const { name, samples } of metrics?.servers ?? []) {
+    const value = (metric) => samples.find((sample) => sample.name === metric)?.value;
+    const left = value("keymoot_certificate_expiry_timestamp_seconds") -
+      value("keymoot_time_seconds");
+
+    if (left < CERTIFICATE_WARNING_S) {
+      yield problem(left < 2 * DAY_S ? "critical" : "warning", "cluster",
+        `The certificate of server ${name} expires in ${duration(Math.max(left, 0))}`, "",
+        "Renew it with `keymoot pki renew`, and reload the server.");
+    }
+  }
+}
+
+function* checkGovernance({ tokens, violations, verification, approvals }) {
+  const locked = tokens.data?.pin_failures.filter((failure) => failure.locked) ?? [];
+
+  if (verification.data?.passed === false) {
+    yield problem("critical", "audit", "The audit log failed verification",
+      "Records were changed, removed or damaged.",
+      "Treat this as a security incident. `keymoot audit verify` names the records.");
+  }
+  if (locked.length > 0) {
+    yield problem("warning", "keys",
+      `${count(locked.length, "PIN is", "PINs are")} locked after wrong attempts`,
+      `This affects ${locked[0].identity} on token ${locked[0].token}.`,
+      "Correct the application's PIN. An officer then runs `keymoot token unlock`.");
+  }
+  if (violations.data?.total > 0) {
+    yield problem("warning", "policy",
+      `${count(violations.data.total, "key violates", "keys violate")} the policy`,
+      "A rotation is overdue, or an algorithm is retiring or no longer allowed.",
+      "Run `keymoot key rotate` for each, or replace it.");
+  }
+  if (total(approvals, "approvals") > 0) {
+    yield problem("info", "approvals",
+      `${count(total(approvals, "approvals"), "change waits", "changes wait")} for approval`, "",
+      "An approver runs `keymoot approval approve ID`.");
+  }
+}
+
+// A check that failed is a problem. A server that is down already explains an incomplete one.
+function* checkSources(sources) {
+  const isServerDown = sources.status.data.servers.some((server) => !server.serving);
+
+  for (const [name, subject] of Object.entries(SUBJECTS)) {
+    const { state, message, data } = sources[name];
+    const isExplained = (state === "unreachable" && isServerDown) || data?.passed === false;
+
+    if ((state === "failed" || state === "unreachable") && !isExplained) {
+      yield problem("warning", null, `The last check of ${subject} was incomplete`,
+        sentence(message), "Choose “Check again”.");
+    }
+  }
+}
+
+function verdictWithoutStatus(status) {
+  if (status.state === "pending" || status.state === "ok") {
+    return { tone: "neutral", title: "Waiting for the cluster", text: "Its state is not known." };
+  }
+  if (status.state === "unreachable") {
+    return {
+      tone: "critical",
+      title: "The cluster is unreachable",
+      text: "No server answers this console. Check the network and the addresses in its " +
+        "configuration file, and run `systemctl status keymootd` on the servers.",
+    };
+  }
+  return {
+    tone: "critical",
+    title: "The state of the cluster cannot be read",
+    text: sentence(status.message),
+  };
+}
+
+function verdictOf(problems, sources) {
+  const subjects = (test) => list(
+    Object.keys(SUBJECTS).filter((name) => test(sources[name])).map((name) => SUBJECTS[name]));
+  const waiting = subjects((source) => source.state === "pending" || source.isStale);
+  const refused = subjects((source) => source.state === "refused");
+
+  const { servers } = sources.status.data;
+  const serving = servers.filter((server) => server.serving).length;
+  const n = problems.filter(({ tone }) => tone !== "info").length;
+  const text = [
+    `${serving} of ${count(servers.length, "server")} ${serving === 1 ? "is" : "are"} serving.`,
+    waiting && `Still checking ${waiting}.`,
+    refused && `Not checked, because this identity lacks permission: ${refused}.`,
+  ].join(" ");
+
+  if (n > 0) {
+    const title = `${count(n, "problem needs", "problems need")} attention`;
+    return { tone: problems[0].tone, title, text };
+  }
+  if (waiting) return { tone: "neutral", title: "No problems so far", text };
+  return { tone: "good", title: refused ? "No problems found" : "All is well", text };
+}
+
+/** Returns {verdict, problems, isKnown}, with the most serious problems first. */
+export function assess(sources) {
+  const { status } = sources;
+
+  if (status.state !== "ok" || status.isStale) {
+    return { verdict: verdictWithoutStatus(status), problems: [], isKnown: false };
+  }
+
+  const problems = [
+    ...checkStatus(status.data),
+    ...checkCertificates(sources.metrics.data),
+    ...checkGovernance(sources),
+    ...checkSources(sources),
+  ].sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
+
+  return { verdict: verdictOf(problems, sources), problems, isKnown: true };
+}
