@@ -263,8 +263,8 @@ json_t *console_keys_page(const struct console_keys *keys, struct MHD_Connection
         n++;
     }
 
-    json_t *page =
-        json_pack("{s:I, s:i, s:o}", "matches", (json_int_t)n, "page_rows", PAGE_ROWS, "rows", rows);
+    json_t *page = json_pack("{s:I, s:i, s:o}", "matches", (json_int_t)n, "page_rows", PAGE_ROWS,
+                             "rows", rows);
     cli_check_allocation(page != NULL);
     return page;
 }

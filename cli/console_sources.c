@@ -36,7 +36,14 @@ static const struct source_row {
 } rows[] = {
     /* The others run only while the first one succeeds. */
     {"status", {"cluster", "status", "--json"}, 3, 3, 120, 0},
-    {"metrics", {"cluster", "metrics", "--json", "--name=keymoot_time_seconds", "--name=keymoot_requests_total", "--name=keymoot_request_duration_seconds", "--name=keymoot_certificate_expiry_timestamp_seconds"}, 3, 3, 120, 0},
+    {"metrics",
+     {"cluster", "metrics", "--json", "--name=keymoot_time_seconds",
+      "--name=keymoot_requests_total", "--name=keymoot_request_duration_seconds",
+      "--name=keymoot_certificate_expiry_timestamp_seconds"},
+     3,
+     3,
+     120,
+     0},
     {"alerts", {"alerts", "--json"}, 10, 3, 60, 0},
     {"approvals", {"approval", "list", "--json"}, 10, 3, 60, 0},
     {"tokens", {"token", "list", "--json"}, 30, 3, 60, 0},
@@ -139,7 +146,8 @@ static void *run_source(void *arg)
 
     if (row->flags & KEYS) {
         keys = console_keys_new();
-        outcome = console_run(source->console, row->arguments, row->limit_s, console_keys_add, keys);
+        outcome =
+            console_run(source->console, row->arguments, row->limit_s, console_keys_add, keys);
         data = console_keys_finish(keys);
     } else if (!(row->flags & AUDIT) || !console_audit_is_forbidden(source->console, &outcome)) {
         data = fetch_document(source, &outcome);

@@ -30,6 +30,7 @@ include tests/mechanisms/local.mk
 include tests/lineage/local.mk
 include tests/cli/local.mk
 include tests/monitoring/local.mk
+include tests/console/local.mk
 include tests/hosts/local.mk
 include tests/bench/local.mk
 include tests/fuzz/local.mk

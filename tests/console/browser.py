@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The console's page in headless Chromium."""
+
+import os
+import shutil
+from pathlib import Path
+
+from fixture import wait_until
+
+VIEWS = ["overview", "cluster", "keys", "policy", "approvals", "alerts", "audit"]
+WIDE, NARROW = 1280, 390
+
+ARGUMENTS = [
+    "--headless=new",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--no-first-run",
+    "--disable-quic",
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+]
+
+
+class Browser:
+    """A script error, a CSP violation or a failed request fails the test when it ends."""
+
+    def __init__(self, test, url):
+        # Only these tests need the package.
+        from selenium import webdriver
+        from selenium.webdriver.chrome.service import Service
+
+        options = webdriver.ChromeOptions()
+        options.binary_location = shutil.which("chromium")
+        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+        for argument in ARGUMENTS + (["--no-sandbox"] if os.geteuid() == 0 else []):
+            options.add_argument(argument)
+
+        self.test = test
+        self.expected_errors = []
+        self.driver = webdriver.Chrome(service=Service(shutil.which("chromedriver")), options=options)
+        test.addCleanup(self.driver.quit)
+        test.addCleanup(lambda: test.assertEqual(self.take_errors(), []))
+
+        self.resize(WIDE)
+        self.driver.get(url)
+
+    def take_errors(self):
+        entries = self.driver.get_log("browser")
+        errors = [entry["message"] for entry in entries if entry["level"] == "SEVERE"]
+        return [error for error in errors if not any(part in error for part in self.expected_errors)]
+
+    def run(self, script, *arguments):
+        return self.driver.execute_script(script, *arguments)
+
+    def find(self, selector):
+        return self.driver.find_element("css selector", selector)
+
+    def count(self, selector):
+        return self.run("return document.querySelectorAll(arguments[0]).length", selector)
+
+    def text(self, selector="main"):
+        """The text that is displayed in an element."""
+        return self.run("return document.querySelector(arguments[0]).innerText", selector)
+
+    def wait_for(self, *parts, within="main"):
+        try:
+            wait_until(lambda: all(part in self.text(within) for part in parts), f"{parts} is shown")
+        except AssertionError as error:
+            error.add_note(self.text())
+            raise
+
+    def open(self, view, *parts):
+        self.find(f"nav a[href='#{view}']").click()
+        self.wait_for(view.capitalize(), within="h1")
+        self.wait_for(*parts)
+
+    def submit(self, form, **fields):
+        for name, value in fields.items():
+            field = self.find(f"#{form} [name={name}]")
+            field.clear()
+            field.send_keys(value)
+        self.find(f"#{form} button").click()
+
+    def resize(self, width, height=800):
+        metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+        self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+
+    def check_layout(self, name):
+        """Fails if the page is wider than a narrow or a wide window. May save screenshots."""
+        for width in NARROW, WIDE:
+            self.resize(width)
+            wait_until(
+                lambda: self.run("return document.documentElement.scrollWidth") <= width,
+                f"{name} fits into {width} pixels",
+            )
+
+            if directory := os.environ.get("KEYMOOT_SCREENSHOTS"):
+                self.resize(width, min(self.run("return document.body.scrollHeight"), 1600))
+                self.driver.save_screenshot(str(Path(directory) / f"{name}-{width}.png"))
+
+        self.resize(WIDE)
