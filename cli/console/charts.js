@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //
-// Draws the traffic and latency charts with Chart.js 3 or 4, if that is installed.
+// Draws the traffic and latency charts with Chart.js, if that is installed.
 
 import { notice, sourceNotice, update } from "./dom.js";
 import { GAP_MS, WINDOW_MS, current, points, rounded } from "./traffic.js";

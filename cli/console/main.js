@@ -179,7 +179,8 @@ function showFrame(view, { sources, isKnown, verdict }) {
     : isKnown && `Updated ${duration(sources.status.age_ms / 1000)} ago`);
   document.title = `${isBad ? "(!) " : ""}${state?.cluster ?? "console"} · keymoot`;
 
-  if (view === "overview" || !isKnown || isBad) showVerdict(verdict, isKnown && view !== "overview");
+  if (view === "overview" || !isKnown) showVerdict(verdict, false);
+  else if (isBad) showVerdict(verdict, true);
   else update("verdict");
 
   // Old data is hidden, so that it cannot be taken for the current state.

@@ -55,7 +55,8 @@ function decode(value) {
 
 function outcomeCell(record) {
   if (record.denied) return badge("critical", "denied");
-  if (record.outcome !== "answer") return record.outcome && badge("neutral", decode(record.outcome));
+  if (!record.outcome) return null;
+  if (record.outcome !== "answer") return badge("neutral", decode(record.outcome));
   return record.rv ? badge("warning", "failed") : badge("good", "ok");
 }
 

@@ -39,7 +39,8 @@ class Browser:
 
         self.test = test
         self.expected_errors = []
-        self.driver = webdriver.Chrome(service=Service(shutil.which("chromedriver")), options=options)
+        service = Service(shutil.which("chromedriver"))
+        self.driver = webdriver.Chrome(service=service, options=options)
         test.addCleanup(self.driver.quit)
         test.addCleanup(lambda: test.assertEqual(self.take_errors(), []))
 
@@ -49,7 +50,7 @@ class Browser:
     def take_errors(self):
         entries = self.driver.get_log("browser")
         errors = [entry["message"] for entry in entries if entry["level"] == "SEVERE"]
-        return [error for error in errors if not any(part in error for part in self.expected_errors)]
+        return [text for text in errors if not any(part in text for part in self.expected_errors)]
 
     def run(self, script, *arguments):
         return self.driver.execute_script(script, *arguments)
@@ -66,9 +67,9 @@ class Browser:
 
     def wait_for(self, *parts, within="main"):
         try:
-            wait_until(lambda: all(part in self.text(within) for part in parts), f"{parts} is shown")
+            wait_until(lambda: all(part in self.text(within) for part in parts), "it is shown")
         except AssertionError as error:
-            error.add_note(self.text())
+            error.add_note(f"expected {parts} in:\n{self.text()}")
             raise
 
     def open(self, view, *parts):

@@ -64,7 +64,7 @@ class Http(ClusterTest):
             for method in "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE":
                 self.assertEqual(console.request(path, method).status, 405)
 
-        for path in "/../../etc/passwd", "/%2e%2e/client.conf", "/main.js%00", "/api/", "/api/backup":
+        for path in "/../../etc/passwd", "/%2e%2e/ca.crt", "/main.js%00", "/api/", "/api/backup":
             self.assertEqual(console.request(path).status, 404, path)
 
     def test_every_response_has_the_security_headers(self):
@@ -171,7 +171,8 @@ class Http(ClusterTest):
         self.assertCountEqual(map(json.loads, lines), keys)
 
         options = ["--name", "keymoot_requests_total"]
-        (server,) = json.loads(self.cluster.run("cluster", "metrics", "--json", *options))["servers"]
+        output = self.cluster.run("cluster", "metrics", "--json", *options)
+        (server,) = json.loads(output)["servers"]
         labels = {"operation": "key.generate", "outcome": "success"}
         self.assertIn({"name": options[1], "labels": labels, "value": 601}, server["samples"])
         self.assertEqual({sample["name"] for sample in server["samples"]}, {options[1]})

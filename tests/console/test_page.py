@@ -186,7 +186,7 @@ alerts: [{{id: leak, when: export}}]
         page.wait_for("No record matches")
 
         self.check_all_views("hostile")
-        self.assertEqual(page.count("main :is(img, script, b, i, [onfocus], [href^=javascript])"), 0)
+        self.assertEqual(page.count("main :is(img, script, b, i, [onfocus], [href^=java])"), 0)
         self.assertNotRegex(page.run("return document.body.textContent"), "[\u202e\u200b\x1b\0]")
 
         # The policy is enforced, and the test would notice a violation.
