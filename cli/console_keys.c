@@ -19,31 +19,31 @@
 
 /* Keys are counted and filtered by the fields before N_COUNTED. */
 enum field {
-    TOKEN,
-    POLICY_CLASS,
-    STATE,
-    ALGORITHM,
-    ROTATION,
+    FIELD_TOKEN,
+    FIELD_POLICY_CLASS,
+    FIELD_STATE,
+    FIELD_ALGORITHM,
+    FIELD_ROTATION,
     N_COUNTED,
-    LABEL = N_COUNTED,
-    OBJECT,
-    VERSION,
-    NEXT_ROTATION,
-    ERASE_AT,
-    REASON,
+    FIELD_LABEL = N_COUNTED,
+    FIELD_OBJECT,
+    FIELD_VERSION,
+    FIELD_NEXT_ROTATION,
+    FIELD_ERASE_AT,
+    FIELD_REASON,
     N_FIELDS,
 };
 
 static const char *const field_names[N_FIELDS] = {
-    [TOKEN] = "token",       [POLICY_CLASS] = "policy_class",
-    [STATE] = "state",       [ALGORITHM] = "algorithm",
-    [ROTATION] = "rotation", [LABEL] = "label",
-    [OBJECT] = "object",     [VERSION] = "version",
-    [ERASE_AT] = "erase_at", [NEXT_ROTATION] = "next_rotation",
-    [REASON] = "reason",
+    [FIELD_TOKEN] = "token",       [FIELD_POLICY_CLASS] = "policy_class",
+    [FIELD_STATE] = "state",       [FIELD_ALGORITHM] = "algorithm",
+    [FIELD_ROTATION] = "rotation", [FIELD_LABEL] = "label",
+    [FIELD_OBJECT] = "object",     [FIELD_VERSION] = "version",
+    [FIELD_ERASE_AT] = "erase_at", [FIELD_NEXT_ROTATION] = "next_rotation",
+    [FIELD_REASON] = "reason",
 };
 
-/* The values of ROTATION: due within so many days. */
+/* The values of FIELD_ROTATION: due within so many days. */
 static const struct {
     const char *name;
     unsigned days;
@@ -160,12 +160,13 @@ static void add_key(struct console_keys *keys, const json_t *key)
         fields[field] = text_of(key, field_names[field]);
 
     /* Details follow a comma: "deactivated, may process". */
-    snprintf(state, sizeof(state), "%.*s", (int)strcspn(fields[STATE], ","), fields[STATE]);
+    snprintf(state, sizeof(state), "%.*s", (int)strcspn(fields[FIELD_STATE], ","),
+             fields[FIELD_STATE]);
     snprintf(version, sizeof(version), "%" JSON_INTEGER_FORMAT,
              json_integer_value(json_object_get(key, "version")));
-    fields[STATE] = state;
-    fields[VERSION] = version;
-    fields[ROTATION] = period_of(keys, fields[NEXT_ROTATION]);
+    fields[FIELD_STATE] = state;
+    fields[FIELD_VERSION] = version;
+    fields[FIELD_ROTATION] = period_of(keys, fields[FIELD_NEXT_ROTATION]);
 
     keys->total++;
     for (enum field field = 0; field < N_COUNTED; field++)
@@ -190,10 +191,12 @@ bool console_keys_add(void *keys, const char *line, size_t len)
 /* The keys that rotate next come first. */
 static int compare_rows(const void *first, const void *second)
 {
-    static const enum field sort_fields[] = {NEXT_ROTATION, TOKEN, LABEL, OBJECT};
+    static const enum field sort_fields[] = {FIELD_NEXT_ROTATION, FIELD_TOKEN, FIELD_LABEL,
+                                             FIELD_OBJECT};
     const struct key_row *a = *(struct key_row *const *)first;
     const struct key_row *b = *(struct key_row *const *)second;
-    int order = (a->fields[NEXT_ROTATION][0] == '\0') - (b->fields[NEXT_ROTATION][0] == '\0');
+    int order =
+        (a->fields[FIELD_NEXT_ROTATION][0] == '\0') - (b->fields[FIELD_NEXT_ROTATION][0] == '\0');
 
     for (size_t i = 0; order == 0 && i < sizeof(sort_fields) / sizeof(sort_fields[0]); i++)
         order = strcmp(a->fields[sort_fields[i]], b->fields[sort_fields[i]]);
@@ -229,8 +232,8 @@ static bool matches(const struct key_row *row, const struct key_filter *filter)
         if (filter->values[field] && strcmp(row->fields[field], filter->values[field]) != 0)
             return false;
 
-    return !filter->search || strcasestr(row->fields[LABEL], filter->search) ||
-           strcasecmp(row->fields[OBJECT], filter->search) == 0;
+    return !filter->search || strcasestr(row->fields[FIELD_LABEL], filter->search) ||
+           strcasecmp(row->fields[FIELD_OBJECT], filter->search) == 0;
 }
 
 static json_t *row_json(const struct key_row *row)
