@@ -50,7 +50,7 @@ static const struct source_row {
     {"policy", {"policy", "history", "--json"}, 30, 3, 60, 0},
     {"keys", {"key", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
     {"violations", {"key", "list", "--noncompliant", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
-    {"verification", {"audit", "verify", "--json"}, 3600, 300, 900, SCAN | AUDIT},
+    {"verification", {"audit", "verify", "--json"}, 3600, 60, 900, SCAN | AUDIT},
 };
 #define N_SOURCES (sizeof(rows) / sizeof(rows[0]))
 

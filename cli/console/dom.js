@@ -51,7 +51,9 @@ function patchAttributes(node, wanted) {
   for (const name of node.getAttributeNames()) {
     if (name !== "open" && !wanted.hasAttribute(name)) node.removeAttribute(name);
   }
-  for (const { name, value } of wanted.attributes) node.setAttribute(name, value);
+  for (const { name, value } of wanted.attributes) {
+    if (name !== "open") node.setAttribute(name, value);
+  }
 }
 
 /** Sets the content of an element. Nodes are reused, so the focus and scroll positions stay. */
