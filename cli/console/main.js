@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //
-// Polls the console, and shows the view that the address names: #VIEW?PARAMETERS. The page is drawn
-// each second, so its data goes out of date even if a request hangs.
+// Polls the console, and shows the view that the address names: #VIEW?PARAMETERS. A timer also draws
+// the page, so that its data goes out of date even if a request hangs.
 
 import { badge, duration, element, link, number, prose, sentence, total, update } from "./dom.js";
 import { assess } from "./problems.js";
@@ -248,4 +248,4 @@ document.addEventListener("visibilitychange", render);
 
 onAddressChange();
 pollForever();
-setInterval(render, POLL_MS);
+setInterval(() => Math.abs(Date.now() - receivedAt) > 2 * POLL_MS && render(), POLL_MS);

@@ -27,7 +27,7 @@ function violationTable(page, parameters) {
   return [
     table("Violations", [
       ["Label", (key) => key.label, "text"],
-      ["Token", (key) => key.token, "text"],
+      ["Token", (key) => key.token],
       ["Class", (key) => key.policy_class],
       ["Algorithm", (key) => key.algorithm],
       ["Rotation due (UTC)", rotationCell],
@@ -92,7 +92,7 @@ export function showAlerts({ sources: { alerts } }) {
         ["Events", (alert) => number(alert.count), "number"],
         ["Last event (UTC)", (alert) => time(alert.last)],
         ["Source", (alert) => alert.source],
-        ["Token", (alert) => alert.token, "text"],
+        ["Token", (alert) => alert.token],
         ["Key", (alert) => alert.key_label, "text"],
       ], rows),
       omissionNote(alerts, "alerts", "alerts"),

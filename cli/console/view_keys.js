@@ -81,7 +81,7 @@ function keyTable(page, parameters) {
   return [
     table("Keys", [
       ["Label", (key) => key.label, "text"],
-      ["Token", (key) => key.token, "text"],
+      ["Token", (key) => key.token],
       ["Class", (key) => key.policy_class],
       ["Algorithm", (key) => key.algorithm],
       ["Version", (key) => key.version, "number"],

@@ -3,12 +3,14 @@
 
 import os
 import shutil
+import time
 from pathlib import Path
 
 from fixture import wait_until
 
 VIEWS = ["overview", "cluster", "keys", "policy", "approvals", "alerts", "audit"]
 WIDE, NARROW = 1280, 390
+PAUSE_S = 0.2  # before each script, so that polling leaves the browser time to work
 
 ARGUMENTS = [
     "--headless=new",
@@ -18,6 +20,7 @@ ARGUMENTS = [
     "--no-first-run",
     "--disable-quic",
     "--disable-gpu",
+    "--hide-scrollbars",
     "--disable-dev-shm-usage",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 ]
@@ -53,6 +56,7 @@ class Browser:
         return [text for text in errors if not any(part in text for part in self.expected_errors)]
 
     def run(self, script, *arguments):
+        time.sleep(PAUSE_S)
         return self.driver.execute_script(script, *arguments)
 
     def find(self, selector):

@@ -236,8 +236,7 @@ alerts: [{{id: leak, when: export}}]
         # The first screen does not wait for the scan, which may take longer than one wait.
         page.wait_for("1 of 1 server is serving")
         while self.console.get("state")["sources"]["keys"]["state"] == "pending":
-            page.open("cluster", "Serving")
-            threading.Event().wait(1)
+            page.wait_for("Serving")
 
         page.open("keys", "100,000 keys", "1–50 of 100,000")
         scanned_ms = self.console.source("keys")["finished_ms"]
