@@ -87,7 +87,8 @@ export function showAlerts({ sources: { alerts } }) {
     rows?.length > 0 && [
       table("Alerts", [
         ["Id", (alert) => alert.id],
-        ["Rule", (alert) => [alert.rule, " ", muted(alert.kind)]],
+        ["Rule", (alert) => alert.rule],
+        ["Kind", (alert) => alert.kind],
         ["Identity", identityCell],
         ["Events", (alert) => number(alert.count), "number"],
         ["Last event (UTC)", (alert) => time(alert.last)],

@@ -142,7 +142,7 @@ export function showCluster({ sources }) {
       tile({
         label: "Last backup",
         value: backup ? `${duration(backup.age_s)} ago` : "None",
-        note: `${count(status.keys_since_backup, "object")} without a backup`,
+        note: `${count(status.keys_since_backup, "key")} without a backup`,
       })),
     zones(servers, true));
   update("servers", servers.length > 1 && roundTrips(servers));
