@@ -8,9 +8,17 @@ keymootd_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.l
 EXTRA_DIST += conf/server.conf
 
 keymootd_SOURCES = \
+	server/check.c \
+	server/check.h \
 	server/main.c \
 	server/metrics.c \
 	server/metrics.h \
+	server/ports.c \
+	server/ports.h \
+	server/preflight.c \
+	server/preflight.h \
+	server/preflight_access.c \
+	server/preflight_data.c \
 	server/server.c \
 	server/server.h \
 	server/tools/ceremony.c \

@@ -4,6 +4,7 @@
  * thread, and turns signals into a clean shutdown or a reload. A failure at startup is reported
  * as one line with a remedy.
  */
+#include "server/check.h"
 #include "server/tools/ceremony.h"
 #include "server/config/conf.h"
 #include "server/config/service_user.h"
@@ -48,7 +49,9 @@ struct daemon {
 
 struct arguments {
     const char *config;
+    const char *user;
     bool check;
+    bool json;
     bool init;
     bool join;
     bool dev;
@@ -58,14 +61,18 @@ struct arguments {
 };
 
 static const char usage[] =
-    "Usage: keymootd --config FILE [--check | --init [--join]]\n"
+    "Usage: keymootd --config FILE [--init [--join]]\n"
+    "       keymootd --config FILE --check [--user NAME] [--json]\n"
     "       keymootd --dev [--dir DIR] [--port N]\n"
     "\n"
     "Run a keymoot key server.\n"
     "\n"
     "Options:\n"
     "  --config FILE  server configuration (server.conf)\n"
-    "  --check        validate the configuration and exit\n"
+    "  --check        check everything that a start needs, change nothing, and exit\n"
+    "  --user NAME    with --check as root: check as this user (default: keymoot for\n"
+    "                 /etc/keymoot/server.conf, otherwise the owner of data_dir)\n"
+    "  --json         with --check: print the results as JSON\n"
     "  --init         create the data directory and exit; the servers listed under\n"
     "                 [members] form a new cluster\n"
     "  --join         with --init: prepare to join a running cluster instead\n"
@@ -88,6 +95,7 @@ static const char usage[] =
     "   0  success\n"
     "   1  failure\n"
     "   2  invalid command line\n"
+    "  66  with --check: all is well, but the data directory is not initialized\n"
     "  70  disk failure\n"
     "  78  invalid configuration\n";
 
@@ -275,6 +283,8 @@ static enum km_err check_arguments(const struct arguments *args, struct km_error
         return km_fail(error, KM_ERR_ARG, "--dir and --port require --dev");
     if (args->check && args->init)
         return km_fail(error, KM_ERR_ARG, "--check cannot be combined with --init");
+    if (!args->check && (args->user || args->json))
+        return km_fail(error, KM_ERR_ARG, "--user and --json require --check");
     if (args->join && !args->init)
         return km_fail(error, KM_ERR_ARG, "--join requires --init");
     return KM_OK;
@@ -286,6 +296,8 @@ static enum km_err parse_arguments(int argc, char **argv, struct arguments *ret,
     const struct km_option options[] = {
         {"config", KM_OPT_TEXT, &ret->config, .placeholder = "FILE"},
         {"check", KM_OPT_FLAG, .target = &ret->check},
+        {"user", KM_OPT_TEXT, &ret->user, .placeholder = "NAME"},
+        {"json", KM_OPT_FLAG, .target = &ret->json},
         {"init", KM_OPT_FLAG, .target = &ret->init},
         {"join", KM_OPT_FLAG, .target = &ret->join},
         {"dev", KM_OPT_FLAG, .target = &ret->dev},
@@ -334,6 +346,11 @@ int main(int argc, char **argv)
     if (args.dev)
         return km_dev_run(&args.dev_options);
 
+    if (args.check) {
+        raise_limits();
+        return km_check_main(args.config, args.user, args.json);
+    }
+
     daemon.conf_path = args.config;
     enum km_err err = km_server_conf_read(daemon.conf_path, &daemon.conf, &error);
     if (err) {
@@ -341,12 +358,7 @@ int main(int argc, char **argv)
         return EXIT_CONF;
     }
 
-    int code = EXIT_SUCCESS;
-    if (args.check)
-        printf("%s: configuration is valid\n%s", daemon.conf_path,
-               km_conf_hsm_limits(&daemon.conf.hsm));
-    else
-        code = args.init ? init(&daemon.conf, args.join) : run(&daemon);
+    int code = args.init ? init(&daemon.conf, args.join) : run(&daemon);
 
     km_server_conf_fini(&daemon.conf);
     return code;

@@ -13,13 +13,14 @@
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
-#include "server/backend/secret_source.h"
 #include "server/disk/disk_full.h"
 #include "server/disk/disk_sqlite.h"
 #include "server/jobs/jobs.h"
 #include "server/metrics.h"
 #include "server/net/hello.h"
 #include "server/net/peers.h"
+#include "server/ports.h"
+#include "server/preflight.h"
 #include "server/raft/platform_uv.h"
 #include "server/recovery/data_dir.h"
 
@@ -51,6 +52,7 @@ struct km_server {
     struct km_client_listener *listener;
     struct km_metrics metrics;
     struct km_http *http;
+    int ports_fd; /* see km_ports_announce */
     uv_timer_t reload_timer;
     uv_async_t fatal;
     uv_work_t closing;
@@ -87,6 +89,9 @@ static void close_remaining(void *arg)
     km_audit_close(server->audit);
     if (server->backend)
         server->backend->ops->close(server->backend);
+
+    if (server->ports_fd >= 0)
+        close(server->ports_fd);
 
     km_store_free(server->store);
     km_platform_uv_free(server->platform);
@@ -180,46 +185,19 @@ static void on_fatal(void *arg, const char *why)
 
 /* --- starting --- */
 
-static enum km_err load_tls(struct km_server *server, struct km_error *error)
-{
-    const struct km_server_conf *conf = server->conf;
-
-    enum km_err err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
-                                 true /* server */, &server->server_tls, error);
-    if (err)
-        return err;
-
-    const struct km_identity *self = km_tls_self(server->server_tls);
-    if (strcmp(self->name, conf->name) != 0)
-        return km_fail(error, KM_ERR_IDENTITY,
-                       "%s is the certificate of %s, expected spiffe://%s/server/%s",
-                       conf->certificate, self->uri, conf->cluster, conf->name);
-
-    return km_tls_new_client_side(server->server_tls, &server->client_tls, error);
-}
-
 static void on_reload_timer(uv_timer_t *timer)
 {
     km_server_reload_certificates(timer->data);
 }
 
-static enum km_err start_backend(struct km_server *server, struct km_error *error)
+static enum km_err start_backend(struct km_server *server, struct km_secret *master,
+                                 struct km_error *error)
 {
-    struct km_secret master = KM_SECRET_EMPTY;
-    enum km_err err =
-        km_master_key_read(server->conf->master_key, server->conf->cluster, &master, error);
-
-    if (err)
-        err =
-            km_master_key_read(server->conf->next_master_key, server->conf->cluster, &master, NULL);
-    if (err)
-        return err;
-
     struct km_backend *builtin = NULL;
     struct km_router_conf router = {.falls_back_to_builtin =
                                         server->conf->hsm.falls_back_to_builtin};
-    err = km_builtin_open(&master, &builtin);
-    km_secret_free(&master);
+
+    enum km_err err = km_builtin_open(master, &builtin);
     if (err) {
         km_error_set(error, "the built-in back end cannot start: %s", km_err_text(err));
         return err;
@@ -235,6 +213,23 @@ static enum km_err start_backend(struct km_server *server, struct km_error *erro
     err = km_router_open(builtin, &router, &server->backend);
     if (err)
         km_error_set(error, "the back ends cannot start: %s", km_err_text(err));
+    return err;
+}
+
+/* The certificates and the master key come only from the checks that `keymootd --check` runs. */
+static enum km_err start_from_preflight(struct km_server *server, struct km_error *error)
+{
+    struct km_preflight preflight = {.conf = server->conf};
+
+    enum km_err err = km_preflight_for_start(&preflight, error);
+    if (!err) {
+        server->server_tls = km_tls_ref(preflight.tls);
+        err = km_tls_new_client_side(server->server_tls, &server->client_tls, error);
+    }
+    if (!err)
+        err = start_backend(server, &preflight.master_key, error);
+
+    km_preflight_fini(&preflight);
     return err;
 }
 
@@ -273,6 +268,7 @@ static enum km_err start_state(struct km_server *server, struct km_error *error)
     if (err)
         return err;
 
+    server->ports_fd = km_ports_announce(server->conf);
     server->store = km_store_new();
     err = server->store ? km_platform_uv_new(server->loop, &server->platform) : KM_ERR_NOMEM;
     if (err)
@@ -469,13 +465,12 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
 
     server->conf = conf;
     server->loop = loop;
+    server->ports_fd = -1;
     server->fatal.data = server;
     uv_timer_init(loop, &server->reload_timer);
     server->reload_timer.data = server;
 
-    enum km_err err = load_tls(server, error);
-    if (!err)
-        err = start_backend(server, error);
+    enum km_err err = start_from_preflight(server, error);
     if (!err)
         err = start_state(server, error);
     if (!err)

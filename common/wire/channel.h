@@ -62,6 +62,10 @@ enum km_err km_tls_new_client_side(const struct km_tls *tls, struct km_tls **ret
  * expire. Any thread. */
 struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity);
 
+/* Verifies the endpoint's own certificate with its own CA file, as a peer with the same file would.
+ * Errors: KM_ERR_TLS. */
+enum km_err km_tls_verify_self(const struct km_tls *tls, struct km_error *error) KM_CHECKED;
+
 /* Adds a reference and returns `tls`. Any thread. */
 struct km_tls *km_tls_ref(struct km_tls *tls);
 

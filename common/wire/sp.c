@@ -14,6 +14,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <linux/tcp.h>
+#include <netdb.h>
 #include <netinet/in.h>
 #include <poll.h>
 #include <stdlib.h>
@@ -413,4 +414,35 @@ void km_sp_close(struct km_sp *sp)
         close(sp->fd);
     free(sp->buf);
     *sp = KM_SP_CLOSED;
+}
+
+enum km_err km_sp_probe(const char *address, unsigned timeout_ms, struct km_error *error)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
+    struct km_sp sp = KM_SP_CLOSED;
+    struct addrinfo *found = NULL;
+    char host[NI_MAXHOST];
+    const char *port;
+
+    if (!km_address_split(address, host, sizeof(host), &port) ||
+        getaddrinfo(host, port, &hints, &found) != 0)
+        return km_fail(error, KM_ERR_NET, "cannot resolve the host name");
+
+    const int64_t deadline_ms = km_now_ms() + timeout_ms;
+    enum km_err err = km_sp_dial(&sp, found->ai_addr, found->ai_addrlen);
+    while (!err && sp.state != KM_SP_OPEN) {
+        struct pollfd event = {.fd = sp.fd, .events = km_sp_events(&sp)};
+        int64_t left_ms = deadline_ms - km_now_ms();
+
+        if (left_ms > 0 && poll(&event, 1, (int)left_ms) == 1)
+            err = km_sp_advance(&sp);
+        else
+            err = KM_ERR_TIMEOUT;
+    }
+
+    if (err)
+        km_error_set(error, "%s", sp.sys_errno ? strerror(sp.sys_errno) : km_err_text(err));
+    km_sp_close(&sp);
+    freeaddrinfo(found);
+    return err;
 }

@@ -77,6 +77,11 @@ short km_sp_events(const struct km_sp *sp);
  * peer is not a REP socket. */
 enum km_err km_sp_advance(struct km_sp *sp) KM_CHECKED;
 
+/* Checks that a keymoot server answers the greeting at `address` (HOST:PORT) within `timeout_ms`,
+ * not counting the lookup of the host. Errors: KM_ERR_NET, KM_ERR_TIMEOUT, KM_ERR_PROTO. */
+enum km_err km_sp_probe(const char *address, unsigned timeout_ms,
+                        struct km_error *error) KM_CHECKED;
+
 /* Sends one request and waits for its reply, which has at most `reply_max` bytes and is valid
  * until the next call. `*ret_is_sent` is set if the peer may have received the request, even on
  * failure. Errors: KM_ERR_NET, KM_ERR_TIMEOUT, KM_ERR_PROTO, KM_ERR_NOMEM; after any of them the

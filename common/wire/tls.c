@@ -606,6 +606,16 @@ static int verify_self(const struct km_tls *tls, unsigned long flags)
     return code;
 }
 
+enum km_err km_tls_verify_self(const struct km_tls *tls, struct km_error *error)
+{
+    int code = verify_self(tls, 0);
+
+    if (code != X509_V_OK)
+        return km_fail(error, KM_ERR_TLS, "%s cannot be verified with %s: %s", tls->cert.path,
+                       tls->ca.path, X509_verify_cert_error_string(code));
+    return KM_OK;
+}
+
 /* Refuses files that would stop a working endpoint. */
 static enum km_err check_successor(const struct km_tls *tls, const struct km_tls *old,
                                    bool may_change_identity, struct km_error *error)
@@ -623,10 +633,8 @@ static enum km_err check_successor(const struct km_tls *tls, const struct km_tls
 
     /* A client's CA file need not contain its own CA. But if it did, then a file is now truncated
      * or wrong, or only one of the two has been replaced so far. */
-    int code = verify_self(tls, 0);
-    if (code != X509_V_OK && verify_self(old, X509_V_FLAG_NO_CHECK_TIME) == X509_V_OK)
-        return km_fail(error, KM_ERR_TLS, "%s cannot be verified with %s: %s", path, tls->ca.path,
-                       X509_verify_cert_error_string(code));
+    if (verify_self(old, X509_V_FLAG_NO_CHECK_TIME) == X509_V_OK)
+        return km_tls_verify_self(tls, error);
 
     return KM_OK;
 }

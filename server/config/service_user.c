@@ -66,8 +66,8 @@ static bool find_owner(const struct km_server_conf *conf, struct stat *ret)
     return is_found || stat(conf->key, ret) == 0;
 }
 
-/* Keeps only the capability to open any file, which execve(2) clears. */
-static bool switch_user(uid_t uid, gid_t gid, const char *name)
+/* With `keeps_access`, the capability to open any file remains until execve(2). */
+static bool switch_user(uid_t uid, gid_t gid, const char *name, bool keeps_access)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     struct __user_cap_data_struct had[_LINUX_CAPABILITY_U32S_3] = {0};
@@ -76,7 +76,8 @@ static bool switch_user(uid_t uid, gid_t gid, const char *name)
     if (syscall(SYS_capget, &header, had) != 0)
         return false;
 
-    kept[0].permitted = had[0].permitted & CAP_TO_MASK(CAP_DAC_OVERRIDE);
+    if (keeps_access)
+        kept[0].permitted = had[0].permitted & CAP_TO_MASK(CAP_DAC_OVERRIDE);
     kept[0].effective = kept[0].permitted;
 
     /* An HSM's device or socket may belong to one of the user's groups. */
@@ -101,10 +102,29 @@ enum km_err km_service_user_enter(const struct km_server_conf *conf, bool create
         err = km_service_directory_create(conf->data_dir, owner.st_uid, gid, error);
     if (creates_dirs && !err)
         err = km_service_directory_create(conf->watermark_dir, owner.st_uid, gid, error);
-    if (!err && !switch_user(owner.st_uid, gid, user ? user->pw_name : NULL))
+    if (!err &&
+        !switch_user(owner.st_uid, gid, user ? user->pw_name : NULL, true /* keeps_access */))
         err = km_fail(error, KM_ERR_IO,
                       "cannot switch to user %u, who owns the server's files: %s; run the command "
                       "as that user",
                       (unsigned)owner.st_uid, strerror(errno));
     return err;
+}
+
+uid_t km_service_user_find(const struct km_server_conf *conf)
+{
+    struct stat owner;
+
+    return find_owner(conf, &owner) ? owner.st_uid : 0;
+}
+
+enum km_err km_service_user_become(uid_t uid, struct km_error *error)
+{
+    const struct passwd *user = getpwuid(uid);
+
+    if (!switch_user(uid, user ? user->pw_gid : uid, user ? user->pw_name : NULL,
+                     false /* keeps_access */))
+        return km_fail(error, KM_ERR_DENIED, "cannot switch to user %u: %s", (unsigned)uid,
+                       strerror(errno));
+    return KM_OK;
 }

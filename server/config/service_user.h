@@ -22,4 +22,11 @@ enum km_err km_service_directory_create(const char *path, uid_t uid, gid_t gid,
 enum km_err km_service_user_enter(const struct km_server_conf *conf, bool creates_dirs,
                                   struct km_error *error) KM_CHECKED;
 
+/* Returns the server's user as km_service_user_enter determines it, or 0 if it is not known. */
+uid_t km_service_user_find(const struct km_server_conf *conf);
+
+/* Makes a process of root continue as `uid`, with no more access than that user has. Errors:
+ * KM_ERR_DENIED. */
+enum km_err km_service_user_become(uid_t uid, struct km_error *error) KM_CHECKED;
+
 #endif

@@ -22,7 +22,7 @@
 #define FORMAT_VERSION 3
 #define FILE_MAX 1024
 
-enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error *error)
+enum km_err km_disk_directory_open_unlocked(const char *dir, int *ret_fd, struct km_error *error)
 {
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 && (errno == ENOENT || errno == ENOTDIR))
@@ -32,6 +32,18 @@ enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error
                        dir, strerror(errno));
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
+
+    *ret_fd = fd;
+    return KM_OK;
+}
+
+enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error *error)
+{
+    int fd = -1;
+    enum km_err err = km_disk_directory_open_unlocked(dir, &fd, error);
+
+    if (err)
+        return err;
     if (flock(fd, LOCK_EX | LOCK_NB) != 0) {
         int saved = errno;
         close(fd);

@@ -25,6 +25,10 @@ struct km_disk_identity {
  * KM_ERR_IO. */
 enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error *error) KM_CHECKED;
 
+/* As km_disk_directory_open, without the lock. */
+enum km_err km_disk_directory_open_unlocked(const char *dir, int *ret_fd,
+                                            struct km_error *error) KM_CHECKED;
+
 /* Reads and verifies the identity file. `dir` is used in messages only. Errors:
  * KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_VERSION, KM_ERR_IO. */
 enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_identity *ret,

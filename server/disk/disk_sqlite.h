@@ -43,4 +43,11 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, cons
                                 uint64_t server_id, const char *name, uv_loop_t *loop,
                                 struct km_disk **ret, struct km_error *error) KM_CHECKED;
 
+/* Verifies the directory as km_disk_sqlite_open and `load` do, with the same errors, but takes no
+ * lock and changes no file. Free `ret` with km_disk_state_free. If it is NULL, the database is not
+ * read. While a server writes to the directory, the call may wrongly report damage. */
+enum km_err km_disk_inspect(const char *dir, const char *watermark_dir, const char *cluster,
+                            uint64_t server_id, const char *name, struct km_disk_state *ret,
+                            struct km_error *error) KM_CHECKED;
+
 #endif

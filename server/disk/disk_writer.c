@@ -64,16 +64,53 @@ static enum km_err check_files(const struct km_disk_writer *writer, struct km_er
     return KM_OK;
 }
 
-enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, const char *cluster,
-                                uint64_t server_id, const char *name, struct km_disk_writer *ret,
-                                struct km_error *error)
+/* How open_writer uses the directory. The last two take no lock and change no file. */
+enum access { ACCESS_WRITE, ACCESS_READ, ACCESS_READ_WITHOUT_DATABASE };
+
+static enum km_err open_watermark(struct km_disk_writer *writer, const char *watermark_dir,
+                                  enum access access, struct km_error *error)
+{
+    if (access != ACCESS_WRITE)
+        return km_watermark_inspect(writer->dir_fd, watermark_dir, &writer->watermark, error);
+
+    enum km_err err = km_watermark_open(writer->dir_fd, watermark_dir, &writer->watermark, error);
+    if (!err && watermark_dir && writer->watermark.copy_fd < 0)
+        km_log(KM_LOG_WARN,
+               "watermark_dir: %s: %s; without it, only the other servers can detect that the data "
+               "directory was restored from an older copy",
+               watermark_dir, strerror(errno));
+    return err;
+}
+
+static enum km_err open_database(struct km_disk_writer *writer, const uint8_t *instance,
+                                 enum access access, struct km_error *error)
+{
+    if (access == ACCESS_READ_WITHOUT_DATABASE)
+        return KM_OK;
+
+    enum km_err err = km_sql_open(writer->dir, instance, access == ACCESS_READ, &writer->sql,
+                                  &writer->meta, error);
+    if (err)
+        return err;
+
+    return km_watermark_check_vote(&writer->watermark, instance, writer->meta.term,
+                                   writer->meta.vote, error);
+}
+
+static enum km_err open_writer(const char *dir, const char *watermark_dir, const char *cluster,
+                               uint64_t server_id, const char *name, enum access access,
+                               struct km_disk_writer *ret, struct km_error *error)
 {
     struct km_disk_identity identity = {0};
     struct km_disk_writer writer = {
         .dir_fd = -1, .watermark = {.fd = -1, .copy_fd = -1}, .dir = strdup(dir)};
     enum km_err err = writer.dir ? KM_OK : km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    err = err ? err : km_disk_directory_open(dir, &writer.dir_fd, error);
+    if (!err && access == ACCESS_WRITE)
+        err = km_disk_directory_open(dir, &writer.dir_fd, error);
+    else if (!err)
+        err = km_disk_directory_open_unlocked(dir, &writer.dir_fd, error);
+
     err = err ? err : km_disk_identity_read(writer.dir_fd, dir, &identity, error);
     if (!err && (strcmp(identity.cluster, cluster) != 0 || identity.server_id != server_id ||
                  strcmp(identity.name, name) != 0))
@@ -84,27 +121,46 @@ enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, cons
                       (unsigned long long)server_id, name, cluster);
 
     err = err ? err : check_files(&writer, error);
-    err = err ? err : km_watermark_open(writer.dir_fd, watermark_dir, &writer.watermark, error);
-    if (!err && watermark_dir && writer.watermark.copy_fd < 0)
-        km_log(KM_LOG_WARN,
-               "watermark_dir: %s: %s; without it, only the other servers can detect that the data "
-               "directory was restored from an older copy",
-               watermark_dir, strerror(errno));
-
-    err = err ? err : km_sql_open(dir, identity.instance, &writer.sql, &writer.meta, error);
-    err = err ? err
-              : km_watermark_check_vote(&writer.watermark, identity.instance, writer.meta.term,
-                                        writer.meta.vote, error);
+    err = err ? err : open_watermark(&writer, watermark_dir, access, error);
+    err = err ? err : open_database(&writer, identity.instance, access, error);
     if (err) {
         km_disk_writer_close(&writer);
         return err;
     }
 
     *ret = writer;
+    return KM_OK;
+}
+
+enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, const char *cluster,
+                                uint64_t server_id, const char *name, struct km_disk_writer *ret,
+                                struct km_error *error)
+{
+    enum km_err err =
+        open_writer(dir, watermark_dir, cluster, server_id, name, ACCESS_WRITE, ret, error);
 
     /* SQLite's hook holds a pointer to the structure, which has just been copied. */
-    km_sql_rebind(&ret->sql);
-    return KM_OK;
+    if (!err)
+        km_sql_rebind(&ret->sql);
+    return err;
+}
+
+enum km_err km_disk_inspect(const char *dir, const char *watermark_dir, const char *cluster,
+                            uint64_t server_id, const char *name, struct km_disk_state *ret,
+                            struct km_error *error)
+{
+    enum access access = ret ? ACCESS_READ : ACCESS_READ_WITHOUT_DATABASE;
+    struct km_disk_writer reader;
+
+    enum km_err err =
+        open_writer(dir, watermark_dir, cluster, server_id, name, access, &reader, error);
+    if (err)
+        return err;
+
+    if (ret)
+        err = km_disk_load(&reader.sql, &reader.meta, &reader.watermark, ret, error);
+    km_disk_writer_close(&reader);
+    return err;
 }
 
 void km_disk_writer_close(struct km_disk_writer *writer)

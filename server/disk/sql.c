@@ -5,6 +5,7 @@
  */
 #include "server/disk/sql.h"
 
+#include "common/util/file.h"
 #include "server/disk/crc32c.h"
 #include "server/disk/directory.h"
 
@@ -217,6 +218,34 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
     return err;
 }
 
+/* Takes no lock, and creates and changes no file. */
+static enum km_err connect_read_only(struct km_sql *sql, const char *dir)
+{
+    sqlite3_str *text = sqlite3_str_new(NULL);
+    char wal[4096];
+
+    sqlite3_str_appendall(text, "file:");
+    for (const char *c = dir; *c != '\0'; c++)
+        sqlite3_str_appendf(text, "%%%02x", (unsigned char)*c);
+
+    /* SQLite would create a missing write-ahead log, unless the database is immutable. */
+    snprintf(wal, sizeof(wal), "%s/" KM_DISK_DATABASE_FILE "-wal", dir);
+    sqlite3_str_appendf(text, "/" KM_DISK_DATABASE_FILE "?immutable=%d", !km_file_exists(wal));
+
+    char *uri = sqlite3_str_finish(text);
+    if (!uri)
+        return KM_ERR_NOMEM;
+
+    int rc = sqlite3_open_v2(uri, &sql->db, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "unix-none");
+    sqlite3_free(uri);
+    if (rc != SQLITE_OK)
+        return sql->db ? failed(sql) : KM_ERR_NOMEM;
+
+    sqlite3_db_config(sql->db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
+    return execute(sql, "PRAGMA locking_mode=EXCLUSIVE; PRAGMA cell_size_check=ON;"
+                        "PRAGMA trusted_schema=OFF; PRAGMA temp_store=MEMORY;");
+}
+
 void km_sql_rebind(struct km_sql *sql)
 {
     /* The hook replaces SQLite's automatic checkpoints, which discard their errors. */
@@ -316,12 +345,13 @@ static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_DISK_I
 }
 
 enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE_LEN],
-                        struct km_sql *ret, struct km_sql_meta *ret_meta, struct km_error *error)
+                        bool is_read_only, struct km_sql *ret, struct km_sql_meta *ret_meta,
+                        struct km_error *error)
 {
     memset(ret, 0, sizeof(*ret));
     ret->seed = km_crc32c(0, instance, KM_DISK_INSTANCE_LEN);
 
-    enum km_err err = connect_to(ret, dir, 0);
+    enum km_err err = is_read_only ? connect_read_only(ret, dir) : connect_to(ret, dir, 0);
     err = err ? err : expect(ret, "PRAGMA quick_check(1)", "ok");
     err = err ? err : prepare(ret);
     err = err ? err : get_meta(ret, instance, ret_meta);

@@ -68,9 +68,10 @@ enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta,
                           struct km_error *error) KM_CHECKED;
 
 /* Opens an existing database, runs SQLite's integrity check, and verifies that it belongs to
- * `instance`. Can also fail with KM_ERR_VERSION. */
+ * `instance`. With `is_read_only`, it takes no lock and changes no file. Can also fail with
+ * KM_ERR_VERSION. */
 enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE_LEN],
-                        struct km_sql *ret, struct km_sql_meta *ret_meta,
+                        bool is_read_only, struct km_sql *ret, struct km_sql_meta *ret_meta,
                         struct km_error *error) KM_CHECKED;
 
 /* Checkpoints the write-ahead log, which makes durable whatever a killed process left unsynced.

@@ -130,18 +130,17 @@ static bool read_slots(int fd, struct slots *ret)
 }
 
 /* Opens the external copy, and adopts its state if it has the same instance id and is newer. */
-static void open_copy(const char *copy_dir, struct km_watermark *watermark)
+static void open_copy(const char *copy_dir, int flags, struct km_watermark *watermark)
 {
     struct slots slots;
     int dir_fd = -1;
 
-    if (mkdir(copy_dir, 0700) == 0 || errno == EEXIST)
+    if (!(flags & O_CREAT) || mkdir(copy_dir, 0700) == 0 || errno == EEXIST)
         dir_fd = open(copy_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir_fd < 0)
         return;
 
-    watermark->copy_fd =
-        openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    watermark->copy_fd = openat(dir_fd, KM_WATERMARK_FILE, flags | O_NOFOLLOW | O_CLOEXEC, 0600);
     int saved = errno;
     close(dir_fd);
     errno = saved;
@@ -156,8 +155,8 @@ static void open_copy(const char *copy_dir, struct km_watermark *watermark)
     watermark->is_from_copy = true;
 }
 
-enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_watermark *ret,
-                              struct km_error *error)
+static enum km_err open_files(int dir_fd, const char *copy_dir, int copy_flags,
+                              struct km_watermark *ret, struct km_error *error)
 {
     struct slots slots;
     enum km_err err = KM_ERR_CORRUPT;
@@ -190,7 +189,7 @@ enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_waterm
         watermark.state = slots.state;
         watermark.is_damaged = slots.n_readable < 2;
         if (copy_dir)
-            open_copy(copy_dir, &watermark);
+            open_copy(copy_dir, copy_flags, &watermark);
 
         *ret = watermark;
         return KM_OK;
@@ -198,6 +197,18 @@ enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_waterm
 
     close(watermark.fd);
     return err;
+}
+
+enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_watermark *ret,
+                              struct km_error *error)
+{
+    return open_files(dir_fd, copy_dir, O_RDWR | O_CREAT, ret, error);
+}
+
+enum km_err km_watermark_inspect(int dir_fd, const char *copy_dir, struct km_watermark *ret,
+                                 struct km_error *error)
+{
+    return open_files(dir_fd, copy_dir, O_RDWR, ret, error);
 }
 
 enum km_err km_watermark_write(struct km_watermark *watermark,

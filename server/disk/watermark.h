@@ -59,6 +59,10 @@ enum km_err km_watermark_create(int dir_fd, const struct km_watermark_state *sta
 enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_watermark *ret,
                               struct km_error *error) KM_CHECKED;
 
+/* As km_watermark_open, but does not create a missing copy. */
+enum km_err km_watermark_inspect(int dir_fd, const char *copy_dir, struct km_watermark *ret,
+                                 struct km_error *error) KM_CHECKED;
+
 /* Writes `state` over the older slot, and syncs it if `is_synced` is set. Errors: KM_ERR_IO. */
 enum km_err km_watermark_write(struct km_watermark *watermark,
                                const struct km_watermark_state *state, bool is_synced) KM_CHECKED;

@@ -37,10 +37,6 @@
 #define THREADS_MAX 32
 #define BACKLOG_PER_THREAD 32 /* waiting pipes at which the listener counts as backlogged */
 
-#define NOT_LOCAL_REMEDY                                                    \
-    "; if this machine does not have that address, set listen_address and " \
-    "peer_listen_address"
-
 struct km_listener {
     struct km_listener_conf conf; /* without its strings */
     struct km_pipe_events events;
@@ -541,7 +537,8 @@ static void *run_acceptor(void *arg)
 
 /* --- opening and closing */
 
-static bool resolve(const char *address, char ret_url[KM_NNG_URL_MAX], struct km_error *error)
+enum km_err km_listener_resolve(const char *address, struct sockaddr_storage *ret,
+                                struct km_error *error)
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
                                    .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
@@ -552,14 +549,26 @@ static bool resolve(const char *address, char ret_url[KM_NNG_URL_MAX], struct km
 
     if (km_address_split(address, host, sizeof(host), &port))
         rv = getaddrinfo(host, port, &hints, &found);
-    if (rv == 0) {
-        rv = km_nng_url(found->ai_addr, ret_url) ? 0 : EAI_FAMILY;
-        freeaddrinfo(found);
-    }
-
     if (rv != 0)
-        km_error_set(error, "%s: %s", address, gai_strerror(rv));
-    return rv == 0;
+        return km_fail(error, KM_ERR_NET, "%s: %s", address, gai_strerror(rv));
+
+    memset(ret, 0, sizeof(*ret));
+    memcpy(ret, found->ai_addr, found->ai_addrlen);
+    freeaddrinfo(found);
+    return KM_OK;
+}
+
+static bool resolve(const char *address, char ret_url[KM_NNG_URL_MAX], struct km_error *error)
+{
+    struct sockaddr_storage found;
+
+    if (km_listener_resolve(address, &found, error) != KM_OK)
+        return false;
+    if (km_nng_url((struct sockaddr *)&found, ret_url))
+        return true;
+
+    km_error_set(error, "%s: %s", address, gai_strerror(EAI_FAMILY));
+    return false;
 }
 
 static bool start_listening(struct km_listener *listener, const char *address,
@@ -582,8 +591,7 @@ static bool start_listening(struct km_listener *listener, const char *address,
     if (rv == 0)
         rv = nng_stream_listener_listen(listener->stream_listener);
     if (rv != 0) {
-        km_error_set(error, "%s: cannot listen: %s%s", address, nng_strerror(rv),
-                     rv == NNG_EADDRINVAL ? NOT_LOCAL_REMEDY : "");
+        km_error_set(error, "%s: cannot listen: %s", address, nng_strerror(rv));
         return false;
     }
 

@@ -62,6 +62,12 @@ struct km_pipe_events {
     void (*on_tick)(void *arg);
 };
 
+struct sockaddr_storage;
+
+/* Looks up the socket address that a listener for `address` binds. Errors: KM_ERR_NET. */
+enum km_err km_listener_resolve(const char *address, struct sockaddr_storage *ret,
+                                struct km_error *error) KM_CHECKED;
+
 /* Starts listening. `conf` and `events` are copied. Errors, with `error`: KM_ERR_NET,
  * KM_ERR_NOMEM. */
 enum km_err km_listener_open(const struct km_listener_conf *conf,

@@ -51,12 +51,16 @@ static char *staging_path(const struct km_data_dir *dir, enum km_origin origin, 
     return join(dir->conf->data_dir, origins[origin].staging, ret);
 }
 
-enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_dir *ret)
+static void set_paths(const struct km_server_conf *conf, struct km_data_dir *ret)
 {
     *ret = (struct km_data_dir){.conf = conf, .lock_fd = -1};
     join(conf->data_dir, LOG_NAME, ret->log);
     join(conf->data_dir, KM_OLD_LOG_NAME, ret->old_log);
+}
 
+enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_dir *ret)
+{
+    set_paths(conf, ret);
     if (!km_file_exists(conf->data_dir))
         return KM_OK;
     return km_disk_directory_open(conf->data_dir, &ret->lock_fd, &ret->error);
@@ -245,6 +249,20 @@ enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
             return fail_interrupted(dir, KM_ERR_NOT_FOUND, origin);
 
     return KM_OK;
+}
+
+enum km_err km_data_dir_inspect(const struct km_server_conf *conf, struct km_disk_state *ret,
+                                struct km_error *error)
+{
+    struct km_data_dir dir;
+
+    set_paths(conf, &dir);
+    enum km_err err = km_data_dir_check_complete(&dir);
+    if (err)
+        return km_fail(error, err, "%s", dir.error.reason);
+
+    return km_disk_inspect(dir.log, conf->watermark_dir, conf->cluster, conf->id, conf->name, ret,
+                           error);
 }
 
 /* --- synchronous access to a log --- */

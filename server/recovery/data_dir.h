@@ -66,6 +66,10 @@ enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret)
  * because a command was interrupted. */
 enum km_err km_data_dir_check_complete(struct km_data_dir *dir) KM_CHECKED;
 
+/* Calls km_data_dir_check_complete and km_disk_inspect, without a lock. */
+enum km_err km_data_dir_inspect(const struct km_server_conf *conf, struct km_disk_state *ret,
+                                struct km_error *error) KM_CHECKED;
+
 /* For a starting server, after it has opened the log: removes what interrupted commands left
  * behind, and on the first start records the log's origin in `audit`. Errors: KM_ERR_IO,
  * KM_ERR_NOMEM. */

@@ -19,8 +19,6 @@
 #include "server/store/store_policy.h"
 
 #include <inttypes.h>
-#include <netdb.h>
-#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -167,31 +165,7 @@ static const struct raft_configuration *old_members(struct recovery *recovery)
 /* True if a server answers the SP greeting at `address`. */
 static bool is_running(const char *address)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
-    const int64_t deadline_ms = km_now_ms() + PROBE_TIMEOUT_MS;
-    struct km_sp sp = KM_SP_CLOSED;
-    struct addrinfo *found = NULL;
-    char host[NI_MAXHOST];
-    const char *port;
-
-    if (!km_address_split(address, host, sizeof(host), &port) ||
-        getaddrinfo(host, port, &hints, &found) != 0)
-        return false;
-
-    enum km_err err = km_sp_dial(&sp, found->ai_addr, found->ai_addrlen);
-    while (!err && sp.state != KM_SP_OPEN) {
-        struct pollfd event = {.fd = sp.fd, .events = km_sp_events(&sp)};
-        int64_t left_ms = deadline_ms - km_now_ms();
-
-        if (left_ms > 0 && poll(&event, 1, (int)left_ms) == 1)
-            err = km_sp_advance(&sp);
-        else
-            err = KM_ERR_TIMEOUT;
-    }
-
-    km_sp_close(&sp);
-    freeaddrinfo(found);
-    return err == KM_OK;
+    return km_sp_probe(address, PROBE_TIMEOUT_MS, NULL) == KM_OK;
 }
 
 /* True if `server` answers at its advertised peer address or at the one under [members]. `ret` then

@@ -443,7 +443,8 @@ static void scrubbing_leaves_no_copy_of_a_deleted_row(void **state)
     (void)state;
     assert_int_equal(mkdir(dir, 0700), 0);
     assert_int_equal(km_sql_create(dir, &meta, &error), KM_OK);
-    assert_int_equal(km_sql_open(dir, meta.instance, &sql, &meta, &error), KM_OK);
+    assert_int_equal(km_sql_open(dir, meta.instance, false /* is_read_only */, &sql, &meta, &error),
+                     KM_OK);
 
     for (int round = 0; round < 100; round++) {
         assert_int_equal(km_sql_begin(&sql), KM_OK);

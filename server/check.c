@@ -1,0 +1,183 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymootd --check: becomes the server's user, runs every check of preflight.h and reports all
+ * problems at once. `keymoot doctor` reads the JSON form. Main thread.
+ */
+#include "server/check.h"
+
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "server/config/service_user.h"
+#include "server/ports.h"
+#include "server/preflight.h"
+
+#include <jansson.h>
+#include <pwd.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sysexits.h>
+#include <unistd.h>
+
+#define SERVICE_CONFIG "/etc/keymoot/server.conf"
+#define SERVICE_USER "keymoot"
+
+struct report {
+    json_t *results; /* NULL: print text */
+    unsigned n_errors;
+    bool is_uninitialized;
+    bool has_run_checks;
+    bool is_running;
+};
+
+/* `reason` is a cause, which "; " and a remedy may follow. Otherwise `remedy` applies. */
+static void add_result(struct report *report, const char *check, const char *status, char *reason,
+                       const char *remedy)
+{
+    km_sanitize_text(reason);
+
+    char *separator = strstr(reason, "; ");
+    if (separator && remedy) {
+        *separator = '\0';
+        remedy = separator + 2;
+    }
+
+    if (report->results)
+        json_array_append_new(report->results,
+                              json_pack("{s:s, s:s, s:s, s:s?}", "check", check, "status", status,
+                                        "message", reason, "remedy", remedy));
+    else
+        fprintf(stderr, "keymootd: %s: %s%s%s\n", status, reason, remedy ? "; " : "",
+                remedy ? remedy : "");
+}
+
+static void add_error(struct report *report, const char *check, struct km_error *error,
+                      const char *remedy)
+{
+    add_result(report, check, "error", error->reason, remedy);
+    report->n_errors++;
+}
+
+/* --- the server's user --- */
+
+/* Returns the user that the server of `path` is expected to run as. */
+static uid_t expected_user(const char *path)
+{
+    const struct passwd *service = getpwnam(SERVICE_USER);
+    struct km_server_conf conf;
+    struct km_error error = {0};
+
+    if (service && km_file_stamp(path) != 0 && km_file_stamp(path) == km_file_stamp(SERVICE_CONFIG))
+        return service->pw_uid;
+    if (km_server_conf_read(path, &conf, &error) != KM_OK)
+        return 0;
+
+    uid_t owner = km_service_user_find(&conf);
+    km_server_conf_fini(&conf);
+    return owner;
+}
+
+static enum km_err become_user(const char *path, const char *name, struct km_error *error)
+{
+    const struct passwd *entry = name ? getpwnam(name) : NULL;
+
+    if (name && !entry)
+        return km_fail(error, KM_ERR_ARG, "there is no user %s", name);
+
+    uid_t uid = entry ? entry->pw_uid : expected_user(path);
+    if (uid == geteuid() || (!name && uid == 0))
+        return KM_OK;
+    if (geteuid() != 0)
+        return km_fail(error, KM_ERR_DENIED, "user %s cannot check the files of the server's user",
+                       km_preflight_user());
+
+    return km_service_user_become(uid, error);
+}
+
+/* --- the checks --- */
+
+static void run_checks(const struct km_server_conf *conf, struct report *report)
+{
+    struct km_preflight preflight = {.conf = conf};
+
+    for (const struct km_preflight_check *check = km_preflight_checks; check->name; check++) {
+        struct km_error error = {0};
+        enum km_err err = check->run(&preflight, &error);
+        const char *name = err == KM_ERR_DENIED ? "permissions" : check->name;
+
+        if (!err || error.reason[0] == '\0')
+            continue;
+
+        if (err == KM_ERR_UNDECIDED)
+            add_result(report, name, "skipped", error.reason, NULL);
+        else if (check->kind == KM_PREFLIGHT_ADVICE)
+            add_result(report, name, "warning", error.reason, check->remedy);
+        else
+            add_error(report, name, &error, check->remedy);
+
+        report->is_uninitialized |= check->run == km_preflight_data && err == KM_ERR_NOT_FOUND;
+    }
+
+    report->has_run_checks = true;
+    report->is_running = km_ports_are_announced(conf);
+    km_preflight_fini(&preflight);
+}
+
+static void print_summary(const char *path, const struct km_server_conf *conf,
+                          const struct report *report)
+{
+    if (report->n_errors > report->is_uninitialized)
+        return;
+
+    printf("%s: configuration is valid for user %s", path, km_preflight_user());
+    if (report->is_uninitialized)
+        printf(", but the data directory is not initialized");
+    if (report->is_running)
+        printf("; the server is running");
+    printf("\n%s", km_conf_hsm_limits(&conf->hsm));
+}
+
+static void print_json(const struct report *report)
+{
+    json_t *running = report->has_run_checks ? json_boolean(report->is_running) : json_null();
+    json_t *document = json_pack("{s:s, s:o, s:o}", "user", km_preflight_user(), "running", running,
+                                 "results", report->results);
+
+    json_dumpf(document, stdout, JSON_INDENT(2));
+    putchar('\n');
+    json_decref(document);
+}
+
+int km_check_main(const char *path, const char *user, bool is_json)
+{
+    struct report report = {.results = is_json ? json_array() : NULL};
+    struct km_server_conf conf = {0};
+    struct km_error error = {0};
+    char absolute[PATH_MAX];
+
+    if (km_log_open("keymootd", "none", KM_LOG_ERROR) != KM_OK)
+        return EXIT_FAILURE;
+
+    enum km_err err = become_user(path, user, &error);
+    if (err == KM_ERR_DENIED)
+        add_error(&report, "user", &error, "run this command as root");
+    else if (err)
+        add_error(&report, "permissions", &error, "give --user the name of the server's user");
+    else if (km_path_absolute(path, absolute) && km_preflight_access(absolute, R_OK, &error))
+        add_error(&report, "permissions", &error, "name the server's configuration file");
+    else if (km_server_conf_read(path, &conf, &error) != KM_OK)
+        add_error(&report, "configuration", &error, "correct the file");
+    else
+        run_checks(&conf, &report);
+
+    if (is_json)
+        print_json(&report);
+    else
+        print_summary(path, &conf, &report);
+
+    km_server_conf_fini(&conf);
+    if (report.n_errors > report.is_uninitialized)
+        return EX_CONFIG;
+    return report.is_uninitialized ? EX_NOINPUT : EXIT_SUCCESS;
+}

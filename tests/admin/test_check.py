@@ -1,0 +1,246 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`keymootd --check`, compared with a real start."""
+
+import os
+import re
+import shutil
+import socket
+import subprocess
+import tempfile
+
+from fixture import BUILD, ClusterTest, slow, wait_until
+
+USER = "nobody"
+NOT_INITIALIZED = 66
+INVALID = 78
+
+# What a start does after a mistake.
+REFUSES = "refuses"
+RUNS = "runs"  # but the server cannot serve all its keys, so the check must fail
+WORKS = "works"  # the check may only warn
+
+# A mistake is a shell command in the server's directory. `conf NAME VALUE` changes a setting, and
+# `limit OPTION` sets a resource limit. The last column is a part of the check's message.
+MISTAKES = [
+    ("conf colour red", REFUSES, "colour"),
+    ("conf workers 5000", REFUSES, "workers"),
+    ("chown root server.conf; chmod 600 server.conf", REFUSES, "cannot read"),
+    # Certificates
+    ("rm ../pki/a.crt", REFUSES, "a.crt"),
+    ("echo junk >../pki/a.crt", REFUSES, "no certificate"),
+    ("truncate -s 200 ../pki/ca.crt", REFUSES, "incomplete"),
+    ("chmod 644 ../pki/a.key", REFUSES, "too open"),
+    ("chown root ../pki/a.key", REFUSES, f"run chown {USER} "),
+    ("chown root ../pki; chmod 700 ../pki", REFUSES, "cannot enter"),
+    ("cp ../pki/app.key ../pki/a.key", REFUSES, "does not match"),
+    ("conf certificate ../pki/app.crt; conf key ../pki/app.key", REFUSES, "not a server's"),
+    ("keymoot pki issue --dir ../pki --role server --name z --out ../pki/a --force;"
+     f"chown {USER} ../pki/*", REFUSES, "server/z"),
+    ("conf cluster other", REFUSES, "not other"),
+    ("keymoot pki init --dir new --cluster quickstart; cp new/ca.crt ../pki", RUNS, "verified"),
+    # The master key
+    ("rm ../pki/master.key", REFUSES, "master.key"),
+    ("chmod 640 ../pki/master.key", REFUSES, "chmod 600"),
+    ("chown root ../pki/master.key", REFUSES, f"run chown {USER} "),
+    ("echo junk >../pki/master.key", REFUSES, "not a master key"),
+    ("conf master_key ../pki/master.key", REFUSES, "expected file:"),
+    ("conf master_key credential:master.key", REFUSES, "CREDENTIALS_DIRECTORY"),
+    ("openssl rand -hex 32 >../pki/master.key", RUNS, "is not the master key"),
+    ("mv ../pki/master.key ../pki/master.key.next", WORKS, ""),
+    # Addresses
+    ("conf listen_address 192.0.2.1:7000", REFUSES, "set listen_address"),
+    ("conf peer_listen_address 192.0.2.1:7001", REFUSES, "set listen_address"),
+    ("conf http_address 192.0.2.1:7002", REFUSES, "192.0.2.1"),
+    ("conf listen_address $HOST:$TAKEN_PORT", REFUSES, "in use"),
+    ("conf http_address $HOST:$TAKEN_PORT", REFUSES, "in use"),
+    ("conf http_address $HOST:$PORT", REFUSES, "overlaps"),
+    # The data and watermark directories
+    ("conf data_dir missing", REFUSES, "--init"),
+    ("conf data_dir server.conf", REFUSES, "Not a directory"),
+    ("chown -R root data", REFUSES, f"run chown -R {USER} "),
+    ("chown root data/raft/raft.db", REFUSES, "raft.db"),
+    ("chown root data/raft/member.key", REFUSES, "member.key"),
+    ("chown root data/audit/*.jsonl", REFUSES, ".jsonl"),
+    ("rm -r data/audit; touch data/audit", REFUSES, "Not a directory"),
+    ("conf id 7; sed -i 's/^1 = /7 = /' server.conf", REFUSES, "belongs to server 1"),
+    ("rm data/raft/identity", REFUSES, "no identity file"),
+    ("rm data/raft/raft.db", REFUSES, "file missing"),
+    ("rm data/raft/mark", REFUSES, "file missing"),
+    ("truncate -s 5000 data/raft/raft.db", REFUSES, "damaged"),
+    ("truncate -s 5 data/raft/member.key", REFUSES, "damaged"),
+    ("touch data/raft/superseded", REFUSES, "recovered"),
+    ("mv data/raft data/raft.new-restore", REFUSES, "interrupted"),
+    ("rm -r data; mv earlier-data data", REFUSES, "external watermark"),
+    ("chown root data-mark", WORKS, "cannot detect a rollback"),
+    ("conf watermark_dir /missing/mark", WORKS, "cannot detect a rollback"),
+    ("rm -r data-mark", WORKS, ""),
+    # The log
+    ("conf log /missing/log", REFUSES, "/missing"),
+    ("conf log $PWD", REFUSES, "Is a directory"),
+    ("chown root log", REFUSES, "cannot write"),
+    ("rm log", WORKS, ""),
+    # HSM settings
+    ("hsm /bin/true; sed -i /^preset/d server.conf", REFUSES, "preset"),
+    ("hsm /missing/library.so", RUNS, "library /missing/library.so is missing"),
+    ("hsm /bin/true; chmod 644 pin", RUNS, "too open"),
+    ("hsm /bin/true; chown root pin", RUNS, f"run chown {USER} "),
+    # Limits
+    ("limit --memlock=8192", REFUSES, "memlock"),
+    ("limit --memlock=65536", WORKS, ""),
+    ("limit --nofile=20", REFUSES, "open files"),
+    ("limit --nofile=128", WORKS, ""),
+    ("limit --nproc=30", REFUSES, "threads"),
+]  # fmt: skip
+
+FUNCTIONS = f"""
+set -e
+conf() {{ sed -i "/^$1 = /d" server.conf; sed -i "1i $1 = $2" server.conf; }}
+limit() {{ echo "$1" >limits; }}
+hsm() {{
+    echo 1234 >pin; chmod 600 pin; chown {USER} pin
+    printf '[hsm]\\npreset = softhsm\\ntoken = t\\nlibrary = %s\\npin = file:%s\\n' \\
+        "$1" "$PWD/pin" >>server.conf
+}}
+"""
+
+
+def shell(script, directory, **variables):
+    environment = os.environ | variables | {"PATH": f"{BUILD}:{os.environ['PATH']}"}
+    command = ["sh", "-c", FUNCTIONS + script]
+    subprocess.run(command, cwd=directory, env=environment, check=True, stdout=subprocess.DEVNULL)
+
+
+def files_in(directory):
+    return {path: path.is_file() and path.read_bytes() for path in directory.rglob("*")}
+
+
+class Check(ClusterTest):
+    def setUp(self):
+        self.cluster = self.start_cluster()
+        (self.server,) = self.cluster.servers
+
+    def limits(self):
+        path = self.server.directory / "limits"
+        return ["prlimit", *path.read_text().split()] if path.exists() else []
+
+    def check(self, *options):
+        command = [*self.limits(), BUILD / "keymootd", "--config", self.server.config, "--check"]
+        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        return subprocess.run([*command, *options], **output)
+
+    def give_files_to_the_service_user(self):
+        if os.geteuid() != 0:
+            self.skipTest("needs root to change the owners of files")
+        shell(f"chown -R {USER} .", self.cluster.directory)
+
+    def starts(self, keymootd):
+        """Starts the server as USER. Returns whether it reports readiness before it exits."""
+        name = f"keymoot-test-{self.server.address[0]}"
+        setpriv = ["setpriv", "--reuid", USER, "--regid", "nogroup", "--clear-groups"]
+        command = [*self.limits(), *setpriv, keymootd, "--config", self.server.config]
+        environment = os.environ | {"NOTIFY_SOCKET": f"@{name}"}
+
+        def is_ready():
+            try:
+                return notify.recv(100, socket.MSG_DONTWAIT) == b"READY=1"
+            except BlockingIOError:
+                return False
+
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+            notify.bind(f"\0{name}")
+            with subprocess.Popen(command, env=environment, stderr=subprocess.DEVNULL) as process:
+                try:
+                    wait_until(lambda: process.poll() is not None or is_ready(), "start or exit")
+                    return process.poll() is None
+                finally:
+                    process.kill()
+
+    @slow
+    def test_the_check_agrees_with_a_start_on_every_mistake(self):
+        self.cluster.stop()
+        shell("cp -a data earlier-data", self.server.directory)
+        self.cluster.start()
+        self.cluster.new_token()
+        self.cluster.stop()
+        self.give_files_to_the_service_user()
+
+        # USER may have no access to the build directory.
+        programs = self.public_directory()
+        keymootd = shutil.copy(BUILD / "keymootd", programs)
+        shell(f"cp -a {self.cluster.directory} intact", programs)
+
+        host, port = self.server.address
+        taken = self.enterContext(socket.create_server((host, 0)))
+        variables = {"HOST": host, "PORT": str(port), "TAKEN_PORT": str(taken.getsockname()[1])}
+
+        for mistake, expected, message in [("true", WORKS, ""), *MISTAKES]:
+            with self.subTest(mistake):
+                shell(f"rm -rf ./*; cp -a {programs}/intact/. .", self.cluster.directory)
+                shell(mistake, self.server.directory, **variables)
+                before = files_in(self.cluster.directory)
+
+                check = self.check("--user", USER)
+
+                self.assertEqual(files_in(self.cluster.directory), before)
+                self.assertIn(message, check.stdout)
+                self.assertEqual(check.returncode == 0, expected == WORKS, check.stdout)
+                self.assertEqual(self.starts(keymootd), expected != REFUSES, check.stdout)
+
+    def public_directory(self):
+        directory = self.enterContext(tempfile.TemporaryDirectory())
+        os.chmod(directory, 0o755)
+        return directory
+
+    def test_a_running_server_is_no_error_but_another_program_on_a_port_is(self):
+        user = self.cluster.new_token()
+        self.assertIn("is valid for user", self.check().stdout)
+        self.assertIn("the server is running", self.check().stdout)
+
+        with socket.create_server((self.server.address[0], 0)) as other:
+            shell("conf http_address %s:%d" % other.getsockname(), self.server.directory)
+            self.assertRegex(self.check().stdout, "http_address .* in use")
+
+        self.assertEqual(self.check().returncode, 0)
+        user.generate_aes()
+
+    @slow
+    def test_a_wrong_master_key_is_found_beside_a_running_server_and_after_a_crash(self):
+        self.cluster.new_token()
+        shell("openssl rand -hex 32 >pki/master.key", self.cluster.directory)
+        self.assertIn("is not the master key", self.check().stdout)
+
+        self.server.kill()
+        before = files_in(self.cluster.directory)
+        check = self.check()
+
+        self.assertEqual(check.returncode, INVALID)
+        self.assertIn("is not the master key", check.stdout)
+        self.assertNotRegex(check.stdout, "[0-9a-f]{64}")
+        self.assertEqual(files_in(self.cluster.directory), before)
+
+    @slow
+    def test_before_init_everything_else_is_checked(self):
+        self.cluster.stop()
+        shell("rm -r data data-mark", self.server.directory)
+
+        check = self.check()
+        self.assertEqual(check.returncode, NOT_INITIALIZED)
+        self.assertIn("but the data directory is not initialized", check.stdout)
+        self.assertFalse((self.server.directory / "data").exists())
+
+        shell("chmod 644 ../pki/a.key; conf log /missing/log", self.server.directory)
+        check = self.check()
+        self.assertEqual(check.returncode, INVALID)
+        self.assertRegex(check.stdout, "(?s)/missing/log.*too open")
+
+    @slow
+    def test_root_checks_as_the_owner_of_the_data_and_the_remedy_works(self):
+        self.cluster.stop()
+        self.give_files_to_the_service_user()
+        shell("chown root pki/master.key", self.cluster.directory)
+
+        check = self.check()
+        self.assertIn(f"user {USER} cannot read", check.stdout)
+
+        shell(re.search("; run (.*)", check.stdout)[1], self.cluster.directory)
+        self.assertIn(f"is valid for user {USER}", self.check().stdout)
