@@ -17,14 +17,16 @@
 #include <stdio.h>
 
 /* The exit statuses: name, number, and the description that --help prints. */
-#define CLI_EXITS(X)                                             \
-    X(OK, 0, "success")                                          \
-    X(FAILED, 1, "failure")                                      \
-    X(USAGE, 2, "invalid command line")                          \
-    X(UNREACHABLE, 3, "the cluster is unreachable or timed out") \
-    X(REFUSED, 4, "the cluster refused the request")             \
-    X(CONF, 5, "invalid or unreadable configuration")            \
-    X(NONCOMPLIANT, 6, "`key list --noncompliant` found keys")
+#define CLI_EXITS(X)                                               \
+    X(OK, 0, "success")                                            \
+    X(FAILED, 1, "failure")                                        \
+    X(USAGE, 2, "invalid command line")                            \
+    X(UNREACHABLE, 3, "the cluster is unreachable or timed out")   \
+    X(REFUSED, 4, "the cluster refused the request")               \
+    X(CONF, 5, "invalid or unreadable configuration")              \
+    X(NONCOMPLIANT, 6, "`key list --noncompliant` found keys")     \
+    X(WARNINGS_FOUND, 7, "`doctor` found warnings, but no errors") \
+    X(ERRORS_FOUND, 8, "`doctor` found errors")
 
 enum cli_exit {
     CLI_PROCEED = -1, /* not an exit status: the command may proceed */

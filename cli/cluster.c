@@ -357,6 +357,12 @@ static enum status_rank rank(const Kmw__ClusterStatusReply *status)
     return status->answered_by == status->leader ? RANK_LEADER : RANK_FOLLOWER;
 }
 
+bool cluster_status_outranks(const Kmw__ClusterStatusReply *status,
+                             const Kmw__ClusterStatusReply *other)
+{
+    return rank(status) > rank(other);
+}
+
 /* Leaves `server` in `conf`, after any other addresses that `conf` has for it. */
 static void keep_only(struct km_client_conf *conf, const struct km_client_server *server)
 {
@@ -405,7 +411,8 @@ static void improve_status(const char *config, const struct km_client_server *se
                            Kmw__Reply **best)
 {
     Kmw__Reply *reply = fetch_single_status(config, server);
-    if (reply && (!*best || rank(reply->cluster_status) > rank((*best)->cluster_status))) {
+    if (reply &&
+        (!*best || cluster_status_outranks(reply->cluster_status, (*best)->cluster_status))) {
         Kmw__Reply *worse = *best;
         *best = reply;
         reply = worse;

@@ -123,6 +123,10 @@ Kmw__Reply *cluster_fetch_server_status(const char *config, const Kmw__Server *s
  * a valid lease. Returns NULL if none replies. */
 Kmw__Reply *cluster_fetch_status_except(const char *config, const char *name);
 
+/* True if `status` is more authoritative than `other`: it is the leader's, or has a valid lease. */
+bool cluster_status_outranks(const Kmw__ClusterStatusReply *status,
+                             const Kmw__ClusterStatusReply *other);
+
 /* Returns the member with `id`, or NULL. */
 const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id);
 

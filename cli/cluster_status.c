@@ -3,7 +3,7 @@
  * keymoot cluster status: prints the leader's view of the cluster, and what each server reports
  * about its own health, HSM and round trips. Main thread.
  */
-#include "cli/cluster.h"
+#include "cli/cluster_status.h"
 
 #include "common/util/clock.h"
 #include "common/util/hex.h"
@@ -29,13 +29,7 @@ static const struct cli_column columns[] = {
     {NULL, "key"},          {NULL, "admits_any_key"}, {0},
 };
 
-/* The status of the cluster, and what each of its servers reports about itself. */
-struct report {
-    const Kmw__ClusterStatusReply *status;
-    Kmw__Reply **replies; /* in the order of status->servers; NULL if the server did not answer */
-};
-
-static const Kmw__ClusterStatusReply *own_status(const struct report *report, size_t i)
+const Kmw__ClusterStatusReply *cluster_own_status(const struct cluster_report *report, size_t i)
 {
     return report->replies[i] ? report->replies[i]->cluster_status : NULL;
 }
@@ -46,10 +40,10 @@ static const char *absence_reason(const Kmw__Server *server)
 }
 
 /* Returns why server `i` does not serve, or an empty string. */
-static const char *problem_of(const struct report *report, size_t i)
+static const char *problem_of(const struct cluster_report *report, size_t i)
 {
     const Kmw__Server *server = report->status->servers[i];
-    const Kmw__ClusterStatusReply *own = own_status(report, i);
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
 
     if (!server->is_up)
         return absence_reason(server);
@@ -95,10 +89,11 @@ static void add_key(struct cli_table *table, const Kmw__Server *server)
     cli_table_cell(table, "%s", hex);
 }
 
-static void add_row(struct cli_table *table, const struct report *report, size_t i, bool is_json)
+static void add_row(struct cli_table *table, const struct cluster_report *report, size_t i,
+                    bool is_json)
 {
     const Kmw__Server *server = report->status->servers[i];
-    const Kmw__ClusterStatusReply *own = own_status(report, i);
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
     const char *problem = problem_of(report, i);
 
     cli_table_number(table, server->id);
@@ -122,10 +117,10 @@ static void add_row(struct cli_table *table, const struct report *report, size_t
 }
 
 /* Prints the explanations that would make the table too wide. Returns true if there was one. */
-static bool print_reasons(const struct report *report, size_t i)
+static bool print_reasons(const struct cluster_report *report, size_t i)
 {
     const Kmw__Server *server = report->status->servers[i];
-    const Kmw__ClusterStatusReply *own = own_status(report, i);
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
     const char *problem = problem_of(report, i);
     int len = 0;
 
@@ -169,16 +164,16 @@ static json_t *audit_json(const Kmw__ClusterStatusReply *own)
 /* --- round trips --- */
 
 /* Returns the round trip that server `from` has measured to server `to`, or 0. */
-static double round_trip_ms(const struct report *report, size_t from, size_t to)
+static double round_trip_ms(const struct cluster_report *report, size_t from, size_t to)
 {
-    const Kmw__ClusterStatusReply *own = own_status(report, from);
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, from);
     const Kmw__Server *peer = own ? cluster_find(own, report->status->servers[to]->id) : NULL;
 
     return peer ? peer->round_trip_us / 1000.0 : 0;
 }
 
 /* Returns an object that maps the names of the other servers to their round trips from `from`. */
-static json_t *round_trips_json(const struct report *report, size_t from)
+static json_t *round_trips_json(const struct cluster_report *report, size_t from)
 {
     json_t *object = json_object();
 
@@ -192,9 +187,7 @@ static json_t *round_trips_json(const struct report *report, size_t from)
     return object;
 }
 
-/* Returns true if a round trip is too long for the election timeout. `remedy` then gets the command
- * that sets suitable timers. */
-static bool are_timers_too_short(const struct report *report, struct km_error *remedy)
+unsigned cluster_longest_round_trip_ms(const struct cluster_report *report)
 {
     const Kmw__ClusterStatusReply *status = report->status;
     unsigned longest_ms = 0;
@@ -202,6 +195,14 @@ static bool are_timers_too_short(const struct report *report, struct km_error *r
     for (size_t from = 0; from < status->n_servers; from++)
         for (size_t to = 0; to < status->n_servers; to++)
             longest_ms = MAX(longest_ms, (unsigned)round_trip_ms(report, from, to));
+
+    return longest_ms;
+}
+
+bool cluster_timers_are_too_short(const struct cluster_report *report, struct km_error *remedy)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    unsigned longest_ms = cluster_longest_round_trip_ms(report);
 
     if (!status->settings || longest_ms * ELECTION_ROUND_TRIPS_MIN <= status->settings->election_ms)
         return false;
@@ -214,7 +215,7 @@ static bool are_timers_too_short(const struct report *report, struct km_error *r
     return true;
 }
 
-static void print_round_trips(const struct report *report)
+static void print_round_trips(const struct cluster_report *report)
 {
     size_t n = report->status->n_servers;
     struct km_error remedy = {0};
@@ -247,7 +248,7 @@ static void print_round_trips(const struct report *report)
     cli_table_free(table);
     free(headings);
 
-    if (are_timers_too_short(report, &remedy))
+    if (cluster_timers_are_too_short(report, &remedy))
         printf("\nwarning: the round trips are too long for the election timeout, so elections may "
                "fail; run\n    %s\n",
                remedy.reason);
@@ -255,7 +256,7 @@ static void print_round_trips(const struct report *report)
 
 /* --- the whole report --- */
 
-static uint64_t backup_age_s(const Kmw__ClusterStatusReply *status)
+uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status)
 {
     uint64_t now_ms = (uint64_t)km_utc_ms();
 
@@ -271,13 +272,13 @@ static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
     return json_pack("{s:I, s:I, s:I}",
                      "index", (json_int_t)status->backup_index,
                      "time_ms", (json_int_t)status->backup_time_ms,
-                     "age_s", (json_int_t)backup_age_s(status));
+                     "age_s", (json_int_t)cluster_backup_age_s(status));
     /* clang-format on */
 }
 
 static void print_backup(const Kmw__ClusterStatusReply *status)
 {
-    uint64_t minutes = backup_age_s(status) / 60;
+    uint64_t minutes = cluster_backup_age_s(status) / 60;
 
     if (status->backup_index == 0) {
         printf("last backup: none; keys without a backup: %" PRIu64 "\n",
@@ -340,7 +341,7 @@ static json_t *settings_json(const Kmw__ClusterSettings *settings)
                      settings->leader_zone[0] != '\0' ? settings->leader_zone : NULL);
 }
 
-static void print_json(const struct report *report, struct cli_table *table)
+static void print_json(const struct cluster_report *report, struct cli_table *table)
 {
     const Kmw__ClusterStatusReply *status = report->status;
     struct km_error remedy = {0};
@@ -355,7 +356,7 @@ static void print_json(const struct report *report, struct cli_table *table)
         json_t *server = json_array_get(cli_table_get_json(table), i);
 
         json_object_set_new(server, "round_trips_ms", round_trips_json(report, i));
-        json_object_set_new(server, "audit", audit_json(own_status(report, i)));
+        json_object_set_new(server, "audit", audit_json(cluster_own_status(report, i)));
     }
 
     /* clang-format off */
@@ -374,7 +375,7 @@ static void print_json(const struct report *report, struct cli_table *table)
         "auto_promote_voters", (json_int_t)status->auto_promote_voters,
         "auto_promote_after_s", (json_int_t)status->auto_promote_after_s,
         "settings", settings_json(status->settings),
-        "timers_remedy", are_timers_too_short(report, &remedy) ? remedy.reason : NULL,
+        "timers_remedy", cluster_timers_are_too_short(report, &remedy) ? remedy.reason : NULL,
         "last_backup", last_backup_json(status),
         "backup_needs_old_master_key", status->backup_needs_old_master_key,
         "keys_since_backup", (json_int_t)status->keys_since_backup,
@@ -421,7 +422,7 @@ static void print_missing(const Kmw__ClusterStatusReply *status)
         printf("\n");
 }
 
-static void print_text(const struct report *report, struct cli_table *table)
+static void print_text(const struct cluster_report *report, struct cli_table *table)
 {
     const Kmw__ClusterStatusReply *status = report->status;
     bool has_reasons = false;
@@ -460,7 +461,7 @@ static void print_text(const struct report *report, struct cli_table *table)
 /* Asks each server about itself, and prints the result. */
 static void print_report(const char *config, const Kmw__ClusterStatusReply *status, bool is_json)
 {
-    struct report report = {status, calloc(status->n_servers + 1, sizeof(*report.replies))};
+    struct cluster_report report = {status, calloc(status->n_servers + 1, sizeof(*report.replies))};
     struct cli_table *table = cli_table_new("servers", columns, is_json);
 
     cli_check_allocation(report.replies != NULL);

@@ -67,6 +67,7 @@ keymoot_SOURCES = \
 	cli/cluster_role.c \
 	cli/cluster_set.c \
 	cli/cluster_status.c \
+	cli/cluster_status.h \
 	cli/cluster_transfer.c \
 	cli/cluster_upgrade.c \
 	cli/commands.def \
@@ -83,6 +84,12 @@ keymoot_SOURCES = \
 	cli/daemon.h \
 	cli/diff.c \
 	cli/diff.h \
+	cli/doctor.c \
+	cli/doctor.h \
+	cli/doctor_cluster.c \
+	cli/doctor_local.c \
+	cli/doctor_probe.c \
+	cli/doctor_zones.c \
 	cli/drill.c \
 	cli/drill.def \
 	cli/drill.h \

@@ -8,7 +8,7 @@ docs: docs/print-mechanisms
 
 dist_check_SCRIPTS += docs/check
 TESTS += docs/check
-EXTRA_DIST += docs/keys.md docs/runbooks.md
+EXTRA_DIST += docs/keys.md docs/runbooks.md docs/troubleshooting.md
 EXTRA_DIST += ARCHITECTURE.md CONTRIBUTING.md PROTOCOL.md SECURITY.md \
 	docs/alerts.md docs/approvals.md docs/audit.md docs/certificates.md docs/governance.md \
 	docs/encryption.md \

@@ -365,6 +365,36 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, uint32_t servers, boo
     return reply;
 }
 
+enum km_err km_client_probe(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                            struct km_identity *ret_server, struct km_error *error)
+{
+    struct km_outgoing_request call = {.is_retryable = true, .is_optional = true, .excluded = ~1u};
+
+    attach(client, &call);
+    enum km_err err = pack(client, &call, request);
+    if (err)
+        return km_fail(error, err, "%s", km_err_text(err));
+
+    call.kind = kind_of(request, call.len);
+    call.deadline = km_now_ms() + client->conf.timeout_ms;
+
+    bool is_answered = send_with_retries(client, &call, request, ret) == KM_ATTEMPT_ANSWERED;
+    km_connector_fini(&call.connector, !is_answered /* has_timed_out */);
+    free(call.bytes);
+    if (!is_answered && call.failures.n[0] == 0)
+        return km_fail(error, KM_ERR_TIMEOUT, "no reply");
+    if (!is_answered)
+        return km_fail(error, call.failures.err[0], "%s", call.failures.reason[0]);
+
+    struct km_conn *conn = km_pool_take(client->pool, 0);
+    if (conn) {
+        *ret_server = *km_channel_peer(conn->channel);
+        km_pool_put(client->pool, conn);
+    }
+
+    return KM_OK;
+}
+
 static bool is_read(const Kmw__Request *request)
 {
     return request->op_case == KMW__REQUEST__OP_TOKEN_LIST ||

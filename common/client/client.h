@@ -100,6 +100,13 @@ void km_client_free(struct km_client *client);
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret) KM_CHECKED;
 
+/* Sends `request` once to the first configured server, without failover, and logs nothing. The
+ * caller frees `*ret`. `ret_server` gets the identity in the server's certificate, unless the
+ * connection has ended. Errors: the cause of the failure, such as KM_ERR_NET, KM_ERR_TIMEOUT,
+ * KM_ERR_TLS or KM_ERR_IDENTITY. */
+enum km_err km_client_probe(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                            struct km_identity *ret_server, struct km_error *error) KM_CHECKED;
+
 /* True for requests that generate a key or check a private key. km_client_call sends them to one
  * server at a time, and waits beyond its deadlines while that server reports progress (PROTOCOL.md,
  * "Slow requests"). */

@@ -30,7 +30,8 @@ PERMITTED = {
         alert_list alert_clear audit_heads audit_read
         identity_list identity_invite identity_revoke
         approval_list approval_approve approval_reject""",
-    "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove audit_copy",
+    "server": """token_list server_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove
+        audit_copy""",
     "auditor": """token_list server_list key_list key_show cluster_status master_key_status
         policy_get metrics alert_list audit_heads audit_read
         identity_list approval_list""",

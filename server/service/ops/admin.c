@@ -4,8 +4,11 @@
  * handlers validate and audit a request; the replica or the state machine carries it out.
  * Changes run on a thread that may block.
  */
+#include "config.h"
+
 #include "server/service/ops/admin.h"
 
+#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "server/service/health.h"
@@ -636,6 +639,24 @@ bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, s
     return true;
 }
 
+/* Adds what `keymoot doctor` needs to know about this server. Returns false if memory is short. */
+static bool put_own_state(struct km_call *call, Kmw__ServerListReply *out)
+{
+    struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
+    if (!problem)
+        return false;
+
+    out->time_ms = km_utc_ms();
+    out->release = (char *)(uintptr_t)PACKAGE_VERSION;
+    out->is_serving = km_service_is_healthy(call->service, problem);
+    if (call->identity->role == KM_ROLE_SERVER) {
+        out->problem = problem->reason;
+        out->hsm = km_hsm_report(call);
+    }
+
+    return true;
+}
+
 static enum km_flow execute_server_list(struct km_call *call)
 {
     struct km_replica_status status;
@@ -659,7 +680,12 @@ static enum km_flow execute_server_list(struct km_call *call)
         server->name = members[out->n_servers].name;
         server->zone = members[out->n_servers].zone;
         server->address = members[out->n_servers].address;
+        if (call->identity->role == KM_ROLE_SERVER)
+            server->peer_address = members[out->n_servers].peer_address;
     }
+
+    if (!put_own_state(call, out))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
 
     if (!km_call_list_revocations(call, &out->notices, &out->n_notices))
         return km_call_err(call, KM_ERR_NOMEM, "reading the revocations");

@@ -1,0 +1,516 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The checks of `keymoot doctor` that concern files: configuration, permissions, certificates and
+ * disk space. Whatever a server needs in order to start is left to `keymootd --check`. Main thread.
+ */
+#include "config.h"
+
+#include "cli/doctor.h"
+
+#include "cli/daemon.h"
+#include "cli/metrics.h"
+#include "common/util/clock.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
+#include <openssl/err.h>
+#include <openssl/pem.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
+
+#define MIB (UINT64_C(1) << 20)
+#define DISK_ERROR_BYTES (64 * MIB)
+#define DISK_WARNING_BYTES (1024 * MIB)
+
+/* A certificate gets a warning in the last tenth of its lifetime, but no earlier than this. */
+#define DAY_S (24 * 3600)
+#define EXPIRY_NOTICE_MAX_S (30 * DAY_S)
+#define OTHERS_EXPIRY_NOTICE_S (7 * DAY_S) /* the metrics do not give the lifetime */
+
+#define RENEW_REMEDY "keymoot pki renew %s --dir CA_DIR"
+
+/* --- keymootd --check --- */
+
+json_t *doctor_run_server_check(const char *path, const char *user)
+{
+    const char *arguments[] = {
+        "keymootd", "--config", path, "--check", "--json", user ? "--user" : NULL, user, NULL,
+    };
+    int ends[2];
+
+    if (pipe2(ends, O_CLOEXEC) != 0)
+        return NULL;
+
+    pid_t child = fork();
+    if (child == 0) {
+        dup2(ends[1], STDOUT_FILENO);
+        cli_exec_daemon((char **)(uintptr_t)arguments);
+        _exit(CLI_FAILED);
+    }
+
+    close(ends[1]);
+    json_t *output = json_loadfd(ends[0], 0, NULL);
+    close(ends[0]);
+    if (child > 0)
+        waitpid(child, NULL, 0);
+    return output;
+}
+
+/* Returns the check of this command that reports on the check `name` of keymootd. */
+static const char *check_for(const char *name)
+{
+    static const char *const shared[] = {"configuration", "permissions", "certificates", "hsm"};
+
+    for (size_t i = 0; i < sizeof(shared) / sizeof(shared[0]); i++)
+        if (strcmp(name, shared[i]) == 0)
+            return name;
+    return "server";
+}
+
+void doctor_add_server_results(struct doctor *doctor)
+{
+    json_t *results = json_object_get(doctor->server_check, "results");
+
+    for (size_t i = 0; i < json_array_size(results); i++) {
+        json_t *result = json_array_get(results, i);
+        const char *remedy = json_string_value(json_object_get(result, "remedy"));
+        const char *name;
+        const char *status;
+        const char *message;
+
+        if (json_unpack(result, "{s:s, s:s, s:s}", "check", &name, "status", &status, "message",
+                        &message) != 0 ||
+            strcmp(check_for(name), doctor->check) != 0)
+            continue;
+
+        if (strcmp(status, "skipped") == 0 || strcmp(name, "user") == 0)
+            doctor_add(doctor, DOCTOR_SKIPPED, "%s", message);
+        else
+            doctor_add(doctor, strcmp(status, "warning") ? DOCTOR_ERROR : DOCTOR_WARNING, "%s",
+                       message);
+        if (remedy)
+            doctor_remedy(doctor, "%s", remedy);
+    }
+}
+
+/* True if keymootd got past the file and the user, so that it ran its checks. */
+static bool has_checked_server(const struct doctor *doctor)
+{
+    return json_is_boolean(json_object_get(doctor->server_check, "running"));
+}
+
+static bool has_server_errors(const struct doctor *doctor)
+{
+    json_t *results = json_object_get(doctor->server_check, "results");
+
+    for (size_t i = 0; i < json_array_size(results); i++) {
+        const char *status =
+            json_string_value(json_object_get(json_array_get(results, i), "status"));
+
+        if (status && strcmp(status, "error") == 0)
+            return true;
+    }
+
+    return false;
+}
+
+void doctor_check_server(struct doctor *doctor)
+{
+    const struct doctor_view *view = &doctor->views[DOCTOR_SERVER];
+    const json_t *check = doctor->server_check;
+
+    if (view->path[0] == '\0') {
+        doctor_add(doctor, DOCTOR_SKIPPED, "this machine is no server: %s has no server.conf",
+                   doctor->dir);
+    } else if (!check) {
+        doctor_add(doctor, DOCTOR_ERROR, "`keymootd --check` gave no result for %s", view->path);
+        doctor_remedy(doctor, "install the package keymoot-server, or set KEYMOOTD");
+    } else if (!has_checked_server(doctor)) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "the server's files: see the problem above");
+    } else if (json_is_false(json_object_get(check, "running"))) {
+        doctor_add(doctor, DOCTOR_ERROR, "the server is not running");
+        doctor_remedy(doctor, "systemctl start keymootd; if that fails, journalctl -u keymootd");
+    } else if (!has_server_errors(doctor)) {
+        doctor_add(doctor, DOCTOR_OK, "the server is running, and would start again as user %s",
+                   json_string_value(json_object_get(check, "user")));
+    }
+}
+
+/* --- configuration and permissions --- */
+
+static bool is_server_view(const struct doctor *doctor, const struct doctor_view *view)
+{
+    return view == &doctor->views[DOCTOR_SERVER];
+}
+
+void doctor_check_configuration(struct doctor *doctor)
+{
+    bool is_server_conf_valid = doctor->worst == DOCTOR_OK;
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        bool is_server = is_server_view(doctor, view);
+
+        if (view->path[0] == '\0' || (is_server && !is_server_conf_valid))
+            continue;
+
+        if (!view->conf.certificate) {
+            doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+            doctor_remedy(doctor, "correct %s, and make it readable for this user", view->path);
+        } else if (view->tls) {
+            doctor_add(doctor, DOCTOR_OK, "%s: %s of cluster %s", view->path,
+                       km_tls_self(view->tls)->who, view->conf.cluster);
+        } else {
+            doctor_add(doctor, DOCTOR_OK, "%s: cluster %s", view->path, view->conf.cluster);
+        }
+    }
+}
+
+/* Whoever can replace one of these files can impersonate the cluster or the identity. */
+static void check_not_writable(struct doctor *doctor, const char *path)
+{
+    char copy[PATH_MAX];
+    struct stat st;
+
+    if (stat(path, &st) == 0 && (st.st_mode & S_IWOTH)) {
+        doctor_add(doctor, DOCTOR_ERROR, "every user can change %s", path);
+        doctor_remedy(doctor, "chmod o-w %s", path);
+    }
+
+    snprintf(copy, sizeof(copy), "%s", path);
+    const char *parent = dirname(copy);
+    if (stat(parent, &st) == 0 && (st.st_mode & S_IWOTH) && !(st.st_mode & S_ISVTX)) {
+        doctor_add(doctor, DOCTOR_ERROR, "every user can replace the files in %s", parent);
+        doctor_remedy(doctor, "chmod o-w %s", parent);
+    }
+}
+
+/* True if the permissions explain why a client's certificate is unusable. */
+static bool has_unreadable_file(const struct doctor_view *view, const char **ret_path)
+{
+    const char *paths[] = {view->conf.certificate, view->conf.key, view->conf.ca};
+
+    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+        *ret_path = paths[i];
+        if (access(paths[i], R_OK) != 0 && errno == EACCES)
+            return true;
+    }
+
+    return false;
+}
+
+static bool is_open_to_others(const char *path)
+{
+    struct stat st;
+
+    return stat(path, &st) == 0 && (st.st_mode & S_IRWXO);
+}
+
+static void check_view_permissions(struct doctor *doctor, const struct doctor_view *view)
+{
+    const char *path = NULL;
+
+    check_not_writable(doctor, view->path);
+    check_not_writable(doctor, view->conf.certificate);
+    check_not_writable(doctor, view->conf.ca);
+
+    if (is_server_view(doctor, view)) {
+        if (is_open_to_others(view->data_dir)) {
+            doctor_add(doctor, DOCTOR_WARNING, "%s is open to every user", view->data_dir);
+            doctor_remedy(doctor, "chmod 700 %s", view->data_dir);
+        }
+    } else if (has_unreadable_file(view, &path)) {
+        doctor_add(doctor, DOCTOR_ERROR, "this user cannot read %s", path);
+        doctor_remedy(doctor, "if this is the user that needs it: chown %u %s", geteuid(), path);
+    } else if (is_open_to_others(view->conf.key)) {
+        doctor_add(doctor, DOCTOR_ERROR, "the private key %s is open to every user",
+                   view->conf.key);
+        doctor_remedy(doctor, "chmod o= %s", view->conf.key);
+    }
+}
+
+void doctor_check_permissions(struct doctor *doctor)
+{
+    bool has_files = false;
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        if (view->conf.certificate)
+            check_view_permissions(doctor, view);
+        has_files |= view->tls != NULL;
+    }
+
+    if (doctor->worst == DOCTOR_OK && has_files)
+        doctor_add(doctor, DOCTOR_OK, "certificates and keys are readable, and safe from others");
+    else if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_SKIPPED, "no certificate could be loaded");
+}
+
+/* --- certificates --- */
+
+static void look_for_ca_key(struct doctor *doctor, const char *directory, const char *name)
+{
+    char path[PATH_MAX];
+    char resolved[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/%s", directory, name);
+    if (realpath(path, resolved)) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the CA's private key %s is on this machine, and can issue any identity",
+                   resolved);
+        doctor_remedy(doctor, "move %s to an administrator's machine or offline storage",
+                      strcmp(name, "ca.key") == 0 ? resolved : directory);
+    } else if (errno == EACCES) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "this user cannot look into %s", directory);
+    }
+}
+
+void doctor_check_ca_key(struct doctor *doctor)
+{
+    char path[PATH_MAX];
+
+    /* The key belongs on a machine that is only an administrator's. */
+    if (doctor->views[DOCTOR_SERVER].path[0] == '\0' &&
+        doctor->views[DOCTOR_APPLICATION].path[0] == '\0')
+        return;
+
+    snprintf(path, sizeof(path), "%s/admin", doctor->dir);
+    look_for_ca_key(doctor, path, "pki/ca.key");
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        bool is_known = doctor->worst == DOCTOR_WARNING;
+
+        if (!view->conf.ca || is_known)
+            continue;
+
+        snprintf(path, sizeof(path), "%s", view->conf.ca);
+        look_for_ca_key(doctor, dirname(path), "ca.key");
+    }
+
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "no CA key is beside ca.crt or in %s/admin", doctor->dir);
+}
+
+/* Adds a result and returns true if a certificate is outside its validity or near its end.
+ * `*first_end_s` is lowered to that end. */
+static bool is_expiring(struct doctor *doctor, const char *what, long long start_s, long long end_s,
+                        enum doctor_status if_invalid, long long *first_end_s)
+{
+    long long now_s = (long long)(km_utc_ms() / 1000);
+    char end[CLI_TIME_SIZE];
+
+    *first_end_s = MIN(*first_end_s, end_s);
+    cli_format_time((uint64_t)end_s * 1000, end);
+    if (now_s < start_s)
+        doctor_add(doctor, if_invalid, "%s is not valid yet, or this machine's clock is wrong",
+                   what);
+    else if (now_s > end_s)
+        doctor_add(doctor, if_invalid, "%s expired at %s", what, end);
+    else if (end_s - now_s < MIN((end_s - start_s) / 10, EXPIRY_NOTICE_MAX_S))
+        doctor_add(doctor, DOCTOR_WARNING, "%s expires at %s", what, end);
+    else
+        return false;
+
+    return true;
+}
+
+static long long seconds_of(const ASN1_TIME *time)
+{
+    struct tm utc = {0};
+
+    return ASN1_TIME_to_tm(time, &utc) == 1 ? timegm(&utc) : 0;
+}
+
+/* An expired CA is no error in itself: the file may have its successor too. */
+static void check_ca_file(struct doctor *doctor, const char *path, long long *first_end_s)
+{
+    BIO *file = BIO_new_file(path, "r");
+    struct km_error what = {0};
+    X509 *ca;
+
+    km_error_set(&what, "a CA certificate in %s", path);
+    while (file && (ca = PEM_read_bio_X509_AUX(file, NULL, NULL, (char[]){""}))) {
+        if (is_expiring(doctor, what.reason, seconds_of(X509_get0_notBefore(ca)),
+                        seconds_of(X509_get0_notAfter(ca)), DOCTOR_WARNING, first_end_s))
+            doctor_remedy(doctor, "replace the CA as docs/certificates.md describes");
+        X509_free(ca);
+    }
+
+    BIO_free(file);
+    ERR_clear_error();
+}
+
+static void check_own_certificate(struct doctor *doctor, const struct doctor_view *view,
+                                  long long *first_end_s)
+{
+    const struct km_identity *self = km_tls_self(view->tls);
+    const char *path = view->conf.certificate;
+
+    check_ca_file(doctor, view->conf.ca, first_end_s);
+    if (!is_expiring(doctor, path, self->not_before, self->not_after, DOCTOR_ERROR, first_end_s))
+        return;
+
+    if (!self->is_enrolled)
+        doctor_remedy(doctor, RENEW_REMEDY, path);
+    else if (self->not_after > time(NULL))
+        doctor_remedy(doctor,
+                      "keymoot renew --config %s; systemctl enable --now keymoot-renew.timer",
+                      view->path);
+    else
+        doctor_remedy(doctor, "have an officer run `keymoot identity invite %s`, and enroll again",
+                      self->who);
+}
+
+static void check_server_certificates(struct doctor *doctor, long long *first_end_s)
+{
+    const char *own_name = doctor->views[DOCTOR_SERVER].name;
+
+    DOCTOR_EACH_PROBE (probe, doctor->best) {
+        const struct km_identity *peer = &probe->identity;
+        struct km_error what = {0};
+
+        if (peer->not_after == 0 || (own_name && strcmp(own_name, peer->name) == 0))
+            continue;
+
+        km_error_set(&what, "the certificate of server %s", peer->name);
+        if (is_expiring(doctor, what.reason, peer->not_before, peer->not_after, DOCTOR_ERROR,
+                        first_end_s))
+            doctor_remedy(doctor, RENEW_REMEDY ", and install it on server %s", "FILE", peer->name);
+    }
+}
+
+/* A certificate that expired long ago belongs to an identity that is no longer used. */
+static void check_other_identities(struct doctor *doctor)
+{
+    const Kmw__MetricsReply *metrics = NULL;
+    double now_s = (double)km_utc_ms() / 1000;
+    char end[CLI_TIME_SIZE];
+
+    if (!doctor_require_status(doctor, "the certificates of other identities"))
+        return;
+
+    DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN])
+        if (probe->metrics_reply && probe->status_reply->cluster_status == doctor->report.status)
+            metrics = probe->metrics_reply->metrics;
+    if (!metrics) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "other identities: the server has sent no metrics");
+        return;
+    }
+
+    const Kmw__MetricFamily *expiries =
+        metrics_family(metrics, "keymoot_client_certificate_expiry_timestamp_seconds");
+    for (size_t i = 0; i < expiries->n_samples; i++) {
+        const char *who = metrics_label(expiries->samples[i], "identity");
+        double end_s = expiries->samples[i]->value;
+
+        if (!(end_s > now_s - OTHERS_EXPIRY_NOTICE_S && end_s < now_s + OTHERS_EXPIRY_NOTICE_S))
+            continue;
+
+        doctor_add(doctor, DOCTOR_WARNING, "the certificate of %s %s at %s", who,
+                   end_s < now_s ? "expired" : "expires",
+                   cli_format_time((uint64_t)end_s * 1000, end));
+        doctor_remedy(doctor, "run `keymoot doctor` on its machine, or `keymoot identity revoke` "
+                              "if it is no longer used");
+    }
+}
+
+static void report_unusable(struct doctor *doctor, const struct doctor_view *view)
+{
+    const char *path = NULL;
+
+    if (has_unreadable_file(view, &path) || is_open_to_others(view->conf.key)) {
+        doctor_add(doctor, DOCTOR_SKIPPED, "%s: the permissions do not allow its use",
+                   view->conf.certificate);
+    } else if (!is_server_view(doctor, view)) {
+        doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+        doctor_remedy(doctor,
+                      "correct certificate, key and ca in %s, or run `keymoot enroll` again",
+                      view->path);
+    }
+}
+
+void doctor_check_certificates(struct doctor *doctor)
+{
+    long long first_end_s = LLONG_MAX;
+    char end[CLI_TIME_SIZE];
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        if (view->tls)
+            check_own_certificate(doctor, view, &first_end_s);
+        else if (view->conf.certificate)
+            report_unusable(doctor, view);
+    }
+
+    if (doctor->best)
+        check_server_certificates(doctor, &first_end_s);
+    if (doctor->worst == DOCTOR_OK && first_end_s != LLONG_MAX)
+        doctor_add(doctor, DOCTOR_OK, "valid; the first one expires at %s",
+                   cli_format_time((uint64_t)first_end_s * 1000, end));
+
+    if (doctor_require_answer(doctor, "the servers' certificates"))
+        check_other_identities(doctor);
+}
+
+/* --- disk space --- */
+
+static void check_free_space(struct doctor *doctor, const char *server, uint64_t free_bytes,
+                             uint64_t *least_bytes)
+{
+    *least_bytes = MIN(*least_bytes, free_bytes);
+    if (free_bytes >= DISK_WARNING_BYTES)
+        return;
+
+    doctor_add(doctor, free_bytes < DISK_ERROR_BYTES ? DOCTOR_ERROR : DOCTOR_WARNING,
+               "server %s has %llu MiB free", server, (unsigned long long)(free_bytes / MIB));
+    doctor_remedy(doctor, "enlarge the file system of its data_dir, or lower audit.quota in the "
+                          "policy; delete nothing in data_dir");
+}
+
+static void check_reported_disk(struct doctor *doctor, const char *server,
+                                const Kmw__AuditStatus *audit, uint64_t *least_bytes)
+{
+    const char *own_name = doctor->views[DOCTOR_SERVER].name;
+
+    if (!own_name || strcmp(own_name, server) != 0 || *least_bytes == UINT64_MAX)
+        check_free_space(doctor, server, audit->free_bytes, least_bytes);
+
+    for (size_t i = 0; i < audit->n_warnings; i++) {
+        doctor_add(doctor, DOCTOR_WARNING, "server %s: %s", server, audit->warnings[i]);
+        doctor_remedy(doctor, "see docs/audit.md, and run `keymoot audit verify`");
+    }
+}
+
+void doctor_check_disk(struct doctor *doctor)
+{
+    const struct doctor_view *own = &doctor->views[DOCTOR_SERVER];
+    const Kmw__ClusterStatusReply *status = doctor->report.status;
+    uint64_t least_bytes = UINT64_MAX;
+    struct statvfs disk;
+
+    if (own->data_dir && statvfs(own->data_dir, &disk) == 0)
+        check_free_space(doctor, own->name, (uint64_t)disk.f_bavail * disk.f_frsize, &least_bytes);
+    else if (own->data_dir)
+        doctor_add(doctor, DOCTOR_SKIPPED, "%s: %s", own->data_dir, strerror(errno));
+
+    for (size_t i = 0; status && i < status->n_servers; i++) {
+        const Kmw__ClusterStatusReply *reported = cluster_own_status(&doctor->report, i);
+        const char *name = status->servers[i]->name;
+
+        if (reported && reported->audit)
+            check_reported_disk(doctor, name, reported->audit, &least_bytes);
+        else
+            doctor_add(doctor, DOCTOR_SKIPPED, "server %s has not answered", name);
+    }
+
+    if (doctor->worst <= DOCTOR_SKIPPED && least_bytes != UINT64_MAX)
+        doctor_add(doctor, DOCTOR_OK, "%s %.1f GiB free",
+                   status ? "every server that answers has at least" : "this server has",
+                   (double)least_bytes / (1024 * MIB));
+
+    doctor_require_status(doctor, "the disks of the cluster");
+}

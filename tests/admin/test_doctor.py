@@ -1,0 +1,409 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`keymoot doctor`. Each test causes a problem, and most then apply the remedy."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import types
+
+from fixture import BUILD, ClusterTest, slow, wait_until
+from fixture.backup import take_backup
+from fixture.clock import DAY, Clock
+from fixture.enrollment import enroll, revoke, succeeded
+from fixture.environment import TIMEOUT_S
+from fixture.forwarder import Forwarder
+from fixture.impostor import Impostor
+from fixture.network import Network
+
+WARNINGS = 7
+ERRORS = 8
+
+
+def replace_in(path, old, new):
+    text = path.read_text()
+    assert old in text, f"{path} lacks {old}"
+    path.write_text(text.replace(old, new))
+
+
+def peer_address(server):
+    host, port = server.address
+    return host, port + 50
+
+
+class DoctorTest(ClusterTest):
+    def start(self, size=1, **options):
+        """Starts a cluster. `directory` decides what this machine is; at first an application."""
+        self.cluster = self.start_cluster(size, **options)
+        self.pki = self.cluster.directory / "pki"
+        self.admin = ["--config", self.cluster.directory / "operator.conf"]
+        self.directory = self.cluster.directory
+        self.environment = dict(os.environ)
+        self.environment.pop("KEYMOOT_CONF", None)
+        self.launcher = [BUILD / "keymoot"]
+        return self.cluster.servers
+
+    def doctor(self, *options):
+        command = [*self.launcher, "doctor", "--dir", self.directory, *options]
+        if "--timeout" not in options:
+            command += ["--timeout", "30"]
+        return subprocess.run(
+            command, capture_output=True, text=True, env=self.environment, timeout=TIMEOUT_S
+        )
+
+    def results(self, *options):
+        process = self.doctor("--json", *options)
+        results = json.loads(process.stdout)["results"]
+        for result in results:
+            if result["status"] in ("warning", "error"):
+                self.assertTrue(result["remedy"], result)
+
+        worst = {result["status"] for result in results}
+        expected = ERRORS if "error" in worst else WARNINGS * ("warning" in worst)
+        self.assertEqual(process.returncode, expected)
+        return results
+
+    def finds(self, status, check, pattern="", *options):
+        """Waits for such a result, since a server needs time to notice. Returns its remedy."""
+        results = []
+
+        def find():
+            results[:] = self.results(*options)
+            return [
+                result
+                for result in results
+                if (result["status"], result["check"]) == (status, check)
+                and re.search(pattern, result["message"])
+            ]
+
+        try:
+            return wait_until(find, f"{check} reports {status}: {pattern}")[0]["remedy"]
+        except Exception as error:
+            error.add_note(json.dumps(results, indent=1))
+            raise
+
+    def apply(self, remedy):
+        environment = os.environ | {"PATH": f"{BUILD}:{os.environ['PATH']}"}
+        environment["KEYMOOT_CONF"] = str(self.admin[1])
+        subprocess.run(remedy, shell=True, check=True, env=environment, stdout=subprocess.DEVNULL)
+
+    def shift_own_clock(self, seconds):
+        machine = types.SimpleNamespace(directory=self.cluster.directory, environment={})
+        Clock(machine).set_offset(seconds)
+        self.environment |= machine.environment
+
+
+class Machines(DoctorTest):
+    def test_a_sound_machine_that_is_server_and_application(self):
+        a, _, _ = self.start(3)
+        self.directory = a.directory
+        shutil.copy(self.cluster.directory / "client.conf", a.directory)
+        (a.directory / "admin").mkdir()
+        shutil.copy(self.cluster.directory / "operator.conf", a.directory / "admin")
+        (self.pki / "ca.key").unlink()
+
+        wait_until(lambda: all(each["status"] == "ok" for each in self.results()), "all is well")
+
+        text = self.doctor().stdout
+        for identity in ("server/a", "client/app", "operator/ops"):
+            self.assertIn(f"3 of 3 servers accept {identity}", text)
+        self.assertIn("keeps its quorum without any one zone", text)
+        self.assertNotIn((self.pki / "master.key").read_text().strip(), text)
+
+    @slow
+    def test_skipped_checks_are_named_with_the_reason(self):
+        self.start()
+
+        for check in ("peer-ports", "round-trips", "disk", "hsm", "backup", "zones"):
+            self.finds("skipped", check, "needs an administrator's certificate")
+        self.finds("skipped", "server", "has no server.conf")
+        self.finds("ok", "backup", "", "--config", self.cluster.directory / "auditor.conf")
+
+        self.directory = self.pki
+        self.assertEqual(self.doctor().returncode, 5)
+        self.finds("error", "configuration", "missing.conf", "--config", "missing.conf")
+
+    @slow
+    def test_nothing_is_changed(self):
+        (server,) = self.start()
+        self.cluster.stop()
+        self.directory = server.directory
+
+        def files():
+            paths = self.cluster.directory.rglob("*")
+            return {path: (path.stat().st_mtime_ns, path.stat().st_mode) for path in paths}
+
+        before = files()
+        self.assertIn("systemctl start", self.finds("error", "server", "not running", *self.admin))
+        self.assertEqual(files(), before)
+
+    @slow
+    def test_permissions(self):
+        (server,) = self.start()
+        for path, mode, status, text, directory in [
+            (self.pki / "app.key", 0o644, "error", "open to every user", self.directory),
+            (self.directory / "client.conf", 0o666, "error", "can change", self.directory),
+            (self.pki, 0o777, "error", "can replace", self.directory),
+            (server.directory / "data", 0o755, "warning", "open to every user", server.directory),
+        ]:
+            self.directory = directory
+            path.chmod(mode)
+            self.apply(self.finds(status, "permissions", text))
+            self.finds("ok", "permissions")
+
+    @slow
+    def test_files_that_the_user_cannot_read(self):
+        if os.geteuid() != 0:
+            self.skipTest("needs root to change the user")
+        (server,) = self.start()
+        self.apply(f"chown -R nobody {self.directory}; chown root {self.pki}/a*.key")
+
+        self.directory = server.directory
+        remedy = self.finds("error", "permissions", "user nobody cannot read .*a.key")
+        self.apply(remedy.removeprefix("run "))
+        self.finds("ok", "server", "as user nobody")
+
+        self.directory = self.cluster.directory
+        program = shutil.copy(BUILD / "keymoot", self.directory)
+        self.launcher = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", program]
+        self.finds("skipped", "client-ports", "no usable certificate")
+        self.assertIn("chown", self.finds("error", "permissions", "cannot read .*app.key"))
+
+    @slow
+    def test_a_ca_key_on_a_server(self):
+        (server,) = self.start()
+        self.directory = server.directory
+        self.finds("warning", "ca-key", f"{self.pki}/ca.key")
+
+        (server.directory / "admin/pki").mkdir(parents=True)
+        (self.pki / "ca.key").rename(server.directory / "admin/pki/ca.key")
+        self.finds("warning", "ca-key", "admin/pki/ca.key")
+
+        shutil.rmtree(server.directory / "admin")
+        self.finds("ok", "ca-key")
+
+    @slow
+    def test_certificates_that_expire(self):
+        self.start()
+        self.shift_own_clock(350 * DAY)
+        remedy = self.finds("warning", "certificates", "app.crt expires")
+        self.finds("warning", "certificates", "of server a expires")
+
+        self.shift_own_clock(360 * DAY)
+        self.cluster.new_token(identity="client/other")
+        self.finds("warning", "certificates", "of client/other expires", *self.admin)
+
+        self.apply(remedy.replace("CA_DIR", f"{self.pki} --days 1000"))
+        self.assertNotIn("app.crt expires", self.doctor().stdout)
+
+        self.shift_own_clock(3640 * DAY)
+        self.finds("error", "certificates", "app.crt expired")
+        self.finds("warning", "certificates", "a CA certificate .* expires")
+
+    @slow
+    def test_a_wrong_key_a_wrong_ca_and_a_revoked_identity(self):
+        self.start()
+        shutil.copy(self.pki / "other.key", self.pki / "app.key")
+        self.finds("error", "certificates", "does not match")
+
+        self.directory = enroll(self.cluster, "client/web")
+        self.finds("ok", "client-ports", "client/web")
+        succeeded(revoke(self.cluster, "client/web"))
+        self.finds("error", "client-ports", "revoked")
+
+        self.apply(f"keymoot pki init --dir {self.pki}/new --cluster quickstart")
+        shutil.copy(self.pki / "new/ca.crt", self.directory)
+        self.assertIn("pki show", self.finds("error", "client-ports", "its CA is not in"))
+
+    @slow
+    def test_a_master_key_that_would_fail_the_next_start(self):
+        (server,) = self.start()
+        self.directory = server.directory
+        (self.pki / "master.key").write_text("ab" * 32)
+
+        self.finds("error", "server", "is not the master key")
+        self.finds("error", "health", "master key", *self.admin)
+
+    @slow
+    def test_a_disk_that_is_almost_full(self):
+        Network(self)  # for its mount namespace
+        (server,) = self.start()
+        self.finds("ok", "disk", "every server that answers", *self.admin)
+
+        self.cluster.stop()
+        self.apply(f"cd {server.directory}; mv data old; mkdir data")
+        self.apply(f"cd {server.directory}; mount -t tmpfs -o size=200m,mode=700 none data")
+        self.addCleanup(self.apply, f"umount --lazy {server.directory}/data")
+        self.apply(f"cd {server.directory}; cp -a old/* data")
+        self.cluster.start()
+        self.finds("warning", "disk", r"server a has 1\d\d MiB free", *self.admin)
+
+        self.directory = server.directory
+        self.apply(f"fallocate -l 150M {server.directory}/data/filler")
+        self.finds("error", "disk", r"server a has \d\d MiB free")
+
+
+class Servers(DoctorTest):
+    @slow
+    def test_a_server_that_is_down_and_then_the_quorum(self):
+        a, b, c = self.start(3)
+        self.directory = a.directory
+        c.kill()
+
+        self.finds("error", "client-ports", "server c .*refused")
+        self.finds("error", "peer-ports", "server c .*refused")
+        self.finds("warning", "zones", "without zone b there is no quorum", *self.admin)
+
+        b.kill()
+        self.finds("error", "zones", "quorum is lost: 1 of 3", *self.admin)
+        self.finds("error", "health", "server a is not serving: .*majority")
+
+    @slow
+    def test_silent_servers_are_waited_for_at_the_same_time(self):
+        (server,) = self.start()
+        silent = self.enterContext(socket.create_server((server.address[0], 0), backlog=64))
+        with open(self.directory / "client.conf", "a") as config:
+            for i in range(30):
+                print(f"s{i} = z %s:%d" % silent.getsockname(), file=config)
+
+        # One after the other, they would outlast the timeout of this test.
+        with server.paused():
+            results = self.results("--timeout", str(TIMEOUT_S // 30 + 1))
+
+        self.assertEqual(sum(result["status"] == "error" for result in results), 31)
+        self.assertIn("no server has answered", json.dumps(results))
+
+    @slow
+    def test_a_firewall_in_front_of_a_peer_port(self):
+        network = Network(self)
+        a, _, c = self.start(3)
+        self.directory = a.directory
+        self.finds("ok", "peer-ports", "in contact with each other", *self.admin)
+
+        network.drop(f"tcp dport {peer_address(c)[1]}")
+
+        self.finds("error", "peer-ports", "server c at", "--timeout", "2")
+        self.finds("error", "peer-ports", "no contact", "--timeout", "2", *self.admin)
+
+    @slow
+    def test_clocks(self):
+        servers = self.start(3)
+        clock = Clock(servers[1])
+        self.cluster.restart()
+        self.finds("ok", "clocks")
+
+        clock.set_offset(30)
+        self.finds("warning", "clocks", r"server b is \d\d s ahead")
+        clock.set_offset(-600)
+        self.finds("error", "clocks", r"server b is \d\d\d s behind")
+        self.assertNotIn("this machine is", self.doctor().stdout.replace("this machine is no", ""))
+
+        clock.set_offset(0)
+        self.shift_own_clock(600)
+        self.finds("error", "clocks", r"this machine is \d\d\d s ahead")
+        self.assertNotIn("clock of server", self.doctor().stdout)
+
+    @slow
+    def test_round_trips_that_are_too_long_for_the_timers(self):
+        a, b = self.start(2)
+        self.cluster.stop()
+        for server, other in ((a, b), (b, a)):
+            port = types.SimpleNamespace(address=peer_address(other))
+            forwarder = self.enterContext(Forwarder(self.cluster, port, round_trip_ms=270))
+            addresses = ["%s:%d" % at for at in (port.address, forwarder.server_address)]
+            replace_in(server.config, *addresses)
+        self.cluster.start()
+
+        self.apply(self.finds("warning", "round-trips", "election timeout of 1000", *self.admin))
+        self.finds("ok", "round-trips", "between servers", *self.admin)
+
+        config = self.directory / "client.conf"
+        replace_in(config, "[servers]", "connect_timeout_ms = 300\n[servers]")
+        self.enterContext(Forwarder(self.cluster, b, round_trip_ms=200))
+        self.finds("warning", "round-trips", r"\(server b\), and applications wait 300 ms")
+
+    @slow
+    def test_another_release_and_hostile_text(self):
+        (server,) = self.start()
+        self.finds("ok", "versions")
+        impostor = self.enterContext(contextlib.closing(Impostor(self.cluster, server)))
+        member = {"id": 1, "name": "a", "zone": "a", "role": "voter", "feature_level": 9}
+        hostile = "x\x1b[2J\n\u202ey"
+        status = {"servers": [member], "feature_level": 8, "problem": hostile}
+
+        def answer(request):
+            if request.HasField("cluster_status"):
+                return {"cluster_status": status}
+            return {"server_list": {"release": hostile, "time_ms": 2**64 - 1}}
+
+        impostor.answer = answer
+        self.finds("warning", "versions", re.escape("release x?[2J????y"))
+        remedy = self.finds("warning", "versions", "feature level 9", *self.admin)
+        self.assertEqual(remedy, "keymoot cluster upgrade")
+        self.assertRegex(self.doctor(*self.admin).stdout, r"\A[ -~\n]+\Z")
+
+    @slow
+    def test_backups(self):
+        self.start()
+        user = self.cluster.new_token()
+        user.generate_aes()
+        self.finds("warning", "backup", "no backup yet; keys without a backup: 1", *self.admin)
+
+        take_backup(self.cluster)
+        self.shift_own_clock(2 * DAY)
+        self.finds("ok", "backup", "48 h old", *self.admin)
+        user.generate_aes()
+        self.finds("warning", "backup", "48 h old; newer keys: 1", *self.admin)
+
+        take_backup(self.cluster)
+        self.shift_own_clock(8 * DAY)
+        self.finds("warning", "backup", "192 h old; newer keys: 0", *self.admin)
+
+
+class Zones(DoctorTest):
+    @slow
+    def test_too_few_voters_outside_a_zone(self):
+        self.start(3)
+        self.finds("ok", "zones", "", *self.admin)
+        self.cluster.run("cluster", "demote", "--id", "3")
+
+        remedy = self.finds("warning", "zones", "zone a there is no quorum: 1 of 2", *self.admin)
+        self.assertIn("spread the voters", remedy)
+        self.assertNotIn("without zone c", self.doctor(*self.admin).stdout)
+
+    @slow
+    def test_hsms_that_fail_one_by_one(self):
+        a, b, c = self.start(3, hsm=True, hsm_settings="min_hsms = 2")
+        self.finds("ok", "zones", "enough HSMs", *self.admin)
+
+        def break_hsm(server):
+            server.stop()
+            (server.directory / "hsm/pin").write_text("wrong-pin\n")
+            server.start()
+
+        break_hsm(c)
+        self.assertIn("PIN", self.finds("error", "hsm", "server c is stopped", *self.admin))
+        self.finds("warning", "zones", "zone a no key could be created", *self.admin)
+
+        break_hsm(b)
+        self.finds("warning", "zones", "zone a no HSM works", *self.admin)
+
+        self.directory = a.directory
+        self.finds("error", "hsm", "min_hsms is 2, and working HSMs: 1")
+
+    @slow
+    def test_a_client_that_lists_one_zone_and_a_former_member(self):
+        _, b, c = self.start(3)
+        config = self.directory / "client.conf"
+        replace_in(config, "b = b %s:%d\n" % b.address, "")
+        replace_in(config, "c = c", "gone = c")
+
+        self.finds("warning", "server-list", "server gone, which is not a member")
+        remedy = self.finds("warning", "server-list", "without zone a")
+        self.finds("ok", "client-ports", "3 of 3")
+
+        replace_in(config, "gone = c %s:%d" % c.address, remedy.partition(": ")[2])
+        self.finds("ok", "server-list")
