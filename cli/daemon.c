@@ -1,17 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Locates keymootd and replaces the process with it. Main thread.
+ * Locates keymootd and executes it, in this process or in a child. Main thread.
  */
 #include "cli/daemon.h"
 
 #include "common/util/log.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <libgen.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 /* Paths relative to this program's directory: the same directory, or sbin next to bin. */
@@ -41,4 +43,22 @@ void cli_exec_daemon(char **arguments)
     execvp("keymootd", arguments);
     km_log(KM_LOG_ERROR,
            "cannot find keymootd next to keymoot or in PATH; set KEYMOOTD to its path");
+}
+
+bool cli_run_program(char **arguments)
+{
+    int status = 0;
+
+    fflush(NULL);
+    pid_t pid = fork();
+    if (pid == 0) {
+        dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDOUT_FILENO);
+        if (strcmp(arguments[0], "keymootd") == 0)
+            cli_exec_daemon(arguments);
+        else
+            execvp(arguments[0], arguments);
+        _exit(EXIT_FAILURE);
+    }
+
+    return pid > 0 && waitpid(pid, &status, 0) == pid && status == 0;
 }

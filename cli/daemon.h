@@ -6,8 +6,14 @@
 #ifndef KM_CLI_DAEMON_H
 #define KM_CLI_DAEMON_H
 
+#include <stdbool.h>
+
 /* Executes keymootd with the NULL-terminated `arguments`. Looks in $KEYMOOTD, next to this
  * program, and in PATH. Returns only on failure, which it logs. */
 void cli_exec_daemon(char **arguments);
+
+/* Runs the program arguments[0], which is keymootd or is in PATH, and waits for it. Its standard
+ * output is discarded. Returns true if it succeeds. */
+bool cli_run_program(char **arguments);
 
 #endif

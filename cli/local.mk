@@ -175,6 +175,7 @@ keymoot_SOURCES = \
 	cli/secret_put.c \
 	cli/setup.c \
 	cli/setup.h \
+	cli/setup_start.c \
 	cli/token_create.c \
 	cli/token_delete.c \
 	cli/token_list.c \

@@ -139,6 +139,14 @@ enum cli_exit setup_refuse_file(const struct setup *setup, const char *name);
  * the server joins them; if `n_members` is 0, it founds the cluster. */
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members);
 
+/* --- setup_start.c --- */
+
+/* For setup_open: sets the addresses to listen on. */
+enum cli_exit setup_choose_listen_addresses(struct setup *setup);
+
+/* For setup_open: checks that those addresses and the one for metrics can be bound. */
+enum cli_exit setup_check_ports(const struct setup *setup);
+
 /* Starts keymootd.service if this is the installed layout and systemd is running, and otherwise
  * prints how to start the server. `*ret_is_started` is also set if it was running already. */
 enum cli_exit setup_start(struct setup *setup, bool *ret_is_started);
