@@ -18,6 +18,10 @@
 #define DAY_MS (UINT64_C(24) * 3600 * 1000)
 #define FINGERPRINT_PREFIX "sha256:"
 
+/* A new server receives the whole state as one snapshot of at most KM_CODEC_SNAPSHOT_MAX bytes.
+ * A quarter of that is left for what the quota does not count. */
+#define MIB_TOTAL_MAX 3000
+
 static const char *default_algorithms[] = {"default"};
 
 static const struct km_document defaults = {
@@ -322,13 +326,23 @@ static bool read_rate_limits(struct km_parser *parser, const struct km_node *nod
     return document->rate_limits;
 }
 
+static bool read_mib_total(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    if (!km_read_count(parser, node, ret))
+        return false;
+    if (*(uint32_t *)ret > MIB_TOTAL_MAX)
+        return km_parser_expected(parser, node,
+                                  "at most 3000, so that the state can be sent to a new server");
+    return true;
+}
+
 static bool read_quotas(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
         KM_OPTIONAL("tokens_per_identity", km_read_count, struct km_quotas, tokens_per_identity),
         KM_OPTIONAL("objects_per_identity", km_read_count, struct km_quotas, objects_per_identity),
         KM_OPTIONAL("mib_per_identity", km_read_count, struct km_quotas, mib_per_identity),
-        KM_OPTIONAL("mib_total", km_read_count, struct km_quotas, mib_total),
+        KM_OPTIONAL("mib_total", read_mib_total, struct km_quotas, mib_total),
         {0},
     };
 

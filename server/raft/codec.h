@@ -24,7 +24,10 @@
 #define KM_CODEC_PART_MAX (1024u * 1024)
 #define KM_CODEC_SERVERS_MAX 64u   /* per configuration */
 #define KM_CODEC_ADDRESS_MAX 1024u /* bytes per packed address */
-#define KM_CODEC_SNAPSHOT_MAX (1000u * 1024 * 1024)
+
+/* Bytes per snapshot, whose length is sent in 32 bits. The policy's parser keeps the quota
+ * mib_total well below this. */
+#define KM_CODEC_SNAPSHOT_MAX (4000u * 1024 * 1024)
 
 /* Returns how many entries, starting at `first`, belong in the next message. A message holds
  * about KM_CODEC_PART_MAX bytes, and a RAFT_CHANGE entry always starts a new one (bug B in

@@ -176,6 +176,7 @@ static void a_bad_file_gets_line_column_and_cause(void **state)
         {HEAD "- {id: a, who: user/x, allow: all}", "who: found \"user/x\""},
         {HEAD "- {id: a, who: client/App, allow: all}", "who: found \"client/App\""},
         {HEAD "quotas: {mib_total: 010}", "found \"010\""},
+        {HEAD "quotas: {mib_total: 3001}", "at most 3000"},
         {HEAD "quotas: {mib_total: 0}", "found \"0\""},
         {HEAD "quotas: {mib_total: 4294967297}", "found \"4294967297\""},
         {HEAD "audit: {retention: 400}", "expected a duration"},

@@ -169,6 +169,27 @@ static void invalid_chunks_are_dropped(void **state)
     km_snapshot_receiver_reset(&receiver);
 }
 
+/* Only the first chunks are sent, so the rest of the snapshot need not exist. */
+static void a_snapshot_of_the_largest_quota_is_accepted(void **state)
+{
+    const size_t len = (size_t)3000 * 1024 * 1024;
+    struct km_snapshot_sender sender = {.events = &events};
+    uint8_t *data = calloc(1, SNAPSHOT_LEN);
+    struct raft_message m = make_message(data);
+
+    (void)state;
+    m.install_snapshot.data.len = len;
+    lost = 0;
+    assert_int_equal(km_snapshot_sender_start(&sender, &m, 77, 1000000), KM_OK);
+    assert_int_equal(in_flight[0].control.code, sender.header_len + len);
+
+    while (n_in_flight > 0)
+        free(in_flight[--n_in_flight].bytes);
+    km_snapshot_sender_reset(&sender);
+    raft_configuration_close(&m.install_snapshot.conf);
+    free(data);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -176,6 +197,7 @@ int main(void)
         cmocka_unit_test(lost_chunks_are_resent),
         cmocka_unit_test(a_transfer_to_a_silent_server_is_aborted),
         cmocka_unit_test(invalid_chunks_are_dropped),
+        cmocka_unit_test(a_snapshot_of_the_largest_quota_is_accepted),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
