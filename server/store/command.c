@@ -260,6 +260,7 @@ static bool may_leave_secrets(const Kml__Command *command)
     case KML__COMMAND__BODY_IDENTITY_REVOKE:
     case KML__COMMAND__BODY_IDENTITY_SEEN:
     case KML__COMMAND__BODY_MASTER_KEY_REPORT:
+    case KML__COMMAND__BODY_OBJECTS_USED:
     case KML__COMMAND__BODY_PIN_ATTEMPT:
     case KML__COMMAND__BODY_POLICY_CHANGE:
     case KML__COMMAND__BODY_SERVER_BIND:

@@ -143,12 +143,23 @@ void km_table_each(const struct km_state *state, enum km_table table, km_table_v
 
 /* --- snapshots --- */
 
+struct encoder {
+    void (*put)(void *arg, const Kml__TableEntry *entry);
+    void *arg;
+};
+
+static void encode_entry(void *arg, struct km_tree_node *node)
+{
+    const struct encoder *encoder = arg;
+
+    encoder->put(encoder->arg, &KM_TREE_OF(node, struct entry, node)->packed);
+}
+
 void km_tables_encode(const struct km_state *state,
                       void (*put)(void *arg, const Kml__TableEntry *entry), void *arg)
 {
     for (enum km_table table = 0; table < KM_N_TABLES; table++)
-        for (const struct entry *e = next(state, table, NULL); e; e = next(state, table, e))
-            put(arg, &e->packed);
+        km_tree_each(state->tables[table].entries, encode_entry, &(struct encoder){put, arg});
 }
 
 enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *entry)

@@ -70,6 +70,16 @@ static void a_destroyed_object_has_no_entry_even_after_a_late_report(void **stat
     reload_from_snapshot(f);
 }
 
+/* Otherwise the use of keys alone would make every server rewrite its snapshot periodically. */
+static void a_use_leaves_nothing_to_erase(void **state)
+{
+    struct fixture *f = *state;
+    uint64_t obsolete_index = km_store_obsolete_index(f->store);
+
+    use(f, KEY);
+    assert_int_equal(km_store_obsolete_index(f->store), obsolete_index);
+}
+
 static void erasing_a_token_removes_its_entries(void **state)
 {
     struct fixture *f = *state;
@@ -85,6 +95,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_use_survives_a_change_and_a_snapshot),
         TEST(a_destroyed_object_has_no_entry_even_after_a_late_report),
+        TEST(a_use_leaves_nothing_to_erase),
         TEST(erasing_a_token_removes_its_entries),
     };
 
