@@ -119,7 +119,7 @@ static void rewrap_records(struct km_keyset_rotation *rotation, const struct km_
         .target = {.name = "key_set", .number = current},
     };
 
-    uint64_t n_rewrapped = km_rewrap_run(&job);
+    uint64_t n_rewrapped = km_rewrap_run(&job, &(struct km_walk_position){0});
 
     if (n_rewrapped > 0)
         km_log(KM_LOG_INFO, "%" PRIu64 " keys were wrapped under key set %u", n_rewrapped, current);

@@ -181,7 +181,8 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
 }
 
 /* Returns false if there was nothing to do, or if another server did most of it first. */
-static bool reseal_slice(const struct km_job_env *env, const Kml__MasterKeyState *state)
+static bool reseal_slice(const struct km_job_env *env, const Kml__MasterKeyState *state,
+                         struct km_walk_position *position)
 {
     char check[CHECK_TEXT_SIZE];
     struct slice slice = {.backend = env->backend, .current = state->check};
@@ -195,7 +196,7 @@ static bool reseal_slice(const struct km_job_env *env, const Kml__MasterKeyState
     };
 
     km_hex_encode(state->check.data, state->check.len, check, sizeof(check));
-    uint64_t n_replaced = km_rewrap_run(&job);
+    uint64_t n_replaced = km_rewrap_run(&job, position);
     return n_replaced > slice.n_resealed / 2;
 }
 
@@ -237,7 +238,7 @@ static unsigned continue_rotation(const struct km_job_env *env,
 
     if (!should_reseal(env, rotation, state))
         return IDLE_MS;
-    if (reseal_slice(env, state))
+    if (reseal_slice(env, state, &rotation->position))
         return 0;
 
     rotation->has_taken_over = false;

@@ -17,6 +17,7 @@ struct km_master_key_rotation {
     int64_t next_count_ms; /* when a follower next checks whether resealing makes progress */
     uint64_t last_count;
     bool has_taken_over;
+    struct km_walk_position position; /* where the next slice of resealing begins */
 };
 
 /* The job's `run` function; takes a struct km_master_key_rotation. */

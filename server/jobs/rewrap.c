@@ -118,13 +118,13 @@ static bool replace_if_pending(void *arg, const struct km_object *object)
     return step != KM_REWRAP_STOP;
 }
 
-uint64_t km_rewrap_run(const struct km_rewrap_job *job)
+uint64_t km_rewrap_run(const struct km_rewrap_job *job, struct km_walk_position *position)
 {
     struct run run = {.job = job};
 
     sem_init(&run.free_slots, 0, SLOTS);
     /* After an error the remaining records stay pending. */
-    enum km_err err = km_store_walk(job->env->store, replace_if_pending, &run);
+    enum km_err err = km_store_walk_from(job->env->store, position, replace_if_pending, &run);
     (void)err;
 
     wait_for_answers(&run);

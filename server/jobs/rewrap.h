@@ -31,9 +31,9 @@ struct km_rewrap_job {
     bool skips_lease_wait;      /* do not wait until no server can use the replaced records */
 };
 
-/* Visits each pending record once and returns how many were replaced. A record that changed in the
- * meantime, or that an error prevented from being replaced, stays pending. Blocks until every
- * proposal is answered. */
-uint64_t km_rewrap_run(const struct km_rewrap_job *job);
+/* Visits each pending record from `position` on once, and returns how many were replaced. A record
+ * that changed in the meantime, or that an error prevented from being replaced, stays pending.
+ * Updates `position` as km_store_walk_from does. Blocks until every proposal is answered. */
+uint64_t km_rewrap_run(const struct km_rewrap_job *job, struct km_walk_position *position);
 
 #endif

@@ -341,6 +341,18 @@ typedef bool km_visit_fn(void *arg, const struct km_object *object);
  * Objects that are created concurrently may be missed. Errors: KM_ERR_NOMEM. */
 enum km_err km_store_walk(struct km_store *store, km_visit_fn *visit, void *arg) KM_CHECKED;
 
+/* Where an interrupted walk continues. Zeros mean the beginning. */
+struct km_walk_position {
+    uint64_t slot;
+    bool has_last_id;
+    uint8_t last_id[KM_ID_LEN];
+};
+
+/* Like km_store_walk, but begins at `position`. Leaves it at the object for which `visit` returned
+ * false, or at the beginning if the walk is complete. */
+enum km_err km_store_walk_from(struct km_store *store, struct km_walk_position *position,
+                               km_visit_fn *visit, void *arg) KM_CHECKED;
+
 /* Like km_store_walk, for one token and in order of id. Returns false if `visit` did. */
 bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN], km_visit_fn *visit,
                          void *arg);

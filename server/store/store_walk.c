@@ -19,22 +19,24 @@ Kml__Object km_object_record(const struct km_object *object)
     return record;
 }
 
-bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN], km_visit_fn *visit,
-                         void *arg)
+static bool walk_token_from(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                            struct km_walk_position *position, km_visit_fn *visit, void *arg)
 {
     const struct km_object *page[PAGE_OBJECTS];
-    uint8_t last_id[KM_ID_LEN];
     bool has_more = true;
     bool continues = true;
 
-    for (const uint8_t *after = NULL; has_more && continues; after = last_id) {
+    while (has_more && continues) {
+        const uint8_t *after = position->has_last_id ? position->last_id : NULL;
         size_t n = km_store_find(store, token, NULL, 0, true /* with_private */, after, page,
                                  PAGE_OBJECTS, &has_more);
 
         for (size_t i = 0; i < n; i++) {
-            if (continues)
-                continues = visit(arg, page[i]);
-            memcpy(last_id, page[i]->id, KM_ID_LEN);
+            continues = continues && visit(arg, page[i]);
+            if (continues) {
+                memcpy(position->last_id, page[i]->id, KM_ID_LEN);
+                position->has_last_id = true;
+            }
             km_object_unref(page[i]);
         }
     }
@@ -42,20 +44,37 @@ bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN],
     return continues;
 }
 
-enum km_err km_store_walk(struct km_store *store, km_visit_fn *visit, void *arg)
+bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN], km_visit_fn *visit,
+                         void *arg)
+{
+    return walk_token_from(store, token, &(struct km_walk_position){0}, visit, arg);
+}
+
+enum km_err km_store_walk_from(struct km_store *store, struct km_walk_position *position,
+                               km_visit_fn *visit, void *arg)
 {
     struct km_token *tokens = NULL;
     size_t n = 0;
+    bool continues = true;
 
     enum km_err err = km_store_tokens(store, &tokens, &n);
-
     if (err)
         return err;
 
-    for (size_t i = 0; i < n; i++)
-        if (!km_store_walk_token(store, tokens[i].id, visit, arg))
-            break;
+    for (size_t i = 0; i < n && continues; i++) {
+        if (tokens[i].slot > position->slot)
+            *position = (struct km_walk_position){.slot = tokens[i].slot};
+        if (tokens[i].slot == position->slot)
+            continues = walk_token_from(store, tokens[i].id, position, visit, arg);
+    }
 
+    if (continues)
+        *position = (struct km_walk_position){0};
     free(tokens);
     return KM_OK;
+}
+
+enum km_err km_store_walk(struct km_store *store, km_visit_fn *visit, void *arg)
+{
+    return km_store_walk_from(store, &(struct km_walk_position){0}, visit, arg);
 }

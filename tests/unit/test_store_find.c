@@ -454,6 +454,51 @@ static void measure(struct fixture *f, const char *name, unsigned bits, uint64_t
     print_message("  token reinitialized: %.1f ms\n", (now_us() - start) / 1e3);
 }
 
+/* Accepts `budget` objects, and counts how often each was accepted. */
+struct slice {
+    unsigned budget;
+    unsigned visits[200];
+};
+
+static bool visit_within_budget(void *arg, const struct km_object *object)
+{
+    struct slice *slice = arg;
+
+    if (slice->budget == 0)
+        return false;
+
+    slice->budget--;
+    for (uint64_t i = 0; i < 200; i++)
+        slice->visits[i] += memcmp(object->id, id_of(1 + i), KM_ID_LEN) == 0;
+    return true;
+}
+
+static void an_interrupted_walk_continues_where_it_stopped(void **state)
+{
+    struct fixture *f = *state;
+    struct km_walk_position position = {0};
+    struct slice slice = {0};
+
+    for (uint64_t i = 0; i < 200; i++) {
+        const struct test_object object = {
+            .id = 1 + i, .token = 1 + i % 2, .instance = 1, .version = 1};
+
+        assert_int_equal(rv_of(object_create(f, &object, 1, no_client)), CKR_OK);
+    }
+
+    /* The walk ends in the third slice, and the next three repeat it. */
+    for (unsigned pass = 1; pass <= 2; pass++) {
+        for (int n = 0; n < 3; n++) {
+            slice.budget = 70;
+            assert_int_equal(km_store_walk_from(f->store, &position, visit_within_budget, &slice),
+                             KM_OK);
+        }
+
+        for (size_t i = 0; i < 200; i++)
+            assert_int_equal(slice.visits[i], pass);
+    }
+}
+
 static void a_hundred_thousand_pairs_fit_and_are_found(void **state)
 {
     measure(*state, "P-256", 0, SANITIZED ? 5000 : 100000);
@@ -472,6 +517,7 @@ int main(void)
         TEST(indexes_follow_changes),
         TEST(pagination_continues_after_a_destroyed_object),
         TEST(readers_see_consistent_state_during_changes),
+        TEST(an_interrupted_walk_continues_where_it_stopped),
         TEST(a_hundred_thousand_pairs_fit_and_are_found),
         TEST(rsa_pairs_fit_too),
     };
