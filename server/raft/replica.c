@@ -169,7 +169,9 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
         !KM_MUTANT(KM_MUTANT_BUG_L))
         return RAFT_BUSY;
 
+    replica->snapshot_start_us = km_replica_now_us(replica);
     err = km_store_snapshot_parts(replica->store, &parts, &n);
+    replica->snapshot_pause_us = km_replica_now_us(replica) - replica->snapshot_start_us;
     if (err != KM_OK || n > UINT_MAX) {
         km_log(KM_LOG_WARN, "raft: cannot take a snapshot: %s", km_err_text(err));
         return RAFT_NOMEM; /* libraft retries at the next event */
@@ -188,6 +190,11 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
 static int fsm_snapshot_finalize(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs)
 {
     struct km_replica *replica = fsm->data;
+
+    if (replica->phase != KM_CLOSING)
+        km_log(KM_LOG_INFO, "raft: wrote a snapshot in %llu ms; the event loop paused for %llu ms",
+               (unsigned long long)(km_replica_now_us(replica) - replica->snapshot_start_us) / 1000,
+               (unsigned long long)replica->snapshot_pause_us / 1000);
 
     km_erasure_on_compacted(replica, replica->erasure.compacting);
     km_snapshot_parts_free((struct km_snapshot_part *)*bufs, *n_bufs);

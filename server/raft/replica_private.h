@@ -205,10 +205,12 @@ struct km_replica {
     struct raft_fsm fsm;
     bool is_started; /* the boot wait is over and raft_start has succeeded */
     uint64_t boot_end_us;
-    uint64_t ticked_us;      /* the time of the last tick */
-    uint64_t log_commands;   /* applied since the last snapshot */
-    uint64_t log_bytes;      /* their total size */
-    uint64_t quorum_lost_us; /* 0 while there is a quorum */
+    uint64_t ticked_us;         /* the time of the last tick */
+    uint64_t log_commands;      /* applied since the last snapshot */
+    uint64_t log_bytes;         /* their total size */
+    uint64_t snapshot_start_us; /* when the latest snapshot was begun */
+    uint64_t snapshot_pause_us; /* how long that blocked the event loop */
+    uint64_t quorum_lost_us;    /* 0 while there is a quorum */
     bool is_quorum_loss_logged;
     struct km_applied_result *applied_results;
 
