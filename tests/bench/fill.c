@@ -6,7 +6,8 @@
  *
  * The built-in back end generates one pair. Worker threads reseal copies of it with new metadata
  * and apply them to a store, which is then written as the server's snapshot. Pair i has the
- * label "key i", and i as a big-endian 32-bit CKA_ID.
+ * label "key i", and i as a big-endian 32-bit CKA_ID. Each private key is recorded as used,
+ * because the time of the last use takes memory too.
  */
 #include "common/pkcs11/attr.h"
 #include "server/config/conf.h"
@@ -104,15 +105,55 @@ static Kml__Metadata *copy_metadata(const Kml__Metadata *first, unsigned number)
     return metadata;
 }
 
-/* Returns a packed command that creates `n` pairs, numbered from `first`. The caller frees it. */
-static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+
+static void apply(Kml__Command *command)
+{
+    Kml__Result *result = NULL;
+
+    command->version = KM_LOG_VERSION;
+    command->time_ms = km_store_time_ms(store);
+
+    size_t len = kml__command__get_packed_size(command);
+    uint8_t *packed = malloc(len);
+    require(packed != NULL, "out of memory");
+    kml__command__pack(command, packed);
+
+    pthread_mutex_lock(&lock);
+    require(km_store_apply(store, ++store_index, packed, len, &result) == KM_OK,
+            "cannot apply the command to the store");
+    pthread_mutex_unlock(&lock);
+
+    require(result->rv == CKR_OK, result->reason);
+    kml__result__free_unpacked(result, NULL);
+    free(packed);
+}
+
+static void record_uses(uint8_t ids[][KM_ID_LEN], unsigned n)
+{
+    ProtobufCBinaryData list[PER_COMMAND];
+    Kml__ObjectsUsed body = KML__OBJECTS_USED__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    for (unsigned i = 0; i < n; i++)
+        list[i] = (ProtobufCBinaryData){KM_ID_LEN, ids[i]};
+
+    body.n_ids = n;
+    body.ids = list;
+    command.body_case = KML__COMMAND__BODY_OBJECTS_USED;
+    command.objects_used = &body;
+    apply(&command);
+}
+
+/* Creates `n` pairs, numbered from `first`. */
+static void create_pairs(unsigned first, unsigned n)
 {
     struct km_error error = {0};
     Kml__Object objects[2 * PER_COMMAND];
     Kml__Object *list[2 * PER_COMMAND];
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    uint8_t *packed;
+    uint8_t private_ids[PER_COMMAND][KM_ID_LEN];
 
     for (unsigned i = 0; i < n; i++) {
         Kml__Metadata *public = copy_metadata(first_public, first + i);
@@ -126,40 +167,24 @@ static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
         require(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1],
                                      &error) == KM_BE_OK,
                 "cannot reseal a private key");
+        memcpy(private_ids[i], private->id.data, KM_ID_LEN);
         kml__metadata__free_unpacked(public, NULL);
         kml__metadata__free_unpacked(private, NULL);
     }
 
     body.n_objects = 2 * n;
     body.objects = list;
-    command.version = KM_LOG_VERSION;
-    command.time_ms = km_store_time_ms(store);
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
-    *ret_len = kml__command__get_packed_size(&command);
-    packed = malloc(*ret_len);
-    require(packed != NULL, "out of memory");
-    kml__command__pack(&command, packed);
+    apply(&command);
+    record_uses(private_ids, n);
 
     for (unsigned i = 0; i < 2 * n; i++) {
         free(objects[i].metadata.data);
         free(objects[i].seal.data);
     }
-
-    return packed;
 }
 
-static void apply(const uint8_t *data, size_t len)
-{
-    Kml__Result *result = NULL;
-
-    require(km_store_apply(store, ++store_index, data, len, &result) == KM_OK,
-            "cannot apply the command to the store");
-    require(result->rv == CKR_OK, result->reason);
-    kml__result__free_unpacked(result, NULL);
-}
-
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static unsigned next;
 static unsigned pairs;
 
@@ -169,8 +194,7 @@ static void *work(void *arg)
     for (;;) {
         unsigned first;
         unsigned n;
-        uint8_t *packed;
-        size_t len;
+
         pthread_mutex_lock(&lock);
         first = next;
         n = pairs - first < PER_COMMAND ? pairs - first : PER_COMMAND;
@@ -179,11 +203,7 @@ static void *work(void *arg)
         if (n == 0)
             return NULL;
 
-        packed = make_command(first, n, &len);
-        pthread_mutex_lock(&lock);
-        apply(packed, len);
-        pthread_mutex_unlock(&lock);
-        free(packed);
+        create_pairs(first, n);
     }
 }
 

@@ -4,7 +4,8 @@ noinst_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup
 	tests/bench/bare-stream
 EXTRA_PROGRAMS += tests/bench/net-echo
 EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/bench/gaps \
-	tests/bench/recovery tests/bench/regions tests/bench/envelope
+	tests/bench/recovery tests/bench/regions tests/bench/envelope tests/bench/bench.sh \
+	tests/bench/capacity tests/bench/idle-connections
 
 tests_bench_bare_stream_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
 tests_bench_bare_stream_LDADD = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
@@ -20,11 +21,15 @@ tests_bench_lookup_LDADD = -ldl
 tests_bench_net_echo_SOURCES = tests/bench/net-echo.c $(net_fixture)
 tests_bench_net_echo_LDADD = $(net_libs)
 
-.PHONY: bench check-keys
+.PHONY: bench bench-capacity check-keys
 bench: all
 	$(run_test)/bench/run
 	$(run_test)/bench/recovery
 	$(run_test)/bench/envelope
+
+# The figures of docs/sizing.md.
+bench-capacity: all
+	$(run_test)/bench/capacity
 
 # A token with KEYS (100,000) key pairs.
 check-keys: all
