@@ -16,3 +16,4 @@ EXTRA_DIST += ARCHITECTURE.md CONTRIBUTING.md PROTOCOL.md SECURITY.md \
 	docs/network.md docs/policy.md docs/regions.md docs/rotation.md docs/secrets.md
 EXTRA_DIST += docs/databases.md
 EXTRA_DIST += CHANGELOG.md docs/README.md docs/compliance.md docs/cryptography.md docs/migration.md
+EXTRA_DIST += docs/sizing.md
