@@ -178,6 +178,11 @@ static enum cli_exit fetch_snapshot(struct job *job)
 
         request.op_case = KMW__REQUEST__OP_BACKUP;
         request.backup = &position;
+
+        /* The first request copies the whole state, and a retry would only begin that again. */
+        if (position.offset == 0)
+            request.timeout_ms = UINT32_MAX; /* as long as the client allows */
+
         code = cluster_call(job->client, &request, &reply);
         if (code == CLI_OK)
             code = take_piece(reply, &position, &job->payload.snapshot);
