@@ -64,7 +64,7 @@ static void check_cluster(struct agent *agent, struct km_error *last)
         if (last->reason[0] != '\0')
             printf("Token '%s' is available again.\n", agent->mount);
         *last = (struct km_error){0};
-    } else if (strcmp(error.reason, last->reason) != 0) {
+    } else if (!cluster_is_same_error(&error, last)) {
         km_log(KM_LOG_WARN, "token '%s' is unavailable: %s", agent->mount, error.reason);
         *last = error;
     }

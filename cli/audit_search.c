@@ -106,6 +106,13 @@ static void print_matches(struct audit_cluster *cluster, Kmw__AuditFilter *filte
     audit_merge_fini(&merge);
 }
 
+static bool is_request_id(const char *text)
+{
+    const size_t len = 2 * sizeof(uint64_t);
+
+    return strlen(text) == len && strspn(text, "0123456789abcdef") == len;
+}
+
 enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **argv)
 {
     struct audit_cluster cluster = {0};
@@ -124,7 +131,8 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
         {"key", KM_OPT_TEXT, &key, "KEY", .help = "a key's label, object id or fingerprint"},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME", .help = "the caller"},
         {"token", KM_OPT_TEXT, &filter.token, "TOKEN", .help = "a token's label or id"},
-        {"request", KM_OPT_TEXT, &filter.request, "ID", .help = "a request id from a client's log"},
+        {"request", KM_OPT_TEXT, &filter.request, "ID",
+         .help = "a request id from an error or a log"},
         {"denied", KM_OPT_FLAG, &is_denied, NULL, .help = "only requests that were denied"},
         {"would-deny", KM_OPT_FLAG, &would_deny, NULL,
          .help = "only requests that the policy in report-only mode would have denied"},
@@ -153,6 +161,9 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
         return CLI_USAGE;
     if (identity && strcmp(identity, "system") != 0 && !km_parse_who(identity, &role))
         return KM_LOG_FAILURE(CLI_USAGE, "--identity must be ROLE/NAME, such as client/app");
+    if (filter.request[0] != '\0' && !is_request_id(filter.request))
+        return KM_LOG_FAILURE(CLI_USAGE, "--request must be 16 lowercase hexadecimal digits, as in "
+                                         "\"(request 5be1c0de7a3f9104)\"");
 
     filter.is_denied = is_denied;
     filter.would_deny = would_deny;

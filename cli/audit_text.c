@@ -136,6 +136,7 @@ void audit_print(const struct audit_record *record, bool is_json)
     print_member("rule", members, "rule", NULL);
     print_member("would-deny", members, "would_deny", NULL);
     print_member("reason", members, "reason", NULL);
+    print_member("request", members, "request", NULL);
     puts(members ? "" : " malformed");
     json_decref(members);
 }

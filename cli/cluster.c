@@ -9,6 +9,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -20,6 +21,7 @@
 #define ROUND_TRIP_MS 300      /* assumed until a status is known */
 #define ROUND_TRIP_MAX_MS 2000 /* a status that reports more is not believed */
 
+#define REQUEST_ID_PREFIX " (request "
 #define CHECK_SERVERS "check the addresses under [servers], and run `keymoot cluster status`"
 
 /* Error codes in replies. */
@@ -188,17 +190,26 @@ enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, 
     Kmw__Reply *reply = NULL;
     enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
 
-    if (err != KM_OK)
-        return describe_failure(err, error);
-    if (reply->rv != CKR_OK) {
-        enum cli_exit code = describe_refusal(reply, error);
-
-        kmw__reply__free_unpacked(reply, NULL);
-        return code;
+    if (err == KM_OK && reply->rv == CKR_OK) {
+        *ret = reply;
+        return CLI_OK;
     }
 
-    *ret = reply;
-    return CLI_OK;
+    enum cli_exit code = err ? describe_failure(err, error) : describe_refusal(reply, error);
+    if (error)
+        km_error_set(error, "%s" REQUEST_ID_PREFIX "%016" PRIx64 ")", error->reason, request->id);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)
+{
+    const char *id = strstr(a->reason, REQUEST_ID_PREFIX);
+
+    if (!id)
+        return strcmp(a->reason, b->reason) == 0;
+    return strncmp(a->reason, b->reason, (size_t)(id - a->reason) + strlen(REQUEST_ID_PREFIX)) == 0;
 }
 
 enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)

@@ -64,9 +64,13 @@ struct km_client_server cluster_address_of(const Kmw__Server *server);
 /* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK. */
 enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
 
-/* As cluster_call, but returns the reason instead of logging it. `error` may be NULL. */
+/* As cluster_call, but returns the reason instead of logging it. The reason ends with the
+ * request's id. `error` may be NULL. */
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error);
+
+/* True if two errors have the same reason, apart from the request ids. */
+bool cluster_is_same_error(const struct km_error *a, const struct km_error *b);
 
 /* As cluster_try_call, but asks only `server`. The timeout is request->timeout_ms, or a second
  * plus a few round trips. */

@@ -193,8 +193,10 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
         km_log(level_of(reply, rv, request), "refused with 0x%lx: %s (request %016" PRIx64 ")", rv,
                reply->reason, request->id);
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
-        km_log(KM_LOG_ERROR, "unexpected reply from a server: result type %d instead of %d",
-               (int)reply->result_case, (int)expected);
+        km_log(KM_LOG_ERROR,
+               "unexpected reply from a server: result type %d instead of %d (request %016" PRIx64
+               ")",
+               (int)reply->result_case, (int)expected, request->id);
         rv = CKR_DEVICE_ERROR;
     }
 

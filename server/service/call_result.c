@@ -9,6 +9,8 @@
 #include "server/service/call.h"
 #include "server/util/log_limiter.h"
 
+#include <inttypes.h>
+
 static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict, CK_RV rv,
                                const char *reason)
 {
@@ -194,9 +196,10 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
                               "the back end cannot load the session key");
 
         KM_LOG_LIMITED(
-            KM_LOG_ERROR, "%s: %s", call->row->name,
+            KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name,
             reason_or(error,
-                      "a stored key's seal does not fit its record, or the master key is wrong"));
+                      "a stored key's seal does not fit its record, or the master key is wrong"),
+            call->in->id);
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                "this server cannot open the key");
     case KM_BE_RETRY_OTHER:

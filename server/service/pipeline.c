@@ -35,7 +35,9 @@
 #include "server/service/ops/login.h"
 #include "server/service/progress.h"
 #include "server/service/rate_limit.h"
+#include "server/util/log_limiter.h"
 
+#include <inttypes.h>
 #include <string.h>
 
 #define CONFLICT_ATTEMPTS_MAX 5 /* see depends_on_version */
@@ -499,6 +501,22 @@ static void note_last_use(const struct km_call *call)
             km_last_use_note(call->service, call->keys[role]->stored->id);
 }
 
+/* Requests that the client will retry have a rate limit of their own, because an election causes
+ * many of them. */
+static void log_failure(const struct km_call *call)
+{
+    if (!call->row || call->out.rv == CKR_OK || call->error.reason[0] == '\0')
+        return;
+
+    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER)
+        KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s refused with 0x%lx: %.300s (request %016" PRIx64 ")",
+                       call->row->name, call->identity->who, (CK_RV)call->out.rv,
+                       call->error.reason, call->in->id);
+    else
+        KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s must be retried: %.300s (request %016" PRIx64 ")",
+                       call->row->name, call->identity->who, call->error.reason, call->in->id);
+}
+
 void km_pipeline_finish(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -515,6 +533,7 @@ void km_pipeline_finish(struct km_call *call)
         km_rate_limit_refund(call);
     km_alerts_observe(call);
     note_last_use(call);
+    log_failure(call);
 
     /* A new policy can hide objects, so it invalidates the module's cache too. */
     if (call->has_token && km_store_token(service->store, call->token.id, &call->token))

@@ -2,12 +2,9 @@
 """The audit log names every change, its keys and arguments, and the outcome that the client got."""
 
 import json
-import os
-import re
 import subprocess
 
-from fixture import BUILD, SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, is_ok, made, mechanism
-from fixture import reference, slow
+from fixture import SO_PIN, USER_PIN, ClusterTest, ck, is_ok, made, mechanism, reference
 
 
 def objects_of(record):
@@ -66,25 +63,6 @@ class Records(ClusterTest):
         self.assertEqual(record["token_label"], "shared")
         self.assertEqual(record["objects"][0]["label"], "payments")
         self.assertIn("policy", record)
-
-    @slow
-    def test_the_module_logs_the_id_and_rule_of_a_denied_request(self):
-        rule = "  - {id: no-cards, who: anyone, forbid: [destroy], class: cards}\n"
-        self.cluster.apply_policy(TEST_POLICY + rule + "classes: {cards: {label: card}}\n")
-        self.user.generate_aes(LABEL=b"card")
-
-        config = self.cluster.directory / "client.conf"
-        log = self.cluster.directory / "module.log"
-        settings = re.sub(r"(?m)^log =.*\n", "", config.read_text())
-        config.write_text(f"log = {log}\n{settings}")
-        command = ["pkcs11-tool", "--module", BUILD / ".libs/keymoot-pkcs11.so", "--token-label"]
-        command += ["shared", "--pin", "env:PIN", "-b", "--type", "secrkey", "--label", "card"]
-        variables = {"KEYMOOT_CONF": str(config), "PIN": USER_PIN.decode()}
-        subprocess.run(command, env=os.environ | variables, capture_output=True)
-
-        record = self.last_record("object.destroy")
-        self.assertEqual((record["rule"], record["objects"][0]["class"]), ("no-cards", "cards"))
-        self.assertIn(f"(rule no-cards) (request {record['request']})", log.read_text())
 
     def test_copies_that_are_suspended_with_a_key_are_named(self):
         key = self.user.generate_aes()

@@ -13,6 +13,7 @@
 #include "server/service/operations.h"
 #include "server/service/recent_reads.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -299,8 +300,10 @@ static void record_read(struct km_call *call)
     call->is_audited = false;
 
     if (err)
-        km_log(KM_LOG_WARN, "audit: %s reads the log, which cannot be recorded in it now",
-               call->identity->who);
+        km_log(KM_LOG_WARN,
+               "audit: %s reads the log, which cannot be recorded in it now (request %016" PRIx64
+               ")",
+               call->identity->who, call->in->id);
     else
         km_recent_reads_add(recent, call->identity, call->in->audit_read);
 }

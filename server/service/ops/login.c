@@ -11,6 +11,7 @@
 #include "server/service/operations.h"
 #include "server/util/log_limiter.h"
 
+#include <inttypes.h>
 #include <openssl/rand.h>
 #include <string.h>
 
@@ -65,9 +66,9 @@ static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *f
     if (rv == CKR_PIN_LOCKED)
         km_log(KM_LOG_WARN,
                "login: the %s PIN of token '%s' is locked for %s after %d failed attempts; see "
-               "`keymoot token unlock`",
+               "`keymoot token unlock` (request %016" PRIx64 ")",
                failure->user_type == CKU_SO ? "SO" : "user", call->token.label, call->identity->who,
-               KM_PIN_TRIES);
+               KM_PIN_TRIES, call->in->id);
 
     failure->is_pending = false;
     return KM_FLOW_CONTINUE;
@@ -81,8 +82,9 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
 
     call->deadline_ms = km_now_ms(); /* wait only KM_CALL_WAIT_MIN_MS */
     if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_CONTINUE)
-        KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s",
-                       call->identity->uri, call->error.reason);
+        KM_LOG_LIMITED(KM_LOG_WARN,
+                       "login: failed attempts of %s stay counted: %.300s (request %016" PRIx64 ")",
+                       call->identity->uri, call->error.reason, call->in->id);
     call->deadline_ms = deadline_ms;
 }
 

@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A request's id links the caller's error, the server's log and the audit log."""
+
+import re
+
+from fixture import TEST_POLICY, USER_PIN, ClusterTest, slow, wait_until
+from fixture.application import Application
+from fixture.audit import Auditor
+
+NO_CREATION = TEST_POLICY + "  - {id: frozen, who: anyone, forbid: [create]}\n"
+
+
+class RequestId(ClusterTest):
+    def start(self, size=1):
+        self.cluster = self.start_cluster(size)
+        self.user = self.cluster.new_token()
+        self.auditor = Auditor(self.cluster)
+
+    def start_application(self, **settings):
+        application = Application(self.cluster, **settings)
+        self.addCleanup(application.close)
+        application.run("login")
+        return application
+
+    def assert_refusal_is_linked(self, message):
+        (request,) = re.findall(r"\(rule frozen\).* \(request ([0-9a-f]{16})\)\n", message)
+        line = rf"of client/app refused with .* \(rule frozen\) \(request {request}\)"
+        self.assertRegex(self.cluster.servers[0].log(), line)
+
+        wait_until(lambda: self.auditor.search("--request", request), "the record is readable")
+        (record,) = self.auditor.search("--request", request)
+        self.assertEqual((record["rule"], record["denied"]), ("frozen", 1))
+        self.assertIn(f"request={request}", self.auditor.run("search", "--denied").stdout)
+
+    def test_a_refused_call_of_the_module_is_found_in_all_three_logs(self):
+        self.start()
+        application = self.start_application(log_level="warn")
+        self.cluster.apply_policy(NO_CREATION)
+
+        self.assertFalse(application.succeeds("generate-pair"))
+        self.assert_refusal_is_linked(application.log())
+
+    @slow
+    def test_the_error_of_a_command_has_the_id(self):
+        self.start()
+        self.cluster.apply_policy(NO_CREATION)
+        pin = self.cluster.directory / "pin"
+        pin.touch(0o600)
+        pin.write_bytes(USER_PIN)
+
+        command = ["key", "create", "--token", "shared", "--label", "k", "--algorithm", "aes-256"]
+        config = self.cluster.directory / "client.conf"
+        process = self.cluster.keymoot(*command, "--pin-file", pin, config=config)
+        self.assert_refusal_is_linked(process.stderr)
+
+        self.assertIn("16 lowercase", self.auditor.run("search", "--request", "a", status=2).stderr)
+
+    @slow
+    def test_a_second_server_gets_the_same_id(self):
+        self.start(3)
+        slow_server = next(s for s in self.cluster.servers if s is not self.cluster.leader())
+        application = self.start_application(zone=slow_server.name, log_level="debug")
+        application.run("generate-pair", *["sign"] * 20)
+
+        with slow_server.paused():
+            application.run("sign")
+        self.assertIn("hedging with a second server", application.log())
+
+        def servers_of_last_signature():
+            records = self.auditor.search("--identity", "client/app")
+            last = [record for record in records if record["op"] == "use.sign"][-1]
+            return {r["server"] for r in self.auditor.search("--request", last["request"])}
+
+        wait_until(lambda: len(servers_of_last_signature()) > 1, "two servers have the id")
