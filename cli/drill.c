@@ -1,686 +1,362 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot drill NAME: injects a fault while an application load runs, and reports what the
- * application saw. Without --go or --yes it only prints the commands. It runs them through --run
- * or asks the operator to, and refuses a fault that the cluster would not survive. Main thread.
+ * keymoot drill NAME, drill restore and drill all. Without --go or --yes, a command that injects
+ * faults only prints what it would run. Main thread.
  */
-#include "config.h"
-
-#include "cli/cluster.h"
 #include "cli/drill.h"
-#include "cli/pki.h"
 
+#include "common/util/clock.h"
 #include "common/util/log.h"
-#include "common/wire/timers.h"
 
-#include <inttypes.h>
-#include <openssl/pem.h>
-#include <signal.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
-#include <sys/wait.h>
-#include <time.h>
 
-#define COMMAND_MAX 4096
-#define BEFORE_S 2      /* load before the fault */
-#define BEFORE_MAX_S 30 /* the same, if signing is slow */
-#define AFTER_S 2       /* load after the recovery */
-#define RECOVERY_MAX_S 60
-#define CALLS_MIN 100 /* signatures needed before the fault for a meaningful result */
+#define RESTORE "restore"
+#define RESTORE_DESCRIPTION "all servers are lost, and the keys are restored from a backup"
 
-/* For an outage, the default objective is the fault's duration plus this. */
-#define OUTAGE_MARGIN_MS 5000
-
-enum target_kind {
-    TARGET_LEADER,
-    TARGET_SERVER,
-    TARGET_ZONE,
-    TARGET_MAJORITY,
-    TARGET_HSM,         /* of one server */
-    TARGET_CERTIFICATE, /* of one server */
-};
-
-static const struct drill {
-    const char *name;
-    enum target_kind target;
-    const char *inject;
-    const char *undo;
-    const char *description;
-} drills[] = {
-#define DRILL(name, target, inject, undo, description) {name, target, inject, undo, description},
+static const struct drill drills[] = {
+#define DRILL(...) {__VA_ARGS__},
 #include "cli/drill.def"
 #undef DRILL
 };
+#define N_DRILLS (sizeof(drills) / sizeof(drills[0]))
 
-static struct {
-    const char *config;
-    const char *server;
-    const char *zone;
-    const char *run;
-    const char *start;
-    const char *data;
-    const char *html;
-    const char *ca_dir;
-    const char *certificate;
-    struct drill_load_options load;
-    struct drill_objectives objectives;
-    unsigned seconds;
-    struct km_confirm_options confirm;
-    bool go;
-    bool is_confirmed; /* until this is set, commands are only printed */
-    bool is_json;
-} opt;
+volatile sig_atomic_t drill_interrupts;
 
-/* PEM text. The key of an expired certificate needs no protection. */
-static char expired_cert[2048];
-static char expired_key[512];
+/* The connection to the cluster, and its status when that was last fetched. */
+struct session {
+    struct drill_options options;
+    struct km_client *client;
+    Kmw__Reply *status;
+};
 
-/* SIGINT shortens the drill; the fault is still undone. */
-static volatile sig_atomic_t is_interrupted;
+/* --- common steps --- */
 
-/* --- choosing the targets --- */
-
-static bool is_target(const struct drill *drill, const Kmw__ClusterStatusReply *status,
-                      const Kmw__Server *server, size_t n_chosen, size_t n_voters)
+static const struct drill *find_drill(const char *name)
 {
-    switch (drill->target) {
-    case TARGET_LEADER:
-        return server->is_leader;
-    case TARGET_SERVER:
-    case TARGET_HSM:
-    case TARGET_CERTIFICATE:
-        return !strcmp(server->name, opt.server);
-    case TARGET_ZONE:
-        return !strcmp(server->zone, opt.zone);
-    case TARGET_MAJORITY: /* spares the leader */
-        return server->id != status->leader && !strcmp(server->role, "voter") &&
-               n_chosen < n_voters / 2 + 1;
-    }
-
-    return false;
+    for (size_t i = 0; i < N_DRILLS; i++)
+        if (strcmp(drills[i].name, name) == 0)
+            return &drills[i];
+    return NULL;
 }
 
-/* Returns whether the server's HSM works, and in `*ret_others` how many other working HSMs it
- * knows of. Returns false if the server has no HSM or does not reply. */
-static bool hsm_is_up(const Kmw__Server *server, unsigned *ret_others)
+static void on_signal(int number)
 {
-    Kmw__Reply *reply = cluster_fetch_server_status(opt.config, server);
-    const Kmw__HsmStatus *hsm = reply ? reply->cluster_status->hsm : NULL;
-    bool is_up = hsm && (!strcmp(hsm->state, "up") || !strcmp(hsm->state, "busy"));
-
-    *ret_others = hsm ? hsm->peers_up : 0;
-    kmw__reply__free_unpacked(reply, NULL);
-    return is_up;
+    if (number != SIGPIPE)
+        drill_interrupts++;
 }
 
-/* Returns the target servers as a NULL-terminated array, which the caller frees. Refuses if the
- * fault would cause an outage that the drill does not intend. */
-static enum cli_exit choose_targets(const struct drill *drill,
-                                    const Kmw__ClusterStatusReply *status, const Kmw__Server ***ret)
+/* Ctrl-C also ends a reader of the output, such as tee. Writing to it must not end the drill
+ * before the fault is undone. */
+static void catch_signals(void)
 {
-    const Kmw__Server **targets = calloc(status->n_servers + 1, sizeof(*targets));
-    size_t n = 0;
-    size_t voters = 0;
-    size_t left = 0;
-    unsigned others;
+    static const int numbers[] = {SIGINT, SIGTERM, SIGHUP, SIGPIPE};
 
-    if (!targets)
-        return CLI_FAILED;
-
-    for (size_t i = 0; i < status->n_servers; i++)
-        voters += !strcmp(status->servers[i]->role, "voter");
-
-    for (size_t i = 0; i < status->n_servers; i++) {
-        const Kmw__Server *server = status->servers[i];
-        if (is_target(drill, status, server, n, voters))
-            targets[n++] = server;
-        else
-            left += server->is_up && !strcmp(server->role, "voter");
-        if (!server->name[0] || !server->address[0] || !server->peer_address[0]) {
-            km_log(KM_LOG_ERROR,
-                   "drill: the cluster's status lacks the name or an address of server %" PRIu64,
-                   server->id);
-            free(targets);
-            return CLI_FAILED;
-        }
-
-        if (!server->is_up) {
-            km_log(KM_LOG_ERROR, "drill: server %s is down already; a drill needs all servers up",
-                   server->name);
-            free(targets);
-            return CLI_REFUSED;
-        }
-    }
-
-    if (n == 0)
-        km_log(KM_LOG_ERROR, "drill: no such server or zone; see `keymoot cluster status`");
-    else if (drill->target != TARGET_MAJORITY && left < voters / 2 + 1)
-        km_log(KM_LOG_ERROR,
-               "drill: only %zu of %zu voters would be left, which is not a quorum; "
-               "use lose-quorum to test an outage",
-               left, voters);
-    else if (drill->target == TARGET_HSM && (!hsm_is_up(targets[0], &others) || others == 0))
-        km_log(KM_LOG_ERROR,
-               "drill: server %s and at least one other server need a working HSM; "
-               "see `keymoot cluster status`",
-               targets[0]->name);
-    else {
-        *ret = targets;
-        return CLI_OK;
-    }
-
-    free(targets);
-    return CLI_REFUSED;
+    for (size_t i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++)
+        sigaction(numbers[i], &(struct sigaction){.sa_handler = on_signal}, NULL);
 }
 
-/* Copies the content of a memory BIO to the string `ret`. Returns false if it does not fit. */
-static bool copy_text(BIO *bio, char *ret, size_t size)
-{
-    char *text;
-    long len = BIO_get_mem_data(bio, &text);
-
-    if (len <= 0 || (size_t)len >= size)
-        return false;
-
-    snprintf(ret, size, "%.*s", (int)len, text);
-    return true;
-}
-
-static bool store_expired(X509 *cert, EVP_PKEY *key)
-{
-    BIO *cert_pem = BIO_new(BIO_s_mem());
-    BIO *key_pem = BIO_new(BIO_s_mem());
-
-    bool is_stored = cert_pem && key_pem && PEM_write_bio_X509(cert_pem, cert) == 1 &&
-                     PEM_write_bio_PKCS8PrivateKey(key_pem, key, NULL, NULL, 0, NULL, NULL) == 1 &&
-                     copy_text(cert_pem, expired_cert, sizeof(expired_cert)) &&
-                     copy_text(key_pem, expired_key, sizeof(expired_key));
-
-    BIO_free(cert_pem);
-    BIO_free(key_pem);
-    return is_stored;
-}
-
-/* Fills `expired_cert` and `expired_key` for server `name`. */
-static enum cli_exit issue_expired(const char *cluster, const char *name)
-{
-    char uri[KM_IDENTITY_MAX];
-    struct km_error error = {0};
-    struct km_identity id;
-    struct km_issuer ca = {0};
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
-
-    snprintf(uri, sizeof(uri), "spiffe://%s/server/%s", cluster, name);
-    if (km_identity_parse(uri, &id) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "drill: invalid identity %s", uri);
-
-    enum km_err err = pki_ca_read(opt.ca_dir, &ca, &error);
-    if (!err)
-        err = km_issuer_generate_key(&key, &error);
-    if (!err)
-        err = km_issuer_certify(&ca, &id, key, 0 /* days */, &cert, &error);
-    if (!err && !store_expired(cert, key))
-        err = km_fail(&error, KM_ERR_CRYPTO, "cannot encode the expired certificate");
-
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    km_issuer_fini(&ca);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "drill: %s", error.reason) : CLI_OK;
-}
-
-/* --- running commands on the targets --- */
-
-static const char *port_of(const char *address)
-{
-    const char *colon = strrchr(address, ':');
-    return colon ? colon + 1 : "";
-}
-
-/* Appends `text` to `ret` with its {placeholders} replaced. A command that does not fit is
- * truncated, and run_on_targets refuses it. Names and addresses need no quoting, because
- * km_sanitize_message has validated them. */
-static void expand(char ret[COMMAND_MAX], const char *text, const Kmw__ClusterStatusReply *status,
-                   const Kmw__Server *server)
-{
-    char seconds[16];
-    char pid[128];
-    char host[256];
-    char ports[1024] = "";
-
-    snprintf(seconds, sizeof(seconds), "%u", opt.seconds);
-    snprintf(pid, sizeof(pid),
-             "$(ss -Hltnp 'sport = :%s' | sed -n 's/.*pid=\\([0-9]*\\).*/\\1/p' | head -1)",
-             port_of(server->address));
-
-    /* Strip the brackets of an IPv6 address, which a shell would take for a pattern. */
-    if (server->address[0] == '[')
-        snprintf(host, sizeof(host), "%.*s", (int)strcspn(server->address + 1, "]"),
-                 server->address + 1);
-    else
-        snprintf(host, sizeof(host), "%.*s", (int)strcspn(server->address, ":"), server->address);
-
-    for (size_t i = 0; i < status->n_servers; i++)
-        snprintf(ports + strlen(ports), sizeof(ports) - strlen(ports), "%s%s, %s", i ? ", " : "",
-                 port_of(status->servers[i]->address), port_of(status->servers[i]->peer_address));
-    const struct {
-        const char *name;
-        const char *value;
-    } placeholders[] = {
-        {"{pid}", pid},
-        {"{ports}", ports},
-        {"{server}", server->name},
-        {"{host}", host},
-        {"{seconds}", seconds},
-        {"{data}", opt.data},
-        {"{start}", opt.start},
-        {"{cert}", opt.certificate},
-        /* A preview omits the PEM text. */
-        {"{expired-cert}", opt.run && !opt.is_confirmed ? "(expired certificate)" : expired_cert},
-        {"{expired-key}", opt.run && !opt.is_confirmed ? "(its key)" : expired_key},
-    };
-
-    for (const char *at = text; *at;) {
-        size_t used = strlen(ret);
-        size_t i = 0;
-        size_t n = sizeof(placeholders) / sizeof(placeholders[0]);
-        while (i < n && strncmp(at, placeholders[i].name, strlen(placeholders[i].name)) != 0)
-            i++;
-        if (i < n) {
-            expand(ret, placeholders[i].value, status, server);
-            at += strlen(placeholders[i].name);
-        } else if (used + 1 < COMMAND_MAX) {
-            ret[used] = *at++;
-            ret[used + 1] = '\0';
-        } else {
-            return;
-        }
-    }
-}
-
-/* Appends `command` to `ret`, quoted as one shell word. */
-static void quote(char ret[COMMAND_MAX], const char *command)
-{
-    size_t n = strlen(ret);
-
-    for (const char *at = command; *at && n + 8 < COMMAND_MAX; at++) {
-        if (at == command)
-            ret[n++] = '\'';
-        if (*at == '\'')
-            n += (size_t)snprintf(ret + n, COMMAND_MAX - n, "'\\''");
-        else
-            ret[n++] = *at;
-    }
-
-    ret[n++] = '\'';
-    ret[n] = '\0';
-}
-
-/* Runs the command `text` on each target. Only prints it before the confirmation, and also
- * without --run, in which case the operator has to run it. */
-static enum cli_exit run_on_targets(const char *text, const Kmw__ClusterStatusReply *status,
-                                    const Kmw__Server *const *targets)
+static enum cli_exit refresh_status(struct session *session)
 {
     enum cli_exit code = CLI_OK;
 
-    for (size_t i = 0; targets[i]; i++) {
-        char command[COMMAND_MAX] = "";
-        char line[COMMAND_MAX] = "";
-        expand(command, text, status, targets[i]);
-        if (!opt.run) {
-            fprintf(stderr, "  on server %s: %s\n", targets[i]->name, command);
-            continue;
-        }
+    kmw__reply__free_unpacked(session->status, NULL);
+    session->status = NULL;
 
-        expand(line, opt.run, status, targets[i]);
-        strncat(line, " ", COMMAND_MAX - strlen(line) - 1);
-        quote(line, command);
-        if (!opt.is_confirmed) {
-            fprintf(stderr, "  for server %s: %s\n", targets[i]->name, line);
-            continue;
-        }
+    if (!session->client)
+        code = cluster_open(session->options.config, 0, &session->client);
+    if (code == CLI_OK)
+        code = cluster_fetch_status(session->client, session->options.config, &session->status);
+    return code == CLI_OK ? drill_check_status(session->status->cluster_status) : code;
+}
 
-        int rc = strlen(line) + 16 < COMMAND_MAX ? system(line) : -1;
-        if (rc == 0)
-            continue;
+static void session_fini(struct session *session)
+{
+    kmw__reply__free_unpacked(session->status, NULL);
+    km_client_free(session->client);
+    free(session->options.skip.items);
+}
 
-        km_log(KM_LOG_ERROR, "drill: command for server %s failed with status %d: %s",
-               targets[i]->name, WIFEXITED(rc) ? WEXITSTATUS(rc) : -1, line);
-        code = CLI_FAILED;
+/* `target` is a server or zone, if the drill takes one. */
+static enum km_err prepare_fault(const struct session *session, const struct drill *drill,
+                                 const char *target, struct drill_fault *ret,
+                                 struct km_error *error)
+{
+    *ret = (struct drill_fault){
+        .drill = drill, .options = &session->options, .status = session->status->cluster_status};
+
+    enum km_err err = drill_choose_targets(ret, target, error);
+    if (!err && drill->target == TARGET_CERTIFICATE)
+        err = drill_issue_expired(ret, error);
+    return err;
+}
+
+static enum cli_exit confirm(struct drill_options *options, const char *question)
+{
+    if (!options->go && !options->confirm.yes) {
+        fputs("Add --go to run this.\n", stderr);
+        options->confirm.dry_run = true;
     }
 
-    if (!opt.run && opt.is_confirmed) {
-        fputs("Press Enter when that is done. ", stderr);
-        while (!is_interrupted && !feof(stdin) && getchar() != '\n')
-            ;
-    }
-
-    return code;
+    return cli_confirm(&options->confirm, question);
 }
 
-/* --- running the drill --- */
-
-static void on_interrupt(int signal)
+static struct drill_report new_report(size_t n, bool is_all)
 {
-    (void)signal;
-    is_interrupted = 1;
+    struct drill_result *results = calloc(n, sizeof(*results));
+
+    cli_check_allocation(results != NULL);
+    return (struct drill_report){.results = results, .n = n, .is_all = is_all};
 }
 
-static void sleep_with_progress(unsigned seconds, const char *what)
+static void free_report(struct drill_report *report)
 {
-    for (unsigned i = 0; i < seconds && !is_interrupted; i++) {
-        fprintf(stderr, "\r%s: %u of %u s ", what, i + 1, seconds);
-        nanosleep(&(struct timespec){1, 0}, NULL);
-    }
-
-    fputc('\n', stderr);
+    for (size_t i = 0; i < report->n; i++)
+        drill_result_fini(&report->results[i]);
+    free(report->results);
 }
 
-/* Returns whether a server with a valid lease reports a leader and all servers up, and the
- * target's HSM works if the drill concerns it. Takes the first reply instead of waiting for the
- * leader's, because the fault may last only a second. */
-static bool is_healthy(struct km_client *client, const struct drill *drill,
-                       const Kmw__Server *const *targets)
+static enum cli_exit publish(const struct drill_report *report, const struct drill_options *options)
 {
-    unsigned others;
-    Kmw__Reply *reply = NULL;
-
-    if (cluster_try_status(client, &reply, NULL) != CLI_OK)
-        return false;
-
-    bool healthy = reply->cluster_status->leader != 0 && reply->cluster_status->lease_valid;
-    for (size_t i = 0; i < reply->cluster_status->n_servers; i++)
-        healthy &= reply->cluster_status->servers[i]->is_up != 0;
-    kmw__reply__free_unpacked(reply, NULL);
-    return healthy && (drill->target != TARGET_HSM || hsm_is_up(targets[0], &others));
+    drill_print(report, options->is_json);
+    if (options->html && !drill_write_page(report, options->html))
+        return CLI_FAILED;
+    return drill_report_is_met(report) ? CLI_OK : CLI_FAILED;
 }
 
-/* Waits for the duration of the fault. Returns whether the cluster noticed it. */
-static bool watch_fault(struct km_client *client, const struct drill *drill,
-                        const Kmw__Server *const *targets)
+/* --- one drill --- */
+
+static enum cli_exit run_one(struct session *session, const struct drill *drill)
 {
-    bool is_noticed = false;
-    uint64_t start = load_now_ns();
-    uint64_t end = start + opt.seconds * (uint64_t)1000000000;
+    struct km_error error = {0};
+    struct drill_fault fault;
 
-    for (uint64_t now = start; now < end && !is_interrupted; now = load_now_ns()) {
-        fprintf(stderr, "\r%s: %u of %u s ", drill->name,
-                (unsigned)((now - start) / 1000000000) + 1, opt.seconds);
-        if (!is_noticed)
-            is_noticed = !is_healthy(client, drill, targets);
-        nanosleep(&(struct timespec){0, 200 * 1000 * 1000}, NULL);
-    }
-
-    fputc('\n', stderr);
-    if (!is_noticed)
-        km_log(KM_LOG_ERROR,
-               "drill: the cluster never noticed a fault; check that the command worked");
-    return is_noticed;
-}
-
-static bool wait_until_healthy(struct km_client *client, const struct drill *drill,
-                               const Kmw__Server *const *targets)
-{
-    for (unsigned i = 0; i < RECOVERY_MAX_S; i++) {
-        if (is_healthy(client, drill, targets))
-            return true;
-        nanosleep(&(struct timespec){1, 0}, NULL);
-    }
-
-    km_log(KM_LOG_ERROR,
-           "drill: the cluster has not recovered after %d s; see `keymoot cluster status`",
-           RECOVERY_MAX_S);
-    return false;
-}
-
-static enum cli_exit run_drill(const struct drill *drill, struct km_client *client,
-                               const Kmw__ClusterStatusReply *status,
-                               const Kmw__Server *const *targets)
-{
-    struct drill_load *load = NULL;
-    char names[256] = "";
-
-    for (size_t i = 0; targets[i]; i++)
-        snprintf(names + strlen(names), sizeof(names) - strlen(names), "%s%s", i ? ", " : "",
-                 targets[i]->name);
-
-    struct drill_result result = {.drill = drill->name,
-                                  .cluster = status->cluster,
-                                  .targets = names,
-                                  .time = time(NULL),
-                                  .objectives = opt.objectives};
-    enum cli_exit code = drill_load_start(&opt.load, &load);
+    enum cli_exit code = refresh_status(session);
     if (code != CLI_OK)
         return code;
 
-    result.start_ns = load_now_ns();
-    sleep_with_progress(BEFORE_S, "load before the fault");
+    enum km_err err = prepare_fault(session, drill, session->options.target, &fault, &error);
+    if (err)
+        return KM_LOG_FAILURE(err == KM_ERR_DENIED ? CLI_REFUSED : CLI_FAILED, "drill: %s",
+                              error.reason);
 
-    for (unsigned s = BEFORE_S; s < BEFORE_MAX_S && drill_load_calls(load, DRILL_USE) < CALLS_MIN;
-         s++)
-        sleep_with_progress(1, "waiting for enough signatures");
-    if (drill_load_calls(load, DRILL_USE) < CALLS_MIN) {
-        km_log(KM_LOG_ERROR,
-               "drill: only %lu signatures in %d s, too few to measure; no fault was injected",
-               drill_load_calls(load, DRILL_USE), BEFORE_MAX_S);
-        drill_load_stop(load);
-        drill_load_free(load);
-        return CLI_FAILED;
-    }
+    drill_print_commands(&fault);
+    code = confirm(&session->options, "Run the drill?");
+    if (code != CLI_PROCEED)
+        return code;
 
-    result.fault_ns = load_now_ns();
-    code = run_on_targets(drill->inject, status, targets);
+    struct drill_report report = new_report(1, false /* is_all */);
+    drill_result_init(report.results, drill->name, drill->description);
+    catch_signals();
+    drill_run_fault(&fault, session->client, report.results);
 
-    bool is_noticed = code == CLI_OK && watch_fault(client, drill, targets);
-    if (run_on_targets(drill->undo, status, targets) != CLI_OK)
-        code = CLI_FAILED;
-    result.undo_ns = load_now_ns();
-
-    bool healthy = wait_until_healthy(client, drill, targets);
-    sleep_with_progress(AFTER_S, "load after the fault");
-    result.end_ns = load_now_ns();
-    drill_load_stop(load);
-    drill_measure(load, &result);
-    result.is_met &= is_noticed && healthy && code == CLI_OK;
-    drill_print(&result, opt.is_json);
-    if (opt.html && code == CLI_OK)
-        code = drill_write_page(load, &result, opt.html);
-
-    drill_load_free(load);
-    return code == CLI_OK && !result.is_met ? CLI_FAILED : code;
-}
-
-static void set_defaults(const struct drill *drill)
-{
-    const char *module = getenv("KEYMOOT_MODULE");
-
-    opt.load.module = module ? module : KM_MODULE_FILE;
-    opt.load.threads = 8;
-    opt.start = "systemctl start keymootd";
-    opt.data = "/var/lib/keymoot";
-    opt.certificate = "/etc/keymoot/{server}";
-    opt.seconds = 5;
-
-    /* The default times for an outage depend on --seconds, and are set after parsing. */
-    if (drill->target == TARGET_MAJORITY)
-        opt.objectives.errors = DRILL_ERRORS_ANY;
-    else
-        opt.objectives = (struct drill_objectives){.errors = 0, .use_ms = 1000};
-}
-
-/* Writes the options that select the targets to `ret`, and returns how many there are. */
-static size_t list_target_options(const struct drill *drill, struct km_option *ret)
-{
-    static const struct km_option zone = {
-        "zone", KM_OPT_TEXT, &opt.zone, "NAME", .help = "zone to isolate", .is_required = true};
-    static const struct km_option server[] = {
-        {"server", KM_OPT_TEXT, &opt.server, "NAME", .help = "target server", .is_required = true},
-        {"ca-dir", KM_OPT_TEXT, &opt.ca_dir, "DIR",
-         .help = "CA directory, used to issue the expired certificate", .is_required = true},
-        {"certificate", KM_OPT_TEXT, &opt.certificate, "PREFIX",
-         .help = "PREFIX.crt and PREFIX.key on the server (default: /etc/keymoot/{server})"},
-    };
-
-    switch (drill->target) {
-    case TARGET_ZONE:
-        *ret = zone;
-        return 1;
-    case TARGET_SERVER:
-    case TARGET_HSM:
-        *ret = server[0];
-        return 1;
-    case TARGET_CERTIFICATE:
-        memcpy(ret, server, sizeof(server));
-        return sizeof(server) / sizeof(server[0]);
-    default:
-        return 0;
-    }
-}
-
-static enum cli_exit parse_options(const struct cli_command *self, const struct drill *drill,
-                                   int argc, char **argv)
-{
-    static const char *const target_examples[] = {
-        [TARGET_LEADER] = "",         [TARGET_SERVER] = "--server b ",
-        [TARGET_ZONE] = "--zone b ",  [TARGET_MAJORITY] = "",
-        [TARGET_HSM] = "--server b ", [TARGET_CERTIFICATE] = "--server b --ca-dir pki ",
-    };
-    const bool is_outage = drill->target == TARGET_MAJORITY;
-    const struct km_option common_options[] = {
-        CLUSTER_CONFIG_OPTION(&opt.config),
-        {"client-config", KM_OPT_TEXT, &opt.load.conf, "FILE",
-         .help = "client.conf for the application load", .is_required = true},
-        {"token", KM_OPT_TEXT, &opt.load.token, "LABEL",
-         .help = "token with an ECDSA or RSA signing key", .is_required = true},
-        {"pin-file", KM_OPT_TEXT, &opt.load.pin_file, "FILE",
-         .help = "file with the token's user PIN", .is_required = true},
-        {"module", KM_OPT_TEXT, &opt.load.module, "FILE",
-         .help = "PKCS#11 module (default: $KEYMOOT_MODULE, or the installed one)"},
-        {"threads", KM_OPT_NUMBER, &opt.load.threads, "N",
-         .help = "number of signing threads (default: 8)", .min = 1, .max = 64},
-        {"seconds", KM_OPT_NUMBER, &opt.seconds, "SECONDS",
-         .help = "duration of the fault (default: 5)", .min = 1, .max = 3600},
-        {"run", KM_OPT_TEXT, &opt.run, "COMMAND",
-         .help = "prefix that runs a command on a server, such as 'ssh root@{host}' (default: ask "
-                 "the operator to run it)"},
-        {"start", KM_OPT_TEXT, &opt.start, "COMMAND",
-         .help = "command that starts a server (default: 'systemctl start keymootd')"},
-        {"data-dir", KM_OPT_TEXT, &opt.data, "DIR",
-         .help = "data directory on the servers (default: /var/lib/keymoot)"},
-        {"errors", KM_OPT_NUMBER, &opt.objectives.errors, "N",
-         .help = is_outage ? "objective: maximum failed calls (default: no limit)"
-                           : "objective: maximum failed calls (default: 0)",
-         .max = 1000000},
-        {"use-ms", KM_OPT_NUMBER, &opt.objectives.use_ms, "MS",
-         .help = is_outage ? "objective: longest signing delay (default: the fault plus 5 s)"
-                           : "objective: longest signing delay (default: 1000)",
-         .min = 1, .max = 3600000},
-        {"change-ms", KM_OPT_NUMBER, &opt.objectives.change_ms, "MS",
-         .help = is_outage
-                     ? "objective: longest delay of a change (default: the fault, a failover and a "
-                       "lease)"
-                     : "objective: longest delay of a change (default: a failover and a lease)",
-         .min = 1, .max = 3600000},
-        CLI_JSON_OPTION(&opt.is_json),
-        {"html", KM_OPT_TEXT, &opt.html, "FILE",
-         .help = "also write an HTML report with a timeline"},
-        {"go", KM_OPT_FLAG, &opt.go, NULL,
-         .help = "run the drill after confirmation; without --go or --yes, this is a dry run"},
-        CLI_CONFIRM_OPTIONS(&opt.confirm),
-    };
-    struct km_option options[KM_OPTIONS_MAX] = {0};
-    char example[256];
-
-    memcpy(options + list_target_options(drill, options), common_options, sizeof(common_options));
-    snprintf(example, sizeof(example),
-             "%s--config operator.conf --client-config client.conf --token app --pin-file pin "
-             "--run 'ssh root@{host}' --go",
-             target_examples[drill->target]);
-
-    const struct cli_usage usage = {
-        options,
-        "The drill signs and updates an object continuously, as an application would, while it "
-        "injects the fault. It reports the recovery time (RTO), the number of lost changes (RPO) "
-        "and whether the objectives were met. It requires an operator certificate and root access "
-        "to the servers.",
-        example,
-    };
-    enum cli_exit code = cli_parse(self, &usage, argc, argv);
-
-    if (!opt.objectives.use_ms)
-        opt.objectives.use_ms = opt.seconds * 1000 + OUTAGE_MARGIN_MS;
+    code = publish(&report, &session->options);
+    free_report(&report);
     return code;
-}
-
-/* The load destroys objects, which has to wait for the lease of the failed server. */
-static unsigned default_change_ms(const struct drill *drill, const Kmw__ClusterSettings *settings)
-{
-    unsigned outage_ms = drill->target == TARGET_MAJORITY ? opt.seconds * 1000 : 0;
-
-    if (!settings)
-        return outage_ms + KM_CLIENT_TIMEOUT_MS;
-
-    unsigned wait_ms = km_revocation_max_ms(settings->election_ms, settings->longest_lease_ms);
-    return outage_ms + MAX(wait_ms - wait_ms % 1000, OUTAGE_MARGIN_MS);
-}
-
-static enum cli_exit preview_and_confirm(const struct drill *drill,
-                                         const Kmw__ClusterStatusReply *status,
-                                         const Kmw__Server *const *targets)
-{
-    fprintf(stderr, "%s: %s.\nWith load on token '%s', the drill runs:\n", drill->name,
-            drill->description, opt.load.token);
-    run_on_targets(drill->inject, status, targets);
-    fprintf(stderr, "After %u s, it runs:\n", opt.seconds);
-    run_on_targets(drill->undo, status, targets);
-
-    if (!opt.go && !opt.confirm.yes) {
-        fputs("Add --go to run the drill.\n", stderr);
-        opt.confirm.dry_run = true;
-    }
-
-    return cli_confirm(&opt.confirm, "Run the drill?");
 }
 
 enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
 {
-    const struct drill *drill = drills;
-    const Kmw__Server **targets = NULL;
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
+    const struct drill *drill = find_drill(self->name);
+    struct session session = {0};
 
-    while (strcmp(drill->name, self->name) != 0)
-        drill++;
-    set_defaults(drill);
+    enum cli_exit code = drill_parse_fault(self, drill, argc, argv, &session.options);
+    if (code == CLI_PROCEED)
+        code = run_one(&session, drill);
 
-    enum cli_exit code = parse_options(self, drill, argc, argv);
+    session_fini(&session);
+    return code;
+}
+
+enum cli_exit cli_drill_restore(const struct cli_command *self, int argc, char **argv)
+{
+    struct drill_options options = {0};
+
+    enum cli_exit code = drill_parse_restore(self, argc, argv, &options);
     if (code != CLI_PROCEED)
         return code;
 
-    if (opt.html && !drill_may_write_page(opt.html))
-        return CLI_FAILED;
+    struct drill_report report = new_report(1, false /* is_all */);
+    drill_result_init(report.results, RESTORE, RESTORE_DESCRIPTION);
+    catch_signals();
+    drill_run_restore(&options, report.results);
 
-    code = cluster_open(opt.config, 0, &client);
-    if (code == CLI_OK)
-        code = cluster_fetch_status(client, opt.config, &reply);
-    if (code == CLI_OK && opt.objectives.change_ms == 0)
-        opt.objectives.change_ms = default_change_ms(drill, reply->cluster_status->settings);
-    if (code == CLI_OK)
-        code = choose_targets(drill, reply->cluster_status, &targets);
-    if (code == CLI_OK && drill->target == TARGET_CERTIFICATE)
-        code = issue_expired(reply->cluster_status->cluster, opt.server);
-    if (code == CLI_OK)
-        code = preview_and_confirm(drill, reply->cluster_status, targets);
+    code = publish(&report, &options);
+    free_report(&report);
+    return code;
+}
 
-    if (code == CLI_PROCEED) {
-        opt.is_confirmed = true;
-        sigaction(SIGINT, &(struct sigaction){.sa_handler = on_interrupt}, NULL);
-        code = run_drill(drill, client, reply->cluster_status, targets);
+/* --- all drills --- */
+
+/* The report has the restore rehearsal first, so that the custodians need not wait, and then the
+ * rows of `drills`. */
+struct plan {
+    struct drill_report report;
+    char targets[N_DRILLS][KM_NAME_MAX + 1]; /* servers or zones */
+};
+
+static void skip(struct drill_result *result, const char *reason)
+{
+    snprintf(result->skipped, sizeof(result->skipped), "%.*s", DRILL_TEXT_SIZE - 1, reason);
+}
+
+static bool is_left_out(const struct drill_options *options, const char *name)
+{
+    for (size_t i = 0; i < options->skip.n; i++)
+        if (strcmp(options->skip.items[i], name) == 0)
+            return true;
+    return false;
+}
+
+static enum km_err prepare_safe_fault(const struct session *session, const struct drill *drill,
+                                      const char *target, struct drill_fault *ret,
+                                      struct km_error *error)
+{
+    enum km_err err = prepare_fault(session, drill, target, ret, error);
+
+    return err ? err : drill_check_hsms(ret, error);
+}
+
+/* Chooses a safe target for drill `i`, and prints its commands. Each drill tries another server
+ * first. */
+static enum km_err plan_fault(const struct session *session, struct plan *plan, size_t i,
+                              struct km_error *error)
+{
+    const Kmw__ClusterStatusReply *status = session->status->cluster_status;
+    const struct drill *drill = &drills[i];
+    struct drill_fault fault;
+
+    if (drill->danger)
+        return km_fail(error, KM_ERR_DENIED, "%s", drill->danger);
+    if (is_left_out(&session->options, drill->name))
+        return km_fail(error, KM_ERR_DENIED, "left out with --skip");
+    if (drill->target == TARGET_CERTIFICATE && !session->options.ca_dir)
+        return km_fail(error, KM_ERR_DENIED, "it needs the CA; name it with --ca-dir");
+
+    for (size_t j = 0; j < status->n_servers; j++) {
+        const Kmw__Server *server = status->servers[(i + j) % status->n_servers];
+
+        snprintf(plan->targets[i], sizeof(plan->targets[i]), "%s",
+                 drill->target == TARGET_ZONE ? server->zone : server->name);
+        if (prepare_safe_fault(session, drill, plan->targets[i], &fault, error) == KM_OK) {
+            drill_print_commands(&fault);
+            return KM_OK;
+        }
     }
 
-    free(targets);
-    kmw__reply__free_unpacked(reply, NULL);
-    km_client_free(client);
+    return KM_ERR_DENIED;
+}
+
+static void make_plan(const struct session *session, struct plan *ret)
+{
+    const struct drill_options *options = &session->options;
+    struct drill_result *results = ret->report.results;
+
+    drill_result_init(results, RESTORE, RESTORE_DESCRIPTION);
+    if (!options->from)
+        skip(results, "it needs a backup; name one with --from");
+    else if (is_left_out(options, RESTORE))
+        skip(results, "left out with --skip");
+    else
+        fprintf(stderr, RESTORE ": %s is restored in memory.\n", options->from);
+
+    for (size_t i = 0; i < N_DRILLS; i++) {
+        struct km_error error = {0};
+
+        drill_result_init(&results[i + 1], drills[i].name, drills[i].description);
+        if (plan_fault(session, ret, i, &error) != KM_OK)
+            skip(&results[i + 1], error.reason);
+    }
+
+    for (struct drill_result *at = results; at < results + ret->report.n; at++) {
+        snprintf(at->cluster, sizeof(at->cluster), "%s", session->status->cluster_status->cluster);
+        if (at->skipped[0] != '\0')
+            fprintf(stderr, "%s is skipped: %s.\n", at->drill, at->skipped);
+    }
+}
+
+/* Checks the fault again, because the leader or the members may have changed. Returns false if no
+ * further fault should be injected. */
+static bool run_planned(struct session *session, const struct drill *drill, const char *target,
+                        struct drill_result *result)
+{
+    struct km_error error = {0};
+    struct drill_fault fault;
+
+    result->time_ms = km_utc_ms();
+    if (refresh_status(session) != CLI_OK) {
+        drill_add_objective(result, "fault", "Fault", false, "", "not injected: a server is down");
+        return false;
+    }
+
+    if (prepare_safe_fault(session, drill, target, &fault, &error) != KM_OK) {
+        skip(result, error.reason);
+        return true;
+    }
+
+    return drill_run_fault(&fault, session->client, result);
+}
+
+static void run_plan(struct session *session, struct plan *plan)
+{
+    struct drill_report *report = &plan->report;
+
+    if (report->results[0].skipped[0] == '\0')
+        drill_run_restore(&session->options, &report->results[0]);
+
+    for (size_t i = 0; i < N_DRILLS; i++) {
+        struct drill_result *result = &report->results[i + 1];
+
+        if (result->skipped[0] != '\0')
+            continue;
+
+        if (drill_interrupts && report->stopped[0] == '\0')
+            snprintf(report->stopped, sizeof(report->stopped), "interrupted");
+
+        if (report->stopped[0] != '\0')
+            skip(result, report->stopped);
+        else if (!run_planned(session, &drills[i], plan->targets[i], result) && !drill_interrupts)
+            snprintf(report->stopped, sizeof(report->stopped), "stopped because %s failed",
+                     result->drill);
+    }
+}
+
+static enum cli_exit run_all(struct session *session)
+{
+    const struct km_option_list *skipped = &session->options.skip;
+
+    for (size_t i = 0; i < skipped->n; i++)
+        if (!find_drill(skipped->items[i]) && strcmp(skipped->items[i], RESTORE) != 0)
+            return KM_LOG_FAILURE(CLI_USAGE,
+                                  "--skip: there is no drill '%s'; see `keymoot drill --help`",
+                                  skipped->items[i]);
+
+    enum cli_exit code = refresh_status(session);
+    if (code != CLI_OK)
+        return code;
+
+    struct plan plan = {.report = new_report(N_DRILLS + 1, true /* is_all */)};
+    make_plan(session, &plan);
+
+    code = confirm(&session->options, "Run these drills?");
+    if (code == CLI_PROCEED) {
+        catch_signals();
+        run_plan(session, &plan);
+        code = publish(&plan.report, &session->options);
+    }
+
+    free_report(&plan.report);
+    return code;
+}
+
+enum cli_exit cli_drill_all(const struct cli_command *self, int argc, char **argv)
+{
+    struct session session = {0};
+
+    enum cli_exit code = drill_parse_all(self, argc, argv, &session.options);
+    if (code == CLI_PROCEED)
+        code = run_all(&session);
+
+    session_fini(&session);
     return code;
 }

@@ -1,102 +1,152 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The application load that runs during a drill (drill_load.c), and the report on it
- * (drill_report.c). Call all functions on the main thread.
+ * The parts of `keymoot drill`; see docs/drills.md. Call all functions on the main thread.
  */
 #ifndef KM_CLI_DRILL_H
 #define KM_CLI_DRILL_H
 
-#include "cli/cli.h"
-#include "cli/load.h"
+#include "cli/cluster.h"
+#include "cli/drill_load.h"
+#include "cli/drill_report.h"
 
-#include <limits.h>
-#include <time.h>
+#include <signal.h>
 
-/* The kinds of calls: signatures, and changes to an object. */
-enum drill_kind { DRILL_USE, DRILL_CHANGE, DRILL_KINDS };
+/* The number of SIGINT, SIGTERM and SIGHUP signals since the drill was confirmed. */
+extern volatile sig_atomic_t drill_interrupts;
 
-/* --- the load --- */
-
-/* Threads that sign with one key of a token, and one thread that updates a data object. */
-struct drill_load;
-
-struct drill_load_options {
-    const char *module;
-    const char *conf; /* client.conf */
-    const char *token;
-    const char *pin_file;
-    unsigned threads; /* that sign; at most 64 */
+enum drill_target {
+    TARGET_LEADER,
+    TARGET_SERVER,
+    TARGET_ZONE,
+    TARGET_MAJORITY,
+    TARGET_HSM,         /* of one server */
+    TARGET_CERTIFICATE, /* of one server */
 };
 
-/* Logs in and starts the threads. Returns CLI_OK, or logs the reason and returns the exit status;
- * the process must then exit. */
-enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret);
-
-/* Returns the number of successful calls so far. */
-unsigned long drill_load_calls(const struct drill_load *load, enum drill_kind kind);
-
-/* Stops the threads, counts lost changes and destroys the data object. */
-void drill_load_stop(struct drill_load *load);
-
-/* Returns the calls of thread `i` (borrowed), or NULL after the last thread. Only when stopped. */
-const struct load_log *drill_load_log(const struct drill_load *load, unsigned i);
-
-/* Returns the number of acknowledged changes that were lost. Only when stopped. */
-unsigned long drill_load_lost(const struct drill_load *load);
-
-/* Frees a stopped load. NULL is fine. */
-void drill_load_free(struct drill_load *load);
-
-/* --- the report --- */
-
-#define DRILL_ERRORS_ANY UINT_MAX
-
-/* Upper limits. The times apply to a single call and to the longest interval without a success. */
-struct drill_objectives {
-    unsigned errors; /* failed calls, or DRILL_ERRORS_ANY */
-    unsigned use_ms;
-    unsigned change_ms;
+/* A row of drill.def. */
+struct drill {
+    const char *name;
+    enum drill_target target;
+    const char *inject;
+    const char *undo;
+    const char *description;
+    const char *danger;
 };
 
-struct drill_stats {
-    unsigned long calls;
-    unsigned long errors;
-    double longest_ms; /* the slowest call */
-    double gap_ms;     /* recovery time (RTO): the longest interval without a success */
-    double p50_ms;
+/* The command-line options. Strings are borrowed, and NULL if they have no value. */
+struct drill_options {
+    const char *config;
+    const char *html;
+    bool is_json;
+
+    /* For faults. */
+    const char *target; /* --server or --zone */
+    const char *run;
+    const char *start;
+    const char *stop;
+    const char *pid_file;
+    const char *data;
+    const char *ca_dir;
+    const char *certificate;
+    struct drill_load_options load;
+    struct drill_limits limits;
+    unsigned seconds;
+    unsigned timeout_s;
+    struct km_option_list skip;
+    struct km_confirm_options confirm;
+    bool go;
+
+    /* For the restore rehearsal. */
+    const char *from;
+    const char *ca;
+    const char *fingerprint;
+    const char *master_key;
+    const char *server_config;
+    unsigned max_age_ms; /* 0: no objective */
+    bool is_offline;
 };
 
-struct drill_result {
-    /* Set by the caller. The *_ns values come from load_now_ns. */
-    const char *drill;
-    const char *cluster;
-    const char *targets; /* server names, separated by commas */
-    time_t time;         /* of the start */
-    uint64_t start_ns;
-    uint64_t fault_ns;
-    uint64_t undo_ns;
-    uint64_t end_ns;
-    struct drill_objectives objectives;
+/* A drill, and the servers that it is to affect. The pointers are borrowed. */
+struct drill_fault {
+    const struct drill *drill;
+    const struct drill_options *options;
+    const Kmw__ClusterStatusReply *status;
 
-    /* Set by drill_measure. */
-    struct drill_stats kinds[DRILL_KINDS];
-    CK_RV first_error;
-    unsigned long lost; /* data loss (RPO): acknowledged changes that are missing */
-    bool is_met;
+    /* Set by drill_choose_targets. */
+    const Kmw__Server *targets[KM_SERVERS_MAX];
+    size_t n_targets;
+
+    /* PEM text, set by drill_issue_expired. The key of an expired certificate is no secret. */
+    char expired_cert[2048];
+    char expired_key[512];
 };
 
-/* Computes the statistics of a stopped load and compares them with the objectives. */
-void drill_measure(const struct drill_load *load, struct drill_result *result);
+/* --- options (drill_options.c). These fill the zeroed `ret`, and return as cli_parse. --- */
 
-/* Prints the result to standard output, as text or JSON. */
-void drill_print(const struct drill_result *result, bool is_json);
+/* Parses the options of the command that runs `drill`. */
+enum cli_exit drill_parse_fault(const struct cli_command *self, const struct drill *drill, int argc,
+                                char **argv, struct drill_options *ret);
 
-/* Logs an error and returns false if the HTML report would overwrite another kind of file. */
-bool drill_may_write_page(const char *path);
+/* Parses the options of `keymoot drill restore`. */
+enum cli_exit drill_parse_restore(const struct cli_command *self, int argc, char **argv,
+                                  struct drill_options *ret);
 
-/* Writes a self-contained HTML report. Returns CLI_OK, or logs the reason and returns CLI_FAILED.
- */
-enum cli_exit drill_write_page(const struct drill_load *load, const struct drill_result *result,
-                               const char *path);
+/* Parses the options of `keymoot drill all`. The caller frees ret->skip.items. */
+enum cli_exit drill_parse_all(const struct cli_command *self, int argc, char **argv,
+                              struct drill_options *ret);
+
+/* --- targets and health (drill_targets.c) --- */
+
+/* Logs an error unless `status` is complete and shows all servers up. Returns CLI_OK or the exit
+ * status. */
+enum cli_exit drill_check_status(const Kmw__ClusterStatusReply *status);
+
+/* Chooses the targets. `name` is the server or zone, if the drill takes one. Errors: KM_ERR_DENIED
+ * if there is no such target, or if the fault would cause an outage that the drill does not
+ * intend. */
+enum km_err drill_choose_targets(struct drill_fault *fault, const char *name,
+                                 struct km_error *error) KM_CHECKED;
+
+/* Checks that the other servers have enough HSMs to use and create keys without the targets.
+ * Errors: KM_ERR_DENIED. */
+enum km_err drill_check_hsms(const struct drill_fault *fault, struct km_error *error) KM_CHECKED;
+
+/* True if the fault affects `server`, a member of fault->status. */
+bool drill_is_target(const struct drill_fault *fault, const Kmw__Server *server);
+
+/* True if `server` replies, has an HSM, and that HSM works. */
+bool drill_hsm_works(const char *config, const Kmw__Server *server);
+
+/* Checks that there is a leader, and that every server is up, serves, has caught up and has a
+ * working HSM if it has one. Errors: KM_ERR_BUSY. */
+enum km_err drill_check_health(struct km_client *client, const char *config,
+                               struct km_error *error) KM_CHECKED;
+
+/* --- commands on the targets (drill_command.c) --- */
+
+#define DRILL_HOST_SIZE 256
+
+/* Writes the host of the server's address, without the brackets of IPv6, and returns `ret`. */
+const char *drill_host_of(const Kmw__Server *server, char ret[DRILL_HOST_SIZE]);
+
+/* Issues an expired certificate for the first target. Errors: as pki_ca_read, KM_ERR_CRYPTO. */
+enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *error) KM_CHECKED;
+
+/* Prints the commands of the drill to standard error. */
+void drill_print_commands(const struct drill_fault *fault);
+
+/* Runs `text`, a command of drill.def, on each target, or asks the operator to. Ctrl-C does not
+ * reach the command. Logs an error and returns false if it fails on a target. */
+bool drill_run_command(const struct drill_fault *fault, const char *text);
+
+/* --- running drills; `ret` comes from drill_result_init --- */
+
+/* Waits for full health, injects the fault under load, ends it and waits for full health again
+ * (drill_fault.c). Returns false if no further fault should be injected. */
+bool drill_run_fault(const struct drill_fault *fault, struct km_client *client,
+                     struct drill_result *ret);
+
+/* Rehearses the restore of the backup options->from (drill_restore.c). */
+void drill_run_restore(const struct drill_options *options, struct drill_result *ret);
 
 #endif

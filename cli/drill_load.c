@@ -3,7 +3,7 @@
  * The application load of a drill: threads that call the PKCS#11 module. Each thread records its
  * calls in its own log, which the main thread reads only after joining it.
  */
-#include "cli/drill.h"
+#include "cli/drill_load.h"
 
 #include "common/util/log.h"
 #include "common/util/secret.h"
@@ -238,7 +238,11 @@ void drill_load_stop(struct drill_load *load)
 
 void drill_load_free(struct drill_load *load)
 {
-    for (unsigned i = 0; load && i < load->n; i++)
+    if (!load)
+        return;
+
+    load->p11->C_Finalize(NULL);
+    for (unsigned i = 0; i < load->n; i++)
         free(load->workers[i].log.calls);
     free(load);
 }

@@ -93,8 +93,17 @@ keymoot_SOURCES = \
 	cli/drill.c \
 	cli/drill.def \
 	cli/drill.h \
+	cli/drill_command.c \
+	cli/drill_fault.c \
 	cli/drill_load.c \
+	cli/drill_load.h \
+	cli/drill_measure.c \
+	cli/drill_options.c \
+	cli/drill_page.c \
 	cli/drill_report.c \
+	cli/drill_report.h \
+	cli/drill_restore.c \
+	cli/drill_targets.c \
 	cli/enroll.c \
 	cli/exec.c \
 	cli/envelope.c \

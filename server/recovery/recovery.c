@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The command line of keymootd --restore, --verify and --recover. cli/restore.c has the help
+ * The command line of keymootd --restore, --verify, --rehearse and --recover. keymoot has the help
  * texts and checks which options belong to which command. Main thread.
  */
 #include "server/recovery/recovery.h"
@@ -10,10 +10,13 @@
 #include "common/util/options.h"
 #include "server/config/service_user.h"
 
+#include <limits.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
+#include <unistd.h>
 
 enum { EXIT_USAGE = 2, EXIT_CONF = 5 }; /* as in cli/cli.h */
 
@@ -26,7 +29,7 @@ struct arguments {
 bool km_recovery_is_command(const char *argument)
 {
     return strcmp(argument, "--restore") == 0 || strcmp(argument, "--verify") == 0 ||
-           strcmp(argument, "--recover") == 0;
+           strcmp(argument, "--rehearse") == 0 || strcmp(argument, "--recover") == 0;
 }
 
 static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km_error *error)
@@ -39,6 +42,7 @@ static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km
         {"master-key", KM_OPT_TEXT, &ret->restore.master_key, .placeholder = "FILE"},
         {"allow-unusable-keys", KM_OPT_FLAG, .target = &ret->restore.allow_unusable_keys},
         {"header-only", KM_OPT_FLAG, .target = &ret->restore.header_only},
+        {"result-fd", KM_OPT_NUMBER, &ret->restore.result_fd, "FD", .min = 1, .max = INT_MAX},
         {"ignore-running", KM_OPT_FLAG, .target = &ret->recover.ignore_running},
         {"reset-policy", KM_OPT_FLAG, .target = &ret->recover.reset_policy},
         {"yes", KM_OPT_FLAG, .target = &ret->recover.confirm.yes},
@@ -49,12 +53,23 @@ static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km
     return km_options_parse(options, argc, argv, error);
 }
 
+/* The process that holds the keys must not outlive `keymoot drill`, its parent. A change of user
+ * clears the signal, so this comes after it. */
+static enum km_err rehearse(const struct km_server_conf *conf,
+                            const struct km_restore_options *options, pid_t parent)
+{
+    if (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != parent)
+        return KM_LOG_FAILURE(KM_ERR_CLOSED, "`keymoot drill` has ended");
+    return km_rehearse_restore(conf, options);
+}
+
 static enum km_err run(const char *command, const struct km_server_conf *conf,
                        const struct arguments *arguments)
 {
     const struct km_restore_options *options = &arguments->restore;
     struct km_error error = {0};
     bool is_restore = strcmp(command, "--restore") == 0;
+    const pid_t parent = getppid();
 
     if (conf && km_service_user_enter(conf, is_restore /* creates_dirs */, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
@@ -63,6 +78,9 @@ static enum km_err run(const char *command, const struct km_server_conf *conf,
         return km_recover(conf, &arguments->recover);
     if (strcmp(command, "--verify") == 0 && options->from && !options->allow_unusable_keys)
         return km_verify_backup(conf, options);
+    if (strcmp(command, "--rehearse") == 0 && options->from && options->result_fd != 0 &&
+        !options->header_only)
+        return rehearse(conf, options, parent);
     if (is_restore && conf && options->from && !options->header_only &&
         !arguments->recover.confirm.dry_run)
         return km_restore(conf, options);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The commands `restore`, `backup verify` and `recover`, for which keymoot executes keymootd.
- * They run on the main thread without a server, use the standard streams, and log their own
- * errors. See docs/backup.md.
+ * The commands `restore`, `backup verify`, `drill restore` and `recover`, for which keymoot
+ * executes keymootd. They run on the main thread without a server, use the standard streams, and
+ * log their own errors. See docs/backup.md.
  */
 #ifndef KM_RECOVERY_RECOVERY_H
 #define KM_RECOVERY_RECOVERY_H
@@ -18,6 +18,7 @@ struct km_restore_options {
     const char *master_key;
     bool allow_unusable_keys;
     bool header_only;
+    unsigned result_fd; /* for km_rehearse_restore */
 };
 
 /* The command-line options of `keymoot recover`. */
@@ -27,7 +28,7 @@ struct km_recover_options {
     bool reset_policy;
 };
 
-/* True for keymootd's options --restore, --verify and --recover. */
+/* True for keymootd's options --restore, --verify, --rehearse and --recover. */
 bool km_recovery_is_command(const char *argument);
 
 /* Runs the command in argv[0] with the options that follow. Returns an exit status of keymoot. */
@@ -42,6 +43,13 @@ enum km_err km_restore(const struct km_server_conf *conf,
  * checked. */
 enum km_err km_verify_backup(const struct km_server_conf *conf,
                              const struct km_restore_options *options) KM_CHECKED;
+
+/* Restores a backup in memory, and opens every record of the restored state as km_verify_backup
+ * does. Writes a JSON object to options->result_fd with the backup's origin, the ids of its
+ * objects, the counts of keys and the durations. Keys that do not work are counted, and no error.
+ */
+enum km_err km_rehearse_restore(const struct km_server_conf *conf,
+                                const struct km_restore_options *options) KM_CHECKED;
 
 /* Makes the stopped server of `conf` the only member of its cluster, with everything that is in its
  * log. Errors: KM_ERR_BUSY if another member is running, unless `ignore_running` is set;

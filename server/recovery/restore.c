@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot restore and keymoot backup verify. Both take the same steps, and restore writes only
- * after the last of them. Everything that can be checked from the signed header is checked
+ * keymoot restore, backup verify and drill restore. All take the same steps, and restore writes
+ * only after the last of them. Everything that can be checked from the signed header is checked
  * before the custodians are asked for their shares. Main thread.
  */
 #include "server/recovery/recovery.h"
@@ -11,10 +11,13 @@
 #include "server/recovery/key_check.h"
 #include "server/recovery/shares.h"
 
+#include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
 
+#include <jansson.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define OVERRIDE_HINT "`keymoot restore --allow-unusable-keys` restores the backup regardless"
@@ -23,12 +26,14 @@ struct job {
     const struct km_server_conf *conf; /* NULL: verifying without a server.conf */
     const struct km_restore_options *options;
     bool is_restore;
+    bool is_rehearsal;
 
     struct km_backup backup;
     struct km_secret master_key; /* empty: to be taken from the backup */
     struct km_backend *hsm;
 
     /* Known once the shares were given. */
+    int64_t shares_ms; /* spent waiting for them */
     struct km_backup_payload payload;
     struct km_store *store;
     struct km_key_counts keys;
@@ -202,8 +207,10 @@ static enum km_err take_included_master_key(struct job *job)
 static enum km_err decrypt(struct job *job)
 {
     struct km_secret key = KM_SECRET_EMPTY;
+    const int64_t start_ms = km_now_ms();
 
     enum km_err err = km_shares_ask(job->backup.header->quorum, &key);
+    job->shares_ms = km_now_ms() - start_ms;
 
     if (!err)
         err = km_backup_decrypt(&job->backup, &key, &job->payload);
@@ -218,6 +225,40 @@ static enum km_err decrypt(struct job *job)
     return err;
 }
 
+/* Every server must arrive at the same state, so this depends on nothing but the backup. */
+static void begin_history(struct job *job)
+{
+    const Kmw__BackupHeader *header = job->backup.header;
+    Kml__BackupRecord record = KML__BACKUP_RECORD__INIT;
+    uint32_t key_sets[KM_KEYSETS_MAX];
+
+    record.index = km_store_index(job->store);
+    record.time_ms = header->time_ms;
+    record.key_sets = key_sets;
+    record.n_key_sets = km_contents_needed_sets(header, key_sets);
+
+    km_store_set_backup(job->store, &record);
+    km_store_end_history(job->store, false /* is_recovery */);
+}
+
+/* Replaces the store with the one that a restored server would load from its first snapshot. */
+static enum km_err restore_in_memory(struct job *job)
+{
+    ProtobufCBinaryData snapshot = {0};
+
+    begin_history(job);
+    if (km_store_snapshot(job->store, &snapshot.data, &snapshot.len) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+
+    km_store_free(job->store);
+    job->store = NULL;
+    enum km_err err = km_contents_load(snapshot, &job->store);
+
+    km_wipe(snapshot.data, snapshot.len);
+    free(snapshot.data);
+    return err;
+}
+
 static enum km_err check_contents(struct job *job)
 {
     enum km_err err = find_master_key(job);
@@ -227,6 +268,8 @@ static enum km_err check_contents(struct job *job)
         return err;
 
     err = decrypt(job);
+    if (!err && job->is_rehearsal)
+        err = restore_in_memory(job);
     if (!err)
         err = km_key_check_records(job->store, &job->master_key, job->hsm, &job->keys);
     close_hsm(job);
@@ -235,7 +278,7 @@ static enum km_err check_contents(struct job *job)
 
     printf("%s\nkeys and private objects: %zu working, %zu unusable, %zu not checked\n",
            job->summary, job->keys.working, job->keys.unusable, job->keys.unchecked);
-    if (job->keys.unusable > 0 && !job->options->allow_unusable_keys)
+    if (job->keys.unusable > 0 && !job->options->allow_unusable_keys && !job->is_rehearsal)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
                               "the keys listed as unusable would not work here; " OVERRIDE_HINT);
 
@@ -266,6 +309,79 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
     return err;
 }
 
+/* --- rehearsing --- */
+
+static bool print_id(void *arg, const struct km_object *object)
+{
+    char hex[KM_HEX_SIZE(KM_ID_LEN)];
+
+    return fputs(km_hex_encode(object->id, KM_ID_LEN, hex, sizeof(hex)), arg) >= 0;
+}
+
+/* Returns the ids of all objects as one hexadecimal text, which the caller frees, or NULL. */
+static char *list_ids(struct km_store *store)
+{
+    char *text = NULL;
+    size_t len = 0;
+    FILE *out = open_memstream(&text, &len);
+
+    if (!out)
+        return NULL;
+
+    bool is_complete = km_store_walk(store, print_id, out) == KM_OK && !ferror(out);
+    if (fclose(out) == 0 && is_complete)
+        return text;
+
+    free(text);
+    return NULL;
+}
+
+static enum km_err write_result(const struct job *job, int64_t total_ms)
+{
+    const Kmw__BackupHeader *header = job->backup.header;
+    char history[KM_HEX_SIZE(KM_ID_LEN)];
+    char *ids = list_ids(job->store);
+
+    km_hex_encode(header->history.data, header->history.len, history, sizeof(history));
+
+    /* clang-format off */
+    json_t *result = json_pack("{s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I}",
+                               "cluster", header->cluster,
+                               "fingerprint", job->backup.fingerprint,
+                               "history", history,
+                               "ids", ids,
+                               "index", (json_int_t)header->index,
+                               "time_ms", (json_int_t)header->time_ms,
+                               "working", (json_int_t)job->keys.working,
+                               "unusable", (json_int_t)job->keys.unusable,
+                               "unchecked", (json_int_t)job->keys.unchecked,
+                               "restore_ms", (json_int_t)(total_ms - job->shares_ms),
+                               "shares_ms", (json_int_t)job->shares_ms);
+    /* clang-format on */
+    bool is_written = result && json_dumpfd(result, (int)job->options->result_fd, 0) == 0;
+
+    json_decref(result);
+    free(ids);
+    return is_written ? KM_OK : KM_LOG_FAILURE(KM_ERR_IO, "cannot write the rehearsal's result");
+}
+
+enum km_err km_rehearse_restore(const struct km_server_conf *conf,
+                                const struct km_restore_options *options)
+{
+    struct job job = {.conf = conf, .options = options, .is_rehearsal = true};
+    const int64_t start_ms = km_now_ms();
+
+    enum km_err err = read_header(&job);
+
+    if (!err)
+        err = check_contents(&job);
+    if (!err)
+        err = write_result(&job, km_now_ms() - start_ms);
+
+    job_fini(&job);
+    return err;
+}
+
 /* --- writing --- */
 
 static enum km_err write_master_key(struct job *job)
@@ -287,22 +403,6 @@ static enum km_err write_master_key(struct job *job)
     if (err)
         km_log(KM_LOG_ERROR, "%s", error.reason);
     return err;
-}
-
-/* Every server must arrive at the same state, so this depends on nothing but the backup. */
-static void begin_history(struct job *job)
-{
-    const Kmw__BackupHeader *header = job->backup.header;
-    Kml__BackupRecord record = KML__BACKUP_RECORD__INIT;
-    uint32_t key_sets[KM_KEYSETS_MAX];
-
-    record.index = km_store_index(job->store);
-    record.time_ms = header->time_ms;
-    record.key_sets = key_sets;
-    record.n_key_sets = km_contents_needed_sets(header, key_sets);
-
-    km_store_set_backup(job->store, &record);
-    km_store_end_history(job->store, false /* is_recovery */);
 }
 
 static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km_new_log log)

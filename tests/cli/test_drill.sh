@@ -4,35 +4,8 @@
 # and its reports show what the application saw.
 # shellcheck source=tests/lib.sh
 . "$(dirname "$0")/../lib.sh"
-
-c=$scratch/c
-messages=$scratch/messages
-report=$scratch/report
-no_latency_limits=(--use-ms 120000 --change-ms 120000)
-export KEYMOOT_MODULE=$module
-
-# drill NAME OPTION...: leaves standard error in $messages and standard output in $report.
-drill() {
-    local dir="$c/{server}"
-    local start="setsid $bin/keymootd --config $dir/server.conf </dev/null >>$dir/out 2>&1 &"
-
-    "$bin/keymoot" drill "$1" --config "$c/operator.conf" --client-config "$c/client.conf" \
-        --token shared --pin-file "$scratch/pin" --seconds 5 \
-        --run 'sh -c' --start "$start echo \$! >$dir/pid" "${@:2}" \
-        </dev/null >"$report" 2>"$messages"
-}
-
-# passing_drill NAME OPTION...: runs a drill that must succeed, with a JSON report.
-passing_drill() {
-    if ! drill "$@" --yes --json "${no_latency_limits[@]}"; then
-        cat "$messages" "$report"
-        fail "the drill failed"
-    fi
-    note "$(jq -c . "$report")"
-}
-
-# report_has FILTER: the jq filter is true for the report.
-report_has() { jq -e "$1" "$report" >/dev/null || fail "the report does not satisfy: $1"; }
+# shellcheck source=tests/cli/drill.sh
+. "$src/tests/cli/drill.sh"
 
 nothing_happens_without_confirmation() {
     local pids
@@ -46,7 +19,20 @@ nothing_happens_without_confirmation() {
     drill kill-leader --yes --dry-run
     ! drill kill-leader --go || fail "the drill ran without confirmation"
     grep -q "add --yes" "$messages"
+
+    drill all
+    grep -q "lose-quorum is skipped: it causes an outage" "$messages"
+    ! drill partition-zone --zone b --yes || fail "all servers were isolated"
+    grep -q "share a machine" "$messages"
     [ "$pids" = "$(cat "$c"/*/pid)" ] && [ ! -s "$report" ]
+}
+
+# plotted_calls KIND: prints the area under the chart of that kind, which is a number of calls.
+plotted_calls() {
+    awk -v kind="$1" '
+        /^<h3>/ { is_wanted = index($0, kind); sub(/.*average of /, ""); bar_s = $1 }
+        is_wanted && /per second succeeded/ { sub(/.* s: /, ""); calls += $1 * bar_s }
+        END { printf "%.0f\n", calls }' "$page"
 }
 
 killing_the_leader_is_measured() {
@@ -54,18 +40,29 @@ killing_the_leader_is_measured() {
     start_all_servers
     leader=$(current_leader)
 
-    passing_drill kill-leader --html "$scratch/page.html"
+    passing_drill kill-leader --html "$page"
     report_has ".targets == \"$leader\""
     report_has '.rpo_changes == 0 and .met == true and .use.calls > 0'
-    grep -q '<svg' "$scratch/page.html" || fail "the page has no chart"
-    ! grep -qE '(src|href)=' "$scratch/page.html" || fail "the page is not self-contained"
+    report_has ".leader_before == \"$leader\" and .elections[0].leader != \"$leader\""
+    report_has ".elections[-1].leader == \"$(current_leader)\" and .elections[0].after_fault_ms > 0"
+    grep -q "$(current_leader) elected leader at" "$page" || fail "the election is not marked"
+
+    # The charts leave out an incomplete interval at each end.
+    report_has ".use.calls / $(plotted_calls Signatures) | . >= 1 and . < 2"
+    report_has ".change.calls / $(plotted_calls Changes) | . >= 1 and . < 2"
+    ! grep -qE '(src|href)=' "$page" || fail "the page is not self-contained"
 }
 
 a_missed_objective_fails_the_drill() {
     start_all_servers
-    ! drill pause-server --server "$(current_leader)" --yes --change-ms 1 ||
-        fail_with_log "$report" "an objective of 1 ms was met"
-    grep -q "NOT MET" "$report" || fail_with_log "$messages" "the report has no verdict"
+    ! drill pause-server --server "$(current_leader)" --yes --use-ms 120000 --change-ms 1 \
+        --html "$page" || fail_with_log "$report" "an objective of 1 ms was met"
+
+    [ "$(grep "NOT MET" "$report" | cut -c3-18)" = "Delay of changes" ] ||
+        fail_with_log "$report" "the report does not name the objective"
+    grep -q "became the leader" "$report" || fail_with_log "$report" "no election is reported"
+    [ "$(grep -o "<td>[^<]*<td><b>NOT MET" "$page" | cut -c5-20)" = "Delay of changes" ] ||
+        fail "the page does not mark the objective"
 }
 
 an_outage_ends_when_the_servers_return() {
@@ -94,11 +91,7 @@ a_drill_is_refused_while_a_server_is_down() {
     cluster_start "$c" b
 }
 
-# These tests name the leader, so a stall of the machine must not cause an election.
-cluster_election_ms=1000
-new_cluster 3 "$test_port"
-"$bench" --module "$module" --token shared --pin "$PIN" --setup
-echo "$PIN" >"$scratch/pin"
+new_drill_cluster
 
 run_tests \
     nothing_happens_without_confirmation \

@@ -51,7 +51,7 @@ class Revocation(RevocationTest):
         self.assertFalse(application.succeeds("generate"))
         self.assertIn("certificate is revoked", application.log())
         listing = cluster.keymoot("token", "list", config=cluster.config("client/app"))
-        self.assertRegex(listing.stderr, r"certificate is revoked.*\(CKR_FUNCTION_REJECTED\)$")
+        self.assertRegex(listing.stderr, r"is revoked.*\(CKR_FUNCTION_REJECTED\) \(request \w+\)$")
 
         cluster.connect("client/rival").list_tokens()
         self.assertTrue(self.assert_ok(cluster.officer(user.token).call(key_list={})).key_list.keys)
