@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //
-// Polls the console, and shows the view that the address names: #VIEW?PARAMETERS. A timer also draws
-// the page, so that its data goes out of date even if a request hangs.
+// Polls the console, and shows the view that the address names: #VIEW?PARAMETERS. A timer also
+// draws the page, so that its data goes out of date even if a request hangs.
 
 import { badge, duration, element, link, number, prose, sentence, total, update } from "./dom.js";
 import { assess } from "./problems.js";
