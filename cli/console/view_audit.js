@@ -10,6 +10,8 @@ import {
 
 const FAILURES = new Set(["changed", "missing", "misplaced", "damaged"]);
 
+let shownResult = null;
+
 /** Returns {value, note, tone} for the result of `keymoot audit verify`. */
 export function verificationState({ state, data, age_ms: ageMs }) {
   const note = `checked ${duration(ageMs / 1000)} ago`;
@@ -116,5 +118,10 @@ export function showAudit({ sources: { verification }, searchAudit }) {
     : sourceNotice(verification, "the audit log"));
 
   document.getElementById("audit-list").hidden = isRefused;
-  update("audit-records", !isRefused && recordTable(searchAudit()));
+  if (isRefused) return;
+
+  // The table is too large to build again for each poll.
+  const result = searchAudit();
+  if (!result || result !== shownResult) update("audit-records", recordTable(result));
+  shownResult = result;
 }
