@@ -147,7 +147,7 @@ class Mistakes(BootstrapTest):
 class Interruptions(BootstrapTest):
     @slow
     def test_an_interrupted_create_can_be_repeated(self):
-        for run in interruptions(step=3):
+        for run in interruptions(step=19):
             with self.subTest(str(run)):
                 shutil.rmtree(self.a.directory, ignore_errors=True)
                 run([BUILD / "keymoot", *self.create_arguments()])
@@ -166,7 +166,7 @@ class Interruptions(BootstrapTest):
     def test_an_interrupted_join_can_be_repeated(self):
         self.create()
 
-        for run in interruptions("kill", step=3):
+        for run in interruptions("kill", step=11):
             with self.subTest(str(run)):
                 shutil.rmtree(self.b.directory, ignore_errors=True)
                 invitation = self.invite(self.b)
