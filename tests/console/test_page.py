@@ -199,7 +199,8 @@ alerts: [{{id: leak, when: export}}]
         self.cluster.new_token("pay").generate_aes(LABEL=b"card-1")
         self.cluster.stop()
         (segment,) = self.cluster.servers[0].directory.glob("data/audit/*.jsonl")
-        segment.write_bytes(segment.read_bytes().replace(b"token.init", b"token.list", 1))
+        self.assertIn(b"card-1", segment.read_bytes())
+        segment.write_bytes(segment.read_bytes().replace(b"card-1", b"card-2", 1))
         self.cluster.start()
         self.open()
 
