@@ -10,12 +10,16 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/secret_object.h"
+#include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/secret.h"
 
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+
+#define PEM_FILE_MAX (1024 * 1024)
 
 static const struct cli_column columns[] = {
     {"TOKEN", "token"},
@@ -315,6 +319,28 @@ enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Km
     return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
 
+enum cli_exit key_select_version(struct login *login, const struct key_selector *selector,
+                                 unsigned number, Kmw__Reply **ret_reply, const Kmw__KeyInfo **ret)
+{
+    struct key_list found = {0};
+
+    enum cli_exit code = key_find_one(login, selector, &found);
+    if (code == CLI_OK)
+        code = key_fetch_versions(login, found.keys[0]->id, ret_reply);
+    if (code == CLI_OK && number == 0)
+        number = found.keys[0]->key_version;
+
+    key_list_free(&found);
+    if (code != CLI_OK)
+        return code;
+
+    *ret = key_find_version((*ret_reply)->key_show, number);
+    if (!*ret)
+        return KM_LOG_FAILURE(CLI_REFUSED, "the key has no version %u; see `keymoot key show`",
+                              number);
+    return CLI_OK;
+}
+
 static int compare_keys(const void *first, const void *second)
 {
     const Kmw__KeyInfo *a = *(Kmw__KeyInfo *const *)first;
@@ -436,4 +462,48 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
     else
         puts("no keys");
     cli_table_free(table);
+}
+
+static bool is_one_pem_block(const char *text, const char *type)
+{
+    char begin[64];
+
+    snprintf(begin, sizeof(begin), "-----BEGIN %s-----", type);
+    return strncmp(text, begin, strlen(begin)) == 0 && !strstr(text + 1, "-----BEGIN ");
+}
+
+/* The key file in an application's configuration may hold the only copy of a private key. */
+static enum km_err replace_pem(const char *path, ProtobufCBinaryData pem, const char *type,
+                               struct km_error *error)
+{
+    struct km_file_edit edit;
+    uint8_t *old = NULL;
+    size_t len = 0;
+
+    enum km_err err = km_file_edit_begin(&edit, path, PEM_FILE_MAX, &old, &len, error);
+    if (!err && len > 0 && !is_one_pem_block((const char *)old, type))
+        err = km_fail(error, KM_ERR_EXISTS, "%s exists and is not a %s; choose another --out", path,
+                      type);
+    if (!err)
+        err = km_file_edit_commit(&edit, pem.data, pem.len, error);
+
+    km_wipe(old, len);
+    free(old);
+    km_file_edit_end(&edit);
+    return err;
+}
+
+enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type)
+{
+    struct km_error error = {0};
+    enum km_err err = KM_OK;
+
+    if (!path)
+        fwrite(pem.data, 1, pem.len, stdout);
+    else if (km_file_exists(path))
+        err = replace_pem(path, pem, type, &error);
+    else
+        err = km_file_write(path, 0644, pem.data, pem.len, KM_FILE_CREATE, &error);
+
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }

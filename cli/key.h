@@ -34,6 +34,8 @@ struct key_selector {
     {"token", KM_OPT_TEXT, &(selector)->token, "LABEL", .help = "token label", \
      .is_required = true}, \
     KEY_NAME_OPTIONS(selector)
+#define KEY_OUT_OPTION(target) \
+    {"out", KM_OPT_TEXT, target, "FILE", .help = "the file to write (default: standard output)"}
 /* clang-format on */
 
 struct key_list {
@@ -71,6 +73,16 @@ enum cli_exit key_find_one(struct login *login, const struct key_selector *selec
 /* Describes the key that the object `id` belongs to. The reply's `key_show` has `key` and at least
  * one version. The caller frees it with kmw__reply__free_unpacked. */
 enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret);
+
+/* As key_find_one and key_fetch_versions. Points `*ret` at version `number` in the reply or, if
+ * that is 0, at the version that `selector` names. The caller frees `*ret_reply`, also after a
+ * failure. */
+enum cli_exit key_select_version(struct login *login, const struct key_selector *selector,
+                                 unsigned number, Kmw__Reply **ret_reply, const Kmw__KeyInfo **ret);
+
+/* Writes `pem`, a block of `type`, to standard output if `path` is NULL. Otherwise it writes that
+ * file, and replaces an existing one only if it is of the same type, keeping its owner and mode. */
+enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type);
 
 /* True if two ids, labels or fingerprints are equal. Not in constant time. */
 bool key_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b);

@@ -84,13 +84,68 @@ enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancel
     return CLI_OK;
 }
 
+enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                              struct km_error *error)
+{
+    Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    body.key = &key;
+    request.op_case = KMW__REQUEST__OP_OBJECT_GET;
+    request.object_get = &body;
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+    if (code != CLI_OK)
+        return code;
+    if (reply->result_case != KMW__REPLY__RESULT_OBJECTS || reply->objects->n_objects != 1)
+        return reject_reply(reply, error);
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+static enum cli_exit request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
+                                 Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    request.op_case = KMW__REQUEST__OP_USE;
+    request.use = body;
+    request.needs_hsm = needs_hsm;
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
+    if (code != CLI_OK)
+        return code;
+    if (reply->result_case != KMW__REPLY__RESULT_USE)
+        return reject_reply(reply, error);
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint64_t mechanism,
+                               ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error)
+{
+    Kmw__Key reference = key_reference(key->id, 0 /* version */);
+    Kmw__Mechanism parameter = KMW__MECHANISM__INIT;
+    Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
+
+    parameter.type = mechanism;
+    body.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
+    body.key = &reference;
+    body.mechanism = &parameter;
+    body.data = data;
+
+    return request_use(login, &body, key->needs_hsm, ret, error);
+}
+
 enum cli_exit key_request_gcm(struct login *login, struct key_gcm gcm, Kmw__Reply **ret,
                               struct km_error *error)
 {
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Reply *reply = NULL;
 
     mechanism.type = CKM_AES_GCM;
     mechanism.iv = gcm.iv;
@@ -102,16 +157,5 @@ enum cli_exit key_request_gcm(struct login *login, struct key_gcm gcm, Kmw__Repl
     body.mechanism = &mechanism;
     body.data = gcm.data;
 
-    request.op_case = KMW__REQUEST__OP_USE;
-    request.use = &body;
-    request.needs_hsm = gcm.needs_hsm;
-
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
-    if (code != CLI_OK)
-        return code;
-    if (reply->result_case != KMW__REPLY__RESULT_USE)
-        return reject_reply(reply, error);
-
-    *ret = reply;
-    return CLI_OK;
+    return request_use(login, &body, gcm.needs_hsm, ret, error);
 }

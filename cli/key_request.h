@@ -20,6 +20,15 @@ enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **r
 /* Returns version `number` (borrowed), or NULL if it does not exist or is destroyed. */
 const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number);
 
+/* Reads the attributes of `key` that are not secret. The reply's `objects` has one object. */
+enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                              struct km_error *error);
+
+/* Lets the cluster sign `data` with a `mechanism` (CKM_*) that needs no parameter. The reply has
+ * `use`. */
+enum cli_exit key_request_sign(struct login *login, const Kmw__Object *key, uint64_t mechanism,
+                               ProtobufCBinaryData data, Kmw__Reply **ret, struct km_error *error);
+
 /* Destroys `key` or, with `cancels`, undoes that during the waiting period. Sets `*ret_erase_ms` to
  * the last time at which something will be erased (UTC), or to 0. */
 enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancels,

@@ -131,6 +131,7 @@ keymoot_SOURCES = \
 	cli/key.c \
 	cli/key.h \
 	cli/key_create.c \
+	cli/key_csr.c \
 	cli/key_destroy.c \
 	cli/key_file.c \
 	cli/key_file.h \
@@ -143,6 +144,7 @@ keymoot_SOURCES = \
 	cli/key_state.c \
 	cli/key_template.c \
 	cli/key_template.h \
+	cli/key_uri.c \
 	cli/load.c \
 	cli/load.h \
 	cli/local_http.c \

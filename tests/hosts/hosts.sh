@@ -28,6 +28,11 @@ uri_bytes() { sed 's/../%&/g' <<<"$1"; }
 
 as_officer() { "$bin/keymoot" "$@" --config "$scratch/c/officer.conf"; }
 
+# make_key_file LABEL DIR: writes DIR/LABEL.pem, which refers to that key.
+make_key_file() {
+    PATH=$bin:$PATH KEYMOOT_CONF=$scratch/c/officer.conf run_snip make-key-file.sh KEY="$1" DIR="$2"
+}
+
 # version_id LABEL NUMBER: prints the CKA_ID of a version of a key, in hexadecimal.
 version_id() {
     as_officer key show --token shared --json --label "$1" |
@@ -49,7 +54,7 @@ make_app_dir() {
     snip openssl-engine.cnf DIR="$dir" >"$dir/openssl-engine.cnf"
     snip environment DIR="$dir" >"$dir/environment"
     for key in ec rsa; do
-        "$src/contrib/hosts/uri-pem" "$(uri $key)" >"$dir/$key.pem"
+        make_key_file $key "$dir"
         if [ -f "$scratch/etc/$key.crt" ] && [ "$dir" != "$scratch/etc" ]; then
             cp "$scratch/etc/$key.crt" "$dir"
         fi

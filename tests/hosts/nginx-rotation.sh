@@ -5,14 +5,13 @@ site_ca=$scratch/site-ca
 
 # rotation_step NAME [WORD=VALUE]...: runs a block of the recipe.
 rotation_step() {
-    local commands method=$site_method d=$scratch/nginx
+    local commands d=$scratch/nginx
 
-    [ "$1" != nginx-request.sh ] || method=provider
     commands=$(SNIPPET_PAGE=$src/docs/rotation.md snip "$@" DIR="$scratch/etc" KEY="$site_key")
     commands=${commands//--login/--login --pin $PIN}
     commands=${commands//nginx -/nginx -c $d/nginx.conf -e $d/error.log -}
 
-    "with_$method" "$scratch/etc" env -C "$src" PATH="$bin:$PATH" \
+    "with_$site_method" "$scratch/etc" env -C "$src" PATH="$bin:$PATH" \
         KEYMOOT_PIN_FILE="$scratch/etc/pin" bash -euc "$commands" >"$scratch/step" 2>&1 ||
         fail_with_log "$scratch/step" "$1 failed"
 }
@@ -37,9 +36,8 @@ site_start() {
     p11_user --keypairgen --usage-sign --label "$site_key" --key-type "$3" ${4:+--id "$4"} \
         >"$scratch/key"
     [ -n "${4:-}" ] || not grep '^ *ID:' "$scratch/key" || fail "the key has an id"
-    "$src/contrib/hosts/uri-pem" "$(uri "$site_key")" >"$scratch/etc/$site_key.pem"
-    with_provider "$scratch/etc" openssl req -new -key "$(uri "$site_key")" -subj /CN=localhost \
-        -out "$scratch/etc/new.csr"
+    make_key_file "$site_key" "$scratch/etc"
+    rotation_step nginx-request.sh NEW_VERSION=1
     site_certify "$scratch/etc/old.crt"
     cp "$scratch/etc/old.crt" "$scratch/etc/$site_key.crt"
 
@@ -101,14 +99,13 @@ site_reload() {
     for pid in $old_workers; do wait_until test ! -e "/proc/$pid"; done
 }
 
-# Prepares version 2 and its certificate, and sets $site_id.
+# Prepares version 2 and its certificate.
 site_prepare() {
     rotation_step nginx-prepare.sh
     cp "$scratch/step" "$scratch/prepared"
     site_survives old
 
-    site_id=$(uri_bytes "$(version_id "$site_key" 2)")
-    rotation_step nginx-request.sh URI_ID="$site_id"
+    rotation_step nginx-request.sh NEW_VERSION=2
     site_certify "$scratch/etc/new.crt"
     [ "$(openssl x509 -pubkey -noout -in "$scratch/etc/old.crt")" != \
         "$(openssl x509 -pubkey -noout -in "$scratch/etc/new.crt")" ] || fail "the key is the same"
@@ -119,11 +116,11 @@ site_prepare() {
 
 # site_version_signs NUMBER: uses that version of the key by its CKA_ID.
 site_version_signs() {
-    local id
-    id=$(version_id "$site_key" "$1")
+    local key
+    key=$(as_officer key uri --token shared --label "$site_key" --version "$1")
 
     with_provider "$scratch/etc" openssl req -new -subj /CN=localhost -out /dev/null \
-        -key "pkcs11:token=shared;id=$(uri_bytes "$id");type=private" 2>"$scratch/step"
+        -key "$key" 2>"$scratch/step"
 }
 
 site_retire() {
@@ -145,7 +142,7 @@ site_retire() {
 }
 
 site_rotate_by_id() {
-    site_reload rotation_step nginx-switch.sh URI_ID="$site_id"
+    site_reload rotation_step nginx-switch.sh NEW_VERSION=2
     site_survives new
     rotation_step nginx-promote.sh
     site_survives new

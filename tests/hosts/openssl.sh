@@ -34,6 +34,27 @@ openssl_provider_makes_certificates_and_decrypts() {
     done
 }
 
+# The configuration lacks the PIN, and the label and the path need escaping.
+openssl_finds_keys_and_pins_by_their_uris() {
+    local label='a;b=c?d&e%41 "f"/\é' dir="$scratch/a; b&c?" key
+
+    needs_provider
+    mkdir "$dir"
+    cp "$scratch/etc/pin" "$dir/pin"
+    grep -v token-pin "$scratch/etc/openssl-provider.cnf" >"$dir/openssl.cnf"
+    set -- --token shared --label "$label"
+    as_officer key create "$@" --algorithm ec-p256 >/dev/null
+    "$bin/keymoot" key csr "$@" --subject /CN=a --pin-file "$dir/pin" |
+        openssl req -pubkey -noout >"$dir/public"
+    "$bin/keymoot" key uri "$@" --pin-source "$dir/pin" --pem --out "$dir/key.pem"
+
+    for key in "$dir/key.pem" "$("$bin/keymoot" key uri "$@" --pin-source "$dir/pin")"; do
+        OPENSSL_CONF=$dir/openssl.cnf openssl dgst -sha256 -sign "$key" -out "$dir/sig" "$data"
+        openssl dgst -sha256 -verify "$dir/public" -signature "$dir/sig" "$data"
+    done
+    as_officer key destroy "$@" --yes >/dev/null
+}
+
 openssl_engine_signs_with_ec_and_rsa() {
     needs_engine
     for key in ec rsa; do sign_with engine $key; done
@@ -54,6 +75,7 @@ openssl_loses_no_signature_when_the_leader_dies() {
 tests_openssl=(
     openssl_provider_signs_with_ec_rsa_and_pss
     openssl_provider_makes_certificates_and_decrypts
+    openssl_finds_keys_and_pins_by_their_uris
     openssl_engine_signs_with_ec_and_rsa
     openssl_loses_no_signature_when_the_leader_dies
 )
