@@ -19,6 +19,7 @@ dist_sysusers_DATA = contrib/systemd/sysusers.d/keymoot-server.conf \
 dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/keymoot-server.conf \
 	contrib/systemd/tmpfiles.d/keymoot-tools.conf
 p11kit_DATA = contrib/keymoot.module
+pkgdata_DATA = contrib/openssl.cnf
 dist_completion_DATA = contrib/completion/keymoot
 dist_examples_DATA = conf/backup.conf conf/client.conf conf/server.conf
 dist_policyexamples_DATA = conf/policy/migration.yaml conf/policy/production.yaml \
@@ -32,7 +33,7 @@ substitute = sed -e 's|@bindir[@]|$(bindir)|g' -e 's|@sbindir[@]|$(sbindir)|g' \
 	-e 's|@pkglibdir[@]|$(pkglibdir)|g' -e 's|@pkglibexecdir[@]|$(pkglibexecdir)|g' \
 	-e 's|@docdir[@]|$(docdir)|g' -e 's|@VERSION[@]|$(VERSION)|g'
 
-substituted = $(systemdunit_DATA) $(p11kit_DATA)
+substituted = $(systemdunit_DATA) $(p11kit_DATA) $(pkgdata_DATA)
 $(substituted): %: %.in Makefile
 	$(AM_V_GEN)$(MKDIR_P) $(@D) && $(substitute) $< >$@.tmp && mv $@.tmp $@
 CLEANFILES += $(substituted)

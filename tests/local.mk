@@ -40,7 +40,7 @@ include tests/unit/local.mk
 dist_check_SCRIPTS += tests/libraft-internals tests/type-names tests/dependencies
 TESTS += tests/libraft-internals tests/type-names tests/dependencies
 
-EXTRA_DIST += tests/debian-root.sh tests/deploy/hosts.sh
+EXTRA_DIST += tests/debian-root.sh tests/deploy
 EXTRA_DIST += tests/tsan.supp docs/faults.md tests/lib.sh tests/run tests/debian13 \
 	contrib/hosts/README.md contrib/hosts/snippet contrib/cluster.sh \
 	contrib/quickstart tests/dev.sh tests/fixture
