@@ -14,7 +14,7 @@ SERVERS = ["a", "b", "c"]
 BOOTSTRAP_COMMANDS_MAX = 12
 
 # Only a failing test waits this long. An alert takes more than a minute.
-TIMEOUT_S = 600
+TIMEOUT_S = 300
 
 PROMPT = r"[a-z,]+# "
 STEP = re.compile(
