@@ -6,7 +6,7 @@ docs_print_mechanisms_SOURCES = docs/print-mechanisms.c
 docs: docs/print-mechanisms
 	docs/print-mechanisms >$(srcdir)/docs/mechanisms.md
 
-dist_check_SCRIPTS += docs/check
+dist_check_SCRIPTS += docs/check docs/check-links
 TESTS += docs/check
 EXTRA_DIST += docs/keys.md docs/runbooks.md docs/troubleshooting.md
 EXTRA_DIST += ARCHITECTURE.md CONTRIBUTING.md PROTOCOL.md SECURITY.md \
