@@ -3,7 +3,7 @@
 sbin_PROGRAMS += keymootd
 keymootd_LDADD = server/libkmserver.la common/libkmtools.la common/libkmcommon.la \
 	$(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
-	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(SQLITE_LIBS) \
+	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) \
 	$(SYSTEMD_LIBS) $(GFSHARE_LIBS)
 EXTRA_DIST += conf/server.conf
 
@@ -283,8 +283,8 @@ server_libkmserver_la_SOURCES = \
 	server/net/hello.h \
 	server/net/http.c \
 	server/net/http.h \
-	server/net/http_exchange.c \
-	server/net/http_exchange.h \
+	server/net/http_tls.c \
+	server/net/http_tls.h \
 	server/net/nng_support.c \
 	server/net/nng_support.h \
 	server/net/peer_in.c \

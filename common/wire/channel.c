@@ -176,29 +176,6 @@ void km_channel_keep_buffers(struct km_channel *channel)
     SSL_clear_mode(channel->ssl, SSL_MODE_RELEASE_BUFFERS);
 }
 
-SSL *km_channel_use_socket(struct km_channel *channel, int fd)
-{
-    assert(channel->tls->is_server);
-
-    if (SSL_set_fd(channel->ssl, fd) != 1 || SSL_set_num_tickets(channel->ssl, 0) != 1) {
-        ERR_clear_error();
-        return NULL;
-    }
-
-    SSL_set_verify(channel->ssl, SSL_VERIFY_PEER, NULL /* keep the callback */);
-    return channel->ssl;
-}
-
-bool km_channel_socket_peer(struct km_channel *channel, struct km_identity *ret)
-{
-    if (!SSL_is_init_finished(channel->ssl) ||
-        km_channel_verify_peer(channel, SSL_get0_peer_certificate(channel->ssl)) != KM_OK)
-        return false;
-
-    *ret = channel->peer;
-    return true;
-}
-
 /* Starts the next outgoing frame. */
 static enum km_err begin_frame(struct km_channel *channel, enum kind kind)
 {

@@ -29,6 +29,7 @@
 #define KM_PART_MAX (60u * 1024)           /* plaintext bytes per frame */
 #define KM_MESSAGE_MAX (68u * 1024 * 1024) /* plaintext bytes per message */
 #define KM_CHANNEL_AGE_MAX_S 3600          /* the lifetime of a connection */
+#define KM_TLS_CHAIN_MAX 8                 /* certificates in an endpoint's chain file */
 #define KM_TLS_RELOAD_MS 1000              /* between checks for renewed certificates */
 
 /* The certificate, private key and trusted CA of one endpoint. It is immutable and reference
@@ -66,6 +67,19 @@ struct km_tls *km_tls_reload(struct km_tls *tls, bool may_change_identity);
  * Errors: KM_ERR_TLS. */
 enum km_err km_tls_verify_self(const struct km_tls *tls, struct km_error *error) KM_CHECKED;
 
+/* Verifies a client's `chain`, which starts with its own certificate, as a server's channel does,
+ * and writes its identity to `ret`. Enrolled certificates are refused. The caller must have proof
+ * that the client holds the key. Any thread. Errors: KM_ERR_IDENTITY, KM_ERR_NOMEM. */
+enum km_err km_tls_verify_client(struct km_tls *tls, STACK_OF(X509) * chain,
+                                 struct km_identity *ret, struct km_error *error) KM_CHECKED;
+
+/* Returns certificate `i` of the endpoint's chain, where 0 is its own, or NULL after the last. It
+ * lives as long as `tls`. */
+const X509 *km_tls_certificate(const struct km_tls *tls, unsigned i);
+
+/* Returns the endpoint's private key. It lives as long as `tls`. */
+const EVP_PKEY *km_tls_key(const struct km_tls *tls);
+
 /* Adds a reference and returns `tls`. Any thread. */
 struct km_tls *km_tls_ref(struct km_tls *tls);
 
@@ -100,16 +114,6 @@ void km_channel_accept_enrolled(struct km_channel *channel, km_issuer_check is_i
 /* By default a server's channel releases its record buffers (34 KB) after each message. This
  * makes it keep them, which is faster for a busy connection. */
 void km_channel_keep_buffers(struct km_channel *channel);
-
-/* Makes a server's new channel run ordinary TLS on the socket `fd`, which is borrowed, instead of
- * in frames. The client need not present a certificate, but one that it presents must be valid.
- * Returns the connection for SSL_read and SSL_write, which belongs to the channel, or NULL when out
- * of memory. */
-SSL *km_channel_use_socket(struct km_channel *channel, int fd);
-
-/* For a channel on a socket: returns true, and the client's identity in `ret`, if the handshake is
- * complete and the client has presented a certificate. */
-bool km_channel_socket_peer(struct km_channel *channel, struct km_identity *ret) KM_CHECKED;
 
 /* Advances the handshake with the received frame `in`, which is NULL in a client's first step.
  * If `*ret_len` is not 0, the caller sends `*ret_frame`, which is valid until the next call;

@@ -29,7 +29,6 @@
 
 #define KEY_FILE_MAX (64 * 1024)
 #define PEM_FILE_MAX (4 * 1024 * 1024)
-#define CHAIN_MAX 8 /* certificates in a chain file */
 #define VERIFY_DEPTH 4
 #define CIPHERS "TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256"
 
@@ -178,6 +177,40 @@ static int verify_chain(X509_STORE_CTX *store, void *arg)
     return X509_verify_cert(store);
 }
 
+enum km_err km_tls_verify_client(struct km_tls *tls, STACK_OF(X509) * chain,
+                                 struct km_identity *ret, struct km_error *error)
+{
+    X509_STORE_CTX *store = X509_STORE_CTX_new();
+    struct km_channel *channel = NULL;
+    enum km_err err = KM_OK;
+
+    /* Sets up the verification as libssl does in a handshake. */
+    if (!store || km_channel_new(tls, NULL, NULL, &channel) != KM_OK ||
+        !X509_STORE_CTX_init(store, SSL_CTX_get_cert_store(tls->ctx), sk_X509_value(chain, 0),
+                             chain) ||
+        !X509_STORE_CTX_set_ex_data(store, SSL_get_ex_data_X509_STORE_CTX_idx(), channel->ssl) ||
+        !X509_STORE_CTX_set_default(store, "ssl_client") ||
+        !X509_VERIFY_PARAM_set1(X509_STORE_CTX_get0_param(store), SSL_get0_param(channel->ssl))) {
+        err = km_fail(error, KM_ERR_NOMEM, "out of memory");
+        goto out;
+    }
+
+    X509_VERIFY_PARAM_set_auth_level(X509_STORE_CTX_get0_param(store),
+                                     SSL_get_security_level(channel->ssl));
+    X509_STORE_CTX_set_verify_cb(store, verify_cb);
+
+    if (verify_chain(store, NULL) == 1)
+        *ret = channel->peer;
+    else
+        err = km_fail(error, KM_ERR_IDENTITY, "%s", channel->error.reason);
+
+out:
+    X509_STORE_CTX_free(store);
+    km_channel_free(channel);
+    ERR_clear_error();
+    return err;
+}
+
 /* Stores the latest session ticket in the channel, which takes ownership of it. */
 static int ticket_cb(SSL *ssl, SSL_SESSION *session)
 {
@@ -265,9 +298,9 @@ static enum km_err use_certificates(struct km_tls *tls, struct km_error *error)
     STACK_OF(X509) *certs = sk_X509_new_null();
     enum km_err err = decode_pem(&tls->cert, certs, error);
 
-    if (!err && sk_X509_num(certs) > CHAIN_MAX)
-        err =
-            km_fail(error, KM_ERR_TLS, "%s: more than %d certificates", tls->cert.path, CHAIN_MAX);
+    if (!err && sk_X509_num(certs) > KM_TLS_CHAIN_MAX)
+        err = km_fail(error, KM_ERR_TLS, "%s: more than %d certificates", tls->cert.path,
+                      KM_TLS_CHAIN_MAX);
 
     for (int i = 0; !err && i < sk_X509_num(certs); i++) {
         X509 *cert = sk_X509_value(certs, i);
@@ -751,6 +784,22 @@ void km_tls_unref(struct km_tls *tls)
 const struct km_identity *km_tls_self(const struct km_tls *tls)
 {
     return &tls->self;
+}
+
+const X509 *km_tls_certificate(const struct km_tls *tls, unsigned i)
+{
+    STACK_OF(X509) *chain = NULL;
+
+    if (i == 0)
+        return SSL_CTX_get0_certificate(tls->ctx);
+
+    SSL_CTX_get0_chain_certs(tls->ctx, &chain);
+    return sk_X509_value(chain, (int)i - 1);
+}
+
+const EVP_PKEY *km_tls_key(const struct km_tls *tls)
+{
+    return SSL_CTX_get0_privatekey(tls->ctx);
 }
 
 unsigned km_tls_trust_epoch(const struct km_tls *tls)

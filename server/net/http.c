@@ -1,178 +1,194 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Accepts HTTP connections and polls them on one thread. Anybody may connect, so every connection
- * has a fixed deadline, and at a limit the source with the most connections loses its oldest one.
- * docs/internals/decisions.md explains why no HTTP library is used.
+ * Serves a fixed list of pages with libmicrohttpd, which runs one thread. nng's HTTP server is not
+ * used because it has no connection limit and no timeouts.
  */
-#include "config.h"
-
 #include "server/net/http.h"
 
-#include "common/util/clock.h"
 #include "common/wire/sp.h"
-#include "server/net/http_exchange.h"
+#include "server/net/http_tls.h"
 #include "server/net/remote_address.h"
+#include "server/util/log_limiter.h"
 #include "server/util/thread.h"
 
 #include <errno.h>
+#include <microhttpd.h>
 #include <netdb.h>
 #include <netinet/in.h>
-#include <poll.h>
-#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-#define ACCEPTS_PER_ROUND 256
-#define ROUND_MS 1000       /* the longest wait, and so the precision of deadlines */
-#define ACCEPT_PAUSE_MS 100 /* after accept has failed for lack of descriptors or memory */
-
-struct connection {
-    int fd;
-    short events; /* to wait for */
-    int64_t deadline_ms;
-    struct sockaddr_storage peer;
-    struct km_remote_source source;
-    struct km_http_exchange *exchange; /* NULL until data arrives */
-};
+#define CONNECTIONS_MAX 128u
+#define CONNECTIONS_PER_ADDRESS 16u
+#define IDLE_TIMEOUT_S 10u
+#define CONNECTION_BYTES ((size_t)8 * 1024) /* for a request with its headers */
+#define TLS_PRIORITIES "NORMAL:-VERS-ALL:+VERS-TLS1.3:-GROUP-DH-ALL"
 
 struct km_http {
-    int fd;
+    struct MHD_Daemon *daemon;
     bool is_local;
     const struct km_http_page *pages;
     void *arg;
-    pthread_t thread;
-    atomic_bool is_stopping;
 
     pthread_mutex_t lock; /* for `tls` */
     struct km_tls *tls;
-
-    /* Only the thread uses these. */
-    struct connection connections[KM_HTTP_CONNECTIONS_MAX]; /* oldest first */
-    size_t n_connections;
 };
 
-/* --- connections --- */
+/* --- TLS --- */
 
-static void close_connection(struct km_http *http, size_t i)
+/* Returns a new reference. */
+static struct km_tls *current_tls(struct km_http *http)
 {
-    struct connection *connection = &http->connections[i];
+    pthread_mutex_lock(&http->lock);
+    struct km_tls *tls = km_tls_ref(http->tls);
+    pthread_mutex_unlock(&http->lock);
 
-    km_http_exchange_free(connection->exchange);
-    close(connection->fd);
-
-    http->n_connections--;
-    memmove(connection, connection + 1, (http->n_connections - i) * sizeof(*connection));
+    return tls;
 }
 
-/* Returns the number of connections from `source`, and the index of the oldest if there is one. */
-static size_t count_connections(const struct km_http *http, const struct km_remote_source *source,
-                                size_t *ret_oldest)
+static gnutls_session_t session_of(struct MHD_Connection *connection)
 {
-    size_t n = 0;
-
-    for (size_t i = 0; i < http->n_connections; i++)
-        if (memcmp(&http->connections[i].source, source, sizeof(*source)) == 0 && n++ == 0)
-            *ret_oldest = i;
-    return n;
+    return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)->tls_session;
 }
 
-static void make_room(struct km_http *http, const struct km_remote_source *source)
-{
-    size_t victim = 0;
-    size_t most = count_connections(http, source, &victim);
-
-    if (most >= KM_HTTP_CONNECTIONS_PER_SOURCE) {
-        close_connection(http, victim);
-        return;
-    }
-
-    if (http->n_connections < KM_HTTP_CONNECTIONS_MAX)
-        return;
-
-    for (size_t i = 0; i < http->n_connections; i++) {
-        size_t oldest = 0;
-        size_t n = count_connections(http, &http->connections[i].source, &oldest);
-
-        if (n > most) {
-            most = n;
-            victim = oldest;
-        }
-    }
-
-    close_connection(http, victim);
-}
-
-static void accept_connections(struct km_http *http)
-{
-    for (int i = 0; i < ACCEPTS_PER_ROUND; i++) {
-        struct connection new = {.events = POLLIN, .deadline_ms = km_now_ms() + KM_HTTP_TIMEOUT_MS};
-        struct sockaddr *peer = (struct sockaddr *)&new.peer;
-        socklen_t len = sizeof(new.peer);
-
-        new.fd = accept4(http->fd, peer, &len, SOCK_CLOEXEC | SOCK_NONBLOCK);
-        if (new.fd < 0) {
-            if (errno == EMFILE || errno == ENFILE || errno == ENOBUFS || errno == ENOMEM)
-                (void)poll(NULL, 0, ACCEPT_PAUSE_MS);
-            return;
-        }
-
-        new.source = km_remote_source_of(peer);
-        make_room(http, &new.source);
-        http->connections[http->n_connections++] = new;
-    }
-}
-
-static void advance(struct km_http *http, struct connection *connection)
-{
-    if (!connection->exchange) {
-        pthread_mutex_lock(&http->lock);
-        connection->exchange =
-            km_http_exchange_new(connection->fd, (struct sockaddr *)&connection->peer,
-                                 http->is_local ? NULL : http->tls, http->pages, http->arg);
-        pthread_mutex_unlock(&http->lock);
-    }
-
-    connection->events = connection->exchange ? km_http_exchange_advance(connection->exchange) : 0;
-}
-
-static void run_round(struct km_http *http)
-{
-    struct pollfd polled[KM_HTTP_CONNECTIONS_MAX + 1];
-    size_t n = http->n_connections;
-
-    for (size_t i = 0; i < n; i++)
-        polled[i] = (struct pollfd){http->connections[i].fd, http->connections[i].events, 0};
-    polled[n] = (struct pollfd){http->fd, POLLIN, 0};
-
-    if (poll(polled, n + 1, ROUND_MS) < 0)
-        return;
-
-    /* Backwards, because closing a connection moves the later ones. */
-    for (size_t i = n; i-- > 0;) {
-        struct connection *connection = &http->connections[i];
-
-        if (polled[i].revents != 0)
-            advance(http, connection);
-        if (connection->events == 0 || km_now_ms() >= connection->deadline_ms)
-            close_connection(http, i);
-    }
-
-    if (polled[n].revents != 0)
-        accept_connections(http);
-}
-
-static void *run(void *arg)
+static void on_connection(void *arg, struct MHD_Connection *connection, void **state,
+                          enum MHD_ConnectionNotificationCode event)
 {
     struct km_http *http = arg;
 
-    while (!http->is_stopping)
-        run_round(http);
+    (void)state;
+    if (http->is_local || event != MHD_CONNECTION_NOTIFY_STARTED)
+        return;
 
-    while (http->n_connections > 0)
-        close_connection(http, http->n_connections - 1);
-    return NULL;
+    /* on_handshake has no argument of its own. libmicrohttpd reads this pointer only for PSKs. */
+    gnutls_session_set_ptr(session_of(connection), http);
+    gnutls_certificate_server_set_request(session_of(connection), GNUTLS_CERT_REQUEST);
+}
+
+static int on_handshake(gnutls_session_t session, const struct gnutls_cert_retr_st *info,
+                        gnutls_pcert_st **ret_chain, unsigned *ret_chain_len,
+                        gnutls_ocsp_data_st **ret_ocsp, unsigned *ret_ocsp_len,
+                        gnutls_privkey_t *ret_key, unsigned *ret_flags)
+{
+    struct km_tls *tls = current_tls(gnutls_session_get_ptr(session));
+    int rc = km_http_tls_credentials(tls, ret_chain, ret_chain_len, ret_key);
+
+    (void)info;
+    km_tls_unref(tls);
+    if (rc != 0) {
+        KM_LOG_LIMITED(KM_LOG_WARN, "http_address: cannot use the server's certificate: %s",
+                       gnutls_strerror(rc));
+        return -1;
+    }
+
+    *ret_ocsp = NULL;
+    *ret_ocsp_len = 0;
+    *ret_flags = GNUTLS_CERT_RETR_DEINIT_ALL;
+    return 0;
+}
+
+/* If the client has presented a valid certificate, fills in `identity` and points `caller` to it.
+ * Returns false for an invalid one. GnuTLS has verified in the handshake that the client holds the
+ * key of the first certificate (RFC 8446 4.4.3), and nothing else. */
+static bool authenticate(struct km_http *http, struct MHD_Connection *connection,
+                         struct km_identity *identity, struct km_http_caller *caller)
+{
+    struct km_error error = {0};
+    unsigned n = 0;
+
+    const gnutls_datum_t *certs = gnutls_certificate_get_peers(session_of(connection), &n);
+    if (!certs || n == 0)
+        return true;
+
+    struct km_tls *tls = current_tls(http);
+    enum km_err err = km_http_tls_verify(tls, certs, n, identity, &error);
+
+    km_tls_unref(tls);
+    if (err) {
+        KM_LOG_LIMITED(KM_LOG_WARN, "refused a request to http_address: %s", error.reason);
+        return false;
+    }
+
+    struct in6_addr host = km_remote_host_of(
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr);
+
+    memcpy(identity->address, &host, KM_ADDRESS_LEN);
+    caller->identity = identity;
+    return true;
+}
+
+/* --- requests --- */
+
+static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned status,
+                                 const char *type, char *text, size_t len,
+                                 enum MHD_ResponseMemoryMode mode)
+{
+    struct MHD_Response *response = MHD_create_response_from_buffer(len, text, mode);
+    if (!response) {
+        if (mode == MHD_RESPMEM_MUST_FREE)
+            free(text);
+        return MHD_NO;
+    }
+
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, type);
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_ALLOW, "GET, HEAD");
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONNECTION, "close");
+
+    enum MHD_Result result = MHD_queue_response(connection, status, response);
+    MHD_destroy_response(response);
+    return result;
+}
+
+static enum MHD_Result refuse(struct MHD_Connection *connection, unsigned status,
+                              const char *reason)
+{
+    return send_text(connection, status, "text/plain", (char *)(uintptr_t)reason, strlen(reason),
+                     MHD_RESPMEM_PERSISTENT);
+}
+
+static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,
+                                  const char *method, const char *version, const char *upload,
+                                  size_t *upload_len, void **state)
+{
+    struct km_http *http = arg;
+    const struct km_http_page *page = http->pages;
+    struct km_http_caller caller = {.is_local = http->is_local};
+    struct km_identity identity;
+    char *text = NULL;
+    size_t len = 0;
+
+    (void)version;
+    (void)upload;
+    (void)upload_len;
+    (void)state;
+    if (strcmp(method, MHD_HTTP_METHOD_GET) != 0 && strcmp(method, MHD_HTTP_METHOD_HEAD) != 0)
+        return refuse(connection, MHD_HTTP_METHOD_NOT_ALLOWED, "only GET and HEAD\n");
+
+    while (page->path && strcmp(page->path, url) != 0)
+        page++;
+    if (!page->path)
+        return refuse(connection, MHD_HTTP_NOT_FOUND, "no such page\n");
+
+    if (!http->is_local && !authenticate(http, connection, &identity, &caller))
+        return refuse(connection, MHD_HTTP_FORBIDDEN,
+                      "the certificate is not valid here; the server's log has the reason\n");
+
+    FILE *out = open_memstream(&text, &len);
+    if (!out)
+        return MHD_NO;
+
+    enum km_http_status status = page->write(http->arg, &caller, out);
+    bool is_written = !ferror(out);
+
+    if (fclose(out) != 0 || !is_written) {
+        free(text);
+        return MHD_NO;
+    }
+
+    return send_text(connection, status, page->type, text, len, MHD_RESPMEM_MUST_FREE);
 }
 
 /* --- opening and closing --- */
@@ -240,12 +256,34 @@ int km_http_listen(const char *address, struct km_error *error)
     return fd;
 }
 
-static void free_server(struct km_http *http)
+/* The library takes `fd`, and may close it even if it fails. */
+static struct MHD_Daemon *start_daemon(struct km_http *http, int fd)
 {
-    close(http->fd);
-    km_tls_unref(http->tls);
-    pthread_mutex_destroy(&http->lock);
-    free(http);
+    const struct MHD_OptionItem none[] = {{MHD_OPTION_END, 0, NULL}};
+    const struct MHD_OptionItem tls_options[] = {
+        {MHD_OPTION_HTTPS_PRIORITIES, 0, (void *)(uintptr_t)TLS_PRIORITIES},
+        {MHD_OPTION_HTTPS_CERT_CALLBACK2, 0, (void *)(uintptr_t)on_handshake},
+        {MHD_OPTION_END, 0, NULL},
+    };
+    sigset_t old;
+
+    km_thread_block_signals(&old);
+    /* clang-format off */
+    struct MHD_Daemon *daemon = MHD_start_daemon(
+        MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_ITC | (http->is_local ? 0 : MHD_USE_TLS),
+        0 /* port */, NULL, NULL, on_request, http,
+        MHD_OPTION_LISTEN_SOCKET, fd,
+        MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX,
+        MHD_OPTION_PER_IP_CONNECTION_LIMIT, CONNECTIONS_PER_ADDRESS,
+        MHD_OPTION_CONNECTION_TIMEOUT, IDLE_TIMEOUT_S,
+        MHD_OPTION_CONNECTION_MEMORY_LIMIT, CONNECTION_BYTES,
+        MHD_OPTION_NOTIFY_CONNECTION, on_connection, http,
+        MHD_OPTION_ARRAY, http->is_local ? none : tls_options,
+        MHD_OPTION_END);
+    /* clang-format on */
+    km_thread_restore_signals(&old);
+
+    return daemon;
 }
 
 enum km_err km_http_open(const char *address, struct km_tls *tls, const struct km_http_page *pages,
@@ -261,17 +299,19 @@ enum km_err km_http_open(const char *address, struct km_tls *tls, const struct k
         return km_fail(error, KM_ERR_NOMEM, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
     }
 
-    http->fd = fd;
     http->is_local = is_loopback(fd);
     http->pages = pages;
     http->arg = arg;
     http->tls = km_tls_ref(tls);
     pthread_mutex_init(&http->lock, NULL);
 
-    if (!km_thread_start(&http->thread, NULL, "km-http", run, http)) {
-        km_error_set(error, "%s: cannot start a thread: %s", address, strerror(errno));
-        free_server(http);
-        return KM_ERR_NOMEM;
+    http->daemon = start_daemon(http, fd);
+    if (!http->daemon) {
+        bool lacks_tls = !http->is_local && MHD_is_feature_supported(MHD_FEATURE_TLS) != MHD_YES;
+
+        km_http_close(http);
+        return km_fail(error, KM_ERR_NET, "%s: cannot start the HTTP server%s", address,
+                       lacks_tls ? ": libmicrohttpd lacks TLS; use a loopback address" : "");
     }
 
     *ret = http;
@@ -296,8 +336,9 @@ void km_http_close(struct km_http *http)
     if (!http)
         return;
 
-    http->is_stopping = true;
-    (void)shutdown(http->fd, SHUT_RD); /* wakes the thread */
-    pthread_join(http->thread, NULL);
-    free_server(http);
+    if (http->daemon)
+        MHD_stop_daemon(http->daemon);
+    km_tls_unref(http->tls);
+    pthread_mutex_destroy(&http->lock);
+    free(http);
 }

@@ -12,16 +12,9 @@
 #include <stddef.h>
 #include <stdio.h>
 
-#define KM_HTTP_CONNECTIONS_MAX 128
-#define KM_HTTP_CONNECTIONS_PER_SOURCE 16
-#define KM_HTTP_TIMEOUT_MS 10000 /* from accepting a connection to the end of the response */
-
 enum km_http_status {
     KM_HTTP_OK = 200,
-    KM_HTTP_BAD_REQUEST = 400,
     KM_HTTP_FORBIDDEN = 403,
-    KM_HTTP_NOT_FOUND = 404,
-    KM_HTTP_METHOD_NOT_ALLOWED = 405,
     KM_HTTP_UNAVAILABLE = 503,
 };
 
@@ -44,11 +37,13 @@ int km_http_listen(const char *address, struct km_error *error);
 struct km_http;
 
 /* Starts serving on `address` (host:port), and takes a reference to `tls`. `pages` and `arg` are
- * borrowed until km_http_close. Errors, with `error`: KM_ERR_NET (cannot listen), KM_ERR_NOMEM. */
+ * borrowed until km_http_close. Errors, with `error`: KM_ERR_NET (cannot listen or start),
+ * KM_ERR_NOMEM. */
 enum km_err km_http_open(const char *address, struct km_tls *tls, const struct km_http_page *pages,
                          void *arg, struct km_http **ret, struct km_error *error) KM_CHECKED;
 
-/* Makes new connections use `tls`, and takes a reference to it. `http` may be NULL. Any thread. */
+/* Makes new handshakes and requests use `tls`, and takes a reference to it. `http` may be NULL. Any
+ * thread. */
 void km_http_set_tls(struct km_http *http, struct km_tls *tls);
 
 /* Waits for a page that is being written, then stops and frees the server. `http` may be NULL. */

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """/metrics and /health on an address that is not a loopback address."""
 
+import contextlib
 import socket
 import ssl
 import subprocess
@@ -9,9 +10,10 @@ from fixture.case import slow
 from fixture.cluster import TEST_POLICY
 from fixture.enrollment import revoke, succeeded
 from fixture.environment import TIMEOUT_S, wait_until
-from monitoring_case import MonitoringTest, https_address
+from monitoring_case import SERVER_NAME, MonitoringTest, https_address
 
 CONNECTIONS_MAX = 128
+CONNECTIONS_PER_ADDRESS = 16
 
 
 def has_ended(connection):
@@ -73,9 +75,37 @@ class Https(MonitoringTest):
         self.cluster.run_offline("pki", "init", "--dir", other, "--cluster", name)
         self.cluster.run_offline("pki", "issue", "--dir", other, "--role", "auditor", "--name", "x")
 
-        with self.assertRaises(OSError):
-            self.get("/metrics", connection=self.connect_tls((other / "x.crt", other / "x.key")))
+        connection = self.connect_tls((other / "x.crt", other / "x.key"))
+        status, text = self.get("/metrics", connection=connection)
+        self.assertEqual(status, 403)
+        self.assertIn("not valid here", text)
         wait_until(lambda: "its CA is not in" in self.cluster.servers[0].log(), "it is logged")
+
+    @slow
+    def test_a_certificate_is_useless_without_its_key(self):
+        self.start_with_https()
+        cert, key = self.files_of("auditor/prometheus")
+
+        # OpenSSL compares only the public half of a key file with the certificate.
+        convert = ["openssl", "ec", "-in", key, "-outform", "DER"]
+        der = bytearray(subprocess.run(convert, check=True, capture_output=True).stdout)
+        der[20] ^= 1  # in the private scalar (RFC 5915)
+        forged = self.cluster.directory / "forged.key"
+        forged.write_text(ssl.DER_cert_to_PEM_cert(der).replace("CERTIFICATE", "EC PRIVATE KEY"))
+
+        connection = self.connect_tls((cert, forged))
+        with self.assertRaises(OSError):
+            self.get("/metrics", connection=connection)
+        self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
+
+    @slow
+    def test_tls_1_2_is_refused(self):
+        self.start_with_https()
+        context = ssl.create_default_context(cafile=self.cluster.directory / "pki/ca.crt")
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+
+        with self.assertRaises(OSError):
+            context.wrap_socket(self.connect_plain("127.0.2.1"), server_hostname=SERVER_NAME)
 
     @slow
     def test_health_gives_no_reason(self):
@@ -94,7 +124,12 @@ class Https(MonitoringTest):
 
         self.cluster.run_offline("pki", "renew", pki / "a.crt", "--dir", pki, "--days", "99")
         renewed = ssl.PEM_cert_to_DER_cert((pki / "a.crt").read_text())
-        wait_until(lambda: self.connect_tls().getpeercert(True) == renewed, "it is presented")
+
+        def is_presented():
+            with self.connect_tls() as connection:
+                return connection.getpeercert(True) == renewed
+
+        wait_until(is_presented, "it is presented")
         self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
 
     @slow
@@ -116,21 +151,30 @@ class Https(MonitoringTest):
         openssl("verify -CAfile ca.crt a.crt")
 
     @slow
-    def test_floods_do_not_displace_a_scrape_from_another_host(self):
+    def test_a_flood_from_one_address_does_not_block_another(self):
+        self.start_with_https()
+
+        flood = [self.connect_plain("127.0.2.1") for _ in range(2 * CONNECTIONS_MAX)]
+        excess = flood[CONNECTIONS_PER_ADDRESS:]
+        wait_until(lambda: all(map(has_ended, excess)), "the excess is closed")
+
+        self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
+
+    @slow
+    def test_a_flood_from_many_addresses_affects_only_new_http_connections(self):
         self.start_with_https()
         scrape = self.connect_tls(self.files_of("auditor/prometheus"), source="127.0.1.1")
 
-        # Ten hosts exceed both the limit for each source and the total.
         flood = [self.connect_plain(f"127.0.2.{i % 10 + 1}") for i in range(2 * CONNECTIONS_MAX)]
-        wait_until(lambda: sum(map(has_ended, flood)) > CONNECTIONS_MAX, "the excess is closed")
-
         self.assertEqual(self.get("/metrics", connection=scrape)[0], 200)
-        probe = self.connect_tls(source="127.0.1.2")
-        self.assertEqual(self.get("/health", connection=probe)[0], 200)
         self.cluster.new_token()
 
+        for connection in flood:
+            connection.close()
+        self.assertEqual(self.get("/health")[0], 200)
+
     @slow
-    def test_a_request_that_never_ends_is_cut_off(self):
+    def test_a_handshake_that_never_ends_is_cut_off(self):
         self.start_with_https()
         connection = self.connect_plain("127.0.2.1")
         connection.sendall(b"\x16\x03\x01\x3f\xff")  # the header of a TLS record of 16 KiB
@@ -148,13 +192,17 @@ class Https(MonitoringTest):
     def test_malformed_requests_are_refused(self):
         self.start_with_https()
 
-        for request, expected in (
-            (b"\r\n\r\n", b"HTTP/1.1 400"),
-            (b"GET /health\r\n\r\n", b"HTTP/1.1 400"),
-            (b"GET /" + b"x" * 4000 + b" HTTP/1.1\r\n\r\n", b"HTTP/1.1 400"),
-            (b"GET /%s%n HTTP/1.0\n\n", b"HTTP/1.1 404"),
-            (b"GET /health HTTP/1.1\r\n".ljust(8192, b"x"), b""),
+        # The response, if there is one, depends on the version of libmicrohttpd.
+        for request in (
+            b"nonsense\r\n\r\n",
+            b"GET /health\r\n\r\n",
+            b"GET /" + b"x" * 4000 + b" HTTP/1.1\r\n\r\n",
+            b"GET /%s%n HTTP/1.0\n\n",
+            b"GET /health HTTP/1.1\r\n".ljust(8192, b"x"),
         ):
             connection = self.connect_tls()
             connection.sendall(request)
-            self.assertEqual(connection.recv(12), expected)
+            with contextlib.suppress(ConnectionError):
+                self.assertRegex(connection.recv(12), rb"^(HTTP/1\.[01] 4..)?$", request[:30])
+
+        self.assertEqual(self.get("/health")[0], 200)

@@ -1,0 +1,21 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Connects GnuTLS, which libmicrohttpd uses, to the server's struct km_tls. Private to http.c.
+ */
+#ifndef KM_NET_HTTP_TLS_H
+#define KM_NET_HTTP_TLS_H
+
+#include "common/wire/channel.h"
+
+#include <gnutls/abstract.h>
+
+/* Copies the certificate chain and the private key of `tls`. The caller passes them to GnuTLS with
+ * GNUTLS_CERT_RETR_DEINIT_ALL, which frees them. Returns 0 or a GnuTLS error code. */
+int km_http_tls_credentials(const struct km_tls *tls, gnutls_pcert_st **ret_chain,
+                            unsigned *ret_chain_len, gnutls_privkey_t *ret_key) KM_CHECKED;
+
+/* Decodes `n` certificates in DER, and passes them to km_tls_verify_client. Errors: as that. */
+enum km_err km_http_tls_verify(struct km_tls *tls, const gnutls_datum_t *certs, unsigned n,
+                               struct km_identity *ret, struct km_error *error) KM_CHECKED;
+
+#endif
