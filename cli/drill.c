@@ -145,9 +145,12 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
     if (code != CLI_PROCEED)
         return code;
 
+    catch_signals();
+    if (drill_check_restart(&fault, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_REFUSED, "drill: %s", error.reason);
+
     struct drill_report report = new_report(1, false /* is_all */);
     drill_result_init(report.results, drill->name, drill->description);
-    catch_signals();
     drill_run_fault(&fault, session->client, report.results);
 
     code = publish(&report, &session->options);
@@ -289,7 +292,8 @@ static bool run_planned(struct session *session, const struct drill *drill, cons
         return false;
     }
 
-    if (prepare_safe_fault(session, drill, target, &fault, &error) != KM_OK) {
+    if (prepare_safe_fault(session, drill, target, &fault, &error) != KM_OK ||
+        drill_check_restart(&fault, &error) != KM_OK) {
         skip(result, error.reason);
         return true;
     }

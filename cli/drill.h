@@ -44,6 +44,7 @@ struct drill_options {
     const char *run;
     const char *start;
     const char *stop;
+    const char *check;
     const char *pid_file;
     const char *data;
     const char *ca_dir;
@@ -117,8 +118,8 @@ bool drill_is_target(const struct drill_fault *fault, const Kmw__Server *server)
 /* True if `server` replies, has an HSM, and that HSM works. */
 bool drill_hsm_works(const char *config, const Kmw__Server *server);
 
-/* Checks that there is a leader, and that every server is up, serves, has caught up and has a
- * working HSM if it has one. Errors: KM_ERR_BUSY. */
+/* Checks that there is a leader, and that every server is up, serves, has caught up, has its
+ * master key in a file, and has a working HSM if it has one. Errors: KM_ERR_BUSY. */
 enum km_err drill_check_health(struct km_client *client, const char *config,
                                struct km_error *error) KM_CHECKED;
 
@@ -136,8 +137,13 @@ enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *erro
 void drill_print_commands(const struct drill_fault *fault);
 
 /* Runs `text`, a command of drill.def, on each target, or asks the operator to. Ctrl-C does not
- * reach the command. Logs an error and returns false if it fails on a target. */
+ * reach the command. Logs an error and returns false if it fails on a target, or exceeds --timeout
+ * there. */
 bool drill_run_command(const struct drill_fault *fault, const char *text);
+
+/* Runs the command of --check on each target, if the drill ends the server's process. Errors:
+ * KM_ERR_DENIED. */
+enum km_err drill_check_restart(const struct drill_fault *fault, struct km_error *error) KM_CHECKED;
 
 /* --- running drills; `ret` comes from drill_result_init --- */
 

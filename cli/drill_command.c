@@ -6,21 +6,41 @@
 #include "cli/drill.h"
 #include "cli/pki.h"
 
+#include "common/util/clock.h"
 #include "common/util/log.h"
 
-#include <errno.h>
 #include <openssl/pem.h>
 #include <spawn.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #define COMMAND_MAX 8192
+#define POLL_US 5000
+#define TIMED_OUT (-2)
 
 /* An interrupted command could leave a fault half injected or half undone. */
 #define IGNORE_INTERRUPTS "trap '' INT HUP; "
 
-#define PID_BY_PORT "$(ss -Hltnp 'sport = :%s' | sed -n 's/.*pid=\\([0-9]*\\).*/\\1/p' | head -1)"
+#define PID_BY_PORT \
+    "ss -Hltnp 'sport = :%s' | sed -n 's/.*\"keymootd\",pid=\\([0-9]*\\).*/\\1/p' | sort -u"
+
+/* A pid file may be stale, and several servers may use one port on different addresses. */
+#define VERIFIED_PID                                                         \
+    "$(p=$({find-pid}); grep -qsx keymootd \"/proc/$p/comm\" && echo $p || " \
+    "echo found no keymootd process, or several >&2)"
+
+/* Another user may have made a symbolic link to a directory of root. That user can also trace the
+ * script, so it gets no terminal and no environment. */
+#define AS_OWNER                                                                     \
+    "as_owner() ( cd \"$1\" && u=$(stat -c %u .) || exit; "                          \
+    "if [ $u = 0 ] && [ \"$PWD\" != \"$(pwd -P)\" ]; then "                          \
+    "echo \"$1 leads through a symbolic link to a directory of root\"; exit 1; fi; " \
+    "as=; [ $u = $(id -u) ] || "                                                     \
+    "as=\"setsid -w setpriv --reuid=$u --regid=65534 --clear-groups --reset-env\"; " \
+    "umask 077; $as sh -eCc \"$2\" sh \"$3\" </dev/null )"
+
 #define WAIT_FOR_EXIT          \
     "for i in $(seq 600); do " \
     "grep -Eqs '^(State:.[^Z]|Threads:.([2-9]|..))' /proc/$p/status || break; sleep 0.1; done"
@@ -124,7 +144,10 @@ static void expand(char ret[COMMAND_MAX], const char *text, const struct drill_f
         const char *name;
         const char *value;
     } placeholders[] = {
-        {"{pid}", options->pid_file ? "$(cat {pid-file})" : pid_by_port},
+        {"{pid}", VERIFIED_PID},
+        {"{find-pid}", options->pid_file ? "cat {pid-file}" : pid_by_port},
+        {"{as-owner}", AS_OWNER},
+        {"{check}", options->check},
         {"{pid-file}", options->pid_file ? options->pid_file : ""},
         {"{keep-down}", options->stop ? " && {stop}" : ""},
         {"{stop}", options->stop ? options->stop : ""},
@@ -209,22 +232,71 @@ static void print_command(const struct drill_fault *fault, const char *text, boo
     }
 }
 
+static bool needs_restart(const struct drill *drill)
+{
+    return strstr(drill->undo, "{start}") != NULL;
+}
+
 void drill_print_commands(const struct drill_fault *fault)
 {
-    fprintf(stderr, "%s: %s.\nWith load on token '%s', the drill runs:\n", fault->drill->name,
-            fault->drill->description, fault->options->load.token);
+    fprintf(stderr, "%s: %s.\n", fault->drill->name, fault->drill->description);
+    if (needs_restart(fault->drill)) {
+        fputs("The drill continues only if this succeeds:\n", stderr);
+        print_command(fault, "{check}", true /* is_preview */);
+    }
+
+    fprintf(stderr, "With load on token '%s', the drill runs:\n", fault->options->load.token);
     print_command(fault, fault->drill->inject, true /* is_preview */);
     fprintf(stderr, "After %u s, it runs:\n", fault->options->seconds);
     print_command(fault, fault->drill->undo, true /* is_preview */);
 }
 
-/* Returns the exit status of `line`, or -1. Unlike system(), this lets the drill see signals
+/* Kills a command and its descendants, except for daemons that it has started. A command has no
+ * process group of its own, because ssh could then not prompt on the terminal. */
+static void kill_command(pid_t pid)
+{
+    char path[64];
+    char word[16];
+
+    if (getpgid(pid) != getpgrp())
+        return;
+
+    kill(pid, SIGSTOP);
+    snprintf(path, sizeof(path), "/proc/%d/task/%d/children", (int)pid, (int)pid);
+    FILE *children = fopen(path, "re");
+    while (children && fscanf(children, "%15s", word) == 1)
+        kill_command((pid_t)strtol(word, NULL, 10));
+
+    if (children)
+        fclose(children);
+    kill(pid, SIGKILL);
+}
+
+/* Returns the exit status of the child `pid`, TIMED_OUT or -1. */
+static int wait_for_command(pid_t pid, unsigned timeout_s)
+{
+    const int64_t deadline_ms = km_now_ms() + (int64_t)timeout_s * 1000;
+    int status = 0;
+    pid_t ended;
+
+    while ((ended = waitpid(pid, &status, WNOHANG)) == 0 && km_now_ms() < deadline_ms)
+        usleep(POLL_US);
+    if (ended != 0)
+        return ended == pid && WIFEXITED(status) ? WEXITSTATUS(status) : -1;
+
+    /* The shell may have become a program that this user cannot kill, such as sudo. */
+    kill_command(pid);
+    if (kill(pid, SIGKILL) == 0)
+        waitpid(pid, NULL, 0);
+    return TIMED_OUT;
+}
+
+/* Runs `line`, and returns as wait_for_command. Unlike system(), this lets the drill see signals
  * meanwhile, and keeps the command's output out of the report. */
-static int run_shell(char *line)
+static int run_shell(char *line, unsigned timeout_s)
 {
     char *arguments[] = {"sh", "-c", line, NULL};
     posix_spawn_file_actions_t actions;
-    int status = 0;
     pid_t pid;
 
     if (strlen(line) + 16 >= COMMAND_MAX || posix_spawn_file_actions_init(&actions) != 0)
@@ -234,13 +306,7 @@ static int run_shell(char *line)
         posix_spawn_file_actions_adddup2(&actions, STDERR_FILENO, STDOUT_FILENO) == 0 &&
         posix_spawn(&pid, "/bin/sh", &actions, NULL, arguments, environ) == 0;
     posix_spawn_file_actions_destroy(&actions);
-    if (!is_started)
-        return -1;
-
-    while (waitpid(pid, &status, 0) < 0)
-        if (errno != EINTR)
-            return -1;
-    return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
+    return is_started ? wait_for_command(pid, timeout_s) : -1;
 }
 
 bool drill_run_command(const struct drill_fault *fault, const char *text)
@@ -259,12 +325,31 @@ bool drill_run_command(const struct drill_fault *fault, const char *text)
         char line[COMMAND_MAX] = IGNORE_INTERRUPTS;
 
         build_line(line, text, fault, fault->targets[i], false /* is_preview */);
-        int status = run_shell(line);
-        if (status != 0)
+        int status = run_shell(line, fault->options->timeout_s);
+        if (status == TIMED_OUT)
+            has_succeeded = KM_LOG_FAILURE(
+                false, "drill: command for server %s did not end within %u s (--timeout): %s",
+                fault->targets[i]->name, fault->options->timeout_s,
+                line + strlen(IGNORE_INTERRUPTS));
+        else if (status != 0)
             has_succeeded =
                 KM_LOG_FAILURE(false, "drill: command for server %s failed with status %d: %s",
                                fault->targets[i]->name, status, line + strlen(IGNORE_INTERRUPTS));
     }
 
     return has_succeeded;
+}
+
+enum km_err drill_check_restart(const struct drill_fault *fault, struct km_error *error)
+{
+    if (!needs_restart(fault->drill))
+        return KM_OK;
+
+    if (!fault->options->run)
+        fputs("Run this check, and press Ctrl-C if it fails:\n", stderr);
+    if (!drill_run_command(fault, "{check}"))
+        return km_fail(error, KM_ERR_DENIED,
+                       "a target might not start again, because its check failed; correct the "
+                       "server, or the command in --check");
+    return KM_OK;
 }

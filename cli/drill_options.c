@@ -104,6 +104,9 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
         {"stop", KM_OPT_TEXT, &opt->stop, "COMMAND",
          .help = "command that keeps a killed server from being restarted (default: stop "
                  "keymootd.service; with --start, none)"},
+        {"check", KM_OPT_TEXT, &opt->check, "COMMAND",
+         .help = "command that must succeed on a server before it is killed or stopped (default: "
+                 "keymootd --config /etc/keymoot/server.conf --check)"},
         {"pid-file", KM_OPT_TEXT, &opt->pid_file, "FILE",
          .help = "file on a server with its process id (default: find the process by its port)"},
         {"data-dir", KM_OPT_TEXT, &opt->data, "DIR",
@@ -123,7 +126,7 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
                      : "objective: longest delay of a change (default: a failover and a lease)",
          .min = 1, .max = 3600000},
         {"timeout", KM_OPT_NUMBER, &opt->timeout_s, "SECONDS",
-         .help = "time to wait for full health before and after a fault (default: 60)", .min = 1,
+         .help = "time to wait for each command, and for full health (default: 60)", .min = 1,
          .max = 86400},
         {"go", KM_OPT_FLAG, &opt->go, NULL,
          .help = "run after confirmation; without --go or --yes, this is a dry run"},
@@ -135,6 +138,7 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
     add_rows(table, rows);
     opt->load.module = module ? module : KM_MODULE_FILE;
     opt->load.threads = 8;
+    opt->check = "keymootd --config /etc/keymoot/server.conf --check";
     opt->data = "/var/lib/keymoot";
     opt->certificate = "/etc/keymoot/server/server";
     opt->seconds = 5;

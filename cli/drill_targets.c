@@ -236,6 +236,8 @@ static enum km_err check_own_status(const Kmw__Server *server, const Kmw__Cluste
     if (own->problem[0] != '\0' || !own->lease_valid)
         return km_fail(error, KM_ERR_BUSY, "server %s does not serve: %s", server->name,
                        own->problem[0] != '\0' ? own->problem : "it has no lease");
+    if (own->master_key_warning[0] != '\0')
+        return km_fail(error, KM_ERR_BUSY, "server %s: %s", server->name, own->master_key_warning);
     if (self->applied < commit_index)
         return km_fail(error, KM_ERR_BUSY, "server %s has not caught up", server->name);
     if (own->hsm && !is_working(own->hsm))

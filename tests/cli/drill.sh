@@ -12,6 +12,8 @@ export KEYMOOT_MODULE=$module
 # The tests may change these. The last holds words to put before the command.
 start_command="setsid $bin/keymootd --config $c/{server}/server.conf </dev/null"
 start_command+=" >>$c/{server}/out 2>&1 & echo \$! >$c/{server}/pid"
+check_command="$bin/keymootd --config $c/{server}/server.conf --check"
+run_prefix='sh -c'
 fault_s=5
 drill_launcher=
 
@@ -19,7 +21,8 @@ drill_launcher=
 drill() {
     $drill_launcher "$bin/keymoot" drill "$1" --config "$c/operator.conf" \
         --client-config "$c/client.conf" --token shared --pin-file "$scratch/pin" \
-        --seconds $fault_s --run 'sh -c' --start "$start_command" "${@:2}" \
+        --seconds $fault_s --run "$run_prefix" --start "$start_command" \
+        --check "$check_command" "${@:2}" \
         <"${drill_input:-/dev/null}" >"$report" 2>"$messages"
 }
 
