@@ -138,8 +138,11 @@ void doctor_check_server(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_ERROR, "the server is not running");
         doctor_remedy(doctor, "systemctl start keymootd; if that fails, journalctl -u keymootd");
     } else if (!has_server_errors(doctor)) {
-        doctor_add(doctor, DOCTOR_OK, "the server is running, and would start again as user %s",
-                   json_string_value(json_object_get(check, "user")));
+        doctor_add(
+            doctor, DOCTOR_OK,
+            "the server is running, and passes `keymootd --check` as user %s (which does not "
+            "try an HSM's PIN)",
+            json_string_value(json_object_get(check, "user")));
     }
 }
 
@@ -212,6 +215,15 @@ static bool is_open_to_others(const char *path)
     return stat(path, &st) == 0 && (st.st_mode & S_IRWXO);
 }
 
+/* A mistaken data_dir may name a directory that other programs need. */
+static bool holds_server_data(const char *data_dir)
+{
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/raft", data_dir);
+    return access(path, F_OK) == 0;
+}
+
 static void check_view_permissions(struct doctor *doctor, const struct doctor_view *view)
 {
     const char *path = NULL;
@@ -221,13 +233,14 @@ static void check_view_permissions(struct doctor *doctor, const struct doctor_vi
     check_not_writable(doctor, view->conf.ca);
 
     if (is_server_view(doctor, view)) {
-        if (is_open_to_others(view->data_dir)) {
+        if (is_open_to_others(view->data_dir) && holds_server_data(view->data_dir)) {
             doctor_add(doctor, DOCTOR_WARNING, "%s is open to every user", view->data_dir);
             doctor_remedy(doctor, "chmod 700 %s", view->data_dir);
         }
     } else if (has_unreadable_file(view, &path)) {
         doctor_add(doctor, DOCTOR_ERROR, "this user cannot read %s", path);
-        doctor_remedy(doctor, "if this is the user that needs it: chown %u %s", geteuid(), path);
+        doctor_remedy(doctor, "if the file belongs to keymoot and this user needs it: chown %u %s",
+                      geteuid(), path);
     } else if (is_open_to_others(view->conf.key)) {
         doctor_add(doctor, DOCTOR_ERROR, "the private key %s is open to every user",
                    view->conf.key);

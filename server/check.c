@@ -8,6 +8,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
 #include "server/ports.h"
 #include "server/preflight.h"
@@ -59,6 +60,11 @@ static void add_error(struct report *report, const char *check, struct km_error 
     report->n_errors++;
 }
 
+static bool is_service_config(const char *path)
+{
+    return km_file_stamp(path) != 0 && km_file_stamp(path) == km_file_stamp(SERVICE_CONFIG);
+}
+
 /* --- the server's user --- */
 
 /* Returns the user that the server of `path` is expected to run as. */
@@ -68,7 +74,7 @@ static uid_t expected_user(const char *path)
     struct km_server_conf conf;
     struct km_error error = {0};
 
-    if (service && km_file_stamp(path) != 0 && km_file_stamp(path) == km_file_stamp(SERVICE_CONFIG))
+    if (service && is_service_config(path))
         return service->pw_uid;
     if (km_server_conf_read(path, &conf, &error) != KM_OK)
         return 0;
@@ -93,6 +99,69 @@ static enum km_err become_user(const char *path, const char *name, struct km_err
                        km_preflight_user());
 
     return km_service_user_become(uid, error);
+}
+
+/* --- the sandbox of keymootd.service --- */
+
+static const char *const unit_writable[] = {
+    "/var/lib/keymoot",
+    "/var/lib/keymoot-mark",
+    "/var/lib/keymoot-softhsm",
+    "/var/log/keymoot",
+    "/dev",
+    NULL,
+};
+static const char *const unit_hidden[] = {"/home", "/root", "/run/user", "/tmp", "/var/tmp", NULL};
+
+static bool is_below(const char *path, const char *const *directories)
+{
+    for (; *directories; directories++) {
+        size_t len = strlen(*directories);
+
+        if (strncmp(path, *directories, len) == 0 && (path[len] == '/' || path[len] == '\0'))
+            return true;
+    }
+
+    return false;
+}
+
+/* An administrator who has changed the unit may have opened other paths. */
+static bool has_packaged_unit(const char *config)
+{
+    return is_service_config(config) && km_file_exists("/run/systemd/system") &&
+           !km_file_exists("/etc/systemd/system/keymootd.service") &&
+           !km_file_exists("/etc/systemd/system/keymootd.service.d");
+}
+
+static void warn_of_sandbox(struct report *report, const char *verb, const char *path)
+{
+    struct km_error error = {0};
+
+    km_error_set(&error, "the sandbox of keymootd.service does not let the server %s %s", verb,
+                 path);
+    add_result(report, "sandbox", "warning", error.reason,
+               "use a path in /etc/keymoot/server, /var/lib/keymoot or /var/log/keymoot, or allow "
+               "this one with `systemctl edit keymootd`");
+}
+
+static void check_sandbox(const struct km_server_conf *conf, struct report *report)
+{
+    const char *written[] = {conf->data_dir, conf->watermark_dir, conf->log};
+    const char *loaded[] = {conf->certificate, conf->key, conf->ca, conf->hsm.library};
+    const char *sources[] = {conf->master_key, conf->hsm.pin};
+    char path[PATH_MAX];
+
+    for (size_t i = 0; i < sizeof(written) / sizeof(written[0]); i++)
+        if (written[i][0] == '/' && !is_below(written[i], unit_writable))
+            warn_of_sandbox(report, "write", written[i]);
+
+    for (size_t i = 0; i < sizeof(loaded) / sizeof(loaded[0]); i++)
+        if (loaded[i] && is_below(loaded[i], unit_hidden))
+            warn_of_sandbox(report, "read", loaded[i]);
+
+    for (size_t i = 0; i < sizeof(sources) / sizeof(sources[0]); i++)
+        if (sources[i] && km_source_path(sources[i], path) && is_below(path, unit_hidden))
+            warn_of_sandbox(report, "read", path);
 }
 
 /* --- the checks --- */
@@ -170,6 +239,9 @@ int km_check_main(const char *path, const char *user, bool is_json)
         add_error(&report, "configuration", &error, "correct the file");
     else
         run_checks(&conf, &report);
+
+    if (report.has_run_checks && has_packaged_unit(path))
+        check_sandbox(&conf, &report);
 
     if (is_json)
         print_json(&report);

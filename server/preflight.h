@@ -54,8 +54,8 @@ void km_preflight_fini(struct km_preflight *preflight);
 const char *km_preflight_user(void);
 
 /* Checks that this user has the access `mode` (R_OK, W_OK, X_OK) to `path`, if it exists. The
- * reason names the file or directory at fault, and a command that grants access. Errors:
- * KM_ERR_DENIED, KM_ERR_IO. */
+ * reason names the file or directory at fault, and suggests chown only for what evidently belongs
+ * to the server. Errors: KM_ERR_DENIED, KM_ERR_IO (also for a dangling symbolic link). */
 enum km_err km_preflight_access(const char *path, int mode, struct km_error *error) KM_CHECKED;
 
 /* As km_preflight_access, but if `path` does not exist, checks that this user can create it. */

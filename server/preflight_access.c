@@ -5,6 +5,8 @@
  */
 #include "server/preflight.h"
 
+#include "common/util/file.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <libgen.h>
@@ -32,6 +34,27 @@ const char *km_preflight_user(void)
     return name;
 }
 
+/* True if `path` is a directory of the packaged server, or is in a directory of this user. Any
+ * other path may be a mistake that names a file of the system, and so may a link. */
+static bool belongs_to_server(const char *path)
+{
+    char copy[PATH_MAX];
+    struct stat st;
+
+    if (lstat(path, &st) != 0 ||
+        !(S_ISDIR(st.st_mode) || (S_ISREG(st.st_mode) && st.st_nlink == 1)))
+        return false;
+    if (strcmp(path, "/var/lib/keymoot") == 0 || strcmp(path, "/var/lib/keymoot-mark") == 0)
+        return true;
+
+    /* With such an ending, lstat follows a link, and dirname does not yield the parent. */
+    if (strchr("/.", path[strlen(path) - 1]))
+        return false;
+
+    snprintf(copy, sizeof(copy), "%s", path);
+    return stat(dirname(copy), &st) == 0 && st.st_uid == geteuid();
+}
+
 static enum km_err explain_denial(const char *path, int mode, struct km_error *error)
 {
     const char *user = km_preflight_user();
@@ -46,12 +69,17 @@ static enum km_err explain_denial(const char *path, int mode, struct km_error *e
 
     if (strcmp(nearest, path) != 0)
         return km_fail(error, KM_ERR_DENIED,
-                       "user %s cannot %s %s, because it cannot enter %s; give %s access to that "
-                       "directory with chown or chmod, or move the file",
+                       "user %s cannot %s %s, because it cannot enter %s; move the file, or "
+                       "let %s enter that directory",
                        user, verb, path, nearest, user);
     if (st.st_uid == geteuid())
         return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s; run chmod u+rwX %s", user, verb,
                        path, path);
+    if (!belongs_to_server(path))
+        return km_fail(error, KM_ERR_DENIED,
+                       "user %s cannot %s %s; correct the path or, if it is meant for this server, "
+                       "give %s access to it",
+                       user, verb, path, user);
 
     return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s; run chown %s%s %s", user, verb,
                    path, S_ISDIR(st.st_mode) ? "-R " : "", user, path);
@@ -63,8 +91,13 @@ enum km_err km_preflight_access(const char *path, int mode, struct km_error *err
 
     if ((mode & X_OK) && stat(path, &st) == 0 && !S_ISDIR(st.st_mode))
         return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(ENOTDIR));
-    if (has_access(path, mode) || errno == ENOENT)
+    if (has_access(path, mode))
         return KM_OK;
+    if (errno == ENOENT && lstat(path, &st) != 0)
+        return KM_OK;
+    if (errno == ENOENT)
+        return km_fail(error, KM_ERR_IO,
+                       "%s is a dangling symbolic link; restore its target, or remove it", path);
     if (errno == EACCES)
         return explain_denial(path, mode, error);
 
@@ -75,7 +108,8 @@ enum km_err km_preflight_access_or_create(const char *path, int mode, struct km_
 {
     char copy[PATH_MAX];
 
-    if (has_access(path, F_OK) || errno != ENOENT)
+    /* open(2) creates the target of a dangling link, but mkdir(2) does not. */
+    if (has_access(path, F_OK) || errno != ENOENT || ((mode & X_OK) && km_file_exists(path)))
         return km_preflight_access(path, mode, error);
 
     snprintf(copy, sizeof(copy), "%s", path);

@@ -67,6 +67,7 @@ enum km_err km_preflight_data_access(struct km_preflight *preflight, struct km_e
 {
     const char *data_dir = preflight->conf->data_dir;
     char path[PATH_MAX];
+    struct stat st;
 
     enum km_err err = km_preflight_access(data_dir, DIRECTORY, error);
     for (size_t i = 0; !err && i < sizeof(data_files) / sizeof(data_files[0]); i++)
@@ -75,7 +76,7 @@ enum km_err km_preflight_data_access(struct km_preflight *preflight, struct km_e
 
     /* One command repairs everything that root has created there. */
     char *command = err == KM_ERR_DENIED ? strstr(error->reason, "; run chown ") : NULL;
-    if (command) {
+    if (command && lstat(data_dir, &st) == 0 && S_ISDIR(st.st_mode) && st.st_uid == geteuid()) {
         *command = '\0';
         km_error_set(error, "%s; run chown -R %s %s", error->reason, km_preflight_user(), data_dir);
     }

@@ -62,6 +62,8 @@ MISTAKES = [
     ("chown root data/raft/member.key", REFUSES, "member.key"),
     ("chown root data/audit/*.jsonl", REFUSES, ".jsonl"),
     ("rm -r data/audit; touch data/audit", REFUSES, "Not a directory"),
+    ("rm -r data/audit; ln -s missing data/audit", REFUSES, "dangling"),
+    ("conf data_dir /var/lib", REFUSES, "cannot write /var/lib; correct the path"),
     ("conf id 7; sed -i 's/^1 = /7 = /' server.conf", REFUSES, "belongs to server 1"),
     ("rm data/raft/identity", REFUSES, "no identity file"),
     ("rm data/raft/raft.db", REFUSES, "file missing"),
@@ -74,10 +76,13 @@ MISTAKES = [
     ("chown root data-mark", WORKS, "cannot detect a rollback"),
     ("conf watermark_dir /missing/mark", WORKS, "cannot detect a rollback"),
     ("rm -r data-mark", WORKS, ""),
+    ("rm -r data-mark; ln -s missing data-mark", WORKS, "dangling"),
     # The log
     ("conf log /missing/log", REFUSES, "/missing"),
     ("conf log $PWD", REFUSES, "Is a directory"),
     ("chown root log", REFUSES, "cannot write"),
+    ("conf log /etc/passwd", REFUSES, "cannot write /etc/passwd; correct the path"),
+    ("ln -sf /etc/passwd log", REFUSES, "log; correct the path"),
     ("rm log", WORKS, ""),
     # HSM settings
     ("hsm /bin/true; sed -i /^preset/d server.conf", REFUSES, "preset"),
@@ -217,6 +222,28 @@ class Check(ClusterTest):
         self.assertIn("is not the master key", check.stdout)
         self.assertNotRegex(check.stdout, "[0-9a-f]{64}")
         self.assertEqual(files_in(self.cluster.directory), before)
+
+    @slow
+    def test_paths_outside_the_sandbox_of_the_packaged_unit_get_a_warning(self):
+        if os.geteuid() != 0:
+            self.skipTest("needs root to mount file systems")
+        config = self.server.config
+        shell("conf data_dir /srv/x; conf key /home/a.key", self.server.directory)
+
+        def check_after(command):
+            script = f"""mount -t tmpfs none /etc && mount -t tmpfs none /run || exit
+                mkdir -p /etc/keymoot /run/systemd/system; ln -s {config} /etc/keymoot/server.conf
+                {command}; {BUILD}/keymootd --config {config} --check 2>&1"""
+            unshare = ["unshare", "--mount", "sh", "-c", script]
+            return subprocess.run(unshare, capture_output=True, text=True).stdout
+
+        output = check_after("true")
+        if not output:
+            self.skipTest("cannot mount file systems")
+
+        self.assertRegex(output, "warning: the sandbox .* write /srv/x")
+        self.assertRegex(output, "warning: the sandbox .* read /home/a.key")
+        self.assertNotIn("sandbox", check_after("mkdir -p /etc/systemd/system/keymootd.service.d"))
 
     @slow
     def test_before_init_everything_else_is_checked(self):

@@ -154,6 +154,11 @@ class Machines(DoctorTest):
             self.apply(self.finds(status, "permissions", text))
             self.finds("ok", "permissions")
 
+        server.config.write_text(
+            re.sub("(?m)^data_dir = .*", "data_dir = /var/lib", server.config.read_text())
+        )
+        self.assertNotIn("chmod 700 /var/lib", self.doctor().stdout)
+
     @slow
     def test_files_that_the_user_cannot_read(self):
         if os.geteuid() != 0:
