@@ -156,7 +156,9 @@ void km_statistics_count(struct km_statistics *statistics, const struct km_call 
     if (op != KM_OP_BATCH)
         count_by_name(statistics, call, outcome, now_us / 1000);
 
-    if (call->action == KM_ACTION_DECRYPT)
+    /* A key can be probed through either, so the alert "failed-decryptions" counts both too. */
+    enum km_permission permission = km_action_permission(call->action);
+    if (permission == KM_PERMISSION_DECRYPT || permission == KM_PERMISSION_UNWRAP)
         add(&statistics->decryptions[outcome], 1);
 
     if (outcome == SUCCESS && has_added_version(call)) {
@@ -296,7 +298,8 @@ void km_statistics_collect(struct km_statistics *statistics, struct km_samples *
     km_samples_begin(samples, "identity_operations_total", "counter", "Requests by caller");
     collect_by_name(statistics->identities, "identity", samples);
 
-    km_samples_begin(samples, "decryptions_total", "counter", "Requests to decrypt data");
+    km_samples_begin(samples, "decryptions_total", "counter",
+                     "Requests to decrypt data or unwrap a key");
     for (size_t i = 0; i < N_OUTCOMES; i++)
         km_samples_add(samples, KM_LABELS("outcome", outcome_names[i]),
                        (double)statistics->decryptions[i]);

@@ -39,6 +39,14 @@ class Metrics(ClusterTest):
         self.cluster.run_offline("pki", "issue", *options, "--days", str(days), "--force")
         self.cluster.connect(f"client/{name}").list_tokens()
 
+    def test_unwrapping_counts_as_decryption(self):
+        self.start()
+        user = self.cluster.new_token()
+        key = user.generate_aes(WRAP=True, UNWRAP=True, ENCRYPT=False, DECRYPT=False)
+
+        self.assert_refused(user.unwrap(key, bytes(40)), "WRAPPED_KEY_INVALID")
+        self.assertEqual(self.total("decryptions_total", outcome="error"), 1)
+
     def test_operations_are_counted_by_outcome_token_and_identity(self):
         self.start()
         user = self.cluster.new_token("pay")
