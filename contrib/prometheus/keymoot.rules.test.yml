@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Unit tests of the alerting rules: promtool test rules keymoot.rules.test.yml
-# Each test lists all alerts that fire before, during and after an incident.
+# Each test lists all alerts that fire before, during and after an incident. Most have no
+# series `up`, so they leave out KeymootTargetsMissing.
 rule_files: [keymoot.rules.yml]
 evaluation_interval: 1m
 
@@ -13,7 +14,8 @@ tests:
       - series: up{job="keymoot", instance="b"}
         values: 1x5 0x4 1x9
     promql_expr_test:
-      - expr: &firing group by (alertname) (ALERTS{alertstate="firing"})
+      - expr: &firing >
+          group by (alertname) (ALERTS{alertstate="firing", alertname!="KeymootTargetsMissing"})
         eval_time: 1m
         exp_samples: []
       - expr: *firing
@@ -26,6 +28,41 @@ tests:
           - {labels: '{alertname="KeymootClusterUnavailable"}', value: 1}
           - {labels: '{alertname="KeymootServerDown"}', value: 1}
       - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: all targets vanish, and return
+    interval: 1m
+    input_series:
+      - series: up{job="keymoot", instance="a"}
+        values: 1x9 stale _x9 1x9
+    promql_expr_test:
+      - expr: &firing_by_job group by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+      - expr: *firing_by_job
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="KeymootTargetsMissing"}', value: 1}
+      - {expr: *firing_by_job, eval_time: 22m, exp_samples: []}
+
+  - name: of three clusters, one has the wrong job name, and the targets of another vanish
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keymoot-eu"}', values: 1x20}
+      - {series: 'keymoot_healthy{job="keymoot-eu"}', values: 1x20}
+      - {series: 'up{job="keymoot-us"}', values: 1x9 stale}
+      - {series: 'keymoot_healthy{job="keymoot-us"}', values: 1x9 stale}
+      - {series: 'up{job="kms"}', values: 1x20}
+      - {series: 'keymoot_healthy{job="kms"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing_by_job
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="KeymootTargetsMissing", job="kms"}', value: 1}
+      - expr: *firing_by_job
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="KeymootTargetsMissing", job="kms"}', value: 1}
+          - {labels: '{alertname="KeymootTargetsMissing", job="keymoot-us"}', value: 1}
 
   - name: one server is unhealthy, then all
     interval: 1m
@@ -262,6 +299,24 @@ tests:
         exp_samples:
           - {labels: '{alertname="KeymootRotationOverdue"}', value: 1}
       - {expr: *firing, eval_time: 160m, exp_samples: []}
+
+  - name: a rotation stays overdue during an election, and the new leader clears the alert
+    interval: 1m
+    input_series:
+      - series: keymoot_rotations_overdue{job="keymoot", instance="a"}
+        values: 1x129 stale
+      - series: keymoot_rotations_overdue{job="keymoot", instance="b"}
+        values: _x140 1x9 0x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 137m
+        exp_samples:
+          - {labels: '{alertname="KeymootRotationOverdue"}', value: 1}
+      - expr: *firing
+        eval_time: 145m
+        exp_samples:
+          - {labels: '{alertname="KeymootRotationOverdue"}', value: 1}
+      - {expr: *firing, eval_time: 153m, exp_samples: []}
 
   - name: a PIN is locked
     interval: 1m

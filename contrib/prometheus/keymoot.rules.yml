@@ -1,9 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-# Alerting rules for keymoot. Each Prometheus job is one cluster. Adjust the thresholds to your
-# traffic, and test changes with `promtool test rules keymoot.rules.test.yml`.
+# Alerting rules for keymoot. Each Prometheus job is one cluster, and its name must begin with
+# "keymoot". Adjust the thresholds to your traffic, and test changes with
+# `promtool test rules keymoot.rules.test.yml`.
 groups:
   - name: keymoot-availability
     rules:
+      - alert: KeymootTargetsMissing
+        expr: |
+          absent(up{job=~"keymoot.*"})
+          or (group by (job) (last_over_time(keymoot_healthy[1d]))
+            unless group by (job) (up{job=~"keymoot.*"}))
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A cluster has no targets in a job whose name begins with keymoot."
+          runbook_url: docs/runbooks.md#keymoottargetsmissing
+
       - alert: KeymootClusterUnavailable
         expr: |
           max by (job) (up{job=~"keymoot.*"}) == 0
@@ -158,7 +170,8 @@ groups:
           runbook_url: docs/runbooks.md#keymootclientcertificateexpiring
 
       - alert: KeymootRotationOverdue
-        expr: max by (job) (keymoot_rotations_overdue) > 0
+        # After an election, no server has this metric until the new leader has checked all keys.
+        expr: last_over_time((max by (job) (keymoot_rotations_overdue))[1h:1m]) > 0
         for: 2h
         labels: {severity: warning}
         annotations:
@@ -176,7 +189,7 @@ groups:
         expr: sum by (job) (increase(keymoot_decryptions_total{outcome="error"}[10m])) > 100
         labels: {severity: warning}
         annotations:
-          summary: "Over 100 decryptions have failed in {{ $labels.job }} within 10 minutes."
+          summary: "Over 100 decryptions or unwraps have failed in {{ $labels.job }} in 10 minutes."
           runbook_url: docs/runbooks.md#keymootdecryptionsfailing
 
       - alert: KeymootRequestsDenied
