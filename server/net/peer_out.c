@@ -125,6 +125,16 @@ static void report_error(struct outbound *peer, const char *reason)
     km_peers_notify_error(peer->owner, peer->id, reason);
 }
 
+/* The reason includes the address, because `keymoot cluster status` shows it without context. */
+static void report_no_connection(struct outbound *peer)
+{
+    struct km_error error;
+
+    km_error_set(&error, "cannot connect; check that keymootd is running at %s",
+                 peer->route->address);
+    report_error(peer, error.reason);
+}
+
 /* --- the send queue */
 
 static void drop_queue(struct outbound *peer)
@@ -565,7 +575,7 @@ static void tick(struct outbound *peer, int64_t now)
         if (elapsed_ms > CONNECT_MS)
             disconnect(peer);
         if (elapsed_ms > REPORT_MS && peer->dialer)
-            report_error(peer, "cannot connect; check that keymootd is running at this address");
+            report_no_connection(peer);
         return;
     }
 
