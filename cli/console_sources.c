@@ -39,7 +39,8 @@ static const struct source_row {
     {"metrics",
      {"cluster", "metrics", "--json", "--name=keymoot_time_seconds",
       "--name=keymoot_requests_total", "--name=keymoot_request_duration_seconds",
-      "--name=keymoot_certificate_expiry_timestamp_seconds"},
+      "--name=keymoot_certificate_expiry_timestamp_seconds", "--name=keymoot_client_certificates",
+      "--name=keymoot_client_certificate_expiry_timestamp_seconds", "--name=keymoot_pin_lockouts"},
      3,
      3,
      120,
@@ -63,6 +64,7 @@ struct source {
     json_t *result; /* NULL: there is none yet */
     struct console_keys *keys;
     enum cli_exit code;
+    int64_t started_ms; /* of the run that gave the result */
     int64_t finished_ms;
     int64_t due_ms;
 };
@@ -71,6 +73,8 @@ struct console_sources {
     pthread_mutex_t lock; /* protects all members */
     pthread_cond_t has_finished;
     struct source list[N_SOURCES];
+    size_t n_serving;     /* servers, according to the last status */
+    int64_t recovered_ms; /* when that number last rose */
 };
 
 /* --- running a command --- */
@@ -81,7 +85,8 @@ static bool append_line(void *stream, const char *line, size_t len)
     return (size_t)ftell(stream) + len < DOCUMENT_MAX && fwrite(line, 1, len, stream) == len;
 }
 
-/* Cuts each long list, and adds the member "omitted" with the numbers of their other rows. */
+/* Cuts each long list, and adds the member "omitted" with the numbers of their other rows. The
+ * page must not conclude from such a list that nothing is wrong. */
 static void limit_rows(json_t *document)
 {
     json_t *omitted = json_object();
@@ -134,6 +139,20 @@ static int64_t pause_ms(const struct source_row *row, enum cli_exit code, int64_
     return MAX(pause_s * 1000, row->flags & SCAN ? SCAN_PAUSE_FACTOR * duration_ms : 0);
 }
 
+/* `status` is the result of `cluster status`, or NULL. The caller holds the lock. */
+static void detect_recovery(struct console_sources *sources, const json_t *status)
+{
+    const json_t *servers = json_object_get(status, "servers");
+    size_t n_serving = 0;
+
+    for (size_t i = 0; i < json_array_size(servers); i++)
+        n_serving += json_is_true(json_object_get(json_array_get(servers, i), "serving"));
+
+    if (n_serving > sources->n_serving)
+        sources->recovered_ms = km_boot_ms();
+    sources->n_serving = n_serving;
+}
+
 static void *run_source(void *arg)
 {
     struct source *source = arg;
@@ -142,7 +161,8 @@ static void *run_source(void *arg)
     struct console_outcome outcome;
     struct console_keys *keys = NULL;
     json_t *data = NULL;
-    int64_t start_ms = km_now_ms();
+    int64_t started_ms = km_boot_ms();
+    int64_t awake_ms = km_now_ms(); /* this clock stops while the machine is suspended */
 
     if (row->flags & KEYS) {
         keys = console_keys_new();
@@ -157,11 +177,15 @@ static void *run_source(void *arg)
     json_decref(source->result);
     console_keys_free(source->keys);
 
+    if (source == &sources->list[0])
+        detect_recovery(sources, data);
+
     source->result = console_result(&outcome, data);
     source->keys = keys;
     source->code = outcome.code;
+    source->started_ms = started_ms;
     source->finished_ms = km_boot_ms();
-    source->due_ms = source->finished_ms + pause_ms(row, outcome.code, km_now_ms() - start_ms);
+    source->due_ms = source->finished_ms + pause_ms(row, outcome.code, km_now_ms() - awake_ms);
     source->is_running = false;
 
     pthread_cond_broadcast(&sources->has_finished);
@@ -170,6 +194,15 @@ static void *run_source(void *arg)
 }
 
 /* --- requests; the caller of a static function holds the lock --- */
+
+/* Returns true if the result lacks a server that may have recovered since. */
+static bool is_outdated(const struct source *source)
+{
+    const struct console_sources *sources = source->console->sources;
+
+    return source != &sources->list[0] && source->code == CLI_UNREACHABLE &&
+           source->started_ms < sources->recovered_ms;
+}
 
 static void start_if_due(struct source *source, const char *refresh)
 {
@@ -180,7 +213,7 @@ static void start_if_due(struct source *source, const char *refresh)
         (strcmp(refresh, "all") == 0 || strcmp(refresh, source->row->name) == 0))
         source->due_ms = MIN(source->due_ms, source->finished_ms + REFRESH_INTERVAL_S * 1000);
 
-    if (source->is_running || km_boot_ms() < source->due_ms)
+    if (source->is_running || (km_boot_ms() < source->due_ms && !is_outdated(source)))
         return;
     if (source != status && (!status->result || status->code != CLI_OK))
         return;
@@ -193,8 +226,9 @@ static void start_if_due(struct source *source, const char *refresh)
 
 static json_t *describe(const struct source *source)
 {
-    json_t *object = source->result ? json_copy(source->result)
-                                    : json_pack("{s:s, s:n}", "state", "pending", "data");
+    bool has_result = source->result && !is_outdated(source);
+    json_t *object = has_result ? json_copy(source->result)
+                                : json_pack("{s:s, s:n}", "state", "pending", "data");
     int64_t now_ms = km_boot_ms();
 
     /* clang-format off */

@@ -2,11 +2,15 @@
 //
 // Decides whether anything is wrong. The verdict is good only if every source that the caller may
 // read has a current result. docs/console.md lists the checks.
+//
+// The console cuts long lists, so a check uses a total or a metric. Rows only serve as examples.
 
 import { count, duration, sentence, total } from "./dom.js";
 
 const DAY_S = 86400;
 const CERTIFICATE_WARNING_S = 14 * DAY_S;
+const CLIENT_CERTIFICATE_WARNING_S = 7 * DAY_S; // as in `keymoot doctor` and the Prometheus rules
+const EXPIRIES_MAX = 32; // valid client certificates that a server lists
 const LAG_WARNING = 1000; // log entries
 const TONES = ["critical", "warning", "info"];
 
@@ -24,10 +28,21 @@ const SUBJECTS = {
 const problem = (tone, view, title, cause, remedy) => ({ tone, view, title, cause, remedy });
 const list = (items) => new Intl.ListFormat("en-US").format(items);
 
-function* checkQuorum(status) {
+const samplesOf = (server, metric) => server.samples.filter(({ name }) => name === metric);
+const valueOf = (server, metric) => samplesOf(server, metric)[0]?.value;
+
+function quorumOf(status) {
   const voters = status.servers.filter((server) => server.role === "voter");
-  const needed = Math.floor(voters.length / 2) + 1;
-  const up = voters.filter((server) => server.up).length;
+
+  return {
+    voters,
+    needed: Math.floor(voters.length / 2) + 1,
+    up: voters.filter((server) => server.up).length,
+  };
+}
+
+function* checkQuorum(status) {
+  const { voters, needed, up } = quorumOf(status);
 
   if (up < needed) {
     yield problem("critical", "cluster", "The quorum is lost",
@@ -120,33 +135,78 @@ function* checkStatus(status) {
   }
 }
 
-function* checkCertificates(metrics) {
-  for (const { name, samples } of metrics?.servers ?? []) {
-    const value = (metric) => samples.find((sample) => sample.name === metric)?.value;
-    const left = value("keymoot_certificate_expiry_timestamp_seconds") -
-      value("keymoot_time_seconds");
+function* checkServerCertificates(servers) {
+  for (const server of servers) {
+    const left = valueOf(server, "keymoot_certificate_expiry_timestamp_seconds") -
+      valueOf(server, "keymoot_time_seconds");
 
     if (left < CERTIFICATE_WARNING_S) {
       yield problem(left < 2 * DAY_S ? "critical" : "warning", "cluster",
-        `The certificate of server ${name} expires in ${duration(Math.max(left, 0))}`, "",
+        `The certificate of server ${server.name} expires in ${duration(Math.max(left, 0))}`, "",
         "Renew it with `keymoot pki renew`, and reload the server.");
     }
   }
 }
 
-function* checkGovernance({ tokens, violations, verification, approvals }) {
-  const locked = tokens.data?.pin_failures.filter((failure) => failure.locked) ?? [];
+function* checkClientCertificates(server) {
+  const now = valueOf(server, "keymoot_time_seconds");
+  const nearest = samplesOf(server, "keymoot_client_certificate_expiry_timestamp_seconds")
+    .map(({ labels, value }) => ({ identity: labels.identity, left: value - now }))
+    .sort((a, b) => Math.abs(a.left) - Math.abs(b.left));
+  const expiring = nearest.filter(({ left }) => left >= 0 && left < CLIENT_CERTIFICATE_WARNING_S);
+  const expired = nearest.find(({ left }) => left < 0);
+  const nExpired = samplesOf(server, "keymoot_client_certificates")
+    .find(({ labels }) => labels.state === "expired")?.value;
+  const unused = "If it is no longer used, an officer runs `keymoot identity revoke`.";
 
+  if (nExpired > 0) {
+    yield problem("warning", null,
+      `${count(nExpired, "client certificate has", "client certificates have")} expired`,
+      expired && `That of ${expired.identity} expired ${duration(-expired.left)} ago.`,
+      `Replace it with \`keymoot identity invite\` or \`keymoot pki renew\`. ${unused}`);
+  }
+  if (expiring.length > 0) {
+    const n = count(expiring.length, "client certificate expires", "client certificates expire");
+
+    yield problem("warning", null,
+      `${expiring.length >= EXPIRIES_MAX ? "At least " : ""}${n} within 7 days`,
+      `That of ${expiring[0].identity} expires in ${duration(expiring[0].left)}.`,
+      `Run \`keymoot renew\` on its machine, or \`keymoot pki renew\`. ${unused}`);
+  }
+}
+
+function* checkPins(server, tokens) {
+  const n = valueOf(server, "keymoot_pin_lockouts");
+  const example = tokens.data?.pin_failures.find((failure) => failure.locked);
+
+  if (n > 0) {
+    yield problem("warning", "keys",
+      `${count(n, "PIN is", "PINs are")} locked after wrong attempts`,
+      example && `This affects ${example.identity} on token ${example.token}.`,
+      "`keymoot token list` names each application. Correct its PIN. An officer then runs " +
+      "`keymoot token unlock`.");
+  }
+}
+
+function* checkMetrics({ metrics, status, tokens }) {
+  const servers = metrics.data?.servers ?? [];
+  const leader = status.data.servers.find((server) => server.leader);
+
+  yield* checkServerCertificates(servers);
+
+  // Every server reports the replicated state, but a follower may be behind.
+  const server = servers.find(({ name }) => name === leader?.name) ?? servers[0];
+  if (server) {
+    yield* checkClientCertificates(server);
+    yield* checkPins(server, tokens);
+  }
+}
+
+function* checkGovernance({ violations, verification, approvals }) {
   if (verification.data?.passed === false) {
     yield problem("critical", "audit", "The audit log failed verification",
       "Records were changed, removed or damaged.",
       "Treat this as a security incident. `keymoot audit verify` names the records.");
-  }
-  if (locked.length > 0) {
-    yield problem("warning", "keys",
-      `${count(locked.length, "PIN is", "PINs are")} locked after wrong attempts`,
-      `This affects ${locked[0].identity} on token ${locked[0].token}.`,
-      "Correct the application's PIN. An officer then runs `keymoot token unlock`.");
   }
   if (violations.data?.total > 0) {
     yield problem("warning", "policy",
@@ -203,9 +263,11 @@ function verdictOf(problems, sources) {
 
   const { servers } = sources.status.data;
   const serving = servers.filter((server) => server.serving).length;
+  const { voters, needed, up } = quorumOf(sources.status.data);
   const n = problems.filter(({ tone }) => tone !== "info").length;
   const text = [
     `${serving} of ${count(servers.length, "server")} ${serving === 1 ? "is" : "are"} serving.`,
+    up === needed && up < voters.length ? "One more failure stops the cluster." : "",
     waiting && `Still checking ${waiting}.`,
     refused && `Not checked, because this identity lacks permission: ${refused}.`,
   ].join(" ");
@@ -228,7 +290,7 @@ export function assess(sources) {
 
   const problems = [
     ...checkStatus(status.data),
-    ...checkCertificates(sources.metrics.data),
+    ...checkMetrics(sources),
     ...checkGovernance(sources),
     ...checkSources(sources),
   ].sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));

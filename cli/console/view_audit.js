@@ -4,13 +4,24 @@
 // have its usual type.
 
 import {
-  badge, card, count, duration, element, empty, footnote, muted, notice, number, sentence,
-  sourceNotice, table, time, update,
+  badge, card, count, duration, element, empty, footnote, muted, notice, number, omissionNote,
+  sentence, sourceNotice, table, time, update,
 } from "./dom.js";
 
 const FAILURES = new Set(["changed", "missing", "misplaced", "damaged"]);
 
 let shownResult = null;
+
+/** Returns the sentences with which `keymoot audit verify` qualifies its result. */
+function caveats({ shortened_logs: shortened, uncovered_records: uncovered }) {
+  return [
+    shortened > 0 &&
+      `The older records of ${count(shortened, "log")} are absent and were not verified.`,
+    uncovered > 0 &&
+      `${count(uncovered, "record is", "records are")} not covered by a checkpoint and may be ` +
+      "forged.",
+  ].filter(Boolean);
+}
 
 /** Returns {value, note, tone} for the result of `keymoot audit verify`. */
 export function verificationState({ state, data, age_ms: ageMs }) {
@@ -20,7 +31,14 @@ export function verificationState({ state, data, age_ms: ageMs }) {
   if (state === "refused") return { value: "–", note: "not permitted" };
   if (!data) return { value: "Not verified", note, tone: "warning" };
   if (!data.passed) return { value: "Failed", note, tone: "critical" };
-  if (!data.complete) return { value: "Partly verified", note, tone: "warning" };
+  if (!data.complete || data.uncovered_records > 0) {
+    return { value: "Partly verified", note, tone: "warning" };
+  }
+
+  // Every log loses its oldest records when their retention ends.
+  if (data.shortened_logs > 0) {
+    return { value: "Partly verified", note: `older records absent; ${note}`, tone: "neutral" };
+  }
   return { value: "Verified", note, tone: "good" };
 }
 
@@ -35,7 +53,7 @@ function verificationCard(source) {
   if (!passed) text = "Records were changed, removed or damaged. Treat this as an incident.";
 
   return card(["Verification", muted(note)],
-    notice(tone, `${value}.`, text),
+    notice(tone, `${value}.`, [text, ...caveats(source.data)].join(" ")),
     element("details", { open: !passed && "" },
       element("summary", {}, "Results for each log and copy"),
       table("Results of the verification", [
@@ -44,7 +62,8 @@ function verificationCard(source) {
         ["Records", ({ first, last }) => first && `${number(first)}–${number(last)}`],
         ["Result", result],
         ["Details", (finding) => finding.details, "text"],
-      ], findings)),
+      ], findings),
+      omissionNote(source, "findings", "audit verify")),
     footnote("This does not detect someone who controls all servers. For that, run " +
       "`keymoot audit verify --checkpoints`."));
 }

@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 import re
+import secrets
 import signal
 import subprocess
 import threading
@@ -12,9 +13,15 @@ from pathlib import Path
 
 from browser import VIEWS, Browser
 from console import Console
-from fixture import BUILD, ClusterTest, slow, wait_until
+from fixture import BUILD, ClusterTest, ck, is_ok, mechanism, slow, wait_until
 from fixture.backup import take_backup
+from fixture.clock import DAY, Clock
+from fixture.enrollment import wait_until_seen
 from fixture.environment import TIMEOUT_S
+
+PIN_TRIES = 10
+ROWS_MAX = 200
+LARGE_TIMEOUT_S = 15 * TIMEOUT_S  # for a step whose work grows with the number of keys
 
 RULES = """
 format: 1
@@ -74,7 +81,7 @@ class Page(ClusterTest):
             self.page.check_layout(f"{name}-{view}")
 
     @slow
-    def test_the_verdict_follows_the_servers(self):
+    def test_the_verdict_and_the_charts_of_a_healthy_cluster(self):
         self.cluster = self.start_cluster(3, policy=RULES + CLASSES, initial_election_ms=3000)
         user = self.cluster.new_token("pay")
         key = user.generate_ec(LABEL=b"tls-web", TOKEN=True, SIGN=True)[1]
@@ -95,14 +102,32 @@ class Page(ClusterTest):
             page.wait_for("requests/s")
             self.check_all_views("healthy")
 
-        page.open("overview")
+    @slow
+    def test_the_verdict_follows_the_servers(self):
+        self.cluster = self.start_cluster(3, initial_election_ms=3000)
+        self.open()
+        page = self.page
+
+        page.wait_for("All is well")
         self.cluster.servers[2].kill()
         page.wait_for("1 problem needs attention", "Server c in zone c is down", "keymoot doctor")
+        page.wait_for("One more failure stops the cluster")
+        page.wait_for(f"keymootd is running at {self.cluster.servers[2].address[0]}:")
+        page.find("#refresh").click()
+        page.wait_for("Partly verified", "1 problem needs attention")
         page.check_layout("down-overview")
         page.open("cluster", "2 of 3", "Down", "1 problem needs attention")
         page.check_layout("down-cluster")
 
+        # The verification that lacked the server is not reported once the server is back.
         page.open("overview")
+        self.cluster.servers[2].start()
+        page.wait_for("3 of 3 servers are serving")
+        self.assertNotIn("it is down", page.text())
+        page.wait_for("All is well", "Verified")
+        self.assertNotIn("One more failure", page.text())
+
+        self.cluster.servers[2].kill()
         self.cluster.servers[1].kill()
         page.wait_for("The quorum is lost")
         self.cluster.servers[0].kill()
@@ -209,6 +234,65 @@ alerts: [{{id: leak, when: export}}]
         self.page.check_layout("damaged-audit")
 
     @slow
+    def test_dropped_audit_records_are_not_called_verified(self):
+        limits = "audit: {quota: 1MiB, when_full: drop-oldest}\n"
+        self.cluster = self.start_cluster(policy=RULES + limits)
+        user = self.cluster.new_token()
+        key = user.generate_aes()
+        use = {"operation": "ENCRYPT", "key": {"id": key.id}, "mechanism": mechanism("AES_ECB")}
+        auditor = self.cluster.auditor()
+
+        while auditor.call(audit_read={"server": 1, "from": 1, "to": 2}).audit_read.first:
+            for _ in range(500):
+                noise = secrets.token_urlsafe(192)  # which compression cannot remove
+                user.call_once(use=use | {"data": bytes(16)}, program=noise)
+        self.cluster.apply_policy(RULES)
+        self.open()
+
+        self.page.wait_for("Partly verified", "older records absent")
+        self.page.open("audit", "The older records of 1 log are absent and were not verified")
+        self.page.check_layout("shortened-audit")
+
+    @slow
+    def test_a_long_list_of_failures_does_not_hide_a_locked_pin(self):
+        self.cluster = self.start_cluster(policy=RULES)
+        for i in range(10):
+            token = self.cluster.new_token(f"token-{i}").token
+            for k in range(ROWS_MAX // 20):
+                client = self.cluster.connect(f"client/app-{k}", token)
+                client.try_pin(b"wrong")
+                client.try_pin(b"wrong", ck.CKU_SO)
+
+        user = self.cluster.new_token("unlisted")
+        for _ in range(PIN_TRIES):
+            user.try_pin(b"wrong")
+        self.open()
+
+        listed = self.console.source("tokens")["data"]["pin_failures"]
+        self.assertEqual([row["locked"] for row in listed], [False] * ROWS_MAX)
+        self.page.wait_for("1 PIN is locked", "keymoot token list")
+
+    @slow
+    def test_expiring_and_expired_client_certificates_are_problems(self):
+        self.cluster = self.start_cluster()
+        clock = Clock(self.cluster.servers[0])
+        self.cluster.restart()
+        pki = self.cluster.directory / "pki"
+
+        for name, days in ("late", 1), ("soon", 9), ("distant", 15):
+            options = ["--dir", pki, "--role", "client", "--name", name, "--days", str(days)]
+            self.cluster.run_offline("pki", "issue", *options)
+            self.cluster.connect(f"client/{name}").list_tokens()
+            wait_until_seen(self.cluster, f"client/{name}", pki / f"{name}.crt")
+
+        clock.set_offset(5 * DAY)
+        self.open()
+
+        self.page.wait_for("1 client certificate expires within 7 days", "client/soon expires in")
+        self.page.wait_for("1 client certificate has expired", "client/late expired")
+        self.page.check_layout("certificates-overview")
+
+    @slow
     def test_without_permission_charts_or_token(self):
         self.cluster = self.start_cluster()
         self.open("--chart-js", "/none/chart.js", identity="operator/ops")
@@ -229,8 +313,11 @@ alerts: [{{id: leak, when: export}}]
         self.cluster.new_token("large")
         self.cluster.stop()
         fill = [BUILD / "tests/bench/fill", self.cluster.servers[0].config, "large", "100000"]
-        subprocess.run(fill, check=True, stdout=subprocess.DEVNULL, timeout=10 * TIMEOUT_S)
-        self.cluster.start()
+        subprocess.run(fill, check=True, stdout=subprocess.DEVNULL, timeout=LARGE_TIMEOUT_S)
+
+        self.cluster.servers[0].start()
+        operator = self.cluster.operator()
+        wait_until(lambda: is_ok(operator.call_once(token_list={})), "it serves", LARGE_TIMEOUT_S)
         self.open("--timeout", "30")
         page = self.page
 
