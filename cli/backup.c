@@ -22,7 +22,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define MASTER_KEY_FILE_MAX 1024
 #define CHAIN_MAX 8
 
 struct job {
@@ -40,8 +39,9 @@ struct job {
     struct km_client *client;
     struct custodian custodians[KM_SHARES_MAX];
 
-    struct km_backup_payload payload; /* owns the snapshot and the master key's file */
+    struct km_backup_payload payload; /* owns the snapshot */
     struct km_secret master_key;
+    struct km_secret master_key_file;
     struct km_secret key;
     struct km_store *store;
     Kml__ClusterState *cluster;
@@ -72,11 +72,9 @@ static void job_fini(struct job *job)
     for (size_t i = 0; i < CHAIN_MAX; i++)
         OPENSSL_free(job->certificates[i].data);
 
-    if (job->payload.master_key_file.data)
-        km_wipe(job->payload.master_key_file.data, job->payload.master_key_file.len);
-    free(job->payload.master_key_file.data);
     free(job->payload.snapshot.data);
     km_secret_free(&job->master_key);
+    km_secret_free(&job->master_key_file);
     km_secret_free(&job->key);
 
     kml__cluster_state__free_unpacked(job->cluster, NULL);
@@ -271,23 +269,19 @@ static enum km_err check_custodians(const struct job *job)
     return KM_OK;
 }
 
+/* The file may belong to another user, who can replace it at any time, so it is read only once. */
 static enum km_err add_master_key(struct job *job)
 {
-    ProtobufCBinaryData *text = &job->payload.master_key_file;
-    struct km_error error = {0};
+    struct km_secret *key = &job->master_key;
+    struct km_secret *file = &job->master_key_file;
 
-    enum km_err err =
-        km_contents_read_master_key(&job->header, job->master_key_path, &job->master_key);
-
+    enum km_err err = km_contents_read_master_key(&job->header, job->master_key_path, key, file);
     if (err)
         return err;
 
-    job->payload.master_key = (ProtobufCBinaryData){job->master_key.len, job->master_key.data};
-
-    err = km_file_read(job->master_key_path, MASTER_KEY_FILE_MAX, &text->data, &text->len, &error);
-    if (err)
-        km_log(KM_LOG_ERROR, "%s", error.reason);
-    return err;
+    job->payload.master_key = (ProtobufCBinaryData){key->len, key->data};
+    job->payload.master_key_file = (ProtobufCBinaryData){file->len, file->data};
+    return KM_OK;
 }
 
 /* --- writing the file --- */

@@ -52,23 +52,28 @@ enum cli_exit cli_restore(const struct cli_command *self, int argc, char **argv)
     struct backup_source source = {0};
     const char *config = NULL;
     const char *master_key = NULL;
+    bool alone = false;
     bool allow_unusable_keys = false;
     const struct km_option options[] = {
         BACKUP_SOURCE_OPTIONS(&source),
         CLI_SERVER_CONFIG_OPTION(&config),
         {"master-key", KM_OPT_TEXT, &master_key, "FILE",
          .help = "master key file; written from the backup if it does not exist"},
+        {"alone", KM_OPT_FLAG, &alone, NULL,
+         .help = "make this server the only member; use it on one server only"},
         {"allow-unusable-keys", KM_OPT_FLAG, &allow_unusable_keys, NULL,
          .help = "restore even if some keys do not work on this server"},
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "Run this with the same backup on each server listed under [members], then start keymootd. "
+        "Stop all servers. Run this on one of them with --alone, start keymootd, and add the "
+        "others with `keymoot cluster invite` and `join`. Without --alone, [members] must list the "
+        "backup's members, and each of them must be restored.\n"
         "The command reads the shares from standard input, one per line, and tests every key "
         "before it writes anything. It never replaces a server's data. Repeat it if it is "
         "interrupted.",
-        "--from monday.kmb --config /etc/keymoot/server.conf "
+        "--alone --from monday.kmb --config /etc/keymoot/server.conf "
         "--master-key /etc/keymoot/server/master.key"};
 
     return run_in_daemon(self, &usage, "--restore", argc, argv);

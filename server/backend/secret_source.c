@@ -33,9 +33,9 @@
 #define SCRYPT_P 1
 #define SCRYPT_MEMORY_MAX (UINT64_C(128) << 20)
 
-/* Reads a file that has none of the `forbidden` permission bits, without its final newline. */
-static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret,
-                                struct km_error *error)
+/* Reads a file that has none of the `forbidden` permission bits. */
+static enum km_err read_file(const char *path, mode_t forbidden, struct km_secret *ret,
+                             struct km_error *error)
 {
     struct km_secret content = KM_SECRET_EMPTY;
     struct stat st;
@@ -83,8 +83,6 @@ static enum km_err read_private(const char *path, mode_t forbidden, struct km_se
         goto out;
     }
 
-    if (n > 0 && content.data[n - 1] == '\n')
-        n--;
     km_secret_shrink(&content, n);
     *ret = km_secret_take(&content);
 
@@ -94,28 +92,52 @@ out:
     return err;
 }
 
+static void remove_final_newline(struct km_secret *text)
+{
+    if (text->len > 0 && text->data[text->len - 1] == '\n')
+        km_secret_shrink(text, text->len - 1);
+}
+
+/* Like read_file, without the final newline. */
+static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret,
+                                struct km_error *error)
+{
+    enum km_err err = read_file(path, forbidden, ret, error);
+
+    if (err == KM_OK)
+        remove_final_newline(ret);
+    return err;
+}
+
+static enum km_err decode_hex(const char *path, const struct km_secret *text, struct km_secret *ret,
+                              struct km_error *error)
+{
+    struct km_secret key = KM_SECRET_EMPTY;
+
+    enum km_err err = km_secret_new(&key, KEY_LEN);
+    if (err != KM_OK)
+        return km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
+
+    if (text->len == 2 * KEY_LEN && km_hex_decode((const char *)text->data, key.data, KEY_LEN))
+        *ret = km_secret_take(&key);
+    else
+        err = km_fail(error, KM_ERR_CONF, "%s: not a master key; expected %d hexadecimal digits",
+                      path, 2 * KEY_LEN);
+
+    km_secret_free(&key);
+    return err;
+}
+
 static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret *ret,
                             struct km_error *error)
 {
     struct km_secret text = KM_SECRET_EMPTY;
-    struct km_secret key = KM_SECRET_EMPTY;
+
     enum km_err err = read_private(path, forbidden, &text, error);
-
-    if (err == KM_OK) {
-        err = km_secret_new(&key, KEY_LEN);
-        if (err != KM_OK)
-            km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
-    }
-
-    if (err == KM_OK &&
-        (text.len != 2 * KEY_LEN || !km_hex_decode((const char *)text.data, key.data, KEY_LEN)))
-        err = km_fail(error, KM_ERR_CONF, "%s: not a master key; expected %d hexadecimal digits",
-                      path, 2 * KEY_LEN);
-
     if (err == KM_OK)
-        *ret = km_secret_take(&key);
+        err = decode_hex(path, &text, ret, error);
+
     km_secret_free(&text);
-    km_secret_free(&key);
     return err;
 }
 
@@ -191,30 +213,68 @@ static enum km_err derive_key(const struct km_secret *phrase, const char *cluste
     return err;
 }
 
+static enum km_err decode_passphrase(const char *path, const struct km_secret *phrase,
+                                     const char *cluster, struct km_known_master_key *known,
+                                     struct km_secret *ret, struct km_error *error)
+{
+    struct km_secret key = KM_SECRET_EMPTY;
+
+    if (phrase->len < PASSPHRASE_MIN)
+        return km_fail(error, KM_ERR_CONF, "%s: the passphrase is shorter than %d bytes", path,
+                       PASSPHRASE_MIN);
+
+    enum km_err err = km_secret_new(&key, KEY_LEN);
+    if (err != KM_OK)
+        return km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
+
+    err = derive_key(phrase, cluster, known, &key, error);
+    if (err == KM_OK)
+        *ret = km_secret_take(&key);
+
+    km_secret_free(&key);
+    return err;
+}
+
 static enum km_err read_passphrase(const char *path, const char *cluster,
                                    struct km_known_master_key *known, struct km_secret *ret,
                                    struct km_error *error)
 {
     struct km_secret phrase = KM_SECRET_EMPTY;
-    struct km_secret key = KM_SECRET_EMPTY;
+
     enum km_err err = read_private(path, OTHERS, &phrase, error);
-
-    if (err == KM_OK && phrase.len < PASSPHRASE_MIN)
-        err = km_fail(error, KM_ERR_CONF, "%s: the passphrase is shorter than %d bytes", path,
-                      PASSPHRASE_MIN);
-    if (err == KM_OK) {
-        err = km_secret_new(&key, KEY_LEN);
-        if (err != KM_OK)
-            km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
-    }
-
     if (err == KM_OK)
-        err = derive_key(&phrase, cluster, known, &key, error);
-    if (err == KM_OK)
-        *ret = km_secret_take(&key);
+        err = decode_passphrase(path, &phrase, cluster, known, ret, error);
 
     km_secret_free(&phrase);
-    km_secret_free(&key);
+    return err;
+}
+
+enum km_err km_master_key_file_read(const char *path, struct km_secret *ret, struct km_error *error)
+{
+    return read_file(path, OTHERS, ret, error);
+}
+
+enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, size_t len,
+                                      const char *cluster, struct km_secret *ret,
+                                      struct km_error *error)
+{
+    struct km_secret text = KM_SECRET_EMPTY;
+
+    if (len == 0)
+        return km_fail(error, KM_ERR_CONF, "%s: the file is empty", path);
+
+    enum km_err err = km_secret_new(&text, len);
+    if (err != KM_OK)
+        return km_fail(error, err, "%s: " NO_LOCKED_MEMORY, path);
+
+    memcpy(text.data, content, len);
+    remove_final_newline(&text);
+    if (cluster)
+        err = decode_passphrase(path, &text, cluster, &(struct km_known_master_key){0}, ret, error);
+    else
+        err = decode_hex(path, &text, ret, error);
+
+    km_secret_free(&text);
     return err;
 }
 

@@ -35,6 +35,18 @@ enum km_err km_master_key_reread(const char *source, const char *cluster,
                                  struct km_known_master_key *known, struct km_secret *ret,
                                  struct km_error *error) KM_CHECKED;
 
+/* Reads the unchanged content of a master key's file into `ret`, which the caller frees. Errors:
+ * KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
+enum km_err km_master_key_file_read(const char *path, struct km_secret *ret,
+                                    struct km_error *error) KM_CHECKED;
+
+/* Derives the key from the `len` bytes of such a file: as a passphrase for `cluster`, or as
+ * hexadecimal digits if that is NULL. `path` is only for messages. The caller frees `ret`. Errors:
+ * KM_ERR_CONF, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, size_t len,
+                                      const char *cluster, struct km_secret *ret,
+                                      struct km_error *error) KM_CHECKED;
+
 /* Reads an HSM's PIN into `ret`, which the caller frees. `source` is "file:PATH", "credential:NAME"
  * or "terminal:PROMPT". Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err km_pin_read(const char *source, struct km_secret *ret,

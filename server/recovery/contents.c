@@ -113,20 +113,18 @@ bool km_contents_needs_master_key(const Kmw__BackupHeader *header, const struct 
            km_master_check_is(header->master_key_check, check);
 }
 
-enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const char *path,
-                                        struct km_secret *ret)
+enum km_err km_contents_decode_master_key(const Kmw__BackupHeader *header, const char *path,
+                                          ProtobufCBinaryData content, struct km_secret *ret,
+                                          struct km_error *error)
 {
-    static const char *const kinds[] = {"file", "passphrase-file"};
-    char source[PATH_MAX + 32];
-    struct km_error error = {0};
+    const char *const clusters[] = {NULL /* hexadecimal digits */, header->cluster};
     char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
     enum km_err err = KM_OK;
 
-    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++) {
+    for (size_t i = 0; i < sizeof(clusters) / sizeof(clusters[0]); i++) {
         struct km_secret key = KM_SECRET_EMPTY;
 
-        snprintf(source, sizeof(source), "%s:%s", kinds[i], path);
-        err = km_master_key_read(source, header->cluster, &key, &error);
+        err = km_master_key_file_decode(path, content.data, content.len, clusters[i], &key, error);
         if (!err && km_contents_needs_master_key(header, &key)) {
             *ret = km_secret_take(&key);
             return KM_OK;
@@ -136,13 +134,30 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const c
     }
 
     if (err)
-        return KM_LOG_FAILURE(err, "%s", error.reason);
+        return err;
 
     km_hex_encode(header->master_key_check.data, header->master_key_check.len, check,
                   sizeof(check));
-    return KM_LOG_FAILURE(
-        KM_ERR_DENIED,
+    return km_fail(
+        error, KM_ERR_DENIED,
         "%s is not the master key that this backup needs (check value %s); keep the file, and "
         "name another one with --master-key",
         path, check);
+}
+
+enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const char *path,
+                                        struct km_secret *ret, struct km_secret *ret_content)
+{
+    struct km_secret content = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+
+    enum km_err err = km_master_key_file_read(path, &content, &error);
+    if (!err)
+        err = km_contents_decode_master_key(
+            header, path, (ProtobufCBinaryData){content.len, content.data}, ret, &error);
+    if (!err && ret_content)
+        *ret_content = km_secret_take(&content);
+
+    km_secret_free(&content);
+    return err ? KM_LOG_FAILURE(err, "%s", error.reason) : KM_OK;
 }

@@ -29,11 +29,19 @@ size_t km_contents_needed_sets(const Kmw__BackupHeader *header, uint32_t ret[KM_
 /* Prints a backup's origin and the keys that it needs to standard output. */
 void km_contents_print_header(const struct km_backup *backup);
 
-/* Reads a file that holds a master key in hexadecimal or a passphrase, and checks that it is the
- * key that `header` names. The caller frees `ret`. Errors: KM_ERR_DENIED (another key), as
- * km_master_key_read. */
+/* Derives the key from the `content` of a file that holds a master key in hexadecimal or a
+ * passphrase, and checks that it is the key that `header` names. `path` is only for messages. The
+ * caller frees `ret`. Errors, not logged: KM_ERR_DENIED (another key), as
+ * km_master_key_file_decode. */
+enum km_err km_contents_decode_master_key(const Kmw__BackupHeader *header, const char *path,
+                                          ProtobufCBinaryData content, struct km_secret *ret,
+                                          struct km_error *error) KM_CHECKED;
+
+/* Reads the file `path` once, and decodes it as above. `ret_content`, unless NULL, receives the
+ * bytes that were checked. The caller frees both results. Errors: as above, and KM_ERR_IO. */
 enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const char *path,
-                                        struct km_secret *ret) KM_CHECKED;
+                                        struct km_secret *ret,
+                                        struct km_secret *ret_content) KM_CHECKED;
 
 /* True if `key` is the master key that `header` names. */
 bool km_contents_needs_master_key(const Kmw__BackupHeader *header, const struct km_secret *key);

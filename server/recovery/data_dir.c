@@ -211,8 +211,7 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     if (log->origin != KM_ORIGIN_RECOVER && has_log(dir))
         return km_fail(&dir->error, KM_ERR_EXISTS,
                        "%s already holds a server's data, possibly the only copy of its keys, and "
-                       "was not changed; keep it, and set data_dir to a new directory to start "
-                       "afresh",
+                       "was not changed; to start afresh, move its contents to a safe place",
                        conf->data_dir);
 
     /* A start-up script that runs `cluster init` must not turn a failed restore into an empty

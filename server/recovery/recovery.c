@@ -40,6 +40,7 @@ static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km
         {"ca", KM_OPT_TEXT, &ret->restore.ca, .placeholder = "FILE"},
         {"fingerprint", KM_OPT_TEXT, &ret->restore.fingerprint, .placeholder = "HEX"},
         {"master-key", KM_OPT_TEXT, &ret->restore.master_key, .placeholder = "FILE"},
+        {"alone", KM_OPT_FLAG, .target = &ret->restore.alone},
         {"allow-unusable-keys", KM_OPT_FLAG, .target = &ret->restore.allow_unusable_keys},
         {"header-only", KM_OPT_FLAG, .target = &ret->restore.header_only},
         {"result-fd", KM_OPT_NUMBER, &ret->restore.result_fd, "FD", .min = 1, .max = INT_MAX},

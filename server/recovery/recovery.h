@@ -16,6 +16,7 @@ struct km_restore_options {
     const char *ca;
     const char *fingerprint;
     const char *master_key;
+    bool alone;
     bool allow_unusable_keys;
     bool header_only;
     unsigned result_fd; /* for km_rehearse_restore */
@@ -34,7 +35,8 @@ bool km_recovery_is_command(const char *argument);
 /* Runs the command in argv[0] with the options that follow. Returns an exit status of keymoot. */
 int km_recovery_main(int argc, char **argv);
 
-/* Checks a backup as km_verify_backup does, and creates the log of the server of `conf` from it. */
+/* Checks a backup as km_verify_backup does, and creates the log of the server of `conf` from it.
+ * The members in `conf` must be the backup's, unless `alone` makes that server the only one. */
 enum km_err km_restore(const struct km_server_conf *conf,
                        const struct km_restore_options *options) KM_CHECKED;
 

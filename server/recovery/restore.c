@@ -15,6 +15,7 @@
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
 
+#include <inttypes.h>
 #include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,6 +28,8 @@ struct job {
     const struct km_restore_options *options;
     bool is_restore;
     bool is_rehearsal;
+    const struct km_member *members; /* of the restored cluster */
+    size_t n_members;
 
     struct km_backup backup;
     struct km_secret master_key; /* empty: to be taken from the backup */
@@ -35,6 +38,7 @@ struct job {
     /* Known once the shares were given. */
     int64_t shares_ms; /* spent waiting for them */
     struct km_backup_payload payload;
+    struct km_secret key_file; /* replaces an included file that is not the key's */
     struct km_store *store;
     struct km_key_counts keys;
     char summary[KM_CONTENTS_TEXT_MAX];
@@ -52,6 +56,7 @@ static void job_fini(struct job *job)
     close_hsm(job);
     km_store_free(job->store);
     km_secret_free(&job->master_key);
+    km_secret_free(&job->key_file);
     km_backup_fini(&job->backup);
 }
 
@@ -147,7 +152,7 @@ static enum km_err find_master_key(struct job *job)
     bool will_write = job->is_restore && job->backup.header->has_master_key;
     if (path && (km_file_exists(path) || !will_write)) {
         km_secret_free(&job->master_key);
-        return km_contents_read_master_key(job->backup.header, path, &job->master_key);
+        return km_contents_read_master_key(job->backup.header, path, &job->master_key, NULL);
     }
 
     if (job->master_key.data)
@@ -177,7 +182,7 @@ static enum km_err find_key_sets(struct job *job)
     /* A server without an HSM is fine if another member can have one. */
     if (conf && conf->hsm.is_there)
         err = km_key_check_open_hsm(conf, job->options->master_key, &job->hsm);
-    else if (job->options->header_only || (job->is_restore && conf->n_members == 1))
+    else if (job->options->header_only || (job->is_restore && job->n_members == 1))
         err = KM_LOG_FAILURE(KM_ERR_CONF,
                              "the backup has HSM keys; give a server.conf with an [hsm] section");
 
@@ -201,7 +206,87 @@ static enum km_err take_included_master_key(struct job *job)
                               job->options->from);
 
     memcpy(job->master_key.data, included->data, included->len);
+    if (!km_contents_needs_master_key(job->backup.header, &job->master_key))
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                              "%s includes the wrong master key; use another backup",
+                              job->options->from);
     return KM_OK;
+}
+
+/* A wrong file does not prevent a restore, because the backup also has the key itself. */
+static enum km_err check_included_file(struct job *job)
+{
+    const char *from = job->options->from;
+    const struct km_secret *key = &job->master_key;
+    struct km_secret *text = &job->key_file;
+    struct km_secret derived = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+
+    enum km_err err = km_contents_decode_master_key(job->backup.header, from,
+                                                    job->payload.master_key_file, &derived, &error);
+    km_secret_free(&derived);
+    if (!err)
+        return KM_OK;
+    if (err != KM_ERR_DENIED && err != KM_ERR_CONF)
+        return KM_LOG_FAILURE(err, "%s", error.reason);
+    if (!job->is_restore)
+        return KM_LOG_FAILURE(
+            KM_ERR_CORRUPT,
+            "the master key file in %s does not hold the master key, and may hold "
+            "another secret; take a new backup",
+            from);
+
+    km_log(KM_LOG_WARN,
+           "the master key file in %s does not hold the master key; using the key itself instead",
+           from);
+    if (km_secret_new(text, KM_HEX_SIZE(key->len)) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+
+    km_hex_encode(key->data, key->len, (char *)text->data, text->len);
+    text->data[text->len - 1] = '\n';
+    job->payload.master_key_file = (ProtobufCBinaryData){text->len, text->data};
+    return KM_OK;
+}
+
+static bool is_listed(const struct job *job, const Kml__ServerRecord *record)
+{
+    for (size_t i = 0; i < job->n_members; i++)
+        if (job->members[i].id == record->id && strcmp(job->members[i].name, record->name) == 0)
+            return true;
+    return false;
+}
+
+/* Servers that are restored with different lists form separate clusters. Each server sees only its
+ * own list, so all compare theirs with the backup's. */
+static enum km_err check_members(const struct job *job)
+{
+    Kml__ClusterState *cluster = km_store_cluster(job->store);
+    char names[256] = "";
+    size_t n_members = 0;
+    size_t n_listed = 0;
+
+    for (size_t i = 0; i < cluster->n_servers; i++) {
+        const Kml__ServerRecord *record = cluster->servers[i];
+        size_t len = strlen(names);
+
+        if (record->id == 0 || record->is_removed)
+            continue;
+
+        snprintf(names + len, sizeof(names) - len, "%s%" PRIu64 " = %s", len > 0 ? ", " : "",
+                 record->id, record->name);
+        n_members++;
+        n_listed += is_listed(job, record);
+    }
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    if (n_listed == n_members && n_listed == job->n_members)
+        return KM_OK;
+
+    return KM_LOG_FAILURE(KM_ERR_CONF,
+                          "[members] in server.conf differs from the backup's members (%s), so the "
+                          "servers could form separate clusters; restore only ONE server, with "
+                          "--alone, and add the others with `keymoot cluster invite` and `join`",
+                          names);
 }
 
 static enum km_err decrypt(struct job *job)
@@ -218,6 +303,8 @@ static enum km_err decrypt(struct job *job)
 
     if (!err && job->backup.header->has_master_key)
         err = take_included_master_key(job);
+    if (!err && job->backup.header->has_master_key)
+        err = check_included_file(job);
     if (!err)
         err = km_contents_load(job->payload.snapshot, &job->store);
     if (!err)
@@ -268,6 +355,8 @@ static enum km_err check_contents(struct job *job)
         return err;
 
     err = decrypt(job);
+    if (!err && job->is_restore && !job->options->alone)
+        err = check_members(job);
     if (!err && job->is_rehearsal)
         err = restore_in_memory(job);
     if (!err)
@@ -435,7 +524,10 @@ static void print_result(struct job *job, bool is_repeat)
 
     printf("%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir,
            is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name,
-           conf->n_members);
+           job->n_members);
+    if (job->options->alone)
+        puts("Do not restore or start the other servers; add them with `keymoot cluster invite` "
+             "and `join`.");
     puts("Identities that were revoked after the backup are valid again; revoke them again at "
          "once.");
 }
@@ -445,8 +537,8 @@ static enum km_err restore_authentic(struct job *job)
     const struct km_new_log log = {
         .origin = KM_ORIGIN_RESTORE,
         .source = job->backup.fingerprint,
-        .members = job->conf->members,
-        .n_members = job->conf->n_members,
+        .members = job->members,
+        .n_members = job->n_members,
     };
     struct km_data_dir dir;
     bool is_done = false;
@@ -478,6 +570,17 @@ static enum km_err restore_authentic(struct job *job)
 enum km_err km_restore(const struct km_server_conf *conf, const struct km_restore_options *options)
 {
     struct job job = {.conf = conf, .options = options, .is_restore = true};
+
+    job.members = conf->members;
+    job.n_members = conf->n_members;
+
+    /* km_data_dir_check refuses a server that is not under [members]. */
+    for (size_t i = 0; options->alone && i < conf->n_members; i++) {
+        if (conf->members[i].id == conf->id) {
+            job.members = &conf->members[i];
+            job.n_members = 1;
+        }
+    }
 
     enum km_err err = read_header(&job);
 
