@@ -16,7 +16,9 @@ docs/man/keymoot-server.conf.5: conf/server.conf
 CLEANFILES += $(man_MANS)
 EXTRA_DIST += $(man_MANS:=.in) $(man_tools)
 
-# The manual pages refer to these documents.
-guidesdir = $(docdir)/docs
-dist_guides_DATA = $(patsubst $(srcdir)/%,%,$(wildcard $(srcdir)/docs/*.md))
-dist_doc_DATA = README.md SECURITY.md
+# The manual pages refer to the guides. Each file keeps its path, so that relative links work.
+guides = $(patsubst $(srcdir)/%,%,$(wildcard $(addprefix $(srcdir)/, \
+	docs/*.md docs/images/*.png docs/internals/*.md conf/*.conf conf/policy/*.yaml)))
+nobase_dist_doc_DATA = $(guides) ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md PROTOCOL.md \
+	README.md SECURITY.md common/pkcs11/mech.def contrib/hosts/README.md \
+	tests/cluster/faults.def tests/fuzz/README.md
