@@ -374,9 +374,11 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         options,
         "Use this when a server is lost or its data is damaged. The name, zone and addresses "
         "default to those of the old server.\n"
-        "First prepare the new server: set the new id in server.conf, issue a certificate with a "
-        "new key, run `keymoot cluster init --join` with an empty data directory, and start "
-        "keymootd.",
+        "For a server from `keymoot cluster create` or `join`, it is simpler to run "
+        "`keymoot cluster remove`, `invite` and `join`.\n"
+        "Otherwise, first prepare the new server: set the new id in server.conf, issue a "
+        "certificate with a new key, run `keymoot cluster init --join` with an empty data "
+        "directory, and start keymootd.",
         "--id 3 --by 4 --certificate c.crt",
     };
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
