@@ -15,7 +15,6 @@
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
 
-#include <inttypes.h>
 #include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -251,13 +250,13 @@ static enum km_err check_included_file(struct job *job)
 static bool is_listed(const struct job *job, const Kml__ServerRecord *record)
 {
     for (size_t i = 0; i < job->n_members; i++)
-        if (job->members[i].id == record->id && strcmp(job->members[i].name, record->name) == 0)
+        if (strcmp(job->members[i].name, record->name) == 0)
             return true;
     return false;
 }
 
 /* Servers that are restored with different lists form separate clusters. Each server sees only its
- * own list, so all compare theirs with the backup's. */
+ * own list, so all compare theirs with the backup's. Ids may differ, as after `cluster replace`. */
 static enum km_err check_members(const struct job *job)
 {
     Kml__ClusterState *cluster = km_store_cluster(job->store);
@@ -272,8 +271,7 @@ static enum km_err check_members(const struct job *job)
         if (record->id == 0 || record->is_removed)
             continue;
 
-        snprintf(names + len, sizeof(names) - len, "%s%" PRIu64 " = %s", len > 0 ? ", " : "",
-                 record->id, record->name);
+        snprintf(names + len, sizeof(names) - len, "%s%s", len > 0 ? ", " : "", record->name);
         n_members++;
         n_listed += is_listed(job, record);
     }
