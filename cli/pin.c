@@ -11,7 +11,7 @@
 
 #include <openssl/rand.h>
 
-#define RANDOM_LEN 16 /* bytes; the PIN has twice as many hexadecimal digits */
+#define RANDOM_LEN (PIN_PORTABLE_LEN_MAX / 2) /* bytes; each becomes two hexadecimal digits */
 
 /* The file has no final newline, because some applications would take that as part of the PIN. */
 static enum km_err generate(const char *path, struct km_error *error)

@@ -9,6 +9,9 @@
 
 #include "common/util/secret.h"
 
+/* OpenSSL's pkcs11-provider 1.0 reads only this many bytes of a PIN file. */
+#define PIN_PORTABLE_LEN_MAX 31
+
 /* clang-format off */
 #define PIN_GENERATE_OPTION(target) \
     {"generate", KM_OPT_FLAG, target, NULL, \

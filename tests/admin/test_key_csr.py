@@ -133,6 +133,10 @@ class Uris(KeyTest):
         )
         self.assert_fails(EXIT_REFUSED, "for private keys", "uri", "--label", "aes", "--pem")
 
+        long_pin = self.file("long", b"1" * 32)
+        warned = self.key("uri", "--label", label, "--pin-source", long_pin)
+        self.assertIn("reads only 31 bytes", warned.stderr)
+
         mistake = self.key("uri", "--label", label, "--pin-source", USER_PIN.decode())
         self.assertEqual(mistake.returncode, EXIT_USAGE)
         self.assertNotIn(USER_PIN.decode(), mistake.stdout + mistake.stderr)
