@@ -26,6 +26,8 @@ keymootd_SOURCES = \
 	server/tools/ceremony_cluster.c \
 	server/tools/ceremony_cluster.h \
 	server/tools/ceremony_discard.c \
+	server/tools/ceremony_files.c \
+	server/tools/ceremony_files.h \
 	server/tools/dev.c \
 	server/tools/dev.h \
 	server/tools/dev_pki.c \

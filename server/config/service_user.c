@@ -11,13 +11,12 @@
 
 #include <dirent.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <grp.h>
-#include <linux/capability.h>
 #include <pwd.h>
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
-#include <sys/syscall.h>
 #include <unistd.h>
 
 /* A new file system counts as empty. */
@@ -41,7 +40,13 @@ enum km_err km_service_directory_create(const char *path, uid_t uid, gid_t gid,
     if (err || uid == 0)
         return err;
 
-    DIR *dir = opendir(path);
+    /* Another user's link could lead to any empty directory. */
+    bool follows = lstat(path, &st) == 0 && S_ISLNK(st.st_mode) && st.st_uid == 0;
+    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC | (follows ? 0 : O_NOFOLLOW));
+    if (fd < 0 && (errno == ENOTDIR || errno == ELOOP))
+        return KM_OK;
+
+    DIR *dir = fd >= 0 ? fdopendir(fd) : NULL;
     bool is_done = dir && fstat(dirfd(dir), &st) == 0;
 
     if (is_done && st.st_uid == 0 && is_empty(dir))
@@ -52,38 +57,37 @@ enum km_err km_service_directory_create(const char *path, uid_t uid, gid_t gid,
 
     if (dir)
         closedir(dir);
+    else if (fd >= 0)
+        close(fd);
     return err;
 }
 
-/* Sets `ret` to the status of a file of the server's user. Returns false if there is none. */
+static bool is_of_other_user(const char *path, struct stat *ret)
+{
+    return lstat(path, ret) == 0 && ret->st_uid != 0;
+}
+
+/* Sets `ret` to the status of a file of the server's user. Returns false if there is none. A user's
+ * symbolic link counts as that user's file, whatever it leads to. */
 static bool find_owner(const struct km_server_conf *conf, struct stat *ret)
 {
+    if (is_of_other_user(conf->data_dir, ret))
+        return true;
+
     DIR *dir = opendir(conf->data_dir);
     bool is_found = dir && fstat(dirfd(dir), ret) == 0 && (ret->st_uid != 0 || !is_empty(dir));
 
     if (dir)
         closedir(dir);
-    return is_found || stat(conf->key, ret) == 0;
+    return is_found || is_of_other_user(conf->key, ret) || stat(conf->key, ret) == 0;
 }
 
-/* With `keeps_access`, the capability to open any file remains until execve(2). */
-static bool switch_user(uid_t uid, gid_t gid, const char *name, bool keeps_access)
+/* setuid(2) clears all capabilities. */
+static bool switch_user(uid_t uid, gid_t gid, const char *name)
 {
-    struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
-    struct __user_cap_data_struct had[_LINUX_CAPABILITY_U32S_3] = {0};
-    struct __user_cap_data_struct kept[_LINUX_CAPABILITY_U32S_3] = {0};
-
-    if (syscall(SYS_capget, &header, had) != 0)
-        return false;
-
-    if (keeps_access)
-        kept[0].permitted = had[0].permitted & CAP_TO_MASK(CAP_DAC_OVERRIDE);
-    kept[0].effective = kept[0].permitted;
-
     /* An HSM's device or socket may belong to one of the user's groups. */
     return (name ? initgroups(name, gid) : setgroups(0, NULL)) == 0 && setgid(gid) == 0 &&
-           prctl(PR_SET_KEEPCAPS, 1) == 0 && setuid(uid) == 0 &&
-           syscall(SYS_capset, &header, kept) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0;
+           setuid(uid) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0;
 }
 
 enum km_err km_service_user_enter(const struct km_server_conf *conf, bool creates_dirs,
@@ -102,8 +106,7 @@ enum km_err km_service_user_enter(const struct km_server_conf *conf, bool create
         err = km_service_directory_create(conf->data_dir, owner.st_uid, gid, error);
     if (creates_dirs && !err)
         err = km_service_directory_create(conf->watermark_dir, owner.st_uid, gid, error);
-    if (!err &&
-        !switch_user(owner.st_uid, gid, user ? user->pw_name : NULL, true /* keeps_access */))
+    if (!err && !switch_user(owner.st_uid, gid, user ? user->pw_name : NULL))
         err = km_fail(error, KM_ERR_IO,
                       "cannot switch to user %u, who owns the server's files: %s; run the command "
                       "as that user",
@@ -122,8 +125,7 @@ enum km_err km_service_user_become(uid_t uid, struct km_error *error)
 {
     const struct passwd *user = getpwuid(uid);
 
-    if (!switch_user(uid, user ? user->pw_gid : uid, user ? user->pw_name : NULL,
-                     false /* keeps_access */))
+    if (!switch_user(uid, user ? user->pw_gid : uid, user ? user->pw_name : NULL))
         return km_fail(error, KM_ERR_DENIED, "cannot switch to user %u: %s", (unsigned)uid,
                        strerror(errno));
     return KM_OK;

@@ -15,8 +15,8 @@ enum km_err km_service_directory_create(const char *path, uid_t uid, gid_t gid,
                                         struct km_error *error) KM_CHECKED;
 
 /* If the process runs as root, it continues as the server's user: the owner of data_dir or, while
- * that is missing or empty, of the TLS key. New files then belong to that user. The process can
- * still open the files that root names, but programs that it executes cannot. With `creates_dirs`,
+ * that is missing or empty, of the TLS key. New files then belong to that user. The process keeps
+ * no capability, so read the files that root names before this call. With `creates_dirs`,
  * data_dir and watermark_dir are first created for that user. Call it before starting a thread.
  * Errors: KM_ERR_IO. */
 enum km_err km_service_user_enter(const struct km_server_conf *conf, bool creates_dirs,

@@ -15,8 +15,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/prctl.h>
-#include <unistd.h>
 
 enum { EXIT_USAGE = 2, EXIT_CONF = 5 }; /* as in cli/cli.h */
 
@@ -54,34 +52,29 @@ static enum km_err parse(int argc, char **argv, struct arguments *ret, struct km
     return km_options_parse(options, argc, argv, error);
 }
 
-/* The process that holds the keys must not outlive `keymoot drill`, its parent. A change of user
- * clears the signal, so this comes after it. */
-static enum km_err rehearse(const struct km_server_conf *conf,
-                            const struct km_restore_options *options, pid_t parent)
+static enum km_err recover(const struct km_server_conf *conf,
+                           const struct km_recover_options *options)
 {
-    if (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != parent)
-        return KM_LOG_FAILURE(KM_ERR_CLOSED, "`keymoot drill` has ended");
-    return km_rehearse_restore(conf, options);
+    struct km_error error = {0};
+
+    if (km_service_user_enter(conf, false /* creates_dirs */, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+    return km_recover(conf, options);
 }
 
 static enum km_err run(const char *command, const struct km_server_conf *conf,
                        const struct arguments *arguments)
 {
     const struct km_restore_options *options = &arguments->restore;
-    struct km_error error = {0};
     bool is_restore = strcmp(command, "--restore") == 0;
-    const pid_t parent = getppid();
-
-    if (conf && km_service_user_enter(conf, is_restore /* creates_dirs */, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
 
     if (strcmp(command, "--recover") == 0 && conf)
-        return km_recover(conf, &arguments->recover);
+        return recover(conf, &arguments->recover);
     if (strcmp(command, "--verify") == 0 && options->from && !options->allow_unusable_keys)
         return km_verify_backup(conf, options);
     if (strcmp(command, "--rehearse") == 0 && options->from && options->result_fd != 0 &&
         !options->header_only)
-        return rehearse(conf, options, parent);
+        return km_rehearse_restore(conf, options);
     if (is_restore && conf && options->from && !options->header_only &&
         !arguments->recover.confirm.dry_run)
         return km_restore(conf, options);

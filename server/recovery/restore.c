@@ -14,11 +14,17 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
+#include "server/config/service_user.h"
 
+#include <errno.h>
 #include <jansson.h>
+#include <libgen.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
+#include <unistd.h>
 
 #define OVERRIDE_HINT "`keymoot restore --allow-unusable-keys` restores the backup regardless"
 
@@ -33,6 +39,10 @@ struct job {
     struct km_backup backup;
     struct km_secret master_key; /* empty: to be taken from the backup */
     struct km_backend *hsm;
+
+    /* The file of --master-key, as the caller saw it. */
+    bool has_key_file;
+    struct km_secret named_key;
 
     /* Known once the shares were given. */
     int64_t shares_ms; /* spent waiting for them */
@@ -56,6 +66,7 @@ static void job_fini(struct job *job)
     km_store_free(job->store);
     km_secret_free(&job->master_key);
     km_secret_free(&job->key_file);
+    km_secret_free(&job->named_key);
     km_backup_fini(&job->backup);
 }
 
@@ -106,6 +117,42 @@ static enum km_err read_header(struct job *job)
     return authenticate(job);
 }
 
+/* Reads the files that the command line names, which may be readable only by root, and continues as
+ * the server's user. */
+static enum km_err read_inputs(struct job *job)
+{
+    const char *path = job->options->master_key;
+    struct km_error error = {0};
+
+    enum km_err err = read_header(job);
+    if (err)
+        return err;
+
+    bool will_write = job->is_restore && job->backup.header->has_master_key;
+    job->has_key_file = path && km_file_exists(path);
+    if (path && (job->has_key_file || !will_write))
+        err = km_contents_read_master_key(job->backup.header, path, &job->named_key, NULL);
+
+    if (!err && job->conf &&
+        km_service_user_enter(job->conf, job->is_restore /* creates_dirs */, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+    return err;
+}
+
+/* Checked before the custodians are asked for their shares. */
+static enum km_err check_key_is_writable(const char *path)
+{
+    char copy[PATH_MAX];
+
+    snprintf(copy, sizeof(copy), "%s", path);
+    if (access(dirname(copy), W_OK | X_OK) != 0 && errno == EACCES)
+        return KM_LOG_FAILURE(KM_ERR_IO,
+                              "the server's user cannot create %s; name a file in one of that "
+                              "user's directories with --master-key",
+                              path);
+    return KM_OK;
+}
+
 /* Finds the master key as the server will. Errors, not logged: KM_ERR_DENIED if the server has
  * another key, else as km_master_key_read. */
 static enum km_err read_configured_key(const struct job *job, struct km_secret *ret,
@@ -148,12 +195,14 @@ static enum km_err find_master_key(struct job *job)
             KM_ERR_DENIED, "%s is not the master key that this backup needs; keep that key, and %s",
             job->conf->master_key, wrong_key_remedy(job));
 
-    bool will_write = job->is_restore && job->backup.header->has_master_key;
-    if (path && (km_file_exists(path) || !will_write)) {
+    if (job->named_key.data) {
         km_secret_free(&job->master_key);
-        return km_contents_read_master_key(job->backup.header, path, &job->master_key, NULL);
+        job->master_key = km_secret_take(&job->named_key);
+        return KM_OK;
     }
 
+    if (path)
+        return check_key_is_writable(path);
     if (job->master_key.data)
         return KM_OK;
     if (!job->backup.header->has_master_key)
@@ -161,7 +210,7 @@ static enum km_err find_master_key(struct job *job)
             KM_ERR_NOT_FOUND,
             "%s; the backup does not include its master key, so name its file with --master-key",
             error.reason);
-    if (job->is_restore && !path)
+    if (job->is_restore)
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
                               "%s; add --master-key FILE to write the backup's master key there",
                               error.reason);
@@ -377,7 +426,7 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
 {
     struct job job = {.conf = conf, .options = options};
 
-    enum km_err err = read_header(&job);
+    enum km_err err = read_inputs(&job);
 
     if (!err)
         err = check_contents(&job);
@@ -457,9 +506,14 @@ enum km_err km_rehearse_restore(const struct km_server_conf *conf,
 {
     struct job job = {.conf = conf, .options = options, .is_rehearsal = true};
     const int64_t start_ms = km_now_ms();
+    const pid_t parent = getppid();
 
-    enum km_err err = read_header(&job);
+    enum km_err err = read_inputs(&job);
 
+    /* The process that holds the keys must not outlive `keymoot drill`, its parent. A change of
+     * user clears the signal, so this comes after it. */
+    if (!err && (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != parent))
+        err = KM_LOG_FAILURE(KM_ERR_CLOSED, "`keymoot drill` has ended");
     if (!err)
         err = check_contents(&job);
     if (!err)
@@ -482,7 +536,7 @@ static enum km_err write_master_key(struct job *job)
         return KM_OK;
 
     /* An existing file was checked earlier, but an interrupted run may not have synced it. */
-    if (km_file_exists(path))
+    if (job->has_key_file)
         err = km_file_sync_parent(path, &error);
     else
         err = km_file_write(path, 0600, text->data, text->len, KM_FILE_CREATE, &error);
@@ -549,8 +603,7 @@ static enum km_err restore_authentic(struct job *job)
         km_log(KM_LOG_ERROR, "%s", dir.error.reason);
 
     /* A repeated command may name a different file for the master key. */
-    const char *key_path = job->options->master_key;
-    bool needs_key = key_path && !km_file_exists(key_path);
+    bool needs_key = job->options->master_key && !job->has_key_file;
 
     if (!err && (!is_done || needs_key))
         err = check_contents(job);
@@ -580,7 +633,7 @@ enum km_err km_restore(const struct km_server_conf *conf, const struct km_restor
         }
     }
 
-    enum km_err err = read_header(&job);
+    enum km_err err = read_inputs(&job);
 
     if (!err)
         err = restore_authentic(&job);

@@ -5,10 +5,9 @@
  * the running server, with that server's own certificate. One thread.
  */
 #include "server/config/conf.h"
-#include "server/config/service_user.h"
 #include "server/tools/ceremony.h"
 #include "server/tools/ceremony_cluster.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/tools/ceremony_files.h"
 
 #include "common/client/client.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
@@ -27,12 +26,11 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define FILE_MAX (1024 * 1024)
-
 struct work {
     const struct km_ceremony *options;
     struct km_server_conf conf;
     struct km_hsm_credentials credentials;
+    struct km_ceremony_files files;
     struct km_cluster_keysets cluster; /* empty unless the cluster has answered */
     bool is_online;
     struct km_error error;
@@ -50,47 +48,13 @@ __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
     return EXIT_FAILURE;
 }
 
-/* --- files --- */
-
-static bool read_file(const char *path, ProtobufCBinaryData *ret)
+static bool write_output(struct work *w, ProtobufCBinaryData content)
 {
-    struct km_error error = {0};
+    if (km_ceremony_files_write(&w->files, content, &w->error))
+        return true;
 
-    enum km_err err = km_file_read(path, FILE_MAX, &ret->data, &ret->len, &error);
-
-    if (err)
-        failed("%s", error.reason);
-    return !err;
-}
-
-static bool is_replaceable(const char *path)
-{
-    ProtobufCBinaryData old;
-
-    if (!read_file(path, &old))
-        return false;
-
-    Kmh__Signed *file = kmh__signed__unpack(NULL, old.len, old.data);
-    bool is_ceremony_file = file && file->signature.len > 0 && file->base.n_unknown_fields == 0;
-    kmh__signed__free_unpacked(file, NULL);
-    free(old.data);
-    return is_ceremony_file || old.len == 0;
-}
-
-static bool write_file(const char *path, const ProtobufCBinaryData *data)
-{
-    struct km_error error = {0};
-
-    /* A mistyped --out must not replace a private key or a backup. */
-    if (km_file_exists(path) && !is_replaceable(path)) {
-        failed("%s exists and is not a request or a grant; choose another --out", path);
-        return false;
-    }
-
-    enum km_err err = km_file_write(path, 0644, data->data, data->len, KM_FILE_REPLACE, &error);
-    if (err)
-        failed("%s", error.reason);
-    return !err;
+    failed("%s", w->error.reason);
+    return false;
 }
 
 /* --- the running server --- */
@@ -201,15 +165,13 @@ static int init(struct work *w)
 static int request(struct work *w)
 {
     char fingerprint[KM_HSM_FINGERPRINT_LEN];
-    char default_path[KM_NAME_MAX + 16];
     ProtobufCBinaryData file = {0, NULL};
-    const char *path = w->options->out ? w->options->out : default_path;
+    const char *path = w->files.out;
 
-    snprintf(default_path, sizeof(default_path), "%s.request", w->conf.name);
     if (km_hsm_request(&w->conf.hsm.conf, &w->credentials, &file, fingerprint, &w->error))
         return failed("%s", w->error.reason);
 
-    bool is_written = write_file(path, &file);
+    bool is_written = write_output(w, file);
     free(file.data);
     if (!is_written)
         return EXIT_FAILURE;
@@ -227,19 +189,14 @@ static int request(struct work *w)
 
 static int join(struct work *w)
 {
-    ProtobufCBinaryData grant = {0, NULL};
     unsigned sets = 0;
 
     if (!w->options->in)
         return request(w);
-    if (!read_file(w->options->in, &grant))
-        return EXIT_FAILURE;
 
     read_cluster(w);
-    enum km_err err = km_hsm_join(&w->conf.hsm.conf, &w->credentials, &grant, &w->cluster.listed,
-                                  !w->options->is_final, &sets, &w->error);
-    free(grant.data);
-    if (err)
+    if (km_hsm_join(&w->conf.hsm.conf, &w->credentials, &w->files.in, &w->cluster.listed,
+                    !w->options->is_final, &sets, &w->error))
         return failed("%s", w->error.reason);
 
     notify_server(w);
@@ -295,8 +252,8 @@ static bool read_fingerprint(struct work *w, const char *name, char ret[KM_HSM_F
  * neither. */
 static const char *so_pin(struct work *w)
 {
-    if (w->options->so_pin || !isatty(STDIN_FILENO))
-        return w->options->so_pin;
+    if (w->files.so_pin || !isatty(STDIN_FILENO))
+        return w->files.so_pin;
 
     snprintf(w->so_pin_prompt, sizeof(w->so_pin_prompt), "terminal:SO PIN of the token %s",
              w->conf.hsm.token);
@@ -304,51 +261,38 @@ static const char *so_pin(struct work *w)
 }
 
 /* Verifies a request and its attestation, if any. Prints an error and returns false on failure. */
-static bool check_request(struct work *w, const ProtobufCBinaryData *request_file,
-                          struct km_hsm_request_info *ret)
+static bool check_request(struct work *w, struct km_hsm_request_info *ret)
 {
-    struct km_hsm_attestation files = {{0, NULL}, {0, NULL}};
-    struct km_hsm_attestation *attestation = w->options->attestation ? &files : NULL;
-    bool is_valid = !attestation || (read_file(w->options->attestation, &files.chain) &&
-                                     read_file(w->options->anchor, &files.anchors));
+    struct km_hsm_attestation *attestation = w->options->attestation ? &w->files.attestation : NULL;
 
-    if (is_valid && km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, request_file,
-                                        attestation, ret, &w->error)) {
+    if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, ret,
+                            &w->error)) {
         failed("%s: %s", w->options->in, w->error.reason);
-        is_valid = false;
+        return false;
     }
-    if (is_valid && attestation)
-        printf("The transport key is attested by %s.\n", ret->issuer);
 
-    free(files.chain.data);
-    free(files.anchors.data);
-    return is_valid;
+    if (attestation)
+        printf("The transport key is attested by %s.\n", ret->issuer);
+    return true;
 }
 
 static int sponsor(struct work *w)
 {
     struct km_hsm_request_info info;
     char typed[KM_HSM_FINGERPRINT_LEN];
-    char default_path[KM_NAME_MAX + 16];
-    ProtobufCBinaryData request_file = {0, NULL};
+    const char *path = w->files.out;
     ProtobufCBinaryData grant = {0, NULL};
     int code = EXIT_FAILURE;
-
-    if (!w->options->attestation != !w->options->anchor)
-        return failed("--attestation and --trust-anchor must be used together");
 
     struct km_keyset_list held;
     if (!check_hsm(w, &held))
         return failed("%s", w->error.reason);
 
-    if (read_file(w->options->in, &request_file) && check_request(w, &request_file, &info) &&
-        read_fingerprint(w, info.server, typed)) {
-        snprintf(default_path, sizeof(default_path), "%s.grant", info.server);
-        const char *path = w->options->out ? w->options->out : default_path;
-        if (km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &request_file, typed, so_pin(w),
+    if (check_request(w, &info) && read_fingerprint(w, info.server, typed)) {
+        if (km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &w->files.in, typed, so_pin(w),
                            &grant, &w->error))
             failed("%s", w->error.reason);
-        else if (write_file(path, &grant)) {
+        else if (write_output(w, grant)) {
             printf("Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
                    "Copy it to that server, and run there:\n"
                    "    keymoot hsm join --config SERVER.CONF %s\n",
@@ -357,7 +301,6 @@ static int sponsor(struct work *w)
         }
     }
 
-    free(request_file.data);
     free(grant.data);
     return code;
 }
@@ -468,8 +411,9 @@ static int status(struct work *w)
 /* Two commands at once would each add the keys that a set lacks. The lock is on server.conf,
  * because a spare HSM has no data directory. A file system that cannot lock does not stop the
  * command. */
-static int run_locked(struct work *w, int (*run)(struct work *w))
+static int run_command(struct work *w, int (*run)(struct work *w))
 {
+    struct km_error error = {0};
     int code;
 
     int fd = open(w->options->config, O_RDONLY | O_CLOEXEC);
@@ -477,12 +421,15 @@ static int run_locked(struct work *w, int (*run)(struct work *w))
     if (fd < 0)
         return failed("cannot open %s: %s", w->options->config, strerror(errno));
 
-    if (flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
+    if (!km_ceremony_files_open(&w->files, w->options, &w->conf, &error))
+        code = failed("%s", error.reason);
+    else if (run != status && flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
         code = failed("another keymoot hsm command is using %s; wait for it to finish",
                       w->options->config);
     else
         code = run(w);
 
+    km_ceremony_files_close(&w->files);
     close(fd);
     return code;
 }
@@ -514,12 +461,8 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     int code;
     if (!w.conf.hsm.is_there)
         code = failed("%s has no [hsm] section; see docs/hsm.md for examples", ceremony->config);
-    else if (km_service_user_enter(&w.conf, false /* creates_dirs */, &error) != KM_OK)
-        code = failed("%s", error.reason);
-    else if (commands[i].run == status)
-        code = status(&w);
     else
-        code = run_locked(&w, commands[i].run);
+        code = run_command(&w, commands[i].run);
 
     km_server_conf_fini(&w.conf);
     return code;

@@ -1,0 +1,198 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Inputs are read before the process gives up root. The output exists only afterwards, so a child
+ * process stays root, and does nothing but write that one file. One thread.
+ */
+#include "config.h"
+
+#include "server/tools/ceremony_files.h"
+
+#include "common/util/file.h"
+#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/secret_source.h"
+#include "server/config/service_user.h"
+
+#include <errno.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define FILE_MAX (1024 * 1024)
+
+/* Does nothing if `path` is NULL. */
+static bool read_file(const char *path, ProtobufCBinaryData *ret, struct km_error *error)
+{
+    return !path || km_file_read(path, FILE_MAX, &ret->data, &ret->len, error) == KM_OK;
+}
+
+/* --- the output --- */
+
+static bool is_replaceable(const char *path)
+{
+    ProtobufCBinaryData old = {0, NULL};
+
+    if (!read_file(path, &old, NULL))
+        return false;
+
+    Kmh__Signed *file = kmh__signed__unpack(NULL, old.len, old.data);
+    bool is_ceremony_file = file && file->signature.len > 0 && file->base.n_unknown_fields == 0;
+    kmh__signed__free_unpacked(file, NULL);
+    free(old.data);
+    return is_ceremony_file || old.len == 0;
+}
+
+static bool write_file(const char *path, ProtobufCBinaryData content, struct km_error *error)
+{
+    /* A mistyped --out must not replace a private key or a backup. */
+    if (km_file_exists(path) && !is_replaceable(path)) {
+        km_error_set(error, "%s exists and is not a request or a grant; choose another --out",
+                     path);
+        return false;
+    }
+
+    return km_file_write(path, 0644, content.data, content.len, KM_FILE_REPLACE, error) == KM_OK;
+}
+
+/* The child receives a length and the content, and replies with a struct km_error. */
+static void run_writer(int fd, const char *path)
+{
+    ProtobufCBinaryData content = {0, malloc(FILE_MAX)};
+    struct km_error error = {0};
+
+    if (!content.data ||
+        km_file_read_all(fd, &content.len, sizeof(content.len)) != sizeof(content.len) ||
+        content.len > FILE_MAX ||
+        km_file_read_all(fd, content.data, content.len) != (ssize_t)content.len)
+        _exit(EXIT_FAILURE);
+
+    write_file(path, content, &error);
+    _exit(km_file_write_all(fd, &error, sizeof(error)) ? EXIT_SUCCESS : EXIT_FAILURE);
+}
+
+static bool start_writer(struct km_ceremony_files *files, struct km_error *error)
+{
+    int fds[2] = {-1, -1};
+    pid_t pid = socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, fds) == 0 ? fork() : -1;
+
+    if (pid == 0) {
+        close(fds[0]);
+        run_writer(fds[1], files->out);
+    }
+
+    if (pid < 0)
+        km_error_set(error, "cannot start a process to write %s: %s", files->out, strerror(errno));
+
+    close(fds[1]);
+    signal(SIGPIPE, SIG_IGN);
+    files->writer = pid;
+    files->writer_fd = fds[0];
+    return pid > 0;
+}
+
+bool km_ceremony_files_write(const struct km_ceremony_files *files, ProtobufCBinaryData content,
+                             struct km_error *error)
+{
+    *error = (struct km_error){0};
+    if (files->writer == 0)
+        return write_file(files->out, content, error);
+
+    if (!km_file_write_all(files->writer_fd, &content.len, sizeof(content.len)) ||
+        !km_file_write_all(files->writer_fd, content.data, content.len) ||
+        km_file_read_all(files->writer_fd, error, sizeof(*error)) != sizeof(*error))
+        km_error_set(error, "cannot write %s: the process that writes it has ended", files->out);
+    return error->reason[0] == '\0';
+}
+
+/* A grant is named after the requesting server. An invalid request is reported later. */
+static void name_output(struct km_ceremony_files *files, const struct km_ceremony *options,
+                        const struct km_server_conf *conf)
+{
+    const struct km_hsm_credentials credentials = {conf->certificate, conf->key, conf->ca};
+    bool is_request = strcmp(options->command, "join") == 0 && !options->in;
+    struct km_hsm_request_info info;
+    struct km_error error = {0};
+
+    if (!is_request && strcmp(options->command, "sponsor") != 0)
+        return;
+
+    if (options->out)
+        snprintf(files->out, PATH_MAX, "%s", options->out);
+    else if (is_request)
+        snprintf(files->out, PATH_MAX, "%s.request", conf->name);
+    else if (km_hsm_request_read(&conf->hsm.conf, &credentials, &files->in, NULL /* attestation */,
+                                 &info, &error) == KM_OK)
+        snprintf(files->out, PATH_MAX, "%s.grant", info.server);
+}
+
+/* --- the inputs --- */
+
+/* Puts the PIN into a file in memory that belongs to the current user. */
+static bool copy_so_pin(struct km_ceremony_files *files, const struct km_secret *pin,
+                        struct km_error *error)
+{
+    int fd = files->so_pin_fd = memfd_create("so-pin", MFD_CLOEXEC);
+
+    if (fd < 0 || fchmod(fd, 0600) != 0 || !km_file_write_all(fd, pin->data, pin->len) ||
+        !km_file_write_all(fd, "\n", 1)) {
+        km_error_set(error, "cannot keep the SO PIN in memory: %s", strerror(errno));
+        return false;
+    }
+
+    snprintf(files->so_pin_copy, sizeof(files->so_pin_copy), "file:/proc/self/fd/%d", fd);
+    files->so_pin = files->so_pin_copy;
+    return true;
+}
+
+static bool leave_root(struct km_ceremony_files *files, const struct km_server_conf *conf,
+                       struct km_error *error)
+{
+    struct km_secret pin = KM_SECRET_EMPTY;
+
+    bool is_done = (files->out[0] == '\0' || start_writer(files, error)) &&
+                   (!files->so_pin || km_pin_read(files->so_pin, &pin, error) == KM_OK) &&
+                   km_service_user_enter(conf, false /* creates_dirs */, error) == KM_OK &&
+                   (!files->so_pin || copy_so_pin(files, &pin, error));
+
+    km_secret_free(&pin);
+    return is_done;
+}
+
+bool km_ceremony_files_open(struct km_ceremony_files *files, const struct km_ceremony *options,
+                            const struct km_server_conf *conf, struct km_error *error)
+{
+    *files =
+        (struct km_ceremony_files){.so_pin = options->so_pin, .so_pin_fd = -1, .writer_fd = -1};
+
+    if (!options->attestation != !options->anchor) {
+        km_error_set(error, "--attestation and --trust-anchor must be used together");
+        return false;
+    }
+
+    if (!read_file(options->in, &files->in, error) ||
+        !read_file(options->attestation, &files->attestation.chain, error) ||
+        !read_file(options->anchor, &files->attestation.anchors, error))
+        return false;
+
+    name_output(files, options, conf);
+    return geteuid() != 0 || km_service_user_find(conf) == 0 || leave_root(files, conf, error);
+}
+
+void km_ceremony_files_close(struct km_ceremony_files *files)
+{
+    if (files->so_pin_fd >= 0)
+        close(files->so_pin_fd);
+    if (files->writer_fd >= 0)
+        close(files->writer_fd);
+    if (files->writer > 0)
+        waitpid(files->writer, NULL, 0);
+
+    free(files->in.data);
+    free(files->attestation.chain.data);
+    free(files->attestation.anchors.data);
+}
