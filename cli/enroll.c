@@ -52,6 +52,52 @@ struct enrollment {
     X509 *cert;
 };
 
+/* --- access to the directory, in which the application's user may have placed links --- */
+
+/* As km_file_edit_begin, without the content. */
+static enum km_err open_file(const char *path, struct km_file_edit *ret, struct km_error *error)
+{
+    uint8_t *data = NULL;
+    size_t len = 0;
+
+    enum km_err err = km_file_edit_begin(ret, path, FILE_MAX, &data, &len, error);
+    km_wipe(data, len);
+    free(data);
+    return err;
+}
+
+/* An existing file keeps its owner and mode, so that the application can still read it. */
+static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData content,
+                           struct km_error *error)
+{
+    struct km_file_edit edit;
+
+    enum km_err err = open_file(path, &edit, error);
+    if (err == KM_ERR_NOT_FOUND)
+        err = km_file_edit_create(&edit, mode, content.data, content.len, error);
+    else if (!err)
+        err = km_file_edit_commit(&edit, content.data, content.len, error);
+
+    km_file_edit_end(&edit);
+    return err;
+}
+
+/* Checked first, so that the invitation is not used up. */
+static enum cli_exit check_links(const struct enrollment *job)
+{
+    for (enum file file = 0; file < N_FILES; file++) {
+        struct km_file_edit edit;
+        struct km_error error = {0};
+
+        enum km_err err = open_file(job->paths[file], &edit, &error);
+        km_file_edit_end(&edit);
+        if (err == KM_ERR_DENIED)
+            return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    }
+
+    return CLI_OK;
+}
+
 /* --- the key --- */
 
 static enum cli_exit prepare_directory(struct enrollment *job)
@@ -74,7 +120,7 @@ static enum cli_exit prepare_directory(struct enrollment *job)
     if (km_file_sync_parent(job->dir, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    return CLI_OK;
+    return check_links(job);
 }
 
 static bool has_content(const char *path, ProtobufCBinaryData expected)
@@ -96,6 +142,33 @@ static enum cli_exit refuse_to_replace(const char *path)
                           path);
 }
 
+static enum km_err create_pending_key(struct enrollment *job, const struct km_file_edit *edit,
+                                      struct km_error *error)
+{
+    enum km_err err = km_issuer_generate_key(&job->key, error);
+    if (err)
+        return err;
+
+    BIO *pem = identity_key_pem(job->key);
+    ProtobufCBinaryData text = identity_bio_bytes(pem);
+
+    err = km_file_edit_create(edit, 0600, text.data, text.len, error);
+    BIO_free(pem);
+    return err;
+}
+
+static enum km_err read_pending_key(struct enrollment *job, const struct km_file_edit *edit,
+                                    struct km_error *error)
+{
+    char path[32];
+
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", edit->fd);
+    if (pki_read_key(path, &job->key, NULL) != KM_OK)
+        return km_fail(error, KM_ERR_CRYPTO, "%s is not a private key with mode 0600; remove it",
+                       job->pending);
+    return KM_OK;
+}
+
 /* Without --force, existing files must be from an earlier run with this invitation. That run wrote
  * the key first, and only the cluster knows whether the invitation enrolled it. */
 static enum cli_exit choose_key(struct enrollment *job)
@@ -113,15 +186,15 @@ static enum cli_exit choose_key(struct enrollment *job)
             !(file == CA && has_content(job->paths[CA], job->invitation->ca)))
             return refuse_to_replace(job->paths[file]);
 
-    enum km_err err;
-    if (km_file_exists(job->pending)) {
-        err = pki_read_key(job->pending, &job->key, &error);
-    } else {
-        err = km_issuer_generate_key(&job->key, &error);
-        if (!err)
-            err = km_pem_write_key(job->pending, job->key, KM_FILE_CREATE, &error);
-    }
+    struct km_file_edit edit;
+    enum km_err err = open_file(job->pending, &edit, &error);
 
+    if (err == KM_ERR_NOT_FOUND)
+        err = create_pending_key(job, &edit, &error);
+    else if (!err)
+        err = read_pending_key(job, &edit, &error);
+
+    km_file_edit_end(&edit);
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
 
@@ -169,27 +242,6 @@ out:
 
 /* --- the files --- */
 
-/* An existing file keeps its owner and mode, so that the application can still read it. */
-static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData content,
-                           struct km_error *error)
-{
-    struct km_file_edit edit;
-    uint8_t *old = NULL;
-    size_t old_len = 0;
-
-    if (!km_file_exists(path))
-        return km_file_write(path, mode, content.data, content.len, KM_FILE_CREATE, error);
-
-    enum km_err err = km_file_edit_begin(&edit, path, FILE_MAX, &old, &old_len, error);
-    if (!err)
-        err = km_file_edit_commit(&edit, content.data, content.len, error);
-
-    km_wipe(old, old_len);
-    free(old);
-    km_file_edit_end(&edit);
-    return err;
-}
-
 static bool is_same_file(const char *a, const char *b)
 {
     return km_file_stamp(a) != 0 && km_file_stamp(a) == km_file_stamp(b);
@@ -233,10 +285,18 @@ static BIO *format_conf(const struct enrollment *job)
 /* Gives the key to the application's user. The other files are public. */
 static enum km_err give_key(const struct enrollment *job, struct km_error *error)
 {
-    if (job->user && lchown(job->paths[KEY], job->uid, job->gid) != 0)
-        return km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", job->paths[KEY],
-                       job->user, strerror(errno));
-    return KM_OK;
+    struct km_file_edit edit;
+
+    if (!job->user)
+        return KM_OK;
+
+    enum km_err err = open_file(job->paths[KEY], &edit, error);
+    if (!err && fchown(edit.fd, job->uid, job->gid) != 0)
+        err = km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", job->paths[KEY], job->user,
+                      strerror(errno));
+
+    km_file_edit_end(&edit);
+    return err;
 }
 
 static enum cli_exit write_files(const struct enrollment *job)

@@ -26,6 +26,7 @@
 #define READ_FLAGS (O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK)
 #define PRIVATE_MODE 0600
 #define ACL_ATTRIBUTE "system.posix_acl_access"
+#define LINKS_MAX 40 /* as in Linux */
 #define ACL_MAX 4096 /* bytes */
 
 static enum km_err fail(const char *verb, const char *path, struct km_error *error)
@@ -198,7 +199,7 @@ void km_file_draft_close(struct km_file_draft *draft)
     draft->temporary[0] = '\0';
 }
 
-/* `original` is the file whose permissions the new one gets, or NULL. */
+/* `original` is the file whose permissions the new one gets if it exists, or NULL. */
 static enum km_err write_file(const char *path, mode_t mode, const struct km_file_edit *original,
                               const void *data, size_t len, enum km_file_policy policy,
                               struct km_error *error)
@@ -207,7 +208,7 @@ static enum km_err write_file(const char *path, mode_t mode, const struct km_fil
     struct km_file_draft draft;
     enum km_err err = open_draft(&draft, path, name, policy, error);
 
-    if (!err && original && !copy_permissions(draft.fd, original->fd))
+    if (!err && original && original->fd >= 0 && !copy_permissions(draft.fd, original->fd))
         err = fail("keep the owner and permissions of", name, error);
     if (!err && !km_file_write_all(draft.fd, data, len))
         err = fail("write", name, error);
@@ -305,25 +306,118 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
     return err;
 }
 
+/* Opens `name` relative to the directory of `edit`, and makes it that directory. */
+static bool enter_directory(struct km_file_edit *edit, const char *name)
+{
+    int fd = openat(edit->dir_fd, name, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+
+    if (fd < 0)
+        return false;
+
+    close(edit->dir_fd);
+    edit->dir_fd = fd;
+    return true;
+}
+
+/* Replaces the first `len` bytes of `path` by the target of the link `fd`. */
+static bool expand_link(int fd, char path[PATH_MAX], size_t len)
+{
+    char target[PATH_MAX];
+    size_t rest_size = strlen(path + len) + 1;
+
+    ssize_t n = readlinkat(fd, "", target, sizeof(target));
+    if (n < 0)
+        return false;
+
+    errno = ENAMETOOLONG;
+    if ((size_t)n + rest_size > PATH_MAX)
+        return false;
+
+    memmove(path + n, path + len, rest_size);
+    memcpy(path, target, (size_t)n);
+    return true;
+}
+
+/* Sets the directory and the name of the file that the path leads to, which need not exist. Each
+ * component is opened before it is examined, so that it cannot be exchanged in between.
+ * `*link_owner` becomes the owner of the links that are not root's, or -1 if there are several.
+ * Returns false with errno set. */
+static bool resolve(struct km_file_edit *edit, uid_t *link_owner)
+{
+    char rest[PATH_MAX];
+
+    errno = ENAMETOOLONG;
+    if (snprintf(rest, sizeof(rest), "%s", edit->path) >= PATH_MAX)
+        return false;
+
+    edit->dir_fd = open(rest[0] == '/' ? "/" : ".", O_PATH | O_DIRECTORY | O_CLOEXEC);
+    for (int n_links = 0; n_links <= LINKS_MAX;) {
+        size_t len = strcspn(rest, "/");
+        struct stat st;
+
+        errno = ENAMETOOLONG;
+        if (len > NAME_MAX)
+            return false;
+        snprintf(edit->name, sizeof(edit->name), "%.*s", (int)len, rest);
+
+        int fd = openat(edit->dir_fd, edit->name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
+        bool is_link = fd >= 0 && fstat(fd, &st) == 0 && S_ISLNK(st.st_mode);
+        bool is_expanded = is_link && expand_link(fd, rest, len);
+        if (fd >= 0)
+            close(fd);
+
+        if (is_link && !is_expanded)
+            return false;
+        if (is_link && st.st_uid != 0)
+            *link_owner = *link_owner == 0 || *link_owner == st.st_uid ? st.st_uid : (uid_t)-1;
+        if (is_link) {
+            n_links++;
+            continue;
+        }
+
+        if (rest[len] == '\0')
+            return true;
+        if (!enter_directory(edit, len > 0 ? edit->name : "/"))
+            return false;
+
+        len += strspn(rest + len, "/");
+        memmove(rest, rest + len, strlen(rest + len) + 1);
+    }
+
+    errno = ELOOP;
+    return false;
+}
+
 enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
                                uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
-    char target[PATH_MAX];
+    uid_t link_owner = 0;
+    struct stat st;
 
     *edit = (struct km_file_edit){.path = path, .dir_fd = -1, .fd = -1};
-    if (!realpath(path, target))
-        return fail_to_open(path, error);
+    if (!resolve(edit, &link_owner))
+        return fail("read", path, error);
 
-    snprintf(edit->name, sizeof(edit->name), "%s", strrchr(target, '/') + 1);
-    strrchr(target, '/')[1] = '\0';
+    edit->fd = openat(edit->dir_fd, edit->name, READ_FLAGS | O_NOFOLLOW);
+    enum km_err err = edit->fd < 0 ? fail_to_open(path, error) : KM_OK;
 
-    edit->dir_fd = open(target, O_PATH | O_DIRECTORY | O_CLOEXEC);
-    if (edit->dir_fd >= 0)
-        edit->fd = openat(edit->dir_fd, edit->name, READ_FLAGS | O_NOFOLLOW);
-    if (edit->fd < 0)
-        return fail_to_open(path, error);
+    if (geteuid() == 0 && link_owner != 0 &&
+        (fstat(err ? edit->dir_fd : edit->fd, &st) != 0 || st.st_uid != link_owner))
+        return km_fail(error, KM_ERR_DENIED,
+                       "cannot use %s: a user's symbolic link leads to a file that is not that "
+                       "user's; remove the link, or name its target",
+                       path);
 
-    return read_open_file(edit->fd, path, len_max, ret, ret_len, error);
+    return err ? err : read_open_file(edit->fd, path, len_max, ret, ret_len, error);
+}
+
+enum km_err km_file_edit_create(const struct km_file_edit *edit, mode_t mode, const void *data,
+                                size_t len, struct km_error *error)
+{
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
+    return write_file(path, mode, edit, data, len, KM_FILE_CREATE, error);
 }
 
 enum km_err km_file_edit_commit(const struct km_file_edit *edit, const void *data, size_t len,

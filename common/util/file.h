@@ -58,7 +58,9 @@ struct km_file_edit {
 };
 
 /* Opens the file that `path` leads to and reads it, with the results and errors of km_file_read.
- * `path` is borrowed. Call km_file_edit_end afterwards, also after a failure. */
+ * Root follows another user's symbolic link only to a file of that user, or else gets
+ * KM_ERR_DENIED. KM_ERR_NOT_FOUND means that the file's directory exists. `path` is borrowed. Call
+ * km_file_edit_end afterwards, also after a failure. */
 enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
                                uint8_t **ret, size_t *ret_len, struct km_error *error) KM_CHECKED;
 
@@ -66,6 +68,11 @@ enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size
  * else the call fails. Errors: KM_ERR_IO. */
 enum km_err km_file_edit_commit(const struct km_file_edit *edit, const void *data, size_t len,
                                 struct km_error *error) KM_CHECKED;
+
+/* Creates the file after km_file_edit_begin has returned KM_ERR_NOT_FOUND, as km_file_write does.
+ */
+enum km_err km_file_edit_create(const struct km_file_edit *edit, mode_t mode, const void *data,
+                                size_t len, struct km_error *error) KM_CHECKED;
 
 /* Closes the file and its directory. */
 void km_file_edit_end(struct km_file_edit *edit);
