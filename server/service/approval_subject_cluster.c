@@ -188,9 +188,12 @@ void km_subject_of_membership(struct km_subject *subject)
     if (in->op_case == KMW__REQUEST__OP_CLUSTER_INVITE && in->cluster_invite->valid_s == 0)
         return;
 
-    /* Repeating one of these changes nothing, until another change of its target ends that. */
     km_subject_require(subject, KM_PERMISSION_MEMBERSHIP, NULL);
-    km_subject_allow_repetition(subject);
+
+    /* Each invitation can be used anew. Repeating one of the others changes nothing, until another
+     * change of its target ends that. */
+    if (in->op_case != KMW__REQUEST__OP_CLUSTER_INVITE)
+        km_subject_allow_repetition(subject);
 
     switch (in->op_case) {
     case KMW__REQUEST__OP_CLUSTER_ADD:
