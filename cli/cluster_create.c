@@ -98,7 +98,7 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
     return err;
 }
 
-/* No server has used an existing TLS key yet, because server.conf does not exist. */
+/* An existing TLS key is from an unfinished run, so no server has used it. */
 static enum km_err create_server_keys(const struct setup *setup, const struct km_issuer *ca,
                                       struct km_error *error)
 {
@@ -134,17 +134,40 @@ static enum cli_exit create_credentials(const struct setup *setup, const struct 
     return code;
 }
 
+/* Marks the run as unfinished. Only a marked run may continue with existing credentials. */
+static enum cli_exit mark_unfinished(const struct setup *setup)
+{
+    static const char *const credentials[] = {"server/server.key", "server/server.crt",
+                                              "server/ca.crt", "admin/operator.conf"};
+    const char *const claim = "server/claim.pending";
+    struct km_error error = {0};
+
+    if (exists(setup, claim))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s shows an unfinished `keymoot cluster join`; repeat it",
+                              setup_path(setup, claim).text);
+    if (exists(setup, SETUP_PENDING_CONF))
+        return CLI_OK;
+
+    for (size_t i = 0; i < sizeof(credentials) / sizeof(credentials[0]); i++)
+        if (exists(setup, credentials[i]))
+            return setup_refuse_server(setup_path(setup, credentials[i]).text,
+                                       "shows that a server was set up here");
+
+    if (km_file_write(setup_path(setup, SETUP_PENDING_CONF).text, 0644, "", 0, KM_FILE_CREATE,
+                      &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    return CLI_OK;
+}
+
 static enum cli_exit create_files(struct setup *setup)
 {
     struct km_issuer ca = {0};
     struct km_error error = {0};
-    enum cli_exit code;
 
-    /* This command writes its CA first, and the server's copy of it before the server's keys. */
-    if (exists(setup, "server/ca.crt") && !exists(setup, "admin/pki/ca.crt"))
-        return setup_refuse_file(setup, "server/ca.crt");
-    if (exists(setup, "server/server.crt") && !exists(setup, "server/ca.crt"))
-        return setup_refuse_file(setup, "server/server.crt");
+    enum cli_exit code = mark_unfinished(setup);
+    if (code != CLI_OK)
+        return code;
 
     if (open_ca(setup, &ca, &error) == KM_OK)
         code = create_credentials(setup, &ca);

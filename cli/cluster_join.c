@@ -194,7 +194,9 @@ static enum cli_exit create_files(struct join *job)
     job->setup.self->id = answer->id;
     code = write_credentials(job, answer->seal_key);
     km_wipe(answer->seal_key.data, answer->seal_key.len);
-    if (code == CLI_OK && !job->setup.is_done)
+    if (code == CLI_OK && job->setup.is_done)
+        code = setup_update_members(&job->setup, answer->members, answer->n_members);
+    else if (code == CLI_OK)
         code = setup_finish(&job->setup, answer->members, answer->n_members);
 
 out:

@@ -28,7 +28,7 @@
 
 #define DATA_DIR "/var/lib/keymoot"
 #define SERVICE_USER "keymoot"
-#define PENDING_CONF "server.conf.pending"
+#define MEMBERS_HEADING "\n[members]\n"
 #define DIR_MAX (PATH_MAX - 128)
 #define FILE_MAX (1024 * 1024)
 #define TIMEOUT_S 120
@@ -63,6 +63,16 @@ static void append_member(BIO *text, const Kmw__Server *server)
 {
     append(text, "%" PRIu64 " = %s %s %s %s\n", server->id, server->name, server->zone,
            server->address, server->peer_address);
+}
+
+static void append_members(BIO *text, const Kmw__Server *self, Kmw__Server *const *members,
+                           size_t n_members)
+{
+    append(text, MEMBERS_HEADING);
+    for (size_t i = 0; i < n_members; i++)
+        if (members[i]->id != self->id)
+            append_member(text, members[i]);
+    append_member(text, self);
 }
 
 static bool has_hsm(const struct setup_options *options)
@@ -115,12 +125,7 @@ static BIO *format_conf(const struct setup *setup, Kmw__Server *const *members, 
     append_setting(text, "ca", setup_path(setup, "server/ca.crt").text);
     append(text, "master_key = file:%s\n", setup_path(setup, "server/master.key").text);
 
-    append(text, "\n[members]\n");
-    for (size_t i = 0; i < n_members; i++)
-        if (members[i]->id != self->id)
-            append_member(text, members[i]);
-    append_member(text, self);
-
+    append_members(text, self, members, n_members);
     if (has_hsm(&setup->options))
         append_hsm(text, setup);
     return text;
@@ -249,6 +254,11 @@ static enum cli_exit choose_user(struct setup *setup)
                               name);
     if (geteuid() != 0 && options->user && user->pw_uid != geteuid())
         return KM_LOG_FAILURE(CLI_FAILED, "only root can set up a server for user %s", name);
+    if (setup_uses_systemd(setup) && strcmp(name, SERVICE_USER) != 0)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "keymootd.service runs as user " SERVICE_USER ", who could not read "
+                              "the files of %s; leave out --user, or choose another --dir",
+                              name);
 
     if (geteuid() == 0 && user && user->pw_uid != 0) {
         setup->user = name;
@@ -259,17 +269,26 @@ static enum cli_exit choose_user(struct setup *setup)
     return CLI_OK;
 }
 
-/* An earlier run writes the pending server.conf before it creates the log. */
+enum cli_exit setup_refuse_server(const char *path, const char *what)
+{
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s %s; nothing was changed; if its server.conf was lost, put a copy "
+                          "back or write it after the sample, and start the server; another "
+                          "server needs directories of its own for configuration and data",
+                          path, what);
+}
+
+/* An earlier run fills the pending server.conf before it creates the log. */
 static enum cli_exit check_data_dir(const struct setup *setup)
 {
     char log[PATH_MAX];
+    struct stat st;
 
     snprintf(log, sizeof(log), "%.*s/raft", DIR_MAX, setup->data_dir);
-    if (km_file_exists(log) && !km_file_exists(setup_path(setup, PENDING_CONF).text))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s already holds a server's data, possibly the only copy of its "
-                              "keys; nothing was changed; keep it, and choose another --data-dir",
-                              setup->data_dir);
+    if (km_file_exists(log) &&
+        (stat(setup_path(setup, SETUP_PENDING_CONF).text, &st) != 0 || st.st_size == 0))
+        return setup_refuse_server(
+            setup->data_dir, "already holds a server's data, possibly the only copy of its keys");
     return CLI_OK;
 }
 
@@ -399,7 +418,7 @@ enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode
 
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members)
 {
-    struct setup_path pending = setup_path(setup, PENDING_CONF);
+    struct setup_path pending = setup_path(setup, SETUP_PENDING_CONF);
     char *init[] = {"keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL,
                     NULL};
     struct km_error error = {0};
@@ -431,5 +450,46 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
            "  data:          %s\n",
            setup->self->name, setup->self->id, setup->cluster,
            setup_path(setup, "server.conf").text, setup->data_dir);
+    return CLI_OK;
+}
+
+enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const *members,
+                                   size_t n_members)
+{
+    struct setup_path path = setup_path(setup, "server.conf");
+    struct km_file_edit edit;
+    struct km_error error = {0};
+    uint8_t *old = NULL;
+    size_t old_len = 0;
+    bool has_changed = false;
+
+    enum km_err err = km_file_edit_begin(&edit, path.text, FILE_MAX, &old, &old_len, &error);
+    const char *section = err ? NULL : strstr((const char *)old, MEMBERS_HEADING);
+
+    if (section) {
+        const char *next = strstr(section + 1, "\n[");
+        BIO *text = BIO_new(BIO_s_mem());
+
+        cli_check_allocation(text != NULL);
+        append(text, "%.*s", (int)(section - (const char *)old), (const char *)old);
+        append_members(text, setup->self, members, n_members);
+        if (next)
+            append(text, "%s", next);
+
+        ProtobufCBinaryData bytes = identity_bio_bytes(text);
+        has_changed = bytes.len != old_len || memcmp(bytes.data, old, old_len) != 0;
+        if (has_changed)
+            err = km_file_edit_commit(&edit, bytes.data, bytes.len, &error);
+        BIO_free(text);
+    }
+
+    free(old);
+    km_file_edit_end(&edit);
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+
+    if (has_changed)
+        printf("Updated [members] in %s. If the server is running and does not join, restart it.\n",
+               path.text);
     return CLI_OK;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Sets up a server on this machine, for `cluster create` and `cluster join`. server.conf is written
- * last, so a machine that has it is set up, and nothing on it is written again. Functions that
+ * last, so a machine that has it is set up, and its keys and data are kept. Functions that
  * return enum cli_exit log the reason for a failure. Main thread only.
  */
 #ifndef KM_CLI_SETUP_H
@@ -14,6 +14,8 @@
 #include <sys/types.h>
 
 #define SETUP_DIR "/etc/keymoot"
+#define SETUP_PENDING_CONF "server.conf.pending" /* becomes server.conf; marks an unfinished run \
+                                                  */
 #define SETUP_ADDRESS_SIZE 256
 
 /* --- a new server's name and addresses --- */
@@ -135,11 +137,21 @@ enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode
 /* Logs that the file `name` is in the way, and returns CLI_FAILED. */
 enum cli_exit setup_refuse_file(const struct setup *setup, const char *name);
 
+/* Logs that `path` is an existing server's, as the predicate `what` says. Returns CLI_FAILED. */
+enum cli_exit setup_refuse_server(const char *path, const char *what);
+
 /* Once the credentials are in server/, creates the data directory and server.conf. With `members`,
  * the server joins them; if `n_members` is 0, it founds the cluster. */
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members);
 
+/* Replaces [members] in an existing server.conf. A joining server accepts only those peers. */
+enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const *members,
+                                   size_t n_members);
+
 /* --- setup_start.c --- */
+
+/* True if setup_start would start keymootd.service. */
+bool setup_uses_systemd(const struct setup *setup);
 
 /* For setup_open: sets the addresses to listen on. */
 enum cli_exit setup_choose_listen_addresses(struct setup *setup);

@@ -160,14 +160,14 @@ enum cli_exit setup_check_ports(const struct setup *setup)
 
 /* --- starting --- */
 
-static bool uses_systemd(const struct setup *setup)
+bool setup_uses_systemd(const struct setup *setup)
 {
     return strcmp(setup->dir, SETUP_DIR) == 0 && geteuid() == 0 && sd_booted() > 0;
 }
 
 static const char *log_hint(const struct setup *setup)
 {
-    return uses_systemd(setup) ? "`journalctl -u keymootd`" : "the server's log";
+    return setup_uses_systemd(setup) ? "`journalctl -u keymootd`" : "the server's log";
 }
 
 enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
@@ -179,7 +179,7 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
     if (*ret_is_started)
         return CLI_OK;
 
-    if (!uses_systemd(setup)) {
+    if (!setup_uses_systemd(setup)) {
         printf("Start the server with:\n  ");
         if (setup->user)
             printf("runuser -u %s -- ", setup->user);
