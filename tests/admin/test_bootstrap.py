@@ -126,8 +126,20 @@ class Mistakes(BootstrapTest):
         self.a.config.unlink()
         del before[self.a.config]
         self.assert_fails(self.keymoot(*arguments), "already holds a server's data")
-        self.assert_fails(self.keymoot(*arguments, "--data-dir", "new"), "from another setup")
+        self.assert_fails(self.keymoot(*arguments, "--data-dir", "new"), "was set up here")
         self.assertEqual(contents(self.a.directory), before)
+
+    def test_create_founds_no_second_cluster_with_the_files_of_the_first(self):
+        succeeded(self.keymoot(*self.create_arguments()))
+        self.a.config.unlink()
+        self.assertNotIn("--data-dir", self.keymoot(*self.create_arguments()).stderr)
+
+        for remaining in ("server/server.key", "admin/operator.conf"):
+            before = contents(self.a.directory)
+            again = self.keymoot(*self.create_arguments(), "--data-dir", "new")
+            self.assert_fails(again, remaining)
+            self.assertEqual(contents(self.a.directory), before)
+            shutil.rmtree((self.a.directory / remaining).parent)
 
     @slow
     def test_a_mistake_does_not_use_up_the_invitation(self):
@@ -207,6 +219,32 @@ class Interruptions(BootstrapTest):
         self.b.stop()
         succeeded(self.administer("operator", "cluster", "remove", "--id", "2", "--yes"))
         self.assert_fails(self.try_join(self.b, self.invite(self.b)), "an earlier server b")
+
+    def pause_join_until_another_server_leads(self):
+        """Returns the invitation of b, whose server.conf does not list the leader c."""
+        self.create()
+        invitation = self.invite(self.b)
+        self.assert_fails(self.try_join(self.b, invitation), "is not running")
+        self.join(self.c, self.invite(self.c))
+        succeeded(self.administer("operator", "cluster", "transfer-leader", "--server", "c"))
+        return invitation
+
+    @slow
+    def test_a_join_can_be_resumed_under_a_newer_leader(self):
+        self.join(self.b, self.pause_join_until_another_server_leads(), "--timeout", "20")
+        self.assertEqual(self.members()["b"], (2, "voter"))
+
+    @slow
+    def test_a_join_can_be_resumed_after_all_earlier_members_have_left(self):
+        self.pause_join_until_another_server_leads()
+        succeeded(self.administer("operator", "cluster", "remove", "--id", "1", "--yes"))
+        self.a.process.wait(TIMEOUT_S)  # a removed server stops
+        self.a.process = None
+        invitation = self.invite(self.b)
+
+        self.assert_fails(self.try_join(self.b, invitation), "is not running")
+        self.join(self.b, invitation, "--timeout", "20")
+        self.assertEqual(self.members(), {"b": (2, "voter"), "c": (3, "voter")})
 
     @slow
     def test_a_server_whose_invitation_has_ended_can_be_added_by_hand(self):
@@ -331,7 +369,20 @@ class Attacks(BootstrapTest):
 
         self.assert_fails(self.try_invite(self.b, "--out", "another-key"), "is pending")
         self.assert_fails(self.try_invite(self.b, "--standby"), "is pending")
+        key_file = self.cluster.directory / "b.invitation.pending"
+        saved = key_file.read_text()
         succeeded(self.try_invite(self.b))
+
+        # The approval is used up, even for the same key.
+        succeeded(self.administer("operator", "cluster", "invite", "--name", "b", "--withdraw"))
+        key_file.touch(0o600)
+        key_file.write_text(saved)
+        again = self.try_invite(self.b, "--force")
+        self.assert_fails(again, "is pending")
+        (approval,) = re.findall(r"approval ([0-9a-f]{16}) is pending", again.stderr)
+        succeeded(self.administer("officer", "approval", "approve", approval, "--yes"))
+
+        succeeded(self.try_invite(self.b, "--force"))
         self.join(self.b, self.cluster.directory / "b.invitation")
 
         status = succeeded(self.administer("operator", "cluster", "status", "--json"))
@@ -434,3 +485,65 @@ class AsRoot(BootstrapTest):
         program = shutil.copy(BUILD / "keymoot", self.cluster.directory)
         config = self.cluster.directory / "web/client.conf"
         subprocess.check_output(self.as_user(program, "token", "list", "--config", config))
+
+    def plant_link(self, path, target):
+        """Replaces `path` by a symbolic link of the server's or application's user."""
+        path.unlink(missing_ok=True)
+        path.symlink_to(target)
+        os.lchown(path, self.owner.pw_uid, self.owner.pw_gid)
+
+    @slow
+    def test_recover_and_restore_have_only_the_access_of_the_servers_user(self):
+        self.create()
+        key = shutil.copy(self.a.directory / "server/master.key", self.admin)
+        options = ["--out", "a.kmb", "--quorum", "1", "--shares", "1", "--master-key", key]
+        shares = backup.printed_shares(self.administer("operator", "backup", *options).stdout)
+        source = ["--from", "a.kmb", "--config", self.a.config, "--ca", self.admin / "ca.crt"]
+        self.a.stop()
+
+        # A directory that only root can empty stands for the target of a swapped link.
+        protected = self.a.directory / "data/raft.new-recover"
+        protected.mkdir(0o755)
+        (protected / "ca.key").touch()
+        self.assert_fails(self.keymoot("recover", "--yes", "--config", self.a.config), "denied")
+        self.assertTrue((protected / "ca.key").exists())
+
+        succeeded(self.keymoot("backup", "verify", *source, "--master-key", key, stdin=shares))
+        for name in ("data", "data-mark"):
+            shutil.rmtree(self.a.directory / name)
+        own = self.a.directory / "server/master.key"
+        own.unlink()
+        refused = self.keymoot("restore", *source, "--master-key", self.admin / "new.key")
+        self.assert_fails(refused, "the server's user cannot create")
+        succeeded(self.keymoot("restore", *source, "--master-key", own, stdin=shares))
+        self.assert_starts(self.a)
+
+    @slow
+    def test_enroll_and_renew_follow_no_link_of_the_application_to_files_of_others(self):
+        self.create()
+        web = self.cluster.directory / "web"
+        web.mkdir()
+        os.chown(web, self.owner.pw_uid, self.owner.pw_gid)
+        succeeded(self.administer("officer", "identity", "invite", "client/web"))
+        enroll = ["enroll", "web.invitation", "--user", self.user, "--force", "--dir"]
+        before = contents(self.admin)
+
+        for name in ("client.key", "client.crt", "ca.crt", "client.conf"):
+            self.plant_link(web / name, self.admin / "pki/ca.key")
+            self.assert_fails(self.keymoot(*enroll, web), "symbolic link")
+            (web / name).unlink()
+        self.plant_link(web / "directory", self.admin / "pki")
+        self.assert_fails(self.keymoot(*enroll, web / "directory"), "symbolic link")
+        succeeded(self.keymoot(*enroll, web))
+
+        renew = ["renew", "--force", "--config", web / "client.conf"]
+        moved = (web / "client.crt").rename(web / "moved.crt")
+        self.plant_link(web / "client.crt", "moved.crt")
+        self.assert_fails(self.keymoot(*renew), "symbolic link")
+        os.chown(moved, self.owner.pw_uid, self.owner.pw_gid)
+        succeeded(self.keymoot(*renew))
+
+        self.plant_link(web / "client.crt", self.admin / "officer.crt")
+        refused = self.keymoot("pki", "renew", web / "client.crt", "--dir", self.admin / "pki")
+        self.assert_fails(refused, "symbolic link")
+        self.assertEqual(contents(self.admin), before)
