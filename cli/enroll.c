@@ -157,16 +157,23 @@ static enum km_err create_pending_key(struct enrollment *job, const struct km_fi
     return err;
 }
 
-static enum km_err read_pending_key(struct enrollment *job, const struct km_file_edit *edit,
-                                    struct km_error *error)
+/* Reads through the descriptor, because the directory's owner can change what the path leads to. */
+static bool read_key(struct enrollment *job, const struct km_file_edit *edit)
 {
     char path[32];
 
     snprintf(path, sizeof(path), "/proc/self/fd/%d", edit->fd);
-    if (pki_read_key(path, &job->key, NULL) != KM_OK)
-        return km_fail(error, KM_ERR_CRYPTO, "%s is not a private key with mode 0600; remove it",
-                       job->pending);
-    return KM_OK;
+    return pki_read_key(path, &job->key, NULL) == KM_OK;
+}
+
+static enum cli_exit read_installed_key(struct enrollment *job)
+{
+    struct km_file_edit edit;
+    struct km_error error = {0};
+    bool is_read = open_file(job->paths[KEY], &edit, &error) == KM_OK && read_key(job, &edit);
+
+    km_file_edit_end(&edit);
+    return is_read ? CLI_OK : refuse_to_replace(job->paths[KEY]);
 }
 
 /* Without --force, existing files must be from an earlier run with this invitation. That run wrote
@@ -177,9 +184,7 @@ static enum cli_exit choose_key(struct enrollment *job)
 
     job->is_retry = !job->is_forced && km_file_exists(job->paths[KEY]);
     if (job->is_retry)
-        return pki_read_key(job->paths[KEY], &job->key, NULL) == KM_OK
-                   ? CLI_OK
-                   : refuse_to_replace(job->paths[KEY]);
+        return read_installed_key(job);
 
     for (enum file file = CERTIFICATE; !job->is_forced && file < N_FILES; file++)
         if (km_file_exists(job->paths[file]) &&
@@ -191,8 +196,9 @@ static enum cli_exit choose_key(struct enrollment *job)
 
     if (err == KM_ERR_NOT_FOUND)
         err = create_pending_key(job, &edit, &error);
-    else if (!err)
-        err = read_pending_key(job, &edit, &error);
+    else if (!err && !read_key(job, &edit))
+        err = km_fail(&error, KM_ERR_CRYPTO, "%s is not a private key with mode 0600; remove it",
+                      job->pending);
 
     km_file_edit_end(&edit);
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
