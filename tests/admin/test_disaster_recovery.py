@@ -82,6 +82,7 @@ class DisasterRecovery(BootstrapTest):
             server.directory.mkdir()
 
         saved.rename(self.admin)
+        (self.admin / "operator.conf").unlink()
         self.create()
         self.a.stop()
         self.move_aside(self.a, "data/*", "server/master.key")
