@@ -78,7 +78,7 @@ class Deployment(unittest.TestCase):
     def test_the_first_signature_takes_few_commands(self):
         section = re.search(r"^## To the first signature\n.*?^## ", GUIDE, re.M | re.S)[0]
         commands = [
-            command.split()
+            command.replace("\\\n", "").split()
             for step in STEP.finditer(section)
             for command in re.split(r"\||&&|;", step["command"]) * len(hosts_of(step))
         ]
