@@ -14,8 +14,9 @@
 #include <sys/types.h>
 
 #define SETUP_DIR "/etc/keymoot"
-#define SETUP_PENDING_CONF "server.conf.pending" /* becomes server.conf; marks an unfinished run \
-                                                  */
+
+/* Marks an unfinished run, and becomes server.conf at its end. */
+#define SETUP_PENDING_CONF "server.conf.pending"
 #define SETUP_ADDRESS_SIZE 256
 
 /* --- a new server's name and addresses --- */
