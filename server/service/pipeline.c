@@ -541,8 +541,12 @@ void km_pipeline_finish(struct km_call *call)
 
     call->out.version = KM_WIRE_VERSION;
     call->out.index = km_store_index(service->store);
-    call->out.members_version = km_replica_members_version(service->replica);
     call->out.history = km_replica_history_tag(service->replica);
+
+    /* A request with a server's certificate is meant for this server alone, for example for its
+     * HSM. With a version, the sender would discover the other members and fail over to them. */
+    if (call->identity->role != KM_ROLE_SERVER)
+        call->out.members_version = km_replica_members_version(service->replica);
 
     if (call->row)
         km_statistics_count(service->statistics, call, (unsigned)(call->row - rows));
