@@ -5,8 +5,10 @@
  */
 #include "cli/cluster.h"
 
+#include "cli/setup.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/clock.h"
+#include "common/util/file.h"
 #include "common/util/log.h"
 
 #include <inttypes.h>
@@ -93,8 +95,9 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
     if (km_client_conf_read(find_config(config), ret, &error) == KM_OK)
         return CLI_OK;
 
-    km_log(KM_LOG_ERROR, "%s%s", error.reason,
-           config ? "" : "; name another file with --config or KEYMOOT_CONF");
+    km_log(KM_LOG_ERROR, "%s%s%s", error.reason,
+           config ? "" : "; name another file with --config or KEYMOOT_CONF",
+           !config && km_file_exists(SETUP_OPERATOR_CONF) ? ", such as " SETUP_OPERATOR_CONF : "");
     return CLI_CONF;
 }
 

@@ -17,7 +17,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define DEFAULT_CONFIG SETUP_DIR "/admin/operator.conf"
 #define CONF_FILE_MAX (1024 * 1024)
 
 struct invite {
@@ -379,7 +378,7 @@ enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char 
         {"master-key", KM_OPT_TEXT, &job.master_key_source, "FILE",
          .help = "the master key (default: ../server/master.key, from the configuration)"},
         {"config", KM_OPT_TEXT, &job.config, "FILE",
-         .help = "client configuration (default: $KEYMOOT_CONF, or " DEFAULT_CONFIG ")"},
+         .help = "client configuration (default: $KEYMOOT_CONF, or " SETUP_OPERATOR_CONF ")"},
         CLUSTER_TIMEOUT_OPTION(&job.timeout_s),
         {0},
     };
@@ -399,7 +398,7 @@ enum cli_exit cli_cluster_invite(const struct cli_command *self, int argc, char 
     if (!job.config)
         job.config = getenv("KEYMOOT_CONF");
     if (!job.config || job.config[0] == '\0')
-        job.config = DEFAULT_CONFIG;
+        job.config = SETUP_OPERATOR_CONF;
 
     return job.withdraws ? withdraw(&job) : invite(&job);
 }

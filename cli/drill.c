@@ -220,7 +220,7 @@ static enum km_err prepare_safe_fault(const struct session *session, const struc
     return err ? err : drill_check_hsms(ret, error);
 }
 
-/* Chooses a safe target for drill `i`, and prints its commands. Each drill tries another server
+/* Chooses a safe target for drill `i`, and describes the drill. Each drill tries another server
  * first. */
 static enum km_err plan_fault(const struct session *session, struct plan *plan, size_t i,
                               struct km_error *error)
@@ -242,7 +242,8 @@ static enum km_err plan_fault(const struct session *session, struct plan *plan, 
         snprintf(plan->targets[i], sizeof(plan->targets[i]), "%s",
                  drill->target == TARGET_ZONE ? server->zone : server->name);
         if (prepare_safe_fault(session, drill, plan->targets[i], &fault, error) == KM_OK) {
-            drill_print_commands(&fault);
+            fprintf(stderr, "%s, on server %s%s: %s.\n", drill->name, fault.targets[0]->name,
+                    fault.n_targets > 1 ? " and the rest of its zone" : "", drill->description);
             return KM_OK;
         }
     }
@@ -276,6 +277,8 @@ static void make_plan(const struct session *session, struct plan *ret)
         if (at->skipped[0] != '\0')
             fprintf(stderr, "%s is skipped: %s.\n", at->drill, at->skipped);
     }
+
+    fputs("To see a drill's shell commands, name it instead of `all`.\n", stderr);
 }
 
 /* Checks the fault again, because the leader or the members may have changed. Returns false if no

@@ -32,7 +32,9 @@ static void print_help(FILE *out, const char *group)
     else
         fputs("Usage: keymoot COMMAND [OPTIONS]\n"
               "       keymoot --version\n\n"
-              "Administer a keymoot cluster.\n\n",
+              "Administer a keymoot cluster, and manage and use its keys. Start with\n"
+              "`keymoot cluster create` on the first server, or `keymoot enroll` on an\n"
+              "application's machine. `keymoot doctor` finds problems.\n\n",
               out);
 
     fputs("Commands:\n", out);

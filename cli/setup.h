@@ -14,6 +14,7 @@
 #include <sys/types.h>
 
 #define SETUP_DIR "/etc/keymoot"
+#define SETUP_OPERATOR_CONF SETUP_DIR "/admin/operator.conf"
 
 /* Marks an unfinished run, and becomes server.conf at its end. */
 #define SETUP_PENDING_CONF "server.conf.pending"

@@ -39,10 +39,13 @@ function tiles({ keys, policy, violations, approvals, status, verification }) {
       const { due = 0, week = 0, month = 0 } = counts.rotation;
       return { value: number(n), note: `${number(due + week + month)} to rotate within 30 days` };
     }),
-    sourceTile("Policy", "policy", policy, ({ policies }) => ({
-      value: `Version ${policies.find(({ state }) => state === "in force")?.version}`,
-      note: noncompliant === null ? "violations not known" : count(noncompliant, "violation"),
-    })),
+    sourceTile("Policy", "policy", policy, ({ policies }) => {
+      const version = policies.find(({ state }) => state === "in force")?.version;
+      return {
+        value: version === 0 ? "Starter" : `Version ${version}`,
+        note: noncompliant === null ? "violations not known" : count(noncompliant, "violation"),
+      };
+    }),
     sourceTile("Approvals", "approvals", approvals, () => ({
       value: number(total(approvals, "approvals")), note: "pending",
     })),

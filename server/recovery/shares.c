@@ -126,7 +126,7 @@ static bool read_hidden_line(char *ret, int size)
     bool is_read = fgets(ret, size, stdin) != NULL;
     if (is_terminal)
         tcsetattr(STDIN_FILENO, TCSANOW, &saved);
-    fputc('\n', stderr);
+    fputs(is_read && !is_terminal ? "read from standard input\n" : "\n", stderr);
     return is_read;
 }
 
