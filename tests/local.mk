@@ -53,6 +53,13 @@ EXTRA_DIST += tests/packages/run
 print-dist-files:
 	@printf '%s\n' $(patsubst $(srcdir)/%,%,$(DISTFILES))
 
+# The tests that handle untrusted input, for a build with --enable-sanitize=address.
+input_tests = $(filter tests/security/% tests/console/% tests/monitoring/% tests/loop/% \
+	tests/conform/% tests/fuzz/% tests/unit/%, $(TESTS))
+.PHONY: check-input
+check-input:
+	$(MAKE) check TESTS='$(input_tests)'
+
 # The tests that use threads, for a build with --enable-sanitize=thread.
 tsan_tests = tests/unit/test_key_cache tests/unit/test_builtin tests/unit/test_secret \
 	tests/unit/test_log tests/unit/test_store_find tests/unit/test_disk \
