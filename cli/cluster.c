@@ -16,7 +16,7 @@
 #include <string.h>
 #include <time.h>
 
-#define DEFAULT_CONFIG "/etc/keymoot/client.conf"
+#define DEFAULT_CONFIG SETUP_DIR "/client.conf"
 #define POLL_INTERVAL_NS (200 * 1000 * 1000)
 #define LAG_POLLS_MAX 10 /* polls until a successful change must show in the status */
 
@@ -260,14 +260,12 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
     return code;
 }
 
-enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
-                                     Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
+static enum cli_exit try_list_tokens(struct km_client *client, Kmw__Reply **ret,
                                      struct km_error *error)
 {
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    size_t n = 0;
 
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
@@ -276,7 +274,36 @@ enum cli_exit cluster_try_find_token(struct km_client *client, const char *label
     if (code != CLI_OK)
         return code;
 
-    for (size_t i = 0; reply->token_list && i < reply->token_list->n_tokens; i++) {
+    if (reply->result_case != KMW__REPLY__RESULT_TOKEN_LIST || !reply->token_list) {
+        kmw__reply__free_unpacked(reply, NULL);
+        km_error_set(error, "the server's reply is not a token list; check its version");
+        return CLI_FAILED;
+    }
+
+    *ret = reply;
+    return CLI_OK;
+}
+
+enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret)
+{
+    struct km_error error = {0};
+    enum cli_exit code = try_list_tokens(client, ret, &error);
+
+    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+}
+
+enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
+                                     Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
+                                     struct km_error *error)
+{
+    Kmw__Reply *reply = NULL;
+    size_t n = 0;
+
+    enum cli_exit code = try_list_tokens(client, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
         Kmw__TokenInfo *token = reply->token_list->tokens[i];
         if (strcmp(token->label, label) == 0 && token->id.len == 16) {
             *ret = token;

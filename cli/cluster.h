@@ -86,6 +86,10 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
 enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
                                    struct km_error *error);
 
+/* Lists the tokens that the caller can see. Sets `*ret`, whose `token_list` is not NULL, only on
+ * success. */
+enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret);
+
 /* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
 enum cli_exit cluster_find_token(struct km_client *client, const char *label,
                                  Kmw__Reply **ret_reply, Kmw__TokenInfo **ret);

@@ -7,6 +7,7 @@
 
 #include "cli/doctor.h"
 
+#include "cli/setup.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -17,7 +18,6 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-#define DEFAULT_DIR "/etc/keymoot"
 #define DEFAULT_TIMEOUT_S 3
 #define LINE_FORMAT "%-8s %-14s %s%s\n"
 
@@ -246,7 +246,7 @@ static enum cli_exit examine(struct doctor *doctor, const char *user, unsigned t
 
 enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
 {
-    static struct doctor doctor = {.dir = DEFAULT_DIR};
+    static struct doctor doctor = {.dir = SETUP_DIR};
     const char *config = getenv("KEYMOOT_CONF");
     const char *user = NULL;
     unsigned timeout_s = DEFAULT_TIMEOUT_S;
@@ -255,7 +255,7 @@ enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
         {"config", KM_OPT_TEXT, &config, "FILE",
          .help = "an administrator's or application's configuration (default: $KEYMOOT_CONF)"},
         {"dir", KM_OPT_TEXT, &doctor.dir, "DIR",
-         .help = "where server.conf, client.conf and admin/ are (default: " DEFAULT_DIR ")"},
+         .help = "where server.conf, client.conf and admin/ are (default: " SETUP_DIR ")"},
         {"user", KM_OPT_TEXT, &user, "NAME",
          .help = "the user that the server runs as (default: as for `keymootd --check`)"},
         {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",

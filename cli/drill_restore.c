@@ -215,14 +215,8 @@ static bool compare_token(struct comparison *comparison, struct km_client *clien
 
 static bool compare_tokens(struct comparison *comparison, struct km_client *client)
 {
-    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-
-    request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
-    request.token_list = &body;
-    bool is_complete = cluster_call(client, &request, &reply) == CLI_OK &&
-                       reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST;
+    bool is_complete = cluster_list_tokens(client, &reply) == CLI_OK;
 
     for (size_t i = 0; is_complete && i < reply->token_list->n_tokens; i++)
         if (reply->token_list->tokens[i]->objects > 0)

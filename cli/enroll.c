@@ -10,6 +10,7 @@
 
 #include "cli/invitation.h"
 
+#include "cli/setup.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -21,8 +22,6 @@
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
-
-#define DEFAULT_DIR "/etc/keymoot"
 
 #define DIR_MAX (PATH_MAX - 64)
 #define FILE_MAX (4 * 1024 * 1024)
@@ -343,7 +342,7 @@ static enum cli_exit write_files(const struct enrollment *job)
            job->user ? "owned by " : "the application's user must be able to read it; see --user",
            job->user ? job->user : "");
 
-    if (strcmp(job->dir, DEFAULT_DIR) == 0)
+    if (strcmp(job->dir, SETUP_DIR) == 0)
         printf("keymoot-renew.timer renews the certificate. Without it, run `keymoot renew` "
                "daily.\n");
     else
@@ -368,12 +367,12 @@ static enum cli_exit find_user(struct enrollment *job)
 
 enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
 {
-    struct enrollment job = {.source = "-", .dir = DEFAULT_DIR};
+    struct enrollment job = {.source = "-", .dir = SETUP_DIR};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &job.source, "FILE",
          .help = "the invitation, from `keymoot identity invite` (default: standard input)"},
         {"dir", KM_OPT_TEXT, &job.dir, "DIR",
-         .help = "where to write the files (default: " DEFAULT_DIR ")"},
+         .help = "where to write the files (default: " SETUP_DIR ")"},
         {"zone", KM_OPT_TEXT, &job.zone, "ZONE",
          .help = "this machine's zone, whose servers are preferred"},
         {"user", KM_OPT_TEXT, &job.user, "USER",

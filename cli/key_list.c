@@ -175,20 +175,12 @@ static enum cli_exit list_tokens(struct listing *listing, struct km_client *clie
 
 static enum cli_exit list_all_tokens(struct listing *listing)
 {
-    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
     struct km_client *client = NULL;
 
-    request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
-    request.token_list = &body;
-
     enum cli_exit code = cluster_open(listing->login.config, listing->login.timeout_s, &client);
     if (code == CLI_OK)
-        code = cluster_call(client, &request, &reply);
-    if (code == CLI_OK && reply->result_case != KMW__REPLY__RESULT_TOKEN_LIST)
-        code =
-            KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a token list; check its version");
+        code = cluster_list_tokens(client, &reply);
     if (code == CLI_OK)
         code = list_tokens(listing, client, reply->token_list);
 

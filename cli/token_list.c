@@ -6,7 +6,6 @@
 #include "cli/cluster.h"
 
 #include "common/pkcs11/cryptoki.h"
-#include "common/util/log.h"
 
 #include <inttypes.h>
 
@@ -140,25 +139,14 @@ enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **ar
     if (code != CLI_PROCEED)
         return code;
 
-    Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
-    Kmw__Request request = KMW__REQUEST__INIT;
-    request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
-    request.token_list = &list;
-
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
 
     code = cluster_open(config, timeout_s, &client);
     if (code == CLI_OK)
-        code = cluster_call(client, &request, &reply);
+        code = cluster_list_tokens(client, &reply);
     if (code != CLI_OK)
         goto out;
-
-    if (reply->result_case != KMW__REPLY__RESULT_TOKEN_LIST || !reply->token_list) {
-        km_log(KM_LOG_ERROR, "the server's reply is not a token list; check its version");
-        code = CLI_FAILED;
-        goto out;
-    }
 
     struct cli_table *tokens = cli_table_new("tokens", columns, is_json);
     struct cli_table *failures = cli_table_new("pin_failures", failure_columns, is_json);
