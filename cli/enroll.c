@@ -113,6 +113,7 @@ static enum cli_exit prepare_directory(struct enrollment *job)
         snprintf(job->paths[file], PATH_MAX, "%.*s/%s", DIR_MAX, job->dir, file_names[file]);
 
     /* Processes that have dropped their privileges must be able to read a renewed certificate. */
+    umask(022);
     if (mkdir(job->dir, 0755) != 0 && errno != EEXIST)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", job->dir,
                               strerror(errno));

@@ -149,6 +149,20 @@ class Enrollment(EnrollmentTest):
                 self.assertFalse(list(directory.glob("pending-*.key")))
 
     @slow
+    def test_an_interrupted_replacement_survives_a_repetition_without_force(self):
+        self.start()
+        directory = enroll(self.cluster, "client/app")
+
+        for run in interruptions("kill"):
+            invitation = invite(self.cluster, "client/app", "--replace")
+            run(enroll_command(invitation, directory, "--force"))
+
+            with self.subTest(str(run)):
+                if try_enroll(invitation, directory).returncode != 0:
+                    succeeded(try_enroll(invitation, directory, "--force"))
+                succeeded(self.use(directory))
+
+    @slow
     def test_nothing_is_replaced_without_force(self):
         self.start()
         directory = enroll(self.cluster, "client/one")
