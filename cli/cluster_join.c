@@ -237,7 +237,11 @@ static enum cli_exit await_role(struct join *job)
 
     km_log(KM_LOG_ERROR, "server %s has not joined: %s", job->setup.self->name, error.reason);
     if (code == CLI_UNREACHABLE)
-        fprintf(stderr, "Fix the cause and repeat this command.\n");
+        fprintf(stderr,
+                "Fix the cause and repeat this command. If the invitation is no longer at "
+                "hand and\n`keymoot cluster status` lists the server as a standby, run "
+                "`keymoot cluster promote --id %" PRIu64 "`.\n",
+                job->setup.self->id);
     else
         print_manual_addition(job);
     return code;

@@ -192,6 +192,31 @@ static enum cli_exit check_settings(struct setup *setup)
     return code;
 }
 
+static bool differs(const char *option, const char *setting)
+{
+    return option && (!setting || strcmp(option, setting) != 0);
+}
+
+/* Returns the name of an option that was given but that `conf` does not have, or NULL. */
+static const char *find_unmet_option(const struct setup *setup, const struct km_server_conf *conf)
+{
+    const struct setup_options *options = &setup->options;
+
+    if (differs(options->metrics, conf->http_address))
+        return "--metrics";
+    if (options->listen && differs(setup->listen_address, conf->listen_address))
+        return "--listen";
+    if (options->data_dir && differs(setup->data_dir, conf->data_dir))
+        return "--data-dir";
+    if (differs(options->hsm_library, conf->hsm.library))
+        return "--hsm-library";
+    if (differs(options->hsm_token, conf->hsm.token))
+        return "--hsm-token";
+    if (differs(options->hsm_preset, conf->hsm.preset))
+        return "--hsm-preset";
+    return NULL;
+}
+
 static enum cli_exit check_existing_conf(struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server.conf");
@@ -203,6 +228,7 @@ static enum cli_exit check_existing_conf(struct setup *setup)
     if (km_server_conf_read(path.text, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s; correct that file, or move it away", error.reason);
 
+    const char *unmet = find_unmet_option(setup, &conf);
     if (strcmp(conf.cluster, setup->cluster) != 0 || strcmp(conf.name, self->name) != 0 ||
         strcmp(conf.zone, self->zone) != 0 || strcmp(conf.address, self->address) != 0 ||
         strcmp(conf.peer_address, self->peer_address) != 0)
@@ -210,6 +236,11 @@ static enum cli_exit check_existing_conf(struct setup *setup)
                               "%s exists already, for server %s of cluster %s in zone %s at %s; "
                               "nothing was changed; choose another --dir for another server",
                               path.text, conf.name, conf.cluster, conf.zone, conf.address);
+    else if (unmet)
+        code = KM_LOG_FAILURE(CLI_FAILED,
+                              "%s exists already and does not match %s; nothing was changed; "
+                              "leave out the option, or edit the file and restart the server",
+                              path.text, unmet);
     else
         printf("%s exists already and is kept as it is.\n", path.text);
 
@@ -221,19 +252,28 @@ static enum cli_exit check_existing_conf(struct setup *setup)
 
 /* --- directories and files --- */
 
+/* Makes `path` absolute and removes trailing slashes. Returns false if it is too long. */
+static bool read_directory(const char *path, char ret[PATH_MAX])
+{
+    if (!km_path_absolute(path, ret))
+        return false;
+
+    for (size_t len = strlen(ret); len > 1 && ret[len - 1] == '/'; len--)
+        ret[len - 1] = '\0';
+    return strlen(ret) <= DIR_MAX;
+}
+
 static enum cli_exit choose_directories(struct setup *setup)
 {
     const struct setup_options *options = &setup->options;
 
-    if (!km_path_absolute(options->dir ? options->dir : SETUP_DIR, setup->dir) ||
-        strlen(setup->dir) > DIR_MAX)
+    if (!read_directory(options->dir ? options->dir : SETUP_DIR, setup->dir))
         return KM_LOG_FAILURE(CLI_USAGE, "the path of --dir is too long");
 
     struct setup_path inside = setup_path(setup, "data");
     const char *usual = strcmp(setup->dir, SETUP_DIR) == 0 ? DATA_DIR : inside.text;
 
-    if (!km_path_absolute(options->data_dir ? options->data_dir : usual, setup->data_dir) ||
-        strlen(setup->data_dir) > DIR_MAX)
+    if (!read_directory(options->data_dir ? options->data_dir : usual, setup->data_dir))
         return KM_LOG_FAILURE(CLI_USAGE, "the path of --data-dir is too long");
     return CLI_OK;
 }
@@ -306,6 +346,7 @@ static enum cli_exit read_hsm_pin(struct setup *setup)
 static enum cli_exit create_directories(struct setup *setup)
 {
     struct km_error error = {0};
+    struct stat st;
 
     /* The server's user must be able to read server.conf. */
     umask(022);
@@ -314,8 +355,15 @@ static enum cli_exit create_directories(struct setup *setup)
                               strerror(errno));
 
     setup->lock_fd = open(setup->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (setup->lock_fd < 0)
+    if (setup->lock_fd < 0 || fstat(setup->lock_fd, &st) != 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot open %s: %s", setup->dir, strerror(errno));
+
+    /* Keys from an interrupted run are used again, so nobody else may have put them there. */
+    if (st.st_uid != geteuid() || (st.st_mode & (S_IWGRP | S_IWOTH)))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "another user can write to %s and could supply the keys; name a "
+                              "new directory with --dir",
+                              setup->dir);
     if (flock(setup->lock_fd, LOCK_EX | LOCK_NB) != 0 ||
         km_file_exists(setup_path(setup, "server.conf").text))
         return KM_LOG_FAILURE(CLI_FAILED, "another command is setting up %s; wait for it to end",
@@ -340,6 +388,8 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
         code = choose_directories(setup);
     if (code == CLI_OK)
         code = choose_user(setup);
+    if (code == CLI_OK)
+        code = setup_choose_listen_addresses(setup);
     if (code != CLI_OK)
         return code;
 
@@ -347,9 +397,7 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     if (setup->is_done)
         return check_existing_conf(setup);
 
-    code = setup_choose_listen_addresses(setup);
-    if (code == CLI_OK)
-        code = check_settings(setup);
+    code = check_settings(setup);
     if (code == CLI_OK)
         code = check_data_dir(setup);
     if (code == CLI_OK)

@@ -129,6 +129,25 @@ class Mistakes(BootstrapTest):
         self.assert_fails(self.keymoot(*arguments, "--data-dir", "new"), "was set up here")
         self.assertEqual(contents(self.a.directory), before)
 
+    def test_a_repeated_create_ignores_no_option(self):
+        arguments = self.create_arguments()
+        succeeded(self.keymoot(*(f"{a}/" if a == self.a.directory else a for a in arguments)))
+        succeeded(self.keymoot(*arguments, "--data-dir", self.a.directory / "data"))
+
+        for option, value in (
+            ("--metrics", "127.0.0.1:7002"),
+            ("--listen", "0.0.0.0"),
+            ("--data-dir", "other"),
+            ("--hsm-library", SOFTHSM),
+        ):
+            self.assert_fails(self.keymoot(*arguments, option, value), f"does not match {option}")
+
+    def test_create_uses_no_directory_that_others_can_write(self):
+        self.a.directory.mkdir()
+        self.a.directory.chmod(0o1777)
+        self.assert_fails(self.keymoot(*self.create_arguments()), "another user can write")
+        self.assertEqual(list(self.a.directory.iterdir()), [])
+
     def test_create_founds_no_second_cluster_with_the_files_of_the_first(self):
         succeeded(self.keymoot(*self.create_arguments()))
         self.a.config.unlink()
@@ -480,11 +499,19 @@ class AsRoot(BootstrapTest):
     def test_enroll_gives_the_key_to_the_applications_user(self):
         self.create()
         succeeded(self.administer("officer", "identity", "invite", "client/web"))
+        self.addCleanup(os.umask, os.umask(0o077))
         succeeded(self.keymoot("enroll", "web.invitation", "--dir", "web", "--user", self.user))
 
         program = shutil.copy(BUILD / "keymoot", self.cluster.directory)
         config = self.cluster.directory / "web/client.conf"
         subprocess.check_output(self.as_user(program, "token", "list", "--config", config))
+
+    def test_create_does_not_use_the_ca_of_another_user(self):
+        self.admin.mkdir(parents=True)
+        succeeded(self.keymoot("pki", "init", "--dir", self.admin / "pki", "--cluster", "prod"))
+        os.chown(self.a.directory, self.owner.pw_uid, self.owner.pw_gid)
+
+        self.assert_fails(self.keymoot(*self.create_arguments()), "another user can write")
 
     def plant_link(self, path, target):
         """Replaces `path` by a symbolic link of the server's or application's user."""
