@@ -34,6 +34,11 @@ set -o pipefail
 trap 'declare -p backup KEYMOOT_PIN_FILE >/run/variables 2>/dev/null' EXIT
 """
 
+MOVE_DATA_TO_A_SMALL_DISK = """
+systemctl stop keymootd && mount -t tmpfs -o size=300M tmpfs /mnt &&
+    cp -a /var/lib/keymoot/. /mnt && mount --bind /mnt /var/lib/keymoot && systemctl start keymootd
+"""
+
 
 def run(host, command, stdin=""):
     process = subprocess.run(
@@ -46,6 +51,10 @@ def run(host, command, stdin=""):
         timeout=TIMEOUT_S,
     )
     return Result(process.returncode, process.stdout)
+
+
+def find_step(start):
+    return next(step for step in STEP.finditer(GUIDE) if step["command"].startswith(start))
 
 
 def hosts_of(step):
@@ -102,3 +111,21 @@ class Deployment(unittest.TestCase):
             self.check(host, "ps -o user= -C keymootd,keymoot-hsm", "keymoot\nkeymoot\n")
             self.check(host, "find /var/lib/keymoot* /etc/keymoot/server ! -user keymoot", "")
             self.check(host, "systemctl is-system-running", "running\n")
+
+        self.check_that_repeated_commands_keep_the_hsm()
+        self.check_the_drill_that_fills_a_disk()
+
+    def check_that_repeated_commands_keep_the_hsm(self):
+        for step in STEP.finditer(GUIDE):
+            if re.search("openssl rand|--init-token", step["command"]):
+                run("c", step["command"])
+
+        self.check("c", "systemctl restart keymootd", "")
+        status = find_step("keymoot hsm status")
+        self.check("a", status["command"], status["output"])
+
+    def check_the_drill_that_fills_a_disk(self):
+        self.check("c", MOVE_DATA_TO_A_SMALL_DISK, "")
+        command = find_step("keymoot drill partition-zone")["command"]
+        command = command.replace("partition-zone --zone", "fill-disk --server")
+        self.check("a", command, "...\nfill-disk: passed\n...\n")
