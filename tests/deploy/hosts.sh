@@ -152,7 +152,8 @@ host_boot() {
         echo $$ >"/run/hosts/$1/pid"
         exec systemd-nspawn --boot --directory "/run/hosts/$1/root" --machine "$1" \
             --network-namespace-path "/run/netns/$1" --register no --keep-unit --link-journal no \
-            --resolv-conf off --timezone off --console read-only --capability CAP_IPC_LOCK \
+            --resolv-conf off --timezone off --console read-only \
+            --capability CAP_IPC_LOCK,CAP_NET_ADMIN \
             --system-call-filter "landlock_create_ruleset landlock_add_rule landlock_restrict_self"
     ' sh "$name" </dev/null >"$HOSTS_DIR/$name.console" 2>&1 &
     disown
