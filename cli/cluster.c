@@ -95,9 +95,10 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
     if (km_client_conf_read(find_config(config), ret, &error) == KM_OK)
         return CLI_OK;
 
+    const char *example = ", such as " SETUP_OPERATOR_CONF " or officer.conf beside it";
     km_log(KM_LOG_ERROR, "%s%s%s", error.reason,
            config ? "" : "; name another file with --config or KEYMOOT_CONF",
-           !config && km_file_exists(SETUP_OPERATOR_CONF) ? ", such as " SETUP_OPERATOR_CONF : "");
+           !config && km_file_exists(SETUP_OPERATOR_CONF) ? example : "");
     return CLI_CONF;
 }
 

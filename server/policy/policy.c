@@ -89,6 +89,20 @@ bool km_identity_is_system(const struct km_identity *identity)
     return strcmp(identity->uri, KM_SYSTEM_IDENTITY) == 0;
 }
 
+/* Names one of `roles`, for the reason of a denial. */
+static const char *role_hint(unsigned roles)
+{
+    if (roles & OPERATOR)
+        return "an operator may do that";
+    if (roles & OFFICER)
+        return "an officer may do that";
+    if (roles & AUDITOR)
+        return "an auditor may do that";
+    if (roles & CLIENT)
+        return "a client may do that";
+    return "SECURITY.md lists what each role may do";
+}
+
 static struct km_decision check_role(const struct km_policy_request *request)
 {
     if (actions[request->action].roles & (1u << request->identity->role))
@@ -99,7 +113,7 @@ static struct km_decision check_role(const struct km_policy_request *request)
         return KM_ALLOW;
 
     /* The pipeline prefixes the reason with the operation and the role. */
-    return KM_DENY(CKR_FUNCTION_REJECTED, KM_RULE_ROLE, "SECURITY.md lists what each role may do");
+    return KM_DENY(CKR_FUNCTION_REJECTED, KM_RULE_ROLE, role_hint(actions[request->action].roles));
 }
 
 static bool is_private(const struct km_policy_object *object)
