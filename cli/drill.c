@@ -220,13 +220,24 @@ static enum km_err prepare_safe_fault(const struct session *session, const struc
     return err ? err : drill_check_hsms(ret, error);
 }
 
-/* Chooses a safe target for drill `i`, and describes the drill. Each drill tries another server
- * first. */
+/* Returns the position of the server that drill `i` tries first. The drills take turns, but after
+ * the leader's crash, only that server is known to be a follower. */
+static size_t first_candidate(const Kmw__ClusterStatusReply *status, size_t i)
+{
+    if (i > 0 && drills[i - 1].target == TARGET_LEADER)
+        for (size_t j = 0; j < status->n_servers; j++)
+            if (status->servers[j]->is_leader)
+                return j;
+    return i;
+}
+
+/* Chooses a safe target for drill `i`, and describes the drill. */
 static enum km_err plan_fault(const struct session *session, struct plan *plan, size_t i,
                               struct km_error *error)
 {
     const Kmw__ClusterStatusReply *status = session->status->cluster_status;
     const struct drill *drill = &drills[i];
+    const size_t first = first_candidate(status, i);
     struct drill_fault fault;
 
     if (drill->danger)
@@ -237,7 +248,7 @@ static enum km_err plan_fault(const struct session *session, struct plan *plan, 
         return km_fail(error, KM_ERR_DENIED, "it needs the CA; name it with --ca-dir");
 
     for (size_t j = 0; j < status->n_servers; j++) {
-        const Kmw__Server *server = status->servers[(i + j) % status->n_servers];
+        const Kmw__Server *server = status->servers[(first + j) % status->n_servers];
 
         snprintf(plan->targets[i], sizeof(plan->targets[i]), "%s",
                  drill->target == TARGET_ZONE ? server->zone : server->name);
