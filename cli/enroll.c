@@ -352,6 +352,26 @@ static enum cli_exit write_files(const struct enrollment *job)
     return CLI_OK;
 }
 
+/* A mistyped zone works, but the application then prefers no server. */
+static void check_zone(const struct enrollment *job)
+{
+    struct km_client_conf conf;
+    bool has_server = false;
+
+    for (size_t i = 0; i < job->invitation->n_servers; i++)
+        has_server |= strcmp(job->invitation->servers[i]->zone, job->zone) == 0;
+    if (!has_server)
+        km_log(KM_LOG_WARN, "no server is in zone %s; if that is a mistake, correct `zone` in %s",
+               job->zone, job->paths[CONFIG]);
+
+    if (km_client_conf_read(job->paths[CONFIG], &conf, NULL) != KM_OK)
+        return;
+    if (!conf.zone || strcmp(conf.zone, job->zone) != 0)
+        km_log(KM_LOG_WARN, "--zone has no effect on the existing %s; set `zone = %s` there",
+               job->paths[CONFIG], job->zone);
+    km_client_conf_fini(&conf);
+}
+
 static enum cli_exit find_user(struct enrollment *job)
 {
     const struct passwd *user = getpwnam(job->user);
@@ -409,6 +429,8 @@ enum cli_exit cli_enroll(const struct cli_command *self, int argc, char **argv)
         code = request_certificate(&job);
     if (code == CLI_OK)
         code = write_files(&job);
+    if (code == CLI_OK && job.zone)
+        check_zone(&job);
 
     X509_free(job.cert);
     EVP_PKEY_free(job.key);

@@ -163,6 +163,16 @@ class Enrollment(EnrollmentTest):
                 succeeded(self.use(directory))
 
     @slow
+    def test_a_mistyped_zone_is_reported(self):
+        self.start()
+        arguments = [invite(self.cluster, "client/app"), self.new_directory(), "--zone"]
+
+        self.assertIn("no server is in zone zz", succeeded(try_enroll(*arguments, "zz")).stderr)
+        repeated = succeeded(try_enroll(*arguments, "a")).stderr
+        self.assertIn("set `zone = a` there", repeated)
+        self.assertNotIn("no server", repeated)
+
+    @slow
     def test_nothing_is_replaced_without_force(self):
         self.start()
         directory = enroll(self.cluster, "client/one")
