@@ -185,9 +185,10 @@ static void print_advice(const struct setup *setup)
     if (!exists(setup, "admin"))
         return;
 
-    printf("Add two servers with `keymoot cluster invite`. Then move %s to an\n"
-           "administrator's machine: it holds the CA's key and the administrators' certificates.\n",
-           setup_path(setup, "admin").text);
+    printf(
+        "Add two servers with `keymoot cluster invite`. Then run `keymoot doctor`, which says how\n"
+        "to take the CA's key in %s off this machine.\n",
+        setup_path(setup, "admin").text);
     if (setup->options.hsm_library)
         printf("Create the HSM's first key set with `keymoot hsm init --config %s`.\n",
                setup_path(setup, "server.conf").text);

@@ -279,10 +279,11 @@ enum cli_exit cli_doctor(const struct cli_command *self, int argc, char **argv)
     /* The libraries' warnings would repeat the results. */
     km_log_set_level(KM_LOG_ERROR);
     if (!find_views(&doctor, config && config[0] != '\0' ? config : NULL))
-        return KM_LOG_FAILURE(CLI_CONF,
-                              "%s has neither server.conf nor client.conf; set this machine up "
-                              "first, or use --dir or --config",
-                              doctor.dir);
+        return KM_LOG_FAILURE(
+            CLI_CONF,
+            "%s has neither server.conf nor client.conf; first run `keymoot cluster create`, "
+            "`cluster join` or `enroll`, or use --dir or --config",
+            doctor.dir);
 
     doctor.results = json_array();
     code = examine(&doctor, user, timeout_s, is_json);

@@ -135,6 +135,9 @@ void doctor_check_certificates(struct doctor *doctor);
 void doctor_check_server(struct doctor *doctor);
 void doctor_check_disk(struct doctor *doctor);
 
+/* For doctor_check_backup: adds a warning for each missing file that backup.conf names. */
+void doctor_check_backup_timer(struct doctor *doctor);
+
 /* --- the cluster (doctor_cluster.c and doctor_zones.c); likewise --- */
 
 void doctor_check_client_ports(struct doctor *doctor);

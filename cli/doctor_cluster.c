@@ -361,7 +361,7 @@ void doctor_check_hsms(struct doctor *doctor)
 
 /* --- backups --- */
 
-void doctor_check_backup(struct doctor *doctor)
+static void check_backup_age(struct doctor *doctor)
 {
     if (!doctor_require_status(doctor, "the age of the last backup"))
         return;
@@ -384,4 +384,10 @@ void doctor_check_backup(struct doctor *doctor)
     if (doctor->worst == DOCTOR_WARNING)
         doctor_remedy(doctor, "keymoot backup --out FILE --quorum 2 --shares 3 --master-key FILE; "
                               "docs/backup.md shows how to schedule it");
+}
+
+void doctor_check_backup(struct doctor *doctor)
+{
+    check_backup_age(doctor);
+    doctor_check_backup_timer(doctor);
 }

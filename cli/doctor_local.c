@@ -10,7 +10,9 @@
 #include "cli/daemon.h"
 #include "cli/metrics.h"
 #include "common/util/clock.h"
+#include "common/util/file.h"
 
+#include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <libgen.h>
@@ -26,6 +28,7 @@
 #include <unistd.h>
 
 #define MIB (UINT64_C(1) << 20)
+#define BACKUP_CONF_MAX MIB
 #define DISK_ERROR_BYTES (64 * MIB)
 #define DISK_WARNING_BYTES (1024 * MIB)
 
@@ -276,8 +279,13 @@ static void look_for_ca_key(struct doctor *doctor, const char *directory, const 
         doctor_add(doctor, DOCTOR_WARNING,
                    "the CA's private key %s is on this machine, and can issue any identity",
                    resolved);
-        doctor_remedy(doctor, "move %s to an administrator's machine or offline storage",
-                      strcmp(name, "ca.key") == 0 ? resolved : directory);
+        if (strcmp(name, "ca.key") == 0)
+            doctor_remedy(doctor, "move %s to offline storage", resolved);
+        else
+            doctor_remedy(doctor,
+                          "copy %s to an administrator's machine, then delete pki/ and officer.* "
+                          "here; the backup timer needs the other files",
+                          directory);
     } else if (errno == EACCES) {
         doctor_add(doctor, DOCTOR_SKIPPED, "this user cannot look into %s", directory);
     }
@@ -467,6 +475,40 @@ void doctor_check_certificates(struct doctor *doctor)
 
     if (doctor_require_answer(doctor, "the servers' certificates"))
         check_other_identities(doctor);
+}
+
+/* --- the backup timer --- */
+
+/* `line` is NAME=VALUE, and is modified. A value that names files is a list of absolute paths. */
+static void check_backup_setting(struct doctor *doctor, const char *conf, char *line)
+{
+    char *rest = line;
+    const char *name = strsep(&rest, "=");
+
+    for (const char *path; (path = strsep(&rest, ",\"'\r"));) {
+        if (path[0] != '/' || access(path, F_OK) == 0 || errno != ENOENT)
+            continue;
+
+        doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s does not exist", path);
+        doctor_remedy(doctor, "put it back, or correct %s in %s", name, conf);
+    }
+}
+
+void doctor_check_backup_timer(struct doctor *doctor)
+{
+    char conf[PATH_MAX];
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    snprintf(conf, sizeof(conf), "%s/backup.conf", doctor->dir);
+    if (km_file_read(conf, BACKUP_CONF_MAX, &text, &len, NULL) != KM_OK)
+        return;
+
+    for (char *rest = (char *)text, *line; (line = strsep(&rest, "\n"));)
+        if (isupper((unsigned char)line[0]))
+            check_backup_setting(doctor, conf, line);
+
+    free(text);
 }
 
 /* --- disk space --- */

@@ -8,6 +8,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#define ADD_REVOKED "add the [revoked] lines that `keymoot cluster remove` printed, and "
+
 /* What works outside one zone. */
 struct survivors {
     size_t n_voters; /* of the whole cluster, up or not */
@@ -51,11 +53,11 @@ static void check_zone(struct doctor *doctor, const char *zone, bool are_voters_
         doctor_add(doctor, DOCTOR_WARNING,
                    "without zone %s there is no quorum: %zu of %zu voters would be up", zone,
                    left.n_voters_up, left.n_voters);
-        doctor_remedy(doctor,
-                      are_voters_down
-                          ? "start the voters that are down, or `keymoot cluster replace` them"
-                          : "spread the voters evenly over three or more zones, with "
-                            "`keymoot cluster invite`, `promote` and `demote`");
+        doctor_remedy(doctor, are_voters_down
+                                  ? "start the voters that are down; replace a lost one with "
+                                    "`keymoot cluster remove`, `invite` and `join`"
+                                  : "spread the voters evenly over three or more zones, with "
+                                    "`keymoot cluster invite`, `promote` and `demote`");
     }
 
     if (left.min_hsms > 0 && left.n_hsms == 0) {
@@ -153,13 +155,19 @@ static void check_list(struct doctor *doctor, const struct doctor_view *view)
 
 static void check_former_members(struct doctor *doctor, const struct doctor_view *view)
 {
+    const struct doctor_probe *unlisted = find_outside(view, "", false /* is_configured */);
+
     DOCTOR_EACH_PROBE (probe, view) {
         if (!doctor_is_former_member(view, probe))
             continue;
 
         doctor_add(doctor, DOCTOR_WARNING, "%s lists server %s, which is not a member", view->path,
                    probe->server.name);
-        doctor_remedy(doctor, "delete its line under [servers]");
+        if (unlisted)
+            doctor_remedy(doctor, ADD_REVOKED "replace its line under [servers] with: %s = %s %s",
+                          unlisted->server.name, unlisted->server.zone, unlisted->server.address);
+        else
+            doctor_remedy(doctor, ADD_REVOKED "delete its line under [servers]");
     }
 }
 

@@ -314,7 +314,8 @@ enum cli_exit setup_refuse_server(const char *path, const char *what)
     return KM_LOG_FAILURE(CLI_FAILED,
                           "%s %s; nothing was changed; if its server.conf was lost, put a copy "
                           "back or write it after the sample, and start the server; another "
-                          "server needs directories of its own for configuration and data",
+                          "server needs directories of its own for configuration and data; to "
+                          "restore a backup, follow docs/backup.md",
                           path, what);
 }
 

@@ -95,8 +95,8 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
 
     if (is_member_name(state, body->name))
         return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                         "server %s is a member already; to complete its join, run `keymoot "
-                         "cluster promote`; to reuse the name, first run `keymoot cluster remove`",
+                         "server %s is a member already; if it is lost, first run `keymoot cluster "
+                         "remove`; if its join ended as a standby, run `keymoot cluster promote`",
                          body->name);
     if (!is_master_key(state, body->master_key_check))
         return km_refuse(ret, CKR_ARGUMENTS_BAD,

@@ -351,6 +351,17 @@ class Servers(DoctorTest):
         self.assertRegex(self.doctor(*self.admin).stdout, r"\A[ -~\n]+\Z")
 
     @slow
+    def test_a_backup_timer_that_lacks_a_file(self):
+        self.start()
+        (self.directory / "backup.conf").write_text(
+            f'#CONFIG=/comment\nQUORUM=2\nCUSTODIANS="{self.pki}/ca.crt,{self.pki}/bob.crt"\n'
+        )
+        self.assertIn("CUSTODIANS", self.finds("warning", "backup", "bob.crt does not exist"))
+
+        (self.pki / "bob.crt").touch()
+        self.assertNotIn("timer will fail", self.doctor().stdout)
+
+    @slow
     def test_backups(self):
         self.start()
         user = self.cluster.new_token()
@@ -406,7 +417,8 @@ class Zones(DoctorTest):
         replace_in(config, "b = b %s:%d\n" % b.address, "")
         replace_in(config, "c = c", "gone = c")
 
-        self.finds("warning", "server-list", "server gone, which is not a member")
+        remedy = self.finds("warning", "server-list", "server gone, which is not a member")
+        self.assertRegex(remedy, "replace its line .*: [bc] = ")
         remedy = self.finds("warning", "server-list", "without zone a")
         self.finds("ok", "client-ports", "3 of 3")
 
