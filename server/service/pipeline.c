@@ -502,7 +502,7 @@ static void note_last_use(const struct km_call *call)
 }
 
 /* Requests that the client will retry have a rate limit of their own, because an election causes
- * many of them. */
+ * many of them. Those of other servers are routine at every start, and are not logged. */
 static void log_failure(const struct km_call *call)
 {
     if (!call->row || call->out.rv == CKR_OK || call->error.reason[0] == '\0')
@@ -512,7 +512,7 @@ static void log_failure(const struct km_call *call)
         KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s refused with 0x%lx: %.300s (request %016" PRIx64 ")",
                        call->row->name, call->identity->who, (CK_RV)call->out.rv,
                        call->error.reason, call->in->id);
-    else
+    else if (call->identity->role != KM_ROLE_SERVER)
         KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s must be retried: %.300s (request %016" PRIx64 ")",
                        call->row->name, call->identity->who, call->error.reason, call->in->id);
 }
