@@ -72,7 +72,7 @@ function* checkServer(server) {
     yield problem("critical", "cluster", `Server ${name} in zone ${server.zone} is down`,
       sentence(server.problem),
       "Run `systemctl status keymootd` and `keymoot doctor` on its machine. If it is lost, run " +
-      "`keymoot cluster replace`.");
+      "`keymoot cluster remove` and invite another.");
     return;
   }
 
