@@ -21,6 +21,7 @@ enum drill_target {
     TARGET_MAJORITY,
     TARGET_HSM,         /* of one server */
     TARGET_CERTIFICATE, /* of one server */
+    TARGET_DISK,        /* of one server */
 };
 
 /* A row of drill.def. */
@@ -117,6 +118,9 @@ bool drill_is_target(const struct drill_fault *fault, const Kmw__Server *server)
 
 /* True if `server` replies, has an HSM, and that HSM works. */
 bool drill_hsm_works(const char *config, const Kmw__Server *server);
+
+/* True if `server` replies that it cannot serve applications. */
+bool drill_reports_problem(const char *config, const Kmw__Server *server);
 
 /* Checks that there is a leader, and that every server is up, serves, has caught up, has its
  * master key in a file, and has a working HSM if it has one. Errors: KM_ERR_BUSY. */

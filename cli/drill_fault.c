@@ -181,6 +181,16 @@ static bool prepare(struct run *run, struct km_error *error)
     return false;
 }
 
+/* A server with a failed HSM or a full disk may still be up for the others. */
+static bool has_target_noticed(const struct drill_fault *fault)
+{
+    if (fault->drill->target == TARGET_HSM)
+        return !drill_hsm_works(fault->options->config, fault->targets[0]);
+    if (fault->drill->target == TARGET_DISK)
+        return drill_reports_problem(fault->options->config, fault->targets[0]);
+    return false;
+}
+
 /* Waits for the duration of the fault. Returns whether the cluster noticed it. */
 static bool watch_fault(struct run *run)
 {
@@ -189,8 +199,7 @@ static bool watch_fault(struct run *run)
 
     do {
         usleep(POLL_US);
-        if (fault->drill->target == TARGET_HSM && !run->watcher.has_noticed &&
-            !drill_hsm_works(fault->options->config, fault->targets[0]))
+        if (!run->watcher.has_noticed && has_target_noticed(fault))
             run->watcher.has_noticed = true;
     } while (km_now_ms() < end_ms && !drill_interrupts);
 

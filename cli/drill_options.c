@@ -172,6 +172,7 @@ enum cli_exit drill_parse_fault(const struct cli_command *self, const struct dri
         [TARGET_SERVER] = "--server b " LOAD_EXAMPLE,
         [TARGET_ZONE] = "--zone b " LOAD_EXAMPLE,
         [TARGET_MAJORITY] = LOAD_EXAMPLE,
+        [TARGET_DISK] = "--server b " LOAD_EXAMPLE,
         [TARGET_HSM] = "--server b " LOAD_EXAMPLE,
         [TARGET_CERTIFICATE] = "--server b --ca-dir pki " LOAD_EXAMPLE,
     };

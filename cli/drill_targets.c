@@ -175,6 +175,7 @@ static bool should_target(const struct drill_fault *fault, const Kmw__Server *se
         return server->is_leader;
     case TARGET_SERVER:
     case TARGET_HSM:
+    case TARGET_DISK:
     case TARGET_CERTIFICATE:
         return strcmp(server->name, name) == 0;
     case TARGET_ZONE:
@@ -224,6 +225,15 @@ enum km_err drill_choose_targets(struct drill_fault *fault, const char *name,
 }
 
 /* --- health --- */
+
+bool drill_reports_problem(const char *config, const Kmw__Server *server)
+{
+    Kmw__Reply *reply = cluster_fetch_server_status(config, server);
+    bool has_problem = reply && reply->cluster_status->problem[0] != '\0';
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return has_problem;
+}
 
 static enum km_err check_own_status(const Kmw__Server *server, const Kmw__ClusterStatusReply *own,
                                     uint64_t commit_index, struct km_error *error)
