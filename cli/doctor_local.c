@@ -485,7 +485,10 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
     char *rest = line;
     const char *name = strsep(&rest, "=");
 
-    for (const char *path; (path = strsep(&rest, ",\"'\r"));) {
+    for (size_t len = rest ? strlen(rest) : 0; len > 0 && isspace((unsigned char)rest[len - 1]);)
+        rest[--len] = '\0';
+
+    for (const char *path; (path = strsep(&rest, ",\"'"));) {
         if (path[0] != '/' || access(path, F_OK) == 0 || errno != ENOENT)
             continue;
 

@@ -168,6 +168,7 @@ static void check_former_members(struct doctor *doctor, const struct doctor_view
                           unlisted->server.name, unlisted->server.zone, unlisted->server.address);
         else
             doctor_remedy(doctor, ADD_REVOKED "delete its line under [servers]");
+        unlisted = NULL;
     }
 }
 

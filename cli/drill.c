@@ -220,15 +220,20 @@ static enum km_err prepare_safe_fault(const struct session *session, const struc
     return err ? err : drill_check_hsms(ret, error);
 }
 
-/* Returns the position of the server that drill `i` tries first. The drills take turns, but after
- * the leader's crash, only that server is known to be a follower. */
-static size_t first_candidate(const Kmw__ClusterStatusReply *status, size_t i)
+/* Returns the position of the server that drill `i` tries first. The drills take turns, except that
+ * the one after kill-leader gets a follower: the former leader, unless kill-leader is skipped. */
+static size_t first_candidate(const Kmw__ClusterStatusReply *status, const struct plan *plan,
+                              size_t i)
 {
-    if (i > 0 && drills[i - 1].target == TARGET_LEADER)
-        for (size_t j = 0; j < status->n_servers; j++)
-            if (status->servers[j]->is_leader)
-                return j;
-    return i;
+    if (i == 0 || drills[i - 1].target != TARGET_LEADER)
+        return i;
+
+    size_t leader = 0;
+    while (leader < status->n_servers && !status->servers[leader]->is_leader)
+        leader++;
+
+    const struct drill_result *previous = &plan->report.results[i];
+    return previous->skipped[0] == '\0' ? leader : leader + 1;
 }
 
 /* Chooses a safe target for drill `i`, and describes the drill. */
@@ -237,7 +242,7 @@ static enum km_err plan_fault(const struct session *session, struct plan *plan, 
 {
     const Kmw__ClusterStatusReply *status = session->status->cluster_status;
     const struct drill *drill = &drills[i];
-    const size_t first = first_candidate(status, i);
+    const size_t first = first_candidate(status, plan, i);
     struct drill_fault fault;
 
     if (drill->danger)

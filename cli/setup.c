@@ -362,8 +362,8 @@ static enum cli_exit create_directories(struct setup *setup)
     /* Keys from an interrupted run are used again, so nobody else may have put them there. */
     if (st.st_uid != geteuid() || (st.st_mode & (S_IWGRP | S_IWOTH)))
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "another user can write to %s and could supply the keys; name a "
-                              "new directory with --dir",
+                              "another user can write to %s and could supply the keys; check its "
+                              "contents and correct its owner and mode, or choose another --dir",
                               setup->dir);
     if (flock(setup->lock_fd, LOCK_EX | LOCK_NB) != 0 ||
         km_file_exists(setup_path(setup, "server.conf").text))

@@ -129,7 +129,7 @@ class Mistakes(BootstrapTest):
         self.assert_fails(self.keymoot(*arguments, "--data-dir", "new"), "was set up here")
         self.assertEqual(contents(self.a.directory), before)
 
-    def test_a_repeated_create_ignores_no_option(self):
+    def test_a_repeated_create_refuses_other_settings(self):
         arguments = self.create_arguments()
         succeeded(self.keymoot(*(f"{a}/" if a == self.a.directory else a for a in arguments)))
         succeeded(self.keymoot(*arguments, "--data-dir", self.a.directory / "data"))
