@@ -33,7 +33,7 @@
 #define WARNING_PERCENT 75
 
 #define SEGMENTS_PER_LOG 16 /* at least, so that dropping one loses little */
-#define COMPRESSIONS_PER_ROUND 4
+#define COMPRESSED_BYTES_PER_ROUND (4 * KM_SEGMENT_BYTES_MAX)
 
 #define DAMAGE_WARNING_MS (30 * KM_DAY_MS)
 #define LOG_REPEAT_MS (3600 * 1000)
@@ -263,7 +263,7 @@ static bool compress(struct km_audit *audit, struct km_audit_log *log)
     if (!km_audit_has_space(audit, KM_AUDIT_ADMINISTRATION, NULL))
         return true;
 
-    for (int i = 0; !err && i < COMPRESSIONS_PER_ROUND; i++)
+    for (uint64_t done = 0; !err && done < COMPRESSED_BYTES_PER_ROUND; done += log->segment_bytes)
         err = km_audit_log_compress(log, &error);
 
     if (err && err != KM_ERR_NOT_FOUND && km_now_ms() >= audit->next_error_ms) {

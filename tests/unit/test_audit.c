@@ -526,6 +526,23 @@ static void lower_limits_are_recorded_and_erase_no_fresh_record(void **state)
     assert_gap_is_recorded("retention");
 }
 
+/* A client can complete many small segments between two rounds. */
+static void a_burst_of_records_does_not_postpone_the_quota(void **state)
+{
+    (void)state;
+    limits.quota_bytes = 40 * KIB;
+    open_log();
+    maintain_in(0);
+
+    for (unsigned round = 0; round < 3; round++) {
+        for (unsigned i = 0; i < 10; i++)
+            put(200);
+        maintain_in(0);
+    }
+
+    assert_true(status().bytes < limits.quota_bytes + 2 * KM_SEGMENT_BYTES_MIN);
+}
+
 static void stop_warns_and_then_refuses_only_applications(void **state)
 {
     (void)state;
@@ -817,6 +834,7 @@ int main(void)
         TEST(a_reader_starts_anywhere_and_follows_the_writer),
         TEST(records_are_dropped_after_their_retention),
         TEST(a_full_quota_drops_the_oldest_records),
+        TEST(a_burst_of_records_does_not_postpone_the_quota),
         TEST(lower_limits_are_recorded_and_erase_no_fresh_record),
         TEST(stop_warns_and_then_refuses_only_applications),
         TEST(a_copy_accepts_only_the_continuation_of_its_chain),
