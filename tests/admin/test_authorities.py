@@ -10,7 +10,8 @@ from fixture import BUILD, ClusterTest, backup, members, slow, wait_until
 from fixture.application import Application
 from fixture.environment import TIMEOUT_S
 
-RELOADED = "reloaded the certificates"
+# A server also logs the reloads of its clients for the other servers, which may come first.
+RELOADED = re.compile(r"reloaded the certificates( of \S+/client/\S+)?\n")
 P256 = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
 CA_EXTENSIONS = ["basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign"]
 
@@ -225,12 +226,12 @@ class NewAuthority(AuthorityTest):
 
     def change_files(self, change, readers):
         """Keeps the application busy until all `readers` use the new files."""
-        before = [reader.log().count(RELOADED) for reader in readers]
+        before = [len(RELOADED.findall(reader.log())) for reader in readers]
         change()
 
         def have_reloaded():
             self.app.run("generate")
-            return all(r.log().count(RELOADED) > n for r, n in zip(readers, before))
+            return all(len(RELOADED.findall(r.log())) > n for r, n in zip(readers, before))
 
         wait_until(have_reloaded, "the new files are in use")
 

@@ -15,6 +15,7 @@ from fixture.environment import TIMEOUT_S
 
 KEEPING = "keeping the previous certificates"
 RELOADED = "reloaded the certificates"
+SERVER_RELOADED = RELOADED + "\n"  # not one of its clients for the other servers
 
 
 class ReloadTest(ClusterTest):
@@ -152,10 +153,10 @@ class Certificates(ReloadTest):
             members.replace(self.cluster, server)
 
         def change_servers(change):
-            before = [server.log().count(RELOADED) for server in self.cluster.servers]
+            before = [server.log().count(SERVER_RELOADED) for server in self.cluster.servers]
             change()
             for server, count in zip(self.cluster.servers, before):
-                wait_until(lambda: server.log().count(RELOADED) > count, "the server reloads")
+                wait_until(lambda: server.log().count(SERVER_RELOADED) > count, "it reloads")
 
         def issue_from_new_ca():
             names = [("server", server.name) for server in self.cluster.servers]
