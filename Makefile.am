@@ -41,9 +41,9 @@ include docs/man/local.mk
 include tests/local.mk
 
 EXTRA_DIST += .ci/run .clang-format .editorconfig .git-blame-ignore-revs .gitignore .shellcheckrc \
-	tests/lint tests/nested-conditionals
+	tests/source/lint tests/source/nested-conditionals
 .PHONY: lint format
 lint:
-	$(srcdir)/tests/lint
+	$(srcdir)/tests/source/lint
 format:
-	$(srcdir)/tests/lint --fix
+	$(srcdir)/tests/source/lint --fix

@@ -2,7 +2,7 @@
  *
  * Helpers for a load generator that uses any PKCS#11 module: load the module, find a token and
  * objects, and record the timing of each call. Used by `keymoot drill` and the fault tests in
- * tests/cluster.
+ * tests/system/cluster.
  */
 #ifndef KM_CLI_LOAD_H
 #define KM_CLI_LOAD_H

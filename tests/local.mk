@@ -19,43 +19,45 @@ LOG_COMPILER = timeout
 AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),1200)
 
 # The longest tests come first, so that the others run in parallel with them.
-include tests/admin/local.mk
-include tests/security/local.mk
-include tests/cluster/local.mk
-include tests/hsm/local.mk
+include tests/system/admin/local.mk
+include tests/system/security/local.mk
+include tests/system/cluster/local.mk
+include tests/system/hsm/local.mk
 include tests/sim/local.mk
-include tests/loop/local.mk
-include tests/conform/local.mk
-include tests/mechanisms/local.mk
-include tests/lineage/local.mk
-include tests/cli/local.mk
-include tests/monitoring/local.mk
-include tests/console/local.mk
-include tests/hosts/local.mk
+include tests/module/loop/local.mk
+include tests/module/conform/local.mk
+include tests/system/mechanisms/local.mk
+include tests/module/lineage/local.mk
+include tests/system/cli/local.mk
+include tests/system/monitoring/local.mk
+include tests/system/console/local.mk
+include tests/system/hosts/local.mk
 include tests/bench/local.mk
 include tests/fuzz/local.mk
 include tests/unit/local.mk
 
 # Checks of the structure of the source.
-dist_check_SCRIPTS += tests/libraft-internals tests/type-names tests/dependencies
-TESTS += tests/libraft-internals tests/type-names tests/dependencies
+dist_check_SCRIPTS += tests/source/libraft-internals tests/source/type-names \
+	tests/source/dependencies
+TESTS += tests/source/libraft-internals tests/source/type-names tests/source/dependencies
 
-EXTRA_DIST += tests/debian-root.sh tests/deploy
-EXTRA_DIST += tests/tsan.supp docs/faults.md tests/lib.sh tests/run tests/debian13 \
+EXTRA_DIST += tests/support/debian-root.sh tests/system/deploy
+EXTRA_DIST += tests/tsan.supp docs/faults.md tests/support/lib.sh tests/run tests/debian13 \
 	contrib/hosts/README.md contrib/hosts/snippet contrib/cluster.sh \
-	contrib/quickstart tests/dev.sh tests/fixture
+	contrib/quickstart tests/support/dev.sh tests/support/fixture
 
 # The tarball and the packages.
-dist_check_SCRIPTS += tests/dist-files
-TESTS += tests/dist-files
-EXTRA_DIST += tests/packages/run
+dist_check_SCRIPTS += tests/source/dist-files
+TESTS += tests/source/dist-files
+EXTRA_DIST += tests/system/packages/run
 .PHONY: print-dist-files
 print-dist-files:
 	@printf '%s\n' $(patsubst $(srcdir)/%,%,$(DISTFILES))
 
 # The tests that handle untrusted input, for a build with --enable-sanitize=address.
-input_tests = $(filter tests/security/% tests/console/% tests/monitoring/% tests/loop/% \
-	tests/conform/% tests/fuzz/% tests/unit/%, $(TESTS))
+input_tests = $(filter tests/system/security/% tests/system/console/% \
+	tests/system/monitoring/% tests/module/loop/% tests/module/conform/% tests/fuzz/% \
+	tests/unit/%, $(TESTS))
 .PHONY: check-input
 check-input:
 	$(MAKE) check TESTS='$(input_tests)'
@@ -66,8 +68,9 @@ tsan_tests = tests/unit/test_key_cache tests/unit/test_builtin tests/unit/test_s
 	tests/unit/test_platform_uv tests/unit/test_audit tests/unit/test_client_listener_limits \
 	tests/unit/test_executor tests/unit/test_scheduler tests/unit/test_client_listener \
 	tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_sp \
-	tests/unit/test_handle tests/unit/test_remote tests/loop/test_service_token \
-	tests/loop/test_service_object tests/loop/run
+	tests/unit/test_handle tests/unit/test_remote tests/unit/test_service_token \
+	tests/unit/test_service_object tests/module/loop/run
 .PHONY: check-tsan
 check-tsan:
-	$(MAKE) check TESTS='$(tsan_tests)' check_PROGRAMS='$(filter tests/loop/%,$(check_PROGRAMS))'
+	$(MAKE) check TESTS='$(tsan_tests)' \
+		check_PROGRAMS='$(filter tests/module/loop/%,$(check_PROGRAMS))'

@@ -21,4 +21,4 @@ guides = $(patsubst $(srcdir)/%,%,$(wildcard $(addprefix $(srcdir)/, \
 	docs/*.md docs/images/*.png docs/internals/*.md conf/*.conf conf/policy/*.yaml)))
 nobase_dist_doc_DATA = $(guides) ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md PROTOCOL.md \
 	README.md SECURITY.md common/pkcs11/mech.def contrib/hosts/README.md \
-	tests/cluster/faults.def tests/fuzz/README.md
+	tests/system/cluster/faults.def tests/fuzz/README.md

@@ -4,8 +4,9 @@
  *
  * raft.h exposes the fields of struct raft, but libraft does not promise to keep their layout or
  * meaning. All other files treat struct raft as opaque and use either libraft's functions or the
- * accessors below; tests/libraft-internals checks this. Before configure.ac accepts another libraft
- * version, review these accessors and the list of bugs in io_private.h, and run tests/sim/run.
+ * accessors below; tests/source/libraft-internals checks this. Before configure.ac accepts another
+ * libraft version, review these accessors and the list of bugs in io_private.h, and run
+ * tests/sim/run.
  *
  * Thread: the event loop. Returned pointers are valid until the next call into libraft.
  */

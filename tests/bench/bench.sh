@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# shellcheck shell=bash disable=SC2154 # tests/lib.sh sets the variables
-# Shared by the benchmarks. Source tests/lib.sh first.
+# shellcheck shell=bash disable=SC2154 # tests/support/lib.sh sets the variables
+# Shared by the benchmarks. Source tests/support/lib.sh first.
 
 # policy_with_rules N: prints a policy with N rules. The last one allows the benchmark. Of the
 # others, half are for patterns and one in a hundred is for all clients.

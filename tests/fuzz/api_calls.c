@@ -4,7 +4,7 @@
  */
 #include "tests/fuzz/api_calls.h"
 
-#include "tests/loop/server_fixture.h"
+#include "tests/unit/server_fixture.h"
 #include "tests/fuzz/api_args.h"
 
 #include <stdlib.h>

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Replaces the cluster client with one that needs no network. Requests go to the service in
- * tests/loop/server_fixture.c. Replies come back packed, so that a harness can tamper with them.
+ * tests/unit/server_fixture.c. Replies come back packed, so that a harness can tamper with them.
  */
 #include "tests/fuzz/api_calls.h"
 
-#include "tests/loop/server_fixture.h"
+#include "tests/unit/server_fixture.h"
 
 #include <stdlib.h>
 

@@ -2,7 +2,7 @@
  *
  * Fuzzes the input of `keymoot decrypt`, `rewrap` and `inspect`. The labels in an accepted header
  * must be printable, and only the genuine data may decrypt. The cluster authenticates the rest of
- * the header; tests/admin/test_envelope.py changes each of its bytes.
+ * the header; tests/system/admin/test_envelope.py changes each of its bytes.
  */
 #define _GNU_SOURCE /* memfd_create */
 #include "tests/fuzz/fuzz.h"

@@ -7,32 +7,30 @@ TESTS += tests/unit/cryptoki-headers tests/unit/nng-linkage
 EXTRA_DIST += tests/unit/wait.h tests/unit/unit.h
 
 if HAVE_TEST_LIBS
-unit_programs = tests/unit/test_admission tests/unit/test_attr \
-	tests/unit/test_audit tests/unit/test_backend_input tests/unit/test_batch \
-	tests/unit/test_builtin tests/unit/test_builtin_ec tests/unit/test_builtin_pqc \
-	tests/unit/test_builtin_rsa tests/unit/test_builtin_secret \
-	tests/unit/test_builtin_symmetric tests/unit/test_channel tests/unit/test_client \
-	tests/unit/test_client_listener tests/unit/test_client_listener_limits \
-	tests/unit/test_client_network \
-	tests/unit/test_codec tests/unit/test_conf tests/unit/test_decode tests/unit/test_dialer \
-	tests/unit/test_disk tests/unit/test_disk_crash tests/unit/test_disk_damage \
-	tests/unit/test_document tests/unit/test_executor tests/unit/test_file \
-	tests/unit/test_handle tests/unit/test_hsm_ceremony \
-	tests/unit/test_hsm_faults tests/unit/test_hsm_presets tests/unit/test_identity \
-	tests/unit/test_key_cache tests/unit/test_lease tests/unit/test_listener \
-	tests/unit/test_log tests/unit/test_login \
+unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_audit \
+	tests/unit/test_backend_input tests/unit/test_batch tests/unit/test_builtin \
+	tests/unit/test_builtin_ec tests/unit/test_builtin_pqc tests/unit/test_builtin_rsa \
+	tests/unit/test_builtin_secret tests/unit/test_builtin_symmetric tests/unit/test_channel \
+	tests/unit/test_client tests/unit/test_client_listener \
+	tests/unit/test_client_listener_limits tests/unit/test_client_network tests/unit/test_codec \
+	tests/unit/test_conf tests/unit/test_decode tests/unit/test_dialer tests/unit/test_disk \
+	tests/unit/test_disk_crash tests/unit/test_disk_damage tests/unit/test_document \
+	tests/unit/test_executor tests/unit/test_file tests/unit/test_handle \
+	tests/unit/test_hsm_ceremony tests/unit/test_hsm_faults tests/unit/test_hsm_presets \
+	tests/unit/test_identity tests/unit/test_key_cache tests/unit/test_lease \
+	tests/unit/test_listener tests/unit/test_log tests/unit/test_login \
 	tests/unit/test_master_key tests/unit/test_mech tests/unit/test_mech_param \
-	tests/unit/test_named_counters \
-	tests/unit/test_nng_sockets tests/unit/test_operation tests/unit/test_p11 \
-	tests/unit/test_peers tests/unit/test_platform_uv tests/unit/test_remote \
+	tests/unit/test_named_counters tests/unit/test_nng_sockets tests/unit/test_operation \
+	tests/unit/test_p11 tests/unit/test_peers tests/unit/test_platform_uv tests/unit/test_remote \
 	tests/unit/test_scheduler tests/unit/test_secret tests/unit/test_server_conf \
+	tests/unit/test_service_deny tests/unit/test_service_log tests/unit/test_service_object \
+	tests/unit/test_service_state tests/unit/test_service_token tests/unit/test_service_work \
 	tests/unit/test_sp tests/unit/test_store tests/unit/test_store_client \
 	tests/unit/test_store_find tests/unit/test_store_master_key tests/unit/test_store_members \
-	tests/unit/test_store_last_use \
-	tests/unit/test_store_memory tests/unit/test_store_quota tests/unit/test_store_series \
-	tests/unit/test_store_destruction tests/unit/test_store_snapshot \
-	tests/unit/test_surface tests/unit/test_template tests/unit/test_transfer \
-	tests/unit/test_watermark
+	tests/unit/test_store_last_use tests/unit/test_store_memory tests/unit/test_store_quota \
+	tests/unit/test_store_series tests/unit/test_store_destruction \
+	tests/unit/test_store_snapshot tests/unit/test_surface tests/unit/test_template \
+	tests/unit/test_transfer tests/unit/test_watermark
 check_PROGRAMS += $(unit_programs)
 TESTS += $(unit_programs)
 endif
@@ -51,6 +49,7 @@ builtin_fixture = tests/unit/builtin_fixture.c tests/unit/builtin_fixture.h \
 hsm_fixture = tests/unit/hsm_fixture.c tests/unit/hsm_fixture.h tests/unit/unit.h \
 	$(builtin_fixture)
 disk_fixture = tests/unit/disk_fixture.c tests/unit/disk_fixture.h tests/unit/unit.h
+server_fixture = tests/unit/server_fixture.c tests/unit/server_fixture.h tests/unit/unit.h
 net_fixture = tests/unit/net_fixture.c tests/unit/net_fixture.h tests/unit/pki.c \
 	tests/unit/pki.h
 
@@ -202,6 +201,30 @@ tests_unit_test_scheduler_LDADD = $(net_libs)
 tests_unit_test_secret_LDADD = $(common_libs)
 
 tests_unit_test_server_conf_LDADD = $(unit_libs)
+
+tests_unit_test_service_deny_SOURCES = tests/unit/test_service_deny.c $(server_fixture)
+tests_unit_test_service_deny_LDFLAGS = $(AM_LDFLAGS) \
+	-Wl,--wrap=km_policy_decide,--wrap=km_audit_refusals_note
+tests_unit_test_service_deny_LDADD = $(unit_libs)
+
+tests_unit_test_service_log_SOURCES = tests/unit/test_service_log.c $(server_fixture)
+tests_unit_test_service_log_LDADD = $(unit_libs)
+
+tests_unit_test_service_object_SOURCES = tests/unit/test_service_object.c \
+	$(server_fixture)
+tests_unit_test_service_object_LDADD = $(unit_libs)
+
+tests_unit_test_service_state_SOURCES = tests/unit/test_service_state.c $(server_fixture)
+tests_unit_test_service_state_LDADD = $(unit_libs)
+
+tests_unit_test_service_token_SOURCES = tests/unit/test_service_token.c $(server_fixture)
+tests_unit_test_service_token_LDADD = $(unit_libs)
+
+tests_unit_test_service_work_SOURCES = tests/unit/test_service_work.c $(server_fixture)
+tests_unit_test_service_work_LDFLAGS = $(AM_LDFLAGS) \
+	-Wl,--wrap=pthread_rwlock_rdlock,--wrap=pthread_rwlock_unlock \
+	-Wl,--wrap=memcmp,--wrap=km_tree_above,--wrap=km_replica_change
+tests_unit_test_service_work_LDADD = $(unit_libs)
 
 tests_unit_test_sp_LDADD = $(net_libs)
 

@@ -1,4 +1,0 @@
-# SPDX-License-Identifier: Apache-2.0
-# Every listed mechanism, on the built-in back end and on SoftHSMv2.
-TESTS += tests/mechanisms/run
-EXTRA_DIST += tests/mechanisms/run $(wildcard $(srcdir)/tests/mechanisms/*.py)

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The master key file in a backup, and the files that the backup timer keeps."""
+
+import ctypes
+import fcntl
+import os
+import shutil
+import signal
+import struct
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from backup_case import KEYMOOT, BackupCase
+from fixture import slow, wait_until
+from fixture.backup import take_backup, try_restore, verify
+from fixture.environment import TIMEOUT_S
+from test_backup import sign_again
+
+SCHEDULED_BACKUP = Path(__file__).resolve().parents[3] / "contrib/systemd/scheduled-backup"
+EVP_CTRL_AEAD_GET_TAG = 0x10
+TAG_LEN = 16
+
+
+def aes_gcm(key, associated, data):
+    """Returns the ciphertext and the tag for a zero nonce. Encrypting a ciphertext decrypts it."""
+    crypto = ctypes.CDLL("libcrypto.so.3")
+    crypto.EVP_CIPHER_CTX_new.restype = crypto.EVP_aes_256_gcm.restype = ctypes.c_void_p
+    context = ctypes.c_void_p(crypto.EVP_CIPHER_CTX_new())
+    out, tag = ctypes.create_string_buffer(len(data)), ctypes.create_string_buffer(TAG_LEN)
+    written = ctypes.byref(ctypes.c_int())
+
+    crypto.EVP_EncryptInit(context, ctypes.c_void_p(crypto.EVP_aes_256_gcm()), key, bytes(12))
+    crypto.EVP_EncryptUpdate(context, None, written, associated, len(associated))
+    crypto.EVP_EncryptUpdate(context, out, written, data, len(data))
+    crypto.EVP_EncryptFinal(context, tag, written)
+    crypto.EVP_CIPHER_CTX_ctrl(context, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, tag)
+    crypto.EVP_CIPHER_CTX_free(context)
+    return out.raw, tag.raw
+
+
+def replace_in_payload(backup, old, new):
+    """Changes a backup with a single share, which is its key. The signature becomes invalid."""
+    key = bytes.fromhex(backup.shares.split("-")[2])
+    data = backup.path.read_bytes()
+    start = 12 + struct.unpack_from("<I", data, 8)[0]
+    end = len(data) - 4 - struct.unpack("<I", data[-4:])[0]
+
+    payload, _ = aes_gcm(key, b"", data[start : end - TAG_LEN])
+    ciphertext, tag = aes_gcm(key, data[:start], payload.replace(old, new))
+    backup.path.write_bytes(data[:start] + ciphertext + tag + data[end:])
+
+
+class MasterKeyFile(BackupCase):
+    def setUp(self):
+        self.start_with_keys()
+        self.content = self.master_key.read_bytes()
+
+    def restore_key_file(self, backup):
+        self.server.stop()
+        self.master_key.unlink()
+        process = try_restore(self.cluster, backup, "--master-key", self.master_key)
+
+        self.assert_succeeds(process)
+        self.assertEqual(self.master_key.read_bytes(), self.content)
+        return process.stderr
+
+    def test_a_file_that_is_swapped_during_a_backup_is_not_included(self):
+        path = Path(shutil.copy(self.master_key, self.pki / "swapped.key"))
+
+        # The lease holds the command in its first open(2), after the path was resolved.
+        with ThreadPoolExecutor() as pool, path.open("r+b") as file:
+            fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # ignored by default
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            backup = pool.submit(take_backup, self.cluster, "--master-key", path)
+            wait_until(lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK, "it is opened")
+            path.unlink()
+            path.symlink_to(self.pki / "ca.key")
+
+        self.assertNotIn("does not hold", self.restore_key_file(backup.result()))
+
+    def test_a_wrong_file_fails_verification_and_is_not_restored(self):
+        backup = take_backup(self.cluster, "--master-key", self.master_key)
+        replace_in_payload(backup, self.content, b"x" * len(self.content))
+        backup = sign_again(backup, self.pki / "ops.crt", self.pki / "ops.key")
+
+        self.assert_fails(verify(self.cluster, backup), "does not hold the master key")
+        self.assertIn("does not hold the master key", self.restore_key_file(backup))
+
+
+class ScheduledBackup(BackupCase):
+    def take(self):
+        """Returns the name of the new file."""
+        before = set(os.listdir(self.backups))
+        environment = {**os.environ, **{name: str(value) for name, value in self.settings.items()}}
+        options = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
+
+        self.assert_succeeds(subprocess.run([SCHEDULED_BACKUP], env=environment, **options))
+        (name,) = set(os.listdir(self.backups)) - before
+        return name
+
+    @slow
+    def test_only_older_backups_of_the_same_history_are_deleted(self):
+        self.start_with_keys()
+        self.backups = self.cluster.directory / "backups"
+        self.backups.mkdir()
+        self.settings = {
+            "KEYMOOT": KEYMOOT,
+            "CONFIG": self.cluster.directory / "operator.conf",
+            "CUSTODIANS": self.issue("custodian", "alice"),
+            "QUORUM": 1,
+            "DIRECTORY": self.backups,
+            "KEEP": 2,
+        }
+        (self.backups / self.take()).unlink()
+
+        history = self.status()["history"][:16]
+        kept = {f"keymoot-{year}0101T000000Z-{history}.kmb" for year in (2002, 2998, 2999)}
+        kept |= {f"keymoot-20000101T000000Z-{'0' * 16}.kmb", "keymoot-20000101T000000Z.kmb"}
+        for name in (*kept, f"keymoot-20010101T000000Z-{history}.kmb"):
+            (self.backups / name).touch()
+
+        new = self.take()
+        self.assertEqual(set(os.listdir(self.backups)), {*kept, new})

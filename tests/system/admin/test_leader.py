@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Choosing the leader. tests/system/cluster/regions does the same under load and with delay."""
+
+import time
+
+from fixture import ClusterTest, master_key, slow, wait_until
+
+
+class LeaderTest(ClusterTest):
+    def setUp(self):
+        self.cluster = self.start_cluster(3)
+        self.leader = self.cluster.leader()
+        self.followers = [server for server in self.cluster.servers if server is not self.leader]
+
+    def transfer(self, *options):
+        return self.cluster.keymoot("cluster", "transfer-leader", *options)
+
+    def assert_exits(self, process, status, text):
+        self.assertIn(text, process.stdout + process.stderr)
+        self.assertEqual(process.returncode, status)
+
+    def wait_serving(self, server):
+        wait_until(lambda: self.cluster.member_status(server)["serving"], f"{server.name} serves")
+
+
+class Transfer(LeaderTest):
+    def test_leadership_moves_to_a_server_or_a_zone(self):
+        for option, server in zip(("--server", "--zone"), self.followers):
+            self.wait_serving(server)
+            self.assert_exits(self.transfer(option, server.name), 0, f"server {server.name} in")
+            self.assertEqual(self.cluster.status(server).leader, server.id)
+
+        term = self.cluster.status(server).term
+        self.assert_exits(self.transfer("--server", server.name), 0, "is the leader")
+        self.assertEqual(self.cluster.status(server).term, term)
+
+        self.assert_exits(self.transfer("--zone", "x"), 4, "no zone 'x'; the servers are a (zone")
+        self.assert_exits(self.transfer(), 2, "either --server")
+
+    @slow
+    def test_the_leader_stays_if_the_target_cannot_lead(self):
+        standby, dead = self.followers
+        operator = self.cluster.operator(server=self.leader)
+        self.cluster.run("cluster", "demote", "--id", str(standby.id))
+
+        self.assert_exits(self.transfer("--server", standby.name), 4, "it is a standby")
+        reply = operator.call(cluster_transfer={"id": standby.id})
+        self.assert_refused(reply, "ARGUMENTS_BAD", "only a voter")
+        self.assert_refused(operator.call(cluster_transfer={"id": 9}), "ARGUMENTS_BAD", "no member")
+
+        self.cluster.run("cluster", "promote", "--id", str(standby.id))
+        term = self.cluster.status(self.leader).term
+        dead.kill()
+        wait_until(lambda: not self.cluster.member_status(dead)["up"], "the server is missing")
+
+        self.assert_exits(self.transfer("--server", dead.name), 4, "it is not reachable")
+        reply = operator.call(cluster_transfer={"id": dead.id})
+        self.assert_refused(reply, "DEVICE_ERROR", "no contact")
+        self.assertEqual(self.cluster.status(self.leader).term, term)
+
+
+class PreferredZone(LeaderTest):
+    def prefer(self, zone):
+        return self.cluster.keymoot("cluster", "set", "--leader-zone", zone)
+
+    @slow
+    def test_leadership_returns_to_the_zone_later_each_time(self):
+        preferred, other = self.followers
+        self.assert_exits(self.prefer("x"), 4, "the zones with voters are a, b, c")
+
+        self.assert_exits(self.prefer(preferred.name), 0, "preferred leader zone")
+        wait_until(lambda: self.cluster.leader() is preferred, "the preferred zone leads")
+
+        self.wait_serving(other)
+        start = time.monotonic()
+        self.assert_exits(self.transfer("--server", other.name), 0, "leadership will return")
+        wait_until(lambda: self.cluster.leader() is preferred, "the preferred zone leads again")
+        self.assertGreater(time.monotonic() - start, 20)
+
+        records = self.cluster.final_audit_records("cluster.transfer-leader")
+        self.assertIn("system", [record["identity"] for record in records])
+
+    @slow
+    def test_a_server_that_cannot_serve_does_not_take_over(self):
+        preferred, _ = self.followers
+        self.cluster.run("cluster", "demote", "--id", str(preferred.id))
+        self.assert_exits(self.prefer(preferred.name), 4, "no voter is in zone")
+        self.cluster.run("cluster", "promote", "--id", str(preferred.id))
+
+        preferred.stop()
+        self.assert_exits(self.prefer(preferred.name), 0, "preferred leader zone")
+        right_key = master_key.key_file(preferred).read_text()
+        master_key.use_own_file(preferred, master_key.new_key())
+        preferred.start()
+        wait_until(
+            lambda: "master key" in (self.cluster.member_status(preferred)["problem"] or ""),
+            "the server is up to date, but has the wrong master key",
+        )
+
+        time.sleep(15)  # longer than a healthy server waits
+        self.assertNotIn("taking over", preferred.log())
+
+        preferred.stop()
+        master_key.use_own_file(preferred, right_key)
+        preferred.start()
+        wait_until(lambda: self.cluster.leader() is preferred, "the repaired server leads")

@@ -1,0 +1,322 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An HSM that takes long to generate a key delivers exactly one, and disturbs no other application.
+
+The applications use the real module with its default timeouts. A generation lasts for as long as
+the file SERVER/hsm/hold exists. The built-in back end is made slow by pausing its server.
+"""
+
+import re
+import subprocess
+import time
+from pathlib import Path
+
+from fixture import BUILD, USER_PIN, ClusterTest, require_ok, scripted_hsm, slow, wait_until
+from fixture import mechanism, template
+from fixture.cluster import Cluster
+from fixture.environment import TIMEOUT_S
+from fixture.forwarder import Forwarder
+
+ON_GENERATE = "echo >>generations; while [ -e hold ]; do sleep 0.2; done"
+
+
+def hold_file(server):
+    return server.directory / "hsm/hold"
+
+
+def generations(server):
+    path = server.directory / "hsm/generations"
+    return len(path.read_text()) if path.exists() else 0
+
+
+def hsm_objects(server):
+    return set(server.directory.glob("hsm/tokens/*/*.object"))
+
+
+class SlowHsmTest(ClusterTest):
+    def start(self, size=3, blocks=True, hsm_settings="", **settings):
+        self.cluster = Cluster(size)
+        self.addCleanup(self.cluster.close)
+        self.cluster.configure(True, settings, "", hsm_settings)
+        self.servers = self.cluster.servers
+
+        for server in self.servers:
+            scripted_hsm.install(server, on_generate=ON_GENERATE, blocks=blocks)
+        self.cluster.start()
+        for server in self.servers:
+            self.await_state(server, "up")
+
+        self.user = self.cluster.new_token()
+        _, self.old_key = self.user.generate_ec(TOKEN=True, SIGN=True, LABEL=b"old")
+        self.hold()
+
+    def hold(self):
+        for server in self.servers:
+            (server.directory / "hsm/generations").unlink(missing_ok=True)
+            hold_file(server).touch()
+
+    def release(self, but=None):
+        for server in self.servers:
+            if server is not but:
+                hold_file(server).unlink(missing_ok=True)
+
+    def application(self, *arguments, zone="a"):
+        config = self.cluster.directory / f"client-{zone}.conf"
+        if not config.exists():
+            text = (self.cluster.directory / "client.conf").read_text()
+            config.write_text(text.replace("zone = a", f"zone = {zone}"))
+
+        command = ["env", f"KEYMOOT_CONF={config}", BUILD / "tests/system/admin/keygen_application"]
+        command += [BUILD / ".libs/keymoot-pkcs11.so", USER_PIN, *arguments]
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        process = self.enterContext(subprocess.Popen(command, **pipes))
+        self.addCleanup(process.kill)
+        return process
+
+    def start_signer(self):
+        """Returns an application that has signed once and continues until assert_succeeds()."""
+        signer = self.application("sign", "old")
+        self.assertEqual(signer.stdout.read(1), b".")
+        return signer
+
+    def hsm(self, server):
+        reply = self.cluster.operator(server=server).call(cluster_status={})
+        return require_ok(reply).cluster_status.hsm
+
+    def await_state(self, server, state):
+        operator = self.cluster.operator(server=server)
+        wait_until(
+            lambda: operator.call(cluster_status={}).cluster_status.hsm.state == state,
+            f"the HSM of {server.name} is {state}",
+        )
+
+    def await_generation(self, process):
+        """Returns the server whose HSM has begun one."""
+
+        def generating_server():
+            if process.poll() is not None:
+                self.fail(f"the process ended early: {process.stderr.read().decode()}")
+            return next(filter(generations, self.servers), None)
+
+        return wait_until(generating_server, "an HSM generates a key")
+
+    def assert_succeeds(self, process):
+        _, errors = process.communicate(timeout=TIMEOUT_S)
+        self.assertEqual(process.returncode, 0, errors.decode())
+
+    def assert_totals(self, started, on_token):
+        running = next(server for server in self.servers if server.process)
+        user = self.cluster.connect(token=self.user.token, ticket=self.user.ticket, server=running)
+
+        self.assertEqual(sum(map(generations, self.servers)), started)
+        self.assertEqual(len(require_ok(user.find(LABEL=b"new")).objects.objects), on_token)
+
+
+class Generation(SlowHsmTest):
+    def check(self, seconds, key_type, lifetime, blocks=True, **settings):
+        self.start(blocks=blocks, **settings)
+        early_signer = self.start_signer()
+        generator = self.application(key_type, lifetime)
+        server = self.await_generation(generator)
+
+        time.sleep(seconds)
+        self.assert_totals(started=1, on_token=0)
+        self.await_state(server, "busy" if blocks else "up")
+        self.assert_succeeds(self.start_signer())
+        self.assert_succeeds(early_signer)
+
+        self.release()
+        self.assert_succeeds(generator)
+        self.assert_totals(started=1, on_token=int(lifetime == "token"))
+        self.await_state(server, "up")
+        self.assertEqual([self.hsm(each).restarts for each in self.servers], [0, 0, 0])
+
+    def test_a_session_key_in_4_seconds(self):
+        self.check(4, "ec", "session")
+
+    def test_a_token_key_in_12_seconds(self):
+        self.check(12, "rsa", "token")
+
+    @slow
+    def test_an_hsm_that_does_not_block_and_a_short_request_deadline(self):
+        self.check(4, "aes", "token", blocks=False, request_timeout_ms=100)
+
+    @slow
+    def test_a_token_key_in_240_seconds(self):
+        self.check(240, "rsa", "token")
+
+    def test_concurrent_generations_leave_an_hsm_free(self):
+        self.start()
+        generators = [self.application("aes", "token", zone=zone) for zone in "abca"]
+        self.await_generation(generators[0])
+
+        time.sleep(4)
+        self.assertIn(0, map(generations, self.servers))
+        self.assert_succeeds(self.start_signer())
+
+        self.release()
+        for generator in generators:
+            self.assert_succeeds(generator)
+        self.assert_totals(started=4, on_token=4)
+
+    @slow
+    def test_a_new_key_waits_for_its_proof_by_a_busy_hsm(self):
+        self.start(size=2)
+        first = self.application("aes", "token", zone="b")
+        server = self.await_generation(first)
+        self.await_state(server, "busy")
+
+        self.release(but=server)
+        second = self.application("ec", "token")
+        time.sleep(12)
+        self.release()
+
+        self.assert_succeeds(first)
+        self.assert_succeeds(second)
+        self.assert_totals(started=2, on_token=2)
+
+
+class BuiltinGeneration(ClusterTest):
+    @slow
+    def test_a_key_that_outlasts_the_request_timeout_is_delivered(self):
+        cluster = self.start_cluster(request_timeout_ms=1000)
+        (server,) = cluster.servers
+        user = cluster.new_token()
+
+        def is_generating():
+            threads = Path(f"/proc/{server.process.pid}/task").glob("*/stat")
+            return any(re.search(r"\(km-keygen.*\) R", path.read_text()) for path in threads)
+
+        body = {
+            "mechanism": mechanism("RSA_PKCS_KEY_PAIR_GEN"),
+            "public_template": template(TOKEN=True, MODULUS_BITS=4096),
+            "private_template": template(TOKEN=True),
+        }
+        user.send(user.request(key_pair_generate=body, progress_id=1, timeout_ms=TIMEOUT_S * 1000))
+        wait_until(is_generating, "the server generates the key")
+        with server.paused():
+            time.sleep(2)
+
+        self.assert_ok(user.receive())
+        self.assertEqual(len(self.assert_ok(user.find()).objects.objects), 2)
+
+
+class Faults(SlowHsmTest):
+    def start_generation(self, zone="a"):
+        """Returns the application, and the server whose HSM it blocks. Other HSMs are quick."""
+        generator = self.application("aes", "token", zone=zone)
+        server = self.await_generation(generator)
+        self.await_state(server, "busy")
+        self.release(but=server)
+        return generator, server
+
+    def test_native_mode_keeps_no_key_of_an_application_that_has_gone(self):
+        self.start(size=1, hsm_settings="mode = native")
+        generator, server = self.start_generation()
+        before = hsm_objects(server)
+
+        generator.kill()
+        self.assert_ok(self.user.destroy(self.old_key))
+        successor = self.application("rsa", "token")
+        time.sleep(5)
+        self.release()
+
+        self.assert_succeeds(successor)
+        self.assert_totals(started=2, on_token=1)
+        self.assert_ok(self.user.destroy(self.user.find(LABEL=b"new").objects.objects[0]))
+        wait_until(lambda: hsm_objects(server) < before, "all three keys have left the HSM")
+
+    @slow
+    def test_the_client_leaves_a_frozen_server(self):
+        self.start()
+        generator, server = self.start_generation()
+
+        with server.paused():
+            self.assert_succeeds(generator)
+        self.release()
+
+        self.await_state(server, "up")
+        self.assert_totals(started=2, on_token=1)
+
+    @slow
+    def test_a_generation_outlasts_dropped_connections(self):
+        self.start(size=1)
+        forwarder = self.enterContext(Forwarder(self.cluster, self.servers[0]))
+        generator, _ = self.start_generation()
+
+        forwarder.drop_connections()
+        time.sleep(12)  # longer than the call's timeout
+        self.release()
+
+        self.assert_succeeds(generator)
+        self.assert_totals(started=1, on_token=1)
+
+    @slow
+    def test_shutdown_does_not_wait_for_the_hsm(self):
+        self.start()
+        generator, server = self.start_generation()
+
+        server.stop()
+        self.assert_succeeds(generator)
+        self.assert_totals(started=2, on_token=1)
+
+    @slow
+    def test_a_hung_generation_restarts_the_library(self):
+        self.start(hsm_settings="generate_timeout_s = 4")
+        generator, server = self.start_generation()
+
+        self.assert_succeeds(generator)
+        wait_until(lambda: self.hsm(server).restarts, "the library is restarted")
+        self.await_state(server, "up")
+        self.assert_totals(started=2, on_token=1)
+
+    @slow
+    def test_a_stopped_library_does_not_pass_for_a_busy_one(self):
+        self.start()
+        generator, server = self.start_generation()
+
+        with server.hsm_paused():
+            self.assert_succeeds(generator)
+
+    @slow
+    def test_the_key_survives_a_change_of_leader(self):
+        self.start()
+        leader = self.cluster.leader()
+        generator, server = self.start_generation(zone="b" if leader.name == "a" else "a")
+        time.sleep(4)
+
+        leader.kill()
+        self.release()
+        self.assert_succeeds(generator)
+        self.assert_totals(started=2 if server is leader else 1, on_token=1)
+
+    @slow
+    def test_a_call_that_fails_without_a_quorum_leaves_no_key(self):
+        self.start()
+        generator, server = self.start_generation()
+        others = [each for each in self.servers if each is not server]
+
+        for other in others:
+            other.kill()
+        self.assertEqual(generator.wait(TIMEOUT_S), 1)
+        for other in others:
+            other.start()
+            self.await_state(other, "up")
+        self.release()
+
+        # This generation queues behind the abandoned one.
+        self.assert_succeeds(self.application("rsa", "session", zone=server.name))
+        self.assert_totals(started=2, on_token=0)
+
+    @slow
+    def test_a_ceremony_waits_for_its_transport_key(self):
+        self.start(size=1)
+        (server,) = self.servers
+        command = [BUILD / "keymoot", "hsm", "join", "--config", server.config]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        join = subprocess.Popen(command, cwd=self.cluster.directory, **pipes)
+        self.await_generation(join)
+
+        time.sleep(20)
+        self.release()
+        self.assert_succeeds(join)
+        self.assertEqual(generations(server), 1)

@@ -1,0 +1,106 @@
+#!/usr/bin/env bash
+# SPDX-License-Identifier: Apache-2.0
+# Tests the history checker: it accepts linearizable histories and names each kind of violation.
+set -euo pipefail
+checker=${KEYMOOT_BUILD:-$(dirname "$0")/../../../build}/tests/system/cluster/check_history
+failed=0
+
+# check WANTED WHAT: checks the history on standard input. WANTED is "linearizable" for a valid
+# history, or else text that the checker must print.
+check() {
+    local out rc=0
+    out=$("$checker" - 2>&1) || rc=$?
+    if [[ $1 = linearizable && $rc = 0 || $1 != linearizable && $rc = 1 && $out == *"$1"* ]]; then
+        echo "PASS $2"
+    else
+        echo "FAIL $2: $out"
+        failed=1
+    fi
+}
+violation="not linearizable"
+
+check linearizable "overlapping writes may come in any order" <<'END'
+d write 10 50 1 ok
+d write 20 40 2 ok
+d read 60 70 1 ok
+END
+check "d: $violation" "a write that was acknowledged is lost" <<'END'
+d write 10 20 1 ok
+d write 30 40 2 ok
+d read 50 60 1 ok
+END
+check "d: $violation" "a read goes back in time" <<'END'
+d write 10 100 1 ok
+d read 20 30 1 ok
+d read 40 50 0 ok
+END
+check linearizable "a write without a reply may be done late" <<'END'
+d write 10 20 1 unknown
+d read 30 40 0 ok
+d read 50 60 1 ok
+END
+check "d: $violation" "a write without a reply is not done twice" <<'END'
+d write 10 20 1 unknown
+d write 30 40 2 ok
+d read 50 60 1 ok
+d write 70 80 3 ok
+d read 90 95 1 ok
+END
+check linearizable "a key is created, used and destroyed" <<'END'
+k count 0 5 0 ok
+k create 10 20 0 ok
+k count 30 40 1 ok
+k use 35 45 0 ok
+k destroy 50 60 0 ok
+k count 70 80 0 ok
+k use 70 80 0 refused
+END
+check "k: $violation" "a key was created twice" <<'END'
+k create 10 20 0 ok
+k count 30 40 2 ok
+END
+check "k: $violation" "an acknowledged key is lost" <<'END'
+k create 10 20 0 ok
+k count 30 40 0 ok
+END
+check "k: $violation" "a destroyed key comes back" <<'END'
+k create 10 20 0 ok
+k destroy 30 40 0 ok
+k count 50 60 1 ok
+END
+check "used after its destruction" "a key is used after its destruction returned" <<'END'
+k create 10 20 0 ok
+k destroy 30 40 0 ok
+k use 41 50 0 ok
+END
+check linearizable "a key is used while it is being destroyed" <<'END'
+k create 10 20 0 ok
+k destroy 30 40 0 ok
+k use 39 50 0 ok
+k use 31 32 0 refused
+END
+check "refused before its destruction" "an existing key is refused" <<'END'
+k create 10 20 0 ok
+k use 21 25 0 refused
+k destroy 30 40 0 ok
+END
+guesses() {
+    local i
+    for i in $(seq "$1"); do echo "p wrong_pin $((i * 10)) $((i * 10 + 5)) 0 ok"; done
+}
+check linearizable "nine wrong PINs, then it is locked" < <(
+    guesses 9
+    echo "p wrong_pin 200 205 1 ok"
+    echo "p reset_pin 210 215 0 ok"
+    echo "p wrong_pin 220 225 0 ok"
+)
+check "p: $violation" "a PIN counter went back" < <(guesses 10)
+check "p: $violation" "a wrong PIN was counted twice" < <(
+    guesses 8
+    echo "p wrong_pin 200 205 1 ok"
+)
+check linearizable "objects are checked independently" <<'END'
+a write 10 20 1 ok
+b read 30 40 0 ok
+END
+exit $failed

@@ -1,0 +1,242 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A client cannot make Raft wait: work under the store's lock and uncommitted bytes are bounded.
+ * Linker wrappers count what the test's thread does while it serves a request.
+ */
+#include "tests/unit/server_fixture.h"
+
+#include "server/store/store_tree.h"
+
+#include <pthread.h>
+
+#define VALUE_LEN 65536
+#define WRAP(function) __typeof__(function) __real_##function, __wrap_##function
+
+static _Thread_local struct work {
+    bool is_locked;
+    size_t values_compared;
+    size_t values_compared_locked;
+    size_t steps; /* through an index */
+    size_t steps_in_hold;
+    size_t steps_in_hold_max;
+    size_t keys_in_command_max;
+} work;
+
+/* Called once, when the next command has been admitted but is not yet committed. */
+static _Thread_local void (*before_commit)(void);
+
+static const uint8_t value[VALUE_LEN];
+static struct caller app;
+static struct caller other;
+
+WRAP(pthread_rwlock_rdlock);
+int __wrap_pthread_rwlock_rdlock(pthread_rwlock_t *lock)
+{
+    work.is_locked = true;
+    work.steps_in_hold = 0;
+    return __real_pthread_rwlock_rdlock(lock);
+}
+
+WRAP(pthread_rwlock_unlock);
+int __wrap_pthread_rwlock_unlock(pthread_rwlock_t *lock)
+{
+    work.is_locked = false;
+    return __real_pthread_rwlock_unlock(lock);
+}
+
+WRAP(memcmp);
+int __wrap_memcmp(const void *a, const void *b, size_t len)
+{
+    if (len == VALUE_LEN) {
+        work.values_compared++;
+        work.values_compared_locked += work.is_locked;
+    }
+
+    return __real_memcmp(a, b, len);
+}
+
+WRAP(km_tree_above);
+struct km_tree_node *__wrap_km_tree_above(struct km_tree_node *root,
+                                          const struct km_tree_node *probe, bool is_inclusive,
+                                          km_tree_cmp cmp)
+{
+    work.steps++;
+    if (++work.steps_in_hold > work.steps_in_hold_max)
+        work.steps_in_hold_max = work.steps_in_hold;
+    return __real_km_tree_above(root, probe, is_inclusive, cmp);
+}
+
+WRAP(km_replica_change);
+enum km_err __wrap_km_replica_change(struct km_replica *replica, Kml__Command *command,
+                                     unsigned timeout_ms, uint64_t *ret_index, Kml__Result **ret)
+{
+    void (*callback)(void) = before_commit;
+
+    before_commit = NULL;
+    if (callback)
+        callback();
+
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
+        command->key_state->n_ids > work.keys_in_command_max)
+        work.keys_in_command_max = command->key_state->n_ids;
+    return __real_km_replica_change(replica, command, timeout_ms, ret_index, ret);
+}
+
+static Kmw__Reply *send_large(struct caller *caller, Kmw__Request *request, bool is_change)
+{
+    static uint8_t packed[17 * VALUE_LEN];
+
+    return send_bytes(caller, packed,
+                      pack_request(caller, request, is_change, packed, sizeof(packed)));
+}
+
+static void add_large(Kmw__Template *attributes, CK_ATTRIBUTE_TYPE type, size_t len)
+{
+    t_bytes(attributes, type, value, 1);
+    attributes->attrs[attributes->n_attrs - 1]->value =
+        (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)value};
+}
+
+/* A request for a certificate with seven attributes of `len` bytes. */
+static Kmw__Request *create_certificate(size_t len)
+{
+    static const CK_ATTRIBUTE_TYPE types[] = {CKA_LABEL,         CKA_ID,    CKA_SUBJECT, CKA_ISSUER,
+                                              CKA_SERIAL_NUMBER, CKA_VALUE, CKA_URL};
+    Kmw__Template *attributes = t_new();
+
+    t_ulong(attributes, CKA_CLASS, CKO_CERTIFICATE);
+    t_ulong(attributes, CKA_CERTIFICATE_TYPE, CKC_X_509);
+    t_bool(attributes, CKA_TOKEN, true);
+
+    for (size_t i = 0; i < sizeof(types) / sizeof(types[0]); i++)
+        add_large(attributes, types[i], len);
+    return req_create(attributes);
+}
+
+static size_t count_matches(Kmw__Template *attributes)
+{
+    Kmw__Reply *reply = send_large(&app, req_find(attributes), false);
+
+    assert_int_equal(reply->rv, CKR_OK);
+    size_t n = reply->objects->n_objects;
+    rv_of(reply);
+    return n;
+}
+
+static void a_search_compares_each_value_once_and_without_the_lock(void **state)
+{
+    enum { OBJECTS = 2, REPEATS = 15 };
+
+    (void)state;
+    caller_init(&app, "client/app");
+    make_token(&app, "search");
+
+    for (int i = 0; i < OBJECTS; i++)
+        assert_int_equal(rv_of(send_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
+
+    Kmw__Template *attributes = t_new();
+    for (int i = 0; i < REPEATS; i++)
+        add_large(attributes, CKA_VALUE, VALUE_LEN);
+
+    work = (struct work){0};
+    assert_int_equal(count_matches(attributes), OBJECTS);
+    assert_int_equal(work.values_compared_locked, 0);
+    assert_in_range(work.values_compared, OBJECTS, OBJECTS + REPEATS);
+
+    add_large(attributes, CKA_VALUE, VALUE_LEN - 1);
+    assert_int_equal(count_matches(attributes), 0);
+}
+
+/* Counts the work of revoking a key that has `n` copies with labels of `label_len` bytes. */
+static void revoke_copies(const char *token, size_t n, size_t label_len)
+{
+    Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    caller_init(&app, "client/app");
+    make_token(&app, token);
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
+
+    Kmw__Reply *pair = make_pair(&app, "key");
+    ProtobufCBinaryData *id = &pair->objects->objects[0]->id;
+    Kmw__Template *attributes = t_new();
+
+    add_large(attributes, CKA_LABEL, label_len);
+    for (size_t i = 0; i < n; i++)
+        assert_int_equal(rv_of(send_large(&app, req_copy(id, NULL, attributes), true)), CKR_OK);
+
+    body.ids = id;
+    body.n_ids = 1;
+    body.state = KMW__KEY_STATE__KEY_COMPROMISED;
+    request.op_case = KMW__REQUEST__OP_KEY_STATE;
+    request.key_state = &body;
+    caller_init(&other, "officer/eve");
+    memcpy(other.token, app.token, sizeof(other.token));
+
+    work = (struct work){0};
+    EXPECT_RV(&other, &request, true, CKR_OK);
+    rv_of(pair);
+}
+
+static void revoking_many_copies_takes_linear_work_in_short_steps(void **state)
+{
+    enum { COPIES = 512 };
+
+    (void)state;
+    revoke_copies("many", COPIES, 1);
+    assert_in_range(work.steps_in_hold_max, 1, 64);
+
+    /* Up to one of these passes looks for the private key, whose class the policy needs. */
+    assert_in_range(work.steps, COPIES, 4 * COPIES);
+}
+
+static void one_command_revokes_few_large_copies(void **state)
+{
+    (void)state;
+    revoke_copies("large", 40, VALUE_LEN);
+    assert_in_range(work.keys_in_command_max, 2, KM_COMMAND_MAX / VALUE_LEN + 1);
+}
+
+static void write_while_a_large_change_is_uncommitted(void)
+{
+    Kmw__Request request = *create_certificate(VALUE_LEN);
+    struct caller second_session;
+
+    caller_init(&second_session, "client/app");
+    memcpy(second_session.token, app.token, sizeof(app.token));
+
+    request.timeout_ms = 3000;
+    Kmw__Reply *reply = send_large(&second_session, &request, true);
+    assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__BUSY);
+    assert_non_null(strstr(reply->reason, "uncommitted changes"));
+    kmw__reply__free_unpacked(reply, NULL);
+
+    assert_int_equal(rv_of(send_large(&second_session, create_certificate(1), true)), CKR_OK);
+    assert_int_equal(rv_of(send_large(&other, create_certificate(VALUE_LEN), true)), CKR_OK);
+}
+
+static void an_identity_has_one_large_uncommitted_change(void **state)
+{
+    (void)state;
+    caller_init(&app, "client/app");
+    make_token(&app, "first");
+    caller_init(&other, "client/holder");
+    make_token(&other, "reserved");
+
+    before_commit = write_while_a_large_change_is_uncommitted;
+    assert_int_equal(rv_of(send_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
+    assert_int_equal(count_objects(&app), 2);
+    assert_int_equal(rv_of(send_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_search_compares_each_value_once_and_without_the_lock),
+        cmocka_unit_test(revoking_many_copies_takes_linear_work_in_short_steps),
+        cmocka_unit_test(one_command_revokes_few_large_copies),
+        cmocka_unit_test(an_identity_has_one_large_uncommitted_change),
+    };
+
+    return cmocka_run_group_tests(tests, fixture_setup, fixture_teardown);
+}
