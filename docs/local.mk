@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # `make docs` generates the page of mechanisms from the table in the code.
-noinst_PROGRAMS += docs/print-mechanisms
+check_PROGRAMS += docs/print-mechanisms
 docs_print_mechanisms_SOURCES = docs/print-mechanisms.c
 .PHONY: docs
 docs: docs/print-mechanisms

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Benchmarks.
-noinst_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
+check_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
 	tests/bench/bare-stream
 EXTRA_PROGRAMS += tests/bench/net-echo
 EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/bench/gaps \

@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 # The simulator, which runs whole clusters deterministically in one process.
-noinst_PROGRAMS += tests/sim/sim
-dist_check_SCRIPTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed tests/sim/run
-TESTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed
+check_PROGRAMS += tests/sim/sim
+dist_check_SCRIPTS += tests/sim/no-mutants-installed
+TESTS += tests/sim/no-mutants-installed
 
+# The simulator has its own copy of server/raft, the only one that contains the mutants
+# (server/raft/mutant.h). --wrap gives the real storage layer simulated files and clocks.
 tests_sim_sim_SOURCES = tests/sim/check.c tests/sim/client.c tests/sim/client.h \
 	tests/sim/service.c tests/sim/disk.c tests/sim/env.c tests/sim/fault.c tests/sim/fault.h \
 	tests/sim/scenario.c tests/sim/files.c tests/sim/directory.c tests/sim/net.c \
@@ -16,24 +18,3 @@ tests_sim_sim_LDFLAGS = $(AM_LDFLAGS) \
 	-Wl,--wrap=fsync,--wrap=fdatasync,--wrap=faccessat,--wrap=renameat,--wrap=flock \
 	-Wl,--wrap=clock_gettime,--wrap=_exit,--wrap=km_crc32c
 tests_sim_sim_LDADD = $(unit_libs)
-
-# The simulator has its own copy of server/raft, the only one that contains the mutants
-# (server/raft/mutant.h). --wrap gives the real storage layer simulated files and clocks.
-.PHONY: check-sim check-sim-scenarios check-sim-mutants check-sim-nightly
-sim = tests/sim/sim --jobs $$(nproc)
-
-# SEEDS clusters, for a minute of simulated time each. SEED=n replays one with a trace.
-check-sim: all
-	$(sim) --seconds 52 $(if $(SEED),--seed $(SEED) --trace,--seeds $(or $(SEEDS),500))
-
-# The scenarios that are designed to expose mutants, without any mutant.
-check-sim-scenarios: all
-	$(sim) --seconds 22 --scenario all --seeds $(or $(SEEDS),1000)
-
-# Each mutant must be detected.
-check-sim-mutants: all
-	$(sim) --mutant $(or $(MUTANT),all)
-
-# New seeds, for FOR seconds.
-check-sim-nightly: all
-	$(sim) --seconds 52 --first $$(date +%s)0000 --for $(or $(FOR),28800)

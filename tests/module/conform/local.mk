@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # PKCS#11 conformance and known-answer tests, for any module.
-noinst_PROGRAMS += tests/module/conform/conform tests/module/conform/kat
+check_PROGRAMS += tests/module/conform/conform tests/module/conform/kat
 dist_check_SCRIPTS += tests/module/conform/run
-TESTS += tests/module/conform/run
 EXTRA_DIST += tests/module/conform/acvp tests/module/conform/softhsm.known \
 	tests/module/conform/keymoot.known tests/module/conform/vectors
 
@@ -26,8 +25,3 @@ tests_module_conform_kat_SOURCES = tests/module/conform/kat.c tests/module/confo
 	tests/module/conform/kat_derive.c tests/module/conform/kat_lattice.c \
 	tests/module/conform/names.c tests/module/conform/fixture.c tests/module/conform/keys.c
 tests_module_conform_kat_LDADD = -ldl -lpthread
-
-# All known answers, instead of three from each file.
-.PHONY: check-kat
-check-kat: all
-	KAT_EACH=0 $(run_test)/module/conform/run kat

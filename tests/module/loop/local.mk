@@ -3,8 +3,6 @@
 dist_check_SCRIPTS += tests/module/loop/exports tests/module/loop/run \
 	tests/module/loop/test_tool_pair.sh tests/module/loop/test_tool_import.sh \
 	tests/module/loop/test_tool_secret.sh
-TESTS += tests/module/loop/exports tests/module/loop/test_tool_import.sh \
-	tests/module/loop/test_tool_pair.sh tests/module/loop/test_tool_secret.sh
 
 if HAVE_TEST_LIBS
 check_PROGRAMS += tests/module/loop/test_module tests/module/loop/test_module_use \
@@ -14,7 +12,6 @@ check_PROGRAMS += tests/module/loop/test_module tests/module/loop/test_module_us
 	tests/module/loop/test_module_cipher tests/module/loop/test_module_mac \
 	tests/module/loop/test_module_bulk tests/module/loop/test_module_lineage \
 	tests/module/loop/test_module_attr tests/module/loop/test_module_object
-TESTS += tests/module/loop/run
 endif
 
 loop_libs = $(CRYPTO_LIBS) $(CMOCKA_LIBS) -ldl -lpthread

@@ -1,10 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # Operator mistakes and interrupted commands, against real servers.
-noinst_PROGRAMS += tests/system/admin/keygen_application tests/system/admin/application
-noinst_PROGRAMS += tests/system/admin/encrypting_application
-noinst_LTLIBRARIES += tests/system/admin/scripted_hsm.la tests/system/admin/faulty_hsm.la
-TESTS += tests/system/admin/run
-EXTRA_DIST += tests/system/admin/run $(wildcard $(srcdir)/tests/system/admin/*.py)
+check_PROGRAMS += tests/system/admin/keygen_application tests/system/admin/application
+check_PROGRAMS += tests/system/admin/encrypting_application
+check_LTLIBRARIES += tests/system/admin/scripted_hsm.la tests/system/admin/faulty_hsm.la
 
 tests_system_admin_application_LDADD = -ldl
 
@@ -21,7 +19,7 @@ tests_system_admin_scripted_hsm_la_LDFLAGS = $(test_library_ldflags)
 tests_system_admin_scripted_hsm_la_LIBADD = -ldl
 
 # Preloaded into commands. It precedes a sanitizer's runtime, so it lacks the usual flags.
-noinst_DATA += tests/support/interrupt_write.so
+check_DATA += tests/support/interrupt_write.so
 EXTRA_DIST += tests/support/interrupt_write.c
 CLEANFILES += tests/support/interrupt_write.so
 tests/support/interrupt_write.so: tests/support/interrupt_write.c

@@ -8,7 +8,9 @@ import shutil
 import subprocess
 import time
 
-from fixture import BUILD, ClusterTest, slow, wait_until
+import pytest
+
+from fixture import BUILD, ClusterTest, wait_until
 from fixture.application import Application
 from fixture.cluster import Cluster
 from fixture.members import PEER_PORT_OFFSET, start_successor
@@ -114,7 +116,6 @@ class Move(AddressTest):
         server = self.cluster.servers[0]
         wait_until(lambda: "advertises this server at [::1]:1" in server.log(), "it is logged")
 
-    @slow
     def test_an_application_follows_all_servers_to_new_addresses(self):
         self.cluster = self.start_cluster(3)
         self.cluster.new_token()
@@ -145,11 +146,11 @@ class Move(AddressTest):
         self.assertEqual([member["address"][-4:] for member in status], ["6411", "6412", "6413"])
 
 
+@pytest.mark.namespaces
 class Addresses(AddressTest):
     def setUp(self):
         self.network = Network(self)
 
-    @slow
     def test_ipv6(self):
         hosts = ["[fd00::1]", "[fd00::2]", "[fe80::3%lo]"]
         for host in hosts:
@@ -187,7 +188,6 @@ class Addresses(AddressTest):
         self.assertEqual(self.cluster.member_status(b)["address"], client)
         self.assert_replicates(b, a, c)
 
-    @slow
     def test_a_failed_listener_is_explained(self):
         (server,) = self.create(["192.0.2.1"], listen="192.0.2.1")
 
@@ -200,7 +200,6 @@ class Addresses(AddressTest):
         set_setting(server, "http_address", "192.0.2.1:6499")
         self.assertIn("192.0.2.1:6499: Cannot assign requested address", start())
 
-    @slow
     def test_configured_addresses_are_used_if_the_advertised_ones_are_blocked(self):
         """Each key must reach all three HSMs, so the servers also use each other's client ports."""
         servers = self.create(["127.9.0.1", "127.9.0.2", "127.9.0.3"], listen="0.0.0.0", hsm=True)
@@ -216,7 +215,6 @@ class Addresses(AddressTest):
         self.assertTrue(all(self.cluster.member_status(server)["serving"] for server in servers))
         self.cluster.run("hsm", "status", config=servers[0].config)
 
-    @slow
     def test_silently_dropped_connections_are_replaced_and_freed(self):
         self.cluster = self.start_cluster(3)
         self.assert_replicates(*self.cluster.servers)
@@ -238,7 +236,6 @@ class Addresses(AddressTest):
         self.assert_replicates(*servers)
         return servers
 
-    @slow
     def test_a_changed_dns_record_is_followed(self):
         a, b, c = self.start_with_names(3)
 
@@ -247,7 +244,6 @@ class Addresses(AddressTest):
         wait_until(lambda: a.log().count("km3:6453: connected") > 1, "server a reconnects")
         self.assert_replicates(c, a, b)
 
-    @slow
     def test_the_last_address_is_used_while_the_name_server_is_silent(self):
         a, b = self.start_with_names(2)
 
@@ -255,7 +251,6 @@ class Addresses(AddressTest):
         self.network.drop_connections()
         self.assert_replicates(a, b)
 
-    @slow
     def test_silent_names_delay_neither_other_links_nor_a_shutdown(self):
         a, b, c, d, e = self.start_with_names(5)
 

@@ -5,7 +5,7 @@ import hmac
 import json
 import subprocess
 
-from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, slow, wait_until, wire
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, wait_until, wire
 from fixture.backup import restore, take_backup, verify
 from fixture.client import P256_OID
 from fixture.hsm_objects import Hsm, adopt, adopt_new_key, remove_orphans, try_adopt
@@ -275,6 +275,5 @@ class Adopt(ClusterTest):
     def test_a_key_survives_rotation_and_restore_on_servers_that_lack_it(self):
         self.check_rotation_and_restore(2)
 
-    @slow
     def test_a_key_survives_rotation_and_restore_in_native_mode(self):
         self.check_rotation_and_restore(1, "native")

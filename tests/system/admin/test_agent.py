@@ -10,7 +10,7 @@ import os
 import select
 import subprocess
 
-from fixture import BUILD, USER_PIN, ClusterTest, slow, wait_until
+from fixture import BUILD, USER_PIN, ClusterTest, wait_until
 from fixture.agent import Agent, write_private
 from fixture.clock import DAY, Clock
 from fixture.enrollment import enroll, revoke, succeeded
@@ -162,11 +162,9 @@ class Clients(AgentTest):
     def test_the_requests_of_all_clients(self):
         self.check_all()
 
-    @slow
     def test_the_requests_of_all_clients_with_an_hsm(self):
         self.check_all(hsm=True)
 
-    @slow
     def test_the_documented_permissions_suffice(self):
         agent = self.set_up().start()
         self.keymoot("key", "create", "--label", "key", "--algorithm", "aes-256")
@@ -190,7 +188,6 @@ class Clients(AgentTest):
         allow("encrypt, decrypt")
         self.assertEqual(self.decrypt("key", self.encrypt("key", b"text")), b"text")
 
-    @slow
     def test_a_binary_secret_is_refused(self):
         agent = self.set_up().start()
         self.keymoot("secret", "put", "text", stdin='{"a": "\u00e9"}')
@@ -218,7 +215,6 @@ class Failures(AgentTest):
     def wait_until_served(self):
         wait_until(lambda: self.statuses() == [200, 200], "the agent serves both secrets")
 
-    @slow
     def test_a_refusal_has_a_status_except_for_mariadb(self):
         agent = self.set_up_secrets()
         self.keymoot("key", "create", "--label", "key", "--algorithm", "aes-256")
@@ -244,7 +240,6 @@ class Failures(AgentTest):
         self.officer("key", "suspend", "--token", "db", "--label", "key")
         self.assertEqual(agent.status("PUT", "db/encrypt/key", {"plaintext": "YQ=="}), 403)
 
-    @slow
     def test_a_rate_limit_gets_no_response(self):
         agent = self.set_up_secrets()
         limit = "rate_limits: [{id: slow, who: client/app, action: export, rate: 1/1h}]"
@@ -253,7 +248,6 @@ class Failures(AgentTest):
         agent.read("other")
         self.assertEqual(self.statuses(), [None, None])
 
-    @slow
     def test_mariadb_gets_only_valid_keys(self):
         agent = self.set_up_secrets()
 
@@ -278,7 +272,6 @@ class Failures(AgentTest):
         connection.sendall(f"GET /v1/db/data/1?version=1 HTTP/1.1\r\n{headers}\r\n".encode())
         return connection
 
-    @slow
     def test_mariadb_waits_for_a_version_that_is_refused(self):
         agent = self.set_up_secrets()
         self.cluster.apply_policy(POLICY + "  - {id: no, who: anyone, forbid: [export]}")
@@ -289,7 +282,6 @@ class Failures(AgentTest):
         self.cluster.apply_policy(POLICY)
         self.assertIn(b" 200 ", connection.recv(100))
 
-    @slow
     def test_waiting_requests_are_limited_and_do_not_block_others(self):
         agent = self.set_up_secrets(timeout_s=1)
         self.cluster.stop()
@@ -306,7 +298,6 @@ class Failures(AgentTest):
         self.assertIsNone(agent.status("GET", "db/data/1"))
         agent.stop()
 
-    @slow
     def test_a_revoked_certificate_is_refused(self):
         self.set_up_secrets()
         self.wait_until_served()
@@ -314,7 +305,6 @@ class Failures(AgentTest):
         succeeded(revoke(self.cluster, "client/app"))
         self.assertIn(self.statuses(), ([403, None], [None, None]))
 
-    @slow
     def test_it_starts_and_stops_while_the_cluster_is_down(self):
         agent = self.set_up_secrets()
         agent.stop()
@@ -335,7 +325,6 @@ class Failures(AgentTest):
         self.assertEqual(self.statuses(), [None, None])
         agent.stop()
 
-    @slow
     def test_it_logs_in_again_and_tries_a_wrong_pin_only_once(self):
         agent = self.set_up_secrets()
         self.wait_until_served()
@@ -363,7 +352,6 @@ class Startup(AgentTest):
         self.assertNotEqual(process.returncode, 0)
         return process.stderr
 
-    @slow
     def test_unsafe_settings_are_refused(self):
         agent = self.set_up()
         self.assertIn("add --generate", self.refusal())
@@ -380,7 +368,6 @@ class Startup(AgentTest):
         agent.config = self.cluster.config("officer/officer")
         self.assertIn("client's certificate", self.refusal())
 
-    @slow
     def test_it_renews_a_certificate_that_is_due(self):
         agent = self.set_up(policy=POLICY)
         directory = enroll(self.cluster, "client/machine")

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The policy's algorithms, and unusual RSA key sizes, with both back ends."""
 
-from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, pkcs8, slow
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, pkcs8
 
 PSS_SHA1 = {"hash": ck.CKM_SHA_1, "mgf": ck.CKG_MGF1_SHA1, "salt_len": 20}
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"
@@ -39,11 +39,9 @@ class Algorithms(ClusterTest):
     def test_sha1_signs_when_allowed(self):
         self.check_sha1_signs(hsm=False)
 
-    @slow
     def test_sha1_signs_in_an_hsm_when_allowed(self):
         self.check_sha1_signs(hsm=True)
 
-    @slow
     def test_an_hsm_does_not_offer_sha1_by_default(self):
         listed = self.listed_for_signing(self.start_cluster(hsm=True).new_token(), hsm=True)
         self.assertIn(ck.CKM_ECDSA_SHA256, listed)
@@ -64,7 +62,6 @@ class Algorithms(ClusterTest):
     def test_an_rsa_key_need_not_have_whole_bytes(self):
         self.check_rsa_sizes(hsm=False)
 
-    @slow
     def test_an_rsa_key_in_an_hsm_need_not_have_whole_bytes(self):
         self.check_rsa_sizes(hsm=True)
 
@@ -95,7 +92,6 @@ class Algorithms(ClusterTest):
     def test_rsa_1024_works_only_while_the_policy_names_it(self):
         self.check_rsa_1024(hsm=False)
 
-    @slow
     def test_rsa_1024_in_an_hsm_works_only_while_the_policy_names_it(self):
         self.check_rsa_1024(hsm=True)
 

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import time
 
-from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, made, mechanism, slow, wait_until
+from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, made, mechanism, wait_until
 from fixture.audit import ALL_RECORDS, Auditor, encode, failures, parse, rechain
 from fixture.backup import restore, take_backup
 from fixture.impostor import Impostor
@@ -113,7 +113,6 @@ class Offline(AuditTest):
             findings = self.auditor.verify_offline(status=1)
             self.assertIn("changed after it was signed", findings[0]["details"])
 
-    @slow
     def test_forged_additions_fail_or_are_reported_as_claims(self):
         self.start(size=1)
         self.auditor.checkpoint()
@@ -170,17 +169,14 @@ class Offline(AuditTest):
         self.assertEqual(found, [("missing", 1, 1, cut)])
         return cut
 
-    @slow
     def test_a_forged_expiry_fails_even_if_it_is_postdated(self):
         cut = self.forge_drop("retention", later_ms=500 * DAY_MS)
         self.assertEqual(failures(self.auditor.verify_online(status=1)), [("missing", 1, 1, cut)])
 
-    @slow
     def test_a_forged_drop_for_the_quota_fails_offline_and_is_pointed_out_online(self):
         self.forge_drop("quota")
         self.assertIn("of 1 log are ABSENT", self.auditor.run("verify").stdout.splitlines()[-1])
 
-    @slow
     def test_since_excuses_only_older_records(self):
         self.start(size=1)
         self.auditor.export()
@@ -199,7 +195,6 @@ class Offline(AuditTest):
         self.auditor.verify_offline(new[3:], since=since, status=1)
         self.auditor.verify_offline([], since=since, status=1)
 
-    @slow
     def test_only_servers_of_the_cluster_can_sign_checkpoints(self):
         self.start(size=1)
         self.auditor.checkpoint()
@@ -212,7 +207,6 @@ class Offline(AuditTest):
         findings = self.auditor.verify_offline(status=1)
         self.assertIn("no certificate from this CA", findings[0]["details"])
 
-    @slow
     def test_checkpoints_span_a_new_certificate_and_a_restore(self):
         self.start()
         directory = self.auditor.checkpoint_file = self.cluster.directory / "checkpoints"
@@ -246,7 +240,6 @@ class Offline(AuditTest):
 
 
 class Searching(AuditTest):
-    @slow
     def test_a_search_shows_who_used_a_key_and_what_else_they_touched(self):
         self.start(policy=TEST_POLICY)
         a, b, _ = self.cluster.servers
@@ -285,7 +278,6 @@ class Searching(AuditTest):
         text = self.auditor.run("search", "--denied").stdout
         self.assertRegex(text, r'Z 2:\d+ client/other key.wrap denied .* key="backup key" ')
 
-    @slow
     def test_a_search_follows_copies_and_finds_the_deletion_of_the_token(self):
         self.start(size=1)
         (server,) = self.cluster.servers
@@ -310,7 +302,6 @@ class Searching(AuditTest):
         rows = [row for row in json.loads(summary)["matches"] if row["operation"] == "token.delete"]
         self.assertEqual([(row["count"], row["proposed"]) for row in rows], [(1, 1)])
 
-    @slow
     def test_following_shows_new_records_and_does_not_feed_itself(self):
         self.start()
         self.assertEqual(len(self.auditor.run("tail", "--lines", "7").stdout.splitlines()), 7)
@@ -331,7 +322,6 @@ class Searching(AuditTest):
         reads = [record["server"] for record in records if record["op"] == "audit.read"]
         self.assertEqual(sorted(reads), [1, 2, 3])
 
-    @slow
     def test_labels_and_hostile_servers_cannot_write_to_the_terminal(self):
         self.start()
         a, _, c = self.cluster.servers
@@ -358,7 +348,6 @@ class Searching(AuditTest):
         self.auditor.checkpoint(status=3)
         self.assertEqual(len(parse(self.auditor.checkpoint_file.read_text())), 2)
 
-    @slow
     def test_only_auditors_and_officers_read_and_only_with_a_lease(self):
         self.start()
         self.cluster.run("audit", "tail", config=self.cluster.directory / "officer.conf")
@@ -380,7 +369,6 @@ class Searching(AuditTest):
 
 
 class Exporting(AuditTest):
-    @slow
     def test_an_interrupted_export_neither_loses_nor_repeats_records(self):
         self.start()
         path, cursor = self.auditor.export_file, self.auditor.cursor_file
@@ -413,7 +401,6 @@ class Exporting(AuditTest):
         self.assert_complete(parse(text))
         self.auditor.verify_offline([text])
 
-    @slow
     def test_a_mistyped_path_damages_nothing(self):
         self.start(size=1)
         key = self.cluster.directory / "pki/ca.key"
@@ -429,7 +416,6 @@ class Copies(AuditTest):
         server.kill()
         shutil.rmtree(server.directory / "data")
 
-    @slow
     def test_records_survive_the_loss_of_every_disk_in_turn(self):
         self.start()
         wait_until_bound(self.cluster)
@@ -455,7 +441,6 @@ class Copies(AuditTest):
         self.auditor.verify_offline()
         self.auditor.verify_online()
 
-    @slow
     def test_a_holder_catches_up_and_missing_records_are_reported(self):
         self.start()
         a, b, c = self.cluster.servers
@@ -485,7 +470,6 @@ class Copies(AuditTest):
         self.auditor.export()
         self.auditor.verify_offline()
 
-    @slow
     def test_another_member_stands_in_while_both_holders_are_down(self):
         self.start(size=5)
         a, b, c, d, _ = self.cluster.servers
@@ -499,7 +483,6 @@ class Copies(AuditTest):
         read = {"server": a.id, "from": 1, "to": end}
         wait_until(lambda: reader.call(audit_read=read).audit_read.last == end, "d has a copy")
 
-    @slow
     def test_a_copy_outlasts_a_rewritten_original(self):
         self.start()
         c = self.cluster.servers[2]
@@ -523,7 +506,6 @@ class Copies(AuditTest):
 
         self.assertEqual(self.uses()[: len(expected)], expected)
 
-    @slow
     def test_a_search_fills_an_edited_record_from_a_copy(self):
         self.start()
         c = self.cluster.servers[2]
@@ -539,7 +521,6 @@ class Copies(AuditTest):
         first = next(record["seq"] for record in expected if record["server"] == 3)
         self.assertIn(("missing", 3, first, first), failures(self.auditor.verify_online(status=1)))
 
-    @slow
     def test_a_server_can_append_only_to_the_copy_of_its_own_log(self):
         self.start()
         self.auditor.wait_for_copies()
@@ -571,7 +552,6 @@ class Retention(AuditTest):
         use = {"operation": "ENCRYPT", "key": {"id": self.key.id}, "data": bytes(16)}
         return self.user.call_once(use=use | {"mechanism": mechanism("AES_ECB")}, program=noise)
 
-    @slow
     def test_dropped_records_are_reported_as_such_and_hide_nothing(self):
         self.start(size=1)
         self.set_limits("quota: 1MiB, when_full: drop-oldest")
@@ -607,7 +587,6 @@ class Retention(AuditTest):
         findings = self.auditor.verify_offline(new[:5] + new[6:], status=1)
         self.assertEqual(failures(findings), [("missing", 1, removed, removed)])
 
-    @slow
     def test_a_full_log_can_be_read(self):
         self.start(size=1)
         self.set_limits("quota: 1MiB, when_full: stop")

@@ -10,7 +10,9 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from fixture import BUILD, ClusterTest, is_ok, mechanism, slow, wait_until
+import pytest
+
+from fixture import BUILD, ClusterTest, is_ok, mechanism, wait_until
 from fixture.network import Network
 
 HTTP_PORT = 6499
@@ -106,7 +108,6 @@ class Damage(AuditTest):
         self.assertEqual([record["op"] for record in records], ["audit.damage", "use.encrypt"])
         self.assertGreater(records[0]["seq"], used)
 
-    @slow
     def test_crashes_are_not_damage(self):
         self.start()
         for _ in range(5):
@@ -120,6 +121,7 @@ class Damage(AuditTest):
         self.assertEqual(self.cluster.final_audit_records("audit.damage"), [])
 
 
+@pytest.mark.namespaces
 class Space(AuditTest):
     def fill_disk(self):
         with contextlib.suppress(OSError), open(self.data / "filler", "ab", buffering=0) as file:
@@ -137,7 +139,6 @@ class Space(AuditTest):
         with contextlib.suppress(FileNotFoundError):
             return all(path.stat().st_size < 64 * 1024 for path in self.data.glob("audit/*.jsonl"))
 
-    @slow
     def test_a_full_quota_stops_key_use_but_not_administration(self):
         self.start(tmpfs_mib=64, audit="each")
         self.set_limits("quota: 1MiB, when_full: stop")
@@ -162,7 +163,6 @@ class Space(AuditTest):
         self.assertTrue(self.cluster.final_audit_records("key.suspend"))
         self.assertEqual(self.server.audit_records()[0]["seq"], 1)
 
-    @slow
     def test_a_policy_can_be_approved_on_a_nearly_full_disk(self):
         self.start(tmpfs_mib=32)
         certificate = self.cluster.directory / "pki/officer.crt"
@@ -193,7 +193,6 @@ class Space(AuditTest):
         self.cluster.run(*apply, config=self.officer)
         self.assertTrue(is_refusing())
 
-    @slow
     def test_the_log_leaves_space_to_raft_whatever_the_quota(self):
         self.start(tmpfs_mib=16)
         self.set_limits("quota: 1TiB, when_full: stop")
@@ -209,7 +208,6 @@ class Space(AuditTest):
         self.suspend_key()
         self.assertTrue(self.cluster.final_audit_records("key.suspend"))
 
-    @slow
     def test_a_small_disk_drops_the_oldest_records_and_key_use_continues(self):
         self.start(tmpfs_mib=16)
         self.leave_free(4)
@@ -224,7 +222,6 @@ class Space(AuditTest):
         self.assertEqual(drop["cause"], "disk")
         self.assertEqual((drop["last"] + 1, drop["last_hash"]), (first["seq"], first["prev"]))
 
-    @slow
     def test_emergency_commands_work_and_are_recorded_on_a_full_disk(self):
         self.start(tmpfs_mib=48)
         wait_until((self.data / "audit/reserve").exists, "space is reserved")
@@ -243,7 +240,6 @@ class Space(AuditTest):
         recorded = {record["op"] for record in self.server.audit_records()}
         self.assertLessEqual({"key.suspend", "identity.revoke", "policy.apply"}, recorded)
 
-    @slow
     def test_administrators_cannot_take_the_space_that_raft_needs(self):
         self.start(tmpfs_mib=16)
         auditor, operator = self.cluster.auditor(), self.cluster.operator()
@@ -266,7 +262,6 @@ class Space(AuditTest):
         self.assertTrue(self.cluster.final_audit_records("key.suspend"))
         self.assertEqual(self.cluster.final_audit_records("audit.read"), [])
 
-    @slow
     def test_a_server_that_waits_for_space_to_vote_stops_on_sigterm(self):
         self.start(tmpfs_mib=48, size=3)
         wait_until((self.data / "audit/reserve").exists, "space is reserved")

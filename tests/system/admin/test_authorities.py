@@ -6,7 +6,7 @@ import re
 import shutil
 import subprocess
 
-from fixture import BUILD, ClusterTest, backup, members, slow, wait_until
+from fixture import BUILD, ClusterTest, backup, members, wait_until
 from fixture.application import Application
 from fixture.environment import TIMEOUT_S
 
@@ -102,7 +102,6 @@ class Intermediates(AuthorityTest):
         self.assert_not_served("operator/from-root")
         self.assert_served("operator/with-chain")
 
-    @slow
     def test_peers_applications_and_backups_trust_an_intermediate(self):
         self.start_under(3, ["-newkey", "ed25519"])
         self.cluster.new_token()
@@ -134,7 +133,6 @@ class Intermediates(AuthorityTest):
         self.addCleanup(near_c.close)
         wait_until(lambda: near_c.succeeds("list") and refusal in near_c.log(), "c is refused")
 
-    @slow
     def test_the_ca_of_pki_init_allows_one_level_of_intermediates(self):
         self.start()
         first = self.new_ca("first", self.pki)
@@ -160,7 +158,6 @@ class SigningRequests(AuthorityTest):
         openssl("req", "-new", "-noenc", "-subj", "/CN=chosen-by-requester", *files, *options)
         return request
 
-    @slow
     def test_only_the_public_key_is_taken(self):
         self.start()
         claims = ["subjectAltName=URI:spiffe://quickstart/officer/boss", *CA_EXTENSIONS]
@@ -174,7 +171,6 @@ class SigningRequests(AuthorityTest):
             self.assertIn("URI:spiffe://quickstart/client/web", text)
             self.assertNotRegex(text, "boss|chosen-by-requester|CA:TRUE|Certificate Sign")
 
-    @slow
     def test_weak_keys_and_bad_signatures_are_refused(self):
         self.start()
 
@@ -197,7 +193,6 @@ class SigningRequests(AuthorityTest):
         assert_rejected(request, "invalid signature")
         assert_rejected(self.pki / "ca.crt", "no PEM certificate request")
 
-    @slow
     def test_the_documented_request_suits_another_ca(self):
         self.start()
         request = self.new_request(
@@ -247,7 +242,6 @@ class NewAuthority(AuthorityTest):
         self.issue(self.new, "operator/ops")
         members.wait_until_bound(self.cluster)
 
-    @slow
     def test_no_call_fails_and_the_old_ca_is_refused_afterwards(self):
         servers = self.cluster.servers
         self.issue(self.old, "operator/stolen")
@@ -265,7 +259,6 @@ class NewAuthority(AuthorityTest):
             self.assert_not_served("operator/stolen", server)
             self.assert_served("client/app", server)
 
-    @slow
     def test_a_server_with_a_certificate_of_the_old_ca_loses_its_links(self):
         a, b, c = self.cluster.servers
         self.trust(self.old, self.new)

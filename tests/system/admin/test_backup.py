@@ -7,7 +7,7 @@ import ssl
 import struct
 import subprocess
 
-from backup_case import KEYMOOT, BackupCase, execute
+from .backup_case import KEYMOOT, BackupCase, execute
 from fixture import keyset, master_key, wait_until, wire
 from fixture.backup import Backup, recover, restore, take_backup, try_restore, verify
 from fixture.hsm_objects import Hsm, adopt

@@ -11,11 +11,11 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from backup_case import KEYMOOT, BackupCase
-from fixture import slow, wait_until
+from .backup_case import KEYMOOT, BackupCase
+from fixture import wait_until
 from fixture.backup import take_backup, try_restore, verify
 from fixture.environment import TIMEOUT_S
-from test_backup import sign_again
+from .test_backup import sign_again
 
 SCHEDULED_BACKUP = Path(__file__).resolve().parents[3] / "contrib/systemd/scheduled-backup"
 EVP_CTRL_AEAD_GET_TAG = 0x10
@@ -99,7 +99,6 @@ class ScheduledBackup(BackupCase):
         (name,) = set(os.listdir(self.backups)) - before
         return name
 
-    @slow
     def test_only_older_backups_of_the_same_history_are_deleted(self):
         self.start_with_keys()
         self.backups = self.cluster.directory / "backups"

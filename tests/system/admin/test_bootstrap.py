@@ -9,7 +9,9 @@ import shutil
 import subprocess
 import unittest
 
-from fixture import BUILD, backup, master_key, slow, wait_until, wire
+import pytest
+
+from fixture import BUILD, backup, master_key, wait_until, wire
 from fixture.bootstrap import BootstrapTest, contents
 from fixture.enrollment import connect_with, read_invitation, succeeded
 from fixture.environment import TIMEOUT_S
@@ -35,7 +37,6 @@ def master_key_of(server):
 
 
 class FirstDeployment(BootstrapTest):
-    @slow
     def test_three_servers_and_an_application_sign_within_twelve_commands(self):
         web = self.cluster.directory / "web"
         token = ["--token", "web", "--pin-file", "web.pin", "--config", web / "client.conf"]
@@ -69,7 +70,6 @@ class FirstDeployment(BootstrapTest):
             self.assertIn("web", succeeded(self.administer(role, "token", "list")).stdout)
         succeeded(self.keymoot("key", "csr", *key, "--subject", "/CN=web"))
 
-    @slow
     def test_invitations_can_be_used_in_any_order_and_for_a_standby(self):
         self.create()
         first, second = self.invite(self.b, "--standby"), self.invite(self.c)
@@ -81,7 +81,6 @@ class FirstDeployment(BootstrapTest):
         self.assertIn("has joined already", succeeded(self.try_join(self.b, first)).stdout)
         self.assert_fails(self.try_invite(self.b), "is a member already")
 
-    @slow
     def test_a_server_can_join_after_a_master_key_rotation(self):
         self.create()
         earlier = self.invite(self.b)
@@ -160,7 +159,6 @@ class Mistakes(BootstrapTest):
             self.assertEqual(contents(self.a.directory), before)
             shutil.rmtree((self.a.directory / remaining).parent)
 
-    @slow
     def test_a_mistake_does_not_use_up_the_invitation(self):
         self.create()
         invitation = self.invite(self.b)
@@ -176,7 +174,6 @@ class Mistakes(BootstrapTest):
 
 
 class Interruptions(BootstrapTest):
-    @slow
     def test_an_interrupted_create_can_be_repeated(self):
         for run in interruptions(step=19):
             with self.subTest(str(run)):
@@ -193,7 +190,6 @@ class Interruptions(BootstrapTest):
                     succeeded(self.administer(role, "token", "list"))
                 self.a.stop()
 
-    @slow
     def test_an_interrupted_join_can_be_repeated(self):
         self.create()
 
@@ -211,7 +207,6 @@ class Interruptions(BootstrapTest):
         self.join(self.b, invitation)
         self.assertEqual(self.members()["b"][1], "voter")
 
-    @slow
     def test_a_server_that_never_starts_gets_no_vote(self):
         self.create()
         file = read_invitation(self.invite(self.b))
@@ -225,7 +220,6 @@ class Interruptions(BootstrapTest):
         expected = {"a": (1, "voter"), "b": (2, "standby"), "c": (3, "voter")}
         self.assertEqual(self.members(), expected)
 
-    @slow
     def test_a_new_invitation_completes_an_unfinished_join(self):
         self.create()
         self.assert_fails(self.try_join(self.b, self.invite(self.b)), "is not running")
@@ -248,12 +242,10 @@ class Interruptions(BootstrapTest):
         succeeded(self.administer("operator", "cluster", "transfer-leader", "--server", "c"))
         return invitation
 
-    @slow
     def test_a_join_can_be_resumed_under_a_newer_leader(self):
         self.join(self.b, self.pause_join_until_another_server_leads(), "--timeout", "20")
         self.assertEqual(self.members()["b"], (2, "voter"))
 
-    @slow
     def test_a_join_can_be_resumed_after_all_earlier_members_have_left(self):
         self.pause_join_until_another_server_leads()
         succeeded(self.administer("operator", "cluster", "remove", "--id", "1", "--yes"))
@@ -265,7 +257,6 @@ class Interruptions(BootstrapTest):
         self.join(self.b, invitation, "--timeout", "20")
         self.assertEqual(self.members(), {"b": (2, "voter"), "c": (3, "voter")})
 
-    @slow
     def test_a_server_whose_invitation_has_ended_can_be_added_by_hand(self):
         self.create()
         invitation = self.invite(self.b)
@@ -285,7 +276,6 @@ class Attacks(BootstrapTest):
         self.assert_fails(self.try_join(self.b, invitation), text)
         self.assertFalse((self.b.directory / "server/master.key").exists())
 
-    @slow
     def test_a_used_replaced_withdrawn_or_expired_invitation_is_worthless(self):
         self.create()
         used = self.invite(self.b)
@@ -316,7 +306,6 @@ class Attacks(BootstrapTest):
         succeeded(self.administer("officer", "identity", "revoke", "operator/admin", "--yes"))
         self.assert_worthless(orphaned, "was withdrawn")
 
-    @slow
     def test_an_invitation_can_only_join_and_nobody_else_can(self):
         self.create()
         file = read_invitation(self.invite(self.b))
@@ -341,7 +330,6 @@ class Attacks(BootstrapTest):
         records = self.cluster.final_audit_records("cluster.join")
         self.assertIn('"invited_by": "operator/admin"', json.dumps(records))
 
-    @slow
     def test_an_operator_cannot_reopen_an_old_invitation(self):
         self.create()
         invitation = self.invite(self.b)
@@ -358,7 +346,6 @@ class Attacks(BootstrapTest):
         self.assert_ok(operator.call(cluster_invite=body))
         self.assert_worthless(invitation, "cannot open the invitation")
 
-    @slow
     def test_a_restore_withdraws_invitations(self):
         self.create()
         invitation = self.invite(self.b)
@@ -372,7 +359,6 @@ class Attacks(BootstrapTest):
         self.cluster.operator().list_tokens()
         self.assert_worthless(invitation, "was withdrawn")
 
-    @slow
     def test_an_approval_for_membership_covers_the_invited_key(self):
         self.create()
         shown = succeeded(self.keymoot("pki", "show", self.admin / "officer.crt")).stdout
@@ -408,7 +394,7 @@ class Attacks(BootstrapTest):
         self.assertEqual(json.loads(status.stdout)["servers"][1]["key"], key)
 
 
-@unittest.skipUnless(os.geteuid() == 0, "only root can give files to another user")
+@pytest.mark.root
 class AsRoot(BootstrapTest):
     def setUp(self):
         super().setUp()
@@ -457,7 +443,6 @@ class AsRoot(BootstrapTest):
             *("--hsm-env", f"SOFTHSM2_CONF={config}"),
         ]
 
-    @slow
     def test_init_restore_and_recover_leave_the_files_to_the_servers_user(self):
         self.create()
         self.assertEqual(self.admin.stat().st_uid, 0)
@@ -476,8 +461,6 @@ class AsRoot(BootstrapTest):
             succeeded(self.keymoot(*command, "--config", self.a.config, stdin=shares))
             self.assert_starts(self.a)
 
-    @slow
-    @unittest.skipUnless(os.path.exists(SOFTHSM), "SoftHSMv2 is not installed")
     def test_the_ceremony_leaves_the_hsms_files_to_the_servers_user(self):
         def hsm(server, *arguments):
             return succeeded(self.keymoot("hsm", *arguments, "--config", server.config)).stdout
@@ -495,7 +478,6 @@ class AsRoot(BootstrapTest):
             status = ["hsm", "status", "--config", server.config]
             wait_until(lambda: "its HSM is up" in self.keymoot(*status).stdout, "the HSM is up")
 
-    @slow
     def test_enroll_gives_the_key_to_the_applications_user(self):
         self.create()
         succeeded(self.administer("officer", "identity", "invite", "client/web"))
@@ -519,7 +501,6 @@ class AsRoot(BootstrapTest):
         path.symlink_to(target)
         os.lchown(path, self.owner.pw_uid, self.owner.pw_gid)
 
-    @slow
     def test_recover_and_restore_have_only_the_access_of_the_servers_user(self):
         self.create()
         key = shutil.copy(self.a.directory / "server/master.key", self.admin)
@@ -545,7 +526,6 @@ class AsRoot(BootstrapTest):
         succeeded(self.keymoot("restore", *source, "--master-key", own, stdin=shares))
         self.assert_starts(self.a)
 
-    @slow
     def test_enroll_and_renew_follow_no_link_of_the_application_to_files_of_others(self):
         self.create()
         web = self.cluster.directory / "web"

@@ -8,7 +8,9 @@ import socket
 import subprocess
 import tempfile
 
-from fixture import BUILD, ClusterTest, slow, wait_until
+import pytest
+
+from fixture import BUILD, ClusterTest, wait_until
 
 USER = "nobody"
 NOT_INITIALIZED = 66
@@ -134,8 +136,6 @@ class Check(ClusterTest):
         return subprocess.run([*command, *options], **output)
 
     def give_files_to_the_service_user(self):
-        if os.geteuid() != 0:
-            self.skipTest("needs root to change the owners of files")
         shell(f"chown -R {USER} .", self.cluster.directory)
 
     def starts(self, keymootd):
@@ -160,7 +160,8 @@ class Check(ClusterTest):
                 finally:
                     process.kill()
 
-    @slow
+    @pytest.mark.root
+    @pytest.mark.no_sanitizer
     def test_the_check_agrees_with_a_start_on_every_mistake(self):
         self.cluster.stop()
         shell("cp -a data earlier-data", self.server.directory)
@@ -208,7 +209,6 @@ class Check(ClusterTest):
         self.assertEqual(self.check().returncode, 0)
         user.generate_aes()
 
-    @slow
     def test_a_wrong_master_key_is_found_beside_a_running_server_and_after_a_crash(self):
         self.cluster.new_token()
         shell("openssl rand -hex 32 >pki/master.key", self.cluster.directory)
@@ -223,10 +223,8 @@ class Check(ClusterTest):
         self.assertNotRegex(check.stdout, "[0-9a-f]{64}")
         self.assertEqual(files_in(self.cluster.directory), before)
 
-    @slow
+    @pytest.mark.namespaces
     def test_paths_outside_the_sandbox_of_the_packaged_unit_get_a_warning(self):
-        if os.geteuid() != 0:
-            self.skipTest("needs root to mount file systems")
         config = self.server.config
         shell("conf data_dir /srv/x; conf key /home/a.key", self.server.directory)
 
@@ -238,14 +236,10 @@ class Check(ClusterTest):
             return subprocess.run(unshare, capture_output=True, text=True).stdout
 
         output = check_after("true")
-        if not output:
-            self.skipTest("cannot mount file systems")
-
         self.assertRegex(output, "warning: the sandbox .* write /srv/x")
         self.assertRegex(output, "warning: the sandbox .* read /home/a.key")
         self.assertNotIn("sandbox", check_after("mkdir -p /etc/systemd/system/keymootd.service.d"))
 
-    @slow
     def test_before_init_everything_else_is_checked(self):
         self.cluster.stop()
         shell("rm -r data data-mark", self.server.directory)
@@ -260,7 +254,7 @@ class Check(ClusterTest):
         self.assertEqual(check.returncode, INVALID)
         self.assertRegex(check.stdout, "(?s)/missing/log.*too open")
 
-    @slow
+    @pytest.mark.root
     def test_root_checks_as_the_owner_of_the_data_and_the_remedy_works(self):
         self.cluster.stop()
         self.give_files_to_the_service_user()

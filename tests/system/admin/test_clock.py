@@ -5,7 +5,7 @@ import contextlib
 import http.client
 import time
 
-from fixture import ClusterTest, outcome, slow, wait_until
+from fixture import ClusterTest, outcome, wait_until
 from fixture.application import Application
 from fixture.backup import recover, restore, take_backup
 from fixture.clock import DAY, HOUR, Clock
@@ -70,7 +70,6 @@ class OneWrongClock(ClockTest):
         self.start(3, DAY)
         self.check_each_server()
 
-    @slow
     def test_one_of_two_servers_keeps_serving(self):
         self.start(2, DAY)
         self.check_each_server()
@@ -122,7 +121,6 @@ class BeyondTheCertificates(ClockTest):
         self.clocks[wrong].set_offset(0)
         wait_until(lambda: self.health(wrong) == "ok\n", "it serves again")
 
-    @slow
     def test_a_leader_whose_clock_jumps_stays_connected_and_hands_over(self):
         for offset in self.OFFSETS:
             wrong = self.cluster.leader()
@@ -133,7 +131,6 @@ class BeyondTheCertificates(ClockTest):
             self.check_reported(wrong, application)
             self.assertIn("handing over leadership", wrong.log())
 
-    @slow
     def test_a_server_that_starts_with_such_a_clock_says_so(self):
         wrong = self.cluster.servers[0]
         for offset, symptom in zip(self.OFFSETS, ("has expired", "is not yet valid")):

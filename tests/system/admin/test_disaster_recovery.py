@@ -3,7 +3,6 @@
 
 import shutil
 
-from fixture import slow
 from fixture.backup import printed_shares
 from fixture.bootstrap import BootstrapTest
 from fixture.enrollment import succeeded
@@ -62,7 +61,6 @@ class DisasterRecovery(BootstrapTest):
         first.stop()
         self.assertIn("survives", self.secret("get"))
 
-    @slow
     def test_on_the_same_machines(self):
         for server in (self.a, self.b):
             self.move_aside(server, "data/*")
@@ -74,7 +72,6 @@ class DisasterRecovery(BootstrapTest):
             self.move_aside(server, "server.conf", "server")
         self.assert_rebuilds_from(self.b)
 
-    @slow
     def test_on_new_machines(self):
         saved = self.admin.rename(self.cluster.directory / "saved")
         for server in self.cluster.servers:

@@ -10,7 +10,9 @@ import socket
 import subprocess
 import types
 
-from fixture import BUILD, ClusterTest, slow, wait_until
+import pytest
+
+from fixture import BUILD, ClusterTest, wait_until
 from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
 from fixture.enrollment import enroll, revoke, succeeded
@@ -113,7 +115,6 @@ class Machines(DoctorTest):
         self.assertIn("keeps its quorum without any one zone", text)
         self.assertNotIn((self.pki / "master.key").read_text().strip(), text)
 
-    @slow
     def test_skipped_checks_are_named_with_the_reason(self):
         self.start()
 
@@ -126,7 +127,6 @@ class Machines(DoctorTest):
         self.assertEqual(self.doctor().returncode, 5)
         self.finds("error", "configuration", "missing.conf", "--config", "missing.conf")
 
-    @slow
     def test_nothing_is_changed(self):
         (server,) = self.start()
         self.cluster.stop()
@@ -140,7 +140,6 @@ class Machines(DoctorTest):
         self.assertIn("systemctl start", self.finds("error", "server", "not running", *self.admin))
         self.assertEqual(files(), before)
 
-    @slow
     def test_permissions(self):
         (server,) = self.start()
         for path, mode, status, text, directory in [
@@ -159,10 +158,8 @@ class Machines(DoctorTest):
         )
         self.assertNotIn("chmod 700 /var/lib", self.doctor().stdout)
 
-    @slow
+    @pytest.mark.root
     def test_files_that_the_user_cannot_read(self):
-        if os.geteuid() != 0:
-            self.skipTest("needs root to change the user")
         (server,) = self.start()
         self.apply(f"chown -R nobody {self.directory}; chown root {self.pki}/a*.key")
 
@@ -177,7 +174,6 @@ class Machines(DoctorTest):
         self.finds("skipped", "client-ports", "no usable certificate")
         self.assertIn("chown", self.finds("error", "permissions", "cannot read .*app.key"))
 
-    @slow
     def test_a_ca_key_on_a_server(self):
         (server,) = self.start()
         self.directory = server.directory
@@ -190,7 +186,6 @@ class Machines(DoctorTest):
         shutil.rmtree(server.directory / "admin")
         self.finds("ok", "ca-key")
 
-    @slow
     def test_certificates_that_expire(self):
         self.start()
         self.shift_own_clock(350 * DAY)
@@ -208,7 +203,6 @@ class Machines(DoctorTest):
         self.finds("error", "certificates", "app.crt expired")
         self.finds("warning", "certificates", "a CA certificate .* expires")
 
-    @slow
     def test_a_wrong_key_a_wrong_ca_and_a_revoked_identity(self):
         self.start()
         shutil.copy(self.pki / "other.key", self.pki / "app.key")
@@ -223,7 +217,6 @@ class Machines(DoctorTest):
         shutil.copy(self.pki / "new/ca.crt", self.directory)
         self.assertIn("pki show", self.finds("error", "client-ports", "its CA is not in"))
 
-    @slow
     def test_a_master_key_that_would_fail_the_next_start(self):
         (server,) = self.start()
         self.directory = server.directory
@@ -232,7 +225,7 @@ class Machines(DoctorTest):
         self.finds("error", "server", "is not the master key")
         self.finds("error", "health", "master key", *self.admin)
 
-    @slow
+    @pytest.mark.namespaces
     def test_a_disk_that_is_almost_full(self):
         Network(self)  # for its mount namespace
         (server,) = self.start()
@@ -252,7 +245,6 @@ class Machines(DoctorTest):
 
 
 class Servers(DoctorTest):
-    @slow
     def test_a_server_that_is_down_and_then_the_quorum(self):
         a, b, c = self.start(3)
         self.directory = a.directory
@@ -266,7 +258,6 @@ class Servers(DoctorTest):
         self.finds("error", "zones", "quorum is lost: 1 of 3", *self.admin)
         self.finds("error", "health", "server a is not serving: .*majority")
 
-    @slow
     def test_silent_servers_are_waited_for_at_the_same_time(self):
         (server,) = self.start()
         silent = self.enterContext(socket.create_server((server.address[0], 0), backlog=64))
@@ -281,7 +272,7 @@ class Servers(DoctorTest):
         self.assertEqual(sum(result["status"] == "error" for result in results), 31)
         self.assertIn("no server has answered", json.dumps(results))
 
-    @slow
+    @pytest.mark.namespaces
     def test_a_firewall_in_front_of_a_peer_port(self):
         network = Network(self)
         a, _, c = self.start(3)
@@ -293,7 +284,6 @@ class Servers(DoctorTest):
         self.finds("error", "peer-ports", "server c at", "--timeout", "2")
         self.finds("error", "peer-ports", "no contact", "--timeout", "2", *self.admin)
 
-    @slow
     def test_clocks(self):
         servers = self.start(3)
         clock = Clock(servers[1])
@@ -311,7 +301,6 @@ class Servers(DoctorTest):
         self.finds("error", "clocks", r"this machine is \d\d\d s ahead")
         self.assertNotIn("clock of server", self.doctor().stdout)
 
-    @slow
     def test_round_trips_that_are_too_long_for_the_timers(self):
         a, b = self.start(2)
         self.cluster.stop()
@@ -330,7 +319,6 @@ class Servers(DoctorTest):
         self.enterContext(Forwarder(self.cluster, b, round_trip_ms=200))
         self.finds("warning", "round-trips", r"\(server b\), and applications wait 300 ms")
 
-    @slow
     def test_another_release_and_hostile_text(self):
         (server,) = self.start()
         self.finds("ok", "versions")
@@ -350,7 +338,6 @@ class Servers(DoctorTest):
         self.assertEqual(remedy, "keymoot cluster upgrade")
         self.assertRegex(self.doctor(*self.admin).stdout, r"\A[ -~\n]+\Z")
 
-    @slow
     def test_a_backup_timer_that_lacks_a_file(self):
         self.start()
         (self.directory / "backup.conf").write_text(
@@ -361,7 +348,6 @@ class Servers(DoctorTest):
         (self.pki / "bob.crt").touch()
         self.assertNotIn("timer will fail", self.doctor().stdout)
 
-    @slow
     def test_backups(self):
         self.start()
         user = self.cluster.new_token()
@@ -380,7 +366,6 @@ class Servers(DoctorTest):
 
 
 class Zones(DoctorTest):
-    @slow
     def test_too_few_voters_outside_a_zone(self):
         self.start(3)
         self.finds("ok", "zones", "", *self.admin)
@@ -390,7 +375,6 @@ class Zones(DoctorTest):
         self.assertIn("spread the voters", remedy)
         self.assertNotIn("without zone c", self.doctor(*self.admin).stdout)
 
-    @slow
     def test_hsms_that_fail_one_by_one(self):
         a, b, c = self.start(3, hsm=True, hsm_settings="min_hsms = 2")
         self.finds("ok", "zones", "enough HSMs", *self.admin)
@@ -410,7 +394,6 @@ class Zones(DoctorTest):
         self.directory = a.directory
         self.finds("error", "hsm", "min_hsms is 2, and working HSMs: 1")
 
-    @slow
     def test_a_client_that_lists_one_zone_and_a_former_member(self):
         _, b, c = self.start(3)
         config = self.directory / "client.conf"

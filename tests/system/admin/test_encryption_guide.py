@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the commands in docs/encryption.md and compares their output with the page."""
 
-from fixture import USER_PIN, slow
+from fixture import USER_PIN
 from fixture.guide import GuideTest
 
 
 class EncryptionGuide(GuideTest):
-    @slow
     def test_the_commands_work_as_shown(self):
         self.cluster = self.start_cluster(3)
         self.cluster.new_token("files")

@@ -8,7 +8,7 @@ import subprocess
 import uuid
 from types import SimpleNamespace
 
-from fixture import BUILD, ClusterTest, backup, master_key, slow, wait_until, wire
+from fixture import BUILD, ClusterTest, backup, master_key, wait_until, wire
 from fixture.application import Application
 from fixture.channel import Channel
 from fixture.clock import DAY, Clock
@@ -99,7 +99,6 @@ class Enrollment(EnrollmentTest):
         for thief in [*stolen, self.cluster.connect("client/app")]:
             self.assert_refused(thief.call(token_list={}), "FUNCTION_REJECTED", "revoked")
 
-    @slow
     def test_renewal_begins_at_half_life(self):
         self.start()
         directory = enroll(self.cluster, "client/app", "--days", "4")
@@ -119,7 +118,6 @@ class Enrollment(EnrollmentTest):
         self.assertIn("Renewed client/app", succeeded(renew_on(3)).stdout)
         self.assert_fails(renew_on(8), "has expired; ask an officer")
 
-    @slow
     def test_a_running_application_uses_the_renewed_certificate(self):
         self.start()
         self.cluster.new_token()
@@ -134,7 +132,6 @@ class Enrollment(EnrollmentTest):
         )
         application.run("generate")
 
-    @slow
     def test_an_interrupted_enrollment_can_be_repeated(self):
         self.start()
 
@@ -148,7 +145,6 @@ class Enrollment(EnrollmentTest):
                 succeeded(self.use(directory))
                 self.assertFalse(list(directory.glob("pending-*.key")))
 
-    @slow
     def test_an_interrupted_replacement_survives_a_repetition_without_force(self):
         self.start()
         directory = enroll(self.cluster, "client/app")
@@ -162,7 +158,6 @@ class Enrollment(EnrollmentTest):
                     succeeded(try_enroll(invitation, directory, "--force"))
                 succeeded(self.use(directory))
 
-    @slow
     def test_a_mistyped_zone_is_reported(self):
         self.start()
         arguments = [invite(self.cluster, "client/app"), self.new_directory(), "--zone"]
@@ -172,7 +167,6 @@ class Enrollment(EnrollmentTest):
         self.assertIn("set `zone = a` there", repeated)
         self.assertNotIn("no server", repeated)
 
-    @slow
     def test_nothing_is_replaced_without_force(self):
         self.start()
         directory = enroll(self.cluster, "client/one")
@@ -195,7 +189,6 @@ class Enrollment(EnrollmentTest):
         self.assert_fails(try_enroll(invitation, directory, "--force"), "has been used")
         self.assertEqual(contents(directory), before)
 
-    @slow
     def test_an_enrolled_key_is_replaced_only_on_request(self):
         self.start()
         old = enroll(self.cluster, "client/app")
@@ -209,7 +202,6 @@ class Enrollment(EnrollmentTest):
         succeeded(self.use(new))
         self.assert_fails(self.use(old), "revoked")
 
-    @slow
     def test_a_key_of_the_offline_ca_is_replaced_only_on_request(self):
         self.start()
         old = self.cluster.connect("client/app")
@@ -220,7 +212,6 @@ class Enrollment(EnrollmentTest):
         succeeded(self.use(enroll(self.cluster, "client/app", "--replace")))
         self.assert_refused(old.call(token_list={}), "FUNCTION_REJECTED", "revoked")
 
-    @slow
     def test_applications_wait_for_servers_that_restart_after_a_master_key_rotation(self):
         self.start(3)
         directory = enroll(self.cluster, "client/app")
@@ -231,7 +222,6 @@ class Enrollment(EnrollmentTest):
             server.start()
         succeeded(self.use(directory))
 
-    @slow
     def test_an_invitation_expires_and_can_be_withdrawn(self):
         self.start()
         expired = invite(self.cluster, "client/expired", "--valid", "1s")
@@ -251,7 +241,6 @@ class Enrollment(EnrollmentTest):
             self.assertEqual(contents(directory), {})
         succeeded(try_enroll(latest, self.new_directory()))
 
-    @slow
     def test_certificates_outlive_a_master_key_rotation_and_a_restore_with_an_hsm(self):
         self.start(hsm=True)
         self.cluster.new_token()
@@ -270,7 +259,6 @@ class Enrollment(EnrollmentTest):
         self.application(directory).run("login", "generate")
         self.assert_fails(self.use(later), "not enrolled")
 
-    @slow
     def test_enrollment_and_revocation_go_on_after_the_leader_is_killed(self):
         self.start(3)
         invitation = invite(self.cluster, "client/app")
@@ -282,7 +270,6 @@ class Enrollment(EnrollmentTest):
         succeeded(revoke(self.cluster, "client/app"))
         self.assert_fails(self.use(directory), "revoked")
 
-    @slow
     def test_the_list_has_certificates_of_the_ca_and_spans_pages(self):
         self.start()
         self.cluster.connect("auditor/eve").list_tokens()
@@ -300,7 +287,6 @@ class Enrollment(EnrollmentTest):
 
 
 class HostileHolders(EnrollmentTest):
-    @slow
     def test_an_invitation_can_do_nothing_but_enroll_a_new_key(self):
         self.start()
         old_key = contents(enroll(self.cluster, "client/app"))["client.key"]
@@ -323,7 +309,6 @@ class HostileHolders(EnrollmentTest):
             self.assert_refused(try_key(public_key(key)), "ACTION_PROHIBITED", "has been used")
         self.assert_ok(try_key(new_key))
 
-    @slow
     def test_the_cluster_certifies_only_invited_clients_and_their_own_keys(self):
         self.start()
         directory = enroll(self.cluster, "client/app")
@@ -347,7 +332,6 @@ class HostileHolders(EnrollmentTest):
         self.assert_refused(enrolled.call(**renewal), "ARGUMENTS_BAD", "keeps the key")
         self.assert_ok(enrolled.call(identity_renew={"public_key": own_key}))
 
-    @slow
     def test_a_certificate_that_only_names_the_issuer_fails_the_handshake(self):
         self.start()
         directory = enroll(self.cluster, "client/app")
@@ -366,7 +350,6 @@ class HostileHolders(EnrollmentTest):
             self.addCleanup(Channel(server.address, context).close)
             wait_until(lambda: message in server.log(), "the server refuses the certificate")
 
-    @slow
     def test_enroll_does_not_talk_to_a_server_of_another_ca(self):
         self.start()
         path = invite(self.cluster, "client/app")

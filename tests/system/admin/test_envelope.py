@@ -8,9 +8,9 @@ import select
 import signal
 import subprocess
 
-from envelope_case import CHUNK_LEN, DATA, HEADER_LEN, LABEL_FIELD, OVERHEAD, TOKEN_FIELD
-from envelope_case import EnvelopeCase, with_field, with_flipped_bit
-from fixture import BUILD, TEST_POLICY, USER_PIN, ck, mechanism, slow, wait_until
+from .envelope_case import CHUNK_LEN, DATA, HEADER_LEN, LABEL_FIELD, OVERHEAD, TOKEN_FIELD
+from .envelope_case import EnvelopeCase, with_field, with_flipped_bit
+from fixture import BUILD, TEST_POLICY, USER_PIN, ck, mechanism, wait_until
 from fixture.backup import restore, take_backup
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import LIBRARY, interruptions
@@ -37,7 +37,6 @@ class Encryption(EnvelopeCase):
         self.assertEqual((self.files / "plain").read_bytes(), DATA)
         self.assertEqual((self.files / "plain").stat().st_mode & 0o777, 0o600)
 
-    @slow
     def test_each_size_has_the_documented_length_and_a_new_data_key(self):
         self.start()
         for size in (0, 1, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 2 * CHUNK_LEN):
@@ -51,7 +50,6 @@ class Encryption(EnvelopeCase):
         gcm = mechanism("AES_GCM", iv=file[196:208], aad=file[:196] + context, tag_bits=128)
         return self.assert_ok(self.user.use("DECRYPT", self.key, gcm, file[208:256])).use.data
 
-    @slow
     def test_a_program_that_follows_the_protocol_document_can_decrypt(self):
         self.start()
         file = self.encrypt("--context", "row 7")
@@ -83,12 +81,10 @@ class Encryption(EnvelopeCase):
         self.assertNotIn(b"tenant 1", path.read_bytes())
         self.assertTrue(self.inspect(path)["has_context"])
 
-    @slow
     def test_the_context_must_match(self):
         self.start()
         self.check_context()
 
-    @slow
     def test_the_context_must_match_with_an_hsm(self):
         self.start(hsm=True)
         self.check_context()
@@ -118,24 +114,20 @@ class Encryption(EnvelopeCase):
         for path in paths:
             self.assert_decrypts(path)
 
-    @slow
     def test_files_survive_rotation_renaming_and_a_restore(self):
         self.start()
         self.check_history()
 
-    @slow
     def test_files_survive_rotation_renaming_and_a_restore_with_an_hsm(self):
         self.start(hsm=True)
         self.check_history()
 
-    @slow
     def test_a_file_decrypts_after_the_leader_is_killed(self):
         self.start(3)
         path = self.encrypt_to("encrypted")
         self.cluster.leader().kill()
         self.assert_decrypts(path, "--timeout", str(TIMEOUT_S))
 
-    @slow
     def test_a_key_that_is_imported_again_decrypts_its_files(self):
         self.start()
         attributes = {"LABEL": b"escrow", "ENCRYPT": True, "DECRYPT": True}
@@ -156,7 +148,6 @@ class Encryption(EnvelopeCase):
         self.rotate(key)
         self.assert_decrypts(path, "--key", "escrow")
 
-    @slow
     def test_the_policy_decides_and_the_audit_log_records(self):
         self.start()
         path = self.encrypt_to("encrypted")
@@ -180,7 +171,6 @@ class HostileFiles(EnvelopeCase):
         self.start()
         self.file = self.encrypt()
 
-    @slow
     def test_each_byte_of_the_header_is_authenticated(self):
         for offset in range(HEADER_LEN):
             process = self.execute("decrypt", stdin=with_flipped_bit(self.file, offset))
@@ -188,7 +178,6 @@ class HostileFiles(EnvelopeCase):
             self.assertNotIn(b"Sanitizer:", process.stderr)
             self.assertEqual(process.stdout, b"")
 
-    @slow
     def test_damaged_data_is_an_error_and_leaves_no_file(self):
         header, body = self.file[:HEADER_LEN], self.file[HEADER_LEN:]
         starts = range(0, len(body), SEALED_CHUNK_LEN)
@@ -217,7 +206,6 @@ class HostileFiles(EnvelopeCase):
 
             self.assertTrue(DATA.startswith(self.refuse(text, "decrypt", stdin=file).stdout))
 
-    @slow
     def test_a_file_cannot_send_the_pin_to_another_token(self):
         self.cluster.new_token("other")
         forged = with_field(self.file, TOKEN_FIELD, b"other")
@@ -230,7 +218,6 @@ class HostileFiles(EnvelopeCase):
         tokens = self.cluster.operator().list_tokens().tokens
         self.assertEqual([list(token.pin_failures) for token in tokens], [[], []])
 
-    @slow
     def test_the_caller_can_require_a_key(self):
         self.new_key("other")
         self.assertEqual(self.succeed("decrypt", "--key", "key", stdin=self.file), DATA)
@@ -246,7 +233,6 @@ class HostileFiles(EnvelopeCase):
         self.assertEqual(self.succeed("decrypt", stdin=forged), DATA)
         self.refuse("another key with the same label", "decrypt", "--key", "other", stdin=forged)
 
-    @slow
     def test_labels_cannot_control_the_terminal(self):
         forged = with_field(self.file, LABEL_FIELD, b"\x1b[2J\r\xff".ljust(110, b"x"))
         forged = with_field(forged, TOKEN_FIELD, b"\x1b]0;title\x07".ljust(32, b"x"))
@@ -262,7 +248,6 @@ class OutputFiles(EnvelopeCase):
         self.start()
         self.file = self.encrypt()
 
-    @slow
     def test_nothing_is_replaced_by_accident(self):
         (self.files / "old").write_text("old")
         (self.files / "link").symlink_to("old")
@@ -276,7 +261,6 @@ class OutputFiles(EnvelopeCase):
         self.assertEqual((self.files / "old").stat().st_mode & 0o777, 0o640)
         self.assertEqual(self.succeed("decrypt", "old"), b"old")
 
-    @slow
     def test_unusable_standard_streams_are_refused(self):
         path = self.files / "file"
         path.write_bytes(DATA)
@@ -307,7 +291,6 @@ class OutputFiles(EnvelopeCase):
         wait_until(has_written, "the command has written plaintext")
         return process
 
-    @slow
     def test_a_file_that_appears_meanwhile_is_kept(self):
         process = self.start_decrypting()
         (self.files / "out").write_text("other")
@@ -315,7 +298,6 @@ class OutputFiles(EnvelopeCase):
         self.assertIn(b"exists already", process.communicate(self.file[-1:], TIMEOUT_S)[1])
         self.assertEqual((self.files / "out").read_text(), "other")
 
-    @slow
     def test_a_signal_leaves_no_file(self):
         process = self.start_decrypting()
         process.kill()
@@ -331,7 +313,6 @@ class OutputFiles(EnvelopeCase):
             self.assertEqual(process.wait(TIMEOUT_S), -number)
             self.assertEqual(self.names(), [])
 
-    @slow
     def test_a_failed_write_leaves_no_file_or_a_complete_one(self):
         out = self.files / "out"
         encrypted = self.cluster.directory / "encrypted"
@@ -346,7 +327,6 @@ class OutputFiles(EnvelopeCase):
                 self.assertIn(self.names(), ([], ["out"]))
                 self.assertTrue(not out.exists() or out.read_bytes() == DATA)
 
-    @slow
     def test_a_full_disk_is_an_error(self):
         with open("/dev/full", "wb") as full:
             command = self.command("encrypt", "--key", "key")
@@ -373,7 +353,6 @@ class Terminal(EnvelopeCase):
         streams = {"stdin": subprocess.DEVNULL, "stderr": self.terminal} | streams
         return self.spawn(command, **streams)
 
-    @slow
     def test_progress_is_shown_and_erased(self):
         command = self.command("encrypt", "--key", "key", "--out", "out")
         process = self.run_with_terminal(command, stdin=subprocess.PIPE)
@@ -389,7 +368,6 @@ class Terminal(EnvelopeCase):
         wait_until(lambda: self.shows(b"  \r") and self.screen.endswith(b"  \r"), "it is erased")
         self.assertRegex(self.screen, rb"^\rencrypting: [0-9.]+ [KMG]iB, [0-9.]+ [KMG]iB/s")
 
-    @slow
     def test_a_terminal_gets_no_ciphertext_and_no_control_characters(self):
         path = self.encrypt_to("note", data="one\ttwö\n\x1b[2Jthree\n".encode())
 
@@ -401,7 +379,6 @@ class Terminal(EnvelopeCase):
         wait_until(lambda: self.shows("one\ttwö\r\n?[2Jthree\r\n".encode()), "the text is shown")
         self.assertEqual(self.screen.count(b"refusing to write encrypted data"), 2)
 
-    @slow
     def test_the_prompt_names_the_token_of_the_file(self):
         command = ["setsid", "--ctty", "--wait", BUILD / "keymoot", "decrypt", "--out", "plain"]
         command += ["--config", self.config, self.encrypt_to("encrypted")]

@@ -6,8 +6,8 @@ import os
 import subprocess
 from pathlib import Path
 
-from envelope_case import DATA, HEADER_LEN, EnvelopeCase, with_field, with_flipped_bit
-from fixture import USER_PIN, ck, slow, wait_until
+from .envelope_case import DATA, HEADER_LEN, EnvelopeCase, with_field, with_flipped_bit
+from fixture import USER_PIN, ck, wait_until
 from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
 
@@ -42,12 +42,10 @@ class Rewrap(EnvelopeCase):
         self.assert_ok(self.user.destroy(first))
         self.assert_decrypts(path, "--context", "c")
 
-    @slow
     def test_a_file_moves_to_the_current_version(self):
         self.start()
         self.check_both_modes()
 
-    @slow
     def test_a_file_moves_to_the_current_version_with_an_hsm(self):
         self.start(hsm=True)
         self.check_both_modes()
@@ -62,7 +60,6 @@ class Rewrap(EnvelopeCase):
         self.assertEqual(self.succeed("decrypt", "--key", "new", stdin=new), DATA)
         self.refuse("truncated", "rewrap", "--to-key", "new", stdin=old[:-1])
 
-    @slow
     def test_files_move_to_another_token_and_the_command_can_be_repeated(self):
         self.start()
         other = self.cluster.new_token("other")
@@ -88,7 +85,6 @@ class Rewrap(EnvelopeCase):
         for path in paths:
             self.assert_decrypts(path, token="other")
 
-    @slow
     def test_bad_files_are_left_alone_and_the_others_move(self):
         self.start()
         self.new_key("new")
@@ -114,7 +110,6 @@ class Rewrap(EnvelopeCase):
         self.succeed(*options, "--header-only", "truncated")
         self.assert_uses(self.files / "truncated", "new", 1)
 
-    @slow
     def test_a_file_never_moves_to_a_key_that_cannot_decrypt_it(self):
         self.start()
         self.new_key("one-way", DECRYPT=False)
@@ -124,7 +119,6 @@ class Rewrap(EnvelopeCase):
         self.refuse("key 'one-way'", "encrypt", "--key", "one-way", stdin=DATA, status=4)
         self.assert_decrypts(path)
 
-    @slow
     def test_a_file_that_claims_to_be_up_to_date_is_checked(self):
         self.start()
         file = self.encrypt()
@@ -135,7 +129,6 @@ class Rewrap(EnvelopeCase):
         self.refuse("header was modified", "rewrap", "header")
         self.refuse("truncated", "rewrap", "short")
 
-    @slow
     def test_a_compromised_version_causes_a_warning(self):
         self.start()
         path = self.encrypt_to("file")
@@ -144,7 +137,6 @@ class Rewrap(EnvelopeCase):
 
         self.refuse("version 1 of key 'key' is compromised", "rewrap", path, status=0)
 
-    @slow
     def test_a_link_or_a_lock_of_another_user_fails_only_that_file(self):
         self.start()
         paths = [self.encrypt_to(name) for name in ("victim", "locked", "good")]
@@ -156,7 +148,6 @@ class Rewrap(EnvelopeCase):
             self.refuse("2 of 3 files", "rewrap", "link", "locked", "good")
         self.assertEqual([self.inspect(path)["version"] for path in paths], [1, 1, 2])
 
-    @slow
     def test_a_wrong_pin_is_tried_once(self):
         self.start()
         paths = [self.encrypt_to(name) for name in "abc"]
@@ -166,7 +157,6 @@ class Rewrap(EnvelopeCase):
         (token,) = self.cluster.operator().list_tokens().tokens
         self.assertEqual([failures.failed for failures in token.pin_failures], [1])
 
-    @slow
     def test_an_interrupted_command_damages_nothing(self):
         self.start()
         file = self.encrypt()
@@ -197,7 +187,6 @@ class Rewrap(EnvelopeCase):
         wait_until(lambda: waiting in Path("/proc/locks").read_text(), "rewrap waits for the lock")
         return process
 
-    @slow
     def test_two_commands_at_once_move_a_file_once(self):
         self.start()
         path = self.encrypt_to("file")
@@ -211,7 +200,6 @@ class Rewrap(EnvelopeCase):
         self.assertEqual(sorted(outputs), [b"already", b"moved"])
         self.assert_decrypts(path)
 
-    @slow
     def test_a_file_that_is_overwritten_meanwhile_keeps_its_new_data(self):
         self.start()
         self.new_key("new")

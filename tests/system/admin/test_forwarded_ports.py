@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Applications that reach the servers through forwarded ports, some of them distant or faulty."""
 
-from fixture import ClusterTest, slow, wait_until
+from fixture import ClusterTest, wait_until
 from fixture.application import Application
 from fixture.forwarder import Forwarder
 
@@ -39,7 +39,6 @@ class ForwardedPorts(ClusterTest):
         forwarder.is_silent = False
         wait_until(uses_the_forwarder, "requests return to the configured address")
 
-    @slow
     def test_a_proxy_drops_all_connections(self):
         forwarders = self.forward(3)
         application = self.start_application()
@@ -50,7 +49,6 @@ class ForwardedPorts(ClusterTest):
                 forwarder.drop_connections()
             application.run(command)
 
-    @slow
     def test_an_application_starts_with_only_distant_servers(self):
         local, *_ = self.forward(3, round_trip_ms=300)
 

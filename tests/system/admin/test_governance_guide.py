@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the commands in docs/governance.md and compares their output with the page."""
 
-from fixture import slow
 from fixture.guide import GuideTest
 
 
@@ -15,7 +14,6 @@ class GovernanceGuide(GuideTest):
             self.leader.start()
             self.cluster.operator(server=self.leader).list_tokens()
 
-    @slow
     def test_the_commands_work_as_shown(self):
         self.cluster = self.start_cluster(3)
         self.events = []

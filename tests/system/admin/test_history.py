@@ -4,7 +4,7 @@
 import json
 import os
 
-from fixture import ClusterTest, slow, wait_until
+from fixture import ClusterTest, wait_until
 from fixture.application import Application
 from fixture.backup import recover, restore, take_backup, try_restore, wipe
 from fixture.environment import TIMEOUT_S
@@ -133,7 +133,6 @@ class History(ClusterTest):
             cluster.run("recover", "--yes", "--ignore-running", config=c.config),
         )
 
-    @slow
     def test_init_restore_and_recover_each_begin_a_history_and_a_restart_does_not(self):
         cluster = self.start_cluster()
         (server,) = cluster.servers

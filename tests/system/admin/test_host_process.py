@@ -5,7 +5,9 @@ import os
 import re
 import shutil
 
-from fixture import ClusterTest, slow
+import pytest
+
+from fixture import ClusterTest
 from fixture.application import Application
 
 
@@ -38,7 +40,6 @@ class HostProcess(ClusterTest):
         application.config.write_text("invalid, which causes a warning")
         application.run("reinitialize", "login")
 
-    @slow
     def test_a_reused_standard_error_gets_messages_only_if_it_is_a_log(self):
         application = self.start_application()
         config = application.config.read_text()
@@ -54,7 +55,6 @@ class HostProcess(ClusterTest):
         application.run("open-log-as-stderr", "reinitialize")
         self.assertIn("keeping the previous configuration", application.stderr_file.read_text())
 
-    @slow
     def test_a_fifo_in_place_of_the_configuration_blocks_nothing(self):
         application = self.start_application()
         application.config.unlink()
@@ -63,10 +63,10 @@ class HostProcess(ClusterTest):
         application.run("reinitialize", "login", "child-login")
         self.assertIn("not a regular file", application.log())
 
+    @pytest.mark.no_sanitizer
     def test_without_lockable_memory_it_warns_once_and_works(self):
         application = self.start_application()
-        if not application.succeeds("forbid-memory-locks"):
-            self.skipTest("mlock does not fail in this build")
+        application.run("forbid-memory-locks")
 
         config = application.config.read_text()
         pki = self.cluster.directory / "pki"

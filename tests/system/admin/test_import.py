@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A refused key import names the attribute and the cause, unless that would be a padding oracle."""
 
-from fixture import ClusterTest, ck, mechanism, pkcs8, require_ok, slow
+from fixture import ClusterTest, ck, mechanism, pkcs8, require_ok
 from fixture.client import P256_OID
 from fixture.pkcs8 import RSA_EXPONENT
 
@@ -106,6 +106,5 @@ class Import(ClusterTest):
         self.check_both_back_ends(user)
         self.check_unwrapping(user)
 
-    @slow
     def test_the_hsm_back_end_explains_refusals(self):
         self.check_both_back_ends(self.start_cluster(hsm=True).new_token())

@@ -10,8 +10,8 @@ import ssl
 import tempfile
 from pathlib import Path
 
-from backup_case import KEYMOOT, BackupCase, execute
-from fixture import BUILD, slow
+from .backup_case import KEYMOOT, BackupCase, execute
+from fixture import BUILD
 from fixture.backup import Backup, printed_shares, take_backup, verify, wipe
 from fixture.interrupt import Interruption, interruptions
 
@@ -98,15 +98,12 @@ class NewLog(BackupCase):
     def test_recover(self):
         self.check_recover(sample())
 
-    @slow
     def test_init_at_every_write(self):
         self.check_init(interruptions())
 
-    @slow
     def test_restore_at_every_write(self):
         self.check_restore(interruptions())
 
-    @slow
     def test_recover_at_every_write(self):
         self.check_recover(interruptions())
 

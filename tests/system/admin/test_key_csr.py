@@ -3,8 +3,8 @@
 
 import subprocess
 
-from fixture import USER_PIN, attribute, slow
-from test_keys import EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
+from fixture import USER_PIN, attribute
+from .test_keys import EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
 
 SIGNATURES = {
     "rsa-2048": "sha256WithRSAEncryption",
@@ -55,12 +55,10 @@ class Requests(KeyTest):
             self.assertIn(f"Signature Algorithm: {SIGNATURES[algorithm]}\n", text)
             self.assertIn("Subject: CN=a.example\n", text)
 
-    @slow
     def test_every_algorithm(self):
         self.start()
         self.check_algorithms(SIGNATURES)
 
-    @slow
     def test_keys_in_an_hsm(self):
         self.start(hsm=True)
         self.check_algorithms(["rsa-2048", "ec-p256", "ec-p521"])
@@ -92,7 +90,6 @@ class Requests(KeyTest):
         self.check_request(second, *options)
         self.assert_fails(EXIT_REFUSED, "no version 3", "csr", *options, "--version", "3")
 
-    @slow
     def test_refusals(self):
         self.start()
         self.create("aes")
@@ -111,7 +108,6 @@ class Requests(KeyTest):
 
 
 class Uris(KeyTest):
-    @slow
     def test_escaping_and_versions(self):
         label = 'a;b?c%41 "é"'
         path = "pkcs11:token=pay;object=a%3Bb%3Fc%2541%20%22%C3%A9%22"
@@ -141,7 +137,6 @@ class Uris(KeyTest):
         self.assertEqual(mistake.returncode, EXIT_USAGE)
         self.assertNotIn(USER_PIN.decode(), mistake.stdout + mistake.stderr)
 
-    @slow
     def test_out_replaces_only_a_file_of_the_same_kind(self):
         self.start()
         self.create("tls", "--algorithm", "ec-p256")

@@ -5,7 +5,7 @@ import json
 import time
 from datetime import datetime
 
-from fixture import USER_PIN, ck, slow, wait_until
+from fixture import USER_PIN, ck, wait_until
 from fixture.application import Application
 from fixture.backup import restore, take_backup
 from fixture.clock import DAY, Clock
@@ -58,7 +58,6 @@ class Command(CommandTest):
         self.assertIn("Canceled", self.key(*destroy, "--cancel"))
         self.assert_ok(self.user.encrypt(key))
 
-    @slow
     def test_each_step_can_be_repeated_and_only_owners_and_officers_take_it(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"kept")
@@ -80,7 +79,6 @@ class Command(CommandTest):
         self.assertIn("Canceled", self.key(*destroy, "--cancel"))
         self.assertIn("No destruction", self.key(*destroy, "--cancel"))
 
-    @slow
     def test_versions_and_pairs_without_a_waiting_period(self):
         self.start()
         names = {"LABEL": b"tls", "ID": b"\x01"}
@@ -103,7 +101,6 @@ class Command(CommandTest):
         self.assertIn("cannot be undone", self.key(*destroy))
         self.assertEqual(self.stored(), set())
 
-    @slow
     def test_the_prompt_names_the_copies_that_remain(self):
         self.start()
         self.assert_ok(self.user.copy(self.user.generate_aes(LABEL=b"key"), LABEL=b"twin"))
@@ -113,7 +110,6 @@ class Command(CommandTest):
         self.assertRegex(prompt, "(?s)copies of the key remain.*twin")
         self.assertNotIn("unrelated", prompt)
 
-    @slow
     def test_versions_that_have_lost_the_current_one_are_listed_and_destroyed(self):
         self.start()
         first = self.user.generate_aes(LABEL=b"a", **GCM_ONLY)
@@ -124,7 +120,6 @@ class Command(CommandTest):
         self.key("destroy", "--label", "a", "--yes", who="client/app")
         self.assertEqual(self.stored(), set())
 
-    @slow
     def test_canceling_asks_if_the_label_is_in_use_again(self):
         self.start()
         old = self.user.generate_aes(LABEL=b"kept")
@@ -141,7 +136,6 @@ class Command(CommandTest):
         self.assertEqual(self.found(), {old.id, new.id})
         self.assert_fails(self.attempt("destroy", "--label", "kept", "--yes"), "more than one")
 
-    @slow
     def test_an_application_continues_with_its_handle_after_a_cancellation(self):
         self.start()
         policy = POLICY.format(wait="30d")
@@ -163,7 +157,6 @@ class Command(CommandTest):
         self.assertEqual(application.result("sign"), ck.CKR_KEY_HANDLE_INVALID)
         self.assertIn(private, self.stored())
 
-    @slow
     def test_the_schedule_does_not_rotate_a_waiting_key(self):
         self.start()
         waiting, other = (self.user.generate_aes(LABEL=b"kept", **GCM_ONLY) for _ in range(2))
@@ -188,7 +181,6 @@ class Erasure(CommandTest):
         self.assertEqual({record["identity"] for record in records}, {"system"})
         return sorted(record["objects"][0]["id"] for record in done)
 
-    @slow
     def test_a_new_leader_erases_all_versions_once(self):
         self.start("8s", size=3)
         first = self.user.generate_aes(LABEL=b"kept", **GCM_ONLY)
@@ -208,7 +200,6 @@ class Erasure(CommandTest):
         self.assertEqual(self.stored(), {spared.id})
         self.assertEqual(self.erasures(), sorted(obj.hex() for obj in objects))
 
-    @slow
     def test_a_native_key_stays_in_the_hsm_until_it_is_erased(self):
         self.start(hsm=True, hsm_settings="mode = native")
         hsm = Hsm(self.cluster.servers[0])
@@ -228,7 +219,6 @@ class Erasure(CommandTest):
         wait_until(lambda: not hsm.read("ID", ID=key.id), "the key has left the HSM")
         self.assertEqual(self.erasures(), [key.id.hex()])
 
-    @slow
     def test_a_jump_of_all_clocks_does_not_end_a_wait(self):
         self.start("2d")
         clock = Clock(self.cluster.servers[0])
@@ -244,7 +234,6 @@ class Erasure(CommandTest):
         self.assert_ok(self.user.encrypt(key))
         self.assertEqual(self.cluster.final_audit_records("key.erase"), [])
 
-    @slow
     def test_an_old_backup_holds_the_key_and_its_wait_begins_again(self):
         self.start("2d")
         key = self.user.generate_aes(LABEL=b"kept")

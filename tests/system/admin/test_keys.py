@@ -10,7 +10,7 @@ import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
-from fixture import GCM, USER_PIN, ClusterTest, attribute, ck, made, mechanism, reference, slow
+from fixture import GCM, USER_PIN, ClusterTest, attribute, ck, made, mechanism, reference
 from fixture import template, wait_until
 from fixture.clock import HOUR, Clock
 from fixture.environment import SOURCE
@@ -144,7 +144,6 @@ class Create(KeyTest):
         ("ec-p384", "derive", "derive"),
     ]
 
-    @slow
     def test_each_key_has_one_purpose(self):
         self.start(policy=POLICY + "tokens: [{token: pay, separation: strict}]\n")
         others = [
@@ -157,13 +156,11 @@ class Create(KeyTest):
         ]
         self.check_algorithms("builtin", self.COMMON + others)
 
-    @slow
     def test_keys_are_created_in_the_hsm(self):
         self.start(hsm=True)
         self.check_algorithms("hsm", self.COMMON)
         self.assert_ok(self.user.encrypt(self.create("data"), GCM))
 
-    @slow
     def test_options_change_the_defaults(self):
         self.start()
         ecb = self.create("ecb", "--mechanisms", "aes-ecb,CKM_AES_CBC", "--id", "0a0b")
@@ -187,13 +184,11 @@ class Create(KeyTest):
         self.assert_fails(EXIT_REFUSED, "does not allow the algorithm", *legacy)
         self.assert_fails(EXIT_REFUSED, "role", "create", "--label", "new", who="operator/ops")
 
-    @slow
     def test_an_id_that_is_in_use_is_refused(self):
         self.start()
         self.create("first", "--id", "01")
         self.assert_fails(EXIT_REFUSED, "this CKA_ID", "create", "--label", "new", "--id", "01")
 
-    @slow
     def test_concurrent_commands_create_one_key(self):
         self.start(3)
         config = self.cluster.config("officer/officer")
@@ -250,12 +245,10 @@ class Import(KeyTest):
         reply = self.user.sign(made(self.user.find(LABEL=b"mac")), mechanism("SHA256_HMAC"), b"x")
         self.assertEqual(reply.use.data, hmac.digest(value, b"x", "sha256"))
 
-    @slow
     def test_keys_in_each_format_work(self):
         self.start()
         self.check_formats(("ED25519", ["pkey", "-outform", "DER"]))
 
-    @slow
     def test_keys_in_each_format_work_in_the_hsm(self):
         self.start(hsm=True)
         self.check_formats()
@@ -265,7 +258,6 @@ class Import(KeyTest):
         request = ["req", "-x509", "-key", self.file(f"{name}.key", pem), "-subj", "/CN=web"]
         return self.file(f"{name}.crt", openssl(*request))
 
-    @slow
     def test_a_repeated_import_adds_only_what_is_missing(self):
         self.start()
         pem, other = (openssl("genpkey", "-algorithm", "ED25519") for _ in range(2))
@@ -297,7 +289,6 @@ class Import(KeyTest):
         )
         self.assertEqual(len(self.user.find().objects.objects), 3)
 
-    @slow
     def test_the_passphrase_can_be_typed_and_bad_input_is_explained(self):
         self.start()
         pem = openssl("genpkey", "-algorithm", "ED25519")
@@ -325,7 +316,6 @@ class Import(KeyTest):
 
 
 class Listing(KeyTest):
-    @slow
     def test_dates_show_in_the_state(self):
         self.start()
         self.user.generate_aes(LABEL=b"early", START_DATE=b"29990101")
@@ -336,7 +326,6 @@ class Listing(KeyTest):
         states = [row["state"] for row in self.rows()]
         self.assertEqual(states, ["pre-activation", "deactivated, may process"])
 
-    @slow
     def test_a_mistyped_name_fails_the_compliance_check(self):
         self.start()
         self.create("key")
@@ -344,7 +333,6 @@ class Listing(KeyTest):
         self.assertIn("can see", self.ok("list", "--noncompliant", "--label", "key"))
         self.assert_fails(EXIT_REFUSED, "matches", "list", "--noncompliant", "--label", "kye")
 
-    @slow
     def test_all_tokens_and_pages_are_listed(self):
         self.start()
         labels = [f"key-{number:03}" for number in range(300)]
@@ -360,7 +348,6 @@ class Listing(KeyTest):
         )
         self.assert_fails(EXIT_USAGE, "several tokens", "list", token=None)
 
-    @slow
     def test_algorithms_that_the_policy_phases_out_are_reported(self):
         self.start()
         for name in ("aes-128", "aes-192", "aes-256", "chacha20", "ed25519", "ec-p256"):
@@ -385,7 +372,6 @@ class Listing(KeyTest):
         self.assertEqual(self.violations(), expected)
         self.assertEqual(self.rows("--label", "chacha20")[0]["state"], "deactivated")
 
-    @slow
     def test_a_client_learns_only_of_keys_that_it_can_find(self):
         self.start()
         public, private = self.user.generate_ec({"LABEL": b"pair"}, LABEL=b"pair")
@@ -423,7 +409,6 @@ class Versions(KeyTest):
     def versions(self, label):
         return [(v["version"], v["state"], v["position"]) for v in self.show(label)["versions"]]
 
-    @slow
     def test_a_key_has_one_row_however_many_versions_it_has(self):
         self.start()
         first = self.create("tls", "--algorithm", "ec-p256")
@@ -447,7 +432,6 @@ class Versions(KeyTest):
         self.assertEqual([row["version"] for row in self.rows()], [3, 3])
         self.assertEqual([row["version"] for row in self.rows("--versions")], [2, 2, 3, 3, 4, 4])
 
-    @slow
     def test_a_transparent_key_has_the_name_that_applications_see(self):
         self.start()
         key = self.create("old")
@@ -460,7 +444,6 @@ class Versions(KeyTest):
         used = [bool(entry["last_use"]) for entry in self.show("new")["versions"]]
         self.assertEqual(used, [False, True])
 
-    @slow
     def test_an_overdue_rotation_is_reported_with_its_cause(self):
         self.start()
         for label in ("backup", "staged", "suspended", "yearly"):
@@ -495,7 +478,6 @@ class Versions(KeyTest):
         created, due = (datetime.fromisoformat(yearly[t]) for t in ("created", "next_rotation"))
         self.assertEqual((due - created, yearly["rotation_problem"]), (timedelta(365), None))
 
-    @slow
     def test_a_key_that_waits_to_be_erased_stays_listed(self):
         self.start(policy=POLICY + "classes: {all: {destruction: {wait: 30d}}}\n")
         self.assert_ok(self.user.call(key_destroy={"key": reference(self.create("old"))}))
@@ -511,7 +493,6 @@ class LastUse(KeyTest):
         reply = self.cluster.operator(self.user.token, server).call(key_list={})
         return {key.label.decode(): key.last_use_ms for key in reply.key_list.keys}
 
-    @slow
     def test_uses_on_all_servers_are_recorded_and_survive_a_restart(self):
         self.start(3)
         keys = {name: self.create(name) for name in ("a", "b", "c", "unused")}
@@ -537,7 +518,6 @@ class LastUse(KeyTest):
         self.assertIsNotNone(self.show("a")["last_use"])
         self.assertRegex(self.ok("show", "--label", "unused"), "Last use: +none recorded")
 
-    @slow
     def test_reading_a_secret_is_a_use_of_that_version(self):
         self.start()
         for value in (b"first", b"second"):
@@ -550,7 +530,6 @@ class LastUse(KeyTest):
         self.assert_ok(self.user.get(secret))
         self.assertEqual(wait_until(used_versions, "the use is recorded"), [2])
 
-    @slow
     def test_further_uses_are_recorded_only_after_an_hour(self):
         self.start()
         clock = Clock(self.cluster.servers[0])
@@ -577,7 +556,6 @@ class LastUse(KeyTest):
 
 
 class Guide(KeyTest, GuideTest):
-    @slow
     def test_the_commands_work_as_shown(self):
         page = (SOURCE / "docs/keys.md").read_text()
         policy = POLICY + textwrap.dedent(re.search(r"^    classes:\n(    .*\n)+", page, re.M)[0])

@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, backup, keyset, mechanism, outcome, slow, template, wait_until
+from fixture import ClusterTest, backup, keyset, mechanism, outcome, template, wait_until
 from fixture import members, scripted_hsm
 from fixture.keyset import Keys, grant_path, hsm, labels, set_labels
 
@@ -156,7 +156,6 @@ class Mismatch(KeySetTest):
         hsm(self.cluster, self.a, "discard", "--yes")
         self.keys.check()
 
-    @slow
     def test_a_wrong_wrap_mechanism_makes_nothing_discardable(self):
         self.prepare()
         keyset.configure(self.a, "wrap_mechanism = 0x2109")
@@ -176,7 +175,6 @@ class Mismatch(KeySetTest):
         self.assertEqual(labels(self.a), set_labels(1)[1:])
         self.assert_refused(self.cluster.operator().call(hsm_reset={}), "ACTION_PROHIBITED")
 
-    @slow
     def test_check_values_need_no_import_of_clear_keys(self):
         self.prepare()
         with keyset.hsm_fault(self.a, "no-import"):
@@ -201,7 +199,6 @@ class Rotation(KeySetTest):
         self.keys.check()
         self.assert_fails(None, ["retire", "--yes"], "run keymoot backup")
 
-    @slow
     def test_a_record_that_does_not_load_is_dropped(self):
         self.check_bad_records_are_dropped("garble")
 
@@ -257,7 +254,6 @@ class Rotation(KeySetTest):
         keyset.retire(self.cluster)
         self.assert_ok(user.encrypt(key))
 
-    @slow
     def test_an_older_backup_works_with_newer_key_sets(self):
         self.prepare()
         older = backup.take_backup(self.cluster)
@@ -324,14 +320,12 @@ class Rotation(KeySetTest):
         self.cluster.restart()
         keys.check()
 
-    @slow
     def test_native_mode(self):
         self.check_native_mode()
 
     def test_native_mode_without_hmac(self):
         self.check_native_mode("mac = rsa")
 
-    @slow
     def test_a_native_key_that_the_hsms_lack_does_not_stop_a_rotation(self):
         cluster = self.start_cluster(2, hsm=True)
         a, b = cluster.servers
@@ -370,7 +364,6 @@ class Rotation(KeySetTest):
 
 
 class Files(KeySetTest):
-    @slow
     def test_requests_and_grants_of_a_removed_server_are_refused(self):
         self.prepare(3)
         removed = self.cluster.servers[-1]
@@ -406,7 +399,6 @@ class Files(KeySetTest):
 
         keyset.join(self.cluster, self.a, self.a)
 
-    @slow
     def test_a_request_does_not_replace_another_kind_of_file(self):
         self.prepare()
         master_key = self.cluster.directory / "pki/master.key"

@@ -3,7 +3,7 @@
 
 import itertools
 
-from fixture import BUILD, ClusterTest, keyset, slow
+from fixture import BUILD, ClusterTest, keyset
 from fixture.backup import take_backup
 from fixture.interrupt import interruptions
 from fixture.keyset import Keys, grant_path, hsm, labels, set_labels
@@ -152,7 +152,6 @@ class InterruptedCeremony(ClusterTest):
             roll_back()
         self.finish_join("file writes")
 
-    @slow
     def test_request_at_each_file_write(self):
         self.prepare_join()
         path = self.cluster.directory / "b.request"
@@ -164,30 +163,23 @@ class InterruptedCeremony(ClusterTest):
             hsm(self.cluster, self.a, *keyset.request(self.cluster, self.a, self.b))
             self.finish_join(str(run))
 
-    @slow
     def test_retire_with_two_hsms(self):
         self.retire("modifying", size=2)
 
-    @slow
     def test_every_call_of_init(self):
         self.init("all")
 
-    @slow
     def test_every_call_of_request(self):
         self.request("all")
 
-    @slow
     def test_every_call_of_sponsor(self):
         self.sponsor("all")
 
-    @slow
     def test_every_call_of_join(self):
         self.join("all")
 
-    @slow
     def test_every_call_of_rotate(self):
         self.rotate("all")
 
-    @slow
     def test_every_call_of_retire(self):
         self.retire("requests")

@@ -3,7 +3,7 @@
 
 import time
 
-from fixture import ClusterTest, master_key, slow, wait_until
+from fixture import ClusterTest, master_key, wait_until
 
 
 class LeaderTest(ClusterTest):
@@ -37,7 +37,6 @@ class Transfer(LeaderTest):
         self.assert_exits(self.transfer("--zone", "x"), 4, "no zone 'x'; the servers are a (zone")
         self.assert_exits(self.transfer(), 2, "either --server")
 
-    @slow
     def test_the_leader_stays_if_the_target_cannot_lead(self):
         standby, dead = self.followers
         operator = self.cluster.operator(server=self.leader)
@@ -63,7 +62,6 @@ class PreferredZone(LeaderTest):
     def prefer(self, zone):
         return self.cluster.keymoot("cluster", "set", "--leader-zone", zone)
 
-    @slow
     def test_leadership_returns_to_the_zone_later_each_time(self):
         preferred, other = self.followers
         self.assert_exits(self.prefer("x"), 4, "the zones with voters are a, b, c")
@@ -80,7 +78,6 @@ class PreferredZone(LeaderTest):
         records = self.cluster.final_audit_records("cluster.transfer-leader")
         self.assertIn("system", [record["identity"] for record in records])
 
-    @slow
     def test_a_server_that_cannot_serve_does_not_take_over(self):
         preferred, _ = self.followers
         self.cluster.run("cluster", "demote", "--id", str(preferred.id))

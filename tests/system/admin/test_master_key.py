@@ -8,7 +8,7 @@ import os
 import subprocess
 
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, ck, made, master_key
-from fixture import members, outcome, require_ok, slow, wait_until
+from fixture import members, outcome, require_ok, wait_until
 from fixture.application import Application as ModuleApplication
 from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
@@ -162,7 +162,6 @@ class WrongKey(MasterKeyTest):
         self.assert_out_of_service(b, WRONG)
         Application(self.cluster).use_everything(a, c)
 
-    @slow
     def test_an_added_server_needs_the_current_key_only(self):
         _, _, c = self.start(3)
         old_key = master_key.key_file(c).read_text()
@@ -175,7 +174,6 @@ class WrongKey(MasterKeyTest):
         master_key.use_own_file(c, new_key)
         self.app.use_everything(c)
 
-    @slow
     def test_an_unchanged_passphrase_is_not_derived_again(self):
         (server,) = self.start(1, key="first passphrase", kind="passphrase-file")
         operator = self.cluster.operator()
@@ -193,7 +191,6 @@ class WrongKey(MasterKeyTest):
         cpu_ticks_of_rereading()
         self.assertLess(unchanged, (server.cpu_ticks() - before) / 4)
 
-    @slow
     def test_passphrases_are_checked_and_rotated(self):
         (server,) = self.start(1, key="first passphrase", kind="passphrase-file")
         master_key.install_next([server], "second passphrase")
@@ -293,7 +290,6 @@ class Rotation(MasterKeyTest):
         master_key.install_next([server], old_key)
         self.assert_rotate_fails("was the master key before")
 
-    @slow
     def test_logins_outlive_retired_keys(self):
         self.start(3)
         busy, idle = ModuleApplication(self.cluster), ModuleApplication(self.cluster, zone="b")
@@ -313,7 +309,6 @@ class Rotation(MasterKeyTest):
         self.assert_ok(self.app.user.as_so().call(pin_init={"pin": USER_PIN}))
         self.assertFalse(idle.succeeds("generate"))
 
-    @slow
     def test_an_idle_login_lasts_long_after_a_rotation(self):
         (server,) = self.configure(1)
         clock = Clock(server)
@@ -328,7 +323,6 @@ class Rotation(MasterKeyTest):
         app.use_everything()
         self.assertEqual(master_key.status(self.cluster)["old_keys"], 2)
 
-    @slow
     def test_keys_in_an_hsm_are_left_alone(self):
         self.cluster = self.start_cluster(hsm=True)
         app = Application(self.cluster)
@@ -341,7 +335,6 @@ class Rotation(MasterKeyTest):
         app.use_everything()
         self.assert_ok(app.user.clone().sign(key))
 
-    @slow
     def test_it_rescues_a_cluster_whose_key_files_were_overwritten(self):
         a, b = self.start(2)
         self.assertFalse(self.cluster.member_status(a)["warning"])
@@ -410,7 +403,6 @@ class Rotation(MasterKeyTest):
         self.cluster.run("master-key", "rotate")
         self.assert_rotated_to(new_key)
 
-    @slow
     def test_it_finishes_although_the_leader_lost_the_new_key(self):
         servers = self.start(3)
         key = self.prepare()
@@ -482,7 +474,6 @@ class Rotation(MasterKeyTest):
     def test_one_server_is_interrupted_at_each_step(self):
         self.interrupt_each_step(1)
 
-    @slow
     def test_three_servers_are_interrupted_at_each_step(self):
         self.interrupt_each_step(3)
 

@@ -6,7 +6,7 @@ import ssl
 import struct
 import time
 
-from fixture import ClusterTest, is_ok, log, slow, wait_until, wire
+from fixture import ClusterTest, is_ok, log, wait_until, wire
 from fixture import members
 from fixture.application import Application
 from fixture.backup import recover
@@ -109,7 +109,6 @@ class Servers(MembersTest):
         recover(cluster, self.a)
         self.assertEqual(Peer(cluster, self.a, "old", 3, seed).verdict, "REVOKED")
 
-    @slow
     def test_a_server_joins_under_a_leader_that_has_replaced_its_first_key(self):
         cluster = self.cluster
         members.replace(cluster, self.c)
@@ -124,7 +123,6 @@ class Servers(MembersTest):
         members.replace(cluster, self.b)
         self.assertEqual(cluster.status().leader, 4)
 
-    @slow
     def test_the_status_warns_of_a_member_that_admits_any_key(self):
         cluster = self.cluster
         cluster.config("server/e")
@@ -209,7 +207,6 @@ class Servers(MembersTest):
         members.start_successor(self.cluster, self.c, 4)
         assert_accepted("c")
 
-    @slow
     def test_a_login_asks_a_second_server_beside_a_frozen_one(self):
         leader = self.cluster.leader()
         application = Application(self.cluster, zone=leader.name, log_level="debug")
@@ -240,7 +237,6 @@ class Servers(MembersTest):
         for name in ("first", "old", "c"):
             self.assertIn(tls_key(cluster, name).hex(), preview)
 
-    @slow
     def test_every_server_can_be_replaced_under_a_running_application(self):
         application = Application(self.cluster)
         self.addCleanup(application.close)
@@ -252,7 +248,6 @@ class Servers(MembersTest):
 
 
 class HsmChecks(ClusterTest):
-    @slow
     def test_servers_still_check_new_keys_on_each_other_after_a_renewal(self):
         cluster = self.start_cluster(2, hsm=True)
         for server in cluster.servers:
@@ -325,7 +320,6 @@ class Applications(MembersTest):
         self.cluster.run("cluster", "status")
         self.assertNotIn("cluster_status", self.operations)
 
-    @slow
     def test_a_removed_server_gets_no_pin_if_the_members_are_distant(self):
         for server in (self.a, self.b):
             self.enterContext(Forwarder(self.cluster, server, round_trip_ms=300))
@@ -344,7 +338,6 @@ class Applications(MembersTest):
         self.assertFalse(self.start_application().succeeds("login"))
         self.assertNotIn("login", self.operations)
 
-    @slow
     def test_it_is_refused_even_if_no_other_server_answers(self):
         application = self.start_deceived_application()
         self.cluster.stop()

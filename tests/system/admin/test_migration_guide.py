@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the commands in docs/migration.md on a SoftHSMv2 token that is older than the cluster."""
 
-from fixture import slow
 from fixture.cluster import Cluster
 from fixture.environment import BUILD, SOURCE
 from fixture.guide import GuideTest
@@ -33,7 +32,6 @@ ln -s a/server.conf server.conf
 
 
 class MigrationGuide(GuideTest):
-    @slow
     def test_the_commands_work_as_shown(self):
         self.cluster = Cluster(3)
         self.addCleanup(self.cluster.close)

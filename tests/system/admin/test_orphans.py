@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import ClusterTest, attribute, ck, made, mechanism, scripted_hsm, slow, template
+from fixture import ClusterTest, attribute, ck, made, mechanism, scripted_hsm, template
 from fixture import wait_until
 from fixture.backup import restore, take_backup
 from fixture.client import P256_OID
@@ -143,7 +143,6 @@ class Orphans(ClusterTest):
         records = self.cluster.final_audit_records("key.generate-pair")
         self.assertIn("orphans were removed", str(records))
 
-    @slow
     def test_a_list_of_several_pages_is_complete(self):
         self.cluster.stop()
         self.hsm.create_secret(bytes(16), count=600, ID=b"keymoot:quickstart:transport")

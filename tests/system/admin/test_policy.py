@@ -3,7 +3,7 @@
 
 import json
 
-from fixture import ClusterTest, slow, wait_until
+from fixture import ClusterTest, wait_until
 
 ADMINISTRATORS = """\
 format: 1
@@ -130,7 +130,6 @@ class Policy(ClusterTest):
         records = self.cluster.final_audit_records("use.encrypt")
         self.assertEqual([record.get("would_deny") for record in records], ["no-encryption", None])
 
-    @slow
     def test_report_only_mode_covers_searches_and_unwrapped_keys(self):
         self.start()
         self.user.generate_aes(LABEL=b"card-1")
@@ -151,7 +150,6 @@ class Policy(ClusterTest):
         for operation, rule in [("object.find", "hide"), ("key.unwrap", "algorithms.allow")]:
             self.assertEqual(self.cluster.final_audit_records(operation)[-1]["would_deny"], rule)
 
-    @slow
     def test_a_change_applies_to_a_server_that_was_paused_and_survives_restarts(self):
         self.start(3)
         leader = self.cluster.leader()
@@ -166,7 +164,6 @@ class Policy(ClusterTest):
         self.cluster.restart()
         self.assertEqual(self.succeed("show"), NO_ENCRYPTION)
 
-    @slow
     def test_the_history_is_bounded(self):
         self.start()
         officer = self.cluster.officer()
@@ -178,7 +175,6 @@ class Policy(ClusterTest):
         self.assertEqual([row["version"] for row in self.history()], [0, *range(3, 67)])
         self.assertIn("no such version", self.policy("rollback", "--yes", "2").stderr)
 
-    @slow
     def test_a_recovery_keeps_the_policy_unless_it_is_told_to_reset_it(self):
         self.start()
         starter = self.succeed("show")

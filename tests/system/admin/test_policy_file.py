@@ -8,7 +8,7 @@ import tempfile
 import textwrap
 from pathlib import Path
 
-from fixture import BUILD, ClusterTest, slow
+from fixture import BUILD, ClusterTest
 from fixture.environment import SOURCE
 
 EXAMPLES = SOURCE / "conf" / "policy"
@@ -95,7 +95,6 @@ class Offline(ClusterTest):
         self.assertIn(":5:5: warning: odd allows backup", process.stderr)
         self.assertIn(":6:5: warning: wide never applies to backup", process.stderr)
 
-    @slow
     def test_check_warns_of_approvals_that_one_officer_can_remove(self):
         def warns(fields):
             entry = f"approvals: [{{id: a, by: officer/a, need: 1, {fields}}}]\n"
@@ -111,7 +110,6 @@ class Offline(ClusterTest):
         for condition in [*conditions, "hours: Mon-Fri 06-20 UTC", "until: 2099-01-01"]:
             self.assertTrue(warns(f"action: policy, {condition}"), condition)
 
-    @slow
     def test_deleting_a_token_needs_the_approvals_of_its_classes(self):
         for action in ("destroy", "delete-token"):
             process = self.check(
@@ -126,7 +124,6 @@ class Offline(ClusterTest):
             self.assertEqual(process.returncode, 0, process.stderr)
             self.assertNotIn("never applies", process.stderr)
 
-    @slow
     def test_check_warns_if_one_officer_can_revoke_the_approvers(self):
         text = HEAD + (
             f"approvers: {{officer/ana: 'sha256:{'1' * 64}'}}\n"
@@ -135,7 +132,6 @@ class Offline(ClusterTest):
         self.assertIn("add the action revoke-officer", self.check(text % "policy").stderr)
         self.assertIn("0 warnings", self.check(text % "policy, revoke-officer").stdout)
 
-    @slow
     def test_a_shadowed_class_is_refused(self):
         for classes, is_shadowed in [
             ("a: {token: pay}, z: {token: pay, label: card-*}", True),
@@ -149,14 +145,12 @@ class Offline(ClusterTest):
             self.assertEqual(process.returncode, int(is_shadowed), classes)
             self.assertEqual("no object can get the class z" in process.stderr, is_shadowed)
 
-    @slow
     def test_a_list_without_brackets_is_refused(self):
         rule = HEAD + "  - id: a\n    who: anyone\n    forbid: destroy\n    token: %s\n"
         for token in ("pay, web", "pay web", "pay|web", "pay-?"):
             self.assertIn("write a list as [a, b]", self.check(rule % token).stderr)
             self.assertIn(" 0 warnings", self.check(rule % f'"{token}"').stdout)
 
-    @slow
     def test_check_warns_of_each_entry_that_cannot_apply(self):
         card = "classes: {card: {token: pay-*}}\n"
         forbid = "  - {id: f, forbid: sign, who: %s}\n"
@@ -183,7 +177,6 @@ class Offline(ClusterTest):
                 self.assertIn(warning, self.check(HEAD + text % wrong).stderr)
                 self.assertIn(" 0 warnings", self.check(HEAD + text % right).stdout)
 
-    @slow
     def test_the_search_for_overlaps_is_bounded(self):
         names = f"[{', '.join(f'n{i}' for i in range(4000))}]"
         entry = f"{{token: {names}, label: {names}}}"
@@ -204,7 +197,6 @@ class Offline(ClusterTest):
 
 
 class Online(ClusterTest):
-    @slow
     def test_apply_warns_before_it_asks(self):
         cluster = self.start_cluster()
         path, officer = cluster.directory / "new.yaml", cluster.directory / "officer.conf"

@@ -7,7 +7,7 @@ must restore to working keys.
 
 A failure prints its seed and steps. To run one seed, optionally with another number of steps:
 
-    SEED=7 STEPS=50 tests/system/admin/run random_sequences
+    SEED=7 STEPS=50 tests/run admin -k random_sequences
 """
 
 import os
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from fixture import BUILD, TEST_POLICY, ClusterTest, attribute, backup, ck, hsm_objects, keyset
 from fixture import made
-from fixture import master_key, members, outcome, require_ok, slow, wait_until
+from fixture import master_key, members, outcome, require_ok, wait_until
 from fixture.interrupt import FAULTS, Interruption
 
 BUILTIN_TOKEN = "plain"
@@ -279,10 +279,8 @@ class RandomSequences(ClusterTest):
     def test_native_mode(self):
         self.run_sequence("native", seed=2, length=17)
 
-    @slow
     def test_wrap_mode_with_a_new_seed(self):
         self.run_sequence("wrap", seed=random.getrandbits(32), length=80)
 
-    @slow
     def test_native_mode_with_a_new_seed(self):
         self.run_sequence("native", seed=random.getrandbits(32), length=80)

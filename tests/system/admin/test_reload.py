@@ -8,7 +8,7 @@ import shutil
 import subprocess
 from types import SimpleNamespace
 
-from fixture import BUILD, ClusterTest, master_key, members, slow, wait_until
+from fixture import BUILD, ClusterTest, master_key, members, wait_until
 from fixture.application import Application
 from fixture.clock import DAY, Clock
 from fixture.environment import TIMEOUT_S
@@ -87,7 +87,6 @@ class Certificates(ReloadTest):
         self.app.run("generate")
         self.assertNotIn(KEEPING, self.app.log())
 
-    @slow
     def test_a_new_key_behind_a_symbolic_link_replaces_open_connections(self):
         self.start()
         link = self.cluster.directory / "next"
@@ -122,7 +121,6 @@ class Certificates(ReloadTest):
         self.assertEqual(self.app.log().count(KEEPING), len(cases), self.app.log())
         self.assertNotIn(RELOADED, self.app.log())
 
-    @slow
     def test_a_new_key_is_used_as_soon_as_it_can_be_read(self):
         self.start()
         second = self.new_files("second")
@@ -134,7 +132,6 @@ class Certificates(ReloadTest):
         self.expire_first_certificate()
         self.app.run("generate")
 
-    @slow
     def test_only_c_initialize_changes_the_identity(self):
         self.start()
         shutil.copytree(self.new_files("second", name="nobody"), self.files, dirs_exist_ok=True)
@@ -143,7 +140,6 @@ class Certificates(ReloadTest):
         self.app.run("reinitialize")
         self.assertFalse(self.app.succeeds("login"), "this identity sees no token")
 
-    @slow
     def test_a_login_outlasts_a_new_ca_a_new_master_key_and_new_servers(self):
         self.start(3)
         new_ca = self.new_ca()
@@ -175,7 +171,6 @@ class Certificates(ReloadTest):
         self.cluster.restart()
         self.app.run("generate")
 
-    @slow
     def test_renew_refuses_what_this_ca_did_not_issue(self):
         self.start()
         foreign = self.new_files("foreign", ca_dir=self.new_ca()) / "app.crt"
@@ -186,7 +181,6 @@ class Certificates(ReloadTest):
             self.assertRaises(subprocess.CalledProcessError, self.pki, "renew", path)
             self.assertEqual(path.read_text(), before)
 
-    @slow
     def test_renew_changes_only_the_certificate(self):
         self.start()
         before, after = "comment\n" + self.key.read_text(), self.ca.read_text()
@@ -215,7 +209,6 @@ class Certificates(ReloadTest):
         os.mkfifo(fifo)
         self.assertRaises(subprocess.CalledProcessError, self.pki, "renew", fifo)
 
-    @slow
     def test_a_ca_is_removed_only_once_the_file_stays_unchanged(self):
         self.start()
         new_ca = self.new_ca()
@@ -233,7 +226,6 @@ class Certificates(ReloadTest):
         wait_until(lambda: not self.app.succeeds("generate"), "the servers' CA is removed")
         self.assertIn("its CA is not in", self.app.log())
 
-    @slow
     def test_a_directory_that_cannot_be_entered_causes_one_warning(self):
         self.start()
         self.app.run("drop-capabilities")
@@ -243,7 +235,6 @@ class Certificates(ReloadTest):
         self.app.run("reinitialize", "login", "reinitialize", "login")
         self.assertEqual(self.app.log().count("app.crt for renewal: Permission denied"), 1)
 
-    @slow
     def test_a_certificate_that_is_about_to_expire_causes_one_warning(self):
         self.start()
         self.assertNotIn("expires within", self.app.log())
@@ -254,7 +245,6 @@ class Certificates(ReloadTest):
 
 
 class Configuration(ReloadTest):
-    @slow
     def test_a_rejected_file_does_not_change_the_log(self):
         self.start()
         text = re.sub(r"(?m)^log = .*$", "log = none", self.app.config.read_text())
@@ -263,7 +253,6 @@ class Configuration(ReloadTest):
         self.app.run("reinitialize", "login")
         self.assertIn("keeping the previous configuration", self.app.log())
 
-    @slow
     def test_new_servers_take_the_places_of_those_that_have_left(self):
         self.start(3)
         good = self.app.config.read_text()

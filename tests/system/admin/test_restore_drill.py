@@ -7,7 +7,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from fixture import BUILD, ClusterTest, master_key, slow, wait_until
+from fixture import BUILD, ClusterTest, master_key, wait_until
 from fixture.backup import take_backup
 from fixture.environment import TIMEOUT_S
 
@@ -40,14 +40,12 @@ class RestoreDrill(ClusterTest):
         self.assertIn("'<b>new' on token 'shared'", self.rehearse("--html", page))
         self.assertIn("&#60;b&#62;new", page.read_text())
 
-    @slow
     def test_it_needs_no_cluster(self):
         self.start()
         self.cluster.stop()
         self.assertIsNone(self.rehearse("--json", "--offline")["newer_keys"])
         self.cluster.start()
 
-    @slow
     def test_a_failure_names_its_objective(self):
         self.start(hsm=True)
         with_hsm = ["--json", "--server-config", self.server.config]
@@ -73,7 +71,6 @@ class RestoreDrill(ClusterTest):
             text=True,
         )
 
-    @slow
     def test_no_file_and_no_process_is_left(self):
         self.start()
         directory = self.cluster.directory / "empty"

@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from fixture import GCM, READABLE, TEST_POLICY, USER_PIN, attribute, backup, ck, made, mechanism
-from fixture import outcome, reference, slow, wait_until
+from fixture import outcome, reference, wait_until
 from fixture.clock import DAY, Clock
 from fixture.guide import GuideTest
 from fixture.rotation import GCM_ONLY, RotationTest, new_version, version
@@ -103,12 +103,10 @@ class Modes(CommandCase):
         self.start()
         self.check_staged_pair()
 
-    @slow
     def test_transparent_and_versioned_keys_keep_their_old_data(self):
         self.start()
         self.check_symmetric_modes()
 
-    @slow
     def test_all_modes_work_in_an_hsm(self):
         for mode in ("wrap", "native"):
             self.start(hsm=True, hsm_settings=f"min_hsms = 1\nmode = {mode}")
@@ -118,7 +116,6 @@ class Modes(CommandCase):
             for label in (b"tls", b"a", b"b"):
                 self.assertEqual({key.backend for key in self.versions(label).values()}, {"hsm"})
 
-    @slow
     def test_a_new_version_stays_in_the_back_end_of_the_key(self):
         self.start(hsm=True)
         key = self.user.generate_aes(LABEL=b"k")
@@ -127,7 +124,6 @@ class Modes(CommandCase):
         self.assertFalse(self.user.generate_aes().needs_hsm)
         self.assertTrue(new_version(self.user.rotate(key)).needs_hsm)
 
-    @slow
     def test_an_unsafe_mode_is_refused_with_the_reason(self):
         self.start(classes(wrong="mode: versioned, every: 1d"))
         self.user.generate_aes(LABEL=b"any-mode")
@@ -160,7 +156,6 @@ class Modes(CommandCase):
 
         self.assertEqual(self.key_json("rotate", "any-mode")["mode"], "staged")
 
-    @slow
     def test_a_key_keeps_the_mode_of_its_first_rotation(self):
         self.start()
         self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
@@ -170,7 +165,6 @@ class Modes(CommandCase):
         self.assert_command_fails(self.attempt("rotate", "k", "--mode", "staged"), "versioned")
         self.assertEqual(self.key_json("rotate", "k")["mode"], "versioned")
 
-    @slow
     def test_a_private_key_without_a_public_key_gets_a_whole_pair(self):
         self.start()
         generators = {"MODULUS": self.user.generate_rsa, "EC_POINT": self.user.generate_ec}
@@ -184,7 +178,6 @@ class Modes(CommandCase):
             self.assertEqual(attribute(public, "LABEL"), size.encode())
             self.assertEqual(attribute(public, "VERIFY"), b"\1")
 
-    @slow
     def test_promoting_a_previous_version_goes_back(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"k")
@@ -201,7 +194,6 @@ class Modes(CommandCase):
         self.assert_command_fails(self.attempt("retire", "k", "--version", "7"), "no version 7")
         self.assertEqual(self.key_json("rotate", "k")["version"], 3)
 
-    @slow
     def test_rotation_is_refused_at_the_limit_and_destroys_nothing(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
@@ -218,7 +210,6 @@ class Modes(CommandCase):
 
 
 class Compromise(CommandCase):
-    @slow
     def test_a_version_is_revoked_and_replaced_in_one_log_entry(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
@@ -245,7 +236,6 @@ class Compromise(CommandCase):
         records = self.cluster.final_audit_records("key.replace")
         self.assertEqual([record["outcome"] for record in records].count("proposed"), 1)
 
-    @slow
     def test_the_replacement_of_a_staged_key_is_current_at_once(self):
         self.start()
         _, key = self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
@@ -257,7 +247,6 @@ class Compromise(CommandCase):
         self.assert_ok(self.user.sign(self.find(b"tls", ck.CKO_PRIVATE_KEY)))
         self.assert_refused(self.user.sign(key), "KEY_FUNCTION_NOT_PERMITTED", "compromised")
 
-    @slow
     def test_no_server_uses_the_version_once_the_request_has_returned(self):
         self.start(size=3)
         leader = self.cluster.leader()
@@ -276,7 +265,6 @@ class Compromise(CommandCase):
 
 
 class Backups(CommandCase):
-    @slow
     def test_a_new_version_waits_for_a_backup(self):
         self.start(classes(gcm="mode: transparent, backup_first: true"))
         key = self.user.generate_aes(LABEL=b"gcm")
@@ -296,7 +284,6 @@ class Backups(CommandCase):
         self.reconnect()
         self.assert_ok(self.decrypt(key, newer))
 
-    @slow
     def test_a_backup_promotes_neither_a_staged_nor_a_retired_version(self):
         demand = "backup_first: true"
         self.start(classes(tls=f"mode: staged, {demand}", gcm=f"mode: versioned, {demand}"))
@@ -313,7 +300,6 @@ class Backups(CommandCase):
         self.assertEqual((self.current(b"tls"), self.current(b"gcm")), (1, 1))
         self.key("promote", "tls")
 
-    @slow
     def test_a_backup_during_a_suspension_leaves_the_version_to_the_next_one(self):
         self.start(classes(gcm="mode: transparent, backup_first: true"))
         key = self.user.generate_aes(LABEL=b"gcm")
@@ -324,7 +310,6 @@ class Backups(CommandCase):
             backup.take_backup(self.cluster)
             self.assertEqual(self.current(b"gcm"), current)
 
-    @slow
     def test_a_staged_replacement_is_current_after_the_backup(self):
         self.start(classes(tls="mode: staged, backup_first: true"))
         self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
@@ -335,7 +320,6 @@ class Backups(CommandCase):
         backup.take_backup(self.cluster)
         self.assert_ok(self.user.sign(self.find(b"tls", ck.CKO_PRIVATE_KEY)))
 
-    @slow
     def test_a_restore_does_not_reuse_the_number_of_a_lost_version(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
@@ -362,7 +346,6 @@ class Failover(CommandCase):
         wait_until(lambda: count_proposals() > before, "the leader proposes the rotation")
         leader.kill()
 
-    @slow
     def test_a_request_that_is_retried_across_leader_kills_adds_one_version(self):
         self.start(size=3)
         key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
@@ -384,7 +367,6 @@ class Failover(CommandCase):
             self.assertEqual(max(self.versions(b"k")), number)
             self.restart(leader)
 
-    @slow
     def test_concurrent_requests_prepare_one_version(self):
         self.start(size=3)
         _, key = self.user.generate_ec(LABEL=b"tls")
@@ -415,7 +397,6 @@ class Schedule(CommandCase):
         records = self.cluster.final_audit_records("key.rotate")
         return [record for record in records if record["identity"] == "system"]
 
-    @slow
     def test_the_leader_rotates_what_is_due_and_only_prepares_staged_keys(self):
         policy = classes(
             gcm="mode: transparent, every: 2d",
@@ -443,7 +424,6 @@ class Schedule(CommandCase):
         answers = [record for record in self.scheduled_records() if record["outcome"] == "answer"]
         self.assertEqual([record["rv"] for record in answers], [0] * 5)
 
-    @slow
     def test_a_generated_secret_is_rotated(self):
         self.start_with_clocks(classes(db="mode: versioned, every: 2d"))
         self.assert_ok(self.user.call(secret_put={"name": "db-given", "value": b"password"}))
@@ -458,7 +438,6 @@ class Schedule(CommandCase):
         self.assertEqual(len(values), 3)
         self.assertEqual(self.find(b"db-given", ck.CKO_DATA).key_version, 1)
 
-    @slow
     def test_a_key_that_cannot_be_rotated_is_tried_once_in_each_pass(self):
         policy = classes(bad="mode: versioned, every: 2d", ok="mode: staged, every: 2d")
         self.start_with_clocks(policy)
@@ -475,7 +454,6 @@ class Schedule(CommandCase):
         refusals = [record for record in self.scheduled_records() if record.get("rv")]
         self.assertEqual(len(refusals), 1)
 
-    @slow
     def test_each_key_is_rotated_once_although_leaders_die(self):
         self.start_with_clocks(classes(k="mode: transparent, every: 2d"), size=3)
         labels = [b"k%d" % i for i in range(100)]
@@ -503,7 +481,6 @@ class Schedule(CommandCase):
 
 
 class Guide(GuideTest):
-    @slow
     def test_the_commands_in_the_documentation_print_what_it_shows(self):
         self.cluster = self.start_cluster()
         self.cluster.new_token()

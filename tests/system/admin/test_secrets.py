@@ -9,7 +9,9 @@ import signal
 import subprocess
 import sys
 
-from fixture import BUILD, USER_PIN, slow, wait_until
+import pytest
+
+from fixture import BUILD, USER_PIN, wait_until
 from fixture.backup import take_backup
 from fixture.environment import TIMEOUT_S
 from fixture.guide import GuideTest
@@ -111,12 +113,10 @@ class SecretCommandTest(GuideTest):
 
 
 class Commands(SecretCommandTest):
-    @slow
     def test_the_commands_in_the_documentation_work_as_shown(self):
         self.start(3)
         self.run_guide("docs/secrets.md")
 
-    @slow
     def test_values_are_stored_exactly_and_mistakes_store_nothing(self):
         self.start()
         value = b"\0" + os.urandom(65534) + b"\n"
@@ -145,7 +145,6 @@ class Commands(SecretCommandTest):
         self.assertEqual(self.output(self.secret("get", "a", "--field", "y")), b"[2]")
         self.assert_fails(self.secret("get", "a", "--field", "z"), 1, "no field 'z'")
 
-    @slow
     def test_the_prompt_hides_the_value_and_a_terminal_gets_only_text(self):
         self.start()
 
@@ -159,7 +158,6 @@ class Commands(SecretCommandTest):
         status, shown = self.on_terminal(["get", "a"])
         self.assertEqual((status, b"\x1b" in shown), (1, False), shown)
 
-    @slow
     def test_an_officer_manages_secrets_without_a_pin(self):
         self.start()
         self.variables["KEYMOOT_CONF"] = str(self.directory / "officer.conf")
@@ -176,7 +174,6 @@ class Commands(SecretCommandTest):
         self.output(self.secret("delete", "1", "--yes"))
         self.assertEqual(self.output(self.secret("list")), b"no secrets\n")
 
-    @slow
     def test_a_deletion_can_be_canceled_during_the_waiting_period(self):
         self.start(policy=WAITING_POLICY)
         self.assert_ok(self.user.put_secret("a", b"1"))
@@ -193,7 +190,6 @@ class Commands(SecretCommandTest):
         self.assertEqual(self.output(self.secret("get", "a")), b"2")
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 
-    @slow
     def test_the_marker_of_a_deletion_is_not_a_value(self):
         self.start()
         self.assert_ok(self.user.put_secret("plain", b"{}"))
@@ -208,7 +204,6 @@ class Commands(SecretCommandTest):
         self.assert_ok(self.user.put_secret("a", b"3"))
         self.assertEqual(self.listed("status")["a"], "ok")
 
-    @slow
     def test_a_secret_that_the_schedule_cannot_rotate_is_reported(self):
         self.start(policy=SCHEDULE_POLICY)
         self.assert_ok(self.user.put_secret("supplied", b"x"))
@@ -220,7 +215,6 @@ class Commands(SecretCommandTest):
             self.assertEqual(process.returncode, 6, process.stderr)
             self.assertRegex(process.stdout, b"supplied .*overdue: the cluster did not generate")
 
-    @slow
     def test_a_leaked_secret_can_be_suspended_and_revoked(self):
         self.start()
         self.user.generate_aes(LABEL=b"a")
@@ -246,7 +240,6 @@ class Commands(SecretCommandTest):
         self.assert_ok(self.user.put_secret("a", b"3"))
         self.assertEqual(self.output(self.secret("get", "a")), b"3")
 
-    @slow
     def test_the_status_counts_versions_that_no_backup_contains(self):
         self.start()
         self.assert_ok(self.user.put_secret("a", b"1"))
@@ -257,7 +250,6 @@ class Commands(SecretCommandTest):
         self.assert_ok(self.user.put_secret("a", b"2"))
         self.assertEqual(self.cluster.status().keys_since_backup, 1)
 
-    @slow
     def test_pkcs11_applications_read_the_current_version(self):
         self.start()
         self.assert_ok(self.user.put_secret("a", b"old"))
@@ -271,7 +263,6 @@ class Commands(SecretCommandTest):
         value = self.output(self.secret("get", "a"))
         self.assertEqual((self.directory / "read").read_bytes(), value)
 
-    @slow
     def test_a_list_has_each_name_once_and_no_keys(self):
         self.start()
         self.user.generate_aes(LABEL=b"s/key")
@@ -286,7 +277,6 @@ class Commands(SecretCommandTest):
         )
         self.assertNotIn("s/0", self.cluster.run("key", "list", "--token", "shop"))
 
-    @slow
     def test_an_outage_and_a_wrong_pin_have_their_own_exit_statuses(self):
         self.start()
         self.assert_ok(self.user.put_secret("a", b"x"))
@@ -320,7 +310,6 @@ class Exec(SecretCommandTest):
         process = self.execute("--secret", "A=a/1", "--secret", "B=missing", "echo", "started")
         self.assert_fails(process, 125, "secret 'missing'")
 
-    @slow
     def test_the_exit_statuses_are_those_of_env(self):
         self.start()
         self.assert_ok(self.user.put_secret("a", b"x"))
@@ -345,7 +334,6 @@ class Disclosure(SecretCommandTest):
     def pending_approvals(self, process):
         return re.findall(r"approval (\w+) is pending", process.stderr.decode())
 
-    @slow
     def test_a_value_is_in_no_file_message_or_approval(self):
         self.start(3)
         for server in self.cluster.servers:
@@ -384,7 +372,7 @@ class Disclosure(SecretCommandTest):
         for form in (marker, marker.hex().encode()):
             self.assertFalse(any(form in text for text in texts))
 
-    @slow
+    @pytest.mark.core_dumps
     def test_a_command_that_holds_a_value_dumps_no_core(self):
         self.start()
         self.assert_ok(self.user.put_secret("a", b"x" * 65536))
@@ -403,6 +391,5 @@ class Disclosure(SecretCommandTest):
             self.assertEqual(ended.si_status, signal.SIGQUIT)
             return ended.si_code == os.CLD_DUMPED
 
-        if not dumps_core("yes"):
-            self.skipTest("this system writes no core dumps")
+        self.assertTrue(dumps_core("yes"))
         self.assertFalse(dumps_core("keymoot", "secret", "get", "a", "--token", "shop"))

@@ -10,7 +10,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from fixture import BUILD, USER_PIN, ClusterTest, require_ok, scripted_hsm, slow, wait_until
+from fixture import BUILD, USER_PIN, ClusterTest, require_ok, scripted_hsm, wait_until
 from fixture import mechanism, template
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
@@ -136,11 +136,9 @@ class Generation(SlowHsmTest):
     def test_a_token_key_in_12_seconds(self):
         self.check(12, "rsa", "token")
 
-    @slow
     def test_an_hsm_that_does_not_block_and_a_short_request_deadline(self):
         self.check(4, "aes", "token", blocks=False, request_timeout_ms=100)
 
-    @slow
     def test_a_token_key_in_240_seconds(self):
         self.check(240, "rsa", "token")
 
@@ -158,7 +156,6 @@ class Generation(SlowHsmTest):
             self.assert_succeeds(generator)
         self.assert_totals(started=4, on_token=4)
 
-    @slow
     def test_a_new_key_waits_for_its_proof_by_a_busy_hsm(self):
         self.start(size=2)
         first = self.application("aes", "token", zone="b")
@@ -176,7 +173,6 @@ class Generation(SlowHsmTest):
 
 
 class BuiltinGeneration(ClusterTest):
-    @slow
     def test_a_key_that_outlasts_the_request_timeout_is_delivered(self):
         cluster = self.start_cluster(request_timeout_ms=1000)
         (server,) = cluster.servers
@@ -225,7 +221,6 @@ class Faults(SlowHsmTest):
         self.assert_ok(self.user.destroy(self.user.find(LABEL=b"new").objects.objects[0]))
         wait_until(lambda: hsm_objects(server) < before, "all three keys have left the HSM")
 
-    @slow
     def test_the_client_leaves_a_frozen_server(self):
         self.start()
         generator, server = self.start_generation()
@@ -237,7 +232,6 @@ class Faults(SlowHsmTest):
         self.await_state(server, "up")
         self.assert_totals(started=2, on_token=1)
 
-    @slow
     def test_a_generation_outlasts_dropped_connections(self):
         self.start(size=1)
         forwarder = self.enterContext(Forwarder(self.cluster, self.servers[0]))
@@ -250,7 +244,6 @@ class Faults(SlowHsmTest):
         self.assert_succeeds(generator)
         self.assert_totals(started=1, on_token=1)
 
-    @slow
     def test_shutdown_does_not_wait_for_the_hsm(self):
         self.start()
         generator, server = self.start_generation()
@@ -259,7 +252,6 @@ class Faults(SlowHsmTest):
         self.assert_succeeds(generator)
         self.assert_totals(started=2, on_token=1)
 
-    @slow
     def test_a_hung_generation_restarts_the_library(self):
         self.start(hsm_settings="generate_timeout_s = 4")
         generator, server = self.start_generation()
@@ -269,7 +261,6 @@ class Faults(SlowHsmTest):
         self.await_state(server, "up")
         self.assert_totals(started=2, on_token=1)
 
-    @slow
     def test_a_stopped_library_does_not_pass_for_a_busy_one(self):
         self.start()
         generator, server = self.start_generation()
@@ -277,7 +268,6 @@ class Faults(SlowHsmTest):
         with server.hsm_paused():
             self.assert_succeeds(generator)
 
-    @slow
     def test_the_key_survives_a_change_of_leader(self):
         self.start()
         leader = self.cluster.leader()
@@ -289,7 +279,6 @@ class Faults(SlowHsmTest):
         self.assert_succeeds(generator)
         self.assert_totals(started=2 if server is leader else 1, on_token=1)
 
-    @slow
     def test_a_call_that_fails_without_a_quorum_leaves_no_key(self):
         self.start()
         generator, server = self.start_generation()
@@ -307,7 +296,6 @@ class Faults(SlowHsmTest):
         self.assert_succeeds(self.application("rsa", "session", zone=server.name))
         self.assert_totals(started=2, on_token=0)
 
-    @slow
     def test_a_ceremony_waits_for_its_transport_key(self):
         self.start(size=1)
         (server,) = self.servers

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The output of `keymoot cluster status`: round trips, lag, and why a server does not serve."""
 
-from fixture import ClusterTest, slow, wait_until
+from fixture import ClusterTest, wait_until
 
 
 class Status(ClusterTest):
@@ -17,7 +17,6 @@ class Status(ClusterTest):
         self.assertFalse(cluster.member_status(a)["serving"])
         self.assertIn("not serving: a: ", cluster.run("cluster", "status"))
 
-    @slow
     def test_every_server_reports_its_round_trips_and_a_lost_one_lags(self):
         cluster = self.start_cluster(3)
         leader = cluster.leader()
@@ -37,7 +36,6 @@ class Status(ClusterTest):
         wait_until(lambda: measured_by_follower() == {leader.name}, "the lost server is left out")
         self.assertGreater(cluster.member_status(lost)["lag"], 0)
 
-    @slow
     def test_a_follower_notices_peers_that_are_connected_but_silent(self):
         cluster = self.start_cluster(3)
         leader = cluster.leader()
@@ -50,7 +48,6 @@ class Status(ClusterTest):
         with leader.paused(), other.paused():
             wait_until(lambda: "majority of the servers is lost" in problem(), "it says why")
 
-    @slow
     def test_a_server_whose_hsm_is_not_in_use_says_so(self):
         cluster = self.start_cluster(hsm=True)
         (server,) = cluster.servers

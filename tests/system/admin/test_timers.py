@@ -3,7 +3,7 @@
 
 import json
 
-from fixture import ClusterTest, is_ok, mechanism, reference, slow, wait_until
+from fixture import ClusterTest, is_ok, mechanism, reference, wait_until
 from fixture.clock import Disk
 from fixture.members import replace, wait_until_bound
 
@@ -69,7 +69,6 @@ class Timers(ClusterTest):
             settings(cluster), {"election_ms": 2000, "lease_ms": 7000, "leader_zone": None}
         )
 
-    @slow
     def test_servers_with_different_initial_timers_agree(self):
         cluster = self.start_cluster(3)
         before = wait_until(lambda: settings(cluster), "the first leader has written the settings")
@@ -84,7 +83,6 @@ class Timers(ClusterTest):
             wait_until(lambda: cluster.member_status(server)["serving"], f"{server.name} serves")
         self.assertEqual(settings(cluster), before)
 
-    @slow
     def test_a_follower_with_a_hung_disk_does_not_block_revocations(self):
         cluster = self.start_cluster(3, initial_election_ms=1500)
         disks = with_slow_disks(cluster)
@@ -102,7 +100,6 @@ class Timers(ClusterTest):
         self.assert_refused(user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
         follower.kill()
 
-    @slow
     def test_timers_that_are_too_short_for_the_disks_can_be_corrected(self):
         cluster = self.start_cluster(3, initial_election_ms=3000)
         disks = with_slow_disks(cluster)
@@ -117,7 +114,6 @@ class Timers(ClusterTest):
         self.assertEqual(settings(cluster)["election_ms"], 3000)
         self.assertIn("no stable leader", "".join(s.log() for s in cluster.servers))
 
-    @slow
     def test_a_long_lease_delays_nothing_while_all_servers_answer(self):
         cluster = self.start_cluster(3)
         set_timers(cluster, "--lease", "1h")

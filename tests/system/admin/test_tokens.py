@@ -5,7 +5,7 @@ import json
 import os
 import urllib.request
 
-from fixture import SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, made, slow, wait_until
+from fixture import SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, made, wait_until
 from fixture.application import Application
 from fixture.backup import restore, take_backup
 from fixture.enrollment import enroll, revoke, succeeded
@@ -85,7 +85,6 @@ class LifeCycle(TokenTest):
         again = successor.import_secret(value)
         self.assert_refused(successor.encrypt(again), "KEY_FUNCTION_NOT_PERMITTED")
 
-    @slow
     def test_an_operators_c_inittoken_names_the_role(self):
         self.start()
         self.create()
@@ -108,7 +107,6 @@ quotas: {tokens_per_identity: 1}
 
 
 class UnderPolicy(TokenTest):
-    @slow
     def test_rules_and_quotas_apply(self):
         self.start()
         self.create("other")
@@ -131,7 +129,6 @@ class UnderPolicy(TokenTest):
 
 
 class Creation(TokenTest):
-    @slow
     def test_generated_pins_are_only_in_private_files(self):
         self.start()
         so_pin, user_pin = (self.cluster.directory / name for name in ("so", "user"))
@@ -157,7 +154,6 @@ class Creation(TokenTest):
             self.assertEqual(path.stat().st_mode & 0o777, 0o600)
             self.assertNotIn(pin, written)
 
-    @slow
     def test_pins_are_typed_twice_and_not_shown(self):
         self.start()
         create = ["token", "create", "web", "--owner", "client/app", "--config", self.config]
@@ -176,7 +172,6 @@ class Creation(TokenTest):
         self.assertNotIn(b"pin of the", terminal.output)
         self.owner_of("web").login().as_so()
 
-    @slow
     def test_a_revoked_owner_is_reported(self):
         self.start()
 
@@ -189,7 +184,6 @@ class Creation(TokenTest):
         enroll(self.cluster, "client/app")
         self.assertNotIn("revoked", warnings("second"))
 
-    @slow
     def test_mistakes_create_nothing(self):
         self.start()
         for owner in ("app", "operator/ops", "client/App", "client/a/b", "client/" + "x" * 300):
@@ -208,7 +202,6 @@ class Creation(TokenTest):
 
 
 class Deletion(TokenTest):
-    @slow
     def test_only_the_token_that_was_shown_is_deleted(self):
         self.start()
 
@@ -234,7 +227,6 @@ class Deletion(TokenTest):
             self.assertIn(reason, terminal.output)
             self.assertEqual(len(self.listing()["tokens"]), 1)
 
-    @slow
     def test_no_server_uses_a_key_afterwards_and_a_retry_succeeds(self):
         self.start(3)
         user = self.create()
@@ -256,7 +248,6 @@ class Deletion(TokenTest):
         self.assert_ok(self.cluster.officer(server=other).submit(request))
         self.assert_refused(stale.encrypt(key), "TOKEN_NOT_PRESENT")
 
-    @slow
     def test_native_keys_leave_the_hsm_and_revoked_ones_cannot_return(self):
         self.start(hsm=True, hsm_settings="mode = native")
         hsm = Hsm(self.cluster.servers[0])
@@ -289,7 +280,6 @@ class Pins(TokenTest):
         rows = self.listing()["pin_failures"]
         return {(row["identity"], row["pin"], row["failed"], row["locked"]) for row in rows}
 
-    @slow
     def test_lockouts_are_visible_and_unlocking_logs_nobody_out(self):
         self.start(policy=TEST_POLICY)
         server = self.cluster.servers[0]
@@ -327,7 +317,6 @@ class Pins(TokenTest):
         assert_lockouts(0)
         user.generate_aes()
 
-    @slow
     def test_a_reset_ends_only_the_logins_with_that_pin(self):
         self.start()
         user = self.create()
@@ -353,7 +342,6 @@ class Pins(TokenTest):
         self.assert_refused(user.try_pin(USER_PIN), "PIN_INCORRECT")
         self.assert_ok(user.login(new.read_bytes()).encrypt(key))
 
-    @slow
     def test_a_reset_needs_a_new_pin(self):
         self.start()
         user = self.create()

@@ -3,7 +3,7 @@
 
 import re
 
-from fixture import TEST_POLICY, USER_PIN, slow
+from fixture import TEST_POLICY, USER_PIN
 from fixture.application import Application
 from fixture.backup import Backup, printed_shares, restore
 from fixture.environment import SOURCE
@@ -86,10 +86,8 @@ class TransparentRotation(GuideTest):
         self.rotate(rotate, ROTATIONS + 1)
         application.run("protect", "check-all")
 
-    @slow
     def test_ten_rotations_with_the_builtin_back_end(self):
         self.check_ten_rotations(hsm=False)
 
-    @slow
     def test_ten_rotations_in_hsms(self):
         self.check_ten_rotations(hsm=True)

@@ -1,18 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 # Clusters of real servers: failover, membership, recovery, upgrades and faults.
-noinst_PROGRAMS += tests/system/cluster/relay tests/system/cluster/lost_reply \
+check_PROGRAMS += tests/system/cluster/relay tests/system/cluster/lost_reply \
 	tests/system/cluster/hostile_client tests/system/cluster/load tests/system/cluster/check_history \
 	tests/system/cluster/link_emulator tests/system/cluster/last_use
 check_PROGRAMS += tests/system/cluster/poison_log
 dist_check_SCRIPTS += tests/system/cluster/upgrade tests/system/cluster/test-bad-entry.sh \
-	tests/system/cluster/test-dev.sh tests/system/cluster/test-daemon.sh \
-	tests/system/cluster/short tests/system/cluster/test-members.sh \
+	tests/system/cluster/test-dev.sh tests/system/cluster/test-daemon.sh \ tests/system/cluster/test-members.sh \
 	tests/system/cluster/test-recovery.sh tests/system/cluster/leases \
 	tests/system/cluster/test-check-history.sh
-TESTS += tests/system/cluster/test-bad-entry.sh tests/system/cluster/test-dev.sh \
-	tests/system/cluster/test-daemon.sh tests/system/cluster/short \
-	tests/system/cluster/test-members.sh tests/system/cluster/test-recovery.sh \
-	tests/system/cluster/leases tests/system/cluster/test-check-history.sh
 EXTRA_DIST += tests/system/cluster/faults tests/system/cluster/faults.def \
 	tests/system/cluster/faults_page.sh tests/system/cluster/fault_kinds.sh \
 	tests/system/cluster/fault_injector.c tests/system/cluster/run \
@@ -33,19 +28,15 @@ tests_system_cluster_lost_reply_LDADD = -ldl
 tests_system_cluster_poison_log_LDADD = $(unit_libs)
 
 # Preloaded into servers.
-noinst_DATA += tests/system/cluster/fault_injector.so
+check_DATA += tests/system/cluster/fault_injector.so
 CLEANFILES += tests/system/cluster/fault_injector.so
 tests/system/cluster/fault_injector.so: tests/system/cluster/fault_injector.c
 	$(AM_V_CC)mkdir -p $(@D) && \
 		$(CC) $(AM_CPPFLAGS) $(AM_CFLAGS) $(CFLAGS) -fPIC -shared -o $@ $< -ldl
 
-.PHONY: check-cluster check-faults check-upgrade
-check-cluster: all
-	$(run_test)/system/cluster/run all
-	$(run_test)/system/cluster/leases all
-
+.PHONY: check-faults check-upgrade
 # Injects each fault (or those in FAULTS), then pairs for PAIRS seconds. Updates docs/faults.md.
-check-faults: all
+check-faults: test-programs
 	$(run_test)/system/cluster/faults $(FAULTS); rc=$$?; \
 	test -z "$(PAIRS)" || $(run_test)/system/cluster/faults pairs $(PAIRS) || rc=1; \
 	$(run_test)/system/cluster/faults page >faults.md && mv faults.md $(srcdir)/docs/ && exit $$rc
@@ -53,7 +44,7 @@ check-faults: all
 # A rolling upgrade and downgrade. Nothing is released yet, so the older server is this source,
 # limited to the previous feature level.
 old_build = $(abs_top_builddir)/upgrade
-check-upgrade: all
+check-upgrade: test-programs
 	mkdir -p '$(old_build)'
 	cd '$(old_build)' && '$(abs_top_srcdir)/configure' -q CC='$(CC)' CFLAGS='$(CFLAGS)' \
 		CPPFLAGS=-DKM_FEATURE_LEVEL=3

@@ -30,7 +30,7 @@ class Browser:
     """A script error, a CSP violation or a failed request fails the test when it ends."""
 
     def __init__(self, test, url):
-        # Only these tests need the package.
+        # pytest imports this file also where the package is not installed.
         from selenium import webdriver
         from selenium.webdriver.chrome.service import Service
 

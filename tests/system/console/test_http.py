@@ -6,8 +6,8 @@ import socket
 from pathlib import Path
 from urllib.parse import urlencode
 
-from console import Console
-from fixture import ClusterTest, slow, wait_until
+from .console import Console
+from fixture import ClusterTest, wait_until
 
 EXIT_FAILED, EXIT_REFUSED = 1, 4
 DATA_PATHS = ["/api/state", "/api/keys", "/api/violations", "/api/audit"]
@@ -93,7 +93,6 @@ class Http(ClusterTest):
         self.assertEqual(result.returncode, EXIT_REFUSED)
         self.assertIn("client/app cannot use the console", result.stderr)
 
-    @slow
     def test_a_search_cannot_pass_other_options_or_commands(self):
         console = Console(self, self.cluster, identity="officer/officer")
         marker = self.cluster.directory / "marker"
@@ -115,7 +114,6 @@ class Http(ClusterTest):
         for query in "offset=-1", "offset=99999999999999999999", "search=%ff", "state=%00":
             self.assertEqual(console.get(f"keys?{query}")["rows"], [])
 
-    @slow
     def test_idle_connections_and_large_requests_do_not_block_the_user(self):
         console = Console(self, self.cluster)
         host, _, port = console.authority.partition(":")
@@ -126,7 +124,6 @@ class Http(ClusterTest):
         self.assertEqual(console.request("/", "POST", **{"Content-Length": 2**40}).status, 405)
         self.assertEqual(console.source("status")["state"], "ok")
 
-    @slow
     def test_polling_neither_scans_again_nor_adds_audit_records(self):
         console = Console(self, self.cluster)
         scans = {name: console.source(name) for name in ("keys", "violations", "verification")}
@@ -147,7 +144,6 @@ class Http(ClusterTest):
         operations = [record["op"] for record in records if "auditor" in record.get("identity", "")]
         self.assertEqual(operations, ["audit.read"])
 
-    @slow
     def test_an_operator_causes_no_denials(self):
         console = Console(self, self.cluster, identity="operator/ops")
 
@@ -160,7 +156,6 @@ class Http(ClusterTest):
         records = self.cluster.servers[0].audit_records()
         self.assertEqual([record for record in records if record.get("denied")], [])
 
-    @slow
     def test_the_commands_that_it_uses(self):
         for _ in range(600):
             self.user.generate_aes()

@@ -11,9 +11,11 @@ import subprocess
 import threading
 from pathlib import Path
 
-from browser import VIEWS, Browser
-from console import Console
-from fixture import BUILD, ClusterTest, ck, is_ok, mechanism, slow, wait_until
+import pytest
+
+from .browser import VIEWS, Browser
+from .console import Console
+from fixture import BUILD, ClusterTest, ck, is_ok, mechanism, wait_until
 from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
 from fixture.enrollment import wait_until_seen
@@ -49,6 +51,7 @@ HOSTILE_LABELS = {
 }
 
 
+@pytest.mark.browser
 class Page(ClusterTest):
     def open(self, *options, **settings):
         self.console = Console(self, self.cluster, *options, **settings)
@@ -80,7 +83,6 @@ class Page(ClusterTest):
             wait_until(lambda: "…" not in self.page.text("#content"), f"{view} is complete")
             self.page.check_layout(f"{name}-{view}")
 
-    @slow
     def test_the_verdict_and_the_charts_of_a_healthy_cluster(self):
         self.cluster = self.start_cluster(3, policy=RULES + CLASSES, initial_election_ms=3000)
         user = self.cluster.new_token("pay")
@@ -102,7 +104,6 @@ class Page(ClusterTest):
             page.wait_for("requests/s")
             self.check_all_views("healthy")
 
-    @slow
     def test_the_verdict_follows_the_servers(self):
         self.cluster = self.start_cluster(3, initial_election_ms=3000)
         self.open()
@@ -138,7 +139,6 @@ class Page(ClusterTest):
         self.cluster.start()
         page.wait_for("3 of 3 servers are serving")
 
-    @slow
     def test_an_empty_cluster_and_a_console_that_stops(self):
         self.cluster = self.start_cluster(3, initial_election_ms=3000)
         self.open()
@@ -172,7 +172,6 @@ class Page(ClusterTest):
         page.wait_for("The console is not responding")
         self.assertNotIn("Serving", page.text())
 
-    @slow
     def test_hostile_labels_alerts_approvals_and_violations(self):
         self.cluster = self.start_cluster(policy=RULES)
         user = self.cluster.new_token("<b>&amp;</b>")
@@ -218,7 +217,6 @@ alerts: [{{id: leak, when: export}}]
         page.run("document.body.setAttribute('style', 'color: red')")
         self.assertIn("Content Security Policy", str(page.take_errors()))
 
-    @slow
     def test_a_changed_audit_log_is_a_problem(self):
         self.cluster = self.start_cluster()
         self.cluster.new_token("pay").generate_aes(LABEL=b"card-1")
@@ -233,7 +231,6 @@ alerts: [{{id: leak, when: export}}]
         self.page.open("audit", "Failed.")
         self.page.check_layout("damaged-audit")
 
-    @slow
     def test_dropped_audit_records_are_not_called_verified(self):
         limits = "audit: {quota: 1MiB, when_full: drop-oldest}\n"
         self.cluster = self.start_cluster(policy=RULES + limits)
@@ -253,7 +250,6 @@ alerts: [{{id: leak, when: export}}]
         self.page.open("audit", "The older records of 1 log are absent and were not verified")
         self.page.check_layout("shortened-audit")
 
-    @slow
     def test_a_long_list_of_failures_does_not_hide_a_locked_pin(self):
         self.cluster = self.start_cluster(policy=RULES)
         for i in range(10):
@@ -272,7 +268,6 @@ alerts: [{{id: leak, when: export}}]
         self.assertEqual([row["locked"] for row in listed], [False] * ROWS_MAX)
         self.page.wait_for("1 PIN is locked", "keymoot token list")
 
-    @slow
     def test_expiring_and_expired_client_certificates_are_problems(self):
         self.cluster = self.start_cluster()
         clock = Clock(self.cluster.servers[0])
@@ -292,7 +287,6 @@ alerts: [{{id: leak, when: export}}]
         self.page.wait_for("1 client certificate has expired", "client/late expired")
         self.page.check_layout("certificates-overview")
 
-    @slow
     def test_without_permission_charts_or_token(self):
         self.cluster = self.start_cluster()
         self.open("--chart-js", "/none/chart.js", identity="operator/ops")
@@ -307,7 +301,7 @@ alerts: [{{id: leak, when: export}}]
         page.driver.get(f"http://{self.console.authority}/#token=00")
         page.wait_for("This page has no valid token")
 
-    @slow
+    @pytest.mark.minutes
     def test_100000_keys(self):
         self.cluster = self.start_cluster()
         self.cluster.new_token("large")

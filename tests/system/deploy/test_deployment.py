@@ -1,10 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands of docs/deployment.md on the hosts that the script `run` has booted."""
+"""Runs the commands of docs/deployment.md with the packages, on hosts that run systemd."""
 
+import os
 import re
 import subprocess
+import tempfile
 import time
 import unittest
+from unittest import mock
+
+import pytest
 
 from fixture.environment import SOURCE
 from fixture.guide import Result
@@ -65,6 +70,16 @@ class Deployment(unittest.TestCase):
     def setUp(self):
         self.fingerprints = {}
 
+    def boot_hosts(self):
+        packages = self.enterContext(tempfile.TemporaryDirectory())
+        subprocess.run([SOURCE / "contrib/build-packages", packages], check=True)
+
+        command = [SOURCE / "tests/system/deploy/boot", packages]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        directory = self.enterContext(subprocess.Popen(command, **pipes)).stdout.readline().strip()
+        self.assertTrue(directory, "the hosts did not boot")
+        self.enterContext(mock.patch.dict(os.environ, HOSTS_DIR=directory))
+
     def check(self, host, command, expected):
         # The operator types the fingerprint that the requesting server has shown.
         sponsored = re.search(r"hsm sponsor .* (\w+)\.request", command)
@@ -102,7 +117,11 @@ class Deployment(unittest.TestCase):
             self.assertIn(words[0], ["keymoot", "ssh", "scp"])
             self.assertNotRegex(" ".join(words), "[<>]")
 
+    @pytest.mark.minutes
+    @pytest.mark.namespaces
+    @pytest.mark.program("debootstrap", "systemd-nspawn", "ssh-keygen")
     def test_the_commands_work_as_shown(self):
+        self.boot_hosts()
         for step in STEP.finditer(GUIDE):
             for host in hosts_of(step):
                 self.check(host, step["command"], step["output"])

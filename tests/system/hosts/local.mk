@@ -7,12 +7,3 @@ EXTRA_DIST += tests/system/hosts/run tests/system/hosts/hosts.sh \
 	tests/system/hosts/gnutls.sh tests/system/hosts/soak tests/system/hosts/luks.sh \
 	tests/system/hosts/nginx-rotation.sh tests/system/hosts/agent.sh \
 	tests/system/hosts/mariadb.sh tests/system/hosts/sops.sh
-
-.PHONY: check-hosts check-soak
-check-hosts: all
-	$(run_test)/system/hosts/run
-	$(run_test)/system/hosts/adopted
-
-# Takes 30 minutes, or SOAK_MINUTES.
-check-soak: all
-	$(run_test)/system/hosts/soak

@@ -6,11 +6,10 @@ import socket
 import ssl
 import subprocess
 
-from fixture.case import slow
 from fixture.cluster import TEST_POLICY
 from fixture.enrollment import revoke, succeeded
 from fixture.environment import TIMEOUT_S, wait_until
-from monitoring_case import SERVER_NAME, MonitoringTest, https_address
+from .monitoring_case import SERVER_NAME, MonitoringTest, https_address
 
 CONNECTIONS_MAX = 128
 CONNECTIONS_PER_ADDRESS = 16
@@ -54,7 +53,6 @@ class Https(MonitoringTest):
         self.assertEqual(status, 403)
         self.assertIn("revoked", text)
 
-    @slow
     def test_the_policy_can_limit_an_auditor_to_metrics_or_deny_them(self):
         rules = """
   - {id: monitoring, who: auditor/prometheus, forbid: [audit]}
@@ -67,7 +65,6 @@ class Https(MonitoringTest):
         self.assert_refused(reply, "ACTION_PROHIBITED", "monitoring")
         self.assertEqual(self.get("/metrics", "auditor/blind")[0], 403)
 
-    @slow
     def test_a_certificate_of_another_ca_is_refused(self):
         self.start_with_https()
         other = self.cluster.directory / "other"
@@ -81,7 +78,6 @@ class Https(MonitoringTest):
         self.assertIn("not valid here", text)
         wait_until(lambda: "its CA is not in" in self.cluster.servers[0].log(), "it is logged")
 
-    @slow
     def test_a_certificate_is_useless_without_its_key(self):
         self.start_with_https()
         cert, key = self.files_of("auditor/prometheus")
@@ -98,7 +94,6 @@ class Https(MonitoringTest):
             self.get("/metrics", connection=connection)
         self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
 
-    @slow
     def test_tls_1_2_is_refused(self):
         self.start_with_https()
         context = ssl.create_default_context(cafile=self.cluster.directory / "pki/ca.crt")
@@ -107,7 +102,6 @@ class Https(MonitoringTest):
         with self.assertRaises(OSError):
             context.wrap_socket(self.connect_plain("127.0.2.1"), server_hostname=SERVER_NAME)
 
-    @slow
     def test_health_gives_no_reason(self):
         self.start_with_https(3)
         for server in self.cluster.servers[1:]:
@@ -117,7 +111,6 @@ class Https(MonitoringTest):
         self.assertEqual(self.get("/health"), (503, "unavailable\n"))
         self.assertIn("\nkeymoot_healthy 0\n", self.get("/metrics", "auditor/prometheus")[1])
 
-    @slow
     def test_a_renewed_certificate_is_used_without_a_restart(self):
         self.start_with_https()
         pki = self.cluster.directory / "pki"
@@ -132,7 +125,6 @@ class Https(MonitoringTest):
         wait_until(is_presented, "it is presented")
         self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
 
-    @slow
     def test_a_ca_that_restricts_dns_names_still_issues_valid_certificates(self):
         self.start_with_https()
         corp = self.cluster.directory / "corp"
@@ -150,7 +142,6 @@ class Https(MonitoringTest):
         self.cluster.run_offline("pki", "issue", "--dir", corp, *options)
         openssl("verify -CAfile ca.crt a.crt")
 
-    @slow
     def test_a_flood_from_one_address_does_not_block_another(self):
         self.start_with_https()
 
@@ -160,7 +151,6 @@ class Https(MonitoringTest):
 
         self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
 
-    @slow
     def test_a_flood_from_many_addresses_affects_only_new_http_connections(self):
         self.start_with_https()
         scrape = self.connect_tls(self.files_of("auditor/prometheus"), source="127.0.1.1")
@@ -173,7 +163,6 @@ class Https(MonitoringTest):
             connection.close()
         self.assertEqual(self.get("/health")[0], 200)
 
-    @slow
     def test_a_handshake_that_never_ends_is_cut_off(self):
         self.start_with_https()
         connection = self.connect_plain("127.0.2.1")
@@ -188,7 +177,6 @@ class Https(MonitoringTest):
 
         wait_until(trickle, "the server closes the connection")
 
-    @slow
     def test_malformed_requests_are_refused(self):
         self.start_with_https()
 

@@ -4,13 +4,13 @@
 import time
 
 from fixture.backup import take_backup
-from fixture.case import ClusterTest, slow
+from fixture.case import ClusterTest
 from fixture.cluster import TEST_POLICY
 from fixture.enrollment import enroll, revoke, succeeded
 from fixture.environment import wait_until
 from fixture.messages import GCM
 from fixture.rotation import GCM_ONLY
-from monitoring_case import samples, total
+from .monitoring_case import samples, total
 
 NAMES_MAX = 200
 NAMES_PER_OWNER = 32
@@ -75,7 +75,6 @@ class Metrics(ClusterTest):
         records = self.cluster.final_audit_records("metrics")
         self.assertEqual(len(records), 1, "only the denial is audited")
 
-    @slow
     def test_a_server_without_a_lease_still_answers(self):
         cluster = self.start_cluster(3)
         auditor = cluster.auditor()
@@ -88,7 +87,6 @@ class Metrics(ClusterTest):
         self.assertEqual(total(auditor, "member_up", member="b"), 0)
         self.assertEqual(total(auditor, "member_is_voter"), 3)
 
-    @slow
     def test_rotations_are_counted_and_a_suspended_key_becomes_overdue(self):
         self.start()
         user = self.cluster.new_token()
@@ -110,7 +108,6 @@ class Metrics(ClusterTest):
         self.assert_ok(officer.set_state("KEY_ACTIVE", stuck))
         wait_until(lambda: self.total("rotations_overdue") == 0, "it is rotated too")
 
-    @slow
     def test_the_last_backup_is_reported(self):
         self.start()
         self.cluster.new_token().generate_aes()
@@ -122,7 +119,6 @@ class Metrics(ClusterTest):
         self.assertGreaterEqual(self.total("backup_timestamp_seconds"), before - 1)
         self.assertEqual(self.total("keys_since_backup"), 0)
 
-    @slow
     def test_only_the_latest_unrevoked_certificate_of_a_client_counts(self):
         self.start()
         enroll(self.cluster, "client/enrolled", "--days", "5")
@@ -137,7 +133,6 @@ class Metrics(ClusterTest):
             succeeded(revoke(self.cluster, identity))
             self.assertNotIn(identity, self.expiries())
 
-    @slow
     def test_many_identities_share_the_other_series(self):
         self.start()
         for i in range(NAMES_MAX + 10):
@@ -154,7 +149,6 @@ class Metrics(ClusterTest):
         wait_until(has_seen_the_last, "the certificate that expires first is listed")
         self.assertEqual(len(self.expiries()), EXPIRIES_MAX)
 
-    @slow
     def test_a_client_that_keeps_renaming_its_token_fills_only_its_share(self):
         self.start()
         rival = self.cluster.connect("client/rival")

@@ -10,10 +10,11 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-from fixture.case import slow
+import pytest
+
 from fixture.environment import SOURCE, TIMEOUT_S, wait_until
 from fixture.messages import GCM
-from monitoring_case import MonitoringTest, https_address
+from .monitoring_case import MonitoringTest, https_address
 
 CONTRIB = SOURCE / "contrib/prometheus"
 RULES = (CONTRIB / "keymoot.rules.yml").read_text()
@@ -22,11 +23,6 @@ DASHBOARD = json.loads((SOURCE / "contrib/grafana/keymoot.json").read_text())
 HOSTILE_LABELS = (b'a"} 1 \\', b"other", "schl\u00fcssel".encode(), b"b\n# x", b"c\xff", b"c\xfe")
 PIN_TRIES = 10
 PORT = 9090
-
-
-def require_prometheus(test):
-    if not shutil.which("promtool"):
-        test.skipTest("Prometheus is not installed; run contrib/install-deps monitoring")
 
 
 def promtool(test, *arguments, stdin=None):
@@ -46,16 +42,15 @@ class Rules(unittest.TestCase):
         self.assertEqual(links, [f"docs/runbooks.md#{alert.lower()}" for alert in ALERTS])
         self.assertEqual(set(tested), set(ALERTS))
 
-    @slow
+    @pytest.mark.program("promtool")
     def test_the_unit_tests_pass(self):
-        require_prometheus(self)
         promtool(self, "check", "rules", CONTRIB / "keymoot.rules.yml")
         promtool(self, "test", "rules", CONTRIB / "keymoot.rules.test.yml")
 
 
+@pytest.mark.program("prometheus", "promtool")
 class Prometheus(MonitoringTest):
     def setUp(self):
-        require_prometheus(self)
 
     def start_prometheus(self):
         """Runs the sample configuration. Only its targets and intervals are changed."""
@@ -98,7 +93,6 @@ class Prometheus(MonitoringTest):
 
         wait_until(has_data, f"this has data: {expression}")
 
-    @slow
     def test_a_page_with_hostile_labels_is_valid_and_documented(self):
         self.start_with_https(hsm=True)
         client = self.cluster.connect()
@@ -131,7 +125,6 @@ class Prometheus(MonitoringTest):
         documented = re.findall(r"^\| `(\w+)` \|", document, re.M)
         self.assertCountEqual(re.findall(r"^# TYPE keymoot_(\w+)", page, re.M), documented)
 
-    @slow
     def test_the_rules_and_the_dashboard_work_with_a_real_cluster(self):
         self.start_with_https(3, hsm=True)
         user = self.cluster.new_token()

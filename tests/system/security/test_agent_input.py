@@ -4,7 +4,7 @@
 import contextlib
 import resource
 
-from fixture import ClusterTest, slow
+from fixture import ClusterTest
 from fixture.agent import Agent
 
 VALUE = "the-secret-value"
@@ -41,7 +41,6 @@ class AgentInput(ClusterTest):
                 self.assertEqual(self.agent.status(method, "db/data/name", headers=headers), 403)
             self.assertIsNone(self.agent.status("GET", "db/data/1", headers=headers))
 
-    @slow
     def test_each_request_of_a_connection_needs_the_token(self):
         request = "GET /v1/db/data/name HTTP/1.1\r\nHost: a\r\n%s\r\n"
         first = request % f"X-Vault-Token: {self.agent.bearer_token()}\r\n"
@@ -50,7 +49,6 @@ class AgentInput(ClusterTest):
         self.assertEqual(received.count(VALUE.encode()), 1)
         self.assertIn(b" 403 ", received)
 
-    @slow
     def test_malformed_requests_change_nothing(self):
         fields = {"data": {"a": VALUE}}
         cases = [
@@ -89,7 +87,6 @@ class AgentInput(ClusterTest):
                 self.assertEqual(response.status, status)
                 self.assertNotIn(VALUE, response.body["errors"][0])
 
-    @slow
     def test_malformed_http_gets_no_secret(self):
         start = b"GET /v1/db/data/name HTTP/1.1\r\nHost: a\r\nConnection: close\r\n"
         for data in (
@@ -102,7 +99,6 @@ class AgentInput(ClusterTest):
         ):
             self.assertNotRegex(self.exchange(data), rb"^HTTP/1\.. 2|" + VALUE.encode())
 
-    @slow
     def test_idle_and_slow_connections_do_not_shut_a_client_out(self):
         _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))

@@ -8,7 +8,9 @@ import subprocess
 import time
 import urllib.request
 
-from fixture import BUILD, GCM, USER_PIN, ClusterTest, ck, made, mechanism, slow, wait_until
+import pytest
+
+from fixture import BUILD, GCM, USER_PIN, ClusterTest, ck, made, mechanism, wait_until
 from fixture.application import Application
 from fixture.enrollment import connect_enrolled, enroll
 from fixture.environment import TIMEOUT_S
@@ -158,7 +160,6 @@ class Alerts(ClusterTest):
         (alert,) = self.settled().values()
         self.assertEqual((alert.count, alert.key, alert.key_label), (5, sensitive.id, "?[2J??"))
 
-    @slow
     def test_attempts_on_what_the_policy_hides_alert_too(self):
         self.start()
         hide = """  - {id: hide-cards, who: client/other, forbid: all, class: cardholder}
@@ -182,11 +183,8 @@ alerts:
         }
         self.assertEqual(found, expected)
 
-    @slow
+    @pytest.mark.program("pkcs11-tool")
     def test_routine_reads_are_no_export(self):
-        if not shutil.which("pkcs11-tool"):
-            self.skipTest("pkcs11-tool is not installed; run contrib/install-deps test")
-
         self.start("id: leak, when: export, who: client/app")
         readable = {"SENSITIVE": False, "EXTRACTABLE": True}
         public, private = self.user.generate_ec(DERIVE=True)
@@ -222,7 +220,7 @@ alerts:
         (alert,) = self.settled().values()
         self.assertEqual((alert.count, alert.source), (1, "127.0.9.1"))
 
-    @slow
+    @pytest.mark.namespaces
     def test_an_ipv6_network_has_64_bits_and_only_the_newest_networks_are_known(self):
         network = Network(self)
         self.start("id: moved, when: new-network, who: client/other")
@@ -246,7 +244,6 @@ alerts:
         self.assertEqual(count_after("fd00:0:0:2::2"), 64)
         self.assertEqual(count_after("fd00:0:0:1::2"), 65)
 
-    @slow
     def test_alerts_blocks_and_known_networks_survive_the_leader(self):
         self.start(
             "id: moved, when: new-network, who: client/*",
@@ -279,7 +276,6 @@ alerts:
         for server in survivors:
             self.assert_ok(self.connect(server=server).encrypt(self.key))
 
-    @slow
     def test_a_block_outlasts_its_rule_and_a_restart_and_the_module_names_it(self):
         self.start("id: leak, when: export, who: client/app, block: true")
         application = Application(self.cluster, log_level="warn")
@@ -296,7 +292,6 @@ alerts:
         self.assertEqual(self.keymoot("alerts", "clear", "1").returncode, 0)
         application.run("generate")
 
-    @slow
     def test_officers_are_not_blocked_and_nobody_can_get_another_identity_blocked(self):
         self.start("id: probing, when: denials, rate: 1/d, block: true")
         key = self.user.generate_aes()
@@ -311,7 +306,6 @@ alerts:
         self.assertEqual((alert.who, alert.blocks), ("officer/officer", False))
         self.assert_ok(self.user.encrypt(self.key))
 
-    @slow
     def test_neither_an_invitation_nor_a_replaced_key_gets_an_identity_blocked(self):
         self.start(
             "id: moved, when: new-network, who: client/web, block: true",
@@ -327,7 +321,6 @@ alerts:
         connect_enrolled(self.cluster, successor, source="127.0.8.2").list_tokens()
         self.assertEqual(self.counts(), {})
 
-    @slow
     def test_a_flood_displaces_no_alert_and_adds_few_log_entries(self):
         self.start("id: leak, when: export, except: client/marker", "id: moved, when: new-network")
         self.connect("client/other").get(self.key)
@@ -351,7 +344,6 @@ alerts:
         self.assertLess(n_entries, 10 + 5 * (time.monotonic() - started))
         self.assertEqual(self.user.server.log().count("alert leak (export): client/app"), 1)
 
-    @slow
     def test_the_metrics_count_alerts(self):
         self.start("id: leak, when: export, who: client/app, block: true")
         (server,) = self.cluster.servers

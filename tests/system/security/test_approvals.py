@@ -9,7 +9,7 @@ import subprocess
 from types import SimpleNamespace
 
 from fixture import BUILD, READABLE, SO_PIN, USER_PIN, ClusterTest, attribute, backup, ck, is_ok
-from fixture import keyset, made, mechanism, members, reference, slow, wait_until
+from fixture import keyset, made, mechanism, members, reference, wait_until
 from fixture.enrollment import succeeded, try_enroll
 
 OFFICERS = ["officer/ana", "officer/ben", "officer/chi"]
@@ -122,7 +122,6 @@ class Votes(ApprovalTest):
         self.assertEqual(self.states(), ["void", "used", "void"])
         self.assert_refused(self.vote("officer/ana", earlier), "ACTION_PROHIBITED", "void")
 
-    @slow
     def test_rollback_needs_approval_but_report_only_mode_does_not(self):
         self.start(entry("policy"))
         path = self.cluster.directory / "new.yaml"
@@ -131,7 +130,6 @@ class Votes(ApprovalTest):
         self.succeeds("officer/ana", "policy", "apply", "--yes", "--report-only", path)
         self.command_needs_approval("officer/ana", "policy", "rollback", "0", "--yes")
 
-    @slow
     def test_only_pinned_keys_of_listed_officers_vote(self):
         self.start(entry("destroy", by="[officer/ana, officer/ben]"))
         key = self.user.generate_aes()
@@ -154,7 +152,6 @@ class Votes(ApprovalTest):
         self.assert_ok(ben.call(approval_approve={"id": int(approval, 16)}))
         self.assert_ok(self.user.destroy(key))
 
-    @slow
     def test_revoking_an_approver_withdraws_the_vote(self):
         self.start(entry("destroy"))
         key = self.user.generate_aes()
@@ -167,7 +164,6 @@ class Votes(ApprovalTest):
         self.assert_ok(self.vote("officer/chi", approval))
         self.assert_ok(self.user.destroy(key))
 
-    @slow
     def test_every_matching_entry_must_be_met(self):
         self.start(entry("destroy"), entry("destroy", "class: cardholder", "chi", "officer/chi", 1))
         key = self.user.generate_aes(LABEL=b"card-1")
@@ -178,7 +174,6 @@ class Votes(ApprovalTest):
         self.assert_ok(self.vote("officer/chi", approval))
         self.assert_ok(self.user.destroy(key))
 
-    @slow
     def test_rejection_and_expiry_end_an_approval(self):
         self.start(entry("destroy"), entry("destroy", "class: cardholder, within: 1s", "short"))
         key = self.user.generate_aes()
@@ -202,7 +197,6 @@ class Votes(ApprovalTest):
         wait_until(lambda: self.show(short)["state"] == "expired", "the approval has expired")
         self.assertNotEqual(self.pending(self.user.destroy(card)), short)
 
-    @slow
     def test_an_identity_has_a_bounded_number_of_approvals(self):
         self.start(entry("destroy"))
         keys = [self.user.generate_aes() for _ in range(33)]
@@ -217,7 +211,6 @@ class Votes(ApprovalTest):
         self.pending(self.user.destroy(keys[32]))
         self.assertEqual(self.states(), ["pending"] * 33)
 
-    @slow
     def test_another_key_with_the_requesters_name_is_not_the_requester(self):
         self.start(entry("destroy"))
         keys = [self.user.generate_aes() for _ in range(33)]
@@ -232,7 +225,6 @@ class Votes(ApprovalTest):
             self.pending(forged.destroy(key))
         self.pending(self.user.destroy(keys[1]))
 
-    @slow
     def test_revoking_a_requester_frees_its_places(self):
         self.start(entry("destroy"))
         self.cluster.apply_policy(self.policy.replace("client/other]", "client/*]"))
@@ -247,7 +239,6 @@ class Votes(ApprovalTest):
         self.assertEqual(self.show(approvals[0])["state"], "void")
         self.pending(self.user.destroy(keys[0]))
 
-    @slow
     def test_an_approver_needs_the_action_inspect(self):
         self.start(entry("destroy"))
         forbid = "rules:\n  - {id: no-ben, who: officer/ben, forbid: [inspect]}"
@@ -258,7 +249,6 @@ class Votes(ApprovalTest):
         self.assert_refused(self.vote("officer/ben", approval, "approval_reject"), "ARGUMENTS_BAD")
         self.assertEqual(self.show(approval)["votes_missing"], 2)
 
-    @slow
     def test_waiting_counts_toward_no_alert_threshold_or_rate_limit(self):
         sections = (
             "alerts:\n"
@@ -274,7 +264,6 @@ class Votes(ApprovalTest):
         self.needs_approval(lambda: self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED")
         self.assert_refused(self.user.get(key), "FUNCTION_FAILED", "rule one")
 
-    @slow
     def test_requests_votes_and_uses_are_audited(self):
         self.start(entry("destroy"))
         key = self.user.generate_aes()
@@ -301,7 +290,6 @@ class Use(ApprovalTest):
         servers = self.cluster.servers
         return [self.cluster.connect(user.identity, user.token, user.ticket, s) for s in servers]
 
-    @slow
     def test_an_approval_covers_one_exact_change(self):
         self.start(entry("destroy, export"))
         key, sibling = (self.user.generate_aes(**READABLE) for _ in range(2))
@@ -320,7 +308,6 @@ class Use(ApprovalTest):
         self.assert_ok(self.user.set(key, ID=b"now in production"))
         self.pending(self.user.destroy(key))
 
-    @slow
     def test_approvers_see_every_key_of_a_state_change(self):
         self.start(entry("revoke"))
         keys = [self.user.generate_aes(LABEL=b"key-%d" % i) for i in range(64)]
@@ -334,7 +321,6 @@ class Use(ApprovalTest):
             self.assertIn(f"'key-{i}'", shown)
         self.assertIn("and 4 more copies", shown)
 
-    @slow
     def test_a_client_cannot_void_a_revocation_or_a_deletion(self):
         self.start(entry("destroy"))
         user = self.user
@@ -354,7 +340,6 @@ class Use(ApprovalTest):
             self.assert_ok(user.set(each, LABEL=b"touched"))
         self.assert_ok(officer.call(token_delete=delete))
 
-    @slow
     def test_a_resumption_does_not_lift_a_later_suspension(self):
         self.start(entry("resume"))
         key = self.user.generate_aes()
@@ -373,7 +358,6 @@ class Use(ApprovalTest):
         self.assert_ok(self.cluster.operator(self.user.token).set_state("KEY_SUSPENDED", key))
         self.pending(officer.call(key_state=body))
 
-    @slow
     def test_one_of_concurrent_requests_gets_the_approval(self):
         self.start(entry("export"), size=3)
         key = self.user.generate_aes(**READABLE)
@@ -396,7 +380,6 @@ class Use(ApprovalTest):
         self.assertEqual(sum(map(is_ok, send_everywhere())), 1)
         self.assertEqual(self.states(), ["used", "pending"])
 
-    @slow
     def test_a_retry_passes_after_the_leader_is_killed(self):
         self.start(entry("export, destroy"), size=3)
         key = self.user.generate_aes(**READABLE)
@@ -417,7 +400,6 @@ class Use(ApprovalTest):
             self.assert_ok(client.submit(destroy))
         self.assertEqual(self.states(), ["used", "used", "pending"])
 
-    @slow
     def test_approvals_survive_a_restart_but_not_a_restore(self):
         self.start(entry("destroy"))
         key = self.user.generate_aes()
@@ -431,7 +413,6 @@ class Use(ApprovalTest):
         self.assertEqual(self.states(), [])
         self.pending(self.user.without_login().login().destroy(key))
 
-    @slow
     def test_an_application_reads_and_deletes_a_key_after_approval(self):
         self.start(entry("export, destroy"), size=3)
         value = os.urandom(32)
@@ -484,7 +465,6 @@ class Coverage(ApprovalTest):
         self.needs_approval(reinitialize)
         self.assert_ok(reinitialize())  # no key of the class is left
 
-    @slow
     def test_every_way_to_export_a_key_needs_approval(self):
         self.start(entry("export", "class: cardholder"))
         user = self.user
@@ -521,7 +501,6 @@ class Coverage(ApprovalTest):
                 lambda: user.derive(base, mech, **secret), "KEY_FUNCTION_NOT_PERMITTED"
             )
 
-    @slow
     def test_a_canceled_destruction_needs_a_new_approval(self):
         self.start(entry("destroy, resume", "class: cardholder"))
         self.cluster.apply_policy(self.policy.replace("card-*", "card-*, destruction: {wait: 7d}"))
@@ -545,7 +524,6 @@ class Coverage(ApprovalTest):
         self.pending(self.user.destroy_key(key, 2))
         self.assert_ok(self.user.encrypt(key))
 
-    @slow
     def test_hashing_a_long_key_is_an_export(self):
         self.start(entry("export"))
         value = os.urandom(65)
@@ -566,7 +544,6 @@ class Coverage(ApprovalTest):
         self.cluster.apply_policy(self.policy.replace("rules:", forbid))
         self.assert_refused(derive(long), "KEY_FUNCTION_NOT_PERMITTED", "no-export")
 
-    @slow
     def test_unauthenticated_unwrapping_is_an_export(self):
         self.start(entry("export"))
         value = os.urandom(32)
@@ -590,7 +567,6 @@ class Coverage(ApprovalTest):
         self.assert_refused(unwrap_one_byte(), "KEY_FUNCTION_NOT_PERMITTED", "no-export")
         self.assert_ok(self.user.unwrap(transport, wrapped))
 
-    @slow
     def test_a_pinned_key_can_be_revoked_before_its_first_use(self):
         self.start(entry("export"))
         who, fingerprint = re.findall(r"(officer/\S+): sha256:(\w+)", self.policy)[-1]
@@ -600,7 +576,6 @@ class Coverage(ApprovalTest):
         reply = self.cluster.connect(who).call(token_list={})
         self.assert_refused(reply, "FUNCTION_REJECTED", "revoked")
 
-    @slow
     def test_the_so_replaces_a_user_pin_only_with_approval(self):
         self.start(entry("reset-pin"))  # after the first user PIN was set
         so = self.user.as_so()
@@ -615,7 +590,6 @@ class Coverage(ApprovalTest):
         self.assert_ok(so.init_token("shared", so.token.slot))
         self.assert_ok(self.user.without_login().as_so().call(pin_init={"pin": pin}))
 
-    @slow
     def test_revealing_derived_keys_needs_approval(self):
         self.start(entry("export", "class: cardholder"))
         user = self.user
@@ -638,7 +612,6 @@ class Coverage(ApprovalTest):
         ecdh = mechanism("ECDH1_DERIVE", kdf=ck.CKD_NULL, public_data=attribute(public, "EC_POINT"))
         self.assert_ok(user.get(made(user.derive(private, ecdh, **READABLE))))
 
-    @slow
     def test_any_loosening_of_a_state_needs_approval(self):
         self.start(entry("resume"))
         key = self.user.generate_aes(LABEL=b"k")
@@ -663,7 +636,6 @@ class Coverage(ApprovalTest):
         self.pending(allow_processing(officer, "KEY_SUSPENDED"))
         self.assert_refused(allow_processing(officer, "KEY_COMPROMISED"), "ACTION_PROHIBITED")
 
-    @slow
     def test_a_destroyed_key_is_not_resumed_without_approval(self):
         self.start(entry("resume", "class: cardholder"))
         key = self.user.generate_aes(LABEL=b"card-1")
@@ -673,7 +645,6 @@ class Coverage(ApprovalTest):
         self.assert_ok(self.user.destroy(key))
         self.needs_approval(lambda: officer.call(key_state={"fingerprint": info.fingerprint}))
 
-    @slow
     def test_a_backup_of_several_pieces_needs_one_approval(self):
         self.start(entry("backup"))
         for _ in range(20):
@@ -695,7 +666,6 @@ class Coverage(ApprovalTest):
         self.cluster.run(*command, *custodians)
         self.assertNotEqual(id_in(self.cluster.keymoot(*command, *custodians).stderr), approval)
 
-    @slow
     def test_each_membership_command_needs_one_approval(self):
         self.start(entry("membership"), size=3)
         server = self.cluster.servers[2]
@@ -724,7 +694,6 @@ class Coverage(ApprovalTest):
         change("remove", "--id", "4", "--yes")
         self.assertEqual(self.states(), ["used"] * 7)
 
-    @slow
     def test_only_the_approved_key_can_join(self):
         self.start(entry("policy, membership"), size=3)
         cluster = self.cluster
@@ -766,7 +735,6 @@ class Coverage(ApprovalTest):
         assert_refused_everywhere()
         self.assertEqual(verdict(cluster.leader(), "approved"), "ACCEPTED")
 
-    @slow
     def test_retiring_hsm_key_sets_needs_approval(self):
         self.start(entry("destroy"), hsm=True)
         keyset.rotate(self.cluster)
@@ -774,7 +742,6 @@ class Coverage(ApprovalTest):
 
         self.command_needs_approval("operator/ops", "hsm", "retire", "--yes")
 
-    @slow
     def test_a_stolen_officer_can_neither_revoke_others_nor_prevent_its_revocation(self):
         self.start(entry("policy, revoke-officer"))
         revoke = ["identity", "revoke", "--yes"]
@@ -800,7 +767,6 @@ class Coverage(ApprovalTest):
         self.assert_ok(self.vote("officer/ana", id_in(refusal)))
         self.succeeds("officer/ana", *last)
 
-    @slow
     def test_only_an_approved_invitation_enrolls(self):
         self.start(entry("invite"))
         out = self.cluster.directory / "invited"
@@ -815,7 +781,6 @@ class Coverage(ApprovalTest):
         self.succeeds("officer/ana", "identity", "revoke", "client/new", "--yes")
         self.assertIn("is pending", self.keymoot("officer/ana", *invite, "--force").stderr)
 
-    @slow
     def test_a_failed_login_does_not_void_the_approval_of_a_deletion(self):
         self.start(entry("delete-token"))
         delete = ["token", "delete", "shared", "--yes"]
@@ -824,7 +789,6 @@ class Coverage(ApprovalTest):
         self.assert_refused(self.user.try_pin(b"wrong"), "PIN_INCORRECT")
         self.succeeds("officer/ana", *delete)
 
-    @slow
     def test_emptying_a_token_needs_the_approval_for_deleting_it(self):
         self.start(entry("delete-token"))
         options = ["--token", "shared", "--yes"]
@@ -835,7 +799,6 @@ class Coverage(ApprovalTest):
         self.command_needs_approval("officer/ana", "secret", "delete", "password", *options)
         self.assert_ok(self.user.destroy(self.user.generate_aes()))
 
-    @slow
     def test_commands_for_identities_and_tokens_can_need_approval(self):
         self.start(entry("invite, revoke-identity, unlock, reset-pin, delete-token"))
         invite = ["identity", "invite", "client/new", "--out", self.cluster.directory / "invited"]
@@ -849,7 +812,6 @@ class Coverage(ApprovalTest):
         self.command_needs_approval("officer/ana", "token", "reset-pin", "shared", *pin)
         self.command_needs_approval("officer/ana", "token", "delete", "shared", "--yes")
 
-    @slow
     def test_a_description_has_no_secret_and_no_control_characters(self):
         self.start(entry("destroy"))
         self.user.generate_aes(LABEL=b"x' in token 'test'\n\x1b[2J")
@@ -862,7 +824,6 @@ class Coverage(ApprovalTest):
 
 
 class Versions(ApprovalTest):
-    @slow
     def test_retiring_and_replacing_a_version_count_as_revoking_and_destroying(self):
         for action in ("revoke", "destroy"):
             self.start(entry(action, "class: cardholder"))

@@ -4,7 +4,7 @@
 import os
 import time
 
-from fixture import ClusterTest, is_ok, mechanism, slow, wait_until
+from fixture import ClusterTest, is_ok, mechanism, wait_until
 
 POLICY = """
 format: 1
@@ -34,7 +34,6 @@ class Floods(ClusterTest):
         use = {"operation": "ENCRYPT", "key": {"id": os.urandom(16)}, "data": bytes(16)}
         return client.call_once(use=use | {"mechanism": mechanism("AES_ECB")}, **fields)
 
-    @slow
     def test_reads_beyond_the_budget_are_counted(self):
         self.start()
         auditor = self.cluster.auditor()
@@ -45,7 +44,6 @@ class Floods(ClusterTest):
         self.assertLess(len(single), 210)
         self.assertEqual(len(single) + sum(record["count"] for record in summaries), 600)
 
-    @slow
     def test_a_revoked_certificate_leaves_few_records(self):
         self.start()
         officer = self.cluster.directory / "officer.conf"
@@ -59,7 +57,6 @@ class Floods(ClusterTest):
         self.assertEqual({(r["op"], r["rule"]) for r in summaries}, {("*", "revoked")})
         self.assertEqual(sum(record["count"] for record in summaries), 50)
 
-    @slow
     def test_a_blocked_identity_leaves_few_records_whatever_it_sends(self):
         self.start("alerts: [{id: probing, when: denials, rate: 1/d, block: true}]\n")
         other = self.cluster.connect("client/other", self.user.token)
@@ -72,7 +69,6 @@ class Floods(ClusterTest):
         self.assertLess(len(single), 40)
         self.assertEqual({record["op"] for record in summaries}, {"*"})
 
-    @slow
     def test_a_long_flood_of_refusals_is_summarized_each_minute(self):
         self.start()
         keys = [self.user.generate_aes(LABEL=b"card-2") for _ in range(16)]
@@ -87,7 +83,6 @@ class Floods(ClusterTest):
         self.assertLess(len(denials), 560)
         self.assertEqual(sum(record.get("count", 1) for record in denials), 6 * 12 * 16)
 
-    @slow
     def test_only_an_identity_that_is_allowed_something_can_keep_registering(self):
         self.start()
         nobody = self.cluster.connect("client/nobody")
@@ -98,7 +93,6 @@ class Floods(ClusterTest):
             for _ in range(120):
                 self.assert_ok(client.call(client_register={}))
 
-    @slow
     def test_general_limits_and_alerts_count_the_use_of_session_keys(self):
         self.start()
         key = self.user.generate_aes(TOKEN=False)
@@ -115,7 +109,6 @@ class Floods(ClusterTest):
         self.assert_refused(self.user.encrypt(key), "FUNCTION_FAILED", "volume")
         self.assert_refused(self.user.call(client_register={}), "FUNCTION_FAILED", "volume")
 
-    @slow
     def test_a_denial_of_a_hidden_key_is_complete_despite_other_refusals(self):
         self.start()
         other = self.cluster.connect("client/other", self.user.token).login()

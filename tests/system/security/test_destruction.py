@@ -3,7 +3,7 @@
 
 import time
 
-from fixture import GCM, READABLE, attribute, ck, made, mechanism, slow
+from fixture import GCM, READABLE, attribute, ck, made, mechanism
 from fixture.destruction import NO_WAIT_POLICY, POLICY, DestructionTest
 from fixture.rotation import GCM_ONLY, new_version, version
 
@@ -53,12 +53,10 @@ class DuringTheWait(DestructionTest):
         self.start()
         self.check_disabled_until_canceled()
 
-    @slow
     def test_likewise_in_an_hsm(self):
         self.start(hsm=True)
         self.check_disabled_until_canceled()
 
-    @slow
     def test_canceling_keeps_a_suspension_or_revocation(self):
         self.start()
         earlier, later = (self.user.generate_aes(LABEL=b"kept") for _ in range(2))
@@ -81,7 +79,6 @@ class DuringTheWait(DestructionTest):
         self.assert_refused(self.user.encrypt(earlier), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
         self.assert_refused(decrypt(later), "KEY_FUNCTION_NOT_PERMITTED", "compromised")
 
-    @slow
     def test_a_client_cannot_undo_or_obstruct_what_an_officer_does(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"kept")
@@ -102,7 +99,6 @@ class DuringTheWait(DestructionTest):
         self.assert_refused(self.user.destroy_key(fixed), "ACTION_PROHIBITED", "CKA_DESTROYABLE")
         self.assert_ok(self.officer.destroy_key(fixed))
 
-    @slow
     def test_destroying_and_canceling_need_a_login_and_the_rules(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"kept", PRIVATE=False)
@@ -160,7 +156,6 @@ class AroundTheWait(DestructionTest):
         self.assert_ok(self.user.destroy_key(key, cancels=True))
         self.assert_ok(self.user.use("DECRYPT", key, mechanism("AES_ECB"), bytes(16)))
 
-    @slow
     def test_a_new_policy_does_not_shorten_a_wait_that_has_begun(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"kept")
@@ -179,7 +174,6 @@ class AroundTheWait(DestructionTest):
             self.assertEqual(now.erase_ms, begun.erase_ms)
             self.assert_token_is_kept()
 
-    @slow
     def test_a_token_can_be_erased_once_its_keys_are(self):
         self.start("1s")
         key = self.user.generate_aes(LABEL=b"kept")
@@ -191,7 +185,6 @@ class AroundTheWait(DestructionTest):
 
 
 class Pairs(DestructionTest):
-    @slow
     def test_a_private_key_takes_its_public_key_along_but_not_the_reverse(self):
         self.start()
         _, private = self.user.generate_ec(public={"LABEL": b"another label"}, LABEL=b"a")
@@ -206,7 +199,6 @@ class Pairs(DestructionTest):
         self.assert_ok(self.officer.destroy_key(public))
         self.assertEqual(self.stored(), {private.id})
 
-    @slow
     def test_the_public_key_of_a_rotated_pair_does_not_stand_for_the_private_keys(self):
         self.start()
         public, first = self.user.generate_ec(public={"LABEL": b"a"}, LABEL=b"a")
@@ -259,17 +251,14 @@ class Versions(DestructionTest):
         self.assert_ok(self.user.destroy(other))
         self.assertEqual(len(self.stored()), 3)
 
-    @slow
     def test_the_handle_of_a_transparent_key_stands_for_all_versions(self):
         self.start()
         self.check_transparent_key()
 
-    @slow
     def test_likewise_in_an_hsm(self):
         self.start(hsm=True)
         self.check_transparent_key()
 
-    @slow
     def test_a_key_that_is_suspended_during_the_wait_stays_so(self):
         self.start()
         key, ciphertexts = self.make_transparent(b"kept")
@@ -285,7 +274,6 @@ class Versions(DestructionTest):
         self.assert_ok(self.user.destroy_key(key, cancels=True))
         self.assertEqual(self.decryptable(key, ciphertexts), [1, 2, 3])
 
-    @slow
     def test_a_key_is_not_erased_before_a_version_that_waits_already(self):
         self.start()
         key, ciphertexts = self.make_transparent(b"kept")
@@ -296,7 +284,6 @@ class Versions(DestructionTest):
         self.assert_ok(self.user.destroy_key(key, cancels=True))
         self.assertEqual(self.decryptable(key, ciphertexts), [1, 2, 3])
 
-    @slow
     def test_no_older_version_takes_the_place_of_a_destroyed_current_one(self):
         self.start()
         first = self.user.generate_aes(LABEL=b"a", ID=b"1", **GCM_ONLY)
@@ -313,7 +300,6 @@ class Versions(DestructionTest):
 
 
 class Suspensions(DestructionTest):
-    @slow
     def test_a_client_cannot_remove_a_suspended_current_version(self):
         self.start_with_token(NO_WAIT_POLICY)
         key = self.user.generate_aes(**GCM_ONLY)
@@ -325,7 +311,6 @@ class Suspensions(DestructionTest):
 
 
 class Retries(DestructionTest):
-    @slow
     def test_overlapping_retries_all_get_the_first_result(self):
         self.start_with_token(NO_WAIT_POLICY, size=3)
         clients = [

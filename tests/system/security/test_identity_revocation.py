@@ -4,7 +4,9 @@
 import re
 import select
 
-from fixture import USER_PIN, ClusterTest, backup, is_ok, mechanism, outcome, reference, slow
+import pytest
+
+from fixture import USER_PIN, ClusterTest, backup, is_ok, mechanism, outcome, reference
 from fixture import wait_until, wire
 from fixture.application import Application
 from fixture.enrollment import entries, fingerprint, revoke, succeeded, wait_until_seen
@@ -61,7 +63,6 @@ class Revocation(RevocationTest):
         listed = {(row["state"], row["revoked_by"], row["reason"]) for row in rows}
         self.assertEqual(listed, {("revoked", "officer/officer", "stolen")})
 
-    @slow
     def test_every_role_can_be_revoked_and_stays_so_after_a_restart(self):
         cluster = self.start_cluster()
         identities = [f"{role}/some-{role}" for role in ("operator", "officer", "auditor")]
@@ -76,7 +77,6 @@ class Revocation(RevocationTest):
         for identity in identities:
             self.assert_shut_out(cluster.connect(identity))
 
-    @slow
     def test_a_server_is_removed_by_an_operator(self):
         cluster = self.start_cluster(3)
         server = next(s for s in cluster.servers[1:] if s is not cluster.leader())
@@ -94,7 +94,6 @@ class Revocation(RevocationTest):
         self.assert_refused(stolen.call(token_list={}), "FUNCTION_REJECTED", "no member")
         self.assertEqual(len(cluster.status().servers), 2)
 
-    @slow
     def test_one_key_can_be_revoked(self):
         cluster = self.start_cluster()
         pki = cluster.directory / "pki"
@@ -118,7 +117,7 @@ class Revocation(RevocationTest):
         cluster.run_offline("pki", "renew", pki / "eve.crt", "--dir", pki)
         self.assert_shut_out(cluster.connect("auditor/eve"))
 
-    @slow
+    @pytest.mark.namespaces
     def test_a_server_that_is_cut_off_serves_nothing_but_its_status(self):
         network = Network(self)
         cluster = self.start_cluster(3)
@@ -139,7 +138,6 @@ class Revocation(RevocationTest):
             self.assertEqual(outcome(client.call_once(**request)), "RETRY_OTHER")
         self.assertFalse(cluster.status(isolated).lease_valid)
 
-    @slow
     def test_a_result_in_flight_is_withheld(self):
         cluster = self.start_cluster(hsm=True)
         user = cluster.new_token()
@@ -156,7 +154,6 @@ class Revocation(RevocationTest):
         self.assertFalse(is_ok(reply))
         self.assertIsNone(reply.WhichOneof("result"))
 
-    @slow
     def test_idle_connections_are_closed(self):
         cluster = self.start_cluster(handshake_ms=3000)
         innocent = cluster.connect("client/rival")
@@ -168,7 +165,6 @@ class Revocation(RevocationTest):
             self.assertRaises(ConnectionError, client.receive)
         innocent.list_tokens()
 
-    @slow
     def test_a_restore_keeps_only_the_revocations_in_the_backup_and_says_so(self):
         cluster = self.start_cluster()
         succeeded(revoke(cluster, "client/app"))
@@ -181,7 +177,6 @@ class Revocation(RevocationTest):
         self.assert_shut_out(cluster.connect("client/app"))
         cluster.connect("client/rival").list_tokens()
 
-    @slow
     def test_a_revoked_custodian_gets_no_share(self):
         cluster = self.start_cluster()
         out = cluster.directory / "new.kmb"
@@ -201,7 +196,6 @@ class Lockout(ClusterTest):
         self.assertEqual(process.returncode, 4, process.stderr)
         self.assertIn(text, process.stderr)
 
-    @slow
     def test_the_officers_cannot_lock_themselves_out(self):
         cluster = self.start_cluster()
         own_key = fingerprint(cluster.directory / "pki/officer.crt")
@@ -218,7 +212,6 @@ class Lockout(ClusterTest):
         succeeded(revoke(cluster, "officer/officer", "--allow-lockout", officer="officer/ben"))
         self.assert_refused(cluster.officer().call(token_list={}), "FUNCTION_REJECTED", "revoked")
 
-    @slow
     def test_enough_approvers_must_remain(self):
         cluster = self.start_cluster()
 

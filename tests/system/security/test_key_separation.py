@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference, slow
+from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference
 from fixture import template
 
 DERIVE_ONLY = {"DERIVE": True, "ENCRYPT": False, "DECRYPT": False, "SIGN": False, "VERIFY": False}
@@ -30,7 +30,6 @@ class Separation(ClusterTest):
         self.assert_refused(self.user.derive(base, both, VALUE_LEN=1), "KEY_SIZE_RANGE")
         self.assert_refused(self.user.derive(base, extract), "MECHANISM_PARAM_INVALID", "bExpand")
 
-    @slow
     def test_hkdf_extract_yields_no_mac_key_that_computes_sensitive_keys(self):
         key = self.user.generate_aes(**DERIVE_ONLY, DERIVE_TEMPLATE=template(SENSITIVE=True))
         extract = mechanism(

@@ -4,7 +4,7 @@
 import os
 import time
 
-from fixture import READABLE, ClusterTest, ck, made, reference, slow, wait_until
+from fixture import READABLE, ClusterTest, ck, made, reference, wait_until
 from fixture.application import Application
 
 RULES = """
@@ -80,7 +80,6 @@ class LocalUse(ClusterTest):
         for mechanism in ck.CKM_RSA_PKCS_PSS, ck.CKM_RSA_PKCS_OAEP, 2**63:
             self.assertIsNone(self.ask(self.data_key(), mechanism))
 
-    @slow
     def test_the_policy_decides(self):
         self.start()
         key = self.data_key()
@@ -111,7 +110,6 @@ class LocalUse(ClusterTest):
         n_granted = sum(expected is not None for expected in cases.values())
         self.assertEqual(len(self.audited("object.export")), n_granted)
 
-    @slow
     def test_an_invalid_lifetime_is_refused(self):
         cluster = self.start_cluster()
         path = cluster.directory / "new.yaml"
@@ -120,7 +118,6 @@ class LocalUse(ClusterTest):
             path.write_text(RULES + lifetime(text))
             self.assertIn("at most 1d", cluster.keymoot("policy", "apply", "--yes", path).stderr)
 
-    @slow
     def test_without_local_use_the_servers_encrypt(self):
         self.start()
         policies = lifetime("off"), forbid("export"), APPROVAL
@@ -134,7 +131,6 @@ class LocalUse(ClusterTest):
 
         self.assertEqual(len(self.audited("use.encrypt")), 2 * len(policies))
 
-    @slow
     def test_the_module_obeys_a_rule_against_encryption(self):
         self.start(forbid("encrypt"))
 
@@ -152,15 +148,12 @@ class LocalUse(ClusterTest):
         self.assertEqual(self.audited("use.encrypt"), [])
         self.assertEqual(len(self.audited("object.export")), 1)
 
-    @slow
     def test_the_copy_lasts_for_its_lifetime(self):
         self.check_copy_lasts_for_its_lifetime()
 
-    @slow
     def test_the_copy_lasts_for_its_lifetime_with_an_hsm(self):
         self.check_copy_lasts_for_its_lifetime(hsm=True)
 
-    @slow
     def test_changes_stop_a_multi_part_operation_within_the_lifetime(self):
         def revoke():
             officer = self.cluster.officer(self.user.token)
@@ -181,7 +174,6 @@ class LocalUse(ClusterTest):
             self.assertFalse(application.succeeds("encrypt-part"), change.__name__)
             self.assertFalse(application.memory_contains(self.value), change.__name__)
 
-    @slow
     def test_any_call_wipes_an_expired_copy(self):
         self.start(lifetime("300ms"))
         application = self.encrypting_application()
@@ -195,7 +187,6 @@ class LocalUse(ClusterTest):
         application.run("encrypt-part")
         self.assertTrue(application.memory_contains(self.value))
 
-    @slow
     def test_a_forked_child_asks_again(self):
         self.start(lifetime("1h"))
         application = self.encrypting_application()

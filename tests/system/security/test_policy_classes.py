@@ -4,7 +4,7 @@
 import json
 from pathlib import Path
 
-from fixture import READABLE, TEST_POLICY, ClusterTest, ck, made, mechanism, reference, slow
+from fixture import READABLE, TEST_POLICY, ClusterTest, ck, made, mechanism, reference
 
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"
 VALUE = bytes(range(32))
@@ -94,7 +94,6 @@ class Classes(ClusterTest):
     def test_a_key_cannot_come_back_in_another_class(self):
         self.check_a_key_cannot_come_back_in_another_class(hsm=False)
 
-    @slow
     def test_a_key_in_an_hsm_cannot_come_back_in_another_class(self):
         self.check_a_key_cannot_come_back_in_another_class(hsm=True)
 
@@ -115,7 +114,6 @@ class Classes(ClusterTest):
         ]:
             self.assert_refused(reply, rv, "(rule keep)")
 
-    @slow
     def test_forbidding_export_protects_derived_keys(self):
         self.start(NO_EXPORT, "id: derive, who: client/shop, allow: [derive], token: pay")
         card = self.user.generate_aes(LABEL=b"card-1", DERIVE=True)
@@ -150,7 +148,6 @@ class Classes(ClusterTest):
         self.assert_ok(shop.encrypt(key))
         self.assert_refused(shop.get(key), NOT_PERMITTED, "(rule no-export)")
 
-    @slow
     def test_a_base_key_without_a_class_derives_into_none(self):
         self.start()
         card = GENERIC | {"VALUE_LEN": 32, "TOKEN": True, "LABEL": b"card-1"}
@@ -161,7 +158,6 @@ class Classes(ClusterTest):
         own = self.user.generate_aes(TOKEN=False, DERIVE=True)
         self.assert_ok(self.user.derive(own, HKDF, **card))
 
-    @slow
     def test_forbidding_destruction_forbids_permanent_changes(self):
         self.start(
             "id: keep, who: anyone, forbid: [destroy], class: cardholder",
@@ -177,7 +173,6 @@ class Classes(ClusterTest):
         self.assert_ok(shop.set(key, LABEL=b"renamed", DECRYPT=True))
         self.assert_ok(shop.set(self.user.generate_aes(LABEL=b"free"), DECRYPT=False))
 
-    @slow
     def test_the_migration_policy_confines_legacy_algorithms(self):
         text = (Path(__file__).parents[3] / "conf/policy/migration.yaml").read_text()
         cluster = self.start_cluster(policy=text.replace("client/billing", "client/app"))
@@ -199,7 +194,6 @@ class Classes(ClusterTest):
                     else:
                         self.assert_refused(reply, rv, "(rule classes.algorithms)")
 
-    @slow
     def test_a_client_without_rights_cannot_test_guesses(self):
         self.start("id: check, who: client/shop, allow: [verify], class: transport")
         self.user.import_secret(VALUE, LABEL=b"card-1")
@@ -211,7 +205,6 @@ class Classes(ClusterTest):
             reply = shop.unwrap(kek, self.assert_ok(shop.wrap(kek, key)).use.data, TOKEN=False)
             self.assert_refused(reply, NOT_PERMITTED, "(rule default-deny)")
 
-    @slow
     def test_erasure_respects_the_class_that_an_old_key_keeps(self):
         keep = "id: keep, who: anyone, forbid: [destroy], class: cardholder"
         self.start(keep)

@@ -4,7 +4,7 @@
 import datetime
 
 from fixture import READABLE, TEST_POLICY, USER_PIN, ClusterTest, attribute, ck, is_ok, made
-from fixture import mechanism, slow, wait_until
+from fixture import mechanism, wait_until
 from fixture.application import Application
 from fixture.clock import HOUR, Clock
 
@@ -125,7 +125,6 @@ class Rules(ClusterTest):
         self.assert_refused(pay.init_token("other"), "ARGUMENTS_BAD", "default-deny")
         self.assert_ok(pay.init_token("pay"))
 
-    @slow
     def test_changing_a_pin_needs_its_own_permission(self):
         change = {"user_type": ck.CKU_USER, "old_pin": USER_PIN, "new_pin": b"another pin"}
         change["attempt"] = bytes(range(16))
@@ -166,7 +165,6 @@ class Rules(ClusterTest):
 
 
 class Time(ClusterTest):
-    @slow
     def test_hours_and_end_dates(self):
         cluster = self.start_cluster()
         owner = cluster.new_token("web")

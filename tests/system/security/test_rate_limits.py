@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import USER_PIN, ClusterTest, ck, is_ok, mechanism, outcome, reference, slow
+from fixture import USER_PIN, ClusterTest, ck, is_ok, mechanism, outcome, reference
 from fixture import template, wait_until, wire
 from fixture.application import Application
 from fixture.clock import HOUR, Clock
@@ -63,7 +63,6 @@ class RateLimits(ClusterTest):
         rules = [record.get("rule") for record in self.cluster.final_audit_records("use.encrypt")]
         self.assertEqual(rules.count("slow-down"), 4)
 
-    @slow
     def test_slow_operations_are_counted_exactly(self):
         self.start("{id: few, action: [sign], rate: 10/d}")
         _, private = self.user.generate_rsa()
@@ -75,7 +74,6 @@ class RateLimits(ClusterTest):
             outcomes = Counter(pool.map(lambda c: outcome(c.sign(private, rsa)), clients))
         self.assertEqual(outcomes, {"OK": 10, "FUNCTION_FAILED": 6})
 
-    @slow
     def test_a_refused_request_counts_against_no_limit(self):
         self.start(
             "{id: wide, action: [use], rate: 3/d}", "{id: narrow, action: [encrypt], rate: 1/d}"
@@ -86,7 +84,6 @@ class RateLimits(ClusterTest):
         outcomes = self.batch(8, "DECRYPT", self.key, mechanism("AES_ECB"), bytes(16))
         self.assertEqual(outcomes, {"OK": 2, "FUNCTION_FAILED": 6})
 
-    @slow
     def test_the_officers_can_always_change_a_limit_and_it_ends_with_time(self):
         self.start("{id: all, rate: 1/d}")
         for token in ("a", "b"):
@@ -98,7 +95,6 @@ class RateLimits(ClusterTest):
 
 
 class LoginAge(ClusterTest):
-    @slow
     def test_nothing_but_a_new_login_extends_the_maximum_age(self):
         cluster = self.start_cluster()
         clock = Clock(cluster.servers[0])

@@ -3,7 +3,7 @@
 
 import re
 
-from fixture import TEST_POLICY, USER_PIN, ClusterTest, slow, wait_until
+from fixture import TEST_POLICY, USER_PIN, ClusterTest, wait_until
 from fixture.application import Application
 from fixture.audit import Auditor
 
@@ -40,7 +40,6 @@ class RequestId(ClusterTest):
         self.assertFalse(application.succeeds("generate-pair"))
         self.assert_refusal_is_linked(application.log())
 
-    @slow
     def test_the_error_of_a_command_has_the_id(self):
         self.start()
         self.cluster.apply_policy(NO_CREATION)
@@ -55,7 +54,6 @@ class RequestId(ClusterTest):
 
         self.assertIn("16 lowercase", self.auditor.run("search", "--request", "a", status=2).stderr)
 
-    @slow
     def test_a_second_server_gets_the_same_id(self):
         self.start(3)
         slow_server = next(s for s in self.cluster.servers if s is not self.cluster.leader())

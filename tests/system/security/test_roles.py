@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import SO_PIN, USER_PIN, ClusterTest, ck, mechanism, outcome, slow, wire
+from fixture import SO_PIN, USER_PIN, ClusterTest, ck, mechanism, outcome, wire
 
 # Deliberately not read from the server's table: widening that table must fail a test.
 PERMITTED = {
@@ -60,7 +60,6 @@ class Roles(ClusterTest):
             with self.subTest(role=role):
                 self.assertEqual(permitted, set(expected.split()))
 
-    @slow
     def test_an_officer_never_supplies_a_value_or_reuses_a_label(self):
         officer = self.cluster.officer(self.user.token)
         self.user.generate_aes(LABEL=b"used")

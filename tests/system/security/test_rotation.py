@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import GCM, READABLE, attribute, ck, made, mechanism, reference, slow
+from fixture import GCM, READABLE, attribute, ck, made, mechanism, reference
 from fixture.client import P256_OID
 from fixture.rotation import GCM_ONLY, RotationTest, new_version, version
 
@@ -42,7 +42,6 @@ class Permissions(RotationTest):
         self.assert_refused(careful.retire(key, 1), "ACTION_PROHIBITED", "action destroy")
         self.assert_ok(revoker.retire(key, 1))
 
-    @slow
     def test_only_token_keys_have_versions(self):
         self.start()
         public, private = self.user.generate_ec()
@@ -58,7 +57,6 @@ class Permissions(RotationTest):
         self.assert_refused(reply, "KEY_HANDLE_INVALID")
         self.assert_ok(self.user.rotate(private))
 
-    @slow
     def test_a_client_cannot_rotate_away_from_a_suspension_or_revocation(self):
         self.start()
         for state in ("KEY_SUSPENDED", "KEY_DEACTIVATED", "KEY_COMPROMISED"):
@@ -71,7 +69,6 @@ class Permissions(RotationTest):
             self.assert_ok(self.officer.rotate(key, compromised_version=1))
             self.encrypt(key)
 
-    @slow
     def test_a_client_cannot_promote_away_from_a_suspension_or_revocation(self):
         self.start()
         for state in ("KEY_SUSPENDED", "KEY_DEACTIVATED", "KEY_COMPROMISED"):
@@ -83,7 +80,6 @@ class Permissions(RotationTest):
             self.assert_ok(self.officer.promote(key, 1))
             self.encrypt(key)
 
-    @slow
     def test_only_an_officer_replaces_a_version(self):
         self.start()
         _, key = self.user.generate_ec()
@@ -91,7 +87,6 @@ class Permissions(RotationTest):
         self.assert_refused(self.user.rotate(key, compromised_version=1), "FUNCTION_REJECTED")
         self.assert_ok(self.user.sign(key))
 
-    @slow
     def test_a_client_retires_only_an_active_version_without_a_copy_or_waiting_period(self):
         self.start("classes:\n  kept: {label: kept, destruction: {wait: 30d}}\n")
         original = self.user.generate_aes(DERIVE=True, **GCM_ONLY)
@@ -115,7 +110,6 @@ class Permissions(RotationTest):
         for _ in range(2):
             self.assert_ok(self.user.retire(plain, 1))
 
-    @slow
     def test_replacing_a_suspended_key_lets_it_decrypt_only_after_a_resumption(self):
         self.start()
         key = self.user.generate_aes(**GCM_ONLY)
@@ -130,7 +124,6 @@ class Permissions(RotationTest):
         self.assert_ok(self.decrypt(key, ciphertext))
         self.assert_ok(self.user.rotate(key))
 
-    @slow
     def test_a_retired_or_suspended_version_cannot_return(self):
         self.start()
         key = self.user.generate_aes(**GCM_ONLY)
@@ -145,7 +138,6 @@ class Permissions(RotationTest):
         self.assert_refused(self.user.retire(key, 2), "ACTION_PROHIBITED", "suspended")
         self.assert_refused(self.user.retire(key, 3), "ACTION_PROHIBITED", "current")
 
-    @slow
     def test_rotation_does_not_get_around_a_waiting_period(self):
         self.start("classes:\n  kept: {destruction: {wait: 30d}}\n")
         waiting = self.user.generate_aes()
@@ -158,7 +150,6 @@ class Permissions(RotationTest):
         ):
             self.assertIn("scheduled for destruction", reply.reason)
 
-    @slow
     def test_a_copy_has_the_age_of_the_original(self):
         self.start()
         key = self.user.generate_aes(LABEL=b"original")
@@ -169,7 +160,6 @@ class Permissions(RotationTest):
 
 
 class Inheritance(RotationTest):
-    @slow
     def test_a_new_version_keeps_restrictions_but_not_the_trust_of_the_so(self):
         self.start()
         given = {"LABEL": b"k", "WRAP": True, "UNWRAP": True, "PRIVATE": False, "COPYABLE": False}
@@ -185,14 +175,12 @@ class Inheritance(RotationTest):
         expected = {ck.CKA_ID, ck.CKA_UNIQUE_ID, ck.CKA_TRUSTED}
         self.assertEqual(changed - {ck.CKA_CHECK_VALUE}, expected)
 
-    @slow
     def test_an_expired_key_is_not_renewed(self):
         self.start()
         key = self.user.generate_aes(END_DATE=b"20200101", MODIFIABLE=False)
 
         self.assert_refused(self.user.rotate(key), "ACTION_PROHIBITED", "CKA_END_DATE")
 
-    @slow
     def test_only_the_version_of_a_key_encryption_key_is_one(self):
         self.start()
         wrapping = {"WRAP": True, "UNWRAP": True}
@@ -207,7 +195,6 @@ class Inheritance(RotationTest):
         new = new_version(self.user.rotate(self.user.generate_aes(**wrapping)))
         self.assert_ok(self.user.wrap(new, target))
 
-    @slow
     def test_a_renamed_key_keeps_its_class_or_the_lack_of_one(self):
         self.start("classes:\n  card: {label: card-*}\n")
 
@@ -216,7 +203,6 @@ class Inheritance(RotationTest):
             self.assert_ok(self.user.rotate(key))
             self.assertEqual(self.versions(after)[2].key_class, expected)
 
-    @slow
     def test_a_public_key_that_is_imported_later_is_not_the_model(self):
         self.start()
         names = {"LABEL": b"tls", "ID": b"1"}
@@ -229,7 +215,6 @@ class Inheritance(RotationTest):
         new_public, _ = self.assert_ok(self.user.rotate(private)).objects.objects
         self.assertEqual(attribute(new_public, "VERIFY"), b"\1")
 
-    @slow
     def test_a_public_key_with_another_name_does_not_join_the_key(self):
         self.start()
         public, private = self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
@@ -242,7 +227,6 @@ class Inheritance(RotationTest):
         self.assertEqual(attribute(new_public, "LABEL"), b"tls")
         self.assert_refused(self.user.promote(other, 2), "KEY_HANDLE_INVALID")
 
-    @slow
     def test_algorithms_and_quotas_apply(self):
         self.start()
         weak, strong = self.user.generate_aes(VALUE_LEN=16), self.user.generate_aes(**GCM_ONLY)
@@ -264,7 +248,6 @@ class Inheritance(RotationTest):
 
 
 class RetiredVersions(RotationTest):
-    @slow
     def test_a_retired_key_is_readable_but_a_suspended_one_is_not(self):
         self.start()
         key, suspended = (self.user.generate_aes(**READABLE, **GCM_ONLY) for _ in range(2))
@@ -279,7 +262,6 @@ class RetiredVersions(RotationTest):
         for disabled in (key, suspended):
             self.assert_refused(self.user.get(disabled), "KEY_FUNCTION_NOT_PERMITTED")
 
-    @slow
     def test_a_compromised_version_is_readable_only_while_it_may_process(self):
         self.start()
         key = self.user.generate_aes(**READABLE, **GCM_ONLY)
@@ -292,7 +274,6 @@ class RetiredVersions(RotationTest):
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
         self.assert_refused(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED", "compromised")
 
-    @slow
     def test_a_key_that_a_retired_version_unwraps_can_be_used_and_wrapped_again(self):
         self.start()
         key = self.user.generate_aes(WRAP=True, UNWRAP=True)
@@ -312,7 +293,6 @@ class RetiredVersions(RotationTest):
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key, version=1))
         self.assert_refused(self.decrypt(unwrapped, ciphertext), "KEY_FUNCTION_NOT_PERMITTED")
 
-    @slow
     def test_a_compromised_mac_key_and_its_copies_verify_nothing(self):
         self.start()
         hmac = mechanism("SHA256_HMAC")
@@ -329,7 +309,6 @@ class RetiredVersions(RotationTest):
 
 
 class ChosenValues(RotationTest):
-    @slow
     def test_an_old_value_of_a_secret_cannot_be_promoted(self):
         self.start()
         for value in (b"leaked", b"new"):
@@ -339,7 +318,6 @@ class ChosenValues(RotationTest):
             reply = caller.call(key_promote={"key": {"secret": "password", "version": 1}})
             self.assert_refused(reply, "KEY_HANDLE_INVALID")
 
-    @slow
     def test_an_officer_cannot_generate_a_short_secret_or_reuse_an_id(self):
         self.start()
         for alphabet, least in (("ALPHANUMERIC", 22), ("HEX", 16)):

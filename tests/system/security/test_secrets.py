@@ -6,7 +6,7 @@ import collections
 import concurrent.futures
 import os
 
-from fixture import ClusterTest, attribute, backup, ck, keyset, made, master_key, outcome, slow
+from fixture import ClusterTest, attribute, backup, ck, keyset, made, master_key, outcome
 from fixture import template
 
 CKA_KEYMOOT_SECRET = 0xCB4D0101
@@ -64,7 +64,6 @@ class Access(SecretTest):
         self.assertEqual(len(self.assert_ok(self.user.find(VALUE=b"forged")).objects.objects), 2)
         self.assertEqual(len(self.assert_ok(self.user.find(VALUE=b"genuine")).objects.objects), 0)
 
-    @slow
     def test_creating_updating_and_reading_are_separate_permissions(self):
         self.start()
         names = ("creator", "rotator", "reader")
@@ -96,7 +95,6 @@ class Access(SecretTest):
             + [(True, {"secret": "db/a", "key_version": 1})],
         )
 
-    @slow
     def test_pkcs11_calls_cannot_destroy_the_current_version_and_leave_others(self):
         self.start()
         first, second = (made(self.user.put_secret("a", value)) for value in (b"1", b"2"))
@@ -108,7 +106,6 @@ class Access(SecretTest):
         self.assert_ok(self.user.destroy(second))
         self.assert_refused(self.user.get_secret("a"), MISSING)
 
-    @slow
     def test_a_hidden_secret_looks_like_a_missing_one(self):
         self.start()
         self.assert_ok(self.user.put_secret("hidden", generate=HEX))
@@ -124,7 +121,6 @@ class Access(SecretTest):
         self.assert_refused(anonymous.put_secret("hidden", b"x"), "USER_NOT_LOGGED_IN")
         self.assert_ok(self.user.put_secret("hidden", rotates=True))
 
-    @slow
     def test_an_officer_writes_but_never_reads(self):
         self.start()
         officer = self.cluster.officer(self.user.token)
@@ -142,7 +138,6 @@ class Access(SecretTest):
         for name in ("a", "new"):
             self.assert_refused(officer.put_secret(name, b"given"), "ACTION_PROHIBITED", "supply")
 
-    @slow
     def test_a_new_version_keeps_the_class_of_the_secret(self):
         self.start()
         self.assert_ok(self.user.put_secret("guarded/a", b"1"))
@@ -160,7 +155,6 @@ class Access(SecretTest):
 
 
 class Writing(SecretTest):
-    @slow
     def test_invalid_requests_store_nothing(self):
         self.start()
 
@@ -183,7 +177,6 @@ class Writing(SecretTest):
         self.assert_ok(self.user.put_secret("a" * 255, largest))
         self.assertEqual(self.value("a" * 255), largest)
 
-    @slow
     def test_generated_values_have_their_format_and_no_bias(self):
         self.start()
 
@@ -214,7 +207,6 @@ class Writing(SecretTest):
         reply = self.user.put_secret("a", rotates=True)
         self.assert_refused(reply, "ACTION_PROHIBITED", "did not generate")
 
-    @slow
     def test_concurrent_puts_each_get_a_version_unless_they_check(self):
         self.start(3)
         clients = [self.login(server=server) for server in self.cluster.servers * 2]
@@ -234,7 +226,6 @@ class Writing(SecretTest):
             replies = put_concurrently("b", has_expectation=True, expect_newest=expected)
             self.assertEqual(sorted(map(outcome, replies)), [MISMATCH] * 5 + ["OK"])
 
-    @slow
     def test_a_repeated_request_gets_its_first_version_from_any_server(self):
         self.start(3)
         creator = self.login("client/creator")
@@ -247,7 +238,6 @@ class Writing(SecretTest):
 
         self.assertEqual(ids, {made(self.user.get_secret("db/a")).id})
 
-    @slow
     def test_a_number_is_never_given_again(self):
         self.start()
 
@@ -279,7 +269,6 @@ class Writing(SecretTest):
         delete()
         self.assertEqual(create(), number + 1)
 
-    @slow
     def test_a_class_can_demand_a_backup_of_each_later_version(self):
         self.start()
         self.assert_ok(self.user.put_secret("guarded/a", b"1"))
@@ -292,7 +281,6 @@ class Writing(SecretTest):
         backup.take_backup(self.cluster)
         self.assertEqual(self.value("guarded/a"), b"2")
 
-    @slow
     def test_at_the_version_limit_a_put_fails_and_nothing_is_dropped(self):
         self.start()
         for number in range(1, 1001):
@@ -306,7 +294,6 @@ class Writing(SecretTest):
 
 
 class Sealing(SecretTest):
-    @slow
     def test_values_in_an_hsm_token_are_sealed_and_survive_rotations(self):
         self.start(hsm=True)
         (server,) = self.cluster.servers

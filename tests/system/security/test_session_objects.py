@@ -3,6 +3,8 @@
 
 import os
 
+import pytest
+
 from fixture import TEST_POLICY, ClusterTest, attribute, ck, log, made, mechanism, reference
 from fixture import template, wire
 from fixture import single_bit_errors
@@ -114,11 +116,9 @@ class Forgeries(ClusterTest):
         self.assert_verifies("base key", key, lambda obj: concatenate(obj, key))
         self.assert_verifies("second key", key, lambda obj: concatenate(key, obj))
 
+    @pytest.mark.openssl35
     def test_key_encapsulation_verifies_the_seal(self):
         user = self.user
-        if ck.CKM_ML_KEM not in [info.type for info in user.list_tokens().mechanisms]:
-            self.skipTest("ML-KEM needs OpenSSL 3.5")
-
         public_template = {"PARAMETER_SET": ck.CKP_ML_KEM_768, "ENCAPSULATE": True}
         private_template = {"TOKEN": False, "DECAPSULATE": True}
         reply = user.generate_pair("ML_KEM_KEY_PAIR_GEN", public_template, private_template)

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keys with transparent rotation: their limits, their use, and hostile use of their versions."""
 
+import pytest
+
 from fixture import GCM, TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, outcome
-from fixture import reference, slow, wait_until, wire
+from fixture import reference, wait_until, wire
 from fixture.network import Network
 
 SHORT_GCM = mechanism("AES_GCM", iv=bytes(12), tag_bits=96)
@@ -101,7 +103,6 @@ class Use(TransparentCase):
         self.assertEqual(versions, [1, 1, 2, 2, 3, 3, 1, None])
         self.assertEqual({record["objects"][0]["id"] for record in records}, {self.key.id.hex()})
 
-    @slow
     def test_key_wrap_mechanisms_find_their_version(self):
         self.start()
         secret = self.user.generate_aes(LABEL=b"card-secret", EXTRACTABLE=True)
@@ -120,7 +121,6 @@ class Use(TransparentCase):
             reply = self.user.unwrap(version(kek, 2), blobs[1], mech)
             self.assert_refused(reply, "WRAPPED_KEY_INVALID")
 
-    @slow
     def test_each_version_has_its_own_state(self):
         self.start()
         ciphertexts = self.protect_with_three_versions(self.encrypt)
@@ -140,7 +140,6 @@ class Use(TransparentCase):
         self.set_state("KEY_SUSPENDED", version=2)
         self.assert_refused(self.decrypt(ciphertexts[2]), NOT_PERMITTED, "suspended")
 
-    @slow
     def test_a_session_key_depends_on_the_version_that_unwrapped_it(self):
         self.start()
         kek = self.user.generate_aes(LABEL=b"card-wrap", WRAP=True, UNWRAP=True)
@@ -160,7 +159,6 @@ class Use(TransparentCase):
         self.assert_ok(self.user.set(kek, UNWRAP=False))
         self.assert_refused(self.encrypt(keys[3]), "KEY_HANDLE_INVALID", "has been changed")
 
-    @slow
     def test_a_request_that_no_version_fits_is_one_failed_decryption(self):
         self.start("watched")
         ciphertexts = self.protect_with_three_versions(self.encrypt)
@@ -174,11 +172,9 @@ class Use(TransparentCase):
 class UseInHsm(Use):
     HSM = True
 
-    @slow
     def test_the_handle_decrypts_what_any_version_has_encrypted(self):
         super().test_the_handle_decrypts_what_any_version_has_encrypted()
 
-    @slow
     def test_a_plaintext_is_withheld_if_its_version_is_revoked_meanwhile(self):
         self.start()
         ciphertext = self.protect_with_three_versions(self.encrypt)[2]
@@ -220,7 +216,6 @@ class Limits(TransparentCase):
             self.assert_ok(self.encrypt(key, ECB))
             self.assert_refused(user.rotate(key, "TRANSPARENT"), "ACTION_PROHIBITED", reason)
 
-    @slow
     def test_a_key_from_before_the_class_keeps_its_old_data(self):
         self.start()
         key = self.user.generate_aes(ALLOWED_MECHANISMS=allowed("AES_GCM"))
@@ -266,7 +261,6 @@ class HostileUse(TransparentCase):
         for key in (self.key, version(self.key, 2)):
             self.assert_refused(self.decrypt(ciphertext, key), NOT_PERMITTED, "key-usage")
 
-    @slow
     def test_key_separation_holds_for_all_versions(self):
         self.start()
         user = self.user
@@ -288,7 +282,6 @@ class HostileUse(TransparentCase):
         self.assert_refused(user.wrap(dual, secret), "KEY_NOT_WRAPPABLE", "lineage.wrap")
         self.assert_refused(user.wrap(hidden, secret), "KEY_HANDLE_INVALID")
 
-    @slow
     def test_authenticated_wrapping_finds_its_version(self):
         self.start()
         kek = self.user.generate_aes(LABEL=b"card-wrap", WRAP=True, UNWRAP=True)
@@ -302,7 +295,6 @@ class HostileUse(TransparentCase):
             self.assert_ok(self.user.unwrap(kek, blob[12:], right))
             self.assert_refused(self.user.unwrap(kek, blob[12:], wrong), "WRAPPED_KEY_INVALID")
 
-    @slow
     def test_a_batch_does_not_reveal_whether_a_version_fits(self):
         self.start()
         ciphertexts = self.protect_with_three_versions(self.encrypt)
@@ -323,7 +315,7 @@ class HostileUse(TransparentCase):
         self.assertEqual([outcome(reply) for reply in replies], ["OK", "OK", "BUSY", "BUSY"])
         self.assertEqual([reply.use.data for reply in replies[:2]], [ciphertexts[3], TEXT])
 
-    @slow
+    @pytest.mark.namespaces
     def test_a_server_that_lacks_a_version_does_not_call_its_data_invalid(self):
         network = Network(self)
         self.start(size=3)

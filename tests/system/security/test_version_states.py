@@ -4,8 +4,8 @@
 import json
 import threading
 
-from fixture import GCM, ClusterTest, is_ok, made, slow, wait_until, wire
-from test_approvals import ApprovalTest, entry, id_in
+from fixture import GCM, ClusterTest, is_ok, made, wait_until, wire
+from .test_approvals import ApprovalTest, entry, id_in
 
 ONLY_GCM = {"ALLOWED_MECHANISMS": GCM.type}
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"
@@ -68,7 +68,6 @@ class VersionStates(ClusterTest):
         self.assert_ok(self.user.encrypt(copy, GCM))
         self.assert_ok(self.user.rotate(key))
 
-    @slow
     def test_revoking_a_key_gives_no_version_back_what_it_has_lost(self):
         key = self.rotated_key(3)
         self.change("revoke", "--version", "1", "--yes")
@@ -85,7 +84,6 @@ class VersionStates(ClusterTest):
         self.change("resume")
         self.assert_states(key, "COMPROMISED", "COMPROMISED", "COMPROMISED")
 
-    @slow
     def test_an_operator_cannot_resume_versions(self):
         key = self.rotated_key(2)
         operator = self.cluster.operator(self.user.token)
@@ -96,7 +94,6 @@ class VersionStates(ClusterTest):
             self.assert_refused(reply, "FUNCTION_REJECTED")
         self.assert_states(key, "SUSPENDED", "SUSPENDED")
 
-    @slow
     def test_any_selector_finds_all_versions_of_a_pair(self):
         public, private = self.user.generate_ec({"LABEL": b"k", "ID": b"\1"}, LABEL=b"k", ID=b"\1")
         self.assert_ok(self.user.rotate(private, "STAGED"))
@@ -120,7 +117,6 @@ class VersionStates(ClusterTest):
             self.change("resume")
             self.assert_states(private, *["ACTIVE"] * 3)
 
-    @slow
     def test_a_revocation_shows_its_versions_and_refuses_other_keys(self):
         key = self.rotated_key(3)
 
@@ -135,7 +131,6 @@ class VersionStates(ClusterTest):
         self.assert_refused(self.officer.set_state("KEY_SUSPENDED", key, other), "ARGUMENTS_BAD")
         self.assert_states(key, *["ACTIVE"] * 3)
 
-    @slow
     def test_a_key_with_more_versions_than_one_command_holds(self):
         key = self.rotated_key(70)
 
@@ -143,7 +138,6 @@ class VersionStates(ClusterTest):
             self.change(command)
             self.assert_states(key, *[state] * 70)
 
-    @slow
     def test_rotating_does_not_escape_a_concurrent_suspension(self):
         def rotate_until_refused(client, key):
             while is_ok(client.rotate(key, "VERSIONED")):
@@ -176,7 +170,6 @@ class VersionApprovals(ApprovalTest):
     def request(self, state, **fields):
         return self.officer.set_state(state, self.key, **fields)
 
-    @slow
     def test_an_approval_for_one_version_does_not_cover_the_key(self):
         one = id_in(self.request("KEY_COMPROMISED", version=1).reason)
         self.assertIn("only to version 1", str(self.show(one)))
@@ -194,7 +187,6 @@ class VersionApprovals(ApprovalTest):
         self.assert_ok(self.request("KEY_COMPROMISED"))
         self.assertEqual(states_of(self.officer, self.key), ["COMPROMISED"] * 3)
 
-    @slow
     def test_an_approval_lifts_only_the_suspension_that_it_was_given_for(self):
         self.assert_ok(self.request("KEY_SUSPENDED", version=1))
         self.approve(id_in(self.request("KEY_ACTIVE").reason))

@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Configures pytest for all tests: marks that name needs, no other skips, and the closing summary.
+
+A test runs unless one of its marks names a need that this run does not meet (fixture/needs.py).
+"""
+
+import os
+
+import pytest
+
+import summary
+from fixture import needs, suites
+from fixture.environment import BUILD, SOURCE
+
+MINUTES_TIMEOUT_S = 3 * 3600
+
+SANITIZER_OPTIONS = {
+    # GCC 12's TSan misreads the size of a loaded module's thread-local block if that block begins
+    # 16 bytes into a page, so it must not intercept __tls_get_addr.
+    "TSAN_OPTIONS": f"suppressions={SOURCE}/tests/tsan.supp intercept_tls_get_addr=0",
+    "UBSAN_OPTIONS": "print_stacktrace=1",
+}
+
+results = []
+
+
+def pytest_addoption(parser):
+    parser.addoption("--minutes", action="store_true", help="also run the tests marked `minutes`")
+    parser.addoption("--results", metavar="FILE", help="append a line for each test to FILE")
+
+
+def pytest_configure(config):
+    for name, need in needs.NEEDS.items():
+        config.addinivalue_line("markers", f"{name}: needs {need.description}")
+    config.addinivalue_line("markers", "program(NAME...): needs these programs from Debian")
+    config.addinivalue_line("markers", "browser: needs Chromium")
+
+    # The workers inherit this environment. A cluster of the user's must never be the target.
+    if not is_worker(config):
+        for name in ("KEYMOOT_CONF", "KEYMOOT_MODULE", "KEYMOOT_TOKEN", "KEYMOOT_PIN",
+                     "KEYMOOT_PIN_FILE", "KEYMOOT_SO_PIN", "KEYMOOT_DATA"):
+            os.environ.pop(name, None)
+        for name, options in SANITIZER_OPTIONS.items():
+            os.environ[name] = f"{options} {os.environ.get(name, '')}"
+        os.environ["KEYMOOT_BUILD"] = str(BUILD)
+
+
+def is_worker(config):
+    return hasattr(config, "workerinput")
+
+
+def pytest_collection_modifyitems(config, items):
+    for item in items:
+        if item.get_closest_marker("minutes"):
+            item.add_marker(pytest.mark.timeout(MINUTES_TIMEOUT_S))
+
+        if need := needs.first_unmet(config, [mark.name for mark in item.iter_markers()]):
+            item.user_properties.append(("unmet", need))
+            item.add_marker(pytest.mark.skip(reason=f"needs {needs.NEEDS[need].description}"))
+
+    # Wrapped suites are the longest tests. They start first, and short tests fill the gaps.
+    items.sort(key=lambda item: "run_suite" not in item.fixturenames)
+
+
+def pytest_runtest_setup(item):
+    programs = [name for mark in item.iter_markers("program") for name in mark.args]
+    if item.get_closest_marker("browser"):
+        programs += ["chromium", "chromedriver"]
+    needs.require_programs(programs)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item):
+    report = (yield).get_result()
+    if report.skipped and "unmet" not in dict(item.user_properties):
+        fail_skipped(report)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_make_collect_report():
+    report = (yield).get_result()
+    if report.skipped:
+        fail_skipped(report)
+
+
+def fail_skipped(report):
+    report.outcome = "failed"
+    report.longrepr = f"unexpected skip; name the need with a mark instead: {report.longrepr}"
+    # pytest does not count a failure that carries this attribute.
+    vars(report).pop("wasxfail", None)
+
+
+def pytest_collectreport(report):
+    if report.failed:
+        results.append(summary.Result("FAIL", report.nodeid))
+
+
+def pytest_runtest_logreport(report):
+    properties = dict(report.user_properties)
+    name = report.nodeid.partition("@")[0]
+
+    if report.skipped:
+        results.append(left_out(name, properties["unmet"]))
+        return
+
+    # A wrapped suite counts as the tests that it reported.
+    cases = properties.get("cases", []) if report.when == "call" else []
+    for outcome, case, need in cases:
+        if outcome == "SKIP":
+            results.append(left_out(f"{name}::{case}", need))
+        else:
+            results.append(summary.Result(outcome, f"{name}::{case}"))
+
+    if report.failed and not any(outcome == "FAIL" for outcome, _, _ in cases):
+        results.append(summary.Result("FAIL", name))
+    elif report.passed and report.when == "call" and not cases:
+        results.append(summary.Result("PASS", name))
+
+
+def left_out(name, need):
+    return summary.Result("SKIP", name, needs.NEEDS[need].explanation())
+
+
+def pytest_unconfigure(config):
+    if is_worker(config) or not results:
+        return
+
+    if config.option.results:
+        summary.append(config.option.results, results)
+    else:
+        print(summary.describe(results))
+
+
+@pytest.fixture
+def run_suite(request):
+    """Returns a function that runs a shell suite or a C program; see fixture.suites.run."""
+    cases = []
+    request.node.user_properties.append(("cases", cases))
+    return lambda *command, **options: suites.run(request.config, cases, command, **options)

@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Checks of the source, the documents and the tarball."""
+
+import os
+
+import pytest
+
+from fixture.environment import BUILD
+
+
+@pytest.mark.parametrize("script", ["dependencies", "libraft-internals", "type-names"])
+def test_structure(run_suite, script):
+    run_suite(f"tests/source/{script}")
+
+
+def test_documents(run_suite):
+    run_suite("docs/check")
+
+
+@pytest.mark.checkout
+def test_the_tarball_has_every_file(run_suite):
+    run_suite("tests/source/dist-files")
+
+
+@pytest.mark.minutes
+def test_lint(run_suite):
+    run_suite("tests/source/lint")
+
+
+@pytest.mark.minutes
+def test_distcheck(run_suite):
+    run_suite("make", "-C", BUILD, f"-j{os.cpu_count()}", "distcheck")

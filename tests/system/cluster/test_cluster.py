@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The shell suites of clusters: failover, leases, membership, recovery, faults and regions."""
+
+import os
+
+import pytest
+
+from fixture.environment import BUILD
+
+pytestmark = pytest.mark.program("pkcs11-tool")
+
+
+@pytest.mark.program("gdb")
+def test_failover(run_suite):
+    run_suite("tests/system/cluster/run", env={"ROUNDS": 4})
+
+
+@pytest.mark.minutes
+def test_many_kills(run_suite):
+    run_suite("tests/system/cluster/run", "many_kills_cost_no_error_and_no_change")
+
+
+def test_a_cluster_under_load(run_suite):
+    """`tests/run tsan` selects this part of test_failover."""
+    run_suite("tests/system/cluster/run", "killing_the_leader_costs_no_error_and_no_change")
+
+
+@pytest.mark.namespaces
+@pytest.mark.program("nft")
+def test_leases(run_suite):
+    run_suite("tests/system/cluster/leases")
+
+
+@pytest.mark.parametrize(
+    "subject", ["members", "recovery", "bad-entry", "daemon", "dev", "check-history"]
+)
+def test_script(run_suite, subject):
+    run_suite(f"tests/system/cluster/test-{subject}.sh")
+
+
+@pytest.mark.minutes
+@pytest.mark.namespaces
+@pytest.mark.program("nft", "ethtool", "softhsm2-util")
+def test_faults(run_suite):
+    run_suite("tests/system/cluster/faults")
+
+
+@pytest.mark.minutes
+@pytest.mark.namespaces
+@pytest.mark.program("nft", "ethtool", "softhsm2-util")
+def test_regions(run_suite):
+    run_suite("tests/system/cluster/regions")
+
+
+@pytest.mark.minutes
+def test_upgrade(run_suite):
+    run_suite("make", "-s", "-C", BUILD, f"-j{os.cpu_count()}", "check-upgrade")

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Real applications with their keys in a cluster. They need root to switch to their own users."""
+
+import pytest
+
+pytestmark = [pytest.mark.root, pytest.mark.no_sanitizer]
+
+
+def application(name, *programs, marks=()):
+    """`name` is that of a .sh file in this directory."""
+    return pytest.param(name, marks=[pytest.mark.program(*programs), *marks])
+
+
+WITH_ROTATION = [
+    application("nginx-rotation", "nginx"),
+    application("mariadb", "mariadbd"),
+    application("luks", "cryptsetup", "systemd-cryptenroll"),
+]
+APPLICATIONS = [
+    *WITH_ROTATION,
+    application("nginx", "nginx"),
+    application("apache", "apache2"),
+    application("postgresql", "pg_lsclusters"),
+    application("openssh", "sshd", "ssh-agent"),
+    application("java", "java", "keytool"),
+    application("gnutls", "gnutls-serv", "p11tool"),
+    application("openssl", "openssl"),
+    application("pkcs11-tool", "pkcs11-tool"),
+    application("sops", "micromamba", marks=[pytest.mark.minutes, pytest.mark.conda]),
+]
+
+
+@pytest.mark.parametrize("name", APPLICATIONS)
+def test_application(run_suite, name):
+    run_suite("tests/system/hosts/run", name)
+
+
+@pytest.mark.program("softhsm2-util")
+@pytest.mark.parametrize("name", WITH_ROTATION)
+def test_application_with_hsms(run_suite, name):
+    run_suite("tests/system/hosts/run", name, env={"cluster_hsms": "a b c"})
+
+
+@pytest.mark.program("nginx", "softhsm2-util")
+def test_adopted_keys(run_suite):
+    run_suite("tests/system/hosts/adopted")
+
+
+@pytest.mark.minutes
+@pytest.mark.namespaces
+@pytest.mark.program("nginx", "pg_lsclusters", "sshd")
+def test_soak(run_suite):
+    run_suite("tests/system/hosts/soak")

@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The shell suites of servers with HSMs."""
+
+import pytest
+
+
+@pytest.mark.program("softhsm2-util")
+@pytest.mark.parametrize("rounds", [4, pytest.param(100, marks=pytest.mark.minutes)])
+def test_wrap_mode(run_suite, rounds):
+    run_suite("tests/system/hsm/run", env={"ROUNDS": rounds})
+
+
+@pytest.mark.program("softhsm2-util")
+def test_native_mode(run_suite):
+    run_suite("tests/system/hsm/native")
+
+
+@pytest.mark.namespaces
+@pytest.mark.program("pkcsslotd")
+def test_shared_hsm(run_suite):
+    run_suite("tests/system/hsm/shared")
+
+
+@pytest.mark.program("swtpm", "tpm2-abrmd", "dbus-daemon")
+def test_tpm(run_suite):
+    run_suite("tests/system/hsm/tpm")
