@@ -5,7 +5,8 @@ check_PROGRAMS += tests/system/cluster/relay tests/system/cluster/lost_reply \
 	tests/system/cluster/link_emulator tests/system/cluster/last_use
 check_PROGRAMS += tests/system/cluster/poison_log
 dist_check_SCRIPTS += tests/system/cluster/upgrade tests/system/cluster/test-bad-entry.sh \
-	tests/system/cluster/test-dev.sh tests/system/cluster/test-daemon.sh \ tests/system/cluster/test-members.sh \
+	tests/system/cluster/test-dev.sh tests/system/cluster/test-daemon.sh \
+	tests/system/cluster/test-members.sh \
 	tests/system/cluster/test-recovery.sh tests/system/cluster/leases \
 	tests/system/cluster/test-check-history.sh
 EXTRA_DIST += tests/system/cluster/faults tests/system/cluster/faults.def \
