@@ -249,7 +249,9 @@ static enum cli_exit sign(struct login *login, const Kmw__Object *object, EVP_PK
     Kmw__Reply *reply = NULL;
     uint8_t *body = NULL;
 
-    cli_check_allocation(X509_REQ_set_pubkey(csr, public_key) == 1);
+    /* Set the version, because a new request has none and OpenSSL 3.5 refuses to verify that. */
+    cli_check_allocation(X509_REQ_set_version(csr, X509_REQ_VERSION_1) == 1 &&
+                         X509_REQ_set_pubkey(csr, public_key) == 1);
     int len = i2d_re_X509_REQ_tbs(csr, &body);
     cli_check_allocation(len > 0);
 
@@ -262,7 +264,13 @@ static enum cli_exit sign(struct login *login, const Kmw__Object *object, EVP_PK
     set_signature(csr, scheme, reply->use->data);
     kmw__reply__free_unpacked(reply, NULL);
 
-    if (X509_REQ_verify(csr, public_key) != 1)
+    int verified = X509_REQ_verify(csr, public_key);
+    if (verified < 0)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "OpenSSL on this machine cannot verify the request: %s; check that "
+                              "its configuration allows the key's algorithm",
+                              km_openssl_reason());
+    if (verified == 0)
         return KM_LOG_FAILURE(CLI_FAILED, "the signature does not match the key's "
                                           "CKA_PUBLIC_KEY_INFO; check the server's back end");
     return CLI_OK;
