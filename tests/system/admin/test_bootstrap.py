@@ -7,7 +7,6 @@ import pwd
 import re
 import shutil
 import subprocess
-import unittest
 
 import pytest
 

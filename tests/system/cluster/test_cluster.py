@@ -38,10 +38,16 @@ def test_script(run_suite, subject):
     run_suite(f"tests/system/cluster/test-{subject}.sh")
 
 
+@pytest.mark.namespaces
+@pytest.mark.program("nft", "ethtool")
+def test_the_faults_that_have_found_bugs(run_suite):
+    run_suite("tests/system/cluster/faults", "kill-leader", "pause-leader", "no-memory")
+
+
 @pytest.mark.minutes
 @pytest.mark.namespaces
 @pytest.mark.program("nft", "ethtool", "softhsm2-util")
-def test_faults(run_suite):
+def test_all_faults(run_suite):
     run_suite("tests/system/cluster/faults")
 
 

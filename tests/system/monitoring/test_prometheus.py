@@ -50,8 +50,6 @@ class Rules(unittest.TestCase):
 
 @pytest.mark.program("prometheus", "promtool")
 class Prometheus(MonitoringTest):
-    def setUp(self):
-
     def start_prometheus(self):
         """Runs the sample configuration. Only its targets and intervals are changed."""
         directory = self.cluster.directory / "prometheus"

@@ -3,7 +3,6 @@
 
 import json
 import os
-import shutil
 import subprocess
 import time
 import urllib.request
