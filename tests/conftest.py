@@ -5,6 +5,7 @@ A test runs unless one of its marks names a need that this run does not meet (fi
 """
 
 import os
+import signal
 
 import pytest
 
@@ -34,6 +35,12 @@ def pytest_configure(config):
         config.addinivalue_line("markers", f"{name}: needs {need.description}")
     config.addinivalue_line("markers", "program(NAME...): needs these programs from Debian")
     config.addinivalue_line("markers", "browser: needs Chromium")
+
+    # A shell starts background commands with SIGINT and SIGQUIT ignored, and the programs under
+    # test would inherit that. SIGTERM interrupts like Ctrl-C, so that tests stop their servers.
+    signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
 
     # The workers inherit this environment. A cluster of the user's must never be the target.
     if not is_worker(config):
