@@ -1,205 +1,328 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Connects an nng socket to a libuv loop. nng's callbacks only record what has happened and wake
- * the loop, which starts every operation. Closing a socket blocks, so it runs on a short-lived
- * thread, during which the loop starts no operation.
+ * Speaks the REQ side of nng's wire format (SP) on an nng stream. nng's callbacks only record which
+ * operation has completed and wake the loop, which starts every operation and owns every buffer.
+ *
+ * A REQ socket would do the framing, but it is unsafe when a connection ends under load: nng 1.5
+ * and 1.10 leak the messages that are passing between its layers, and 1.5 can block its only reaper
+ * thread forever, after which no connection releases its descriptor.
+ *
+ *   dial --> send the greeting --> receive the greeting --> open --> closed
+ *     ^------------- after any failure -------------'
  */
-#define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/net/dialer.h"
 
-#include "common/util/clock.h"
-#include "common/util/log.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
-#include "server/util/thread.h"
 
-#include <nng/protocol/reqrep0/req.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
+#include <sys/param.h>
 
-#define RETRY_MIN_MS 20 /* nng's back-off between attempts to connect */
-#define RETRY_MAX_MS 200
-#define REMOVAL_MS 1000 /* wait for nng to remove the pipe before the socket is closed */
-#define WATCHDOG_TICK_MS 1000
-#define WATCHDOG_TICKS 60       /* counted, so that a suspended process does not time out */
-#define LAST_ID_BIT 0x80000000u /* marks the last request id in a header */
+/* The delay between attempts to connect doubles up to the maximum. */
+#define RETRY_MIN_MS 10u
+#define RETRY_MAX_MS 100u
 
-/* Bits of km_dialer.pending. */
+#define HEADER_LEN (KM_SP_LENGTH_LEN + KM_SP_ID_LEN)
+
+/* Bits of km_dialer.completed. */
 enum {
-    CONNECTED = 1 << 0,
-    SENT = 1 << 1,
-    RECEIVED = 1 << 2,
-    DISCONNECTED = 1 << 3,
-    CLOSED = 1 << 4,
+    DIALED = 1 << 0,
+    WRITTEN = 1 << 1,
+    READ = 1 << 2,
+};
+
+struct output {
+    size_t len;
+    size_t written;
+    uint8_t bytes[];
 };
 
 struct km_dialer {
-    nng_socket socket;
-    nng_dialer nng_dialer;
-    nng_aio *send_aio;
-    nng_aio *receive_aio;
+    atomic_uint completed; /* operations that the loop has not handled; set by nng's threads */
+    uv_async_t wakeup;
 
-    /* Used only on the event loop thread. */
     const struct km_dialer_events *events;
     void *arg;
-    uv_async_t wakeup;
-    uv_timer_t watchdog;
-    unsigned watchdog_ticks;
-    uint32_t request_id;
-    bool is_sending;
-    nng_msg *next_request; /* waits for the send in progress */
+    bool is_open; /* the greetings have been exchanged */
     bool is_closing;
-    bool has_closer;
-    pthread_t closer;
 
-    pthread_mutex_t lock; /* protects the fields below */
-    pthread_cond_t removed;
-    unsigned pending; /* events that the loop has not handled */
-    nng_msg *reply;   /* received, and not yet taken by the loop */
-    nng_pipe pipe;    /* the first pipe; all later ones are rejected */
-    bool has_pipe;
-    bool is_removed;
-    bool is_draining; /* replies are discarded */
+    nng_stream_dialer *stream_dialer;
+    nng_aio *dial_aio;
+    bool is_dialing;
+    uv_timer_t retry_timer;
+    unsigned retry_ms;
+    nng_stream *stream;
+
+    nng_aio *write_aio;
+    struct output *output;      /* being written */
+    struct output *next_output; /* waits for that write */
+    uint32_t request_id;
+    bool has_write_failed; /* no operation may start on the closed stream: it might not complete */
+
+    nng_aio *read_aio;
+    size_t in_len;
+    size_t in_cap; /* the largest reply with its header */
+    uint8_t in[];
 };
 
 /* --- nng's callbacks */
 
-static void post(struct km_dialer *dialer, unsigned event)
+static void post(struct km_dialer *dialer, unsigned operation)
 {
-    pthread_mutex_lock(&dialer->lock);
-    dialer->pending |= event;
+    atomic_fetch_or(&dialer->completed, operation);
     uv_async_send(&dialer->wakeup);
-    pthread_mutex_unlock(&dialer->lock);
 }
 
-static void on_pipe_removed(struct km_dialer *dialer)
+static void on_dialed(void *dialer)
 {
-    km_nng_prevent_reconnect(dialer->nng_dialer);
-
-    pthread_mutex_lock(&dialer->lock);
-    dialer->is_removed = true;
-    pthread_cond_signal(&dialer->removed);
-    pthread_mutex_unlock(&dialer->lock);
-
-    post(dialer, DISCONNECTED);
+    post(dialer, DIALED);
 }
 
-static void on_pipe_event(nng_pipe pipe, nng_pipe_ev event, void *arg)
+static void on_written(void *dialer)
 {
-    struct km_dialer *dialer = arg;
+    post(dialer, WRITTEN);
+}
 
-    pthread_mutex_lock(&dialer->lock);
-    if (event == NNG_PIPE_EV_ADD_PRE && !dialer->has_pipe) {
-        dialer->pipe = pipe;
-        dialer->has_pipe = true;
+static void on_read(void *dialer)
+{
+    post(dialer, READ);
+}
+
+/* --- starting operations */
+
+static struct output *output_new(size_t len)
+{
+    struct output *output = malloc(sizeof(*output) + len);
+
+    if (output)
+        *output = (struct output){.len = len};
+    return output;
+}
+
+static void start_write(struct km_dialer *dialer)
+{
+    struct output *output = dialer->output;
+    nng_iov rest = {output->bytes + output->written, output->len - output->written};
+
+    (void)nng_aio_set_iov(dialer->write_aio, 1, &rest);
+    nng_stream_send(dialer->stream, dialer->write_aio);
+}
+
+static void start_read(struct km_dialer *dialer)
+{
+    nng_iov space = {dialer->in + dialer->in_len, dialer->in_cap - dialer->in_len};
+
+    (void)nng_aio_set_iov(dialer->read_aio, 1, &space);
+    nng_stream_recv(dialer->stream, dialer->read_aio);
+}
+
+static void start_dial(uv_timer_t *retry_timer)
+{
+    struct km_dialer *dialer = retry_timer->data;
+
+    dialer->is_dialing = true;
+    nng_stream_dialer_dial(dialer->stream_dialer, dialer->dial_aio);
+}
+
+/* Ends an attempt to connect. Requires that no operation is in progress. */
+static void retry_later(struct km_dialer *dialer)
+{
+    if (dialer->stream)
+        nng_stream_free(dialer->stream);
+    dialer->stream = NULL;
+    free(dialer->output);
+    dialer->output = NULL;
+    dialer->in_len = 0;
+
+    dialer->retry_ms = MIN(MAX(2 * dialer->retry_ms, RETRY_MIN_MS), RETRY_MAX_MS);
+    (void)uv_timer_start(&dialer->retry_timer, start_dial, dialer->retry_ms, 0);
+}
+
+/* --- completed operations. These functions return false if the connection must end. */
+
+static bool finish_dial(struct km_dialer *dialer)
+{
+    dialer->is_dialing = false;
+    if (nng_aio_result(dialer->dial_aio) != 0)
+        return false;
+
+    dialer->stream = nng_aio_get_output(dialer->dial_aio, 0);
+    dialer->output = output_new(KM_SP_GREETING_LEN);
+    if (!dialer->output)
+        return false;
+
+    memcpy(dialer->output->bytes, km_sp_greeting_req, KM_SP_GREETING_LEN);
+    start_write(dialer);
+    return true;
+}
+
+static bool finish_write(struct km_dialer *dialer)
+{
+    /* The last reply before a disconnection may be the reason for it, so an open connection ends
+     * only when its read has completed too. */
+    if (nng_aio_result(dialer->write_aio) != 0) {
+        dialer->has_write_failed = dialer->is_open;
+        nng_stream_close(dialer->stream);
+        return dialer->is_open;
     }
 
-    bool is_first = nng_pipe_id(pipe) == nng_pipe_id(dialer->pipe);
-    pthread_mutex_unlock(&dialer->lock);
+    dialer->output->written += nng_aio_count(dialer->write_aio);
+    if (dialer->output->written == dialer->output->len) {
+        free(dialer->output);
+        dialer->output = dialer->next_output;
+        dialer->next_output = NULL;
+    }
 
-    /* nng would reconnect by itself, but the caller's TLS session belongs to this connection. */
-    if (!is_first && event == NNG_PIPE_EV_ADD_PRE)
-        (void)nng_pipe_close(pipe);
-    else if (is_first && event == NNG_PIPE_EV_ADD_POST)
-        post(dialer, CONNECTED);
-    else if (is_first && event == NNG_PIPE_EV_REM_POST)
-        on_pipe_removed(dialer);
+    if (dialer->output)
+        start_write(dialer);
+    else if (!dialer->is_open)
+        start_read(dialer);
+    else
+        return dialer->events->on_sent(dialer->arg);
+    return true;
 }
 
-static void on_send_done(void *arg)
+static void consume_input(struct km_dialer *dialer, size_t len)
 {
-    struct km_dialer *dialer = arg;
+    dialer->in_len -= len;
+    memmove(dialer->in, dialer->in + len, dialer->in_len);
+}
 
-    if (nng_aio_result(dialer->send_aio) != 0) {
-        nng_msg_free(nng_aio_get_msg(dialer->send_aio));
-        post(dialer, DISCONNECTED);
+static bool accept_greeting(struct km_dialer *dialer)
+{
+    if (memcmp(dialer->in, km_sp_greeting_rep, KM_SP_GREETING_LEN) != 0)
+        return false;
+
+    consume_input(dialer, KM_SP_GREETING_LEN);
+    dialer->is_open = true;
+    return dialer->events->on_connect(dialer->arg) && !dialer->is_closing;
+}
+
+static bool deliver_replies(struct km_dialer *dialer)
+{
+    while (dialer->in_len >= KM_SP_LENGTH_LEN) {
+        uint64_t len = km_sp_get_length(dialer->in);
+
+        if (len < KM_SP_ID_LEN || len > dialer->in_cap - KM_SP_LENGTH_LEN)
+            return false;
+        if (dialer->in_len < KM_SP_LENGTH_LEN + len)
+            break;
+
+        /* Like its request, a reply has one id, whose top bit marks it as the last. */
+        if (!(dialer->in[KM_SP_LENGTH_LEN] & 0x80))
+            return false;
+        if (!dialer->events->on_message(dialer->arg, dialer->in + HEADER_LEN,
+                                        (size_t)len - KM_SP_ID_LEN) ||
+            dialer->is_closing)
+            return false;
+
+        consume_input(dialer, KM_SP_LENGTH_LEN + (size_t)len);
+    }
+
+    return true;
+}
+
+static bool finish_read(struct km_dialer *dialer)
+{
+    if (nng_aio_result(dialer->read_aio) != 0)
+        return false;
+
+    dialer->in_len += nng_aio_count(dialer->read_aio);
+    if (!dialer->is_open && dialer->in_len >= KM_SP_GREETING_LEN && !accept_greeting(dialer))
+        return false;
+    if (dialer->is_open && !deliver_replies(dialer))
+        return false;
+    if (dialer->has_write_failed)
+        return false;
+
+    start_read(dialer);
+    return true;
+}
+
+static void on_wakeup(uv_async_t *wakeup)
+{
+    struct km_dialer *dialer = wakeup->data;
+    unsigned completed = atomic_exchange(&dialer->completed, 0);
+    bool is_ok = true;
+
+    if (completed & DIALED)
+        is_ok = finish_dial(dialer);
+    if (completed & WRITTEN)
+        is_ok = finish_write(dialer);
+    if ((completed & READ) && is_ok && !dialer->is_closing)
+        is_ok = finish_read(dialer);
+    if (is_ok)
         return;
-    }
 
-    post(dialer, SENT);
+    /* The caller's TLS session belongs to the open connection, so that one is not replaced. */
+    if (dialer->is_open)
+        km_dialer_close(dialer);
+    else
+        retry_later(dialer);
 }
 
-static void on_receive_done(void *arg)
+/* --- sending */
+
+bool km_dialer_send(struct km_dialer *dialer, const uint8_t *body, size_t len)
 {
-    struct km_dialer *dialer = arg;
+    if (!dialer->is_open || dialer->is_closing || dialer->next_output)
+        return false;
 
-    if (nng_aio_result(dialer->receive_aio) != 0) {
-        post(dialer, DISCONNECTED);
-        return;
-    }
+    struct output *request = output_new(HEADER_LEN + len);
+    if (!request)
+        return false;
 
-    nng_msg *reply = nng_aio_get_msg(dialer->receive_aio);
+    km_sp_put_length(request->bytes, KM_SP_ID_LEN + len);
+    km_sp_put_id(request->bytes + KM_SP_LENGTH_LEN, ++dialer->request_id);
+    memcpy(request->bytes + HEADER_LEN, body, len);
 
-    pthread_mutex_lock(&dialer->lock);
-    bool is_draining = dialer->is_draining;
-    if (!is_draining)
-        dialer->reply = reply;
-    pthread_mutex_unlock(&dialer->lock);
-
-    if (is_draining) {
-        nng_msg_free(reply);
-        nng_recv_aio(dialer->socket, dialer->receive_aio);
+    /* A reply can reach the loop before nng has reported its request as written. */
+    if (dialer->output) {
+        dialer->next_output = request;
     } else {
-        post(dialer, RECEIVED);
+        dialer->output = request;
+        start_write(dialer);
     }
+
+    return true;
+}
+
+bool km_dialer_is_sending(const struct km_dialer *dialer)
+{
+    return dialer->is_open && dialer->output;
 }
 
 /* --- closing */
 
-/* nng notices the end of the stream only while its replies are being received. */
-static void drain_until_removed(struct km_dialer *dialer)
+static void on_timer_closed(uv_handle_t *handle)
 {
-    struct timespec deadline = km_clock_after(CLOCK_MONOTONIC, REMOVAL_MS);
-    int rv = 0;
+    struct km_dialer *dialer = handle->data;
 
-    nng_aio_cancel(dialer->receive_aio);
-    nng_aio_wait(dialer->receive_aio);
+    if (dialer->events)
+        dialer->events->on_close(dialer->arg);
 
-    pthread_mutex_lock(&dialer->lock);
-    dialer->is_draining = true;
-    nng_recv_aio(dialer->socket, dialer->receive_aio);
-    while (!dialer->is_removed && rv == 0)
-        rv = pthread_cond_clockwait(&dialer->removed, &dialer->lock, CLOCK_MONOTONIC, &deadline);
-    pthread_mutex_unlock(&dialer->lock);
+    free(dialer->output);
+    free(dialer->next_output);
+    free(dialer);
 }
 
-/* Blocks. No nng callback runs after it returns. */
-static void *close_socket(void *arg)
+static void on_wakeup_closed(uv_handle_t *handle)
 {
-    struct km_dialer *dialer = arg;
+    struct km_dialer *dialer = handle->data;
 
-    if (dialer->send_aio)
-        nng_aio_stop(dialer->send_aio);
-
-    pthread_mutex_lock(&dialer->lock);
-    bool is_connected = dialer->has_pipe && !dialer->is_removed;
-    nng_pipe pipe = dialer->pipe;
-    pthread_mutex_unlock(&dialer->lock);
-
-    if (is_connected && km_nng_prepare_close(pipe))
-        drain_until_removed(dialer);
-
-    if (dialer->receive_aio)
-        nng_aio_stop(dialer->receive_aio);
-    if (nng_socket_id(dialer->socket) > 0)
-        (void)nng_close(dialer->socket);
-
-    post(dialer, CLOSED);
-    return NULL;
+    uv_close((uv_handle_t *)&dialer->retry_timer, on_timer_closed);
 }
 
-/* If nng cannot close a socket, its reaper thread is blocked and the process would slowly run out
- * of descriptors. Exiting lets the service manager restart it. */
-static void on_watchdog(uv_timer_t *timer)
+static void stop_dialing(struct km_dialer *dialer)
 {
-    struct km_dialer *dialer = timer->data;
+    nng_stream_dialer_close(dialer->stream_dialer);
+    nng_aio_stop(dialer->dial_aio);
 
-    if (++dialer->watchdog_ticks < WATCHDOG_TICKS)
-        return;
-
-    km_log(KM_LOG_ERROR, "nng %s hangs while closing a socket; exiting", nng_version());
-    _exit(EXIT_FAILURE);
+    /* The attempt may have succeeded since the loop last woke up. */
+    if (dialer->is_dialing && nng_aio_result(dialer->dial_aio) == 0)
+        dialer->stream = nng_aio_get_output(dialer->dial_aio, 0);
 }
 
 void km_dialer_close(struct km_dialer *dialer)
@@ -208,186 +331,50 @@ void km_dialer_close(struct km_dialer *dialer)
         return;
 
     dialer->is_closing = true;
-    (void)uv_timer_start(&dialer->watchdog, on_watchdog, WATCHDOG_TICK_MS, WATCHDOG_TICK_MS);
+    (void)uv_timer_stop(&dialer->retry_timer);
+    if (dialer->stream_dialer)
+        stop_dialing(dialer);
+    if (dialer->stream)
+        nng_stream_close(dialer->stream);
 
-    dialer->has_closer = km_thread_start(&dialer->closer, NULL, "km-close", close_socket, dialer);
-    if (!dialer->has_closer)
-        close_socket(dialer);
-}
+    /* These wait for nng's callbacks, which never block, but not for the network. */
+    nng_aio_free(dialer->dial_aio);
+    nng_aio_free(dialer->write_aio);
+    nng_aio_free(dialer->read_aio);
 
-static void on_watchdog_closed(uv_handle_t *handle)
-{
-    struct km_dialer *dialer = handle->data;
-
-    if (dialer->events)
-        dialer->events->on_close(dialer->arg);
-
-    nng_msg_free(dialer->reply);
-    nng_msg_free(dialer->next_request);
-    nng_aio_free(dialer->send_aio);
-    nng_aio_free(dialer->receive_aio);
-    pthread_cond_destroy(&dialer->removed);
-    pthread_mutex_destroy(&dialer->lock);
-    free(dialer);
-}
-
-static void on_wakeup_closed(uv_handle_t *handle)
-{
-    struct km_dialer *dialer = handle->data;
-
-    uv_close((uv_handle_t *)&dialer->watchdog, on_watchdog_closed);
-}
-
-static void finish_closing(struct km_dialer *dialer)
-{
-    if (dialer->has_closer)
-        pthread_join(dialer->closer, NULL);
-
+    if (dialer->stream)
+        nng_stream_free(dialer->stream);
+    if (dialer->stream_dialer)
+        nng_stream_dialer_free(dialer->stream_dialer);
     uv_close((uv_handle_t *)&dialer->wakeup, on_wakeup_closed);
-}
-
-/* --- the loop */
-
-static void start_sending(struct km_dialer *dialer, nng_msg *request)
-{
-    dialer->is_sending = true;
-    km_nng_ignore_leak(request);
-    nng_aio_set_msg(dialer->send_aio, request);
-    nng_send_aio(dialer->socket, dialer->send_aio);
-}
-
-static bool continue_sending(struct km_dialer *dialer)
-{
-    nng_msg *request = dialer->next_request;
-
-    dialer->is_sending = false;
-    if (!request)
-        return dialer->events->on_sent(dialer->arg);
-
-    dialer->next_request = NULL;
-    start_sending(dialer, request);
-    return true;
-}
-
-static bool deliver_reply(struct km_dialer *dialer)
-{
-    pthread_mutex_lock(&dialer->lock);
-    nng_msg *reply = dialer->reply;
-    dialer->reply = NULL;
-    pthread_mutex_unlock(&dialer->lock);
-
-    if (!reply)
-        return true;
-
-    /* Receive again first, so that the answer to anything the handler sends finds a receiver. */
-    nng_recv_aio(dialer->socket, dialer->receive_aio);
-
-    bool is_ok = dialer->events->on_message(dialer->arg, nng_msg_body(reply), nng_msg_len(reply));
-    nng_msg_free(reply);
-    return is_ok;
-}
-
-/* Returns false if the dialer must be closed. */
-static bool deliver_events(struct km_dialer *dialer, unsigned pending)
-{
-    if ((pending & CONNECTED) && !dialer->events->on_connect(dialer->arg))
-        return false;
-
-    if ((pending & SENT) && (dialer->is_closing || !continue_sending(dialer)))
-        return false;
-
-    /* The last reply before a disconnection may be the reason for it. */
-    if (pending & DISCONNECTED) {
-        nng_aio_cancel(dialer->receive_aio);
-        nng_aio_wait(dialer->receive_aio);
-    }
-
-    if (dialer->is_closing || !deliver_reply(dialer))
-        return false;
-
-    return !(pending & DISCONNECTED);
-}
-
-static void on_wakeup(uv_async_t *wakeup)
-{
-    struct km_dialer *dialer = wakeup->data;
-
-    pthread_mutex_lock(&dialer->lock);
-    unsigned pending = dialer->pending;
-    dialer->pending = 0;
-    pthread_mutex_unlock(&dialer->lock);
-
-    if (pending & CLOSED)
-        finish_closing(dialer);
-    else if (!dialer->is_closing && !deliver_events(dialer, pending))
-        km_dialer_close(dialer);
-}
-
-bool km_dialer_send(struct km_dialer *dialer, const uint8_t *body, size_t len)
-{
-    nng_msg *request;
-
-    if (dialer->is_closing || dialer->next_request || nng_msg_alloc(&request, len) != 0)
-        return false;
-
-    memcpy(nng_msg_body(request), body, len);
-    if (nng_msg_header_append_u32(request, ++dialer->request_id | LAST_ID_BIT) != 0) {
-        nng_msg_free(request);
-        return false;
-    }
-
-    /* A reply can reach the loop before nng has reported its request as sent. */
-    if (dialer->is_sending)
-        dialer->next_request = request;
-    else
-        start_sending(dialer, request);
-    return true;
-}
-
-bool km_dialer_is_sending(const struct km_dialer *dialer)
-{
-    return dialer->is_sending;
 }
 
 /* --- opening */
 
 /* Returns 0 or an nng error number. */
-static int dial(struct km_dialer *dialer, const struct sockaddr *address, size_t body_max)
+static int allocate_nng_objects(struct km_dialer *dialer, const struct sockaddr *address)
 {
-    static const nng_pipe_ev pipe_events[] = {NNG_PIPE_EV_ADD_PRE, NNG_PIPE_EV_ADD_POST,
-                                              NNG_PIPE_EV_REM_POST};
     char url[KM_NNG_URL_MAX];
 
     int rv = km_nng_url(address, url) ? km_nng_init() : NNG_EADDRINVAL;
     if (rv == 0)
-        rv = nng_aio_alloc(&dialer->send_aio, on_send_done, dialer);
+        rv = nng_aio_alloc(&dialer->dial_aio, on_dialed, dialer);
     if (rv == 0)
-        rv = nng_aio_alloc(&dialer->receive_aio, on_receive_done, dialer);
+        rv = nng_aio_alloc(&dialer->write_aio, on_written, dialer);
     if (rv == 0)
-        rv = nng_req0_open_raw(&dialer->socket);
+        rv = nng_aio_alloc(&dialer->read_aio, on_read, dialer);
     if (rv == 0)
-        rv = nng_socket_set_size(dialer->socket, NNG_OPT_RECVMAXSZ, KM_SP_ID_LEN + body_max);
+        rv = nng_stream_dialer_alloc(&dialer->stream_dialer, url);
     if (rv == 0)
-        rv = nng_socket_set_ms(dialer->socket, NNG_OPT_RECONNMINT, RETRY_MIN_MS);
-    if (rv == 0)
-        rv = nng_socket_set_ms(dialer->socket, NNG_OPT_RECONNMAXT, RETRY_MAX_MS);
-
-    for (size_t i = 0; i < sizeof(pipe_events) / sizeof(pipe_events[0]) && rv == 0; i++)
-        rv = nng_pipe_notify(dialer->socket, pipe_events[i], on_pipe_event, dialer);
-    if (rv == 0)
-        rv = nng_dialer_create(&dialer->nng_dialer, dialer->socket, url);
-    if (rv != 0)
-        return rv;
-
-    nng_recv_aio(dialer->socket, dialer->receive_aio);
-    return nng_dialer_start(dialer->nng_dialer, NNG_FLAG_NONBLOCK);
+        rv = nng_stream_dialer_set_bool(dialer->stream_dialer, NNG_OPT_TCP_NODELAY, true);
+    return rv;
 }
 
 enum km_err km_dialer_open(uv_loop_t *loop, const struct sockaddr *address, size_t body_max,
                            const struct km_dialer_events *events, void *arg, struct km_dialer **ret,
                            struct km_error *error)
 {
-    struct km_dialer *dialer = calloc(1, sizeof(*dialer));
+    struct km_dialer *dialer = calloc(1, sizeof(*dialer) + HEADER_LEN + body_max);
 
     if (!dialer || uv_async_init(loop, &dialer->wakeup, on_wakeup) != 0) {
         free(dialer);
@@ -395,13 +382,12 @@ enum km_err km_dialer_open(uv_loop_t *loop, const struct sockaddr *address, size
         return KM_ERR_NOMEM;
     }
 
-    (void)uv_timer_init(loop, &dialer->watchdog);
+    (void)uv_timer_init(loop, &dialer->retry_timer);
     dialer->wakeup.data = dialer;
-    dialer->watchdog.data = dialer;
-    pthread_mutex_init(&dialer->lock, NULL);
-    pthread_cond_init(&dialer->removed, NULL);
+    dialer->retry_timer.data = dialer;
+    dialer->in_cap = HEADER_LEN + body_max;
 
-    int rv = dial(dialer, address, body_max);
+    int rv = allocate_nng_objects(dialer, address);
     if (rv != 0) {
         km_error_set(error, "cannot connect: %s", nng_strerror(rv));
         km_dialer_close(dialer); /* without events, since they are not set yet */
@@ -410,6 +396,7 @@ enum km_err km_dialer_open(uv_loop_t *loop, const struct sockaddr *address, size
 
     dialer->events = events;
     dialer->arg = arg;
+    start_dial(&dialer->retry_timer);
     *ret = dialer;
     return KM_OK;
 }

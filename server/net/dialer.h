@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One outgoing connection on a raw nng REQ socket, with its events delivered on a libuv loop. nng
- * retries until the connection is established; a connection that is lost is not reopened. All
- * functions and events run on the event loop thread, and no event runs inside a call.
+ * One outgoing connection to an SP REP endpoint, with its events delivered on a libuv loop. The
+ * dialer retries until the connection is established; a connection that is lost is not reopened.
+ * All functions and events run on the event loop thread, and no event runs inside a call.
  */
 #ifndef KM_NET_DIALER_H
 #define KM_NET_DIALER_H
@@ -24,7 +24,7 @@ struct km_dialer_events {
     /* A reply has arrived. `body` is borrowed for the call. */
     bool (*on_message)(void *arg, const uint8_t *body, size_t len);
 
-    /* nng has taken all requests of km_dialer_send. */
+    /* All requests of km_dialer_send have been written. */
     bool (*on_sent)(void *arg);
 
     /* The last event, after km_dialer_close or a lost connection. The dialer is then invalid. */
@@ -37,8 +37,8 @@ enum km_err km_dialer_open(uv_loop_t *loop, const struct sockaddr *address, size
                            const struct km_dialer_events *events, void *arg, struct km_dialer **ret,
                            struct km_error *error) KM_CHECKED;
 
-/* Sends a copy of `body` as a request. Returns false if memory is short, the dialer is closing, or
- * two requests are already waiting for nng. */
+/* Sends a copy of `body` as a request. Returns false if memory is short, the connection is not
+ * established or is closing, or two requests are still being written. */
 bool km_dialer_send(struct km_dialer *dialer, const uint8_t *body, size_t len);
 
 /* Whether on_sent is due. */

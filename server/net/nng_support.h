@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Initialization of libnng, address conversion, and the workarounds for its defects.
+ * Initialization of libnng, address conversion, and socket options that it lacks.
  *
  * nng aborts if it is used after fork(). keymootd starts its HSM process with posix_spawn(), which
  * is safe.
@@ -29,18 +29,5 @@ void km_nng_to_sockaddr(const nng_sockaddr *address, struct sockaddr_storage *re
  * clients connect at once. Makes a connection fail once the other end has acknowledged nothing for
  * a minute, instead of two hours. Best effort. */
 void km_nng_tune_listener(nng_stream_listener *listener);
-
-/* Call this during NNG_PIPE_EV_REM_POST if the dialer's socket is going to be closed. */
-void km_nng_prevent_reconnect(nng_dialer dialer);
-
-/* Call this before closing a socket that has the TCP pipe `pipe`. If it returns true, nng is about
- * to remove the pipe, and the caller should wait for NNG_PIPE_EV_REM_POST before nng_close(). Takes
- * time in proportion to the number of open descriptors. */
-bool km_nng_prepare_close(nng_pipe pipe);
-
-/* nng 1.5 can lose a message that it has accepted if the connection closes during the send. This
- * tells LeakSanitizer not to report `message`. It does nothing with later releases or without the
- * sanitizer. */
-void km_nng_ignore_leak(nng_msg *message);
 
 #endif
