@@ -29,7 +29,9 @@ END
         fail "nginx did not answer"
     }
     nginx_pid=$(cat "$d/nginx.pid")
+    wait_until nginx_has_two_workers
 }
+nginx_has_two_workers() { [ "$(pgrep -c -P "$nginx_pid")" -eq 2 ]; }
 nginx_stop() {
     [ ! -s "$scratch/nginx/nginx.pid" ] || stop_pid "$(cat "$scratch/nginx/nginx.pid")" QUIT
 }
@@ -144,15 +146,39 @@ issue_new_app_key() {
         --out "$scratch/etc/app" --force >/dev/null
 }
 
-nginx_answers() {
-    for _ in 1 2 3 4 5; do
-        https "$web" "$scratch/etc/ec.crt" || fail_with_log "$scratch/nginx/error.log" "$1"
+# in_each_worker COMMAND...: runs the command once for each worker, while the other one is stopped.
+# Otherwise one worker may get all connections, and the other never reads a renewed certificate.
+in_each_worker() {
+    local other status=0
+
+    wait_until nginx_has_two_workers
+    for other in $(pgrep -P "$nginx_pid"); do
+        kill -STOP "$other"
+        wait_until grep -q '^State:.T' "/proc/$other/status" && "$@" || status=$?
+        kill -CONT "$other"
     done
+    return $status
 }
 
-nginx_warns_of_the_new_key() {
+nginx_answers() {
+    https "$web" "$scratch/etc/ec.crt" || fail_with_log "$scratch/nginx/error.log" "$1"
+}
+
+new_key_warnings() {
+    cat "$scratch/nginx/"{error,start}.log | grep -c 'has a new key, but this process cannot read'
+}
+
+# has_warned_or_failed COUNT: makes a handshake, after which there are more than COUNT warnings.
+has_warned_or_failed() {
     https "$web" "$scratch/etc/ec.crt" || : >"$scratch/nginx/failed"
-    grep -q 'has a new key, but this process cannot read' "$scratch/nginx/"{error,start}.log
+    [ -e "$scratch/nginx/failed" ] || [ "$(new_key_warnings)" -gt "$1" ]
+}
+
+nginx_warns_of_the_new_key_and_answers() {
+    wait_until has_warned_or_failed "$(new_key_warnings)" || return
+    [ ! -e "$scratch/nginx/failed" ] ||
+        fail_with_log "$scratch/nginx/error.log" \
+            "a handshake failed while the new key was unreadable"
 }
 
 # nginx_renewal provider|engine: the workers run as www-data and cannot read app.key.
@@ -167,24 +193,26 @@ nginx_renewal() {
 
     "$bin/keymoot" pki renew "$etc/app.crt" --dir "$pki" --days 3 >/dev/null
     restart_servers_ahead 2
-    nginx_answers "the workers did not use the renewed certificate"
+    in_each_worker nginx_answers "the workers did not use the renewed certificate"
 
     issue_new_app_key 5
-    wait_until nginx_warns_of_the_new_key
-    [ ! -e "$scratch/nginx/failed" ] || fail "a handshake failed while the new key was unreadable"
+    in_each_worker nginx_warns_of_the_new_key_and_answers
     [ "$(pgrep -P "$nginx_pid")" = "$workers" ] || fail "a worker was replaced"
 
     kill -HUP "$nginx_pid"
     for pid in $workers; do wait_until test ! -e "/proc/$pid"; done
     restart_servers_ahead 4
-    nginx_answers "the new workers did not use the new key"
+    in_each_worker nginx_answers "the new workers did not use the new key"
 
     # The master process makes no call to the module when it replaces a dead worker.
     issue_new_app_key 365
     workers=$(pgrep -P "$nginx_pid")
-    for pid in $workers; do stop_pid "$pid" KILL; done
+    for pid in $workers; do
+        kill -KILL "$pid"
+        wait_until test ! -e "/proc/$pid"
+    done
     restart_servers_ahead 6
-    nginx_answers "the replaced workers did not use the new key"
+    in_each_worker nginx_answers "the replaced workers did not use the new key"
 }
 
 nginx_with_the_provider_survives_certificate_renewals() {
