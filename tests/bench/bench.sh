@@ -20,17 +20,24 @@ policy_with_rules() {
     echo "- {id: last, who: anyone, allow: all}"
 }
 
-# audit_bytes_per_signature SERVER_DIR: signs until the second segment of the server's audit log,
+# audit_bytes_per_signature CLUSTER_DIR: signs until the second segment of server a's audit log,
 # which holds only signatures, has been compressed. Prints its size divided by its records.
+# A segment has 16 MiB, unless a small AUDIT_QUOTA such as 16MiB makes it smaller.
 audit_bytes_per_signature() {
-    local segments=()
+    local dir=$1 segments=()
 
-    for _ in $(seq 300); do
-        "$bench" --module "$module" --token shared --pin "$PIN" --threads 16 --seconds 1 \
-            >/dev/null 2>&1
-        segments=("$1"/data/audit/*.jsonl.zst)
-        [ ${#segments[@]} -lt 2 ] || break
-    done
+    has_two_segments() {
+        segments=("$dir"/a/data/audit/*.jsonl.zst)
+        [ ${#segments[@]} -ge 2 ]
+    }
 
+    if [ -n "${AUDIT_QUOTA:-}" ]; then
+        { policy_with_rules 1 && echo "audit: {quota: $AUDIT_QUOTA}"; } >"$dir/policy.yaml"
+        cluster_apply_policy "$dir" "$dir/policy.yaml" || return
+    fi
+
+    load_start ecdsa 16
+    wait_timeout_s=600 wait_until has_two_segments || return
+    load_stop || return
     jq -n "$(stat -c %s "${segments[1]}") / $(zstd -dc "${segments[1]}" | wc -l)"
 }

@@ -374,7 +374,8 @@ static void *work(void *arg)
 {
     struct worker *w = arg;
 
-    while (!atomic_load_explicit(&stop, memory_order_relaxed)) {
+    /* Measure at least one call, even if a single one outlasts the warm-up and the run. */
+    while (!atomic_load_explicit(&stop, memory_order_relaxed) || w->n_samples == 0) {
         uint64_t start = now_ns();
         CK_RV rv = w->op->run(w);
         uint64_t took = now_ns() - start;

@@ -2,7 +2,9 @@
 # Benchmarks.
 check_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
 	tests/bench/bare-stream
-EXTRA_PROGRAMS += tests/bench/net-echo
+if HAVE_TEST_LIBS
+check_PROGRAMS += tests/bench/disk tests/bench/net-echo
+endif
 EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/bench/gaps \
 	tests/bench/recovery tests/bench/regions tests/bench/envelope tests/bench/bench.sh \
 	tests/bench/capacity tests/bench/idle-connections
@@ -10,6 +12,9 @@ EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/benc
 tests_bench_bare_stream_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
 tests_bench_bare_stream_LDADD = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
 	$(SODIUM_LIBS)
+
+tests_bench_disk_SOURCES = tests/bench/disk.c $(disk_fixture)
+tests_bench_disk_LDADD = $(unit_libs)
 
 tests_bench_fill_LDADD = $(unit_libs)
 
@@ -21,16 +26,21 @@ tests_bench_lookup_LDADD = -ldl
 tests_bench_net_echo_SOURCES = tests/bench/net-echo.c $(net_fixture)
 tests_bench_net_echo_LDADD = $(net_libs)
 
-.PHONY: bench bench-capacity check-keys
-bench: all
+# The programs that the scripts run. They are built after `all`, which generates their headers.
+.PHONY: bench-programs bench bench-capacity check-keys
+bench-programs: all
+	$(MAKE) $(AM_MAKEFLAGS) tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
+		tests/bench/bare-stream tests/system/cluster/link_emulator
+
+bench: bench-programs
 	$(run_test)/bench/run
 	$(run_test)/bench/recovery
 	$(run_test)/bench/envelope
 
 # The figures of docs/sizing.md.
-bench-capacity: all
+bench-capacity: bench-programs
 	$(run_test)/bench/capacity
 
 # A token with KEYS (100,000) key pairs.
-check-keys: all
+check-keys: bench-programs
 	$(run_test)/bench/keys

@@ -69,7 +69,7 @@ map(select(.op == "leader-kill")) as $kills
         row("the same: failed calls"; $kills | map(.errors) | add; "0")
     ],
     medians: [
-        (map(select(.op != "regions") | .name) | unique[]) as $side | {
+        (map(select(.op == "ecdsa") | .name) | unique[]) as $side | {
             $side,
             "P-256 us": value($side; "ecdsa"; 1; "p50_us") | rounded(1),
             "P-256 16t/s": value($side; "ecdsa"; 16; "per_s") | rounded(1),

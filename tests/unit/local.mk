@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Unit tests. Each is a cmocka program; by default its source is NAME.c.
 check_LTLIBRARIES += tests/unit/bad_hsm.la tests/unit/strict_hsm.la
-EXTRA_PROGRAMS += tests/unit/bench_disk
 dist_check_SCRIPTS += tests/unit/cryptoki-headers tests/unit/nng-linkage
 TESTS += tests/unit/cryptoki-headers tests/unit/nng-linkage
 EXTRA_DIST += tests/unit/wait.h tests/unit/unit.h
@@ -57,9 +56,6 @@ tests_unit_bad_hsm_la_SOURCES = tests/unit/bad_hsm.c
 tests_unit_bad_hsm_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared -rpath \
 	/nowhere
 tests_unit_bad_hsm_la_LIBADD = -ldl
-
-tests_unit_bench_disk_SOURCES = tests/unit/bench_disk.c $(disk_fixture)
-tests_unit_bench_disk_LDADD = $(unit_libs)
 
 tests_unit_strict_hsm_la_SOURCES = tests/unit/strict_hsm.c
 tests_unit_strict_hsm_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared -rpath \

@@ -1,13 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Benchmarks the SQLite disk. Run it manually: make tests/unit/bench_disk &&
- * tests/unit/bench_disk. It writes below $TMPDIR (default /tmp), which must not be a tmpfs.
+ * Usage: disk [SECONDS]
+ *
+ * Benchmarks the SQLite disk, for SECONDS (3) in each measurement. It writes below $TMPDIR
+ * (default /tmp), which must not be a tmpfs.
  */
 #include "tests/unit/disk_fixture.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
+
+#define LARGE_SNAPSHOT_LEN 40000000
 
 static double now_us(void)
 {
@@ -73,10 +77,9 @@ static void measure(const char *dir, unsigned outstanding, unsigned n, size_t le
     uint64_t put_at = fixture.last;
     double began = now_us();
     double end = began + seconds * 1e6;
-    double now;
 
-    while ((now = now_us()) < end && n_latencies < (1 << 20) - 1000) {
-        sent[(fixture.last + n) % (1 << 20)] = now;
+    do {
+        sent[(fixture.last + n) % (1 << 20)] = now_us();
         fixture_append(&fixture, n, len);
         if (fixture.acked - put_at > 20000 && !is_putting) {
             put_at = fixture.acked;
@@ -85,7 +88,7 @@ static void measure(const char *dir, unsigned outstanding, unsigned n, size_t le
         }
 
         fixture_wait(&fixture, outstanding - 1);
-    }
+    } while (now_us() < end && n_latencies < (1 << 20) - 1000);
 
     fixture_wait(&fixture, 0);
     while (is_putting)
@@ -99,27 +102,28 @@ static void measure(const char *dir, unsigned outstanding, unsigned n, size_t le
            "%.0f max %.0f\n",
            outstanding, n, len, n_puts, snapshot_len, n_latencies / all,
            (double)(fixture.last - first) / all, latencies[n_latencies / 2],
-           latencies[n_latencies / 100 * 99], latencies[n_latencies - 1]);
+           latencies[n_latencies * 99 / 100], latencies[n_latencies - 1]);
     fixture_close(&fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
+    double seconds = argc > 1 ? atof(argv[1]) : 3;
     const char *dir = fixture_new_path();
 
     fixture_create(dir);
-    content.base = calloc(1, 40000000);
+    content.base = calloc(1, LARGE_SNAPSHOT_LEN);
     raft_configuration_init(&snapshot.configuration);
     if (!content.base || raft_configuration_add(&snapshot.configuration, 1, "one", RAFT_VOTER) != 0)
         abort();
 
     for (int round = 0; round < 2; round++) {
-        measure(dir, 1, 1, 64, 3, 1000);
-        measure(dir, 64, 1, 64, 3, 1000);
-        measure(dir, 64, 16, 64, 3, 1000);
-        measure(dir, 64, 1, 1024, 3, 1000);
-        measure(dir, 1, 4, 64, 4, 40000000);
-        measure(dir, 64, 1, 64, 4, 40000000);
+        measure(dir, 1, 1, 64, seconds, 1000);
+        measure(dir, 64, 1, 64, seconds, 1000);
+        measure(dir, 64, 16, 64, seconds, 1000);
+        measure(dir, 64, 1, 1024, seconds, 1000);
+        measure(dir, 1, 4, 64, seconds, LARGE_SNAPSHOT_LEN);
+        measure(dir, 64, 1, 64, seconds, LARGE_SNAPSHOT_LEN);
     }
 
     struct fixture fixture;
@@ -127,12 +131,22 @@ int main(void)
         abort();
 
     double began = now_us();
-    for (unsigned i = 0; i < 1000; i++) {
+    unsigned n_votes = 0;
+    do {
         fixture.disk->ops->set_term(fixture.disk, ++fixture.term);
         fixture.disk->ops->set_vote(fixture.disk, 1);
-    }
+        n_votes++;
+    } while (now_us() < began + seconds * 1e6);
 
-    printf("set_term + set_vote: %.0f us\n", (now_us() - began) / 1000);
+    printf("set_term + set_vote: %.0f us\n", (now_us() - began) / n_votes);
+
+    /* A short or slow run has written no snapshot yet. */
+    fixture_append(&fixture, 1, 64);
+    fixture_wait(&fixture, 0);
+    put(&fixture, LARGE_SNAPSHOT_LEN);
+    while (is_putting)
+        uv_run(&fixture.loop, UV_RUN_ONCE);
+
     fixture_close(&fixture);
     began = now_us();
     if (fixture_open(&fixture, dir) != KM_OK)

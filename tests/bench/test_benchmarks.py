@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs each benchmark for a moment. It must end well and report figures, which are not judged."""
+
+import json
+import re
+
+import pytest
+
+pytestmark = pytest.mark.no_sanitizer
+
+SMALLEST = {
+    "RUNS": 1,
+    "ROUNDS": 1,
+    "GAPS": 1,
+    "SECONDS_EACH": 0.1,
+    "AUDIT_QUOTA": "16MiB",
+    "CALLS": 200,
+    "CHANGES": 100,
+    "CONNECTIONS": 10,
+    "KEYS": 200,
+    "MIB": 1,
+    "REPORT_ONLY": "yes",
+}
+
+NUMBER = r"-?\d+(?:\.\d+)?"
+
+
+def assert_reports(output, *lines):
+    """Each of `lines` is the start of a line, in which # stands for a number and * for any text."""
+    for line in lines:
+        pattern = " +".join(map(re.escape, line.split()))
+        pattern = pattern.replace(r"\#", NUMBER).replace(r"\*", ".*")
+        assert re.search(f"^ *{pattern}", output, re.MULTILINE), f"no line like '{line}'"
+
+
+@pytest.mark.root
+@pytest.mark.namespaces
+@pytest.mark.program("nginx", "p11-kit", "softhsm2-util", "nft", "ethtool")
+def test_run(run_suite, tmp_path):
+    """Also runs `regions` and `gaps kill`, whose results are rows of the summary."""
+    results = tmp_path / "bench.json"
+
+    output = run_suite("tests/bench/run", env=SMALLEST | {"BENCH_OUT": results})
+
+    rows = json.loads(results.read_text())["ratios"]
+    assert rows
+    assert_reports(output, *(f"{row['what']} #" for row in rows))
+
+
+def test_gaps(run_suite):
+    output = run_suite("tests/bench/gaps", "stop", "pause", env=SMALLEST)
+
+    for fault in ("stop", "pause"):
+        assert_reports(
+            output, f"{fault} the leader: change # # # #", f"{fault} the leader: signature # # # #"
+        )
+
+
+@pytest.mark.program("softhsm2-util")
+def test_recovery(run_suite):
+    assert_reports(
+        run_suite("tests/bench/recovery", env=SMALLEST),
+        "a lost HSM * # # #",
+        "a returned HSM * # # #",
+        "requests sent twice * # # #",
+        "longest signature after SIGSTOP * # # #",
+        "longest signature after SIGKILL * # # #",
+        "a key is created * # # #",
+    )
+
+
+def test_envelope(run_suite):
+    output = run_suite("tests/bench/envelope", env=SMALLEST)
+
+    assert_reports(output, "encrypt # # # #", "decrypt # # # #")
+
+
+def test_keys(run_suite):
+    assert_reports(
+        run_suite("tests/bench/keys", env=SMALLEST),
+        "label_p50_ms, large token / small token: #",
+        "# bytes of memory for each key pair",
+        "c is a voter after # ms",
+        "# bytes written for each change",
+    )
+
+
+@pytest.mark.parametrize(
+    "part, last_line",
+    [
+        ("costs", "signatures per second: policy of 1,000 rules / of one rule #"),
+        ("connections", "signature p50: 10 idle connections / 10 #"),
+        ("keys", "size of the file, MiB #"),
+    ],
+    ids=["costs", "connections", "keys"],
+)
+def test_capacity(run_suite, part, last_line):
+    output = run_suite("tests/bench/capacity", part, env=SMALLEST)
+
+    assert_reports(output, last_line)
+
+    # A short run may use less processor time than one clock tick, which leaves no ratio.
+    for line in output.splitlines():
+        assert not re.search(r"\b(nan|inf)\b", line) or "the same for processor time" in line
+
+
+def test_net_echo(run_suite):
+    assert_reports(run_suite("tests/bench/net-echo", 10), "ratio of p50 #")
+
+
+def test_disk(run_suite):
+    assert_reports(
+        run_suite("tests/bench/disk", 0.01),
+        "64 outstanding x 16 entries * # requests/s # entries/s",
+        "set_term + set_vote: # us",
+        "start with a snapshot of 40000000 bytes and # entries: # ms",
+    )
