@@ -22,6 +22,7 @@ include tests/module/conform/local.mk
 include tests/system/mechanisms/local.mk
 include tests/module/lineage/local.mk
 include tests/system/cli/local.mk
+include tests/system/formats/local.mk
 include tests/system/hosts/local.mk
 include tests/bench/local.mk
 include tests/fuzz/local.mk

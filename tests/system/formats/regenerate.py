@@ -1,0 +1,288 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Replaces the sample by files that the current build writes. `make regenerate-formats` runs it."""
+
+import json
+import os
+import re
+import shutil
+import tempfile
+from pathlib import Path
+
+from fixture import USER_PIN, ck, is_ok, keyset, made, master_key, mechanism, require_ok, wait_until
+from fixture.audit import Auditor
+from fixture.backup import take_backup
+from fixture.bootstrap import CALLER
+from fixture.enrollment import enroll, invite, revoke, succeeded
+
+from . import sample
+
+POLICY = """\
+# Written for the {part} of the sample.
+format: 1
+tokens:
+  - {{token: snapshot, backend: builtin}}
+  - {{token: log, backend: builtin}}
+classes:
+  kept: {{label: kept*, destruction: {{wait: 30d}}}}
+  brief: {{label: brief, destruction: {{wait: 1s}}}}
+  guarded: {{label: guarded*}}
+rules:
+  - {{id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}}
+  - {{id: applications, who: client/*, allow: all}}
+alerts:
+  - {{id: moved, when: new-network, who: client/*-traveler}}
+# With a small quota, the audit log soon has closed and compressed segments.
+audit: {{quota: 1MiB}}
+approvers:
+{approvers}
+approvals:
+  - {{id: two-officers, action: [destroy], class: guarded, by: officer/*, need: 2, within: 24h}}
+"""
+
+APPROVERS = ("officer/ana", "officer/ben")
+
+
+def apply_policy(cluster, part):
+    lines = []
+    for identity in APPROVERS:
+        cluster.config(identity)
+        certificate = cluster.directory / f"pki/{identity.split('/')[1]}.crt"
+        shown = succeeded(sample.keymoot("pki", "show", certificate)).stdout
+        lines.append("  " + re.search(r"(?m)^approver +(.*)", shown)[1])
+    cluster.apply_policy(POLICY.format(part=part, approvers="\n".join(lines)))
+
+    trial = cluster.directory / "trial.yaml"
+    trial.write_text(POLICY.format(part=f"trial in the {part}", approvers="\n".join(lines)))
+    cluster.run_as("officer/officer", "policy", "apply", "--report-only", "--yes", trial)
+
+
+def add_keys(cluster, user):
+    token = user.token.label
+    officer = cluster.officer(user.token)
+
+    for algorithm in ("rsa-2048", "ec-p256", "ed25519"):
+        cluster.run_as_owner(token, "key", "create", "--label", algorithm, "--algorithm", algorithm)
+    cluster.run_as_owner(token, "key", "rotate", "--label", "ec-p256")
+    cluster.run_as_owner(token, "key", "promote", "--label", "ec-p256")
+
+    # The encrypted file needs a version that is no longer the current one.
+    cluster.run_as_owner(token, "key", "create", "--label", "files")
+    cluster.run_as_owner(token, "key", "rotate", "--label", "files")
+    if token == sample.PARTS[0]:
+        options = ["--key", "files", "--context", sample.CONTEXT]
+        options += ["--out", cluster.directory / "file.enc"]
+        cluster.run_as_owner(token, "encrypt", *options, stdin=sample.PLAINTEXT)
+    cluster.run_as_owner(token, "key", "rotate", "--label", "files")
+    cluster.run_as_owner(token, "key", "retire", "--label", "files", "--version", "1", "--yes")
+
+    hmac = {"TOKEN": True, "VALUE_LEN": 32, "SIGN": True, "LABEL": b"hmac"}
+    made(user.generate(mechanism("GENERIC_SECRET_KEY_GEN"), **hmac))
+    data = {"TOKEN": True, "PRIVATE": True, "CLASS": ck.CKO_DATA, "LABEL": b"data"}
+    made(user.create(VALUE=b"a private data object", **data))
+    made(user.set(user.generate_aes(LABEL=b"restricted"), ENCRYPT=False))
+    require_ok(officer.set_state("KEY_SUSPENDED", user.generate_aes(LABEL=b"suspended")))
+
+    for version in (1, 2):
+        require_ok(user.put_secret("db/password", f"version {version} in the {token}".encode()))
+
+
+def add_destructions(cluster, user):
+    token = user.token.label
+
+    require_ok(user.destroy(user.generate_aes(LABEL=b"kept-waiting")))
+    spared = user.generate_aes(LABEL=b"kept-spared")
+    require_ok(user.destroy_key(spared))
+    require_ok(user.destroy_key(spared, cancels=True))
+
+    brief = user.generate_aes(LABEL=b"brief")
+    require_ok(user.destroy(brief))
+    officer = cluster.officer(user.token)
+    wait_until(
+        lambda: brief.id not in {key.id for key in officer.call(key_list={}).key_list.keys},
+        "the key is erased",
+    )
+
+    require_ok(user.put_secret("deleted", b"a deleted secret"))
+    cluster.run_as_owner(token, "secret", "delete", "deleted", "--yes")
+
+    # A revoked key leaves a tombstone, which outlasts its token.
+    for owner in (user, cluster.new_token(f"{token}-deleted")):
+        revoked = owner.generate_aes(LABEL=b"revoked")
+        require_ok(cluster.officer(owner.token).set_state("KEY_COMPROMISED", revoked))
+        require_ok(owner.destroy(revoked))
+    cluster.run_as("officer/officer", "token", "delete", f"{token}-deleted", "--yes")
+
+
+def add_approvals(cluster, user):
+    """One approval is used, and one lacks a vote."""
+
+    def request(label, voters):
+        key = user.generate_aes(LABEL=label)
+        user.destroy(key)
+        listed = cluster.officer_json("approval", "list")["approvals"]
+        (approval,) = [entry["id"] for entry in listed if entry["state"] == "pending"]
+        for voter in voters:
+            cluster.run_as(voter, "approval", "approve", approval, "--yes")
+        return key
+
+    require_ok(user.destroy(request(b"guarded-destroyed", APPROVERS)))
+    request(b"guarded-pending", APPROVERS[:1])
+
+
+def add_identities(cluster, part):
+    enroll(cluster, f"client/{part}-enrolled")
+    invite(cluster, f"client/{part}-invited")
+    enroll(cluster, f"client/{part}-revoked")
+    succeeded(revoke(cluster, f"client/{part}-revoked", "--reason", "a stolen key"))
+
+
+def add_servers(cluster, part):
+    """One server uses its invitation but never starts. Another is added, moved and removed."""
+    host, port = cluster.servers[0].address
+    invitation = cluster.directory / f"{part}.invitation"
+
+    place = ["--name", part, "--zone", part, "--host", host, "--port", str(port + 1)]
+    files = ["--pki", cluster.directory / "pki", "--out", invitation]
+    files += ["--master-key", master_key.key_file(cluster.servers[0])]
+    cluster.run("cluster", "invite", *place, *files)
+
+    # This uses the invitation, and then gives up waiting for the server.
+    machine = ["--dir", cluster.directory / part, "--user", CALLER]
+    sample.keymoot("cluster", "join", invitation, *machine, "--timeout", "1")
+
+    # `cluster add` and `cluster move` would wait for the server.
+    number = 10 * (sample.PARTS.index(part) + 1)
+    names = {"name": f"{part}-removed", "zone": part, "first_key": os.urandom(32)}
+    first = {"id": number, "address": f"{host}:{port + 2}", "peer_address": f"{host}:{port + 3}"}
+    operator = cluster.operator()
+    require_ok(operator.call(cluster_add={"server": first | names | {"role": "standby"}}))
+    moved = first | {"address": f"{host}:{port + 4}"}
+    wait_until(lambda: is_ok(operator.call(cluster_move=moved)), "the server can be moved")
+    cluster.run("cluster", "remove", "--id", str(number), "--yes")
+
+
+def add_alerts(cluster, part):
+    """One alert is cleared, and one stays open."""
+    traveler = f"client/{part}-traveler"
+
+    def move_to(source):
+        cluster.connect(traveler, source=source).list_tokens()
+
+    def open_alerts():
+        return [a for a in cluster.officer_json("alerts")["alerts"] if a["identity"] == traveler]
+
+    move_to("127.0.1.1")
+    move_to("127.0.2.1")
+    (alert,) = wait_until(open_alerts, "the first alert is open")
+    cluster.run_as("officer/officer", "alerts", "clear", str(alert["id"]))
+    move_to("127.0.3.1")
+    wait_until(open_alerts, "the second alert is open")
+
+
+def add_part(cluster, part):
+    apply_policy(cluster, part)
+    lease = {"snapshot": "3s", "log": "2s"}[part]
+    cluster.run("cluster", "set", "--lease", lease, "--leader-zone", "a")
+    cluster.run("cluster", "auto-promote", "--voters", "1", "--after", "600")
+
+    user = cluster.new_token(part)
+    add_keys(cluster, user)
+    add_destructions(cluster, user)
+    add_approvals(cluster, user)
+    add_identities(cluster, part)
+    add_alerts(cluster, part)
+    add_servers(cluster, part)
+
+    in_hsm = f"{part}-hsm"
+    cluster.new_token(in_hsm).generate_aes(LABEL=b"aes")
+    cluster.run_as_owner(in_hsm, "key", "create", "--label", "ec-p256", "--algorithm", "ec-p256")
+    cluster.run_as("officer/officer", "token", "set", "--token", in_hsm, "--consistency", "strict")
+
+    stranger = cluster.connect("client/other", user.token)
+    stranger.try_pin(USER_PIN + b"?")
+    cluster.run_as("officer/officer", "token", "unlock", part, "--all")
+    stranger.try_pin(USER_PIN + b"?")
+
+
+def write_json(path, value):
+    path.write_text(json.dumps(value, indent=1) + "\n")
+
+
+def write_backup(cluster, out):
+    key_file = master_key.key_file(cluster.servers[0])
+    backup = take_backup(cluster, "--master-key", key_file)
+    shutil.copy(backup.path, out / "backup.kmb")
+    (out / "backup.share").write_text(backup.shares)
+
+    # A restore ends all approvals.
+    write_json(out / "backup.json", sample.describe(cluster, sample.PARTS[:1]) | {"approvals": []})
+
+
+def write_audit_export(cluster, out):
+    user = cluster.new_token("audited")
+    key = user.generate_aes(LABEL=b"audited")
+    require_ok(user.encrypt(key))
+
+    auditor = Auditor(cluster)
+    auditor.wait_for_record(cluster.servers[0], "use.encrypt")
+    auditor.checkpoint()
+    auditor.export()
+    shutil.copy(auditor.export_file, out / "audit.jsonl")
+    shutil.copy(auditor.checkpoint_file, out / "checkpoints.jsonl")
+
+
+def take_snapshot(cluster):
+    """A server that starts with obsolete records in its log takes a snapshot to erase them."""
+    (server,) = cluster.servers
+    cluster.stop()
+    count = server.log().count("wrote a snapshot")
+    cluster.start()
+    wait_until(lambda: server.log().count("wrote a snapshot") > count, "there is a snapshot")
+
+
+def write_server(cluster, out):
+    (server,) = cluster.servers
+    (token,) = (server.directory / "hsm/tokens").iterdir()
+    unneeded = shutil.ignore_patterns("reserve", "*.lock", "ca.key", "*-traveler.*")
+
+    shutil.copytree(server.directory / "data", out / "data", ignore=unneeded)
+    shutil.copytree(cluster.directory / "pki", out / "pki", ignore=unneeded)
+    shutil.copytree(token, out / "hsm", ignore=unneeded)
+    shutil.copy(server.directory / "hsm/pin", out / "hsm.pin")
+
+
+def write_sample(out):
+    with sample.clock_set_to(sample.WRITTEN_AT), sample.new_cluster(erase_within_s=3600) as cluster:
+        cluster.start()
+        write_audit_export(cluster, out)
+        add_part(cluster, "snapshot")
+
+        # The backup has the first master key and key set, and the data directory has rotated ones.
+        write_backup(cluster, out)
+        take_snapshot(cluster)
+        master_key.rotate(cluster)
+        keyset.rotate(cluster)
+        add_part(cluster, "log")
+        take_backup(cluster)
+        write_json(out / "data.json", sample.describe(cluster, sample.PARTS))
+
+        cluster.stop()
+        write_server(cluster, out)
+        shutil.copy(cluster.directory / "file.enc", out)
+
+
+def main():
+    with tempfile.TemporaryDirectory() as directory:
+        write_sample(Path(directory))
+        shutil.rmtree(sample.SAMPLE, ignore_errors=True)
+
+        # Unlike copytree, this gives the files the modes that they have in a checkout.
+        for path in filter(Path.is_file, Path(directory).rglob("*")):
+            target = sample.SAMPLE / path.relative_to(directory)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(path, target)
+    print(f"wrote {sample.SAMPLE}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,190 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The committed sample of each file format, and a server that can open it.
+
+The sample was written on a fixed day in the past, and the programs that read it have their clocks
+set to that day. Its certificates, approvals and waiting periods therefore never end. Its keys and
+PINs protect nothing.
+"""
+
+import contextlib
+import datetime
+import json
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+from fixture import GCM, USER_PIN, attribute, made, mechanism, outcome
+from fixture.clock import HOUR, Clock
+from fixture.cluster import Cluster
+from fixture.environment import BUILD, TIMEOUT_S
+
+SAMPLE = Path(__file__).parent / "sample"
+
+WRITTEN_AT = datetime.datetime(2015, 6, 1, tzinfo=datetime.timezone.utc).timestamp()
+READ_AT = WRITTEN_AT + HOUR
+
+# The contents exist twice, under these names: in the snapshot, and in the log entries after it.
+PARTS = ("snapshot", "log")
+
+# More than one chunk of an encrypted file.
+PLAINTEXT = "".join(f"line {number}\n" for number in range(6700))
+CONTEXT = "the sample's context"
+
+TOKEN_FIELDS = "slot label serial objects user_pin so_pin instance consistency owner"
+KEY_FIELDS = "token label class algorithm version id state since backend object fingerprint"
+SECRET_FIELDS = "version state current created creator"
+POLICY_FIELDS = "version state applied author sha256"
+IDENTITY_FIELDS = "issuer identity state key serial expires invited_by revoked_by revoked reason"
+APPROVAL_FIELDS = "id state votes_missing requester requested expires source change"
+ALERT_FIELDS = "id rule kind identity blocked count first last source operation"
+
+X509_V_FLAG_NO_CHECK_TIME = 0x200000
+
+
+class SampleCluster(Cluster):
+    def _tls_context(self, identity):
+        # The clock of the test itself is not set back.
+        context = super()._tls_context(identity)
+        context.verify_flags |= X509_V_FLAG_NO_CHECK_TIME
+        return context
+
+    def run_as(self, identity, *arguments, **options):
+        return self.run(*arguments, config=self.config(identity), **options)
+
+    def officer_json(self, *arguments):
+        return json.loads(self.run_as("officer/officer", *arguments, "--json"))
+
+    def run_as_owner(self, token, *arguments, **options):
+        """Runs a command in a token, with its user PIN."""
+        pin_file = self.directory / "user.pin"
+        pin_file.touch(0o600)
+        pin_file.write_bytes(USER_PIN)
+        login = ["--token", token, "--pin-file", pin_file]
+        return self.run_as("client/app", *arguments, *login, **options)
+
+    def log_in(self, label):
+        client = self.connect()
+        (client.token,) = [token for token in client.list_tokens().tokens if token.label == label]
+        return client.login()
+
+
+@contextlib.contextmanager
+def clock_set_to(timestamp):
+    """Sets the clock of all programs that are started in this context."""
+    with tempfile.TemporaryDirectory(prefix="keymoot-test.") as directory:
+        programs = SimpleNamespace(directory=Path(directory), environment={})
+        Clock(programs).set_offset(timestamp - time.time())
+        with mock.patch.dict(os.environ, programs.environment):
+            yield
+
+
+@contextlib.contextmanager
+def new_cluster(**settings):
+    """One server with a SoftHSMv2 token, not yet started."""
+    with contextlib.closing(SampleCluster(1)) as cluster:
+        cluster.configure(hsm=True, settings=settings, sections="")
+        yield cluster
+
+
+def install(source, target):
+    """Replaces a directory by a private copy of another. Git does not keep the modes of files."""
+    shutil.rmtree(target, ignore_errors=True)
+    target.mkdir(0o700)
+    for path in source.iterdir():
+        if path.is_dir():
+            install(path, target / path.name)
+        else:
+            (target / path.name).touch(0o600)
+            (target / path.name).write_bytes(path.read_bytes())
+
+
+def keymoot(*arguments):
+    """Runs a command that takes no --config. Returns the CompletedProcess."""
+    command = [BUILD / "keymoot", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+
+
+def _signing_key(cluster, token, label):
+    """Has a stored key sign a request, and returns the public key that verifies the signature."""
+    request = cluster.run_as_owner(token, "key", "csr", "--label", label, "--subject", "/CN=sample")
+    command = ["openssl", "req", "-verify", "-noout", "-pubkey"]
+    process = subprocess.run(command, input=request, capture_output=True, text=True, check=True)
+
+    # OpenSSL 3.0 exits with 0 even if the signature is wrong, and 3.5 reports on standard output.
+    output = process.stdout + process.stderr
+    if "verify OK" not in output:
+        raise AssertionError(f"the signature by {label} in {token} is wrong: {output}")
+    return re.search(r"(?s)-----BEGIN.*KEY-----", output)[0].splitlines()
+
+
+def _answer(reply):
+    if outcome(reply) != "OK":
+        return outcome(reply)
+    return reply.use.data.hex()
+
+
+def _use_keys(cluster, part):
+    """The results of deterministic operations with the keys and secrets of one part."""
+    user = cluster.log_in(part)
+    user.as_so()
+    hsm_user = cluster.log_in(f"{part}-hsm")
+
+    def find(client, label):
+        return made(client.find(LABEL=label))
+
+    results = {}
+    for label in ("rsa-2048", "ec-p256", "ed25519"):
+        results[label] = _signing_key(cluster, part, label)
+    results["ec-p256 in the HSM"] = _signing_key(cluster, f"{part}-hsm", "ec-p256")
+
+    results["aes in the HSM"] = _answer(hsm_user.encrypt(find(hsm_user, b"aes")))
+    results["hmac"] = _answer(user.sign(find(user, b"hmac"), mechanism("SHA256_HMAC")))
+    results["files"] = _answer(user.encrypt(find(user, b"files"), GCM))
+    results["suspended"] = _answer(user.encrypt(find(user, b"suspended")))
+    results["restricted"] = _answer(user.encrypt(find(user, b"restricted")))
+
+    data = made(user.get(find(user, b"data")))
+    results["data"] = attribute(data, "VALUE").decode()
+
+    for version in ("1", "2"):
+        arguments = ["secret", "get", "db/password", "--version", version]
+        results[f"secret {version}"] = cluster.run_as_owner(part, *arguments)
+    return results
+
+
+def _list(cluster, command, member, fields):
+    """One line for each entry. Leaving out the names lets the JSON output of commands change."""
+    entries = cluster.officer_json(*command.split())[member]
+    return sorted(" | ".join(str(entry[name]) for name in fields.split()) for entry in entries)
+
+
+def describe(cluster, parts):
+    """What users can see of the contents of the cluster. Its steps change none of that."""
+    contents = {
+        "tokens": _list(cluster, "token list", "tokens", TOKEN_FIELDS),
+        "pin failures": _list(cluster, "token list", "pin_failures", "token identity pin failed"),
+        "policy": cluster.run_as("officer/officer", "policy", "show").splitlines(),
+        "policies": _list(cluster, "policy history", "policies", POLICY_FIELDS),
+        "approvals": _list(cluster, "approval list --all", "approvals", APPROVAL_FIELDS),
+        "alerts": _list(cluster, "alerts", "alerts", ALERT_FIELDS),
+    }
+
+    # The cluster records the certificates of the offline CA at some time after their first use.
+    identities = _list(cluster, "identity list", "identities", IDENTITY_FIELDS)
+    contents["identities"] = [line for line in identities if not line.startswith("ca |")]
+
+    # A restore, or a jump of the clock, postpones the erasure of a key within its day.
+    keys = _list(cluster, "key list --versions", "keys", KEY_FIELDS)
+    contents["keys"] = [re.sub(r"(erased at [\d-]+)T\S+", r"\1", line) for line in keys]
+
+    for part in parts:
+        history = f"secret history db/password --token {part}"
+        contents[f"secret in {part}"] = _list(cluster, history, "versions", SECRET_FIELDS)
+        contents[f"results in {part}"] = _use_keys(cluster, part)
+    return contents
