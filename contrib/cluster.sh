@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2154 # the caller sets $bin
-# Shell functions that create and control a cluster on loopback, for the quickstart, the tests and
-# the benchmarks. Set $bin to the directory of keymoot and keymootd before sourcing this file.
+# Shell functions that create and control a cluster on loopback, for the tests and the benchmarks.
+# Set $bin to the directory of keymoot and keymootd before sourcing this file.
 #
 # A cluster is one directory. It holds pki/, client.conf, operator.conf, officer.conf, auditor.conf,
 # and for each server a subdirectory with server.conf, data/, log and pid.
