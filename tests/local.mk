@@ -27,6 +27,7 @@ include tests/system/hosts/local.mk
 include tests/bench/local.mk
 include tests/fuzz/local.mk
 include tests/unit/local.mk
+include tests/support/fake_hsm/local.mk
 
 # Checks of the structure of the source.
 dist_check_SCRIPTS += tests/source/libraft-internals tests/source/type-names \

@@ -5,6 +5,7 @@
 
 #include "tests/unit/unit.h"
 
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -107,15 +108,27 @@ void softhsm_remove(struct hsm *hsm)
     assert_int_equal(system(command), 0);
 }
 
-void softhsm_use_wrapper(struct hsm *hsm, const char *library, const char *variable)
+void fake_hsm_install(struct hsm *hsm)
 {
-    static char real[160];
+    static char library[PATH_MAX];
 
-    snprintf(real, sizeof(real), "BAD_HSM_LIBRARY=%s", hsm->conf.library);
+    assert_non_null(realpath("tests/support/fake_hsm/.libs/fake_hsm.so", library));
+    snprintf(hsm->real_library, sizeof(hsm->real_library), "FAKE_HSM_LIBRARY=%s", library_path());
+    snprintf(hsm->settings, sizeof(hsm->settings), "FAKE_HSM_SETTINGS=%s/fake-XXXXXX", hsm->dir);
+    assert_non_null(mkdtemp(strchr(hsm->settings, '/')));
+
     hsm->conf.library = library;
     hsm->conf.environment = hsm->environment;
-    hsm->environment[1] = real;
-    hsm->environment[2] = variable;
+    hsm->environment[1] = hsm->real_library;
+    hsm->environment[2] = hsm->settings;
+}
+
+void fake_hsm_set(const struct hsm *hsm, const char *name, const char *value)
+{
+    char path[128];
+
+    snprintf(path, sizeof(path), "%s/%s", strchr(hsm->settings, '/'), name);
+    write_file(path, value);
 }
 
 void hsm_init(const struct hsm *hsm)

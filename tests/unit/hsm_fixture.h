@@ -16,6 +16,8 @@ struct hsm {
     char pin[96];
     char so_pin[96];
     char variable[112];
+    char real_library[96];
+    char settings[96];
     const char *environment[4];
     struct km_hsm_conf conf;
 };
@@ -27,9 +29,10 @@ int hsm_begin(char **argv);
 void softhsm_make(struct hsm *hsm);
 /* Deletes the token's directory. */
 void softhsm_remove(struct hsm *hsm);
-/* Puts a wrapper library (bad_hsm.c, strict_hsm.c) in front of SoftHSMv2, and sets one
- * environment variable for it. */
-void softhsm_use_wrapper(struct hsm *hsm, const char *library, const char *variable);
+/* Puts the fake HSM library in front of SoftHSMv2, without any setting. */
+void fake_hsm_install(struct hsm *hsm);
+/* Writes one of the settings in tests/support/fake_hsm/fake_hsm.h. It applies at once. */
+void fake_hsm_set(const struct hsm *hsm, const char *name, const char *value);
 /* Generates the first key set; fails the test on an error. */
 void hsm_init(const struct hsm *hsm);
 /* Opens the back end and waits until the HSM is up. */

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 # Unit tests. Each is a cmocka program; by default its source is NAME.c.
-check_LTLIBRARIES += tests/unit/bad_hsm.la tests/unit/strict_hsm.la
 dist_check_SCRIPTS += tests/unit/cryptoki-headers tests/unit/nng-linkage
 TESTS += tests/unit/cryptoki-headers tests/unit/nng-linkage
 EXTRA_DIST += tests/unit/wait.h tests/unit/unit.h
@@ -51,16 +50,6 @@ disk_fixture = tests/unit/disk_fixture.c tests/unit/disk_fixture.h tests/unit/un
 server_fixture = tests/unit/server_fixture.c tests/unit/server_fixture.h tests/unit/unit.h
 net_fixture = tests/unit/net_fixture.c tests/unit/net_fixture.h tests/unit/pki.c \
 	tests/unit/pki.h
-
-tests_unit_bad_hsm_la_SOURCES = tests/unit/bad_hsm.c
-tests_unit_bad_hsm_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared -rpath \
-	/nowhere
-tests_unit_bad_hsm_la_LIBADD = -ldl
-
-tests_unit_strict_hsm_la_SOURCES = tests/unit/strict_hsm.c
-tests_unit_strict_hsm_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared -rpath \
-	/nowhere
-tests_unit_strict_hsm_la_LIBADD = -ldl
 
 tests_unit_test_admission_LDADD = $(net_libs)
 
@@ -145,11 +134,11 @@ tests_unit_test_hsm_ceremony_LDADD = $(unit_libs)
 
 tests_unit_test_hsm_faults_SOURCES = tests/unit/test_hsm_faults.c $(hsm_fixture)
 tests_unit_test_hsm_faults_LDADD = $(unit_libs)
-EXTRA_tests_unit_test_hsm_faults_DEPENDENCIES = tests/unit/bad_hsm.la
+EXTRA_tests_unit_test_hsm_faults_DEPENDENCIES = $(fake_hsm)
 
 tests_unit_test_hsm_presets_SOURCES = tests/unit/test_hsm_presets.c $(hsm_fixture)
 tests_unit_test_hsm_presets_LDADD = $(unit_libs)
-EXTRA_tests_unit_test_hsm_presets_DEPENDENCIES = tests/unit/strict_hsm.la
+EXTRA_tests_unit_test_hsm_presets_DEPENDENCIES = $(fake_hsm)
 
 tests_unit_test_document_LDADD = $(store_libs)
 

@@ -20,8 +20,8 @@
 #define LOAD_THREADS 6
 
 static struct hsm hsm;
+static struct hsm bad; /* the same token behind the fake library; see open_bad */
 static struct km_backend *builtin;
-static char bad_library[256];
 
 static enum km_backend_result sign(struct km_backend *at, const Kml__Object *key)
 {
@@ -93,13 +93,14 @@ static void a_removed_hsm_is_unavailable_until_it_returns(void **state)
     object_free(&other);
 }
 
-static struct km_backend *open_bad(const char *how)
+static struct km_backend *open_bad(const char *setting, const char *value)
 {
-    struct hsm bad = hsm;
     struct km_error error = {0};
     struct km_backend *b = NULL;
 
-    softhsm_use_wrapper(&bad, bad_library, how);
+    bad = hsm;
+    fake_hsm_install(&bad);
+    fake_hsm_set(&bad, setting, value);
     assert_int_equal(km_hsm_open(&bad.conf, builtin, &b, &error), KM_OK);
     return b;
 }
@@ -128,11 +129,12 @@ static enum km_backend_result try_pair(struct km_error *error)
     return result;
 }
 
-static void set_flags(const char *path, CK_FLAGS flags)
+static void set_flags(CK_FLAGS flags)
 {
-    FILE *f = fopen(path, "w");
+    char value[32];
 
-    assert_true(f != NULL && fprintf(f, "%lu", flags) > 0 && fclose(f) == 0);
+    snprintf(value, sizeof(value), "%lu", flags);
+    fake_hsm_set(&bad, "flags", value);
 }
 
 /* Such a token continues to sign in existing sessions; only its flags show the problem. */
@@ -146,17 +148,13 @@ static void a_locked_or_read_only_hsm_is_unavailable(void **state)
                  {CKF_WRITE_PROTECTED, "read-only"},
                  {CKF_ERROR_STATE, "self-test"}};
 
-    char path[96];
-    char how[128];
     (void)state;
 
-    snprintf(path, sizeof(path), "%s/flags", hsm.dir);
-    snprintf(how, sizeof(how), "BAD_HSM=flags %s", path);
-    backend = open_bad(how);
+    backend = open_bad("flags", "0");
     hsm_wait(backend, KM_HSM_UP);
 
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        set_flags(path, cases[i].flag);
+        set_flags(cases[i].flag);
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
         wait_for_restart(); /* a new process sees the flag too */
         assert_int_equal(backend->ops->probe(backend), KM_BE_UNAVAILABLE);
@@ -164,12 +162,12 @@ static void a_locked_or_read_only_hsm_is_unavailable(void **state)
         struct km_hsm_status status;
         km_hsm_status(backend, &status);
         assert_non_null(strstr(status.reason, cases[i].reason));
-        set_flags(path, 0);
+        set_flags(0);
         hsm_wait(backend, KM_HSM_UP);
         assert_int_equal(try_pair(&error), KM_BE_OK);
     }
 
-    set_flags(path, CKF_WRITE_PROTECTED);
+    set_flags(CKF_WRITE_PROTECTED);
     assert_int_equal(try_pair(&error), KM_BE_UNAVAILABLE); /* before the health check notices */
     backend->ops->close(backend);
 }
@@ -178,16 +176,17 @@ static void forged_replies_are_rejected(void **state)
 {
     struct km_error error = {0};
     static const char *const forgeries[] = {
-        "BAD_HSM=forge 3200",     /* half a pair */
-        "BAD_HSM=forge 1000",     /* success without a key */
-        "BAD_HSM=forge 2a003200", /* objects that were not requested */
+        "3200",     /* half a pair */
+        "1000",     /* success without a key */
+        "2a003200", /* objects that were not requested */
     };
 
     (void)state;
 
     for (size_t i = 0; i < sizeof(forgeries) / sizeof(forgeries[0]); i++) {
         struct hsm forger = hsm;
-        softhsm_use_wrapper(&forger, bad_library, forgeries[i]);
+        fake_hsm_install(&forger);
+        fake_hsm_set(&forger, "forge", forgeries[i]);
         forger.conf.sessions = 1;
         backend = hsm_open(&forger, builtin);
         assert_int_equal(try_pair(&error), KM_BE_UNAVAILABLE);
@@ -197,7 +196,7 @@ static void forged_replies_are_rejected(void **state)
 }
 
 /* Every HSM process crashes or hangs at its 40th signature. */
-static void survive(const char *how)
+static void survive(const char *fault)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
@@ -206,7 +205,7 @@ static void survive(const char *how)
     unsigned n_unavailable = 0;
     int64_t end;
 
-    backend = open_bad(how);
+    backend = open_bad(fault, "40");
     hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
     end = km_now_ms() + WAIT_TIMEOUT_MS;
@@ -221,7 +220,7 @@ static void survive(const char *how)
         km_hsm_status(backend, &status);
     } while (status.restarts < 3 && km_now_ms() < end);
 
-    print_message("%s: %u signatures, %u calls failed\n", how, n_good, n_unavailable);
+    print_message("%s: %u signatures, %u calls failed\n", fault, n_good, n_unavailable);
     assert_true(status.restarts >= 3 && n_good > 0);
     backend->ops->close(backend);
     object_free(&public);
@@ -231,13 +230,13 @@ static void survive(const char *how)
 static void a_library_that_crashes_is_started_again(void **state)
 {
     (void)state;
-    survive("BAD_HSM=abort 40");
+    survive("abort");
 }
 
 static void a_library_that_hangs_is_started_again(void **state)
 {
     (void)state;
-    survive("BAD_HSM=hang 40");
+    survive("hang");
 }
 
 static void *sign_until_it_fails(void *key)
@@ -256,7 +255,7 @@ static void an_unresponsive_hsm_is_unavailable(void **state)
 
     (void)state;
 
-    backend = open_bad("BAD_HSM=stall 40");
+    backend = open_bad("stall", "40");
     hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
 
@@ -299,7 +298,7 @@ static void a_rejected_pin_is_not_retried(void **state)
     assert_int_equal(b->ops->probe(b), KM_BE_UNAVAILABLE);
     b->ops->close(b);
 
-    b = open_bad("BAD_HSM=login");
+    b = open_bad("abort-login", "");
     hsm_wait(b, KM_HSM_STOPPED);
     usleep(300000); /* leaves time for a second attempt, which must not come */
     km_hsm_status(b, &status);
@@ -314,7 +313,7 @@ static void a_failed_key_generation_is_retried(void **state)
 
     (void)state;
 
-    backend = open_bad("BAD_HSM=fail-once");
+    backend = open_bad("fail-once", "");
     hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
     assert_int_equal(sign(backend, &private), KM_BE_OK);
@@ -346,6 +345,13 @@ static void *run_signer(void *arg)
     return NULL;
 }
 
+/* Makes key generation exceed the call timeout, and block signing meanwhile. */
+static void delay_generation(const struct hsm *slow)
+{
+    fake_hsm_set(slow, "blocks", "");
+    fake_hsm_set(slow, "on-generate", "sleep 2.7");
+}
+
 /* Neither health checks nor signatures complete until the key is generated. */
 static void a_slow_tpm_key_generation_causes_no_restart(void **state)
 {
@@ -363,9 +369,10 @@ static void a_slow_tpm_key_generation_causes_no_restart(void **state)
     softhsm_make(&tpm);
     assert_int_equal(km_hsm_preset("tpm2", &tpm.conf.quirks), KM_OK);
     hsm_init(&tpm);
-    softhsm_use_wrapper(&tpm, bad_library, "BAD_HSM=slow");
+    fake_hsm_install(&tpm);
     backend = hsm_open(&tpm, builtin);
     make_rsa(2048, &rsa_public, &rsa);
+    delay_generation(&tpm);
     assert_int_equal(pthread_create(&thread, NULL, run_signer, &signer), 0);
     WAIT_UNTIL(signer.n_good > 0);
     make_ec(P256_OID, 10, &public, &private);
@@ -413,9 +420,10 @@ static void a_key_destroyed_while_the_hsm_is_busy_is_removed_later(void **state)
     softhsm_make(&native);
     native.conf.quirks.mode = KM_HSM_NATIVE;
     hsm_init(&native);
-    softhsm_use_wrapper(&native, bad_library, "BAD_HSM=slow");
+    fake_hsm_install(&native);
     backend = hsm_open(&native, builtin);
     make_rsa(2048, &public, &private);
+    delay_generation(&native);
 
     assert_int_equal(pthread_create(&thread, NULL, run_generation, &generated), 0);
     WAIT_UNTIL(is_busy());
@@ -488,7 +496,7 @@ static void the_sandbox_protects_the_parent_process(void **state)
 
     (void)state;
 
-    backend = open_bad("BAD_HSM=probe-parent");
+    backend = open_bad("probe-parent", "");
     hsm_wait(backend, KM_HSM_UP);
     snprintf(path, sizeof(path), "/proc/%d/status", (int)child_of_this_process());
     f = fopen(path, "r");
@@ -505,7 +513,6 @@ static void the_sandbox_hides_the_servers_files(void **state)
 {
     char directory[96];
     char secret[112];
-    char how[128];
     struct km_error error = {0};
     const char *hidden[] = {directory, NULL};
     struct hsm probing = hsm;
@@ -521,12 +528,12 @@ static void the_sandbox_hides_the_servers_files(void **state)
     /* Next to the HSM's own files, to which the library has full access. */
     snprintf(directory, sizeof(directory), "%s/own", hsm.dir);
     snprintf(secret, sizeof(secret), "%s/secret", directory);
-    snprintf(how, sizeof(how), "BAD_HSM=probe-files %s", directory);
     assert_int_equal(mkdir(directory, 0700), 0);
     f = fopen(secret, "w");
     assert_non_null(f);
     fclose(f);
-    softhsm_use_wrapper(&probing, bad_library, how);
+    fake_hsm_install(&probing);
+    fake_hsm_set(&probing, "probe-files", directory);
     probing.conf.hidden = hidden;
     assert_int_equal(km_hsm_open(&probing.conf, builtin, &backend, &error), KM_OK);
     hsm_wait(backend, KM_HSM_UP);
@@ -594,7 +601,8 @@ static void cached_keys_make_room_for_new_ones(void **state)
 
     (void)state;
 
-    softhsm_use_wrapper(&full, bad_library, "BAD_HSM=full");
+    fake_hsm_install(&full);
+    fake_hsm_set(&full, "full", "");
     backend = hsm_open(&full, builtin);
 
     for (int i = 0; i < 2; i++) {
@@ -630,14 +638,11 @@ int main(int argc, char **argv)
     };
     int code = hsm_begin(argv);
     int failed;
-    char here[200];
 
     (void)argc;
     if (code >= 0)
         return code;
 
-    assert_non_null(getcwd(here, sizeof(here)));
-    snprintf(bad_library, sizeof(bad_library), "%s/tests/unit/.libs/bad_hsm.so", here);
     softhsm_make(&hsm);
     hsm_init(&hsm);
 

@@ -1,17 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tests the presets for HSMs that are not available here. SoftHSMv2 runs behind strict_hsm.c,
- * which enforces the family's template rules, and must generate a key set, generate keys and
- * sign.
+ * Tests the presets for HSMs that are not available here. SoftHSMv2 runs behind the fake HSM
+ * library, which enforces the family's template rules, and must generate a key set, generate keys
+ * and sign.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
 
-#include <stdio.h>
-#include <unistd.h>
-
 static struct km_backend *builtin;
-static char strict_library[256];
 
 static void make_and_sign(CK_MECHANISM_TYPE type)
 {
@@ -52,14 +48,13 @@ static void make_aes(void)
 
 static void serve(const char *family, bool has_aes)
 {
-    char variable[64];
     struct hsm hsm;
 
     softhsm_make(&hsm);
     assert_int_equal(km_hsm_preset(family, &hsm.conf.quirks), KM_OK);
     assert_int_equal(hsm.conf.quirks.mode, KM_HSM_NATIVE);
-    snprintf(variable, sizeof(variable), "STRICT_HSM=%s", family);
-    softhsm_use_wrapper(&hsm, strict_library, variable);
+    fake_hsm_install(&hsm);
+    fake_hsm_set(&hsm, "profile", family);
     hsm_init(&hsm);
 
     backend = hsm_open(&hsm, builtin);
@@ -99,14 +94,11 @@ int main(int argc, char **argv)
     };
     int code = hsm_begin(argv);
     int failed;
-    char here[200];
 
     (void)argc;
     if (code >= 0)
         return code;
 
-    assert_non_null(getcwd(here, sizeof(here)));
-    snprintf(strict_library, sizeof(strict_library), "%s/tests/unit/.libs/strict_hsm.so", here);
     builtin = open_with(7);
     failed = cmocka_run_group_tests(tests, NULL, NULL);
     builtin->ops->close(builtin);

@@ -2,21 +2,12 @@
 # Operator mistakes and interrupted commands, against real servers.
 check_PROGRAMS += tests/system/admin/keygen_application tests/system/admin/application
 check_PROGRAMS += tests/system/admin/encrypting_application
-check_LTLIBRARIES += tests/system/admin/scripted_hsm.la tests/system/admin/faulty_hsm.la
 
 tests_system_admin_application_LDADD = -ldl
 
 tests_system_admin_encrypting_application_LDADD = -ldl -lpthread
 
-tests_system_admin_faulty_hsm_la_SOURCES = tests/system/admin/faulty_hsm.c
-tests_system_admin_faulty_hsm_la_LDFLAGS = $(test_library_ldflags)
-tests_system_admin_faulty_hsm_la_LIBADD = -ldl
-
 tests_system_admin_keygen_application_LDADD = -ldl
-
-tests_system_admin_scripted_hsm_la_SOURCES = tests/system/admin/scripted_hsm.c
-tests_system_admin_scripted_hsm_la_LDFLAGS = $(test_library_ldflags)
-tests_system_admin_scripted_hsm_la_LIBADD = -ldl
 
 # Preloaded into commands. It precedes a sanitizer's runtime, so it lacks the usual flags.
 check_DATA += tests/support/interrupt_write.so

@@ -6,7 +6,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 from fixture import ClusterTest, backup, keyset, mechanism, outcome, template, wait_until
-from fixture import members, scripted_hsm
+from fixture import fake_hsm, members
 from fixture.keyset import Keys, grant_path, hsm, labels, set_labels
 
 
@@ -16,7 +16,7 @@ class KeySetTest(ClusterTest):
         self.a = self.cluster.servers[0]
         self.b = self.cluster.servers[-1]
         self.keys = Keys(self.cluster)
-        keyset.install_faulty_library(self.a)
+        fake_hsm.install(self.a)
 
     def assert_fails(self, server, arguments, message):
         """Runs `keymoot hsm` on a server or, with None, as the operator."""
@@ -72,7 +72,7 @@ class Mismatch(KeySetTest):
 
     def test_no_key_moves_after_rotations_on_two_servers(self):
         self.prepare(2)
-        keyset.install_faulty_library(self.b)
+        fake_hsm.install(self.b)
         for server in (self.a, self.a, self.b):
             self.assertEqual(keyset.begin_rotation(self.cluster, server), 2)
 
@@ -118,7 +118,7 @@ class Mismatch(KeySetTest):
         (server,) = self.cluster.servers
         directory = server.directory / "hsm"
         script = "if mkdir started; then while [ -e hold ]; do sleep 0.05; done; fi"
-        scripted_hsm.install(server, on_generate=script)
+        fake_hsm.install(server, on_generate=script)
         (directory / "hold").touch()
 
         with ThreadPoolExecutor() as pool:
@@ -177,7 +177,7 @@ class Mismatch(KeySetTest):
 
     def test_check_values_need_no_import_of_clear_keys(self):
         self.prepare()
-        with keyset.hsm_fault(self.a, "no-import"):
+        with fake_hsm.setting(self.a, "no-import"):
             self.cluster.restart()
             self.keys.check()
 
@@ -188,7 +188,7 @@ class Rotation(KeySetTest):
         self.cluster.restart()
         self.keys.check()
 
-        with keyset.hsm_fault(self.a, fault):
+        with fake_hsm.setting(self.a, fault):
             self.assertEqual(self.try_generate(self.a), "RETRY_OTHER")
             keyset.begin_rotation(self.cluster, self.a)
             wait_until(lambda: "stays under key set 1" in self.a.log(), "a rewrap has failed")
@@ -237,9 +237,9 @@ class Rotation(KeySetTest):
         body = {"mechanism": mechanism("AES_KEY_GEN"), "template": attributes}
         request = user.request(key_generate=body)
 
-        with keyset.hsm_fault(self.a, "hold"):
+        with fake_hsm.setting(self.a, "hold"):
             user.send(request)
-            wait_until((self.a.directory / "hsm/fault.held").exists, "the HSM is generating")
+            wait_until(fake_hsm.path(self.a, "held").exists, "the HSM is generating")
             keyset.rotate(self.cluster)
             backup.take_backup(self.cluster)
             self.assert_ok(

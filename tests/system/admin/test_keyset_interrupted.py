@@ -3,7 +3,7 @@
 
 import itertools
 
-from fixture import BUILD, ClusterTest, keyset
+from fixture import BUILD, ClusterTest, fake_hsm, keyset
 from fixture.backup import take_backup
 from fixture.interrupt import interruptions
 from fixture.keyset import Keys, grant_path, hsm, labels, set_labels
@@ -15,7 +15,7 @@ class InterruptedCeremony(ClusterTest):
         self.a = self.cluster.servers[0]
         self.b = self.cluster.servers[-1]
         for server in self.cluster.servers:
-            keyset.install_faulty_library(server)
+            fake_hsm.install(server)
 
     def interrupt(self, server, arguments, scope, is_online=False):
         """Yields after each interrupted run. Every run starts from the present state."""
@@ -30,7 +30,7 @@ class InterruptedCeremony(ClusterTest):
                     for one in cluster.servers:
                         keyset.wait_for_status(cluster, one, "up")
 
-                with keyset.hsm_fault(server, fault, scope, number) as calls:
+                with fake_hsm.setting(server, fault, f"{scope} {number}") as calls:
                     config = None if is_online else server.config
                     process = cluster.keymoot("hsm", *arguments, config=config)
                     has_happened = calls() >= number

@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import ClusterTest, attribute, ck, made, mechanism, scripted_hsm, template
+from fixture import ClusterTest, attribute, ck, fake_hsm, made, mechanism, template
 from fixture import wait_until
 from fixture.backup import restore, take_backup
 from fixture.client import P256_OID
@@ -117,7 +117,7 @@ class Orphans(ClusterTest):
     def test_a_key_that_a_removal_may_have_hit_gets_no_record(self):
         script = "touch started; while [ -e hold ]; do sleep 0.05; done"
         directory = self.server.directory / "hsm"
-        scripted_hsm.install(self.server, on_generate=script)
+        fake_hsm.install(self.server, on_generate=script)
         self.cluster.restart()
         self.user = self.user.clone()
         self.user.import_secret(bytes(32))  # waits for the HSM

@@ -6,7 +6,7 @@ import shlex
 import shutil
 from unittest import mock
 
-from fixture import ClusterTest, scripted_hsm
+from fixture import ClusterTest, fake_hsm
 
 HIDDEN = [
     "pki/master.key",
@@ -84,7 +84,7 @@ class Sandbox(ClusterTest):
     def test_the_server_confines_the_library(self):
         later = self.root / "pki/created-later"
         attempts = [*ALLOWED, *FORBIDDEN, f"cat {later}"]
-        scripted_hsm.install(self.server, on_generate=script(attempts))
+        fake_hsm.install(self.server, on_generate=script(attempts))
         self.cluster.start()
         user = self.cluster.new_token()
         user.import_secret(bytes(32), SENSITIVE=True, EXTRACTABLE=False)  # waits for the HSM
@@ -94,7 +94,7 @@ class Sandbox(ClusterTest):
         self.assert_confined()
 
     def test_hsm_commands_confine_the_library(self):
-        scripted_hsm.install(self.server, on_load=script(ALLOWED + FORBIDDEN))
+        fake_hsm.install(self.server, on_load=script(ALLOWED + FORBIDDEN))
 
         arguments = ["hsm", "join", "--out", self.root / "request"]
         relative_config = os.path.relpath(self.server.config)

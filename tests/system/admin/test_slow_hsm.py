@@ -10,7 +10,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from fixture import BUILD, USER_PIN, ClusterTest, require_ok, scripted_hsm, wait_until
+from fixture import BUILD, USER_PIN, ClusterTest, fake_hsm, require_ok, wait_until
 from fixture import mechanism, template
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
@@ -40,7 +40,7 @@ class SlowHsmTest(ClusterTest):
         self.servers = self.cluster.servers
 
         for server in self.servers:
-            scripted_hsm.install(server, on_generate=ON_GENERATE, blocks=blocks)
+            fake_hsm.install(server, on_generate=ON_GENERATE, blocks=blocks)
         self.cluster.start()
         for server in self.servers:
             self.await_state(server, "up")

@@ -3,7 +3,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import TEST_POLICY, ClusterTest, ck, keyset, made, mechanism, pkcs8
+from fixture import TEST_POLICY, ClusterTest, ck, fake_hsm, made, mechanism, pkcs8
 
 
 def slow_rsa_key():
@@ -70,7 +70,7 @@ class HsmInput(ClusterTest):
 
     def test_parameters_that_the_hsm_replaces_are_refused(self):
         (server,) = self.cluster.servers
-        keyset.install_faulty_library(server)
+        fake_hsm.install(server)
         self.cluster.restart()
         user = self.user.clone()
         _, rsa = user.generate_rsa()
@@ -83,7 +83,7 @@ class HsmInput(ClusterTest):
 
         self.assert_ok(sign(20))
         self.assert_ok(user.encrypt(aes, gcm))
-        with keyset.hsm_fault(server, "own-params"):
+        with fake_hsm.setting(server, "own-params"):
             self.assert_ok(sign(32))
             self.assert_refused(sign(20), "MECHANISM_PARAM_INVALID", "salt length")
             self.assert_refused(user.encrypt(aes, gcm), "MECHANISM_PARAM_INVALID", "given IV")

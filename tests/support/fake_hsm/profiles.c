@@ -1,26 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A PKCS#11 library in front of SoftHSMv2 (BAD_HSM_LIBRARY) that generates a key only if the HSM
- * family in STRICT_HSM would accept its template. The rules come from yubihsm-shell
+ * The templates from which each family of HSMs generates keys. A family is named like its preset,
+ * and generates only the kinds of key for which it has a row. The rules come from yubihsm-shell
  * (pkcs11/util_pkcs11.c), nethsm-pkcs11 (backend/key.rs) and, for key pairs, the attribute table
  * of CloudHSM's Client SDK 5. The rules for CloudHSM's secret keys are a guess.
  */
-#include "common/pkcs11/cryptoki.h"
+#include "tests/support/fake_hsm/fake_hsm.h"
 
-#include <dlfcn.h>
 #include <stdbool.h>
-#include <stdlib.h>
 #include <string.h>
 
-#define ATTRS_MAX 32
-
-enum kind { PUBLIC, CURVE, RSA, AES, HMAC };
 #define NAMES CKA_KEY_TYPE, CKA_ID, CKA_LABEL
 #define NUMBERS CKA_EC_PARAMS, CKA_MODULUS_BITS, CKA_PUBLIC_EXPONENT
 
 static const struct {
     const char *family;
-    enum kind kind;
+    enum key_kind kind;
     CK_KEY_TYPE type; /* the only accepted key type; 0: any */
     CK_ATTRIBUTE_TYPE any[16];
     CK_ATTRIBUTE_TYPE only_true[4];
@@ -103,9 +98,6 @@ static const struct {
      {0}},
 };
 
-static CK_FUNCTION_LIST list;
-static CK_FUNCTION_LIST *good;
-
 static bool has(const CK_ATTRIBUTE_TYPE *types, size_t n, CK_ATTRIBUTE_TYPE type)
 {
     for (size_t i = 0; i < n; i++)
@@ -114,9 +106,9 @@ static bool has(const CK_ATTRIBUTE_TYPE *types, size_t n, CK_ATTRIBUTE_TYPE type
     return false;
 }
 
-static CK_RV check(enum kind kind, const CK_ATTRIBUTE *attrs, CK_ULONG n)
+CK_RV fake_profile_check(const char *family, enum key_kind kind, const CK_ATTRIBUTE *attrs,
+                         CK_ULONG n)
 {
-    const char *family = getenv("STRICT_HSM");
     size_t row = 0;
 
     while (row < sizeof(rules) / sizeof(rules[0]) &&
@@ -141,66 +133,5 @@ static CK_RV check(enum kind kind, const CK_ATTRIBUTE *attrs, CK_ULONG n)
             return CKR_ATTRIBUTE_VALUE_INVALID;
     }
 
-    return CKR_OK;
-}
-
-/* SoftHSMv2 has no keys of the type CKK_SHA256_HMAC. */
-static CK_RV strict_C_GenerateKey(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism,
-                                  CK_ATTRIBUTE_PTR attrs, CK_ULONG n, CK_OBJECT_HANDLE_PTR ret)
-{
-    static CK_ULONG len = 32;
-    static CK_ULONG generic = CKK_GENERIC_SECRET;
-    CK_ATTRIBUTE copy[ATTRS_MAX + 1];
-    bool is_typed = false;
-    CK_RV rv = check(mechanism->mechanism == CKM_AES_KEY_GEN ? AES : HMAC, attrs, n);
-
-    if (rv != CKR_OK || n > ATTRS_MAX)
-        return rv;
-
-    memcpy(copy, attrs, n * sizeof(copy[0]));
-    for (CK_ULONG i = 0; i < n; i++) {
-        if (copy[i].type != CKA_KEY_TYPE || *(CK_KEY_TYPE *)copy[i].pValue != CKK_SHA256_HMAC)
-            continue;
-
-        copy[i].pValue = &generic;
-        is_typed = true;
-    }
-
-    if (is_typed)
-        copy[n++] = (CK_ATTRIBUTE){CKA_VALUE_LEN, &len, sizeof(len)};
-    return good->C_GenerateKey(session, mechanism, copy, n, ret);
-}
-
-static CK_RV strict_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism,
-                                      CK_ATTRIBUTE_PTR public_attrs, CK_ULONG n_public,
-                                      CK_ATTRIBUTE_PTR attrs, CK_ULONG n,
-                                      CK_OBJECT_HANDLE_PTR ret_public, CK_OBJECT_HANDLE_PTR ret)
-{
-    CK_RV rv = check(PUBLIC, public_attrs, n_public);
-
-    if (rv == CKR_OK)
-        rv = check(mechanism->mechanism == CKM_RSA_PKCS_KEY_PAIR_GEN ? RSA : CURVE, attrs, n);
-    return rv != CKR_OK ? rv
-                        : good->C_GenerateKeyPair(session, mechanism, public_attrs, n_public, attrs,
-                                                  n, ret_public, ret);
-}
-
-CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
-{
-    const char *library = getenv("BAD_HSM_LIBRARY");
-    void *real = library != NULL ? dlopen(library, RTLD_NOW | RTLD_LOCAL) : NULL;
-    CK_RV (*get)(CK_FUNCTION_LIST **);
-
-    if (real == NULL || getenv("STRICT_HSM") == NULL)
-        return CKR_GENERAL_ERROR;
-
-    *(void **)&get = dlsym(real, "C_GetFunctionList");
-    if (get == NULL || get(&good) != CKR_OK)
-        return CKR_GENERAL_ERROR;
-
-    list = *good;
-    list.C_GenerateKey = strict_C_GenerateKey;
-    list.C_GenerateKeyPair = strict_C_GenerateKeyPair;
-    *ret = &list;
     return CKR_OK;
 }

@@ -1,0 +1,56 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A PKCS#11 library in front of a real one (FAKE_HSM_LIBRARY), which imitates other HSMs and
+ * injects faults. Each setting is a file in the directory FAKE_HSM_SETTINGS, and the file's content
+ * is its value. Settings are read at every call, so a test can change them at any time.
+ * tests/unit/hsm_fixture.h and tests/support/fixture/fake_hsm.py write them.
+ *
+ *   profile NAME        behave like this family of HSMs (profiles.c)
+ *   flags NUMBER        add these token flags, and refuse the calls that they forbid
+ *   full                have no room for a key pair until the last unwrapped key is destroyed
+ *   no-import           C_CreateObject refuses secret keys
+ *   own-params          PSS always uses a salt of 32 bytes, and GCM an IV of the HSM's choice
+ *   garble              C_WrapKey damages applications' keys
+ *   substitute          C_WrapKey wraps a new key of the same kind instead of an application's
+ *
+ *   on-load SCRIPT      run this shell script when the library is loaded
+ *   on-generate SCRIPT  run it before the generation of an RSA, EC or AES key
+ *   blocks              make other calls wait meanwhile, like a device that does one thing at a
+ * time hold                C_GenerateKey of a session key creates the file "held" and waits
+ *
+ *   kill SCOPE N        end the process after the Nth call in SCOPE
+ *   error SCOPE N       fail the Nth call in SCOPE without passing it on
+ *   abort N             abort in the Nth C_Sign of the process
+ *   hang N              hang in the Nth C_Sign
+ *   stall N             hang in every C_Sign from the Nth on
+ *   abort-login         abort in C_Login
+ *   fail-once           fail the first EC key generation
+ *
+ *   forge HEX           send these bytes to the parent as the reply to an EC key generation
+ *   probe-files DIR     abort at loading if the sandbox allows any access to DIR
+ *   probe-parent        abort at loading if the sandbox allows any way to terminate the parent
+ *
+ * SCOPE is "modifying" (calls that change the token), "all", or "requests" (all but the main
+ * thread, which runs a server's health checks). Each counted call appends a byte to the file
+ * "calls".
+ */
+#ifndef KM_TESTS_SUPPORT_FAKE_HSM_FAKE_HSM_H
+#define KM_TESTS_SUPPORT_FAKE_HSM_FAKE_HSM_H
+
+#include "common/pkcs11/cryptoki.h"
+
+enum key_kind { PUBLIC, CURVE, RSA, AES, HMAC };
+
+/* Returns CKR_OK if the HSMs of `family` generate such a key from this template. */
+CK_RV fake_profile_check(const char *family, enum key_kind kind, const CK_ATTRIBUTE *attrs,
+                         CK_ULONG n);
+
+/* Prints and counts the ways in which this process can access `directory`, which must contain a
+ * file named "secret". */
+int fake_probe_files(const char *directory);
+/* Prints and counts the ways in which this process could terminate its parent. */
+int fake_probe_parent(void);
+/* Sends a reply, given in hexadecimal, on the only worker channel. */
+void fake_forge_reply(const char *hex);
+
+#endif
