@@ -19,7 +19,6 @@ include tests/system/hsm/local.mk
 include tests/sim/local.mk
 include tests/module/loop/local.mk
 include tests/module/conform/local.mk
-include tests/system/mechanisms/local.mk
 include tests/module/lineage/local.mk
 include tests/system/cli/local.mk
 include tests/system/formats/local.mk

@@ -1,13 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 # Operator mistakes and interrupted commands, against real servers.
-check_PROGRAMS += tests/system/admin/keygen_application tests/system/admin/application
-check_PROGRAMS += tests/system/admin/encrypting_application
-
-tests_system_admin_application_LDADD = -ldl
-
-tests_system_admin_encrypting_application_LDADD = -ldl -lpthread
-
-tests_system_admin_keygen_application_LDADD = -ldl
 
 # Preloaded into commands. It precedes a sanitizer's runtime, so it lacks the usual flags.
 check_DATA += tests/support/interrupt_write.so

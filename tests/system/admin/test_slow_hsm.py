@@ -10,8 +10,9 @@ import subprocess
 import time
 from pathlib import Path
 
-from fixture import BUILD, USER_PIN, ClusterTest, fake_hsm, require_ok, wait_until
+from fixture import BUILD, ClusterTest, fake_hsm, require_ok, wait_until
 from fixture import mechanism, template
+from fixture.application import Application
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
@@ -59,23 +60,19 @@ class SlowHsmTest(ClusterTest):
             if server is not but:
                 hold_file(server).unlink(missing_ok=True)
 
-    def application(self, *arguments, zone="a"):
-        config = self.cluster.directory / f"client-{zone}.conf"
-        if not config.exists():
-            text = (self.cluster.directory / "client.conf").read_text()
-            config.write_text(text.replace("zone = a", f"zone = {zone}"))
+    def application(self, command, zone="a"):
+        application = Application(self.cluster, zone=zone)
+        self.addCleanup(application.kill)
+        application.run(command)
+        return application
 
-        command = ["env", f"KEYMOOT_CONF={config}", BUILD / "tests/system/admin/keygen_application"]
-        command += [BUILD / ".libs/keymoot-pkcs11.so", USER_PIN, *arguments]
-        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        process = self.enterContext(subprocess.Popen(command, **pipes))
-        self.addCleanup(process.kill)
-        return process
+    def start_generator(self, key_type, lifetime, zone="a"):
+        return self.application(f"start-generation {key_type} {lifetime}", zone)
 
     def start_signer(self):
         """Returns an application that has signed once and continues until assert_succeeds()."""
-        signer = self.application("sign", "old")
-        self.assertEqual(signer.stdout.read(1), b".")
+        signer = self.application("login")
+        signer.run("start-signing old")
         return signer
 
     def hsm(self, server):
@@ -89,19 +86,18 @@ class SlowHsmTest(ClusterTest):
             f"the HSM of {server.name} is {state}",
         )
 
-    def await_generation(self, process):
+    def await_generation(self, generator):
         """Returns the server whose HSM has begun one."""
 
         def generating_server():
-            if process.poll() is not None:
-                self.fail(f"the process ended early: {process.stderr.read().decode()}")
+            generator.run("is-working")
             return next(filter(generations, self.servers), None)
 
         return wait_until(generating_server, "an HSM generates a key")
 
-    def assert_succeeds(self, process):
-        _, errors = process.communicate(timeout=TIMEOUT_S)
-        self.assertEqual(process.returncode, 0, errors.decode())
+    def assert_succeeds(self, application):
+        application.run("finish")
+        application.close()
 
     def assert_totals(self, started, on_token):
         running = next(server for server in self.servers if server.process)
@@ -115,7 +111,7 @@ class Generation(SlowHsmTest):
     def check(self, seconds, key_type, lifetime, blocks=True, **settings):
         self.start(blocks=blocks, **settings)
         early_signer = self.start_signer()
-        generator = self.application(key_type, lifetime)
+        generator = self.start_generator(key_type, lifetime)
         server = self.await_generation(generator)
 
         time.sleep(seconds)
@@ -144,7 +140,7 @@ class Generation(SlowHsmTest):
 
     def test_concurrent_generations_leave_an_hsm_free(self):
         self.start()
-        generators = [self.application("aes", "token", zone=zone) for zone in "abca"]
+        generators = [self.start_generator("aes", "token", zone=zone) for zone in "abca"]
         self.await_generation(generators[0])
 
         time.sleep(4)
@@ -158,12 +154,12 @@ class Generation(SlowHsmTest):
 
     def test_a_new_key_waits_for_its_proof_by_a_busy_hsm(self):
         self.start(size=2)
-        first = self.application("aes", "token", zone="b")
+        first = self.start_generator("aes", "token", zone="b")
         server = self.await_generation(first)
         self.await_state(server, "busy")
 
         self.release(but=server)
-        second = self.application("ec", "token")
+        second = self.start_generator("ec", "token")
         time.sleep(12)
         self.release()
 
@@ -199,7 +195,7 @@ class BuiltinGeneration(ClusterTest):
 class Faults(SlowHsmTest):
     def start_generation(self, zone="a"):
         """Returns the application, and the server whose HSM it blocks. Other HSMs are quick."""
-        generator = self.application("aes", "token", zone=zone)
+        generator = self.start_generator("aes", "token", zone=zone)
         server = self.await_generation(generator)
         self.await_state(server, "busy")
         self.release(but=server)
@@ -212,7 +208,7 @@ class Faults(SlowHsmTest):
 
         generator.kill()
         self.assert_ok(self.user.destroy(self.old_key))
-        successor = self.application("rsa", "token")
+        successor = self.start_generator("rsa", "token")
         time.sleep(5)
         self.release()
 
@@ -286,14 +282,15 @@ class Faults(SlowHsmTest):
 
         for other in others:
             other.kill()
-        self.assertEqual(generator.wait(TIMEOUT_S), 1)
+        self.assertFalse(generator.succeeds("finish"))
+        generator.kill()
         for other in others:
             other.start()
             self.await_state(other, "up")
         self.release()
 
         # This generation queues behind the abandoned one.
-        self.assert_succeeds(self.application("rsa", "session", zone=server.name))
+        self.assert_succeeds(self.start_generator("rsa", "session", zone=server.name))
         self.assert_totals(started=2, on_token=0)
 
     def test_a_ceremony_waits_for_its_transport_key(self):
@@ -302,9 +299,10 @@ class Faults(SlowHsmTest):
         command = [BUILD / "keymoot", "hsm", "join", "--config", server.config]
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         join = subprocess.Popen(command, cwd=self.cluster.directory, **pipes)
-        self.await_generation(join)
+        wait_until(lambda: generations(server) or join.poll() is not None, "the HSM generates")
 
         time.sleep(20)
         self.release()
-        self.assert_succeeds(join)
+        _, errors = join.communicate(timeout=TIMEOUT_S)
+        self.assertEqual(join.returncode, 0, errors.decode())
         self.assertEqual(generations(server), 1)

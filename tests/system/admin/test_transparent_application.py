@@ -9,11 +9,13 @@ from fixture.backup import Backup, printed_shares, restore
 from fixture.environment import SOURCE
 from fixture.guide import GuideTest
 
+from .encrypting_commands import EncryptingCommands
+
 ROTATIONS = 10
 
 
 class EncryptingApplication(Application):
-    PROGRAM = "tests/system/admin/encrypting_application"
+    COMMANDS = EncryptingCommands
 
 
 def read_recipe():
@@ -52,7 +54,7 @@ class TransparentRotation(GuideTest):
 
         application = EncryptingApplication(cluster)
         self.addCleanup(application.close)
-        application.run("login", "find-keys", "protect", "start-background")
+        application.run("login", "find-keys", "protect", "start-protecting")
 
         killed = None
         for number in range(1, ROTATIONS + 1):
@@ -73,7 +75,7 @@ class TransparentRotation(GuideTest):
         without_backup, n_removed = re.subn(r"(?m)^keymoot backup .*$", "", rotate)
         self.assertEqual(n_removed, 1)
         self.run_script(without_backup)
-        application.run("protect", "stop-background", "check-all")
+        application.run("protect", "finish", "check-all")
 
         cluster.stop()
         numbers = set(range(1, ROTATIONS + 2))

@@ -3,9 +3,8 @@
 
 from dataclasses import dataclass
 
-from fixture import ck
+from fixture.cryptoki import buffer, ck, mechanism, sized
 
-from .cryptoki import buffer, mechanism, sized
 from .keys import Key
 from .table import Aead
 
@@ -148,8 +147,8 @@ class Call:
     def unwrap(self, subject, wrapped, attributes):
         start = (self.mechanism(subject), subject.key(self.key))
         template = subject.template(attributes)
-        return subject.new_object("UnwrapKey", *start, *sized(wrapped), *template)
+        return subject.new_object("UnwrapKey", *start, *sized(wrapped), template)
 
     def derive(self, subject, attributes):
         start = (self.mechanism(subject), subject.key(self.key))
-        return subject.new_object("DeriveKey", *start, *subject.template(attributes))
+        return subject.new_object("DeriveKey", *start, subject.template(attributes))

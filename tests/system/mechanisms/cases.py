@@ -9,11 +9,11 @@ import functools
 from ctypes import c_ulong
 from dataclasses import replace
 
-from fixture import READABLE, ck
+from fixture.cryptoki import ck, mechanism, sized
+from fixture.messages import READABLE
 
 from . import keys
 from .calls import MESSAGE, MESSAGE_PARTS, ONCE, PARTS, RECOVER, Call, split
-from .cryptoki import mechanism, sized
 from .keys import PROTECTED
 from .table import ANY, KEY_LIMIT, OK, Choice, digest
 
@@ -32,14 +32,13 @@ def flip_bit(data):
 
 
 def sign_with(subject, name, handle):
-    subject.call("SignInit", mechanism(name), handle)
-    return subject.output("Sign", *sized(b"message"))
+    return subject.compute("Sign", mechanism(name), handle, b"message")
 
 
 def agree(subject, handle, point):
     parameter = mechanism("ECDH1_DERIVE", (ck.CKD_NULL, 0, None, len(point), point))
     template = subject.template(GENERIC | READABLE)
-    derived = subject.new_object("DeriveKey", parameter, handle, *template)
+    derived = subject.new_object("DeriveKey", parameter, handle, template)
     return subject.attributes(derived)["VALUE"]
 
 
@@ -47,8 +46,7 @@ def compute_with_secret(subject, handle, attributes):
     """A value that shows which key this is, or None if some HSM could not compute it."""
     key_type, length = (int.from_bytes(attributes[n], "little") for n in ("KEY_TYPE", "VALUE_LEN"))
     if key_type == ck.CKK_AES:
-        subject.call("EncryptInit", mechanism("AES_ECB"), handle)
-        return subject.output("Encrypt", *sized(keys.pattern(16)))
+        return subject.compute("Encrypt", mechanism("AES_ECB"), handle, keys.pattern(16))
     if key_type == ck.CKK_GENERIC_SECRET and length >= 20:
         return sign_with(subject, "SHA_1_HMAC", handle)
     return None
@@ -87,12 +85,12 @@ def check_pair(key, holder, private, peer, public):
 
 def encapsulate(subject, handle):
     new = c_ulong()
-    start = (mechanism("ML_KEM"), handle, *subject.template(GENERIC | PROTECTED))
+    start = (mechanism("ML_KEM"), handle, subject.template(GENERIC | PROTECTED))
     return subject.output("EncapsulateKey", *start, after=[new]), describe(subject, new.value)
 
 
 def decapsulate(subject, handle, ciphertext):
-    start = (mechanism("ML_KEM"), handle, *subject.template(GENERIC | PROTECTED))
+    start = (mechanism("ML_KEM"), handle, subject.template(GENERIC | PROTECTED))
     return describe(subject, subject.new_object("DecapsulateKey", *start, *sized(ciphertext)))
 
 
@@ -370,7 +368,7 @@ class Cases:
             def run(subject):
                 template = subject.template(PROTECTED | {"VALUE_LEN": self.key.size})
                 given = mechanism(self.name, parameter.value)
-                handle = subject.new_object("GenerateKey", given, *template)
+                handle = subject.new_object("GenerateKey", given, template)
                 return describe(subject, handle, is_random=parameter.value is None)
 
             self.check(["generate", parameter.name], run, is_generator=True)
@@ -393,13 +391,12 @@ class Cases:
         for title, template in templates.items():
 
             def run(subject):
-                public, private = c_ulong(), c_ulong()
-                both = (*subject.template(template), *subject.template({}))
-                subject.call("GenerateKeyPair", mechanism(self.name), *both, public, private)
-                check_pair(self.key, subject, private.value, subject, public.value)
+                both = subject.template(template), subject.template({})
+                public, private = subject.generate_pair(self.name, *both)
+                check_pair(self.key, subject, private, subject, public)
                 return {
-                    "public": describe(subject, public.value, is_random=True),
-                    "private": describe(subject, private.value, is_random=True),
+                    "public": describe(subject, public, is_random=True),
+                    "private": describe(subject, private, is_random=True),
                 }
 
             self.check(["generate", title], run, is_generator=True)

@@ -6,7 +6,7 @@ import hashlib
 import re
 from dataclasses import dataclass, field
 
-from fixture import ck
+from fixture.cryptoki import ck
 from fixture.pkcs8 import openssl
 
 PROTECTED = {"SENSITIVE": True, "EXTRACTABLE": False}

@@ -5,12 +5,12 @@ docs/hsm.md describes the same limits.
 """
 
 import re
-from ctypes import c_ulong
+
+from fixture.cryptoki import Refused
 
 from . import keys
 from .calls import Call
 from .cases import GENERIC, flags_named, sign_with
-from .cryptoki import Refused, mechanism
 from .table import HASH, KEY_LIMIT
 
 # The key types for which SoftHSMv2 has no mechanism. In wrap mode it cannot store Edwards keys.
@@ -33,10 +33,10 @@ REQUIRED = {
 }
 
 
-def test_list(comparison, name, options):
+def check_list(comparison, mode):
     builtin, hsm = comparison.reference, comparison.subjects[-1]
     required = dict(REQUIRED)
-    if options.mode == "wrap":
+    if mode == "wrap":
         assert "EC_EDWARDS_KEY_PAIR_GEN" not in hsm.listed, "it lists Edwards key generation"
     else:
         required["EC_EDWARDS_KEY_PAIR_GEN"] = "GENERATE_KEY_PAIR"
@@ -53,14 +53,14 @@ def test_list(comparison, name, options):
                 comparison.failures.append(f"{match} lacks {flags} or a key size in {sizes}")
 
 
-def test_refusals(comparison, name, options):
+def check_refusals(comparison):
     """Each refusal in wrap mode is a warning with a remedy. Templates rely on the defaults."""
     reference, hsm = comparison.reference, comparison.subjects[-1]
     sensitive = {"SENSITIVE": True, "SIGN": True, "TOKEN": False}
 
     def generate(length, changes):
         template = hsm.template(sensitive | {"VALUE_LEN": length} | changes)
-        return hsm.new_object("GenerateKey", mechanism("GENERIC_SECRET_KEY_GEN"), *template)
+        return hsm.generate("GENERIC_SECRET_KEY_GEN", template)
 
     def create(length, changes):
         return hsm.create(keys.secret("GENERIC_SECRET", length).template() | sensitive | changes)
@@ -75,8 +75,7 @@ def test_refusals(comparison, name, options):
 
     def generate_edwards():
         public = hsm.template({"EC_PARAMS": keys.curve("Ed25519").public["EC_PARAMS"]})
-        start = (mechanism("EC_EDWARDS_KEY_PAIR_GEN"), *public, *hsm.template({}))
-        hsm.call("GenerateKeyPair", *start, c_ulong(), c_ulong())
+        hsm.generate_pair("EC_EDWARDS_KEY_PAIR_GEN", public, hsm.template({}))
 
     def check(title, run, rv, reason):
         comparison.count += 1

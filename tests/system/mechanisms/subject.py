@@ -1,32 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
 """The places where keys are kept, and the comparison of what they return."""
 
-from fixture import ck
+from fixture.client import USER_PIN
+from fixture.cryptoki import Refused, UserSession, ck, mechanisms
 
-from .cryptoki import Refused, Session, template
 from .keys import PROTECTED
 from .table import ANY, KEY_LIMIT, OK
 
 
-class Subject(Session):
+class Subject(UserSession):
     """The session objects or the token objects of one back end."""
 
     def __init__(self, label, backend, is_token, unsupported=(), falls_back=False):
         """The back end may refuse keys of the `unsupported` types, unless it `falls_back`."""
-        super().__init__(label)
+        super().__init__(USER_PIN, label)
         self.name = f"{backend} {'token' if is_token else 'session'} objects"
         self.backend = backend
         self.is_token = is_token
-        self.listed = self.mechanisms()
+        self.listed = mechanisms(self.slot)
         self.unsupported = unsupported
         self.falls_back = falls_back
         self._handles = {}
 
     def template(self, attributes):
-        return template({"TOKEN": self.is_token} | attributes)
+        return {"TOKEN": self.is_token} | attributes
 
     def create(self, attributes):
-        return self.new_object("CreateObject", *self.template(attributes))
+        return self.new_object("CreateObject", self.template(attributes))
 
     def key(self, key, is_public=False, **changes):
         """Imports a sensitive key with all uses, or its public key, unless that has been done."""
@@ -40,7 +40,8 @@ class Subject(Session):
 
     def use_adopted(self, key):
         """Makes key() return the adopted key with this name."""
-        self._handles[key, False] = self.find(CLASS=ck.CKO_PRIVATE_KEY, LABEL=key.name.encode())
+        template = {"CLASS": ck.CKO_PRIVATE_KEY, "LABEL": key.name.encode()}
+        (self._handles[key, False],) = self.find(template)
 
     def lists(self, mechanism, flags, size):
         low, high, listed_flags = self.listed.get(mechanism, (0, 0, 0))

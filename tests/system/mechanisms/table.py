@@ -9,10 +9,9 @@ import hashlib
 import re
 from dataclasses import dataclass, field
 
-from fixture import ck
+from fixture.cryptoki import Inline, array, ck, sized
 
 from . import keys
-from .cryptoki import Inline, array, sized
 from .keys import pattern
 
 # What the built-in back end returns, if it is not the name of an error. ANY is for invalid or
