@@ -15,8 +15,8 @@
  *
  *   on-load SCRIPT      run this shell script when the library is loaded
  *   on-generate SCRIPT  run it before the generation of an RSA, EC or AES key
- *   blocks              make other calls wait meanwhile, like a device that does one thing at a
- * time hold                C_GenerateKey of a session key creates the file "held" and waits
+ *   blocks              make other calls wait meanwhile, like a device with a single queue
+ *   hold                C_GenerateKey of a session key creates the file "held" and waits
  *
  *   kill SCOPE N        end the process after the Nth call in SCOPE
  *   error SCOPE N       fail the Nth call in SCOPE without passing it on
