@@ -10,12 +10,16 @@
 
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <poll.h>
+#include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
 #define VARIABLES_MAX 64
+#define END_MS 500 /* for C_Finalize */
 
 /* An operator's environment may hold secrets. The library gets other variables from env.NAME in
  * [hsm]. */
@@ -87,6 +91,16 @@ int km_child_spawn(const char *program, const int *fds, unsigned n_fds, pid_t *r
 
     posix_spawn_file_actions_destroy(&actions);
     return rc;
+}
+
+void km_child_end(pid_t pid, int control_fd)
+{
+    struct pollfd hangup = {.fd = control_fd};
+
+    /* The child keeps its end of the channel open until it exits. */
+    shutdown(control_fd, SHUT_WR);
+    poll(&hangup, 1, END_MS);
+    kill(pid, SIGKILL);
 }
 
 Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)

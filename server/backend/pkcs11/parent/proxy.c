@@ -11,7 +11,6 @@
 
 #include <assert.h>
 #include <errno.h>
-#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -462,7 +461,7 @@ enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret
 void km_proxy_close(void)
 {
     if (child > 0) {
-        kill(child, SIGKILL);
+        km_child_end(child, channel.fd);
         waitpid(child, NULL, 0);
     }
 

@@ -13,8 +13,8 @@
 #include "common/util/log.h"
 #include "server/util/thread.h"
 
+#include <assert.h>
 #include <errno.h>
-#include <poll.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
@@ -31,7 +31,6 @@
 #define HUNG_MS 1500  /* a health check that exceeds SLOW_MS by this much ends the process */
 #define BACK_OFF_MIN_MS 50
 #define BACK_OFF_MAX_MS 1000
-#define END_MS 500 /* for C_Finalize */
 
 /* Requires the lock. */
 bool km_supervisor_is_generating_slowly(const struct km_supervisor *supervisor)
@@ -102,19 +101,15 @@ static enum km_err start_child(struct km_supervisor *supervisor, struct km_ipc_c
     return km_fail(error, KM_ERR_IO, "cannot start the HSM process: %s", strerror(rc));
 }
 
-/* Gives the child END_MS to exit, which closes its end of the control channel, and then kills it.
- * Only this thread changes `pid`. */
+/* Only this thread changes `pid`. */
 static void reap_child(struct km_supervisor *supervisor)
 {
-    struct pollfd hangup = {.fd = supervisor->control.fd};
     siginfo_t info;
 
     if (supervisor->pid == 0)
         return;
 
-    shutdown(supervisor->control.fd, SHUT_WR);
-    poll(&hangup, 1, END_MS);
-    kill(supervisor->pid, SIGKILL);
+    km_child_end(supervisor->pid, supervisor->control.fd);
 
     /* Wait without the lock, but keep the pid reserved until the lock is held. */
     while (waitid(P_PID, (id_t)supervisor->pid, &info, WEXITED | WNOWAIT) != 0 && errno == EINTR)
@@ -296,6 +291,7 @@ static bool check_health(struct km_supervisor *supervisor, struct km_error *erro
         reply && !reply->status && km_supervisor_is_generating_slowly(supervisor);
     pthread_mutex_unlock(&supervisor->lock);
 
+    assert(err || reply);
     is_ok = err == KM_OK && reply->result == KM_BE_OK;
     if (is_ok)
         km_supervisor_take_status(supervisor, reply->status);
