@@ -9,6 +9,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 
+#include <assert.h>
 #include <openssl/crypto.h>
 #include <openssl/evp.h>
 #include <openssl/rand.h>
@@ -73,6 +74,7 @@ enum km_err agent_transit_encrypt(struct login *login, const struct agent_reques
     if (err)
         return err;
 
+    assert(reply);
     snprintf(prefix, sizeof(prefix), AGENT_CIPHERTEXT_PREFIX "%u:", reply->use->key_version);
     *ret = describe("ciphertext", prefix, iv, reply->use->data);
     kmw__reply__free_unpacked(reply, NULL);
@@ -90,6 +92,7 @@ enum km_err agent_transit_decrypt(struct login *login, const struct agent_reques
     if (err)
         return err;
 
+    assert(reply);
     *ret = describe("plaintext", "", NULL /* iv */, reply->use->data);
     km_wipe(reply->use->data.data, reply->use->data.len);
     kmw__reply__free_unpacked(reply, NULL);

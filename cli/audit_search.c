@@ -117,7 +117,7 @@ enum cli_exit cli_audit_search(const struct cli_command *self, int argc, char **
 {
     struct audit_cluster cluster = {0};
     Kmw__AuditFilter filter = KMW__AUDIT_FILTER__INIT;
-    char *keys[KM_AUDIT_FILTER_VALUES_MAX];
+    char *keys[KM_AUDIT_FILTER_VALUES_MAX] = {NULL};
     char *identity = NULL;
     enum km_role role;
     const char *key = NULL;

@@ -203,15 +203,19 @@ static void add_row(struct cli_table *table, const struct row *row, bool is_json
 static struct cli_table *take_table(struct summary *summary, bool is_json)
 {
     struct cli_table *table = cli_table_new("", columns, is_json);
-    struct row *row = NULL;
-    struct row *next = NULL;
 
     HASH_SORT(summary->rows, compare_rows);
-    HASH_ITER(hh, summary->rows, row, next)
-    {
+
+    /* HASH_CLEAR frees only the index. The rows stay linked in their sorted order. */
+    struct row *row = summary->rows;
+    HASH_CLEAR(hh, summary->rows);
+
+    while (row) {
+        struct row *next = row->hh.next;
+
         add_row(table, row, is_json);
-        HASH_DEL(summary->rows, row);
         free(row);
+        row = next;
     }
 
     return table;

@@ -142,7 +142,10 @@ void cli_json_print(json_t *value);
 /* The reason for a failure of km_secret_new. */
 #define CLI_NO_LOCKED_MEMORY "cannot allocate locked memory; raise `ulimit -l`"
 
-/* Logs "out of memory" and exits unless `has_succeeded`. */
-void cli_check_allocation(bool has_succeeded);
+/* Logs "out of memory" and exits. */
+_Noreturn void cli_out_of_memory(void);
+
+/* Exits unless `has_succeeded`. It is a macro so that the static analyzer can see that. */
+#define cli_check_allocation(has_succeeded) ((has_succeeded) ? (void)0 : cli_out_of_memory())
 
 #endif

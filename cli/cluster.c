@@ -11,6 +11,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 
+#include <assert.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -200,6 +201,7 @@ enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, 
     }
 
     enum cli_exit code = err ? describe_failure(err, error) : describe_refusal(reply, error);
+    assert(code != CLI_OK);
     if (error)
         km_error_set(error, "%s" REQUEST_ID_PREFIX "%016" PRIx64 ")", error->reason, request->id);
 

@@ -76,6 +76,7 @@ static json_t *take_records(struct matches *matches)
 static struct console_outcome search(const struct console *console, struct MHD_Connection *request,
                                      struct matches *matches)
 {
+    /* NOLINTNEXTLINE(bugprone-suspicious-missing-comma): LINES_OPTION joins two literals */
     static const char *const tail[] = {"audit", "tail", "--json", LINES_OPTION(RECORDS_MAX), NULL};
     const char *arguments[CONSOLE_ARGUMENTS_MAX + 1] = {"audit", "search", "--json"};
     const char **added = &arguments[3];

@@ -52,7 +52,10 @@ bool cli_run_program(char **arguments)
     fflush(NULL);
     pid_t pid = fork();
     if (pid == 0) {
-        dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDOUT_FILENO);
+        int null_fd = open("/dev/null", O_WRONLY | O_CLOEXEC);
+
+        if (null_fd >= 0)
+            dup2(null_fd, STDOUT_FILENO);
         if (strcmp(arguments[0], "keymootd") == 0)
             cli_exec_daemon(arguments);
         else

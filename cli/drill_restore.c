@@ -172,7 +172,7 @@ static bool rehearse(const struct drill_options *options, const char *ca, struct
     if (is_terminal && drill_interrupts)
         tcsetattr(STDIN_FILENO, TCSAFLUSH, &terminal);
 
-    bool has_result = read_result(result_fd, ret);
+    bool has_result = pid > 0 && read_result(result_fd, ret);
     close(output[0]);
     close(result_fd);
     return has_result;

@@ -34,10 +34,9 @@ struct cli_table {
     json_t *row;
 };
 
-void cli_check_allocation(bool has_succeeded)
+void cli_out_of_memory(void)
 {
-    if (!has_succeeded)
-        exit(KM_LOG_FAILURE(CLI_FAILED, "out of memory"));
+    exit(KM_LOG_FAILURE(CLI_FAILED, "out of memory"));
 }
 
 void cli_json_print(json_t *value)

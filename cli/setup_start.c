@@ -65,6 +65,13 @@ static int try_address(const char *address, bool connects)
     for (const struct addrinfo *at = list; at && result != 0; at = at->ai_next) {
         int fd = socket(at->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
+        /* An address family that the kernel lacks says nothing about the other addresses. */
+        if (fd < 0) {
+            if (errno != EAFNOSUPPORT)
+                result = errno;
+            continue;
+        }
+
         setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
         setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
         if (connects)

@@ -3,6 +3,7 @@
  * The texts of the error codes, and the functions that fill struct km_error. No state; any
  * thread.
  */
+#define KM_DEFINING_ERROR
 #include "common/util/error.h"
 
 #include <errno.h>

@@ -69,4 +69,11 @@ const char *km_err_text(enum km_err err);
  * empty. */
 void km_openssl_clear_errors(void);
 
+/* The static analyzer does not follow calls into other files or into variadic functions. These
+ * macros show it that a failure is not a success. */
+#if defined(__clang_analyzer__) && !defined(KM_DEFINING_ERROR)
+#define km_fail(error, err, ...) (km_error_set(error, __VA_ARGS__), (enum km_err)(err))
+#define km_fail_rv(error, rv, ...) (km_error_set(error, __VA_ARGS__), (unsigned long)(rv))
+#endif
+
 #endif

@@ -107,7 +107,7 @@ static long frame_ctrl(BIO *bio, int command, long number, void *arg)
 
 static BIO_METHOD *frame_method(void)
 {
-    BIO_METHOD *method = BIO_meth_new(BIO_TYPE_SOURCE_SINK | BIO_TYPE_MEM, "keymoot frame");
+    BIO_METHOD *method = BIO_meth_new(BIO_TYPE_MEM, "keymoot frame");
     if (!method)
         return NULL;
     if (BIO_meth_set_write_ex(method, frame_write) != 1 ||

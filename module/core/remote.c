@@ -19,6 +19,7 @@
 #include "module/core/local.h"
 #include "module/core/token_list.h"
 
+#include <assert.h>
 #include <inttypes.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -216,6 +217,7 @@ static CK_RV send_with_ticket(struct km_token_entry *token, Kmw__Request *reques
     struct km_buffer ticket = {0};
     CK_RV rv;
 
+    assert(token);
     km_module_lock();
     CK_USER_TYPE user = token->login.user;
     rv = km_buffer_add(&ticket, token->login.ticket, token->login.ticket_len, SIZE_MAX);
@@ -261,6 +263,7 @@ static CK_RV register_client(struct km_token_entry *token)
     pthread_mutex_lock(&changes.lock);
     changes.is_registering = false;
     if (rv == CKR_OK) {
+        assert(reply);
         uint32_t window = reply->client_register->window;
         changes.session = reply->client_register->session;
         changes.history = reply->history;

@@ -10,6 +10,7 @@
 #include "server/backend/seal.h"
 #include "server/object/metadata.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>
@@ -122,6 +123,7 @@ static void insert(struct shard *shard, const Kml__Object *object, struct km_loa
 
 static void evict(struct shard *shard, struct entry *entry)
 {
+    assert(shard->table);
     HASH_DEL(shard->table, entry);
     TAILQ_REMOVE(&shard->lru, entry, link);
     shard->n_secret -= entry->key->raw.data != NULL;
@@ -272,9 +274,11 @@ void km_key_cache_evict_idle(struct km_key_cache *cache, unsigned idle_s)
         struct shard *shard = &cache->shards[i];
 
         pthread_mutex_lock(&shard->lock);
+        /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it misses that TAILQ_REMOVE moves the head */
         while (!TAILQ_EMPTY(&shard->lru) &&
                (idle_s == 0 || TAILQ_FIRST(&shard->lru)->last_used_s < limit_s))
             evict(shard, TAILQ_FIRST(&shard->lru));
+        /* NOLINTEND(clang-analyzer-unix.Malloc) */
         pthread_mutex_unlock(&shard->lock);
     }
 }

@@ -47,10 +47,10 @@ enum km_err km_service_directory_create(const char *path, uid_t uid, gid_t gid,
         return KM_OK;
 
     DIR *dir = fd >= 0 ? fdopendir(fd) : NULL;
-    bool is_done = dir && fstat(dirfd(dir), &st) == 0;
+    bool is_done = dir && fstat(fd, &st) == 0;
 
     if (is_done && st.st_uid == 0 && is_empty(dir))
-        is_done = fchmod(dirfd(dir), 0700) == 0 && fchown(dirfd(dir), uid, gid) == 0;
+        is_done = fchmod(fd, 0700) == 0 && fchown(fd, uid, gid) == 0;
     if (!is_done)
         err = km_fail(error, KM_ERR_IO, "cannot give %s to user %u: %s", path, (unsigned)uid,
                       strerror(errno));
@@ -75,6 +75,7 @@ static bool find_owner(const struct km_server_conf *conf, struct stat *ret)
         return true;
 
     DIR *dir = opendir(conf->data_dir);
+    /* NOLINTNEXTLINE(clang-analyzer-unix.StdCLibraryFunctions): dirfd(3) cannot fail on Linux */
     bool is_found = dir && fstat(dirfd(dir), ret) == 0 && (ret->st_uid != 0 || !is_empty(dir));
 
     if (dir)

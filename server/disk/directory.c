@@ -105,8 +105,10 @@ static size_t format_identity(const struct km_disk_identity *identity, char text
                        " %d\ncluster %s\nserver %llu\nname %s\ninstance %s\nstate initialised\n",
                        FORMAT_VERSION, identity->cluster, (unsigned long long)identity->server_id,
                        identity->name, instance);
-    return (size_t)(len + snprintf(text + len, (size_t)(FILE_MAX - len), "crc %08x\n",
-                                   km_crc32c(0, text, (size_t)len)));
+
+    len += snprintf(text + len, (size_t)(FILE_MAX - len), "crc %08x\n",
+                    km_crc32c(0, text, (size_t)len));
+    return (size_t)len;
 }
 
 enum km_err km_disk_identity_write(int dir_fd, const struct km_disk_identity *identity,

@@ -10,6 +10,7 @@
 
 #include "server/disk/crc32c.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -236,6 +237,8 @@ static enum km_err check_consistency(const struct km_disk_state *state, struct k
             (ull)index, (ull)term, (ull)state->term);
     if (!snapshot && state->n_entries > 0 && state->entries[0].type != RAFT_CHANGE)
         return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry 1 is not a configuration; " REBUILD);
+
+    assert(index < first || state->entries); /* first <= index <= last */
     if (snapshot && index >= first && state->entries[index - first].term != term)
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: entry %llu has term %llu, but the snapshot says %llu; " REBUILD,

@@ -10,6 +10,7 @@
 
 #include "common/util/log.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -27,6 +28,7 @@ static void finish(struct km_member_change *change, enum km_err err)
 
         km_replica_send_control(replica, change->requester, KM_PEER_CHANGE_REPLY, &control);
     } else {
+        assert(change->cb);
         change->cb(change->arg, err, 0, NULL);
     }
 

@@ -304,9 +304,11 @@ void km_reads_fail(struct km_replica *replica)
     struct km_pending_reads *const lists[] = {&replica->reads, &replica->requested,
                                               &replica->indexed};
 
+    /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it misses that TAILQ_REMOVE moves the head */
     for (size_t i = 0; i < 3; i++)
         while (!TAILQ_EMPTY(lists[i]))
             finish(replica, lists[i], TAILQ_FIRST(lists[i]), KM_ERR_CLOSED);
+    /* NOLINTEND(clang-analyzer-unix.Malloc) */
 }
 
 static void post_read(struct km_replica *replica, bool is_strict, km_propose_cb cb, void *arg)

@@ -62,8 +62,10 @@ void km_alert_queue_free(struct km_alert_queue *queue)
     if (!queue)
         return;
 
+    /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it misses that HASH_DEL moves the head */
     while (queue->by_key)
         remove_entry(queue, queue->by_key);
+    /* NOLINTEND(clang-analyzer-unix.Malloc) */
     pthread_mutex_destroy(&queue->lock);
     free(queue);
 }

@@ -3,6 +3,7 @@
  * Sets the result of a call. Errors of the replica and the back end are translated only here, so
  * the same failure always looks the same to a client. Runs on the call's thread.
  */
+#define KM_DEFINING_CALL_RESULT
 #include "server/service/call_result.h"
 
 #include "common/pkcs11/error_rv.h"

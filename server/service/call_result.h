@@ -46,4 +46,16 @@ enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decisi
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
                              const struct km_error *error);
 
+/* Shows the static analyzer, which reads one file at a time, that these functions end the call. */
+#if defined(__clang_analyzer__) && !defined(KM_DEFINING_CALL_RESULT)
+#define km_call_rv(...) (km_call_rv(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_fail(...) (km_call_fail(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_login_ended(...) (km_call_login_ended(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_verdict(...) (km_call_verdict(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_done(...) (km_call_done(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_err(...) (km_call_err(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_no_memory(...) (km_call_no_memory(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_deny(...) (km_call_deny(__VA_ARGS__), KM_FLOW_REPLY)
+#endif
+
 #endif

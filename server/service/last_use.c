@@ -42,6 +42,7 @@ static void remove_oldest(struct km_last_use_queue *queue, size_t n)
     for (; n > 0 && queue->uses; n--) {
         struct use *use = queue->uses;
 
+        /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): it misses that HASH_DEL moves the head */
         HASH_DEL(queue->uses, use);
         free(use);
     }

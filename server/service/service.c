@@ -112,6 +112,7 @@ void km_call_submit(struct km_call *call, enum km_exec_context context)
         .run = run_call,
     };
 
+    /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): it confuses `call` and `call->work` */
     if (km_executor_submit(call->service->executor, &call->work, &call->error)) {
         call->context = KM_CONTEXT_NETWORK; /* this may still be a network thread */
         km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, call->error.reason);

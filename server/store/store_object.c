@@ -482,6 +482,7 @@ void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN
 
 static int cmp_ids(const struct km_record *a, const struct km_record *b)
 {
+    /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): it misreads KM_TREE_OF */
     return memcmp(a->object.id, b->object.id, KM_ID_LEN);
 }
 

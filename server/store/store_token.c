@@ -11,6 +11,7 @@
 
 static int cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
 {
+    /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): it misreads KM_TREE_OF */
     return memcmp(KM_TREE_OF(a, struct km_token_state, by_id)->token.id,
                   KM_TREE_OF(b, struct km_token_state, by_id)->token.id, KM_ID_LEN);
 }

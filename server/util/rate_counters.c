@@ -50,6 +50,7 @@ static void remove_empty(struct km_rate_counters *counters, int64_t now_ns)
     struct bucket *bucket;
     struct bucket *next;
 
+    /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it misses that HASH_DEL moves the head */
     HASH_ITER(hh, counters->buckets, bucket, next)
     {
         if (bucket->empty_ns > now_ns)
@@ -60,6 +61,7 @@ static void remove_empty(struct km_rate_counters *counters, int64_t now_ns)
     }
 
     counters->sweep_at = SWEEP_MIN + 2 * (size_t)HASH_COUNT(counters->buckets);
+    /* NOLINTEND(clang-analyzer-unix.Malloc) */
 }
 
 void km_rate_counters_free(struct km_rate_counters *counters)

@@ -9,6 +9,7 @@
 #include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
 
+#include <assert.h>
 #include <openssl/err.h>
 #include <openssl/rand.h>
 
@@ -86,6 +87,7 @@ static enum km_backend_result create_objects(struct km_backend *backend,
     size_t at = 0;
     size_t done = 0;
 
+    assert(bytes->data);
     for (; done < n && result == KM_BE_OK; done++) {
         size_t len = lens[done] > 0 ? lens[done] : bytes->len;
         if (km_secret_new(&value, len) != KM_OK) {
