@@ -26,6 +26,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len);
 /* Prints one line and aborts. */
 void fuzz_fail(const char *format, ...) __attribute__((noreturn, format(printf, 1, 2)));
 
+/* Reports that the current input carried out the operation or command `name`. With FUZZ_SUCCESSES
+ * set, it prints a line, from which `run` learns what a corpus reaches. */
+void fuzz_report_success(const char *name);
+
 /* Returns a malloc'ed copy of exactly `len` bytes, so that ASan sees a read past its end. */
 uint8_t *fuzz_copy(const void *data, size_t len);
 

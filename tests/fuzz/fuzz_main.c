@@ -1,14 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The entry point of every harness. With KM_LIBFUZZER, libFuzzer supplies main(). Otherwise the
- * program runs each file on its command line once and mutates nothing. Both forms first write the
- * harness's seeds to the directory $FUZZ_SEED_DIR, if that is set.
+ * program runs each file on its command line, or each file in a directory there, once and mutates
+ * nothing. Both forms first write the harness's seeds to the directory $FUZZ_SEED_DIR, if it is
+ * set.
  */
 #define _GNU_SOURCE /* nftw */
 #include "tests/fuzz/fuzz.h"
 
 #include <errno.h>
 #include <ftw.h>
+#include <glob.h>
 #include <limits.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -29,6 +31,12 @@ void fuzz_fail(const char *format, ...)
     fputs("\n", stderr);
     va_end(args);
     abort();
+}
+
+void fuzz_report_success(const char *name)
+{
+    if (getenv("FUZZ_SUCCESSES"))
+        fprintf(stderr, "Succeeded: %s\n", name);
 }
 
 uint8_t *fuzz_copy(const void *data, size_t len)
@@ -130,11 +138,27 @@ static void run_file(const char *path)
     free(input);
 }
 
+static void run_path(const char *path)
+{
+    char pattern[PATH_MAX];
+    glob_t files;
+
+    snprintf(pattern, sizeof(pattern), "%s/*", path);
+    if (glob(pattern, 0, NULL, &files) != 0) {
+        run_file(path);
+        return;
+    }
+
+    for (size_t i = 0; i < files.gl_pathc; i++)
+        run_file(files.gl_pathv[i]);
+    globfree(&files);
+}
+
 int main(int argc, char **argv)
 {
     fuzz_seeds(write_seed);
     for (int i = 1; i < argc; i++)
-        run_file(argv[i]);
+        run_path(argv[i]);
     return 0;
 }
 

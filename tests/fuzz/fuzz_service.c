@@ -57,6 +57,7 @@ static struct {
     ProtobufCBinaryData sent[STEPS_MAX]; /* newest first */
     Kmw__Reply *reply;
     size_t n_issued;
+    uint64_t listed_approval;
     bool may_export; /* the configuration or the SO has allowed extractable keys to leave */
 } run;
 
@@ -75,6 +76,9 @@ static void substitute(struct node *message, size_t *budget)
         bool is_slow = child->value > SLOW_ITERATIONS_MIN && child->value <= SLOW_ITERATIONS_MAX;
         if (is_slow && child->field && !strcmp(child->field->name, "iterations"))
             child->value = SLOW_ITERATIONS_MIN;
+
+        if (message->type == &kmw__approval_vote__descriptor && child->value == LISTED_APPROVAL)
+            child->value = run.listed_approval;
 
         substitute(child, budget);
     }
@@ -214,9 +218,18 @@ static void learn(const Kmw__Reply *reply, struct client *client)
     case KMW__REPLY__RESULT_OBJECTS:
         learn_objects(reply->objects);
         break;
+    case KMW__REPLY__RESULT_APPROVALS:
+        if (reply->approvals->n_approvals > 0)
+            run.listed_approval = reply->approvals->approvals[0]->id;
+        break;
     default:
         break;
     }
+}
+
+bool reply_is_success(const Kmw__Reply *reply)
+{
+    return reply && reply->verdict == KMW__REPLY__VERDICT__ANSWER && reply->rv == CKR_OK;
 }
 
 /* --- scripts --- */
@@ -256,9 +269,14 @@ const Kmw__Reply *script_step(const Kmf__Step *step)
     if (!run.reply)
         fuzz_fail("the reply is missing or malformed");
 
-    if (run.reply->verdict == KMW__REPLY__VERDICT__ANSWER && run.reply->rv == CKR_OK)
-        check_not_forged(
-            message_decode(&kmw__request__descriptor, run.sent[0].data, run.sent[0].len));
+    if (reply_is_success(run.reply)) {
+        const struct node *request =
+            message_decode(&kmw__request__descriptor, run.sent[0].data, run.sent[0].len);
+
+        check_not_forged(request);
+        fuzz_report_success(message_choice(request));
+    }
+
     learn(run.reply, client);
     return run.reply;
 }

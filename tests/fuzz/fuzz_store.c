@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
+#include "server/store/store_identity.h"
 #include "tests/fuzz/fuzz.pb-c.h"
 
 #include <stdio.h>
@@ -33,6 +34,27 @@ static bool has_digest(struct km_store *store, const uint8_t expected[DIGEST_LEN
     return !memcmp(actual, expected, DIGEST_LEN);
 }
 
+/* Secrets and rotations have no commands of their own; they create a version of a series. */
+static void report_success(ProtobufCBinaryData packed)
+{
+    Kml__Command *command = kml__command__unpack(NULL, packed.len, packed.data);
+
+    fuzz_report_success(
+        protobuf_c_message_descriptor_get_field(&kml__command__descriptor, command->body_case)
+            ->name);
+
+    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE &&
+        command->object_create->new_version) {
+        ProtobufCBinaryData bytes = command->object_create->objects[0]->metadata;
+        Kml__Metadata *metadata = kml__metadata__unpack(NULL, bytes.len, bytes.data);
+
+        fuzz_report_success(metadata->class_ == CKO_DATA ? "secret_version" : "key_version");
+        kml__metadata__free_unpacked(metadata, NULL);
+    }
+
+    kml__command__free_unpacked(command, NULL);
+}
+
 /* True if the command was carried out. */
 static bool apply(struct km_store *store, ProtobufCBinaryData command)
 {
@@ -49,6 +71,9 @@ static bool apply(struct km_store *store, ProtobufCBinaryData command)
         fuzz_fail("a malformed command changed the store");
 
     bool is_done = result && (result->rv == CKR_OK || result->rv == CKR_PIN_INCORRECT);
+    if (is_done)
+        report_success(command);
+
     kml__result__free_unpacked(result, NULL);
     return is_done;
 }
@@ -126,6 +151,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 #define CREATE "object_create { objects { metadata { id: "
 #define AS_KEY IN_TOKEN "version: 1 class: CKO_SECRET_KEY owner: " ALICE "} seal: 32 } "
 #define STAGED "new_version { series: " V1 "mode: STAGED "
+#define SECRET "'id of the secret' "
+/* The class is CKO_DATA, which is 0 and so must be left out. */
+#define AS_SECRET                                                        \
+    IN_TOKEN "version: 1 CKA_LABEL: 'a/b' owner: " ALICE "} seal: 32 } " \
+             "new_version { series: " SECRET "mode: VERSIONED has_expectation: 1 "
+#define S1 "'secret version 1' "
+#define S2 "'secret version 2' "
+#define NEW_MASTER_KEY "check: 'a new master key' "
 
 static const char *const commands[] = {
     "client_register { identity: " ALICE "}",
@@ -155,6 +188,10 @@ static const char *const commands[] = {
     CREATE V3 AS_KEY STAGED "has_expectation: 1 expect_newest: 2 } }",
     "version_promote { series: " V1 "number: 3 }",
     "key_state { token: 16 ids: " V2 "status { state: DEACTIVATED } spares_current: 1 }",
+    CREATE S1 AS_SECRET "} }",
+    CREATE S2 AS_SECRET "expect_newest: 1 awaits_backup: 1 } }",
+    "backup_record { index: 26 }", /* the position of the previous command */
+    "object_destroy { token: 16 ids: " S1 "}",
     "pin_attempt { " ATTEMPT "}",
     "pin_attempt { " ATTEMPT "is_good: 1 }",
     "token_set { token: 16 expect_instance: 1 is_strict: 1 }",
@@ -182,9 +219,47 @@ static const char *const commands[] = {
     "token_delete { token: 16 expect_instance: 2 }",
     "token_init { id: 16 label: 'main' serial: 'serial' owner: " ALICE
     "so { verifier: 32 } user_verifier: 32 }",
+    "creation_fence { index: 1 }",
+    "master_key_report { server: 1 check: 16 quorum: 1 }",
+    "server_bind { id: 1 name: 'a' address: 'a:1' is_voter: 1 member_key: 32 tls_key: 32 }",
+    "server_move { id: 1 address: 'a:2' }",
+    "actor { " ANA "} server_invite { name: 'b' valid_s: 60 key: " INVITED
+    "address: 'b:1' nonce: 16 master_key_check: 16 }",
+    "actor { who: '" KM_JOINING_WHO "' key: " INVITED "is_enrolled: 1 } "
+    "server_claim { claim_hash: 32 }",
+    "master_key_report { server: 1 " NEW_MASTER_KEY "}",
+    "master_key_update { state { " NEW_MASTER_KEY
+    "old_keys { check: 16 sealed: 32 } is_resealing: 1 } members: 1 }",
+    "server_revoke { id: 1 has_lease_expired: 1 }",
+    "server_notice { id: 1 notice: 32 }",
+    "key_set_add { set { number: 1 check_values: 80 } }",
+    "key_set_add { set { number: 2 check_values: 80 } expect_current: 1 }",
+    "backup_record { index: 65 key_sets: 2 }", /* the position of the previous command */
+    "key_set_retire { current: 2 }",
+    "key_set_reset { }",
 };
 
-/* Each prefix of the commands above is a seed. */
+static bool has_seed(const struct node *log, const char *name)
+{
+    for (const struct node *child = log->children; child; child = child->next)
+        if (child->type && !strcmp(message_choice(child), name))
+            return true;
+    return false;
+}
+
+static void check_seeds(ProtobufCBinaryData longest)
+{
+    const struct node *log = message_decode(fuzz_input_type, longest.data, longest.len);
+
+    for (unsigned i = 0; i < kml__command__descriptor.n_fields; i++) {
+        const ProtobufCFieldDescriptor *field = &kml__command__descriptor.fields[i];
+
+        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) && !has_seed(log, field->name))
+            fuzz_fail("command %s has no seed; add one to fuzz_store.c", field->name);
+    }
+}
+
+/* Each prefix of the commands above is a seed. Each command must succeed. */
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     struct node *log =
@@ -205,5 +280,6 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         add(seed.data, seed.len);
     }
 
+    check_seeds(message_encode(log));
     km_store_free(store);
 }

@@ -62,6 +62,17 @@ void scratch_reset(void)
     scratch_used = 0;
 }
 
+const char *message_choice(const struct node *message)
+{
+    const char *name = "";
+
+    /* If there are several, protobuf keeps the last. */
+    for (const struct node *child = message->children; child; child = child->next)
+        if (child->field && (child->field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF))
+            name = child->field->name;
+    return name;
+}
+
 bool message_is_attribute(const struct node *message)
 {
     return message->type == &kmw__attr__descriptor || message->type == &kml__attr__descriptor;

@@ -59,6 +59,8 @@ void message_print(const struct node *message);
 struct node *message_add(struct node *message, uint32_t tag);
 /* Turns the bytes of `child`, a field of `message`, into a subtree if they are a packed message. */
 void message_expand(const struct node *message, struct node *child);
+/* Returns the name of the field that is set in the oneof of `message`, or "" if there is none. */
+const char *message_choice(const struct node *message);
 /* True if `message` is a kmw.Attr or kml.Attr. */
 bool message_is_attribute(const struct node *message);
 /* Returns `value` in the wire form of attribute `type`: a CK_BBOOL or a CK_ULONG. */

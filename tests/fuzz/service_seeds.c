@@ -2,7 +2,8 @@
  *
  * The initial state of fuzz_service and its seeds, in the text form of message.h. No seed is the
  * exploit for a bug in reverts/. Each request is sent while its seed is built and must succeed
- * unless it is marked MAY_FAIL, so a protocol change cannot silently make the seeds useless.
+ * unless it is marked MAY_FAIL, and each operation must succeed once, so a protocol change cannot
+ * silently make the seeds useless.
  */
 #include "tests/fuzz/fuzz_service.h"
 
@@ -13,6 +14,7 @@
 #include "server/store/store.h"
 #include "tests/fuzz/variables.h"
 
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -79,7 +81,8 @@ static void (*add_seed)(const void *data, size_t len); /* NULL while the initial
 static Kmf__Step *steps[STEPS_MAX];
 static Kmf__Script seed = KMF__SCRIPT__INIT;
 static const Kmw__Reply *last_reply;
-static bool has_seed[TAG_MAX]; /* by the operation's field number */
+static bool has_seed[TAG_MAX];      /* by the operation's field number */
+static bool has_succeeded[TAG_MAX]; /* likewise */
 static unsigned n_refused;
 
 /* --- building seeds --- */
@@ -135,15 +138,26 @@ static void end_seed(void)
         kmf__step__free_unpacked(steps[--seed.n_steps], NULL);
 }
 
-static void add_step(Kmf__Step *step)
+/* Returns the field number of the operation in `step`. */
+static unsigned operation_of(const Kmf__Step *step)
 {
     Kmw__Request *request = kmw__request__unpack(NULL, step->request.len, step->request.data);
 
-    assert(request && request->op_case < TAG_MAX && seed.n_steps < STEPS_MAX);
-    if (!has_seed[request->op_case])
-        add_variants(step);
-    has_seed[request->op_case] = true;
+    assert(request && request->op_case < TAG_MAX);
+    unsigned tag = request->op_case;
+
     kmw__request__free_unpacked(request, NULL);
+    return tag;
+}
+
+static void add_step(Kmf__Step *step)
+{
+    unsigned tag = operation_of(step);
+
+    assert(seed.n_steps < STEPS_MAX);
+    if (!has_seed[tag])
+        add_variants(step);
+    has_seed[tag] = true;
 
     if (seed.n_steps == 0)
         script_begin(&seed);
@@ -175,7 +189,9 @@ __attribute__((format(printf, 3, 4))) static void send_request(struct sender sen
         add_step(step);
 
     last_reply = script_step(step);
-    bool is_ok = last_reply->verdict == KMW__REPLY__VERDICT__ANSWER && last_reply->rv == CKR_OK;
+    bool is_ok = reply_is_success(last_reply);
+    if (is_ok && add_seed)
+        has_succeeded[operation_of(step)] = true;
     if (!is_ok && !(flags & (MAY_FAIL | STALLED))) {
         fprintf(stderr, "%s\n  -> rv %#" PRIx64 " %s\n", operation, last_reply->rv,
                 last_reply->reason);
@@ -739,19 +755,22 @@ static void seed_administration(void)
     send_request(officer, LAST, "policy_get { has_version: 1 version: 0 }");
 }
 
-/* Sends `request`, which needs an approval, before and after the vote. */
-static void seed_approval(struct sender sender, enum flags flags, const char *request)
+/* Sends `request`, which needs an approval, and lists the approval that it opens. */
+static void open_approval(struct sender sender, enum flags flags, const char *request)
 {
     send_request(officer, CHANGE, "policy_apply { text: " APPROVAL_POLICY " }");
     send_request(sender, flags | MAY_FAIL, "%s", request);
     send_request(officer, PLAIN, "approval_list { }");
-
     assert(last_reply->approvals->n_approvals == 1);
-    unsigned long long id = last_reply->approvals->approvals[0]->id;
+}
 
-    send_request(officer, PLAIN, "approval_approve { id: %llu }", id);
+/* Sends `request` before and after the vote. */
+static void seed_approval(struct sender sender, enum flags flags, const char *request)
+{
+    open_approval(sender, flags, request);
+    send_request(officer, PLAIN, "approval_approve { id: %d }", LISTED_APPROVAL);
     send_request(sender, flags, "%s", request);
-    send_request(officer, MAY_FAIL | LAST, "approval_reject { id: %llu }", id);
+    send_request(officer, MAY_FAIL | LAST, "approval_reject { id: %d }", LISTED_APPROVAL);
 }
 
 static void seed_destruction(void)
@@ -776,6 +795,10 @@ static void seed_approvals(void)
     seed_approval(officer, CHANGE, "policy_apply { text: " POLICY " expect_version: 1 }");
     seed_approval(admin, PLAIN, "backup { protection: 'p' }");
     seed_approval(admin, PLAIN, "cluster_auto_promote { voters: 3 after_s: 600 }");
+
+    open_approval(user, CHANGE, "object_destroy { id: $id.aes }");
+    send_request(officer, PLAIN, "approval_reject { id: %d }", LISTED_APPROVAL);
+    send_request(user, CHANGE | MAY_FAIL | LAST, "object_destroy { id: $id.aes }");
 }
 
 /* --- mechanisms --- */
@@ -918,6 +941,31 @@ static void seed_mechanisms(void)
             seed_mechanism(&mechs[i]);
 }
 
+/* False for the operations that this harness can only see refused. */
+static bool can_succeed(const char *operation)
+{
+    static const char *const patterns[] = {
+        "hsm_*",             /* needs an HSM */
+        "key_??capsulate",   /* needs OpenSSL 3.5 */
+        "identity_enroll",   /* needs a certificate that the cluster issued */
+        "identity_renew",    /* likewise */
+        "cluster_join",      /* likewise */
+        "cluster_invite",    /* no seed has the master key's check value */
+        "master_key_change", /* needs a file with a new master key */
+        "cluster_assign",    /* needs a second server */
+        "cluster_move",      /* likewise */
+        "cluster_remove",    /* likewise */
+        "cluster_transfer",  /* likewise */
+        "audit_copy",        /* likewise */
+        "alert_clear",       /* needs the background job that commits alerts */
+    };
+
+    for (size_t i = 0; i < ARRAY_LEN(patterns); i++)
+        if (fnmatch(patterns[i], operation, 0) == 0)
+            return false;
+    return true;
+}
+
 static void check_seeds(void)
 {
     if (n_refused > 0)
@@ -926,9 +974,12 @@ static void check_seeds(void)
     for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++) {
         const ProtobufCFieldDescriptor *field = &kmw__request__descriptor.fields[i];
 
-        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) &&
-            (field->id >= TAG_MAX || !has_seed[field->id]))
+        if (!(field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF))
+            continue;
+        if (field->id >= TAG_MAX || !has_seed[field->id])
             fuzz_fail("operation %s has no seed; add one to service_seeds.c", field->name);
+        if (!has_succeeded[field->id] && can_succeed(field->name))
+            fuzz_fail("operation %s succeeds in no seed; update service_seeds.c", field->name);
     }
 }
 
