@@ -37,10 +37,16 @@ include docs/local.mk
 include docs/man/local.mk
 include tests/local.mk
 
-EXTRA_DIST += .ci/run .clang-format .editorconfig .git-blame-ignore-revs .gitignore .shellcheckrc \
+EXTRA_DIST += .ci/run .clang-format .clang-tidy .editorconfig .flake8 .git-blame-ignore-revs \
+	.github/workflows/ci.yml .gitignore .shellcheckrc tests/coverage tests/support/coverage.h \
 	tests/source/lint tests/source/nested-conditionals
-.PHONY: lint format
-lint:
-	$(srcdir)/tests/source/lint
+.PHONY: lint format coverage
+lint: built-sources
+	$(srcdir)/tests/source/lint -std=gnu11 $(DEFS) -I$(abs_top_builddir) -I$(abs_top_srcdir) \
+		$(filter -I% -DKM_%,$(keymoot_CFLAGS))
 format:
 	$(srcdir)/tests/source/lint --fix
+
+COVERAGE_DIR ?= coverage
+coverage:
+	MAKEFLAGS= $(srcdir)/tests/coverage '$(COVERAGE_DIR)' $(PYTEST_ARGS)
