@@ -24,7 +24,7 @@ def test_the_tarball_has_every_file(run_suite):
 
 @pytest.mark.minutes
 def test_lint(run_suite):
-    run_suite("tests/source/lint")
+    run_suite("make", "-s", "-C", BUILD, "lint")
 
 
 @pytest.mark.minutes
