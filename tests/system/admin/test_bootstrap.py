@@ -480,8 +480,8 @@ class AsRoot(BootstrapTest):
     def test_enroll_gives_the_key_to_the_applications_user(self):
         self.create()
         succeeded(self.administer("officer", "identity", "invite", "client/web"))
-        self.addCleanup(os.umask, os.umask(0o077))
-        succeeded(self.keymoot("enroll", "web.invitation", "--dir", "web", "--user", self.user))
+        options = ["--dir", "web", "--user", self.user]
+        succeeded(self.keymoot("enroll", "web.invitation", *options, umask=0o077))
 
         program = shutil.copy(BUILD / "keymoot", self.cluster.directory)
         config = self.cluster.directory / "web/client.conf"

@@ -100,8 +100,9 @@ class AgentInput(ClusterTest):
             self.assertNotRegex(self.exchange(data), rb"^HTTP/1\.. 2|" + VALUE.encode())
 
     def test_idle_and_slow_connections_do_not_shut_a_client_out(self):
-        _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+        files, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self.addCleanup(resource.setrlimit, resource.RLIMIT_NOFILE, (files, files_max))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
         with contextlib.ExitStack() as stack:
             for i in range(1, 1501):

@@ -66,7 +66,8 @@ class FairShare(ClusterTest):
         self.server.process = None
 
     def test_many_connections_do_not_bypass_the_share_of_the_queue(self):
-        _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+        files, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self.addCleanup(resource.setrlimit, resource.RLIMIT_NOFILE, (files, files_max))
         resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
         user = self.start(queue_max=16, workers=2)
         _, key = user.generate_rsa()
