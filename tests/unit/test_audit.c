@@ -526,7 +526,9 @@ static void lower_limits_are_recorded_and_erase_no_fresh_record(void **state)
     assert_gap_is_recorded("retention");
 }
 
-/* A client can complete many small segments between two rounds. */
+/* A small quota makes segments small, so a client can fill many of them between two calls of
+ * km_audit_maintain. Nothing is dropped while segments await compression, so the log outgrows its
+ * quota unless one call compresses that many. */
 static void a_burst_of_records_does_not_postpone_the_quota(void **state)
 {
     (void)state;

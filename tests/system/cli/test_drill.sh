@@ -27,6 +27,26 @@ nothing_happens_without_confirmation() {
     [ "$pids" = "$(cat "$c"/*/pid)" ] && [ ! -s "$report" ]
 }
 
+# Prints the server that the plan in $messages names for the drill kill-server.
+planned_victim() { sed -n 's/^kill-server, on server \(.\):.*/\1/p' "$messages"; }
+
+# kill-server is meant to hit a follower. After kill-leader, the former leader is one.
+kill_server_is_planned_for_a_follower() {
+    local leader
+    for leader in $(cluster_names "$c"); do
+        "$bin/keymoot" cluster transfer-leader --config "$c/operator.conf" --server "$leader" \
+            >/dev/null
+
+        drill all
+        [ "$(planned_victim)" = "$leader" ] ||
+            fail_with_log "$messages" "the target is not the former leader, $leader"
+
+        drill all --skip kill-leader
+        planned_victim | contains -vx "$leader" ||
+            fail_with_log "$messages" "the target is not a follower of $leader"
+    done
+}
+
 # plotted_calls KIND: prints the area under the chart of that kind, which is a number of calls.
 plotted_calls() {
     awk -v kind="$1" '
@@ -95,6 +115,7 @@ new_drill_cluster
 
 run_tests \
     nothing_happens_without_confirmation \
+    kill_server_is_planned_for_a_follower \
     killing_the_leader_is_measured \
     a_missed_objective_fails_the_drill \
     an_outage_ends_when_the_servers_return \
