@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """`keymoot audit` finds the records of all servers, and every change to them."""
 
+import base64
 import json
 import secrets
 import shutil
+import ssl
 import subprocess
 import time
 
@@ -22,6 +24,17 @@ def next_second():
     second = int(time.time()) + 1
     wait_until(lambda: time.time() > second, "the second has begun")
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(second))
+
+
+def sign_again(checkpoint, certificate):
+    """Returns the line of a checkpoint, signed with the key that lies beside `certificate`."""
+    body = checkpoint.partition(',"signature":')[0]
+    command = ["openssl", "dgst", "-sha256", "-sign", certificate.with_suffix(".key")]
+    signature = subprocess.check_output(command, input=f"keymoot audit checkpoint\0{body}".encode())
+
+    signature_text = base64.b64encode(signature).decode()
+    certificate_text = base64.b64encode(ssl.PEM_cert_to_DER_cert(certificate.read_text())).decode()
+    return f'{body},"signature":"{signature_text}","certificates":["{certificate_text}"]}}\n'
 
 
 class AuditTest(ClusterTest):
@@ -200,6 +213,15 @@ class Offline(AuditTest):
         self.auditor.checkpoint()
         self.auditor.export()
         self.auditor.verify_offline()
+
+        path, pki = self.auditor.checkpoint_file, self.cluster.directory / "pki"
+        path.write_text(sign_again(path.read_text(), pki / "a.crt"))
+        self.auditor.verify_offline()
+
+        for name in ("app", "ops", "auditor"):
+            path.write_text(sign_again(path.read_text(), pki / f"{name}.crt"))
+            findings = self.auditor.verify_offline(status=1)
+            self.assertIn(f"/{name} is not a server", findings[0]["details"])
 
         other = Auditor(self.start_cluster())
         other.checkpoint()
