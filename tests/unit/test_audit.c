@@ -707,22 +707,35 @@ static void an_edited_record_is_not_taken_for_a_torn_tail(void **state)
     assert_int_equal(read_dir(dir, "use.sign").n_matches, 19 + 2);
 }
 
-static void a_rewritten_log_is_not_committed(void **state)
+/* Replaces five committed records with `n` others that have a valid hash chain. */
+static void assert_rewriting_is_found(unsigned n)
 {
-    (void)state;
     struct km_audit_chain forged = {0};
 
     open_log();
     put(5);
     close_log();
 
-    const char *lines = lines_of(1, &forged, 8);
+    const char *lines = lines_of(1, &forged, n);
     assert_int_equal(km_file_write(file, 0600, lines, strlen(lines), KM_FILE_REPLACE, NULL), KM_OK);
     open_log();
 
     km_audit_head(audit, &forged.sequence, forged.hash);
     assert_true(forged.sequence == 0 || forged.sequence == DAMAGE);
     assert_damage("the log was rewritten");
+}
+
+static void a_rewritten_log_is_not_committed(void **state)
+{
+    (void)state;
+    assert_rewriting_is_found(8);
+}
+
+/* No later record fails to link to the committed one, so only that record's hash differs. */
+static void a_rewritten_log_of_the_same_length_is_found(void **state)
+{
+    (void)state;
+    assert_rewriting_is_found(5);
 }
 
 static void a_forged_damage_record_does_not_excuse_a_deletion(void **state)
@@ -846,6 +859,7 @@ int main(void)
         TEST(a_cut_log_does_not_reuse_sequence_numbers),
         TEST(an_edited_record_is_not_taken_for_a_torn_tail),
         TEST(a_rewritten_log_is_not_committed),
+        TEST(a_rewritten_log_of_the_same_length_is_found),
         TEST(a_forged_damage_record_does_not_excuse_a_deletion),
         TEST(a_deleted_oldest_segment_is_found),
         TEST(a_deleted_middle_segment_is_found),
