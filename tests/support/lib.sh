@@ -180,9 +180,11 @@ start_all_servers() {
 }
 
 # run_tests NAME...: runs each function as a test case. Fails if any of them failed.
+# If KEYMOOT_TEST_CASE is set, only the case of that name runs.
 run_tests() {
     local test_case rc start
     for test_case in "$@"; do
+        [ "${KEYMOOT_TEST_CASE:-$test_case}" = "$test_case" ] || continue
         start=$(date +%s)
         # The subshell contains `exit` and variables. It is not in a condition, which would disable
         # set -e inside it.

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The list of protections. README.md describes the header of a patch."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+SOURCE = HERE.parents[1]
+
+PYTEST = [sys.executable, "-m", "pytest", "-n0"]
+
+
+class Protection:
+    def __init__(self, path):
+        header, _, diff = path.read_text().partition("\n--- ")
+        fields = dict(re.findall(r"(?m)^(Test|Case|Build): (.+)", header))
+
+        self.path = path
+        self.name = path.stem
+        self.files = re.findall(r"(?m)^\+\+\+ b/(\S+)", diff)
+        self.test = fields["Test"]
+        self.test_file = self.test.partition("::")[0]
+        self.case = fields.get("Case", "")
+        self.targets = fields.get("Build", "keymootd").split()
+
+    def patch_command(self, tree):
+        options = ["--strip=1", "--fuzz=0", "--force", "--no-backup-if-mismatch", "--reject-file=-"]
+        return ["patch", *options, "--directory", tree, "--input", self.path]
+
+
+PROTECTIONS = {path.stem: Protection(path) for path in sorted(HERE.glob("*.patch"))}
+
+
+def collect_ci_tests(tree):
+    """Returns the node ids of the tests that CI runs, from the files that the patches name."""
+    tests = tree / "tests"
+    files = {p.test_file for p in PROTECTIONS.values() if (tests / p.test_file).exists()}
+
+    # With pytest.ini's -qq, -v selects one node id per line.
+    command = [*PYTEST, "--collect-only", "-v", "-m", "not minutes and not conda", *sorted(files)]
+    process = subprocess.run(command, cwd=tests, capture_output=True, text=True)
+    if process.returncode != 0:
+        raise RuntimeError(f"cannot collect the tests:\n{process.stdout}{process.stderr}")
+
+    return set(process.stdout.splitlines())
