@@ -2,13 +2,15 @@
 """Each command that writes files is interrupted at its writes and repeated; then the keys are used.
 
 The commands that create a log make about a hundred calls. By default they are interrupted at a
-sample of them and at the last ones, where they commit; with --slow at all of them.
+sample of them and at the last ones, where they commit. `tests/run long` tries all of them.
 """
 
 import shutil
 import ssl
 import tempfile
 from pathlib import Path
+
+import pytest
 
 from .backup_case import KEYMOOT, BackupCase, execute
 from fixture import BUILD
@@ -98,12 +100,15 @@ class NewLog(BackupCase):
     def test_recover(self):
         self.check_recover(sample())
 
+    @pytest.mark.minutes
     def test_init_at_every_write(self):
         self.check_init(interruptions())
 
+    @pytest.mark.minutes
     def test_restore_at_every_write(self):
         self.check_restore(interruptions())
 
+    @pytest.mark.minutes
     def test_recover_at_every_write(self):
         self.check_recover(interruptions())
 

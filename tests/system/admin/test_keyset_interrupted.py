@@ -3,6 +3,8 @@
 
 import itertools
 
+import pytest
+
 from fixture import BUILD, ClusterTest, fake_hsm, keyset
 from fixture.backup import take_backup
 from fixture.interrupt import interruptions
@@ -166,20 +168,26 @@ class InterruptedCeremony(ClusterTest):
     def test_retire_with_two_hsms(self):
         self.retire("modifying", size=2)
 
+    @pytest.mark.minutes
     def test_every_call_of_init(self):
         self.init("all")
 
+    @pytest.mark.minutes
     def test_every_call_of_request(self):
         self.request("all")
 
+    @pytest.mark.minutes
     def test_every_call_of_sponsor(self):
         self.sponsor("all")
 
+    @pytest.mark.minutes
     def test_every_call_of_join(self):
         self.join("all")
 
+    @pytest.mark.minutes
     def test_every_call_of_rotate(self):
         self.rotate("all")
 
+    @pytest.mark.minutes
     def test_every_call_of_retire(self):
         self.retire("requests")
