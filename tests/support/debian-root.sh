@@ -33,8 +33,8 @@ debian_root_create() {
 } 9>"$1.lock"
 
 # debian_root_run ROOT COMMAND...: runs a command in the root, with this machine's network. The
-# mount and PID namespaces ensure that no mount or process is left behind. The root is a mount point
-# because some tests make their own mounts private.
+# mount and PID namespaces ensure that no mount or process is left behind. It uses pivot_root,
+# because a test that returns to this mount namespace with setns(2) would leave a chroot.
 debian_root_run() {
     cp /etc/resolv.conf "$1/etc/resolv.conf" 2>/dev/null || true
     unshare --mount --pid --kill-child sh -ec '
@@ -44,6 +44,10 @@ debian_root_run() {
         mount -t proc proc "$root/proc"
         mount --rbind /dev "$root/dev"
         mount -t tmpfs tmpfs "$root/tmp"
-        exec chroot "$root" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 "$@"
+        cd "$root"
+        pivot_root . .
+        umount --lazy .
+        cd /
+        exec env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 "$@"
     ' sh "$@"
 }

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from fixture.environment import SOURCE
+
 PROGRAMS = sorted(path.stem for path in Path(__file__).parent.glob("test_*.c"))
 
 MAY_SKIP = {
@@ -17,7 +19,7 @@ MAY_SKIP = {
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_cmocka(run_suite, program):
-    run_suite(f"tests/unit/{program}", may_skip=MAY_SKIP.get(program))
+    run_suite(f"tests/unit/{program}", env={"srcdir": SOURCE}, may_skip=MAY_SKIP.get(program))
 
 
 def test_cryptoki_headers(run_suite):
