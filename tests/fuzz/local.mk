@@ -18,7 +18,7 @@ fuzz fuzz-merge fuzz-coverage fuzz-reverts:
 	+KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/fuzz/run $(@:fuzz-%=%)
 
 fuzz_generated = tests/fuzz/fuzz.pb-c.c tests/fuzz/fuzz.pb-c.h tests/fuzz/constants.inc
-BUILT_SOURCES += $(fuzz_generated)
+$(tests_fuzz_fuzz_service_OBJECTS) $(tests_fuzz_fuzz_store_OBJECTS): $(fuzz_generated)
 CLEANFILES += $(fuzz_generated)
 tests/fuzz/fuzz.pb-c.c: tests/fuzz/$(am__dirstamp)
 tests/fuzz/constants.inc: common/pkcs11/cryptoki_const.h common/pkcs11/cryptoki_mech.h
