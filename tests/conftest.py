@@ -15,11 +15,13 @@ from fixture.environment import BUILD, SOURCE
 
 MINUTES_TIMEOUT_S = 3 * 3600
 
+# The default exit status of ASan and UBSan is 1, which tests would take for an ordinary refusal.
 SANITIZER_OPTIONS = {
+    "ASAN_OPTIONS": "exitcode=99",
     # GCC 12's TSan misreads the size of a loaded module's thread-local block if that block begins
     # 16 bytes into a page, so it must not intercept __tls_get_addr.
     "TSAN_OPTIONS": f"suppressions={SOURCE}/tests/tsan.supp intercept_tls_get_addr=0",
-    "UBSAN_OPTIONS": "print_stacktrace=1",
+    "UBSAN_OPTIONS": "print_stacktrace=1 exitcode=99",
 }
 
 results = []
@@ -50,6 +52,7 @@ def pytest_configure(config):
         for name, options in SANITIZER_OPTIONS.items():
             os.environ[name] = f"{options} {os.environ.get(name, '')}"
         os.environ["KEYMOOT_BUILD"] = str(BUILD)
+        os.environ["PATH"] += ":/usr/sbin"
 
 
 def is_worker(config):

@@ -6,7 +6,7 @@
  * meaning. All other files treat struct raft as opaque and use either libraft's functions or the
  * accessors below; tests/source/libraft-internals checks this. Before configure.ac accepts another
  * libraft version, review these accessors and the list of bugs in io_private.h, and run
- * tests/sim/run.
+ * `tests/run simulator`.
  *
  * Thread: the event loop. Returned pointers are valid until the next call into libraft.
  */

@@ -75,6 +75,7 @@ def test_envelope(run_suite):
     assert_reports(output, "encrypt # # # #", "decrypt # # # #")
 
 
+@pytest.mark.root
 def test_keys(run_suite):
     assert_reports(
         run_suite("tests/bench/keys", env=SMALLEST),
@@ -94,6 +95,7 @@ def test_keys(run_suite):
     ],
     ids=["costs", "connections", "keys"],
 )
+@pytest.mark.root
 def test_capacity(run_suite, part, last_line):
     output = run_suite("tests/bench/capacity", part, env=SMALLEST)
 

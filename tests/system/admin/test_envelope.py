@@ -8,6 +8,8 @@ import select
 import signal
 import subprocess
 
+import pytest
+
 from .envelope_case import CHUNK_LEN, DATA, HEADER_LEN, LABEL_FIELD, OVERHEAD, TOKEN_FIELD
 from .envelope_case import EnvelopeCase, with_field, with_flipped_bit
 from fixture import BUILD, TEST_POLICY, USER_PIN, ck, mechanism, wait_until
@@ -291,6 +293,7 @@ class OutputFiles(EnvelopeCase):
         wait_until(has_written, "the command has written plaintext")
         return process
 
+    @pytest.mark.root
     def test_a_file_that_appears_meanwhile_is_kept(self):
         process = self.start_decrypting()
         (self.files / "out").write_text("other")
@@ -298,6 +301,7 @@ class OutputFiles(EnvelopeCase):
         self.assertIn(b"exists already", process.communicate(self.file[-1:], TIMEOUT_S)[1])
         self.assertEqual((self.files / "out").read_text(), "other")
 
+    @pytest.mark.root
     def test_a_signal_leaves_no_file(self):
         process = self.start_decrypting()
         process.kill()

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the commands in docs/migration.md on a SoftHSMv2 token that is older than the cluster."""
 
+import pytest
+
 from fixture.cluster import Cluster
 from fixture.environment import BUILD, SOURCE
 from fixture.guide import GuideTest
@@ -31,6 +33,7 @@ ln -s a/server.conf server.conf
 """
 
 
+@pytest.mark.no_sanitizer
 class MigrationGuide(GuideTest):
     def test_the_commands_work_as_shown(self):
         self.cluster = Cluster(3)

@@ -12,7 +12,8 @@ pytestmark = pytest.mark.program("pkcs11-tool")
 
 @pytest.mark.program("gdb")
 def test_failover(run_suite):
-    run_suite("tests/system/cluster/run", env={"ROUNDS": 4})
+    may_skip = {"hostile_connections|in_no_core": "root", "in_no_core": "no_sanitizer"}
+    run_suite("tests/system/cluster/run", env={"ROUNDS": 4}, may_skip=may_skip)
 
 
 @pytest.mark.minutes

@@ -14,7 +14,7 @@ def application(name, *programs, marks=()):
 WITH_ROTATION = [
     application("nginx-rotation", "nginx"),
     application("mariadb", "mariadbd"),
-    application("luks", "cryptsetup", "systemd-cryptenroll"),
+    application("luks", "cryptsetup", "systemd-cryptenroll", marks=[pytest.mark.namespaces]),
 ]
 APPLICATIONS = [
     *WITH_ROTATION,
