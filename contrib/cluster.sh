@@ -221,7 +221,7 @@ cluster_wait() {
     local end=$(($(date +%s) + ${2:-120}))
     while [ "$(date +%s)" -le "$end" ]; do
         [ -z "$(cluster_leader "$1")" ] || return 0
-        sleep 0.1
+        sleep 0.2
     done
     cluster_die "no leader within ${2:-120} s; see $1/*/log"
 }

@@ -121,10 +121,11 @@ contains() { grep -c "$@" >/dev/null; }
 prints() { "${@:2}" | contains -- "$1"; }
 
 # wait_until COMMAND...: polls until the command succeeds. On a timeout, shows its last output and
-# fails.
+# fails. The interval grows, so that a waiting test leaves the processor to the others.
 wait_until() {
     local wait_end=$((SECONDS + wait_timeout_s))
     local wait_output=$scratch/wait.$BASHPID
+    local wait_centiseconds=10
 
     until "$@" >"$wait_output" 2>&1; do
         if [ $SECONDS -ge $wait_end ]; then
@@ -132,7 +133,8 @@ wait_until() {
             fail "timed out after $wait_timeout_s s waiting for: $*" >&2
             return 1
         fi
-        sleep 0.05
+        sleep "0.$wait_centiseconds"
+        wait_centiseconds=$((wait_centiseconds < 40 ? wait_centiseconds + 10 : 40))
     done
 }
 
