@@ -14,6 +14,8 @@ import os
 import random
 from dataclasses import dataclass
 
+import pytest
+
 from fixture import BUILD, TEST_POLICY, ClusterTest, attribute, backup, ck, hsm_objects, keyset
 from fixture import made
 from fixture import master_key, members, outcome, require_ok, wait_until
@@ -279,8 +281,10 @@ class RandomSequences(ClusterTest):
     def test_native_mode(self):
         self.run_sequence("native", seed=2, length=17)
 
+    @pytest.mark.minutes
     def test_wrap_mode_with_a_new_seed(self):
         self.run_sequence("wrap", seed=random.getrandbits(32), length=80)
 
+    @pytest.mark.minutes
     def test_native_mode_with_a_new_seed(self):
         self.run_sequence("native", seed=random.getrandbits(32), length=80)

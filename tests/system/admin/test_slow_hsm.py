@@ -10,6 +10,8 @@ import subprocess
 import time
 from pathlib import Path
 
+import pytest
+
 from fixture import BUILD, ClusterTest, fake_hsm, require_ok, wait_until
 from fixture import mechanism, template
 from fixture.application import Application
@@ -135,6 +137,7 @@ class Generation(SlowHsmTest):
     def test_an_hsm_that_does_not_block_and_a_short_request_deadline(self):
         self.check(4, "aes", "token", blocks=False, request_timeout_ms=100)
 
+    @pytest.mark.minutes
     def test_a_token_key_in_240_seconds(self):
         self.check(240, "rsa", "token")
 

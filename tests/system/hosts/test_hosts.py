@@ -11,13 +11,16 @@ def application(name, *programs, marks=()):
     return pytest.param(name, marks=[pytest.mark.program(*programs), *marks])
 
 
-WITH_ROTATION = [
-    application("nginx-rotation", "nginx"),
-    application("mariadb", "mariadbd"),
-    application("luks", "cryptsetup", "systemd-cryptenroll", marks=[pytest.mark.namespaces]),
+LUKS = application("luks", "cryptsetup", "systemd-cryptenroll", marks=[pytest.mark.namespaces])
+WITH_HSMS = [
+    LUKS,
+    application("nginx-rotation", "nginx", marks=[pytest.mark.minutes]),
+    application("mariadb", "mariadbd", marks=[pytest.mark.minutes]),
 ]
 APPLICATIONS = [
-    *WITH_ROTATION,
+    LUKS,
+    application("nginx-rotation", "nginx"),
+    application("mariadb", "mariadbd"),
     application("nginx", "nginx"),
     application("apache", "apache2"),
     application("postgresql", "pg_lsclusters"),
@@ -36,7 +39,7 @@ def test_application(run_suite, name):
 
 
 @pytest.mark.program("softhsm2-util")
-@pytest.mark.parametrize("name", WITH_ROTATION)
+@pytest.mark.parametrize("name", WITH_HSMS)
 def test_application_with_hsms(run_suite, name):
     run_suite("tests/system/hosts/run", name, env={"cluster_hsms": "a b c"})
 
