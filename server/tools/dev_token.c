@@ -26,20 +26,21 @@ struct local_client {
 
 /* Sends `request`, and retries while the server is not ready. Returns NULL and sets the error if
  * the request fails. */
-static Kmw__Reply *call(struct local_client *client, Kmw__Request *request, bool is_change)
+static Kmw__Reply *call(struct local_client *client, const Kmw__Request *request, bool is_change)
 {
+    Kmw__Request sent = *request;
     Kmw__Change change = KMW__CHANGE__INIT;
 
-    request->version = KM_WIRE_VERSION;
-    request->program = (char *)(uintptr_t)"keymootd --dev";
+    sent.version = KM_WIRE_VERSION;
+    sent.program = (char *)(uintptr_t)"keymootd --dev";
     if (is_change) {
         change.session = client->session;
         change.number = ++client->number;
         change.acked = change.number - 1;
-        request->change = &change;
+        sent.change = &change;
     }
 
-    size_t len = kmw__request__get_packed_size(request);
+    size_t len = kmw__request__get_packed_size(&sent);
     size_t reply_len;
     uint8_t *packed = malloc(len);
     uint8_t *reply_packed;
@@ -48,7 +49,7 @@ static Kmw__Reply *call(struct local_client *client, Kmw__Request *request, bool
     if (!packed)
         return NULL;
 
-    kmw__request__pack(request, packed);
+    kmw__request__pack(&sent, packed);
     for (unsigned i = 0; i < ATTEMPTS_MAX; i++) {
         km_service_call(client->service, &client->identity, packed, len, &reply_packed, &reply_len);
         reply = reply_packed ? kmw__reply__unpack(NULL, reply_len, reply_packed) : NULL;
