@@ -114,6 +114,15 @@ void remove_member(const struct node *at_node, struct node *node)
     km_member_remove(at_node->incarnation->replica, node->id, 4000, on_changed, node);
 }
 
+static bool knows_only_removed_servers(const struct incarnation *incarnation)
+{
+    for (size_t i = 0; i < incarnation->n_linked; i++)
+        if (!node_by_id(incarnation->linked[i])->is_removed)
+            return false;
+
+    return incarnation->n_linked > 0;
+}
+
 /* Retries until the node is a voter, as an operator would. An interrupted addition can leave a
  * spare, which receives no entries. */
 static void add(void *arg)
@@ -125,6 +134,15 @@ static void add(void *arg)
         return;
     if (at_node == NULL || sim.is_changing || at_node->incarnation->is_stopping ||
         at_node->paused_until > sim.now || !at_node->incarnation->replica->is_started) {
+        at(sim.now + 100 * MS, NULL, add, node);
+        return;
+    }
+
+    /* A new server accepts only the servers in its configuration file. If all of those have been
+     * replaced since it started, restart it with the current list. */
+    if (node->incarnation != NULL && knows_only_removed_servers(node->incarnation)) {
+        server_crash(node, false);
+        server_boot(node, false);
         at(sim.now + 100 * MS, NULL, add, node);
         return;
     }
