@@ -9,10 +9,10 @@ build=${KEYMOOT_BUILD:-${abs_top_builddir:-$src/build}}
 bin=$build
 module=$build/.libs/keymoot-pkcs11.so
 bench=$build/tests/bench/keymoot-bench
-# A module built with ASan needs the ASan runtime preloaded into the application. The application's
+# A module with a sanitizer needs its runtime preloaded into the application. The application's
 # own leaks and errors are ignored (pkcs11-tool 0.23 reads freed memory when it shows a public key);
 # an error in the module still aborts.
-host_preload=$(ldd "$module" 2>/dev/null | awk '/libasan/ {print $3}')
+host_preload=$(ldd "$module" 2>/dev/null | awk '/lib[at]san/ {print $3}')
 # shellcheck source=contrib/cluster.sh
 . "$src/contrib/cluster.sh"
 
