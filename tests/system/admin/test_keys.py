@@ -548,7 +548,8 @@ class LastUse(KeyTest):
         clock.set_offset(2 * HOUR)
 
         def use_is_recorded():
-            self.user.generate_aes(LABEL=b"advances the cluster time")
+            # A new registration advances the cluster time. The old one may expire with the jump.
+            self.user.clone().next_change()
             self.assert_ok(self.user.encrypt(key, GCM))
             return self.last_uses()["key"] > first_ms + HOUR * 1000
 

@@ -183,6 +183,7 @@ alerts:
         self.assertEqual(found, expected)
 
     @pytest.mark.program("pkcs11-tool")
+    @pytest.mark.no_sanitizer
     def test_routine_reads_are_no_export(self):
         self.start("id: leak, when: export, who: client/app")
         readable = {"SENSITIVE": False, "EXTRACTABLE": True}

@@ -8,6 +8,8 @@ import re
 import subprocess
 from types import SimpleNamespace
 
+import pytest
+
 from fixture import BUILD, READABLE, SO_PIN, USER_PIN, ClusterTest, attribute, backup, ck, is_ok
 from fixture import keyset, made, mechanism, members, reference, wait_until
 from fixture.enrollment import succeeded, try_enroll
@@ -413,6 +415,8 @@ class Use(ApprovalTest):
         self.assertEqual(self.states(), [])
         self.pending(self.user.without_login().login().destroy(key))
 
+    @pytest.mark.no_sanitizer
+    @pytest.mark.program("pkcs11-tool")
     def test_an_application_reads_and_deletes_a_key_after_approval(self):
         self.start(entry("export, destroy"), size=3)
         value = os.urandom(32)
