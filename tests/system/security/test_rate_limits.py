@@ -114,10 +114,18 @@ class LoginAge(ClusterTest):
             )
             return self.assert_ok(suspended).key_list.keys[0].since_ms / 1000
 
+        def has_time(expected_s):
+            try:
+                return cluster_time_s() > expected_s
+            except AssertionError as error:
+                # The time may jump between a client's registration and its change.
+                self.assertIn("registration expired", str(error))
+                return False
+
         def advance(hours):
             clock.set_offset(hours * HOUR)
             expected_s = time.time() + (hours - 0.5) * HOUR
-            wait_until(lambda: cluster_time_s() > expected_s, "the cluster has the new time")
+            wait_until(lambda: has_time(expected_s), "the cluster has the new time")
 
         advance(11)
         change = {"user_type": ck.CKU_USER, "old_pin": USER_PIN, "new_pin": USER_PIN}
