@@ -118,12 +118,18 @@ static void maintain_in(unsigned days)
     } while (audit->verifier.reader);
 }
 
-/* Writes `n` segments of 150 records, and compresses them. */
+/* Writes `n` segments of exactly 150 records, and compresses them. */
 static void put_segments(unsigned n)
 {
     maintain_in(0);
     for (unsigned i = 0; i < n; i++) {
+        uint64_t segment_bytes = audit->log->segment_bytes;
+
+        /* The writer thread's timer splits the records into batches, and a batch can begin a new
+         * segment. Raise the size limit meanwhile, so that none does. */
+        audit->log->segment_bytes = KM_SEGMENT_BYTES_MAX;
         put(150);
+        audit->log->segment_bytes = segment_bytes;
         maintain_in(0);
     }
 }
@@ -526,9 +532,8 @@ static void lower_limits_are_recorded_and_erase_no_fresh_record(void **state)
     assert_gap_is_recorded("retention");
 }
 
-/* A small quota makes segments small, so a client can fill many of them between two calls of
- * km_audit_maintain. Nothing is dropped while segments await compression, so the log outgrows its
- * quota unless one call compresses that many. */
+/* Nothing is dropped while segments await compression. With a small quota, a client fills many
+ * segments between two calls of km_audit_maintain, so one call must compress all of them. */
 static void a_burst_of_records_does_not_postpone_the_quota(void **state)
 {
     (void)state;
@@ -731,7 +736,7 @@ static void a_rewritten_log_is_not_committed(void **state)
     assert_rewriting_is_found(8);
 }
 
-/* No later record fails to link to the committed one, so only that record's hash differs. */
+/* The log ends with the committed sequence number, so only the hash reveals the rewriting. */
 static void a_rewritten_log_of_the_same_length_is_found(void **state)
 {
     (void)state;
