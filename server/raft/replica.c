@@ -462,7 +462,7 @@ void km_replica_on_tick(void *arg)
         /* This can last indefinitely, so report the missing servers. */
         if (!km_watermarks_have_quorum(replica)) {
             km_replica_publish(replica);
-            km_replica_log_quorum_change(replica);
+            km_replica_watch_quorum(replica);
         } else if (start_raft(replica, &error) != KM_OK) {
             km_replica_fatal(replica, error.reason);
         }
@@ -486,7 +486,7 @@ void km_replica_on_tick(void *arg)
     km_replica_step_aside(replica);
     km_member_keys_check_address(replica);
     km_replica_publish(replica);
-    km_replica_log_quorum_change(replica);
+    km_replica_watch_quorum(replica);
 }
 
 static void free_replica(struct km_replica *replica)

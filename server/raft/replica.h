@@ -203,6 +203,10 @@ enum km_err km_replica_transfer(struct km_replica *replica, uint64_t id,
  * `ret`; `len` may be 0. */
 bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len);
 
+/* [any] Returns true if km_replica_lacks_majority has held for a second, and so is more than a
+ * start or a reconnection. Clients then stop retrying their changes. */
+bool km_replica_has_lost_quorum(struct km_replica *replica);
+
 /* [any] Writes to `error`, which may be NULL, why this server has no lease or no quorum. */
 void km_replica_explain_no_lease(struct km_replica *replica, struct km_error *error);
 

@@ -205,13 +205,13 @@ struct km_replica {
     struct raft_fsm fsm;
     bool is_started; /* the boot wait is over and raft_start has succeeded */
     uint64_t boot_end_us;
-    uint64_t ticked_us;         /* the time of the last tick */
-    uint64_t log_commands;      /* applied since the last snapshot */
-    uint64_t log_bytes;         /* their total size */
-    uint64_t snapshot_start_us; /* when the latest snapshot was begun */
-    uint64_t snapshot_pause_us; /* how long that blocked the event loop */
-    uint64_t quorum_lost_us;    /* 0 while there is a quorum */
-    bool is_quorum_loss_logged;
+    uint64_t ticked_us;          /* the time of the last tick */
+    uint64_t log_commands;       /* applied since the last snapshot */
+    uint64_t log_bytes;          /* their total size */
+    uint64_t snapshot_start_us;  /* when the latest snapshot was begun */
+    uint64_t snapshot_pause_us;  /* how long that blocked the event loop */
+    uint64_t quorum_lost_us;     /* 0 while there is a quorum */
+    atomic_bool has_lost_quorum; /* see km_replica_has_lost_quorum */
     struct km_applied_result *applied_results;
 
     struct km_erasure erasure;
@@ -444,8 +444,8 @@ bool km_replica_has_quorum(struct km_replica *replica);
 /* Updates the data that km_replica_status returns. */
 void km_replica_publish(struct km_replica *replica);
 
-/* Logs the loss and the return of the quorum. Brief losses, as at each start, are not logged. */
-void km_replica_log_quorum_change(struct km_replica *replica);
+/* Updates km_replica_has_lost_quorum, and logs each change. */
+void km_replica_watch_quorum(struct km_replica *replica);
 
 /* --- replica_clock.c --- */
 /* Recomputes the cluster's time, and logs when this server's clock starts or stops differing from

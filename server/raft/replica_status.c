@@ -13,7 +13,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define QUORUM_LOSS_LOG_DELAY_US 1000000              /* a quorum loss is logged after this long */
+#define QUORUM_LOSS_DELAY_US 1000000                  /* a shorter loss of quorum is not reported */
 #define SILENCE_MAX_US (3 * KM_WATERMARK_INTERVAL_US) /* between two servers that do not lead */
 
 #define DISK_FULL "its disk is full; it resumes automatically when space is freed"
@@ -252,6 +252,11 @@ bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len
     return n_voters > 0 && 2 * n_up <= n_voters && !has_quorum;
 }
 
+bool km_replica_has_lost_quorum(struct km_replica *replica)
+{
+    return replica->has_lost_quorum;
+}
+
 /* The caller holds the lock. Returns NULL if `id` is not a member. */
 static const struct km_member *published_member(const struct km_replica *replica, uint64_t id)
 {
@@ -307,25 +312,25 @@ void km_replica_explain_no_lease(struct km_replica *replica, struct km_error *er
                  km_replica_has_lease(replica) ? "" : "this server has no lease: ", cause.reason);
 }
 
-void km_replica_log_quorum_change(struct km_replica *replica)
+void km_replica_watch_quorum(struct km_replica *replica)
 {
     char missing[256];
     uint64_t now_us = km_replica_now_us(replica);
     bool lacks_quorum = km_replica_lacks_majority(replica, missing, sizeof(missing));
 
     if (!lacks_quorum) {
-        if (replica->is_quorum_loss_logged)
+        if (replica->has_lost_quorum)
             km_log(KM_LOG_INFO, "raft: quorum restored");
-        replica->is_quorum_loss_logged = false;
+        replica->has_lost_quorum = false;
         replica->quorum_lost_us = 0;
     } else if (replica->quorum_lost_us == 0) {
         replica->quorum_lost_us = now_us;
-    } else if (!replica->is_quorum_loss_logged &&
-               now_us > replica->quorum_lost_us + QUORUM_LOSS_LOG_DELAY_US) {
+    } else if (!replica->has_lost_quorum &&
+               now_us > replica->quorum_lost_us + QUORUM_LOSS_DELAY_US) {
         km_log(KM_LOG_ERROR,
                "raft: quorum lost, missing %s: changes are refused, and keys can be used only "
                "until the lease expires",
                missing);
-        replica->is_quorum_loss_logged = true;
+        replica->has_lost_quorum = true;
     }
 }

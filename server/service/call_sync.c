@@ -14,7 +14,7 @@ enum km_flow km_call_no_lease(struct km_call *call)
     struct km_replica *replica = call->service->replica;
     struct km_error error = {0};
 
-    call->out.lacks_majority = km_replica_lacks_majority(replica, NULL, 0);
+    call->out.lacks_majority = km_replica_has_lost_quorum(replica);
     km_replica_explain_no_lease(replica, &error);
     return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
 }

@@ -101,3 +101,16 @@ class PreferredZone(LeaderTest):
         master_key.use_own_file(preferred, right_key)
         preferred.start()
         wait_until(lambda: self.cluster.leader() is preferred, "the repaired server leads")
+
+
+class LostQuorum(LeaderTest):
+    def test_a_brief_loss_of_quorum_does_not_make_clients_give_up(self):
+        """A client gives up when it sees lacks_majority. The log reports only a lasting loss."""
+        so = self.cluster.new_token(server=self.leader).as_so()
+        change = so.request(pin_init={"pin": b"12345678"}, timeout_ms=100)
+        n_reports = self.leader.log().count("quorum lost")
+        for server in self.followers:
+            server.kill()
+
+        wait_until(lambda: so.exchange(change).lacks_majority, "the client is told of the loss")
+        self.assertGreater(self.leader.log().count("quorum lost"), n_reports)
