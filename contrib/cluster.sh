@@ -10,7 +10,8 @@ cluster_die() {
     echo "cluster: $*" >&2
     return 1
 }
-cluster_name() { echo "$1" | tr 123456789 abcdefghi; }
+cluster_all_names=(a b c d e f g h i)
+cluster_name() { echo "${cluster_all_names[$1 - 1]}"; }
 
 # The caller may redefine these two. cluster_host I prints the address of server I.
 # cluster_launcher NAME prints words to put before the command that starts that server.
@@ -20,7 +21,7 @@ cluster_launcher() { :; }
 # cluster_server_conf DIR N_TOTAL I BASEPORT: writes the configuration of server I. Its client port
 # is BASEPORT + I and its peer port is BASEPORT + 50 + I.
 cluster_server_conf() {
-    local dir=$1 total=$2 i=$3 port=$4 name j
+    local dir=$1 total=$2 i=$3 port=$4 name member member_host j
     name=$(cluster_name "$i")
     mkdir -p "$dir/$name"
     {
@@ -40,9 +41,9 @@ cluster_server_conf() {
         [ -z "${cluster_election_ms:-}" ] || echo "initial_election_ms = $cluster_election_ms"
         [ -z "${cluster_extra:-}" ] || printf '%s\n' "$cluster_extra"
         echo "[members]"
-        for j in $(seq 1 "$total"); do
-            echo "$j = $(cluster_name "$j") $(cluster_name "$j")" \
-                "$(cluster_host "$j"):$((port + j)) $(cluster_host "$j"):$((port + 50 + j))"
+        for ((j = 1; j <= total; j++)); do
+            member=${cluster_all_names[j - 1]} member_host=$(cluster_host "$j")
+            echo "$j = $member $member $member_host:$((port + j)) $member_host:$((port + 50 + j))"
         done
         if [[ " ${cluster_hsms:-} " == *" $name "* ]]; then
             cluster_softhsm "$dir" "$name" || return 1
@@ -68,16 +69,18 @@ cluster_softhsm_conf() {
 }
 
 # Each server named in $cluster_hsms (for example "a b") gets its own SoftHSMv2 token and PINs.
-# cluster_softhsm DIR NAME: creates the token and prints the server's [hsm] section.
+# cluster_softhsm DIR NAME: creates the token unless it exists, and prints the [hsm] section.
 cluster_softhsm() {
     local hsm=$1/$2/hsm library
     library=$(cluster_softhsm_library) || return 1
 
     mkdir -p "$hsm"
     cluster_softhsm_conf "$hsm/tokens" >"$hsm/softhsm2.conf"
-    (umask 077 && openssl rand -hex 8 >"$hsm/pin" && openssl rand -hex 8 >"$hsm/so-pin")
-    SOFTHSM2_CONF=$hsm/softhsm2.conf softhsm2-util --init-token --free --label "keymoot-$2" \
-        --pin "$(cat "$hsm/pin")" --so-pin "$(cat "$hsm/so-pin")" >/dev/null || return 1
+    if [ ! -f "$hsm/pin" ]; then
+        (umask 077 && openssl rand -hex 8 >"$hsm/pin" && openssl rand -hex 8 >"$hsm/so-pin")
+        SOFTHSM2_CONF=$hsm/softhsm2.conf softhsm2-util --init-token --free --label "keymoot-$2" \
+            --pin "$(<"$hsm/pin")" --so-pin "$(<"$hsm/so-pin")" >/dev/null || return 1
+    fi
     cat <<END
 [hsm]
 preset = softhsm
@@ -120,7 +123,7 @@ cluster_hsm_ceremony() {
 
 # cluster_client_conf DIR N_TOTAL BASEPORT IDENTITY FILE: writes a client.conf.
 cluster_client_conf() {
-    local dir=$1 total=$2 port=$3 identity=$4 file=$5 j
+    local dir=$1 total=$2 port=$3 identity=$4 file=$5 name j
     {
         echo "cluster = quickstart"
         echo "zone = a"
@@ -129,27 +132,36 @@ cluster_client_conf() {
         echo "ca = $dir/pki/ca.crt"
         [ -z "${cluster_client_extra:-}" ] || printf '%s\n' "$cluster_client_extra"
         echo "[servers]"
-        for j in $(seq 1 "$total"); do
-            echo "$(cluster_name "$j") = $(cluster_name "$j") $(cluster_host "$j"):$((port + j))"
+        for ((j = 1; j <= total; j++)); do
+            name=${cluster_all_names[j - 1]}
+            echo "$name = $name $(cluster_host "$j"):$((port + j))"
         done
     } >"$file"
 }
 
-# cluster_make DIR N BASEPORT: creates certificates, configuration and data directories.
-cluster_make() {
-    local dir=$1 n=$2 port=$3 i name identity
-    mkdir -p "$dir"
-    "$bin/keymoot" pki init --dir "$dir/pki" --cluster quickstart >/dev/null || return 1
-    "$bin/keymoot" pki master-key --out "$dir/pki/master.key" >/dev/null || return 1
-    for i in $(seq 1 "$n"); do
-        name=$(cluster_name "$i")
-        "$bin/keymoot" pki issue --dir "$dir/pki" --role server --name "$name" >/dev/null ||
+# cluster_pki PKI_DIR N: creates the CA, the master key and all certificates.
+cluster_pki() {
+    local pki=$1 servers=("${cluster_all_names[@]:0:$2}") identity
+
+    "$bin/keymoot" pki init --dir "$pki" --cluster quickstart || return 1
+    "$bin/keymoot" pki master-key --out "$pki/master.key" || return 1
+    for identity in "${servers[@]/#/server/}" client/{app,other} operator/ops officer/officer \
+        auditor/auditor; do
+        "$bin/keymoot" pki issue --dir "$pki" --role "${identity%/*}" --name "${identity#*/}" ||
             return 1
-        cluster_server_conf "$dir" "$n" "$i" "$port"
-        "$bin/keymoot" cluster init --config "$dir/$name/server.conf" >/dev/null || return 1
     done
-    for identity in client/app client/other operator/ops officer/officer auditor/auditor; do
-        "$bin/keymoot" pki issue --dir "$dir/pki" --role "${identity%/*}" --name "${identity#*/}" \
+}
+
+# cluster_make DIR N BASEPORT: creates configuration and data directories, and DIR/pki unless it
+# exists.
+cluster_make() {
+    local dir=$1 n=$2 port=$3 i
+
+    mkdir -p "$dir"
+    [ -d "$dir/pki" ] || cluster_pki "$dir/pki" "$n" >/dev/null || return 1
+    for ((i = 1; i <= n; i++)); do
+        cluster_server_conf "$dir" "$n" "$i" "$port"
+        "$bin/keymoot" cluster init --config "$dir/${cluster_all_names[i - 1]}/server.conf" \
             >/dev/null || return 1
     done
     cluster_client_conf "$dir" "$n" "$port" app "$dir/client.conf"
@@ -191,10 +203,7 @@ cluster_pid() {
     ! grep -qs '^State:.Z' "/proc/$pid/status" && echo "$pid"
 }
 cluster_is_up() { cluster_pid "$1" "$2" >/dev/null; }
-cluster_names() {
-    local i
-    for i in $(seq 1 "$(cat "$1/size")"); do cluster_name "$i"; done
-}
+cluster_names() { printf '%s\n' "${cluster_all_names[@]:0:$(<"$1/size")}"; }
 
 # cluster_apply_policy DIR FILE: applies a policy as the officer.
 cluster_apply_policy() {
