@@ -2,14 +2,12 @@
 """The list of protections. README.md describes the header of a patch."""
 
 import re
-import subprocess
-import sys
 from pathlib import Path
+
+from collection import IN_CI, collect
 
 HERE = Path(__file__).resolve().parent
 SOURCE = HERE.parents[1]
-
-PYTEST = [sys.executable, "-m", "pytest", "-n0"]
 
 
 class Protection:
@@ -37,11 +35,4 @@ def collect_ci_tests(tree):
     """Returns the node ids of the tests that CI runs, from the files that the patches name."""
     tests = tree / "tests"
     files = {p.test_file for p in PROTECTIONS.values() if (tests / p.test_file).exists()}
-
-    # With pytest.ini's -qq, -v selects one node id per line.
-    command = [*PYTEST, "--collect-only", "-v", "-m", "not minutes and not conda", *sorted(files)]
-    process = subprocess.run(command, cwd=tests, capture_output=True, text=True)
-    if process.returncode != 0:
-        raise RuntimeError(f"cannot collect the tests:\n{process.stdout}{process.stderr}")
-
-    return set(process.stdout.splitlines())
+    return collect(tree, IN_CI, sorted(files))

@@ -3,20 +3,13 @@
 
 import re
 import shlex
-import subprocess
-import sys
 
+from collection import IN_CI, collect
 from fixture.environment import SOURCE
 
 COMMAND = re.compile(r"`tests/run ([^`]+)`")
 RUNNER = (SOURCE / "tests/run").read_text()
 PARTS = {"all", "ci", "--help", *re.findall(r"^part_(\S+)\(\)", RUNNER, re.MULTILINE)}
-
-
-def collect(marks):
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-v", "-m", marks]
-    output = subprocess.check_output(command, cwd=SOURCE / "tests", text=True)
-    return [f"/{line}" for line in output.splitlines() if "::" in line]
 
 
 def unmatched_names(words, tests):
@@ -30,14 +23,15 @@ def unmatched_names(words, tests):
         for directory in directories or [""]
         for alternative in alternatives
         if not any(
-            f"/{directory}" in test and all(name in test for name in alternative.split(" and "))
+            f"/{directory}" in f"/{test}"
+            and all(name in test for name in alternative.split(" and "))
             for test in tests
         )
     ]
 
 
 def test_commands_in_the_documents_select_tests():
-    default, long = collect("not minutes"), collect("minutes")
+    default, long = collect(SOURCE, IN_CI), collect(SOURCE, "minutes")
     pages = [*SOURCE.glob("*.md"), *SOURCE.glob("docs/**/*.md"), *SOURCE.glob("contrib/*/*.md")]
     commands = [(page, text) for page in pages for text in COMMAND.findall(page.read_text())]
     assert len(commands) > 100
