@@ -177,8 +177,11 @@ wait_member() { wait_until prints "^$3\$" member "$1" "$2"; }
 start_all_servers() {
     local name
     for name in $(cluster_names "$scratch/c"); do cluster_start "$scratch/c" "$name"; done
-    cluster_wait "$scratch/c" || return
-    for name in $(cluster_names "$scratch/c"); do wait_member "$name" up true || return; done
+    wait_until all_servers_are_up
+}
+all_servers_are_up() {
+    cluster_status "$scratch/c" | jq -es --arg names "$(cluster_names "$scratch/c")" '
+        [.[].servers[]] | any(.leader) and ($names / "\n") - map(select(.up).name) == []'
 }
 
 # run_tests NAME...: runs each function as a test case. Fails if any of them failed.
@@ -265,6 +268,11 @@ load_start() {
         >"$scratch/$load_name.json" 2>"$scratch/$load_name.progress" &
     echo $! >"$scratch/$load_name.load-pid"
 }
+
+# light_load_start OP THREADS: a load of at most 100 calls per second and thread, for tests that
+# mostly wait for timers. It leaves the processor to the other tests.
+light_load_start() { load_start "$@" --pause 10; }
+
 load_pid() { cat "$scratch/$load_name.load-pid"; }
 load_calls() {
     awk '$1 == "progress" {calls = $2} END {print calls + 0}' "$scratch/$load_name.progress"

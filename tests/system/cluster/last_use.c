@@ -24,7 +24,7 @@
 #include <string.h>
 #include <time.h>
 
-enum { THREADS_MAX = 64 };
+enum { THREADS_MAX = 64, INTERVAL_US = 20000 };
 
 static CK_FUNCTION_LIST *p11;
 static CK_SLOT_ID slot;
@@ -103,8 +103,12 @@ static void *sign_thread(void *arg)
         } else {
             counters->errors++;
             counters->last_rv = rv;
-            nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
         }
+
+        /* Leave the processor to other tests. A call that was held up is followed at once, so that
+         * a server which resumes gets a request before it has heard from its peers. */
+        if (took < INTERVAL_US)
+            nanosleep(&(struct timespec){.tv_nsec = (long)(INTERVAL_US - took) * 1000}, NULL);
     }
 
     return NULL;

@@ -53,7 +53,7 @@ a_standby_serves_clients_without_a_vote() {
     wait_member d role standby
     sed '/^\[servers\]/,$d' "$c/client.conf" >"$scratch/d.conf"
     printf '[servers]\nd = d 127.0.0.1:%s\n' "$((port + 4))" >>"$scratch/d.conf"
-    KEYMOOT_CONF=$scratch/d.conf load_start ecdsa 2
+    KEYMOOT_CONF=$scratch/d.conf light_load_start ecdsa 2
     load_stop_without_errors
 }
 
@@ -62,7 +62,7 @@ a_standby_replaces_a_lost_voter() {
     start_all_servers
     ops auto-promote --voters 3 --after 4 | contains 'target of 3 voters'
     victim=$(current_leader)
-    load_start ecdsa 4
+    light_load_start ecdsa 4
     load_wait_calls 200
     cluster_kill "$c" "$victim" KILL
     wait_member d role voter
@@ -99,7 +99,7 @@ a_client_outlives_all_its_configured_servers() {
     local name
     prepare 5
     prepare 6
-    load_start ecdsa 4
+    light_load_start ecdsa 4
     load_wait_calls 200
     join 5 >/dev/null
     join 6 >/dev/null

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.program("pkcs11-tool")
 @pytest.mark.program("gdb")
 def test_failover(run_suite):
     may_skip = {"hostile_connections|in_no_core": "root", "in_no_core": "no_sanitizer"}
-    run_suite("tests/system/cluster/run", env={"ROUNDS": 4}, may_skip=may_skip)
+    run_suite("tests/system/cluster/run", may_skip=may_skip)
 
 
 @pytest.mark.minutes
@@ -22,8 +22,9 @@ def test_many_kills(run_suite):
 
 
 def test_a_cluster_under_load(run_suite):
-    """`tests/run tsan` selects this part of test_failover."""
-    run_suite("tests/system/cluster/run", "killing_the_leader_costs_no_error_and_no_change")
+    """A short test_many_kills, which CI also runs with the sanitizers."""
+    env = {"ROUNDS": 2}
+    run_suite("tests/system/cluster/run", "many_kills_cost_no_error_and_no_change", env=env)
 
 
 @pytest.mark.namespaces

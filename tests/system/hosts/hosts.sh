@@ -166,6 +166,7 @@ loop() {
             # Renamed, so that a reader never sees a partial file.
             echo "$good $bad" >"$scratch/loop.$name.new"
             mv "$scratch/loop.$name.new" "$scratch/loop.$name.count"
+            sleep 0.2 # leaves the processor to other tests
         done
     ) &
     loop_pids+=($!)
@@ -176,8 +177,18 @@ own_loop() {
     "$@" &
     loop_pids+=($!)
 }
-good_so_far() { cat "$scratch"/loop.*.count 2>/dev/null | awk '{n += $1} END {print n + 0}'; }
-bad_so_far() { cat "$scratch"/loop.*.count 2>/dev/null | awk '{n += $2} END {print n + 0}'; }
+good_so_far() { sum_of_counts 0; }
+bad_so_far() { sum_of_counts 1; }
+sum_of_counts() {
+    local file counts sum=0
+
+    for file in "$scratch"/loop.*.count; do
+        [ -e "$file" ] || continue
+        read -ra counts <"$file" || true
+        sum=$((sum + ${counts[$1]:-0}))
+    done
+    echo $sum
+}
 has_good() { [ "$(good_so_far)" -ge "$1" ]; }
 
 # good_calls N: waits until the loops have made N successful calls.

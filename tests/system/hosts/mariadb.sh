@@ -70,7 +70,7 @@ mariadb_write() {
         INSERT INTO cards (card)
             SELECT CONCAT('card-marker-', RAND()) FROM seq_1_to_$mariadb_rows_per_write;
         FLUSH TABLES cards FOR EXPORT;
-        UNLOCK TABLES" && sleep 0.05
+        UNLOCK TABLES"
 }
 mariadb_writes_begin() {
     loops_begin
