@@ -220,8 +220,9 @@ static enum km_err prepare_safe_fault(const struct session *session, const struc
     return err ? err : drill_check_hsms(ret, error);
 }
 
-/* Returns the position of the server that drill `i` tries first. The drills take turns, except that
- * the one after kill-leader gets a follower: the former leader, unless kill-leader is skipped. */
+/* Returns the position of the server that drill `i` tries first. Each drill starts at a different
+ * server. The drill after kill-leader needs a follower, so it starts at the present leader, which
+ * will be a follower by then, or at the next server if kill-leader is skipped. */
 static size_t first_candidate(const Kmw__ClusterStatusReply *status, const struct plan *plan,
                               size_t i)
 {

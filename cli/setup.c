@@ -253,7 +253,7 @@ static enum cli_exit check_existing_conf(struct setup *setup)
 /* --- directories and files --- */
 
 /* Makes `path` absolute and removes trailing slashes. Returns false if it is too long. */
-static bool read_directory(const char *path, char ret[PATH_MAX])
+static bool normalize_path(const char *path, char ret[PATH_MAX])
 {
     if (!km_path_absolute(path, ret))
         return false;
@@ -267,13 +267,13 @@ static enum cli_exit choose_directories(struct setup *setup)
 {
     const struct setup_options *options = &setup->options;
 
-    if (!read_directory(options->dir ? options->dir : SETUP_DIR, setup->dir))
+    if (!normalize_path(options->dir ? options->dir : SETUP_DIR, setup->dir))
         return KM_LOG_FAILURE(CLI_USAGE, "the path of --dir is too long");
 
     struct setup_path inside = setup_path(setup, "data");
     const char *usual = strcmp(setup->dir, SETUP_DIR) == 0 ? DATA_DIR : inside.text;
 
-    if (!read_directory(options->data_dir ? options->data_dir : usual, setup->data_dir))
+    if (!normalize_path(options->data_dir ? options->data_dir : usual, setup->data_dir))
         return KM_LOG_FAILURE(CLI_USAGE, "the path of --data-dir is too long");
     return CLI_OK;
 }
