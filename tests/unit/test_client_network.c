@@ -10,7 +10,6 @@
 #include "common/client/resolver.h"
 #include "tests/unit/net_fixture.h"
 
-#include <linux/filter.h>
 #include <netdb.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -133,16 +132,16 @@ static bool is_connected_to(int fd, const struct net_server *server)
            ntohs(peer.ipv4.sin_port) == server->port;
 }
 
-/* Makes the open connections to `server` lose every packet, as when a firewall forgets them. */
+/* Makes the open connections to `server` lose every packet, as when a firewall forgets them. It
+ * demands a TTL that no packet has, because some kernels allow a socket filter only to root. */
 static void drop_connections(const struct net_server *server)
 {
-    struct sock_filter drop = BPF_STMT(BPF_RET | BPF_K, 0);
-    struct sock_fprog filter = {.len = 1, .filter = &drop};
+    const int ttl = 255;
     int n_dropped = 0;
 
     for (int fd = 0; fd < FDS_MAX; fd++)
         if (is_connected_to(fd, server))
-            n_dropped += setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &filter, sizeof(filter)) == 0;
+            n_dropped += setsockopt(fd, IPPROTO_IP, IP_MINTTL, &ttl, sizeof(ttl)) == 0;
     assert_true(n_dropped >= N_THREADS);
 }
 
