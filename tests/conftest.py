@@ -25,6 +25,7 @@ SANITIZER_OPTIONS = {
 }
 
 results = []
+finished = set()
 
 
 def pytest_addoption(parser):
@@ -129,6 +130,19 @@ def pytest_runtest_logreport(report):
 
 def left_out(name, need):
     return summary.Result("SKIP", name, needs.NEEDS[need].explanation())
+
+
+def pytest_runtest_logfinish(nodeid):
+    finished.add(nodeid)
+
+
+def pytest_sessionfinish(session):
+    """A test can end the run early with status 0, for example through pytest.exit."""
+    n_missing = session.testscollected - len(finished)
+    should_run_all = not is_worker(session.config) and not session.config.option.collectonly
+    if should_run_all and n_missing > 0 and session.exitstatus == pytest.ExitCode.OK:
+        results.append(summary.Result("FAIL", f"the run ended before {n_missing} of its tests"))
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 def pytest_unconfigure(config):
