@@ -40,8 +40,6 @@ def test_script(run_suite, subject):
     run_suite(f"tests/system/cluster/test-{subject}.sh")
 
 
-# A sanitizer's runtime cannot work under the limit of the fault no-memory.
-@pytest.mark.no_sanitizer
 @pytest.mark.namespaces
 @pytest.mark.program("nft", "ethtool")
 def test_the_faults_that_have_found_bugs(run_suite):
