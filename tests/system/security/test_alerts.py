@@ -2,15 +2,13 @@
 """Alert rules, and the blocking of identities."""
 
 import json
-import os
-import subprocess
 import time
 import urllib.request
 
 import pytest
 
-from fixture import BUILD, GCM, USER_PIN, ClusterTest, ck, made, mechanism, wait_until
-from fixture.application import Application
+from fixture import GCM, USER_PIN, ClusterTest, ck, made, mechanism, wait_until
+from fixture.application import Application, run_pkcs11_tool
 from fixture.enrollment import connect_enrolled, enroll
 from fixture.environment import TIMEOUT_S
 from fixture.network import Network
@@ -183,7 +181,6 @@ alerts:
         self.assertEqual(found, expected)
 
     @pytest.mark.program("pkcs11-tool")
-    @pytest.mark.no_sanitizer
     def test_routine_reads_are_no_export(self):
         self.start("id: leak, when: export, who: client/app")
         readable = {"SENSITIVE": False, "EXTRACTABLE": True}
@@ -199,16 +196,9 @@ alerts:
         ):
             self.assertIn(ck.CKA_VALUE, [attr.type for attr in made(self.user.get(obj)).attrs])
 
-        listing = subprocess.run(
-            ["pkcs11-tool", "--module", BUILD / ".libs/keymoot-pkcs11.so", "--list-objects"]
-            + ["--login", "--pin", USER_PIN],
-            env=os.environ | {"KEYMOOT_CONF": str(self.cluster.directory / "client.conf")},
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_S,
-        )
-        self.assertIn("card-1", listing.stdout)
-        self.assertIn("CKR_ATTRIBUTE_SENSITIVE", listing.stderr)
+        listing = run_pkcs11_tool(self.cluster.directory / "client.conf", "--list-objects")
+        self.assertIn(b"card-1", listing.stdout)
+        self.assertIn(b"CKR_ATTRIBUTE_SENSITIVE", listing.stderr)
         self.assertEqual(self.counts(), {})
 
     def test_a_new_network_alerts_once(self):

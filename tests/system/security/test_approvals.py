@@ -10,8 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from fixture import BUILD, READABLE, SO_PIN, USER_PIN, ClusterTest, attribute, backup, ck, is_ok
+from fixture import BUILD, READABLE, SO_PIN, ClusterTest, attribute, backup, ck, is_ok
 from fixture import keyset, made, mechanism, members, reference, wait_until
+from fixture.application import run_pkcs11_tool
 from fixture.enrollment import succeeded, try_enroll
 
 OFFICERS = ["officer/ana", "officer/ben", "officer/chi"]
@@ -415,18 +416,15 @@ class Use(ApprovalTest):
         self.assertEqual(self.states(), [])
         self.pending(self.user.without_login().login().destroy(key))
 
-    @pytest.mark.no_sanitizer
     @pytest.mark.program("pkcs11-tool")
     def test_an_application_reads_and_deletes_a_key_after_approval(self):
         self.start(entry("export, destroy"), size=3)
         value = os.urandom(32)
         self.user.import_secret(value, LABEL=b"k", **READABLE)
-        environment = os.environ | {"KEYMOOT_CONF": str(self.cluster.config("client/app"))}
-        command = ["pkcs11-tool", "--module", BUILD / ".libs/keymoot-pkcs11.so", "--pin", USER_PIN]
+        config = self.cluster.config("client/app")
 
         def tool(action):
-            arguments = [*command, action, "--type", "secrkey", "--label", "k"]
-            return subprocess.run(arguments, env=environment, capture_output=True)
+            return run_pkcs11_tool(config, action, "--type", "secrkey", "--label", "k")
 
         self.approve(id_in(tool("--read-object").stderr.decode()))
         self.assertEqual(tool("--read-object").stdout, value)
