@@ -105,8 +105,8 @@ static void *sign_thread(void *arg)
             counters->last_rv = rv;
         }
 
-        /* Leave the processor to other tests. A call that was held up is followed at once, so that
-         * a server which resumes gets a request before it has heard from its peers. */
+        /* Sleep between calls, to leave CPU time to other tests. Do not sleep after a slow call: a
+         * server that has just resumed should get a request before it hears from its peers. */
         if (took < INTERVAL_US)
             nanosleep(&(struct timespec){.tv_nsec = (long)(INTERVAL_US - took) * 1000}, NULL);
     }
