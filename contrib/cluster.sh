@@ -195,12 +195,13 @@ cluster_has_ended() {
     [ ! -e "/proc/$1" ] || [ "$(grep -csE '^(State:.Z|Threads:.1$)' "/proc/$1/status")" = 2 ]
 }
 
-# cluster_pid DIR NAME: prints the server's pid. Fails if the server is not running.
+# cluster_pid DIR NAME: prints the server's pid. Fails if the server is not running. A stopped
+# server's pid can soon belong to a thread of another server, so the configuration file must match.
 cluster_pid() {
     local pid
-    pid=$(cat "$1/$2/pid" 2>/dev/null) || return 1
-    [ -n "$pid" ] && grep -qs keymootd "/proc/$pid/cmdline" || return 1
-    ! grep -qs '^State:.Z' "/proc/$pid/status" && echo "$pid"
+
+    [ -s "$1/$2/pid" ] && pid=$(<"$1/$2/pid") &&
+        grep -qsxzF "$1/$2/server.conf" "/proc/$pid/cmdline" && echo "$pid"
 }
 cluster_is_up() { cluster_pid "$1" "$2" >/dev/null; }
 cluster_names() { printf '%s\n' "${cluster_all_names[@]:0:$(<"$1/size")}"; }

@@ -109,9 +109,22 @@ health_and_metrics_show_whether_keys_are_usable() {
         fail "a server without a quorum reports: $output"
 }
 
+# A test of contrib/cluster.sh: the pid of a stopped server may by now be that of another server.
+a_stale_pid_file_does_not_stop_another_server() {
+    local stopped=$scratch/stopped
+
+    cluster_start "$c" a
+    mkdir -p "$stopped/a"
+    cp "$c/a/pid" "$stopped/a/pid"
+
+    cluster_kill "$stopped" a KILL
+    cluster_is_up "$c" a || fail "the server of another cluster was killed"
+}
+
 cluster_make "$c" 1 "$port" >/dev/null
 run_tests \
     wrong_options_and_configurations_are_named \
     startup_errors_name_their_cause \
     readiness_reload_and_stop_are_reported \
-    health_and_metrics_show_whether_keys_are_usable
+    health_and_metrics_show_whether_keys_are_usable \
+    a_stale_pid_file_does_not_stop_another_server

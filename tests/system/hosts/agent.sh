@@ -34,11 +34,7 @@ agent_start() {
     wait_until is_listening "${agent_address#*:}"
 }
 
-agent_stop() {
-    [ -f "$agent_dir/pid" ] || return 0
-    stop_pid "$(cat "$agent_dir/pid")" TERM
-    rm "$agent_dir/pid"
-}
+agent_stop() { stop_daemon "$agent_dir/pid" TERM; }
 
 # agent_logs_after PATTERN COMMAND...: runs the command, and waits for a new line in the log.
 agent_logs_after() {

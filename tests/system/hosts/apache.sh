@@ -42,9 +42,7 @@ END
         fail "Apache did not answer"
     }
 }
-apache_stop() {
-    [ ! -s "$scratch/apache/httpd.pid" ] || stop_pid "$(cat "$scratch/apache/httpd.pid")" TERM
-}
+apache_stop() { stop_daemon "$scratch/apache/httpd.pid" TERM; }
 apache_answers() {
     https $((web + 2)) "$scratch/etc/ec.crt" && https $((web + 3)) "$scratch/etc/rsa.crt"
 }

@@ -19,7 +19,7 @@ gnutls_prepare() {
         signing_key >"$gnutls/etc/template"
     chown -R www-data "$gnutls"
 }
-gnutls_stop() { [ ! -s "$gnutls/pid" ] || stop_pid "$(cat "$gnutls/pid")" TERM; }
+gnutls_stop() { stop_daemon "$gnutls/pid" TERM; }
 
 # gnutls_does NAME [WORD=VALUE]...: runs a block of the README.
 gnutls_does() {

@@ -127,10 +127,17 @@ https() {
     }
 }
 
-# stop_pid PID SIGNAL: stops a process that a test started.
-stop_pid() {
-    kill -"$2" "$1" 2>/dev/null || return 0
-    wait_until cluster_has_ended "$1" || kill -KILL "$1" 2>/dev/null || true
+# stop_daemon PID_FILE SIGNAL: stops a process that a test started, if the file exists. It removes
+# the file, because a process of another test may get the same pid.
+stop_daemon() {
+    local pid
+
+    [ -s "$1" ] || return 0
+    pid=$(<"$1")
+    if kill -"$2" "$pid" 2>/dev/null; then
+        wait_until cluster_has_ended "$pid" || kill -KILL "$pid" 2>/dev/null || true
+    fi
+    rm -f "$1"
 }
 
 # --- Repeated calls during which the leader is killed ---

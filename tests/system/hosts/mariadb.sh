@@ -14,16 +14,16 @@ mariadb_try_start() {
         /usr/sbin/mariadbd --defaults-file="$mariadb_dir/my.cnf" >>"$mariadb_dir/log" 2>&1 &
         echo $! >"$mariadb_dir/pid"
     )
-    wait_until mariadb_is_ready_or_ended && not mariadb_has_ended
+    wait_until mariadb_is_ready_or_ended || return
+    if mariadb_has_ended; then
+        rm "$mariadb_dir/pid"
+        return 1
+    fi
 }
 mariadb_start() { mariadb_try_start || fail_with_log "$mariadb_dir/log" "MariaDB did not start"; }
 
 # mariadb_stop [SIGNAL]
-mariadb_stop() {
-    [ -f "$mariadb_dir/pid" ] || return 0
-    stop_pid "$(cat "$mariadb_dir/pid")" "${1:-KILL}"
-    rm "$mariadb_dir/pid"
-}
+mariadb_stop() { stop_daemon "$mariadb_dir/pid" "${1:-KILL}"; }
 
 mariadb_rotate() { agent_recipe officer mariadb-rotate.sh >/dev/null; }
 mariadb_secret() { "$bin/keymoot" secret "$@" --token db --pin-file "$agent_dir/db.pin"; }

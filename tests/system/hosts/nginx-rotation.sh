@@ -67,20 +67,18 @@ kill_if_idle() {
     kill -KILL "$1"
 }
 
-site_has_two_workers() { [ "$(pgrep -c -P "$nginx_pid")" -eq 2 ]; }
-
 # site_survives old|new: replaces all workers. No connection may have failed, and nginx must serve
 # that certificate.
 site_survives() {
     local pid
 
     good_calls $(($(good_so_far) + 4))
-    wait_until site_has_two_workers
+    wait_until nginx_has_two_workers
     for pid in $(pgrep -P "$nginx_pid"); do
         wait_until kill_if_idle "$pid"
         wait_until test ! -e "/proc/$pid"
     done
-    wait_until site_has_two_workers
+    wait_until nginx_has_two_workers
 
     site_serves "$1" || fail_with_log "$scratch/nginx/error.log" "the $1 certificate is not served"
     good_calls $(($(good_so_far) + 10))

@@ -32,9 +32,7 @@ END
     wait_until nginx_has_two_workers
 }
 nginx_has_two_workers() { [ "$(pgrep -c -P "$nginx_pid")" -eq 2 ]; }
-nginx_stop() {
-    [ ! -s "$scratch/nginx/nginx.pid" ] || stop_pid "$(cat "$scratch/nginx/nginx.pid")" QUIT
-}
+nginx_stop() { stop_daemon "$scratch/nginx/nginx.pid" QUIT; }
 
 # Performs one full handshake with each key. The response is not checked: during a reload nginx
 # closes connections whose request it has not read, also with a key in a file. A handshake that

@@ -56,10 +56,9 @@ END
     } >"$ssh/ssh_config"
 }
 ssh_stop() {
-    [ ! -s "$ssh/sshd.pid" ] || stop_pid "$(cat "$ssh/sshd.pid")" TERM
-    [ ! -s "$ssh/agent.pid" ] || stop_pid "$(cat "$ssh/agent.pid")" TERM
-    [ ! -s "$ssh/user-agent.pid" ] || stop_pid "$(cat "$ssh/user-agent.pid")" TERM
-    rm -f "$ssh"/*.pid
+    stop_daemon "$ssh/sshd.pid" TERM
+    stop_daemon "$ssh/agent.pid" TERM
+    stop_daemon "$ssh/user-agent.pid" TERM
 }
 
 # ssh_to module|agent: connects with a key from the module or from the agent.
