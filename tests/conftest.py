@@ -116,14 +116,16 @@ def pytest_runtest_logreport(report):
 
     # A wrapped suite counts as the tests that it reported.
     cases = properties.get("cases", []) if report.when == "call" else []
-    for outcome, case, need in cases:
+    for outcome, case, reason in cases:
         if outcome == "SKIP":
-            results.append(left_out(f"{name}::{case}", need))
+            results.append(left_out(f"{name}::{case}", reason))
         else:
-            results.append(summary.Result(outcome, f"{name}::{case}"))
+            results.append(summary.Result(outcome, f"{name}::{case}", reason))
 
     if report.failed and not any(outcome == "FAIL" for outcome, _, _ in cases):
-        results.append(summary.Result("FAIL", name))
+        crash = getattr(report.longrepr, "reprcrash", None)
+        message = crash.message if crash else report.longreprtext
+        results.append(summary.Result("FAIL", name, message))
     elif report.passed and report.when == "call" and not cases:
         results.append(summary.Result("PASS", name))
 

@@ -20,7 +20,7 @@ class Result(NamedTuple):
 def append(path, results):
     with open(path, "a") as file:
         for result in results:
-            print(*(field.replace("\t", " ") for field in result), sep="\t", file=file)
+            print(*(re.sub(r"\s", " ", field) for field in result), sep="\t", file=file)
 
 
 def read(path):
@@ -44,16 +44,20 @@ def describe(results):
     left_out = {r.name: r.reason for r in results if r.outcome == "SKIP" and r.name not in ran}
 
     lines = []
+    indent = {"initial_indent": "    ", "subsequent_indent": "    "}
     for reason, count in collections.Counter(left_out.values()).items():
         suites = sorted({suite_of(name) for name in left_out if left_out[name] == reason})
         lines.append(f"Left out: {count} that need {reason}")
-        indent = {"initial_indent": "    ", "subsequent_indent": "    "}
         lines += textwrap.wrap(", ".join(suites), 80, break_on_hyphens=False, **indent)
 
-    failed = [f"FAIL {result.name}" for result in results if result.outcome == "FAIL"]
+    failed = [result for result in results if result.outcome == "FAIL"]
+    for result in failed:
+        lines.append(f"FAIL {result.name}")
+        lines += textwrap.wrap(result.reason.strip(), 80, max_lines=4, **indent)
+
     n_passed = sum(result.outcome == "PASS" for result in results)
     closing_line = f"{n_passed} passed, {len(failed)} failed, {len(left_out)} skipped"
-    return "\n".join([*lines, *failed, closing_line])
+    return "\n".join([*lines, closing_line])
 
 
 if __name__ == "__main__":
