@@ -153,8 +153,7 @@ static CK_RV run_create(struct worker *w)
     CK_BBOOL yes = CK_TRUE;
     CK_ULONG len = 32;
     CK_MECHANISM mech = {CKM_AES_KEY_GEN, NULL, 0};
-    int n = snprintf(label, sizeof(label), "create-%ld-%lx-%" PRIu64, (long)getpid(), w->session,
-                     w->calls);
+    int n = snprintf(label, sizeof(label), "create-%" PRIx64 "-%lx", now_ns(), w->session);
     CK_ATTRIBUTE t[] = {{CKA_TOKEN, &yes, 1},
                         {CKA_VALUE_LEN, &len, sizeof(len)},
                         {CKA_SENSITIVE, &yes, 1},

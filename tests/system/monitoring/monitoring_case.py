@@ -32,12 +32,15 @@ def https_address(server):
     return (server.address[0], server.https_port)
 
 
-def _unused_port():
-    with socket.create_server(("0.0.0.0", 0)) as listener:
-        return listener.getsockname()[1]
-
-
 class MonitoringTest(ClusterTest):
+    def reserve_port(self):
+        """Returns a port on which a server can listen. It stays bound until the test ends, so that
+        the kernel gives it to no other socket."""
+        holder = self.enterContext(socket.socket())
+        holder.bind(("0.0.0.0", 0))
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        return holder.getsockname()[1]
+
     def start_with_https(self, size=1, **options):
         """Sets self.cluster, whose servers have an http_address that is not a loopback address."""
         if size == 1:
@@ -46,7 +49,7 @@ class MonitoringTest(ClusterTest):
         self.cluster = self.start_cluster(size, **options)
         self.cluster.stop()
         for server in self.cluster.servers:
-            server.https_port = _unused_port()
+            server.https_port = self.reserve_port()
             setting = f"http_address = 0.0.0.0:{server.https_port}\n"
             server.config.write_text(setting + server.config.read_text())
 
