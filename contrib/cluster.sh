@@ -236,32 +236,39 @@ cluster_wait() {
     cluster_die "no leader within ${2:-120} s; see $1/*/log"
 }
 
+# cluster_wait_ended PID: waits until a server has exited.
+cluster_wait_ended() {
+    for _ in {1..600}; do
+        ! cluster_has_ended "$1" || return 0
+        sleep 0.1
+    done
+    cluster_die "the server with pid $1 did not end within 60 s"
+}
+
 # cluster_kill DIR NAME SIGNAL: signals one server. For KILL and TERM, waits until it has exited.
 cluster_kill() {
-    local pid i
+    local pid
+
     pid=$(cluster_pid "$1" "$2") || return 0
     kill -"$3" "$pid"
     case $3 in
-    KILL | TERM)
-        for i in $(seq 1 600); do
-            ! cluster_has_ended "$pid" || return 0
-            sleep 0.1
-        done
-        cluster_die "server $2 (pid $pid) did not end within 60 s of $3"
-        ;;
+    KILL | TERM) cluster_wait_ended "$pid" ;;
     esac
 }
 
 # cluster_stop DIR: stops all servers, and kills those that do not exit.
 cluster_stop() {
-    local name pid
+    local name pid pids=()
+
     for name in $(cluster_names "$1"); do
-        pid=$(cluster_pid "$1" "$name") && {
-            kill -CONT "$pid"
-            kill -TERM "$pid"
-        }
+        pid=$(cluster_pid "$1" "$name") || continue
+        pids+=("$pid")
+        kill -CONT "$pid"
+        kill -TERM "$pid"
     done
-    for name in $(cluster_names "$1"); do
-        cluster_kill "$1" "$name" TERM 2>/dev/null || cluster_kill "$1" "$name" KILL
+
+    # cluster_pid does not find a server that is exiting, although it may still hold its ports.
+    for pid in "${pids[@]}"; do
+        cluster_wait_ended "$pid" || { kill -KILL "$pid" && cluster_wait_ended "$pid"; }
     done
 }
