@@ -124,7 +124,7 @@ def pytest_runtest_logreport(report):
 
     if report.failed and not any(outcome == "FAIL" for outcome, _, _ in cases):
         crash = getattr(report.longrepr, "reprcrash", None)
-        message = crash.message if crash else report.longreprtext
+        message = crash.message if crash else str(report.longrepr)
         results.append(summary.Result("FAIL", name, message))
     elif report.passed and report.when == "call" and not cases:
         results.append(summary.Result("PASS", name))
