@@ -69,8 +69,12 @@ def pytest_collection_modifyitems(config, items):
             item.user_properties.append(("unmet", need))
             item.add_marker(pytest.mark.skip(reason=f"needs {needs.NEEDS[need].description}"))
 
-    # Wrapped suites are the longest tests. They start first, and short tests fill the gaps.
-    items.sort(key=lambda item: "run_suite" not in item.fixturenames)
+    # Wrapped suites are long and keep the processor busy, whereas the many other tests often wait.
+    # Every third test is a suite until none is left, so that the run ends with short tests.
+    wrapped = [item for item in items if "run_suite" in item.fixturenames]
+    items[:] = [item for item in items if "run_suite" not in item.fixturenames]
+    for index, item in enumerate(wrapped):
+        items.insert(3 * index, item)
 
 
 def pytest_runtest_setup(item):
