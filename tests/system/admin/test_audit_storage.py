@@ -231,6 +231,10 @@ class Space(AuditTest):
         self.assert_reported("this server's disk is almost full")
         self.assert_refused(self.try_key(), "RETRY_OTHER", "free some space")
 
+        # Raft measures the disk once a second, and may have done so before the reserve was freed.
+        officer = self.cluster.officer(self.user.token)
+        wait_until(lambda: is_ok(officer.call_once(client_register={})), "Raft sees the free space")
+
         self.suspend_key()
         self.cluster.run("identity", "revoke", "client/app", "--yes", config=self.officer)
         self.set_limits("quota: 20GiB")
