@@ -182,7 +182,7 @@ cluster_start() {
         </dev/null >>"$dir/$name/out" 2>&1 &
     echo $! >"$dir/$name/pid"
     disown
-    # cluster_pid recognizes the process only once it has executed keymootd.
+    # Wait until the launcher has executed keymootd.
     for _ in $(seq 1000); do
         if cluster_has_ended $!; then break; fi
         if grep -qsx keymootd "/proc/$!/comm" && cluster_is_up "$dir" "$name"; then break; fi
@@ -263,8 +263,8 @@ cluster_stop() {
     for name in $(cluster_names "$1"); do
         pid=$(cluster_pid "$1" "$name") || continue
         pids+=("$pid")
-        kill -CONT "$pid"
-        kill -TERM "$pid"
+        kill -CONT "$pid" || continue
+        kill -TERM "$pid" || continue
     done
 
     # cluster_pid does not find a server that is exiting, although it may still hold its ports.

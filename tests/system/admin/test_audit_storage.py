@@ -2,6 +2,7 @@
 """A server reports a damaged audit log and a shortage of space, and stays manageable."""
 
 import contextlib
+import os
 import re
 import secrets
 import shutil
@@ -240,6 +241,7 @@ class Space(AuditTest):
         self.set_limits("quota: 20GiB")
 
         # The records must be on the disk by now, so give the server no chance to write more.
+        self.server.require_running()
         self.server.kill()
         recorded = {record["op"] for record in self.server.audit_records()}
         self.assertLessEqual({"key.suspend", "identity.revoke", "policy.apply"}, recorded)
@@ -285,4 +287,5 @@ class Space(AuditTest):
 
         self.server.process.terminate()
         wait_until(lambda: self.server.process.poll() is not None, "the server has stopped")
+        self.assertIn(self.server.process.returncode, (os.EX_OK, os.EX_SOFTWARE))
         self.server.process = None

@@ -132,8 +132,7 @@ https() {
 stop_daemon() {
     local pid
 
-    [ -s "$1" ] || return 0
-    pid=$(<"$1")
+    pid=$(cat "$1" 2>/dev/null) || return 0
     if kill -"$2" "$pid" 2>/dev/null; then
         wait_until cluster_has_ended "$pid" || kill -KILL "$pid" 2>/dev/null || true
     fi
