@@ -44,11 +44,18 @@ class Browser:
         self.expected_errors = []
         service = Service(shutil.which("chromedriver"))
         self.driver = webdriver.Chrome(service=service, options=options)
-        test.addCleanup(self.driver.quit)
+        test.addCleanup(self._quit)
         test.addCleanup(lambda: test.assertEqual(self.take_errors(), []))
 
         self.resize(WIDE)
         self.driver.get(url)
+
+    def _quit(self):
+        self.driver.quit()
+
+        # Otherwise Selenium's finalizer sends another shutdown request during some later test,
+        # where the name lookup can hang or the port can belong to another browser.
+        self.driver.service.process = None
 
     def take_errors(self):
         entries = self.driver.get_log("browser")
