@@ -29,12 +29,13 @@ cluster_election_ms=300
 
 # Sets $test_port to the first of 100 ports that no other test uses, from KEYMOOT_TEST_PORT on and
 # below the ephemeral range. The lock is held until the test and all its children have exited.
+# It is in /dev/shm because a Debian root shares that directory with this machine, like the ports.
 reserve_ports() {
     local lock
     for test_port in $(seq "${KEYMOOT_TEST_PORT:-20000}" 100 32600); do
-        mkdir -p "/tmp/keymoot-test-ports.$test_port"
-        chmod 755 "/tmp/keymoot-test-ports.$test_port" 2>/dev/null || true
-        exec {lock}<"/tmp/keymoot-test-ports.$test_port"
+        mkdir -p "/dev/shm/keymoot-test-ports.$test_port"
+        chmod 755 "/dev/shm/keymoot-test-ports.$test_port" 2>/dev/null || true
+        exec {lock}<"/dev/shm/keymoot-test-ports.$test_port"
         if flock -n $lock &&
             [ -z "$(ss -Hltn "sport >= $test_port and sport < $((test_port + 100))")" ]; then
             return 0
