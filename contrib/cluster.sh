@@ -13,10 +13,8 @@ cluster_die() {
 cluster_all_names=(a b c d e f g h i)
 cluster_name() { echo "${cluster_all_names[$1 - 1]}"; }
 
-# The caller may redefine these two. cluster_host I prints the address of server I.
-# cluster_launcher NAME prints words to put before the command that starts that server.
+# cluster_host I: prints the address of server I. The caller may redefine it.
 cluster_host() { echo 127.0.0.1; }
-cluster_launcher() { :; }
 
 # cluster_server_conf DIR N_TOTAL I BASEPORT: writes the configuration of server I. Its client port
 # is BASEPORT + I and its peer port is BASEPORT + 50 + I.
@@ -169,25 +167,6 @@ cluster_make() {
     cluster_client_conf "$dir" "$n" "$port" officer "$dir/officer.conf"
     cluster_client_conf "$dir" "$n" "$port" auditor "$dir/auditor.conf"
     echo "$n" >"$dir/size"
-}
-
-# cluster_start DIR NAME: starts one server and records its pid.
-cluster_start() {
-    local dir=$1 name=$2
-    ! cluster_is_up "$dir" "$name" || return 0
-
-    # setsid and disown let the server outlive the terminal and this shell.
-    # shellcheck disable=SC2046 # the launcher is several words
-    setsid $(cluster_launcher "$name") "$bin/keymootd" --config "$dir/$name/server.conf" \
-        </dev/null >>"$dir/$name/out" 2>&1 &
-    echo $! >"$dir/$name/pid"
-    disown
-    # Wait until the launcher has executed keymootd.
-    for _ in $(seq 1000); do
-        if cluster_has_ended $!; then break; fi
-        if grep -qsx keymootd "/proc/$!/comm" && cluster_is_up "$dir" "$name"; then break; fi
-        sleep 0.01
-    done
 }
 
 # cluster_has_ended PID: all threads have exited, so the process holds no port or lock any more.

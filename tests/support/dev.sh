@@ -34,13 +34,22 @@ dev_start() {
     export KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN KEYMOOT_MODULE KEYMOOT_SERVER_PID
 }
 
-# Stops the server. Fails if a sanitizer reported an error in it.
+# Stops the server. Fails if it crashed, or if a sanitizer reported an error in it.
 dev_stop() {
+    local status=0
+
     [ -n "${KEYMOOT_SERVER_PID:-}" ] || return 0
     kill -CONT "$KEYMOOT_SERVER_PID" 2>/dev/null || true
-    { kill "$KEYMOOT_SERVER_PID" 2>/dev/null && wait "$KEYMOOT_SERVER_PID"; } || true
-    grep -qE '(Address|Leak|Thread)Sanitizer:|runtime error:' "$scratch/log" || return 0
-    grep -A 40 -m 1 -E 'WARNING: |ERROR: |runtime error:' "$scratch/log" >&2
+    kill "$KEYMOOT_SERVER_PID" 2>/dev/null || true
+    wait "$KEYMOOT_SERVER_PID" || status=$?
+
+    if grep -qE '(Address|Leak|Thread)Sanitizer:|runtime error:' "$scratch/log"; then
+        grep -A 40 -m 1 -E 'WARNING: |ERROR: |runtime error:' "$scratch/log" >&2
+        return 1
+    fi
+    [ $status -ne 0 ] || return 0
+    tail -n 40 "$scratch/log" >&2
+    echo "keymootd --dev ended with status $status" >&2
     return 1
 }
 

@@ -10,8 +10,8 @@ no_latency_limits=(--use-ms 120000 --change-ms 120000)
 export KEYMOOT_MODULE=$module
 
 # The tests may change these. The last holds words to put before the command.
-start_command="setsid $bin/keymootd --config $c/{server}/server.conf </dev/null"
-start_command+=" >>$c/{server}/out 2>&1 & echo \$! >$c/{server}/pid"
+start_command="$src/tests/support/start-server $scratch/crashes $c/{server}"
+start_command+=" $bin/keymootd --config $c/{server}/server.conf"
 check_command="$bin/keymootd --config $c/{server}/server.conf --check"
 run_prefix='sh -c'
 fault_s=5

@@ -2,10 +2,11 @@
 """The shell suites of clusters: failover, leases, membership, recovery, faults and regions."""
 
 import os
+import subprocess
 
 import pytest
 
-from fixture.environment import BUILD
+from fixture.environment import BUILD, SOURCE
 
 pytestmark = pytest.mark.program("pkcs11-tool")
 
@@ -25,6 +26,21 @@ def test_a_cluster_under_load(run_suite):
     """A short test_many_kills, which CI also runs with the sanitizers."""
     env = {"ROUNDS": 2}
     run_suite("tests/system/cluster/run", "many_kills_cost_no_error_and_no_change", env=env)
+
+
+def test_a_suite_fails_if_a_server_crashed_and_was_started_again():
+    suite = """
+        . tests/support/lib.sh
+        new_cluster 1 $test_port
+        cluster_kill "$scratch/c" a ABRT
+        cluster_wait_ended "$(<"$scratch/c/a/pid")"
+        run_tests start_all_servers
+    """
+    process = subprocess.run(["bash", "-euc", suite], cwd=SOURCE, stdout=subprocess.PIPE, text=True)
+
+    assert "PASS start_all_servers" in process.stdout
+    assert "FAIL a server crashed" in process.stdout
+    assert process.returncode == 1
 
 
 @pytest.mark.namespaces
