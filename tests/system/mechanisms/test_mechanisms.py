@@ -38,14 +38,14 @@ rules:
   - {id: everything, who: anyone, allow: all}
 """
 
-# In wrap mode, all cases of the other mechanisms run by default.
+# All cases of the other mechanisms run by default.
 COSTLY = "RSA|^EC|DSA|ML_KEM"
 
 # Even the basic cases of these are costly.
 VERY_COSTLY = "RSA_PKCS_KEY_PAIR_GEN|SLH_DSA"
 
 # The HSM creates keys with these, so their basic cases run in the other modes too.
-MODE_DEPENDENT = "OAEP|KWP|ECDH"
+MODE_DEPENDENT = "OAEP|ECDH"
 
 
 def documented_mechanisms():
@@ -70,21 +70,17 @@ def case(mode, name=None, needs_minutes=False):
     return pytest.param(*filter(None, [mode, name]), marks=marks)
 
 
-def all_cases_need_minutes(mode, name):
-    return mode != "wrap" or re.search(COSTLY, name)
-
-
 def all_cases():
     for mode, name in itertools.product(HSM_SETTINGS, DOCUMENTED):
         # SoftHSMv2 has no SLH-DSA, so one mode is enough.
         if mode == "wrap" or "SLH_DSA" not in name:
-            yield case(mode, name, all_cases_need_minutes(mode, name))
+            yield case(mode, name, needs_minutes=re.search(COSTLY, name))
 
 
 def basic_cases():
     for mode, name in itertools.product(HSM_SETTINGS, DOCUMENTED):
         is_wanted = mode == "wrap" or re.search(MODE_DEPENDENT, name)
-        if is_wanted and all_cases_need_minutes(mode, name) and not re.search(VERY_COSTLY, name):
+        if is_wanted and re.search(COSTLY, name) and not re.search(VERY_COSTLY, name):
             yield case(mode, name)
 
 
