@@ -179,6 +179,17 @@ def add_alerts(cluster, part):
     wait_until(open_alerts, "the second alert is open")
 
 
+def add_last_use(cluster, user):
+    """The server records uses in the background, and not when it stops."""
+    require_ok(user.sign(made(user.find(LABEL=b"hmac")), mechanism("SHA256_HMAC")))
+    operator = cluster.operator(user.token)
+
+    def is_recorded():
+        return any(key.last_use_ms for key in operator.call(key_list={}).key_list.keys)
+
+    wait_until(is_recorded, "the use is recorded")
+
+
 def add_part(cluster, part):
     apply_policy(cluster, part)
     lease = {"snapshot": "3s", "log": "2s"}[part]
@@ -187,6 +198,7 @@ def add_part(cluster, part):
 
     user = cluster.new_token(part)
     add_keys(cluster, user)
+    add_last_use(cluster, user)
     add_destructions(cluster, user)
     add_approvals(cluster, user)
     add_identities(cluster, part)
