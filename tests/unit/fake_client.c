@@ -247,11 +247,11 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
         p->result_case = KMW__REPLY__RESULT_TOKEN_LIST;
         p->token_list = calloc(1, sizeof(*p->token_list));
         kmw__token_list_reply__init(p->token_list);
-        p->token_list->tokens = calloc(fake.n_tokens + 1, sizeof(Kmw__TokenInfo *));
-        for (unsigned i = 0; i < fake.n_tokens; i++)
+        p->token_list->n_tokens = fake.n_tokens; /* read once: a test may change it meanwhile */
+        p->token_list->tokens = calloc(p->token_list->n_tokens + 1, sizeof(Kmw__TokenInfo *));
+        for (unsigned i = 0; i < p->token_list->n_tokens; i++)
             p->token_list->tokens[i] = token_info(i);
 
-        p->token_list->n_tokens = fake.n_tokens;
         p->token_list->free_slot = FAKE_FREE_SLOT;
         p->token_list->mechanisms = calloc(4, sizeof(Kmw__MechanismInfo *));
         for (unsigned i = 0; i < fake.n_offers; i++) {

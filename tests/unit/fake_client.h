@@ -18,7 +18,7 @@
 
 struct fake {
     unsigned calls[64]; /* by Kmw__Request__OpCase */
-    unsigned n_calls;
+    _Atomic unsigned n_calls;
     unsigned n_disconnects;
     enum km_err failure; /* if set, the next call fails with this error */
     CK_RV refusal;       /* if set, the next reply has this return value */
@@ -30,7 +30,7 @@ struct fake {
     size_t use_len_max; /* the largest data field seen in a CryptoRequest */
     unsigned n_offers;  /* the number of entries in `offers`; 0 reports no mechanisms */
     Kmw__MechanismInfo offers[4];
-    unsigned n_tokens; /* the number of tokens listed, starting at FAKE_SLOT */
+    _Atomic unsigned n_tokens; /* the number of tokens listed, starting at FAKE_SLOT */
 };
 extern struct fake fake;
 

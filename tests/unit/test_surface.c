@@ -494,7 +494,7 @@ static void a_blocking_wait_returns_on_a_slot_event_or_finalize(void **state)
     calls = fake.n_calls;
     assert_int_equal(pthread_create(&waiter.thread, NULL, wait_for_event, &waiter), 0);
 
-    while (__atomic_load_n(&fake.n_calls, __ATOMIC_RELAXED) == calls) /* until its first poll */
+    while (fake.n_calls == calls) /* until its first poll */
         usleep(1000);
     fake.n_tokens = 2;
     assert_int_equal(pthread_join(waiter.thread, NULL), 0);
@@ -505,7 +505,7 @@ static void a_blocking_wait_returns_on_a_slot_event_or_finalize(void **state)
     calls = fake.n_calls;
     assert_int_equal(pthread_create(&waiter.thread, NULL, wait_for_event, &waiter), 0);
 
-    while (__atomic_load_n(&fake.n_calls, __ATOMIC_RELAXED) == calls)
+    while (fake.n_calls == calls)
         usleep(1000);
     usleep(100000);
     calls = fake.n_calls - calls;
