@@ -28,6 +28,8 @@ struct io_put {
     raft_term last_term;
 };
 
+/* --- memory --- */
+
 void *km_io_check_alloc(void *memory)
 {
     if (!memory) {
@@ -38,11 +40,45 @@ void *km_io_check_alloc(void *memory)
     return memory;
 }
 
+static void *heap_malloc(void *data, size_t size)
+{
+    (void)data;
+    return km_io_check_alloc(malloc(size));
+}
+
+static void *heap_calloc(void *data, size_t count, size_t size)
+{
+    (void)data;
+    return km_io_check_alloc(calloc(count, size));
+}
+
+static void *heap_realloc(void *data, void *memory, size_t size)
+{
+    (void)data;
+    return km_io_check_alloc(realloc(memory, size ? size : 1));
+}
+
+static void heap_free(void *data, void *memory)
+{
+    (void)data;
+    free(memory);
+}
+
+/* After a failed allocation, libraft can go on with invalid log entries, so this heap aborts
+ * instead. Only libraft's own disk back end, which is not used, allocates aligned memory. */
+static struct raft_heap heap = {
+    .malloc = heap_malloc,
+    .calloc = heap_calloc,
+    .realloc = heap_realloc,
+    .free = heap_free,
+};
+
 /* --- storage --- */
 
 static int io_init(struct raft_io *io, raft_id id, const char *address)
 {
     (void)address;
+    raft_heap_set(&heap);
     km_io_self(io)->id = id;
     return 0;
 }
