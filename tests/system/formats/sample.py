@@ -27,7 +27,7 @@ from fixture.environment import BUILD, TIMEOUT_S
 SAMPLE = Path(__file__).parent / "sample"
 
 WRITTEN_AT = datetime.datetime(2015, 6, 1, tzinfo=datetime.timezone.utc).timestamp()
-READ_AT = WRITTEN_AT + HOUR
+READ_AT = WRITTEN_AT + HOUR / 2  # well before the invitations expire
 
 # The contents exist twice, under these names: in the snapshot, and in the log entries after it.
 PARTS = ("snapshot", "log")
