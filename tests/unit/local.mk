@@ -237,8 +237,9 @@ tests_unit_test_store_members_LDADD = $(store_libs)
 
 tests_unit_test_store_memory_SOURCES = tests/unit/test_store_memory.c \
 	tests/unit/store_fixture.c
-tests_unit_test_store_memory_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=calloc,--wrap=realloc
-tests_unit_test_store_memory_LDADD = $(store_libs)
+tests_unit_test_store_memory_LDFLAGS = $(AM_LDFLAGS) \
+	-Wl,--wrap=malloc,--wrap=calloc,--wrap=realloc
+tests_unit_test_store_memory_LDADD = $(unit_libs)
 
 tests_unit_test_store_quota_SOURCES = tests/unit/test_store_quota.c \
 	tests/unit/store_fixture.c

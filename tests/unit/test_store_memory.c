@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tests allocation failures. Applying a command must abort with a clear message, since
- * continuing would make the server diverge. A failed snapshot can be retried. Linked with --wrap
- * for calloc and realloc.
+ * Tests allocation failures. In libraft and while a command is applied, they must abort with a
+ * clear message, since continuing would make the server diverge. A failed snapshot can be retried.
+ * Linked with --wrap for malloc, calloc and realloc.
  */
+#include "server/raft/io.h"
 #include "tests/unit/store_fixture.h"
 
 #include <signal.h>
@@ -14,13 +15,21 @@
 #include <unistd.h>
 
 /* The number of allocations that succeed before one fails. -1: none fails. */
+static long malloc_left = -1;
 static long calloc_left = -1;
 static long realloc_left = -1;
 
+void *__real_malloc(size_t size);
 void *__real_calloc(size_t n, size_t size);
 void *__real_realloc(void *old, size_t size);
+void *__wrap_malloc(size_t size);
 void *__wrap_calloc(size_t n, size_t size);
 void *__wrap_realloc(void *old, size_t size);
+
+void *__wrap_malloc(size_t size)
+{
+    return malloc_left >= 0 && malloc_left-- == 0 ? NULL : __real_malloc(size);
+}
 
 void *__wrap_calloc(size_t n, size_t size)
 {
@@ -32,12 +41,12 @@ void *__wrap_realloc(void *old, size_t size)
     return realloc_left >= 0 && realloc_left-- == 0 ? NULL : __real_realloc(old, size);
 }
 
-static const uint8_t registration[] = {0x08, 0x01, 0x82, 0x01, 0x03, 0x0a, 0x01, 'x'};
-
-/* Applies a ClientRegister in a child process, in which allocation number `left` fails. Returns
- * the wait status and the child's standard error. */
-static int apply_in_child(struct km_store *store, long left, char *ret_stderr, size_t size)
+/* Calls `action` in a child process, after setting `*counter` to `left`. Returns false if the
+ * action succeeded, and true if the child aborted with `message`. Any other end fails the test. */
+static bool aborts_in_child(bool (*action)(void *arg), void *arg, long *counter, long left,
+                            const char *message)
 {
+    char text[256];
     int output[2];
     int status;
 
@@ -46,41 +55,78 @@ static int apply_in_child(struct km_store *store, long left, char *ret_stderr, s
     assert_true(pid >= 0);
     if (pid == 0) {
         const struct rlimit no_core = {0, 0};
-        Kml__Result *result = NULL;
         setrlimit(RLIMIT_CORE, &no_core);
         signal(SIGABRT, SIG_DFL); /* bypass cmocka's handler */
         dup2(output[1], STDERR_FILENO);
-        calloc_left = left;
-        _exit(km_store_apply(store, 1, registration, sizeof(registration), &result) ? 1 : 0);
+        *counter = left;
+        _exit(action(arg) ? 0 : 1);
     }
 
     close(output[1]);
-    ssize_t n = read(output[0], ret_stderr, size - 1);
-    ret_stderr[n > 0 ? n : 0] = 0;
+    ssize_t n = read(output[0], text, sizeof(text) - 1);
+    text[n > 0 ? n : 0] = 0;
     close(output[0]);
     assert_int_equal(waitpid(pid, &status, 0), pid);
-    return status;
+    if (WIFEXITED(status) && WEXITSTATUS(status) == 0)
+        return false;
+
+    assert_true(WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
+    assert_non_null(strstr(text, message));
+    return true;
+}
+
+static bool register_client(void *store)
+{
+    static const uint8_t command[] = {0x08, 0x01, 0x82, 0x01, 0x03, 0x0a, 0x01, 'x'};
+    Kml__Result *result = NULL;
+
+    return km_store_apply(store, 1, command, sizeof(command), &result) == KM_OK;
 }
 
 static void a_command_that_cannot_be_applied_stops_the_process(void **state)
 {
     (void)state;
     struct fixture f;
-    char output[256];
     long left = 0;
 
     fixture_init(&f);
-    for (;; left++) {
-        int status = apply_in_child(f.store, left, output, sizeof(output));
-        if (WIFEXITED(status) && WEXITSTATUS(status) == 0)
-            break; /* all allocations succeeded */
-
-        assert_true(WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
-        assert_non_null(strstr(output, "out of memory while applying the log"));
-    }
+    while (aborts_in_child(register_client, f.store, &calloc_left, left,
+                           "out of memory while applying the log"))
+        left++;
 
     assert_true(left >= 3); /* the session, its identity and the result */
     fixture_fini(&f);
+}
+
+static unsigned short disk_capacity(struct km_disk *disk)
+{
+    (void)disk;
+    return 0;
+}
+
+static bool allocate_through_libraft(void *arg)
+{
+    (void)arg;
+    return raft_malloc(1) && raft_calloc(1, 1) && raft_realloc(raft_malloc(1), 2);
+}
+
+static void a_failed_allocation_in_libraft_stops_the_process(void **state)
+{
+    (void)state;
+    const struct km_disk_ops ops = {.capacity = disk_capacity};
+    struct km_disk disk = {.ops = &ops};
+    struct km_disk_state loaded = {.start_index = 1};
+    long *counters[] = {&malloc_left, &calloc_left, &realloc_left};
+    struct km_io *io = NULL;
+
+    assert_int_equal(km_io_new(NULL, &disk, &loaded, NULL, NULL, &io), KM_OK);
+    assert_int_equal(km_io_raft(io)->init(km_io_raft(io), 1, "a"), 0);
+
+    for (size_t i = 0; i < sizeof(counters) / sizeof(*counters); i++)
+        assert_true(
+            aborts_in_child(allocate_through_libraft, NULL, counters[i], 0, "raft: out of memory"));
+
+    km_io_free(io);
 }
 
 static void a_snapshot_can_be_retried_after_running_out_of_memory(void **state)
@@ -138,6 +184,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_command_that_cannot_be_applied_stops_the_process),
+        cmocka_unit_test(a_failed_allocation_in_libraft_stops_the_process),
         cmocka_unit_test(a_snapshot_can_be_retried_after_running_out_of_memory),
         cmocka_unit_test(creating_a_store_fails_without_memory),
     };
