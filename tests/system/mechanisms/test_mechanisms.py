@@ -39,7 +39,7 @@ rules:
 """
 
 # All cases of the other mechanisms run by default.
-COSTLY = "RSA|^EC|DSA|ML_KEM"
+COSTLY = "RSA|ECDSA|ECDH|^EC_KEY_PAIR_GEN$|_DSA|ML_KEM"
 
 # Even the basic cases of these are costly.
 VERY_COSTLY = "RSA_PKCS_KEY_PAIR_GEN|SLH_DSA"
