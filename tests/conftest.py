@@ -6,6 +6,7 @@ A test runs unless one of its marks names a need that this run does not meet (fi
 
 import os
 import signal
+import threading
 
 import pytest
 
@@ -41,9 +42,11 @@ def pytest_configure(config):
 
     # A shell starts background commands with SIGINT and SIGQUIT ignored, and the programs under
     # test would inherit that. SIGTERM interrupts like Ctrl-C, so that tests stop their servers.
-    signal.signal(signal.SIGQUIT, signal.SIG_DFL)
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)
+    # Only the main thread can set handlers, and with -v, xdist may start a worker in another one.
+    if threading.current_thread() is threading.main_thread():
+        signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, signal.default_int_handler)
 
     # The workers inherit this environment. A cluster of the user's must never be the target.
     if not is_worker(config):
