@@ -176,8 +176,7 @@ class Addresses(AddressTest):
         self.assertEqual(web.getresponse().status, 200)
 
         self.cluster.run("cluster", "remove", "--id", "2", "--yes")
-        b.process.wait()
-        b.process = None
+        b.wait_for_exit()
         pki = ["--dir", self.cluster.directory / "pki", "--role", "server", "--name", "b"]
         subprocess.check_output([BUILD / "keymoot", "pki", "issue", "--force", *pki])
         start_successor(self.cluster, b, 4)

@@ -286,6 +286,4 @@ class Space(AuditTest):
         wait_until(lambda: "futex" in wchan.read_text(), "the event loop waits for the disk")
 
         self.server.process.terminate()
-        wait_until(lambda: self.server.process.poll() is not None, "the server has stopped")
-        self.assertIn(self.server.process.returncode, (os.EX_OK, os.EX_SOFTWARE))
-        self.server.process = None
+        self.assertIn(self.server.wait_for_exit(), (os.EX_OK, os.EX_SOFTWARE))

@@ -248,8 +248,7 @@ class Interruptions(BootstrapTest):
     def test_a_join_can_be_resumed_after_all_earlier_members_have_left(self):
         self.pause_join_until_another_server_leads()
         succeeded(self.administer("operator", "cluster", "remove", "--id", "1", "--yes"))
-        self.a.process.wait(TIMEOUT_S)  # a removed server stops
-        self.a.process = None
+        self.a.wait_for_exit()  # a removed server stops
         invitation = self.invite(self.b)
 
         self.assert_fails(self.try_join(self.b, invitation), "is not running")

@@ -22,8 +22,7 @@ class History(ClusterTest):
             self.assertEqual(process.returncode, 0, process.stderr)
 
     def assert_excluded(self, cluster, server, reason):
-        self.assertEqual(server.process.wait(TIMEOUT_S), 1)
-        server.process = None
+        self.assertEqual(server.wait_for_exit(), 1)
         self.assertRegex(server.log(), f"must stop.*{reason}")
         wait_until(lambda: reason in cluster.run("cluster", "status"), "the status has the reason")
 
@@ -78,8 +77,7 @@ class History(ClusterTest):
         for server in b, c:
             server.start()
         for server in b, c:
-            self.assertEqual(server.process.wait(TIMEOUT_S), 1)
-            server.process = None
+            self.assertEqual(server.wait_for_exit(), 1)
             self.assertIn("`keymoot recover` on server 1 has replaced", server.log())
         self.assert_ok(cluster.connect(token=user.token, server=a).login().encrypt(key))
 

@@ -61,9 +61,7 @@ class FairShare(ClusterTest):
         self.assertLess(count_answered(flood), len(flood) // 2)
 
         # An orderly stop would work through the backlog first.
-        self.server.process.kill()
-        self.server.process.wait()
-        self.server.process = None
+        self.server.kill()
 
     def test_many_connections_do_not_bypass_the_share_of_the_queue(self):
         files, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
