@@ -165,18 +165,23 @@ starve_off() {
     kill -CONT "$(cluster_pid "$c" "$1")"
 }
 
-# limit nofile|data: limits the process to 3/4 of its current descriptors, or to its current memory.
+# limit nofile|data: limits the process to two connections, or to its current memory. Idle clients do
+# not reconnect, so the limit is one that the links to the other servers reach by themselves.
 limit_on() {
-    local pid now
+    local pid now connections
     pid=$(cluster_pid "$c" "$1")
     case $2 in
-    nofile) now=$(($(count_descriptors "$pid") * 3 / 4)) ;;
+    nofile)
+        connections=$(ip netns exec "$(ns "$1")" ss -Ht state established | wc -l)
+        now=$(($(count_descriptors "$pid") - connections + 2))
+        ;;
     data) now=$(($(awk '/^VmData/ {print $2}' "/proc/$pid/status") * 1024)) ;;
     esac
     prlimit --pid "$pid" "--$2=$now"
     # Clients reconnect, which needs more resources.
     ip netns exec "$(ns "$1")" ss -HKt state established >/dev/null
 }
+has_descriptors() { [ "$(count_descriptors "$1")" -ge "$2" ]; }
 limit_seen() {
     local pid limit used
     pid=$(cluster_pid "$c" "$1") || {
@@ -186,8 +191,9 @@ limit_seen() {
     case $2 in
     nofile)
         limit=$(awk '/^Max open files/ {print $4}' "/proc/$pid/limits")
-        used=$(count_descriptors "$pid")
-        [ "$used" -ge $((limit - 1)) ] && echo "all $limit descriptors in use"
+        # The wait is short, because the other fault of a pair may have restarted the server.
+        wait_timeout_s=10 wait_until has_descriptors "$pid" $((limit - 1)) 2>/dev/null &&
+            echo "all $limit descriptors in use"
         ;;
     data)
         limit=$(awk '/^Max data size/ {print $4}' "/proc/$pid/limits")
