@@ -175,7 +175,10 @@ limit_on() {
         connections=$(ip netns exec "$(ns "$1")" ss -Ht state established | wc -l)
         now=$(($(count_descriptors "$pid") - connections + 2))
         ;;
-    data) now=$(($(awk '/^VmData/ {print $2}' "/proc/$pid/status") * 1024)) ;;
+    data)
+        now=$(($(awk '/^VmData/ {print $2}' "/proc/$pid/status") * 1024))
+        touch "$c/$1/memory-is-limited"
+        ;;
     esac
     prlimit --pid "$pid" "--$2=$now"
     # Clients reconnect, which needs more resources.
