@@ -165,8 +165,8 @@ starve_off() {
     kill -CONT "$(cluster_pid "$c" "$1")"
 }
 
-# limit nofile|data: limits the process to two connections, or to its current memory. Idle clients do
-# not reconnect, so the limit is one that the links to the other servers reach by themselves.
+# limit nofile|data: limits the process to two connections, or to its current memory. Idle clients
+# do not reconnect, so the limit is one that the links to the other servers reach by themselves.
 limit_on() {
     local pid now connections
     pid=$(cluster_pid "$c" "$1")
