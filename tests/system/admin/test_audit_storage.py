@@ -135,6 +135,11 @@ class Space(AuditTest):
         free = shutil.disk_usage(self.data).free - self.metric("audit_disk_reserve_bytes")
         (self.data / "filler").write_bytes(bytes(free - int(mib * MIB)))
 
+    def leave_space_for_emergencies_only(self):
+        """Fills the disk to below the audit log's floor of 5 MiB, but above Raft's reserve."""
+        with open(self.data / "filler", "ab") as file:
+            file.write(bytes(max(0, shutil.disk_usage(self.data).free - int(4.8 * MIB))))
+
     def is_compressed(self):
         """True if no segment is complete but not yet compressed, with a quota of 1 MiB."""
         with contextlib.suppress(FileNotFoundError):
@@ -179,8 +184,7 @@ class Space(AuditTest):
 
         # The server first gives up its reserve file, and then refuses ordinary commands.
         def is_refusing():
-            with open(self.data / "filler", "ab") as file:
-                file.write(bytes(max(0, shutil.disk_usage(self.data).free - int(4.8 * MIB))))
+            self.leave_space_for_emergencies_only()
             return officer.call_once(token_unlock={}).verdict
 
         officer = self.cluster.officer(self.user.token)
@@ -249,9 +253,14 @@ class Space(AuditTest):
     def test_administrators_cannot_take_the_space_that_raft_needs(self):
         self.start(tmpfs_mib=16)
         auditor, operator = self.cluster.auditor(), self.cluster.operator()
-        (self.data / "filler").write_bytes(bytes(shutil.disk_usage(self.data).free - 5 * MIB + 1))
+
+        # SQLite frees space whenever it truncates its journal, so each round fills the disk again.
+        def is_below_the_floor():
+            self.leave_space_for_emergencies_only()
+            return 0 < self.metric("audit_disk_free_bytes") < 5 * MIB
+
+        wait_until(is_below_the_floor, "the server has measured its disk")
         self.assert_reported("leaves")
-        wait_until(lambda: self.metric("audit_disk_free_bytes") < 5 * MIB, "the disk is measured")
 
         def log_size():
             return sum(path.stat().st_size for path in self.data.glob("audit/*.jsonl*"))
