@@ -215,6 +215,11 @@ all_servers_are_up() {
         [.[].servers[]] | any(.leader) and ($names / "\n") - map(select(.up).name) == []'
 }
 
+# A connected server serves only once it has a lease.
+all_serve() {
+    cluster_status "$scratch/c" | jq -es '[.[].servers[].serving] | any and all'
+}
+
 # run_tests NAME...: runs each function as a test case. Fails if any of them failed.
 # If KEYMOOT_TEST_CASE is set, only the case of that name runs.
 run_tests() {

@@ -211,7 +211,8 @@ class Addresses(AddressTest):
 
         self.cluster.start()
         self.assert_replicates(*servers)
-        self.assertTrue(all(self.cluster.member_status(server)["serving"] for server in servers))
+        for server in servers:
+            self.cluster.wait_until_serving(server)
         self.cluster.run("hsm", "status", config=servers[0].config)
 
     def test_silently_dropped_connections_are_replaced_and_freed(self):

@@ -19,14 +19,11 @@ class LeaderTest(ClusterTest):
         self.assertIn(text, process.stdout + process.stderr)
         self.assertEqual(process.returncode, status)
 
-    def wait_serving(self, server):
-        wait_until(lambda: self.cluster.member_status(server)["serving"], f"{server.name} serves")
-
 
 class Transfer(LeaderTest):
     def test_leadership_moves_to_a_server_or_a_zone(self):
         for option, server in zip(("--server", "--zone"), self.followers):
-            self.wait_serving(server)
+            self.cluster.wait_until_serving(server)
             self.assert_exits(self.transfer(option, server.name), 0, f"server {server.name} in")
             self.assertEqual(self.cluster.status(server).leader, server.id)
 
@@ -69,7 +66,7 @@ class PreferredZone(LeaderTest):
         self.assert_exits(self.prefer(preferred.name), 0, "preferred leader zone")
         wait_until(lambda: self.cluster.leader() is preferred, "the preferred zone leads")
 
-        self.wait_serving(other)
+        self.cluster.wait_until_serving(other)
         start = time.monotonic()
         self.assert_exits(self.transfer("--server", other.name), 0, "leadership will return")
         wait_until(lambda: self.cluster.leader() is preferred, "the preferred zone leads again")

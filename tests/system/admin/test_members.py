@@ -118,6 +118,7 @@ class Servers(MembersTest):
         reissue(cluster, self.c)
         self.c.start()
         wait_until_bound(cluster)
+        cluster.wait_until_serving(self.c)
         cluster.run("cluster", "transfer-leader", "--server", "c")
 
         members.replace(cluster, self.b)

@@ -8,7 +8,7 @@ class Status(ClusterTest):
     def test_a_server_without_a_majority_is_up_but_not_serving(self):
         cluster = self.start_cluster(2)
         a, b = cluster.servers
-        wait_until(lambda: cluster.member_status(a)["serving"], "server a serves")
+        cluster.wait_until_serving(a)
 
         b.kill()
 
@@ -51,7 +51,7 @@ class Status(ClusterTest):
     def test_a_server_whose_hsm_is_not_in_use_says_so(self):
         cluster = self.start_cluster(hsm=True)
         (server,) = cluster.servers
-        wait_until(lambda: cluster.member_status(server)["serving"], "the server serves")
+        cluster.wait_until_serving(server)
 
         server.stop()
         (server.directory / "hsm" / "pin").write_text("wrong-pin\n")

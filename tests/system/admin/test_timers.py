@@ -80,7 +80,7 @@ class Timers(ClusterTest):
             server.start()
 
         for server in cluster.servers:
-            wait_until(lambda: cluster.member_status(server)["serving"], f"{server.name} serves")
+            cluster.wait_until_serving(server)
         self.assertEqual(settings(cluster), before)
 
     def test_a_follower_with_a_hung_disk_does_not_block_revocations(self):

@@ -34,6 +34,7 @@ planned_victim() { sed -n 's/^kill-server, on server \(.\):.*/\1/p' "$messages";
 kill_server_is_planned_for_a_follower() {
     local leader
     for leader in $(cluster_names "$c"); do
+        wait_until all_serve
         "$bin/keymoot" cluster transfer-leader --config "$c/operator.conf" --server "$leader" \
             >/dev/null
 

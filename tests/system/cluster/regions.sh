@@ -66,8 +66,6 @@ keymoot_in() { in_region "$1" "$bin/keymoot" "${@:2}" --config "$(region_conf "$
 # officer_in REGION ARGUMENT...: runs an officer's command there.
 officer_in() { in_region "$1" "$bin/keymoot" "${@:2}" --config "$(region_conf "$1" officer)"; }
 
-all_serve() { cluster_status "$c" | jq -e '[.servers[].serving] | all'; }
-
 # Replaces the cluster with a new one, which has the token "shared" and the keys of keymoot-bench.
 new_regional_cluster() {
     local name role
