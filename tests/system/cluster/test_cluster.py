@@ -59,7 +59,15 @@ def test_script(run_suite, subject):
 @pytest.mark.namespaces
 @pytest.mark.program("nft", "ethtool")
 def test_the_faults_that_have_found_bugs(run_suite):
-    run_suite("tests/system/cluster/faults", "kill-leader", "pause-leader", "no-memory")
+    run_suite("tests/system/cluster/faults", "kill-leader", "pause-leader")
+
+
+@pytest.mark.no_sanitizer
+@pytest.mark.namespaces
+@pytest.mark.program("nft", "ethtool")
+def test_a_follower_without_memory(run_suite):
+    """A sanitizer ends the process when it cannot map memory for its own records."""
+    run_suite("tests/system/cluster/faults", "no-memory")
 
 
 @pytest.mark.minutes
