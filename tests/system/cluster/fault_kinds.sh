@@ -251,11 +251,14 @@ disk_on() {
         cluster_kill "$c" "$1" KILL
         ;;
     abort) mount -o remount,abort "$data" ;;
-    fill) # the server notices only when it has used up the free space inside its files
-        dd if=/dev/zero of="$data/filler" bs=64k 2>/dev/null || true
-        wait_until grep -q "no space left on the disk" "$c/$1/log" || true
-        ;;
+    fill) wait_until fill_disk "$1" || true ;;
     esac
+}
+
+# Succeeds if the server has paused. It first frees its reserve file, so the caller repeats this.
+fill_disk() {
+    dd if=/dev/zero bs=4k >>"$c/$1/data/filler" 2>/dev/null || true
+    [ -n "$(disk_seen "$1" fill)" ]
 }
 disk_seen() {
     case $2 in
@@ -263,7 +266,7 @@ disk_seen() {
         ! cluster_is_up "$c" "$1" && echo "$(du -k "$c/$1/disk.left" | cut -f1) KiB were on disk"
         ;;
     abort) ! cluster_is_up "$c" "$1" && last_error "$1" ;;
-    fill) grep "no space left on the disk" "$c/$1/log" | tail -1 | cut -c1-160 ;;
+    fill) logged "$1" "no space left on the disk" | tail -1 ;;
     esac
 }
 disk_off() {
