@@ -9,7 +9,7 @@
  *     INTERRUPT_NO_TMPFILE  if set, O_TMPFILE is not supported, as on NFS
  *
  * SoftHSMv2's token directory stands for the inside of a device, so calls on it are not counted.
- * Writes through stdio do not pass through these functions.
+ * Nor are those on gcov's counter files. Writes through stdio do not pass through these functions.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -47,7 +47,7 @@ static long count_call(void)
 /* Returns true, with errno set, if this call on `path` must fail. */
 static bool fails_on_path(const char *path)
 {
-    if (strstr(path, "/tokens/") || strncmp(path, "/memfd:", 7) == 0)
+    if (strstr(path, "/tokens/") || strstr(path, ".gcda") || strncmp(path, "/memfd:", 7) == 0)
         return false;
 
     long number = count_call();
