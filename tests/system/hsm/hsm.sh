@@ -54,7 +54,12 @@ log_count_exceeds() { [ "$(log_count "$1" "$2")" -gt "$3" ]; }
 
 # wait_hsm NAME STATE: waits until the log last reported the HSM as "in use" or "unavailable".
 wait_hsm() { wait_until prints "is $2" hsm_last_state "$1"; }
-hsm_last_state() { grep -oE 'the HSM [^ ]+ is (in use|unavailable)' "$c/$1/log" | tail -n 1; }
+
+# The log continues across restarts, so only the lines of the running process count.
+hsm_last_state() {
+    grep -F "keymootd[$(<"$c/$1/pid")]" "$c/$1/log" |
+        grep -oE 'the HSM [^ ]+ is (in use|unavailable)' | tail -n 1
+}
 
 # A test case for both modes: imports a private key with C_CreateObject and an AES key with
 # C_UnwrapKey.
