@@ -40,12 +40,23 @@ site_start() {
     rotation_step nginx-request.sh NEW_VERSION=1
     site_certify "$scratch/etc/old.crt"
     cp "$scratch/etc/old.crt" "$scratch/etc/$site_key.crt"
+    site_resume
+}
 
+# Starts nginx with the old certificate, and the clients.
+site_resume() {
     nginx_start "$site_method" off "$site_key"
     loops_begin
     loop one https "$web" "$site_ca.crt"
     loop two https "$web" "$site_ca.crt"
     site_survives old
+}
+
+# Stops the clients, and then nginx.
+site_pause() {
+    : >"$scratch/stop"
+    wait "${loop_pids[@]}"
+    nginx_stop
 }
 
 site_serves() {
@@ -183,7 +194,10 @@ nginx_rotates_by_label_with_the_engine() {
 nginx_rotates_by_label_once_the_key_has_an_id() {
     site_start provider late-id EC:prime256v1
     site_prepare
-    site_reload rotation_step nginx-set-id.sh ID=b4
+
+    site_pause
+    rotation_step nginx-set-id.sh ID=b4
+    site_resume
     site_rotate_by_label
 }
 
