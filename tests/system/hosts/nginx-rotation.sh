@@ -52,11 +52,19 @@ site_resume() {
     site_survives old
 }
 
+# Stops nginx, which must not have logged a failure.
+site_stop() {
+    nginx_stop
+    ! grep -E 'SSL_do_handshake\(\) failed|\[emerg\]|exited on signal (6|11)' \
+        "$scratch/nginx/error.log" || fail "nginx logged a failure"
+}
+
 # Stops the clients, and then nginx.
 site_pause() {
     : >"$scratch/stop"
     wait "${loop_pids[@]}"
-    nginx_stop
+    [ "$(bad_so_far)" -eq 0 ] || fail "$(bad_so_far) connections failed"
+    site_stop
 }
 
 site_serves() {
@@ -144,9 +152,7 @@ site_retire() {
     site_survives new
     leader_dies 10
 
-    nginx_stop
-    ! grep -E 'SSL_do_handshake\(\) failed|\[emerg\]|exited on signal (6|11)' \
-        "$scratch/nginx/error.log" || fail "nginx logged a failure"
+    site_stop
     note "$(grep -c 'exited on signal 9' "$scratch/nginx/error.log") workers were killed"
 }
 
