@@ -71,6 +71,7 @@ def test_a_follower_without_memory(run_suite):
 
 
 @pytest.mark.minutes
+@pytest.mark.no_sanitizer
 @pytest.mark.namespaces
 @pytest.mark.program("nft", "ethtool", "softhsm2-util")
 def test_all_faults(run_suite):
