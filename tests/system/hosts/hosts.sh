@@ -206,16 +206,10 @@ good_calls() {
 }
 show_failed() { cat "$scratch"/failed.* 2>/dev/null | sed -n 1,40p; }
 
-# leader_dies CALLS [BROKEN]: waits for CALLS successful calls, kills the leader, waits for as many
-# again and ends the loops. Only the BROKEN calls that the test broke earlier may have failed.
-leader_dies() {
-    local min=$1 broken=${2:-0} before leader pid
-    good_calls "$min"
-    leader=$(current_leader)
-    before=$(good_so_far)
-    cluster_kill "$scratch/c" "$leader" KILL
-    wait_until another_leads "$leader" || fail "no new leader was elected"
-    good_calls $(($(good_so_far) + min))
+# loops_end [BROKEN]: ends the loops. Only the BROKEN calls that the test broke may have failed.
+loops_end() {
+    local broken=${1:-0} pid
+
     : >"$scratch/stop"
     for pid in "${loop_pids[@]}"; do
         wait "$pid" || {
@@ -224,12 +218,25 @@ leader_dies() {
         }
     done
     trap - EXIT
-    note "$before calls before the leader ($leader) was killed," \
-        "$(($(good_so_far) - before)) after, $(($(bad_so_far) - broken)) failed"
+
     [ "$(bad_so_far)" -eq "$broken" ] || {
         show_failed
         fail "$(($(bad_so_far) - broken)) calls failed"
     }
+}
+
+# leader_dies CALLS [BROKEN]: waits for CALLS successful calls, kills the leader, waits for as many
+# again and ends the loops.
+leader_dies() {
+    local min=$1 broken=${2:-0} before leader
+    good_calls "$min"
+    leader=$(current_leader)
+    before=$(good_so_far)
+    cluster_kill "$scratch/c" "$leader" KILL
+    wait_until another_leads "$leader" || fail "no new leader was elected"
+    good_calls $(($(good_so_far) + min))
+    loops_end "$broken"
+    note "$before calls before the leader ($leader) was killed, $(($(good_so_far) - before)) after"
     cluster_start "$scratch/c" "$leader"
     cluster_wait "$scratch/c"
 }

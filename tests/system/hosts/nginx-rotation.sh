@@ -59,14 +59,6 @@ site_stop() {
         "$scratch/nginx/error.log" || fail "nginx logged a failure"
 }
 
-# Stops the clients, and then nginx.
-site_pause() {
-    : >"$scratch/stop"
-    wait "${loop_pids[@]}"
-    [ "$(bad_so_far)" -eq 0 ] || fail "$(bad_so_far) connections failed"
-    site_stop
-}
-
 site_serves() {
     local served
     served=$(openssl s_client -connect "127.0.0.1:$web" </dev/null 2>/dev/null | openssl x509)
@@ -181,7 +173,14 @@ nginx_rotates_by_id() {
 nginx_rotates_a_key_without_an_id() {
     site_start provider no-id rsa:2048
     site_prepare
-    grep -q 'version 1 has no CKA_ID' "$scratch/prepared" || fail "there was no warning"
+
+    # Setting the id under a running nginx breaks its workers, so neither message may advise that.
+    grep -q 'version 1 has no CKA_ID.*stop them' "$scratch/prepared" ||
+        fail_with_log "$scratch/prepared" "there was no warning"
+    not as_officer key uri --token shared --label no-id --version 1 2>"$scratch/refused"
+    grep -q 'while its applications are stopped' "$scratch/refused" ||
+        fail_with_log "$scratch/refused" "the remedy is missing"
+
     site_rotate_by_id
 }
 
@@ -201,7 +200,8 @@ nginx_rotates_by_label_once_the_key_has_an_id() {
     site_start provider late-id EC:prime256v1
     site_prepare
 
-    site_pause
+    loops_end
+    site_stop
     rotation_step nginx-set-id.sh ID=b4
     site_resume
     site_rotate_by_label
