@@ -8,8 +8,8 @@ results=${KEYMOOT_BUILD:-$here/../../../build}/faults.results
 
 # last_of NAME: prints the last two columns of that fault's row.
 last_of() {
-    awk -F'|' -v name="$1" '$1 == name {printf "%s | %s, %s: %s\n", $4, $2, $3, $5; exit}' \
-        "$results" | grep . ||
+    awk -F'|' -v name="$1" '$1 == name {printf "%s | %s, %s: %s\n", $4, $2, $3, $5}' "$results" |
+        tail -n 1 | grep . ||
         sed -n "s/^| [^|]*|[^|]*|[^|]*| \`$1\` | \(.*\) |\$/\1/p" "$page" 2>/dev/null | grep . ||
         echo "- | has not run"
 }
