@@ -147,6 +147,13 @@ wait_until() {
     done
 }
 
+# log_count NAME TEXT: prints how many lines of the server's log match.
+log_count() { grep -c "$2" "$scratch/c/$1/log" || true; }
+
+# wait_log_count NAME TEXT COUNT: waits until more than COUNT lines match.
+wait_log_count() { wait_until log_count_exceeds "$@"; }
+log_count_exceeds() { [ "$(log_count "$1" "$2")" -gt "$3" ]; }
+
 # audit_lines DATA_DIR: prints the records of a server's own audit log.
 audit_lines() {
     find "$1/audit" -maxdepth 1 -name '*.jsonl' -o -name '*.jsonl.zst' | sort | xargs -r zstd -dcf

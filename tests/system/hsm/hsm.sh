@@ -46,12 +46,6 @@ make_key() {
     export_public_key "$1"
 }
 
-# log_count NAME TEXT: prints how many lines of the server's log match.
-log_count() { grep -c "$2" "$c/$1/log" || true; }
-# wait_log_count NAME TEXT COUNT: waits until more than COUNT lines match.
-wait_log_count() { wait_until log_count_exceeds "$@"; }
-log_count_exceeds() { [ "$(log_count "$1" "$2")" -gt "$3" ]; }
-
 # wait_hsm NAME STATE: waits until the log last reported the HSM as "in use" or "unavailable".
 wait_hsm() { wait_until prints "is $2" hsm_last_state "$1"; }
 
