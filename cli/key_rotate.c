@@ -157,11 +157,12 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
     bool replaces_current =
         is_new && command->is_compromised && command->version == show->key->key_version;
     bool needs_promotion = show->mode == KMW__ROTATION_MODE__ROTATION_STAGED && !replaces_current;
+    bool is_found_by_id = show->mode != KMW__ROTATION_MODE__ROTATION_TRANSPARENT;
     char id[KM_HEX_SIZE(KEY_ID_MAX)];
 
     printf("Version %u %s (%s rotation", version->key_version,
            is_new ? "was created" : "exists already", mode_name(command->after));
-    if (show->mode != KMW__ROTATION_MODE__ROTATION_TRANSPARENT)
+    if (is_found_by_id)
         printf(", CKA_ID %s", id_text(version, id));
     puts(").");
 
@@ -184,7 +185,7 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         puts("Run `keymoot key promote` to make it the current version.");
 
     printf("Version %u is still the current version.\n", show->key->key_version);
-    if (show->key->cka_id.len == 0)
+    if (is_found_by_id && show->key->cka_id.len == 0)
         km_log(KM_LOG_WARN,
                "version %u has no CKA_ID, so applications cannot find it again after a promotion, "
                "not even in a new worker process; first switch them to the new version's id, or "

@@ -137,6 +137,16 @@ class Uris(KeyTest):
         self.assertEqual(mistake.returncode, EXIT_USAGE)
         self.assertNotIn(USER_PIN.decode(), mistake.stdout + mistake.stderr)
 
+    def test_nobody_is_told_to_set_the_id_of_a_previous_version(self):
+        """The guide's commands select by label, and would change the current version's id."""
+        self.start()
+        self.user.generate_ec({"LABEL": b"k"}, LABEL=b"k")
+        self.ok("rotate", "--label", "k", "--mode", "staged")
+        self.ok("promote", "--label", "k")
+
+        remedy = "that version; select the current version with --label alone\n"
+        self.assert_fails(EXIT_REFUSED, remedy, "uri", "--label", "k", "--version", "1")
+
     def test_out_replaces_only_a_file_of_the_same_kind(self):
         self.start()
         self.create("tls", "--algorithm", "ec-p256")

@@ -284,6 +284,14 @@ class Backups(CommandCase):
         self.reconnect()
         self.assert_ok(self.decrypt(key, newer))
 
+    def test_a_transparent_key_needs_no_id(self):
+        self.start(classes(gcm="mode: transparent, backup_first: true"))
+        self.user.generate_aes(LABEL=b"gcm")
+
+        process = self.attempt("rotate", "gcm")
+        self.assertIn("Version 1 is still the current version", process.stdout)
+        self.assertNotIn("CKA_ID", process.stderr)
+
     def test_a_backup_promotes_neither_a_staged_nor_a_retired_version(self):
         demand = "backup_first: true"
         self.start(classes(tls=f"mode: staged, {demand}", gcm=f"mode: versioned, {demand}"))

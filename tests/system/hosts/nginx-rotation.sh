@@ -174,12 +174,9 @@ nginx_rotates_a_key_without_an_id() {
     site_start provider no-id rsa:2048
     site_prepare
 
-    # Setting the id under a running nginx breaks its workers, so neither message may advise that.
+    # Setting the id under a running nginx breaks its workers, so the warning must not advise that.
     grep -q 'version 1 has no CKA_ID.*stop them' "$scratch/prepared" ||
         fail_with_log "$scratch/prepared" "there was no warning"
-    not as_officer key uri --token shared --label no-id --version 1 2>"$scratch/refused"
-    grep -q 'while its applications are stopped' "$scratch/refused" ||
-        fail_with_log "$scratch/refused" "the remedy is missing"
 
     site_rotate_by_id
 }
