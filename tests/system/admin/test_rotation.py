@@ -284,13 +284,15 @@ class Backups(CommandCase):
         self.reconnect()
         self.assert_ok(self.decrypt(key, newer))
 
-    def test_a_transparent_key_needs_no_id(self):
-        self.start(classes(gcm="mode: transparent, backup_first: true"))
-        self.user.generate_aes(LABEL=b"gcm")
+    def test_only_a_transparent_key_needs_no_id(self):
+        demand = "backup_first: true"
+        self.start(classes(gcm=f"mode: transparent, {demand}", data=f"mode: versioned, {demand}"))
 
-        process = self.attempt("rotate", "gcm")
-        self.assertIn("Version 1 is still the current version", process.stdout)
-        self.assertNotIn("CKA_ID", process.stderr)
+        for label, needs_id in (("gcm", False), ("data", True)):
+            self.user.generate_aes(LABEL=label.encode(), **GCM_ONLY)
+            process = self.attempt("rotate", label)
+            self.assertIn("Version 1 is still the current version", process.stdout)
+            self.assertEqual("has no CKA_ID" in process.stderr, needs_id, process.stderr)
 
     def test_a_backup_promotes_neither_a_staged_nor_a_retired_version(self):
         demand = "backup_first: true"
