@@ -58,10 +58,16 @@ static void *heap_realloc(void *data, void *memory, size_t size)
     return km_io_check_alloc(realloc(memory, size ? size : 1));
 }
 
+/* libraft gets this counter's address in place of the batch of received entries (bug V). */
+static _Thread_local unsigned n_batch_frees;
+
 static void heap_free(void *data, void *memory)
 {
     (void)data;
-    free(memory);
+    if (memory == &n_batch_frees)
+        n_batch_frees++;
+    else
+        free(memory);
 }
 
 /* After a failed allocation, libraft can go on with invalid log entries, so this heap aborts
@@ -72,6 +78,25 @@ static struct raft_heap heap = {
     .realloc = heap_realloc,
     .free = heap_free,
 };
+
+enum km_err km_io_deliver(struct km_io *io, struct raft_message *message)
+{
+    void *batch = NULL;
+
+    if (message->type == RAFT_APPEND_ENTRIES) {
+        for (unsigned i = 0; i < message->append_entries.n_entries; i++) {
+            batch = message->append_entries.entries[i].batch;
+            message->append_entries.entries[i].batch = &n_batch_frees;
+        }
+    }
+
+    n_batch_frees = 0;
+    io->recv(&io->raft_io, message);
+
+    /* libraft has copied the entries that it keeps. Its only sign of failure is the second free. */
+    raft_free(batch);
+    return n_batch_frees > 1 ? KM_ERR_CORRUPT : KM_OK;
+}
 
 /* --- storage --- */
 

@@ -68,7 +68,8 @@ void km_io_step_down(struct km_io *io);
 /* Decodes a Raft message from server `id`, whose address in the configuration is `address`, and
  * passes it to libraft. For an AppendEntries or InstallSnapshot, `on_leader_message` is called
  * with the message's term just before libraft sees it. Errors: KM_ERR_PROTO, KM_ERR_VERSION,
- * KM_ERR_NOMEM. */
+ * KM_ERR_NOMEM. After KM_ERR_CORRUPT the server must stop: the message has entries, and either they
+ * conflict with a committed entry or the state machine has failed. */
 enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, const uint8_t *data,
                           size_t len,
                           void (*on_leader_message)(void *arg, raft_term term)) KM_CHECKED;

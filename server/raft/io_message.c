@@ -205,9 +205,9 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         break;
     }
 
-    io->recv(&io->raft_io, &m);
+    err = km_io_deliver(io, &m);
     io->receiving_term = 0;
-    return KM_OK;
+    return err;
 }
 
 void km_io_deliver_deferred(struct km_io *io)

@@ -81,6 +81,9 @@
  * U. A follower that waits for a snapshot receives no heartbeats. If the leader needs it for a
  * quorum and reading the snapshot takes longer than an election timeout, every leader steps down
  * before it can send it. io_snapshot.c sends the heartbeats.
+ *
+ * V. If an AppendEntries commits an entry that cannot be applied, or conflicts with a committed
+ * entry, libraft frees the message's batch twice. km_io_deliver frees the batch itself.
  */
 #ifndef KM_RAFT_IO_PRIVATE_H
 #define KM_RAFT_IO_PRIVATE_H
@@ -162,6 +165,10 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
  * message loss. */
 void km_io_send_part(struct km_io *io, const struct raft_message *message, unsigned first,
                      unsigned n, raft_term ack_term);
+
+/* Passes a decoded message to libraft and takes ownership of its contents. Errors: KM_ERR_CORRUPT,
+ * as for km_io_receive. */
+enum km_err km_io_deliver(struct km_io *io, struct raft_message *message) KM_CHECKED;
 
 /* Passes the deferred InstallSnapshot, if any, to libraft. */
 void km_io_deliver_deferred(struct km_io *io);

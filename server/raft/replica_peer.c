@@ -546,7 +546,13 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
                            len - KM_PEER_HEADER_LEN);
         record_leader_stamp(replica);
         replica->incoming.is_set = false;
-        if (err != KM_OK)
+
+        /* If the state machine has failed, it has given its own reason, and this one is ignored. */
+        if (err == KM_ERR_CORRUPT)
+            km_replica_fatal(replica, "the leader's log conflicts with an entry that this server "
+                                      "has committed; keep a copy of this server's data directory, "
+                                      "then rebuild it with `keymoot cluster replace`");
+        else if (err != KM_OK)
             log_rejection(replica, peer, km_err_text(err));
     }
 

@@ -19,7 +19,8 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_listener tests/unit/test_log tests/unit/test_login \
 	tests/unit/test_master_key tests/unit/test_mech tests/unit/test_mech_param \
 	tests/unit/test_named_counters tests/unit/test_nng_sockets tests/unit/test_operation \
-	tests/unit/test_p11 tests/unit/test_peers tests/unit/test_platform_uv tests/unit/test_remote \
+	tests/unit/test_p11 tests/unit/test_peers tests/unit/test_platform_uv \
+	tests/unit/test_raft_io tests/unit/test_remote \
 	tests/unit/test_scheduler tests/unit/test_secret tests/unit/test_server_conf \
 	tests/unit/test_service_deny tests/unit/test_service_log tests/unit/test_service_object \
 	tests/unit/test_service_state tests/unit/test_service_token tests/unit/test_service_work \
@@ -177,6 +178,9 @@ tests_unit_test_peers_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_peers_LDADD = $(net_libs)
 
 tests_unit_test_platform_uv_LDADD = $(unit_libs)
+
+tests_unit_test_raft_io_SOURCES = tests/unit/test_raft_io.c $(disk_fixture) $(server_fixture)
+tests_unit_test_raft_io_LDADD = $(unit_libs)
 
 tests_unit_test_remote_SOURCES = tests/unit/test_remote.c tests/unit/fake_client.c
 tests_unit_test_remote_LDADD = $(module_libs)

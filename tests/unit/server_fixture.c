@@ -73,7 +73,7 @@ static void no_send(struct km_link *link, uint64_t id, uint8_t *data, size_t len
 }
 static const struct km_link_ops no_link_ops = {
     .listen = no_listen, .set_members = no_members, .send = no_send};
-static struct km_link no_link = {&no_link_ops};
+struct km_link fixture_link = {&no_link_ops};
 
 /* --- the event loop thread --- */
 
@@ -119,7 +119,7 @@ static void start_replica(void)
 
     const struct km_replica_conf conf = {
         .id = 1, .self_address = packed, .initial_election_ms = 300, .skip_boot_wait = true};
-    assert_int_equal(km_replica_start(&conf, fixture.platform, fixture.disk, &no_link,
+    assert_int_equal(km_replica_start(&conf, fixture.platform, fixture.disk, &fixture_link,
                                       fixture_store, on_fatal, NULL, &fixture.replica, &error),
                      KM_OK);
 }
@@ -258,7 +258,7 @@ size_t pack_request(struct caller *caller, Kmw__Request *request, bool is_change
     Kmw__Change change = KMW__CHANGE__INIT;
 
     request->version = KM_WIRE_VERSION;
-    request->program = (char *)(uintptr_t)"loop";
+    request->program = (char *)(uintptr_t) "loop";
     request->token = (ProtobufCBinaryData){sizeof(caller->token), caller->token};
     request->ticket = (ProtobufCBinaryData){caller->ticket_len, caller->ticket};
     if (is_change) {

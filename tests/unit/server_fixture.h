@@ -28,6 +28,9 @@ extern char fixture_dir[64];
 extern atomic_int fixture_n_evicted;         /* calls of the back end's evict function */
 extern atomic_bool fixture_is_out_of_memory; /* makes the back end's imports fail */
 
+/* A peer link that discards all messages. */
+extern struct km_link fixture_link;
+
 /* Starts the server; a cmocka group setup. */
 int fixture_setup(void **state);
 
