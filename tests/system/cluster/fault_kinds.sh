@@ -409,7 +409,7 @@ hsm_off() {
 # cert expired|ends|foreign|renewed: replaces the server's certificate. With "ends", the new one
 # expires three seconds later.
 cert_on() {
-    local pki=$c/pki
+    local pki=$c/pki n_reloads
     cp "$pki/$1.crt" "$scratch/$1.crt.kept"
     cp "$pki/$1.key" "$scratch/$1.key.kept"
     case $2 in
@@ -428,10 +428,13 @@ cert_on() {
     esac
     case $2 in
     renewed | ends)
+        n_reloads=$(log_count "$1" "reloaded the certificates")
         kill -HUP "$(cluster_pid "$c" "$1")"
         if [ "$2" = ends ]; then
-            # Established connections still use the old certificate.
-            sleep 0.2
+            # Reset the established connections, which still use the old certificate. In a pair,
+            # the other fault may prevent the reload, so the wait ends when the certificate does.
+            wait_timeout_s=3 wait_log_count "$1" "reloaded the certificates" "$n_reloads" \
+                2>/dev/null || true
             ip netns exec "$(ns "$1")" ss -HKt state established >/dev/null
         fi
         ;;
