@@ -83,7 +83,8 @@
  * before it can send it. io_snapshot.c sends the heartbeats.
  *
  * V. If an AppendEntries commits an entry that cannot be applied, or conflicts with a committed
- * entry, libraft frees the message's batch twice. km_io_deliver frees the batch itself.
+ * entry, libraft frees the message's batch twice. km_io_deliver frees the batch itself. A conflict
+ * in a heartbeat gives no sign, and is noticed only with the next entry.
  */
 #ifndef KM_RAFT_IO_PRIVATE_H
 #define KM_RAFT_IO_PRIVATE_H

@@ -244,7 +244,7 @@ bool km_replica_is_member_certificate(struct km_replica *replica,
                                       const struct km_identity *identity);
 
 /* [loop] True if the replica has stopped because `keymoot recover` on another member replaced its
- * history. */
+ * history, or because the leader's log conflicts with a committed entry. */
 bool km_replica_is_superseded(const struct km_replica *replica);
 
 #endif

@@ -469,6 +469,19 @@ static void on_control(struct km_replica *replica, struct km_replica_peer *peer,
         handlers[kind](replica, peer->id, &control);
 }
 
+/* Stops for good. A restart would forget what is committed, and the leader would then overwrite
+ * what may be the only copy of a change. */
+static void stop_at_conflict(struct km_replica *replica)
+{
+    if (replica->is_fatal) /* the state machine has failed, and there is no conflict */
+        return;
+
+    replica->is_superseded = true;
+    km_replica_fatal(replica, "the leader's log lacks an entry that this server has committed; "
+                              "keep this data directory, which may have newer keys "
+                              "(docs/backup.md)");
+}
+
 /* Passes on a Raft message or a snapshot chunk. */
 static enum km_err pass_to_raft(struct km_replica *replica, struct km_replica_peer *peer,
                                 enum km_peer_kind kind, const uint8_t *body, size_t len)
@@ -546,12 +559,8 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
                            len - KM_PEER_HEADER_LEN);
         record_leader_stamp(replica);
         replica->incoming.is_set = false;
-
-        /* If the state machine has failed, it has given its own reason, and this one is ignored. */
         if (err == KM_ERR_CORRUPT)
-            km_replica_fatal(replica, "the leader's log conflicts with an entry that this server "
-                                      "has committed; keep a copy of this server's data directory, "
-                                      "then rebuild it with `keymoot cluster replace`");
+            stop_at_conflict(replica);
         else if (err != KM_OK)
             log_rejection(replica, peer, km_err_text(err));
     }

@@ -198,7 +198,7 @@ struct km_replica {
     void (*on_fatal)(void *arg, const char *reason);
     void *fatal_arg;
     bool is_fatal;
-    bool is_superseded; /* see km_link_events.on_superseded */
+    bool is_superseded; /* see km_replica_is_superseded */
 
     struct km_io *io;
     struct raft *raft;

@@ -234,10 +234,10 @@ enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
 
     if (km_file_exists(join(dir->log, SUPERSEDED_NAME, path)))
         return km_fail(&dir->error, KM_ERR_CONF,
-                       "%s: another server was recovered from this cluster's history. This "
-                       "directory may have newer keys; check with `keymoot recover --dry-run` "
-                       "before you empty it and join with a new id. To abandon the recovery, keep "
-                       "the recovered server stopped and remove %s",
+                       "%s: another server was recovered, or leads with a conflicting log. This "
+                       "directory may have newer keys; check with `keymoot recover --dry-run` and "
+                       "keep a copy before you empty it and join with a new id. To abandon a "
+                       "recovery, keep the recovered server stopped and remove %s",
                        dir->conf->data_dir, path);
 
     if (has_log(dir))

@@ -18,11 +18,13 @@
 #include <string.h>
 
 #define LEADER_ID (FIXTURE_ID + 1)
+#define WATERMARK_LEN 24 /* bytes at the end of a Raft message; the test sends zeros */
 
 static struct {
     struct km_platform *platform;
     struct km_store *store;
     struct km_replica *replica;
+    uint64_t n_messages;
     char fatal_reason[512];
 } follower;
 
@@ -76,43 +78,50 @@ static int stop_follower(void **state)
     return uv_run(uv_default_loop(), UV_RUN_DEFAULT);
 }
 
-static void ignore_term(void *arg, raft_term term)
-{
-    (void)arg;
-    (void)term;
-}
-
-/* Delivers entry 1 together with its commit. As a command, its content is invalid. */
-static enum km_err receive_first_entry(enum raft_entry_type type, raft_term term)
+/* Delivers the first `n` entries of the log, at most two, together with their commit. As commands,
+ * they are invalid. */
+static void receive_entries(unsigned n, enum raft_entry_type type, raft_term term)
 {
     uint8_t content[8] = {0xff, 0xff, 0xff};
-    struct raft_entry entry = {.term = term, .type = type, .buf = {content, sizeof(content)}};
+    const struct raft_entry entry = {.term = term, .type = type, .buf = {content, sizeof(content)}};
+    struct raft_entry entries[] = {entry, entry};
     const struct raft_message message = {
         .type = RAFT_APPEND_ENTRIES,
-        .append_entries = {.term = term, .leader_commit = 1, .entries = &entry, .n_entries = 1}};
+        .append_entries = {.term = term, .leader_commit = n, .entries = entries, .n_entries = n}};
+    const struct km_peer_header header = {
+        .kind = KM_PEER_RAFT, .incarnation = 1, .sequence = ++follower.n_messages};
+    uint8_t frame[512] = {0};
     uint8_t *data = NULL;
     size_t len = 0;
 
-    assert_int_equal(km_codec_encode(&message, 0, 1, 0, &data, &len), KM_OK);
-    enum km_err err = km_io_receive(follower.replica->io, LEADER_ID, "b", data, len, ignore_term);
-
+    assert_int_equal(km_codec_encode(&message, 0, n, KM_PEER_HEADER_LEN, &data, &len), KM_OK);
+    km_peer_header_encode(&header, data);
+    memcpy(frame, data, len);
     free(data);
-    return err;
+
+    km_replica_link_events.on_message(follower.replica, LEADER_ID, frame, len + WATERMARK_LEN);
 }
 
 static void a_follower_stops_at_an_invalid_entry_without_crashing(void **state)
 {
     (void)state;
-    assert_int_equal(receive_first_entry(RAFT_COMMAND, 1), KM_ERR_CORRUPT);
+    receive_entries(1, RAFT_COMMAND, 1);
+
     assert_non_null(strstr(follower.fatal_reason, "entry 1 of the log cannot be applied"));
+    assert_false(km_replica_is_superseded(follower.replica));
 }
 
 static void a_committed_entry_may_be_repeated_but_not_replaced(void **state)
 {
     (void)state;
-    assert_int_equal(receive_first_entry(RAFT_BARRIER, 1), KM_OK);
-    assert_int_equal(receive_first_entry(RAFT_BARRIER, 1), KM_OK);
-    assert_int_equal(receive_first_entry(RAFT_BARRIER, 2), KM_ERR_CORRUPT);
+    receive_entries(1, RAFT_BARRIER, 1);
+    receive_entries(2, RAFT_BARRIER, 1);
+    receive_entries(2, RAFT_BARRIER, 1);
+    assert_string_equal(follower.fatal_reason, "");
+
+    receive_entries(1, RAFT_BARRIER, 2);
+    assert_non_null(strstr(follower.fatal_reason, "the leader's log lacks an entry"));
+    assert_true(km_replica_is_superseded(follower.replica));
 }
 
 int main(void)
