@@ -227,18 +227,31 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     return KM_OK;
 }
 
+/* Repeats the reason that the file `marker` holds. The message does not offer to remove the file,
+ * because after a conflict the leader would then overwrite committed entries. */
+static enum km_err fail_superseded(struct km_data_dir *dir, const char *marker)
+{
+    uint8_t *reason = NULL;
+    size_t len = 0;
+    bool has_reason =
+        km_file_read(marker, KM_ERROR_REASON_MAX, &reason, &len, &dir->error) == KM_OK && len > 0;
+
+    enum km_err err =
+        km_fail(&dir->error, KM_ERR_CONF,
+                "%s: this server must stay stopped: %s. `keymoot recover --dry-run` shows what it "
+                "has; move the data to a safe place before you join with a new id",
+                dir->conf->data_dir, has_reason ? (char *)reason : "see docs/backup.md");
+    free(reason);
+    return err;
+}
+
 enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
 {
     char staging[PATH_MAX];
     char path[PATH_MAX];
 
     if (km_file_exists(join(dir->log, SUPERSEDED_NAME, path)))
-        return km_fail(&dir->error, KM_ERR_CONF,
-                       "%s: another server was recovered, or leads with a conflicting log. This "
-                       "directory may have newer keys; check with `keymoot recover --dry-run` and "
-                       "keep a copy before you empty it and join with a new id. To abandon a "
-                       "recovery, keep the recovered server stopped and remove %s",
-                       dir->conf->data_dir, path);
+        return fail_superseded(dir, path);
 
     if (has_log(dir))
         return KM_OK;

@@ -212,8 +212,9 @@ static enum km_err check_others_are_stopped(struct recovery *recovery)
         if (!is_allowed)
             return KM_LOG_FAILURE(KM_ERR_BUSY,
                                   "cannot recover server %s: server %s answers at %s and may have "
-                                  "newer keys; start this server normally, or stop that one and "
-                                  "compare the two with --dry-run (see also --ignore-running)",
+                                  "newer keys; start this server normally if you can, or stop that "
+                                  "one and compare the two with --dry-run (see also "
+                                  "--ignore-running)",
                                   recovery->conf->name, member.name, member.peer_address);
 
         km_log(KM_LOG_WARN, "server %s answers at %s and may have newer keys", member.name,

@@ -72,7 +72,7 @@ MISTAKES = [
     ("rm data/raft/mark", REFUSES, "file missing"),
     ("truncate -s 5000 data/raft/raft.db", REFUSES, "damaged"),
     ("truncate -s 5 data/raft/member.key", REFUSES, "damaged"),
-    ("touch data/raft/superseded", REFUSES, "recovered"),
+    ("touch data/raft/superseded", REFUSES, "must stay stopped"),
     ("mv data/raft data/raft.new-restore", REFUSES, "interrupted"),
     ("rm -r data; mv earlier-data data", REFUSES, "external watermark"),
     ("chown root data-mark", WORKS, "cannot detect a rollback"),

@@ -84,7 +84,7 @@ class History(ClusterTest):
         a.stop()
         b.start()
         self.assertEqual(b.process.wait(TIMEOUT_S), os.EX_CONFIG)
-        self.assertIn("another server was recovered", b.log())
+        self.assertIn("must stay stopped: `keymoot recover` on server 1 has replaced", b.log())
         self.assertIn("tokens: 1,", cluster.run("recover", "--dry-run", config=b.config))
 
         # The recovery can be abandoned.
@@ -92,6 +92,25 @@ class History(ClusterTest):
             (server.directory / "data/raft/superseded").unlink()
             server.start()
         self.assert_ok(cluster.connect(token=user.token, server=b).login().encrypt(key))
+
+    def test_a_server_with_a_conflicting_log_says_so_and_can_be_recovered(self):
+        cluster = self.start_cluster()
+        (server,) = cluster.servers
+        user = cluster.new_token()
+        key = user.generate_aes()
+        cluster.stop()
+
+        # tests/unit/test_raft_io.c causes the conflict that leaves this file.
+        reason = "the leader's log lacks an entry that this server has committed"
+        (server.directory / "data/raft/superseded").write_text(reason)
+        server.start()
+        self.assertEqual(server.wait_for_exit(), os.EX_CONFIG)
+        refusal = server.log().splitlines()[-1]
+        self.assertIn(reason, refusal)
+        self.assertNotIn("remove", refusal)
+
+        recover(cluster, server)
+        self.assert_ok(cluster.connect(token=user.token).login().encrypt(key))
 
     def test_a_recovery_without_the_member_key_stops_no_server(self):
         cluster = self.start_cluster(3)
