@@ -58,7 +58,8 @@ static void *heap_realloc(void *data, void *memory, size_t size)
     return km_io_check_alloc(realloc(memory, size ? size : 1));
 }
 
-/* libraft gets this counter's address in place of the batch of received entries (bug V). */
+/* Counts how often libraft frees the batch of received entries. It gets this counter's address in
+ * place of the batch, so that a second free does no harm (bug V). */
 static _Thread_local unsigned n_batch_frees;
 
 static void heap_free(void *data, void *memory)
@@ -93,8 +94,9 @@ enum km_err km_io_deliver(struct km_io *io, struct raft_message *message)
     n_batch_frees = 0;
     io->recv(&io->raft_io, message);
 
-    /* libraft has copied the entries that it keeps. Its only sign of failure is the second free. */
-    raft_free(batch);
+    raft_free(batch); /* libraft has copied the entries that it keeps */
+
+    /* libraft does not report a failure, but frees the batch twice after one. */
     return n_batch_frees > 1 ? KM_ERR_CORRUPT : KM_OK;
 }
 

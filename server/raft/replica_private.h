@@ -471,6 +471,7 @@ void km_erasure_on_compacted(struct km_replica *replica, uint64_t index);
 
 /* --- replica_watermark.c --- */
 
+#define KM_WATERMARK_LEN 24              /* bytes appended to a Raft message */
 #define KM_WATERMARK_INTERVAL_US 1000000 /* between announcements, which all members exchange */
 
 /* Announces this server's watermark when that is due, and saves the peers' watermarks. */

@@ -27,8 +27,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define WATERMARK_LEN 24 /* bytes appended to a Raft message */
-
 static struct km_peer_watermark *find(struct km_replica *replica, uint64_t id)
 {
     for (size_t i = 0; i < replica->n_peer_watermarks; i++)
@@ -114,7 +112,7 @@ static bool record_watermark(struct km_replica *replica, uint64_t incarnation,
 uint8_t *km_watermarks_attach(struct km_replica *replica, uint8_t *data, size_t *len)
 {
     struct km_peer_watermark own = km_io_watermark(replica->io);
-    uint8_t *longer = realloc(data, *len + WATERMARK_LEN);
+    uint8_t *longer = realloc(data, *len + KM_WATERMARK_LEN);
     struct km_writer w = {longer, *len};
 
     if (!longer) {
@@ -135,10 +133,10 @@ bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t in
     struct km_peer_watermark watermark = {.id = from};
     struct km_reader r = {data, *len, false};
 
-    if (*len < KM_PEER_HEADER_LEN + WATERMARK_LEN)
+    if (*len < KM_PEER_HEADER_LEN + KM_WATERMARK_LEN)
         return false;
 
-    *len -= WATERMARK_LEN;
+    *len -= KM_WATERMARK_LEN;
     (void)km_get(&r, *len);
     watermark.term = km_get_uint(&r, 8);
     watermark.vote = km_get_uint(&r, 8);

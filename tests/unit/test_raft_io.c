@@ -18,7 +18,6 @@
 #include <string.h>
 
 #define LEADER_ID (FIXTURE_ID + 1)
-#define WATERMARK_LEN 24 /* bytes at the end of a Raft message; the test sends zeros */
 
 static struct {
     struct km_platform *platform;
@@ -99,7 +98,7 @@ static void receive_entries(unsigned n, enum raft_entry_type type, raft_term ter
     memcpy(frame, data, len);
     free(data);
 
-    km_replica_link_events.on_message(follower.replica, LEADER_ID, frame, len + WATERMARK_LEN);
+    km_replica_link_events.on_message(follower.replica, LEADER_ID, frame, len + KM_WATERMARK_LEN);
 }
 
 static void a_follower_stops_at_an_invalid_entry_without_crashing(void **state)
