@@ -47,6 +47,7 @@ make_key() {
 }
 
 # wait_hsm NAME STATE: waits until the log last reported the HSM as "in use" or "unavailable".
+# Unlike `hsm status`, this does not make the server probe its HSM.
 wait_hsm() { wait_until prints "is $2" hsm_last_state "$1"; }
 
 # The log continues across restarts, so only the lines of the running process count.
