@@ -28,6 +28,7 @@
 
 #define LOG_NAME "raft"
 #define SUPERSEDED_NAME "superseded"
+#define SUPERSEDED_LEN_MAX 256 /* bytes of the reason in that file */
 #define ORIGIN_MAX (64 * 1024)
 
 static const struct {
@@ -234,7 +235,7 @@ static enum km_err fail_superseded(struct km_data_dir *dir, const char *marker)
     uint8_t *reason = NULL;
     size_t len = 0;
     bool has_reason =
-        km_file_read(marker, KM_ERROR_REASON_MAX, &reason, &len, &dir->error) == KM_OK && len > 0;
+        km_file_read(marker, SUPERSEDED_LEN_MAX, &reason, &len, &dir->error) == KM_OK && len > 0;
 
     enum km_err err =
         km_fail(&dir->error, KM_ERR_CONF,

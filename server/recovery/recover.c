@@ -256,8 +256,10 @@ static void print_losses(struct recovery *recovery)
     if (recovery->options->reset_policy)
         printf("  - the policy in force, which the starter policy replaces\n");
     printf("  - all logins\n"
-           "If several servers survive, recover only the one with the highest index. The others\n"
-           "must stay stopped until they rejoin with a new id and an empty data directory.\n");
+           "If several servers survive, first copy each data directory: if their logs have\n"
+           "diverged, even a server with a lower index has changes of its own. Recover only\n"
+           "one, normally that with the highest index. The others must stay stopped until\n"
+           "they rejoin with a new id and an empty data directory.\n");
 }
 
 /* A script may send the cluster's name after its "skip" answers instead of passing --yes. */

@@ -108,6 +108,8 @@ class History(ClusterTest):
         refusal = server.log().splitlines()[-1]
         self.assertIn(reason, refusal)
         self.assertNotIn("remove", refusal)
+        plan = cluster.run("recover", "--dry-run", config=server.config)
+        self.assertIn("first copy each data directory", plan)
 
         recover(cluster, server)
         self.assert_ok(cluster.connect(token=user.token).login().encrypt(key))
