@@ -117,6 +117,14 @@ static bool print_old_sets(const Kmw__HsmSurveyReply *survey)
 static enum cli_exit report_nothing_to_retire(const Kmw__HsmSurveyReply *survey, unsigned current)
 {
     for (size_t i = 0; i < survey->n_hsms; i++) {
+        if (!is_state_known(survey->hsms[i])) {
+            km_log(KM_LOG_ERROR,
+                   "key set %u is the current one, but the key sets of server %s are unknown; "
+                   "repeat this command when keymoot cluster status shows that its HSM is up",
+                   current, survey->hsms[i]->server);
+            return CLI_FAILED;
+        }
+
         if (!has_set(survey->hsms[i], current + 1))
             continue;
 

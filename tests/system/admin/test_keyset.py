@@ -254,6 +254,14 @@ class Rotation(KeySetTest):
         keyset.retire(self.cluster)
         self.assert_ok(user.encrypt(key))
 
+    def test_retire_fails_while_the_rotated_hsm_is_unavailable(self):
+        self.prepare(2)
+        keyset.begin_rotation(self.cluster, self.b)
+
+        (self.b.directory / "hsm/tokens").rename(self.b.directory / "hsm/removed")
+        keyset.wait_for_status(self.cluster, self.b, "unavailable")
+        self.assert_fails(None, ["retire", "--yes"], "the key sets of server b are unknown")
+
     def test_an_older_backup_works_with_newer_key_sets(self):
         self.prepare()
         older = backup.take_backup(self.cluster)
