@@ -58,8 +58,8 @@ static void *heap_realloc(void *data, void *memory, size_t size)
     return km_io_check_alloc(realloc(memory, size ? size : 1));
 }
 
-/* Counts how often libraft frees the batch of received entries. It gets this counter's address in
- * place of the batch, so that a second free does no harm (bug V). */
+/* Counts how often libraft frees the batch of received entries. libraft gets this counter's address
+ * in place of the batch, so that a second free does no harm (bug V in io_private.h). */
 static _Thread_local unsigned n_batch_frees;
 
 static void heap_free(void *data, void *memory)

@@ -81,7 +81,7 @@ enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit
 enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat,
                              struct km_error *error) KM_CHECKED;
 
-/* Records durably that the cluster goes on with a log that does not continue this one. From then on
+/* Writes `reason` durably to raft/superseded, which keeps this server from starting: from then on,
  * km_data_dir_check_complete fails with KM_ERR_CONF and repeats `reason`. Errors: KM_ERR_IO. */
 enum km_err km_data_dir_mark_superseded(const struct km_server_conf *conf, const char *reason,
                                         struct km_error *error) KM_CHECKED;
