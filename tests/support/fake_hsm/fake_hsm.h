@@ -30,9 +30,9 @@
  *   probe-files DIR     abort at loading if the sandbox allows any access to DIR
  *   probe-parent        abort at loading if the sandbox allows any way to terminate the parent
  *
- * SCOPE is "modifying" (calls that change the token), "all", or "requests" (all but the main
- * thread, which runs a server's health checks). Each counted call appends a byte to the file
- * "calls".
+ * SCOPE is "modifying" (calls that change the token), "all", "requests" (all but the main thread,
+ * which runs a server's health checks), or the name of a function. Each counted call appends a byte
+ * to the file "calls".
  */
 #ifndef KM_TESTS_SUPPORT_FAKE_HSM_FAKE_HSM_H
 #define KM_TESTS_SUPPORT_FAKE_HSM_FAKE_HSM_H

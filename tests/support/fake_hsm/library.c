@@ -77,22 +77,24 @@ static void run_script(const char *name)
         abort();
 }
 
-static bool is_in_scope(const char *scope, bool modifies)
+static bool is_in_scope(const char *scope, const char *function, bool modifies)
 {
     if (strcmp(scope, "requests") == 0)
         return gettid() != getpid();
-    return modifies || strcmp(scope, "all") == 0;
+    if (strcmp(scope, "modifying") == 0)
+        return modifies;
+    return strcmp(scope, "all") == 0 || strcmp(scope, function) == 0;
 }
 
 /* Counts a call if it is in the scope of `fault`. Returns true if it is the Nth. */
-static bool is_due(const char *fault, bool modifies)
+static bool is_due(const char *fault, const char *function, bool modifies)
 {
     char value[VALUE_MAX];
-    char scope[16];
+    char scope[32];
     long number;
 
-    if (!read_setting(fault, value) || sscanf(value, "%15s %ld", scope, &number) != 2 ||
-        !is_in_scope(scope, modifies))
+    if (!read_setting(fault, value) || sscanf(value, "%31s %ld", scope, &number) != 2 ||
+        !is_in_scope(scope, function, modifies))
         return false;
 
     /* The count is in a file because it spans threads and processes. */
@@ -406,15 +408,15 @@ static CK_RV encrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK
       real->C_DestroyObject(s, key), has_flag(s, key, CKA_TOKEN))
 /* clang-format on */
 
-#define DEFINE(name, parameters, call, modifies)                               \
-    static CK_RV fake_##name parameters                                        \
-    {                                                                          \
-        bool is_modifying = modifies;                                          \
-        bool is_last = is_due("kill", is_modifying);                           \
-        CK_RV rv = is_due("error", is_modifying) ? CKR_GENERAL_ERROR : (call); \
-        if (is_last)                                                           \
-            _exit(EXIT_FAILURE);                                               \
-        return rv;                                                             \
+#define DEFINE(name, parameters, call, modifies)                                      \
+    static CK_RV fake_##name parameters                                               \
+    {                                                                                 \
+        bool is_modifying = modifies;                                                 \
+        bool is_last = is_due("kill", #name, is_modifying);                           \
+        CK_RV rv = is_due("error", #name, is_modifying) ? CKR_GENERAL_ERROR : (call); \
+        if (is_last)                                                                  \
+            _exit(EXIT_FAILURE);                                                      \
+        return rv;                                                                    \
     }
 FUNCTIONS(DEFINE)
 

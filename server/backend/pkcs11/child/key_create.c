@@ -285,8 +285,11 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
     km_key_template(p11->library.conf, metadata, km_p11_is_native(p11),
                     km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &text,
                     &attrs);
+
+    km_library_lock_objects(&p11->library);
     rv = p11->library.f->C_GenerateKeyPair(session, &mechanism, public_attrs.list, public_attrs.n,
                                            attrs.list, attrs.n, &public, ret);
+    km_library_unlock_objects(&p11->library);
     if (rv != CKR_OK)
         return rv;
 
@@ -310,7 +313,10 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
                     km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &text,
                     &attrs);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+
+    km_library_lock_objects(&p11->library);
     rv = p11->library.f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
+    km_library_unlock_objects(&p11->library);
     return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata, error) : rv;
 }
 
@@ -464,7 +470,11 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
     for (size_t i = 0; i < secrets->n_attrs; i++)
         km_attrs_bytes(&attrs, secrets->attrs[i]->type, secrets->attrs[i]->value.data,
                        secrets->attrs[i]->value.len);
-    return p11->library.f->C_CreateObject(session, attrs.list, attrs.n, ret);
+
+    km_library_lock_objects(&p11->library);
+    CK_RV rv = p11->library.f->C_CreateObject(session, attrs.list, attrs.n, ret);
+    km_library_unlock_objects(&p11->library);
+    return rv;
 }
 
 void km_p11_secrets_free(Kmw__Template *t)

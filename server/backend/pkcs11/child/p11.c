@@ -96,8 +96,7 @@ static bool check_health(struct km_p11 *p11, struct km_error *error)
     struct km_keyset set;
     CK_TOKEN_INFO info;
 
-    if (get_set(p11, 0, &set) &&
-        p11->library.f->C_GetTokenInfo(p11->library.slot, &info) == CKR_OK) {
+    if (get_set(p11, 0, &set) && km_library_read_token(&p11->library, &info) == CKR_OK) {
         if (km_library_check_token(&info, error) != KM_OK)
             return false;
         if (is_set_intact(p11, &set))

@@ -15,7 +15,9 @@
 
 #define SLOTS_MAX 256
 #define FIND_ATTEMPTS 3
-#define FIND_PAUSE_MS 20
+#define READ_ATTEMPTS 10
+
+static const struct timespec retry_pause = {.tv_nsec = 20 * 1000000L};
 
 static const struct {
     CK_RV rv;
@@ -58,6 +60,11 @@ static bool is_text(const CK_UTF8CHAR *padded, size_t size, const char *text)
     while (len < size && (padded[len] == ' ' || padded[len] == '\0'))
         len++;
     return len == size;
+}
+
+static bool is_softhsm(const CK_TOKEN_INFO *info)
+{
+    return is_text(info->model, sizeof(info->model), "SoftHSM v2");
 }
 
 static bool is_wanted(const CK_TOKEN_INFO *info, const char *token)
@@ -103,7 +110,6 @@ static enum km_err initialize(struct km_library *library, struct km_error *error
 {
     char rv_text[KM_FAULT_TEXT_SIZE];
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
-    const struct timespec pause = {.tv_nsec = FIND_PAUSE_MS * 1000000L};
 
     for (int attempt = 1;; attempt++) {
         CK_RV rv = library->f->C_Initialize(&args);
@@ -118,7 +124,7 @@ static enum km_err initialize(struct km_library *library, struct km_error *error
 
         library->f->C_Finalize(NULL);
         library->is_initialized = false;
-        nanosleep(&pause, NULL);
+        nanosleep(&retry_pause, NULL);
     }
 }
 
@@ -128,6 +134,7 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *fu
     memset(ret, 0, sizeof(*ret));
     ret->conf = conf;
     ret->f = functions;
+    pthread_mutex_init(&ret->objects_lock, NULL);
     pthread_mutex_init(&ret->lock, NULL);
 
     enum km_err err = initialize(ret, error);
@@ -142,8 +149,20 @@ void km_library_close(struct km_library *library)
     if (library->is_initialized)
         library->f->C_Finalize(NULL);
 
+    pthread_mutex_destroy(&library->objects_lock);
     pthread_mutex_destroy(&library->lock);
     memset(library, 0, sizeof(*library));
+}
+
+CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret)
+{
+    for (int attempt = 1;; attempt++) {
+        CK_RV rv = library->f->C_GetTokenInfo(library->slot, ret);
+        if (rv == CKR_OK || !is_softhsm(&library->token) || attempt == READ_ATTEMPTS)
+            return rv;
+
+        nanosleep(&retry_pause, NULL);
+    }
 }
 
 enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *error)
@@ -260,18 +279,37 @@ void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE 
 
 /* --- objects --- */
 
+/* In wrap mode, a server creates only session objects, which have no files. */
+static bool needs_objects_lock(const struct km_library *library)
+{
+    return library->conf->quirks.mode == KM_HSM_NATIVE && is_softhsm(&library->token);
+}
+
+void km_library_lock_objects(struct km_library *library)
+{
+    if (needs_objects_lock(library))
+        pthread_mutex_lock(&library->objects_lock);
+}
+
+void km_library_unlock_objects(struct km_library *library)
+{
+    if (needs_objects_lock(library))
+        pthread_mutex_unlock(&library->objects_lock);
+}
+
 CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs,
                      CK_ULONG n, CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n)
 {
+    km_library_lock_objects(library);
     CK_RV rv = library->f->C_FindObjectsInit(session, attrs, n);
-    CK_RV last;
+    km_library_unlock_objects(library);
 
     *ret_n = 0;
     if (rv != CKR_OK)
         return rv;
 
     rv = library->f->C_FindObjects(session, ret, max, ret_n);
-    last = library->f->C_FindObjectsFinal(session);
+    CK_RV last = library->f->C_FindObjectsFinal(session);
     return rv != CKR_OK ? rv : last;
 }
 
