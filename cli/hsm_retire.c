@@ -120,7 +120,8 @@ static enum cli_exit report_nothing_to_retire(const Kmw__HsmSurveyReply *survey,
         if (!is_state_known(survey->hsms[i])) {
             km_log(KM_LOG_ERROR,
                    "key set %u is the current one, but the key sets of server %s are unknown; "
-                   "repeat this command when keymoot cluster status shows that its HSM is up",
+                   "start that server and its HSM, or remove the server if it is lost, and repeat "
+                   "this command",
                    current, survey->hsms[i]->server);
             return CLI_FAILED;
         }
