@@ -137,6 +137,20 @@ class Generation(SlowHsmTest):
     def test_an_hsm_that_does_not_block_and_a_short_request_deadline(self):
         self.check(4, "aes", "token", blocks=False, request_timeout_ms=100)
 
+    def test_native_mode_signs_during_a_generation_that_delays_searches(self):
+        self.start(size=1, blocks=False, hsm_settings="mode = native")
+        self.assert_ok(self.user.sign(self.old_key))
+        generator = self.start_generator("rsa", "token")
+        server = self.await_generation(generator)
+
+        time.sleep(7)  # a periodic search for key sets is overdue
+        self.await_state(server, "up")
+        self.assert_ok(self.user.sign(self.old_key))
+
+        self.release()
+        self.assert_succeeds(generator)
+        self.assertEqual(self.hsm(server).restarts, 0)
+
     @pytest.mark.minutes
     def test_a_token_key_in_240_seconds(self):
         self.check(240, "rsa", "token")

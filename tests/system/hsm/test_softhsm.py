@@ -43,5 +43,5 @@ class Races(ClusterTest):
         keyset.wait_for_status(cluster, server, "up")
 
         with fake_hsm.setting(server, "error", "C_GetTokenInfo 1") as calls:
-            wait_until(lambda: calls() > 2, "further health checks have run")
+            wait_until(lambda: calls() > 2, "the call has been repeated")
         self.assertEqual(cluster.status().hsm.restarts, 0)

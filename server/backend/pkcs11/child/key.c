@@ -170,7 +170,10 @@ static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_bytes(&attrs, CKA_ID, id->data, id->len);
+
+    km_p11_lock_objects(p11);
     rv = km_object_find(&p11->library, session, attrs.list, attrs.n, ret, 1, &n);
+    km_p11_unlock_objects(p11);
     if (rv == CKR_OK && n == 0)
         *ret = KM_NO_OBJECT;
     return rv;

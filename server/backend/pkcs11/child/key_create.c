@@ -286,10 +286,10 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
                     km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &text,
                     &attrs);
 
-    km_library_lock_objects(&p11->library);
+    km_p11_lock_objects(p11);
     rv = p11->library.f->C_GenerateKeyPair(session, &mechanism, public_attrs.list, public_attrs.n,
                                            attrs.list, attrs.n, &public, ret);
-    km_library_unlock_objects(&p11->library);
+    km_p11_unlock_objects(p11);
     if (rv != CKR_OK)
         return rv;
 
@@ -314,9 +314,9 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
                     &attrs);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
 
-    km_library_lock_objects(&p11->library);
+    km_p11_lock_objects(p11);
     rv = p11->library.f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
-    km_library_unlock_objects(&p11->library);
+    km_p11_unlock_objects(p11);
     return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata, error) : rv;
 }
 
@@ -471,9 +471,9 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
         km_attrs_bytes(&attrs, secrets->attrs[i]->type, secrets->attrs[i]->value.data,
                        secrets->attrs[i]->value.len);
 
-    km_library_lock_objects(&p11->library);
+    km_p11_lock_objects(p11);
     CK_RV rv = p11->library.f->C_CreateObject(session, attrs.list, attrs.n, ret);
-    km_library_unlock_objects(&p11->library);
+    km_p11_unlock_objects(p11);
     return rv;
 }
 

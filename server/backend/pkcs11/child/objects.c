@@ -35,9 +35,9 @@ CK_RV km_token_objects_find(struct km_p11 *p11, CK_SESSION_HANDLE session, struc
     *ret_n = 0;
     km_attrs_bool(&attrs, CKA_TOKEN, true);
 
-    km_library_lock_objects(&p11->library);
+    km_p11_lock_objects(p11);
     CK_RV rv = f->C_FindObjectsInit(session, attrs.list, attrs.n);
-    km_library_unlock_objects(&p11->library);
+    km_p11_unlock_objects(p11);
     if (rv != CKR_OK)
         return rv;
 

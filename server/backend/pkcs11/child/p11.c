@@ -59,11 +59,11 @@ static bool is_set_intact(struct km_p11 *p11, const struct km_keyset *set)
     return rv == CKR_OK && memcmp(check, set->id, sizeof(check)) == 0;
 }
 
-static CK_RV scan_keysets(struct km_p11 *p11)
+/* Requires scan_lock. */
+static CK_RV scan_keysets_locked(struct km_p11 *p11)
 {
     struct km_keysets found;
 
-    pthread_mutex_lock(&p11->scan_lock);
     CK_RV rv = km_keysets_find(&p11->library, &p11->sets, &found);
     atomic_store(&p11->scanned_ms, km_now_ms());
 
@@ -73,8 +73,27 @@ static CK_RV scan_keysets(struct km_p11 *p11)
         pthread_rwlock_unlock(&p11->lock);
     }
 
+    return rv;
+}
+
+static CK_RV scan_keysets(struct km_p11 *p11)
+{
+    pthread_mutex_lock(&p11->scan_lock);
+    CK_RV rv = scan_keysets_locked(p11);
     pthread_mutex_unlock(&p11->scan_lock);
     return rv;
+}
+
+/* Looks for a key set that a join or a rotation has added. A health check must not wait for the
+ * lock, so it leaves the scan to a later check. */
+static void scan_if_due(struct km_p11 *p11)
+{
+    if (km_now_ms() < atomic_load(&p11->scanned_ms) + SCAN_PERIOD_MS ||
+        pthread_mutex_trylock(&p11->scan_lock) != 0)
+        return;
+
+    (void)scan_keysets_locked(p11);
+    pthread_mutex_unlock(&p11->scan_lock);
 }
 
 bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *ret)
@@ -85,6 +104,26 @@ bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *re
         return false;
 
     return scan_keysets(p11) == CKR_OK && get_set(p11, number, ret);
+}
+
+/* --- SoftHSMv2's token objects --- */
+
+/* In wrap mode, a server creates only session objects, which have no files. */
+static bool needs_object_lock(const struct km_p11 *p11)
+{
+    return km_p11_is_native(p11) && km_library_is_softhsm(&p11->library);
+}
+
+void km_p11_lock_objects(struct km_p11 *p11)
+{
+    if (needs_object_lock(p11))
+        pthread_mutex_lock(&p11->scan_lock);
+}
+
+void km_p11_unlock_objects(struct km_p11 *p11)
+{
+    if (needs_object_lock(p11))
+        pthread_mutex_unlock(&p11->scan_lock);
 }
 
 /* --- health --- */
@@ -208,9 +247,7 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Request *request,
         return KM_BE_UNAVAILABLE;
     }
 
-    /* A join or a rotation may have added a key set. */
-    if (km_now_ms() >= atomic_load(&p11->scanned_ms) + SCAN_PERIOD_MS)
-        (void)scan_keysets(p11);
+    scan_if_due(p11);
     snprintf(firmware, sizeof(firmware), "%u.%u", token->firmwareVersion.major,
              token->firmwareVersion.minor);
     ret->message.status = &ret->status;

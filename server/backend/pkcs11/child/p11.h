@@ -34,7 +34,8 @@ struct km_p11 {
     struct km_algorithms crypto;
     struct km_key_cache *cache;
     pthread_rwlock_t lock; /* protects `sets` */
-    /* Serializes km_keysets_find and changes of `sets`. Taken before `lock`. */
+    /* Serializes km_keysets_find and changes of `sets`; see also km_p11_lock_objects. Taken before
+     * `lock`. */
     pthread_mutex_t scan_lock;
     struct km_keysets sets;
     atomic_llong scanned_ms; /* time of the last scan for key sets */
@@ -116,6 +117,14 @@ bool km_p11_is_healthy(struct km_p11 *p11);
 /* Copies key set `number` (0: the newest). A missing set triggers a scan, at most once a second.
  * False if the HSM does not have it. */
 bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
+
+/* Takes scan_lock if the token is SoftHSMv2 in native mode. Call it before C_FindObjectsInit and
+ * before creating a token object: that library's search rereads the file of an object that another
+ * thread is still writing, which damages the object. Not recursive. */
+void km_p11_lock_objects(struct km_p11 *p11);
+
+/* Releases the lock if km_p11_lock_objects took it. */
+void km_p11_unlock_objects(struct km_p11 *p11);
 
 /* Sets the secret id of `metadata`, if it requests one, to a hash of `key`: the secret wrapped
  * under KM_KR_SECRET, or its object id in native mode. False if hashing or allocation fails. */

@@ -505,12 +505,12 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
     km_key_template(p11->library.conf, u->request->metadata,
                     disposition == KM_DISPOSITION_KEEP /* token */, disposition, &storage, &attrs);
 
-    km_library_lock_objects(&p11->library);
+    km_p11_lock_objects(p11);
     rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
              ? unwrap_rsa_aes(p11, session, &translated, u->wrapping_key, wrapped, &attrs, ret)
              : p11->library.f->C_UnwrapKey(session, &translated.mechanism, u->wrapping_key->handle,
                                            wrapped->data, wrapped->len, attrs.list, attrs.n, ret);
-    km_library_unlock_objects(&p11->library);
+    km_p11_unlock_objects(p11);
 
     return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11) ? CKR_WRAPPED_KEY_INVALID
                                                                            : rv;

@@ -286,14 +286,16 @@ void km_supervisor_send_deferred(struct km_supervisor *supervisor)
 static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
                             const Kmh__Request *request, unsigned timeout_ms, Kmh__Reply **ret)
 {
+    int64_t start_ms = km_now_ms();
     enum km_err err = km_supervisor_exchange(channel, request, SLICE_MS, ret);
 
     for (unsigned waited_ms = SLICE_MS; err == KM_ERR_TIMEOUT; waited_ms += SLICE_MS) {
         bool is_late = waited_ms >= timeout_ms;
 
         pthread_mutex_lock(&supervisor->lock);
-        bool is_blocked = supervisor->status.is_busy ||
-                          (is_late && km_supervisor_is_generating_slowly(supervisor));
+        bool overlaps_generation =
+            km_supervisor_is_generating_slowly(supervisor) || supervisor->unblocked_ms > start_ms;
+        bool is_blocked = supervisor->status.is_busy || (is_late && overlaps_generation);
         bool is_interrupted = supervisor->is_interrupted && waited_ms >= REQUEST_MS;
         pthread_mutex_unlock(&supervisor->lock);
 

@@ -62,11 +62,6 @@ static bool is_text(const CK_UTF8CHAR *padded, size_t size, const char *text)
     return len == size;
 }
 
-static bool is_softhsm(const CK_TOKEN_INFO *info)
-{
-    return is_text(info->model, sizeof(info->model), "SoftHSM v2");
-}
-
 static bool is_wanted(const CK_TOKEN_INFO *info, const char *token)
 {
     if (strncmp(token, "serial:", 7) == 0)
@@ -134,7 +129,6 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *fu
     memset(ret, 0, sizeof(*ret));
     ret->conf = conf;
     ret->f = functions;
-    pthread_mutex_init(&ret->objects_lock, NULL);
     pthread_mutex_init(&ret->lock, NULL);
 
     enum km_err err = initialize(ret, error);
@@ -149,16 +143,20 @@ void km_library_close(struct km_library *library)
     if (library->is_initialized)
         library->f->C_Finalize(NULL);
 
-    pthread_mutex_destroy(&library->objects_lock);
     pthread_mutex_destroy(&library->lock);
     memset(library, 0, sizeof(*library));
+}
+
+bool km_library_is_softhsm(const struct km_library *library)
+{
+    return is_text(library->token.model, sizeof(library->token.model), "SoftHSM v2");
 }
 
 CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret)
 {
     for (int attempt = 1;; attempt++) {
         CK_RV rv = library->f->C_GetTokenInfo(library->slot, ret);
-        if (rv == CKR_OK || !is_softhsm(&library->token) || attempt == READ_ATTEMPTS)
+        if (rv == CKR_OK || !km_library_is_softhsm(library) || attempt == READ_ATTEMPTS)
             return rv;
 
         nanosleep(&retry_pause, NULL);
@@ -279,30 +277,10 @@ void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE 
 
 /* --- objects --- */
 
-/* In wrap mode, a server creates only session objects, which have no files. */
-static bool needs_objects_lock(const struct km_library *library)
-{
-    return library->conf->quirks.mode == KM_HSM_NATIVE && is_softhsm(&library->token);
-}
-
-void km_library_lock_objects(struct km_library *library)
-{
-    if (needs_objects_lock(library))
-        pthread_mutex_lock(&library->objects_lock);
-}
-
-void km_library_unlock_objects(struct km_library *library)
-{
-    if (needs_objects_lock(library))
-        pthread_mutex_unlock(&library->objects_lock);
-}
-
 CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs,
                      CK_ULONG n, CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n)
 {
-    km_library_lock_objects(library);
     CK_RV rv = library->f->C_FindObjectsInit(session, attrs, n);
-    km_library_unlock_objects(library);
 
     *ret_n = 0;
     if (rv != CKR_OK)

@@ -54,8 +54,7 @@ struct km_library {
     CK_TOKEN_INFO token;
     CK_OBJECT_HANDLE reference_key; /* see keyset_check.c; KM_NO_OBJECT until it is needed */
     bool is_initialized;
-    pthread_mutex_t objects_lock; /* see km_library_lock_objects */
-    pthread_mutex_t lock;         /* protects both pools */
+    pthread_mutex_t lock; /* protects both pools */
     struct km_session_pool sessions;
     struct km_session_pool operation_sessions;
 };
@@ -68,6 +67,9 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *fu
 
 /* Finalizes the library. Does nothing to a zeroed struct. */
 void km_library_close(struct km_library *library);
+
+/* True if the open token belongs to SoftHSMv2, whichever preset is configured. */
+bool km_library_is_softhsm(const struct km_library *library);
 
 /* Calls C_GetTokenInfo. It repeats the call for up to 0.2 s if SoftHSMv2 fails, because that token
  * is unreadable for a moment whenever another process logs in. Returns the last call's result. */
@@ -93,14 +95,6 @@ CK_RV km_operation_session_take(struct km_library *library, CK_SESSION_HANDLE *r
 /* Returns the session to the pool, or closes it if the operation failed with `last`. */
 void km_operation_session_release(struct km_library *library, CK_SESSION_HANDLE session,
                                   CK_RV last);
-
-/* Excludes searches and the creation of token objects by other threads, if the token is SoftHSMv2
- * in native mode. Its C_FindObjectsInit rereads the file of an object that is still being written,
- * which damages the object. Hold the lock around either kind of call. It is not recursive. */
-void km_library_lock_objects(struct km_library *library);
-
-/* Releases the lock that km_library_lock_objects took. */
-void km_library_unlock_objects(struct km_library *library);
 
 /* Finds up to `max` objects that match the template. */
 CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs,
