@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from fixture import BUILD, ClusterTest, fake_hsm, require_ok, wait_until
-from fixture import mechanism, template
+from fixture import ck, mechanism, reference, template
 from fixture.application import Application
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
@@ -233,6 +233,30 @@ class Faults(SlowHsmTest):
         self.assert_totals(started=2, on_token=1)
         self.assert_ok(self.user.destroy(self.user.find(LABEL=b"new").objects.objects[0]))
         wait_until(lambda: hsm_objects(server) < before, "all three keys have left the HSM")
+
+    def test_a_finished_generation_excuses_a_late_request_only_once(self):
+        self.start(size=1, blocks=False, hsm_settings="mode = native")
+        self.release()
+        public, _ = self.user.generate_rsa(
+            {"WRAP": True}, UNWRAP=True, ALLOWED_MECHANISMS=ck.CKM_RSA_AES_KEY_WRAP
+        )
+        self.assert_ok(self.user.as_so().set(public, TRUSTED=True))
+        key = self.user.generate_aes(SENSITIVE=True, EXTRACTABLE=True)
+        mech = mechanism("RSA_AES_KEY_WRAP", hash=ck.CKM_SHA_1, mgf=ck.CKG_MGF1_SHA1, bits=256)
+        body = {"wrapping_key": reference(public), "key": reference(key), "mechanism": mech}
+        self.assert_ok(self.user.call(key_wrap=body))
+
+        self.hold()
+        server = self.await_generation(self.start_generator("aes", "token"))
+        time.sleep(1)  # the generation now counts as slow
+
+        with fake_hsm.setting(server, "hold"):
+            self.user.send(self.user.request(key_wrap=body, timeout_ms=TIMEOUT_S * 1000))
+            wait_until(lambda: generations(server) == 2, "the HSM generates a temporary key")
+            self.release()
+
+            self.assertIn("busy generating", self.user.receive().reason)
+            wait_until(lambda: self.hsm(server).restarts, "the hung library is restarted")
 
     def test_the_client_leaves_a_frozen_server(self):
         self.start()
