@@ -6,6 +6,7 @@
  * tests/unit/hsm_fixture.h and tests/support/fixture/fake_hsm.py write them.
  *
  *   profile NAME        behave like this family of HSMs (profiles.c)
+ *   other-model         do not identify as SoftHSMv2; must not change while the library is loaded
  *   flags NUMBER        add these token flags, and refuse the calls that they forbid
  *   full                have no room for a key pair until the last unwrapped key is destroyed
  *   no-import           C_CreateObject refuses secret keys

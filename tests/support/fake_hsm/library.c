@@ -23,6 +23,7 @@
 
 static CK_FUNCTION_LIST *real;
 static pthread_mutex_t device = PTHREAD_MUTEX_INITIALIZER;
+static pthread_mutex_t token_files = PTHREAD_MUTEX_INITIALIZER;
 static atomic_ulong last_unwrapped;
 
 /* The first object that a server creates is the reference key of the check values. */
@@ -144,6 +145,20 @@ static void wait_for_device(void)
     pthread_mutex_unlock(&device);
 }
 
+/* A server that does not recognize SoftHSMv2 takes no precautions against its races, so this
+ * library serializes the calls instead. */
+static void lock_token_files(void)
+{
+    if (is_set("other-model"))
+        pthread_mutex_lock(&token_files);
+}
+
+static void unlock_token_files(void)
+{
+    if (is_set("other-model"))
+        pthread_mutex_unlock(&token_files);
+}
+
 static void run_generation_script(CK_MECHANISM_TYPE type)
 {
     bool blocks = is_set("blocks");
@@ -151,11 +166,13 @@ static void run_generation_script(CK_MECHANISM_TYPE type)
     if (type != CKM_RSA_PKCS_KEY_PAIR_GEN && type != CKM_EC_KEY_PAIR_GEN && type != CKM_AES_KEY_GEN)
         return;
 
+    unlock_token_files();
     if (blocks)
         pthread_mutex_lock(&device);
     run_script("on-generate");
     if (blocks)
         pthread_mutex_unlock(&device);
+    lock_token_files();
 }
 
 static CK_RV check_profile(enum key_kind kind, const CK_ATTRIBUTE *attrs, CK_ULONG n)
@@ -173,6 +190,8 @@ static CK_RV get_token_info(CK_SLOT_ID slot, CK_TOKEN_INFO *ret)
 
     if (rv == CKR_OK)
         ret->flags |= read_number("flags");
+    if (is_set("other-model"))
+        memset(ret->model, ' ', sizeof(ret->model));
     return rv;
 }
 
@@ -413,7 +432,9 @@ static CK_RV encrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK
     {                                                                                 \
         bool is_modifying = modifies;                                                 \
         bool is_last = is_due("kill", #name, is_modifying);                           \
+        lock_token_files();                                                           \
         CK_RV rv = is_due("error", #name, is_modifying) ? CKR_GENERAL_ERROR : (call); \
+        unlock_token_files();                                                         \
         if (is_last)                                                                  \
             _exit(EXIT_FAILURE);                                                      \
         return rv;                                                                    \

@@ -118,6 +118,8 @@ class Orphans(ClusterTest):
         script = "touch started; while [ -e hold ]; do sleep 0.05; done"
         directory = self.server.directory / "hsm"
         fake_hsm.install(self.server, on_generate=script)
+        # With SoftHSMv2, the server would make the removal wait for the generation.
+        fake_hsm.path(self.server, "other-model").touch()
         self.cluster.restart()
         self.user = self.user.clone()
         self.user.import_secret(bytes(32))  # waits for the HSM
