@@ -43,6 +43,7 @@ struct km_listener {
     void *arg;
     nng_stream_listener *stream_listener;
     nng_aio *accept_aio;
+    unsigned n_untuned; /* waiting connections that need km_nng_tune_stream; acceptor thread */
     pthread_t acceptor;
     bool has_acceptor;
     pthread_t threads[THREADS_MAX];
@@ -451,6 +452,11 @@ static void open_pipe(struct km_listener *listener, nng_stream *stream)
     if (!pipe)
         return;
 
+    if (listener->n_untuned > 0) {
+        listener->n_untuned--;
+        km_nng_tune_stream(stream);
+    }
+
     /* This fails if the connection was already reset, which the first read then reports. */
     (void)nng_stream_get_addr(stream, NNG_OPT_REMADDR, &remote);
     km_nng_to_sockaddr(&remote, &from);
@@ -595,7 +601,7 @@ static bool start_listening(struct km_listener *listener, const char *address,
         return false;
     }
 
-    km_nng_tune_listener(listener->stream_listener);
+    listener->n_untuned = km_nng_tune_listener(listener->stream_listener);
     return true;
 }
 

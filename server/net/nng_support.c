@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Helpers for libnng. Tuning a listener needs a descriptor that nng does not expose, which is found
+ * Helpers for libnng. Tuning a socket needs a descriptor that nng does not expose, which is found
  * by its address in /proc/self/fd. No state; any thread.
  */
 #include "server/net/nng_support.h"
@@ -71,44 +71,15 @@ void km_nng_to_sockaddr(const nng_sockaddr *address, struct sockaddr_storage *re
     }
 }
 
-/* --- tuning a listener */
+/* --- tuning sockets */
 
-static bool is_listening_on(int fd, const struct sockaddr_storage *expected)
+static bool is_bound_to(int fd, const struct sockaddr_storage *expected)
 {
     struct sockaddr_storage address = {0};
     socklen_t len = sizeof(address);
-    int is_listening = 0;
 
-    if (getsockname(fd, (struct sockaddr *)&address, &len) != 0 ||
-        memcmp(&address, expected, sizeof(address)) != 0)
-        return false;
-
-    len = sizeof(is_listening);
-    return getsockopt(fd, SOL_SOCKET, SO_ACCEPTCONN, &is_listening, &len) == 0 && is_listening;
-}
-
-/* Returns nng's descriptor that listens on `local`, or -1. */
-static int find_listening_socket(const nng_sockaddr *local)
-{
-    DIR *directory = opendir("/proc/self/fd");
-    struct sockaddr_storage address;
-    int found = -1;
-
-    if (!directory)
-        return -1;
-
-    km_nng_to_sockaddr(local, &address);
-    for (struct dirent *entry = readdir(directory); entry; entry = readdir(directory)) {
-        int fd = atoi(entry->d_name);
-
-        if (is_listening_on(fd, &address)) {
-            found = fd;
-            break;
-        }
-    }
-
-    closedir(directory);
-    return found;
+    return getsockname(fd, (struct sockaddr *)&address, &len) == 0 &&
+           memcmp(&address, expected, sizeof(address)) == 0;
 }
 
 static void set_tcp_option(int fd, int option, int value)
@@ -116,21 +87,58 @@ static void set_tcp_option(int fd, int option, int value)
     (void)setsockopt(fd, IPPROTO_TCP, option, &value, sizeof(value));
 }
 
-void km_nng_tune_listener(nng_stream_listener *listener)
+/* Returns the number of connections that wait to be accepted, or 0 if `fd` does not listen. */
+static unsigned tune_socket(int fd)
+{
+    struct tcp_info info = {0};
+    socklen_t len = sizeof(info);
+
+    set_tcp_option(fd, TCP_KEEPIDLE, KEEPALIVE_IDLE_S);
+    set_tcp_option(fd, TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S);
+    set_tcp_option(fd, TCP_USER_TIMEOUT, UNANSWERED_MAX_MS);
+
+    if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &len) != 0 || info.tcpi_state != TCP_LISTEN)
+        return 0;
+
+    (void)listen(fd, SOMAXCONN);
+    return info.tcpi_unacked; /* Linux reports the length of the accept queue here */
+}
+
+/* Applies tune_socket to each socket with this local address, and adds up the results. */
+static unsigned tune_sockets_at(const nng_sockaddr *local)
+{
+    DIR *directory = opendir("/proc/self/fd");
+    struct sockaddr_storage address;
+    unsigned n_waiting = 0;
+
+    if (!directory)
+        return 0;
+
+    km_nng_to_sockaddr(local, &address);
+    for (struct dirent *entry = readdir(directory); entry; entry = readdir(directory)) {
+        int fd = atoi(entry->d_name);
+
+        if (is_bound_to(fd, &address))
+            n_waiting += tune_socket(fd);
+    }
+
+    closedir(directory);
+    return n_waiting;
+}
+
+unsigned km_nng_tune_listener(nng_stream_listener *listener)
 {
     nng_sockaddr local = {0};
 
     if (nng_stream_listener_get_addr(listener, NNG_OPT_LOCADDR, &local) != 0)
-        return;
+        return 0;
+    return tune_sockets_at(&local);
+}
 
-    int fd = find_listening_socket(&local);
-    if (fd < 0)
-        return;
+void km_nng_tune_stream(nng_stream *stream)
+{
+    nng_sockaddr local = {0};
 
-    (void)listen(fd, SOMAXCONN);
-
-    /* Accepted connections inherit these. */
-    set_tcp_option(fd, TCP_KEEPIDLE, KEEPALIVE_IDLE_S);
-    set_tcp_option(fd, TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S);
-    set_tcp_option(fd, TCP_USER_TIMEOUT, UNANSWERED_MAX_MS);
+    if (nng_stream_get_addr(stream, NNG_OPT_LOCADDR, &local) == 0)
+        (void)tune_sockets_at(&local);
 }

@@ -27,7 +27,13 @@ void km_nng_to_sockaddr(const nng_sockaddr *address, struct sockaddr_storage *re
 /* Sets what nng has no options for, on a listening TCP listener with NNG_OPT_TCP_KEEPALIVE. Raises
  * the accept backlog from 128 to SOMAXCONN, so that the kernel does not drop connections when many
  * clients connect at once. Makes a connection fail once the other end has acknowledged nothing for
- * a minute, instead of two hours. Best effort. */
-void km_nng_tune_listener(nng_stream_listener *listener);
+ * a minute, instead of two hours. Best effort.
+ *
+ * Only connections that arrive later inherit the timeouts. Returns the number of earlier ones,
+ * which are the first to be accepted; call km_nng_tune_stream for each. */
+unsigned km_nng_tune_listener(nng_stream_listener *listener);
+
+/* Sets the same timeouts on an accepted connection. Visits every open descriptor. Best effort. */
+void km_nng_tune_stream(nng_stream *stream);
 
 #endif

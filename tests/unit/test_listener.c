@@ -1,18 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The order in which a listener with one I/O thread handles the messages of its pipes.
+ * A listener with one I/O thread: the order in which it handles the messages of its pipes, and the
+ * TCP options of their connections.
  */
 #include "tests/unit/unit.h"
 
 #include "server/net/listener.h"
 #include "tests/unit/net_fixture.h"
 
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #define BURST 10
 #define FLOOD 3000
+#define EARLY_CLIENTS 3
 
 /* The bodies of the messages. */
 enum { PRIORITIZED = 'p', ORDINARY = 'o' };
@@ -21,6 +26,20 @@ static atomic_int n_ordinary;
 static atomic_int n_prioritized;
 static atomic_int n_ended;
 static atomic_int n_interleaved; /* ordinary messages that were handled during the burst */
+
+static int early_port;
+static int early_clients[EARLY_CLIENTS];
+
+/* Replaces the C library's function, so that clients connect as soon as nng listens. */
+__attribute__((visibility("default"))) int listen(int fd, int backlog)
+{
+    int rc = (int)syscall(SYS_listen, fd, backlog);
+
+    for (size_t i = 0; early_port != 0 && i < EARLY_CLIENTS; i++)
+        early_clients[i] = net_connect(early_port, false /* is_other_source */);
+    early_port = 0;
+    return rc;
+}
 
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
@@ -74,7 +93,7 @@ static int send_messages(int port, uint8_t body, size_t n)
     return fd;
 }
 
-static void a_prioritized_pipe_does_not_wait_for_others(void **state)
+static struct km_listener *open_listener(int port)
 {
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     char address[32];
@@ -85,12 +104,26 @@ static void a_prioritized_pipe_does_not_wait_for_others(void **state)
                                           .is_reply_optional = true};
     struct km_listener *listener;
     struct km_error error = {0};
-    int port = net_free_port();
 
-    (void)state;
+    n_ended = 0;
     snprintf(address, sizeof(address), "127.0.0.1:%d", port);
     assert_int_equal(km_listener_open(&conf, &events, NULL, &listener, &error), KM_OK);
+    return listener;
+}
 
+static void close_listener(struct km_listener *listener, int n_pipes)
+{
+    WAIT_UNTIL(n_ended == n_pipes);
+    km_listener_stop(listener);
+    km_listener_close(listener);
+}
+
+static void a_prioritized_pipe_does_not_wait_for_others(void **state)
+{
+    int port = net_free_port();
+    struct km_listener *listener = open_listener(port);
+
+    (void)state;
     int flood = send_messages(port, ORDINARY, FLOOD);
     WAIT_UNTIL(n_ordinary > 0);
     int burst = send_messages(port, PRIORITIZED, BURST);
@@ -99,15 +132,61 @@ static void a_prioritized_pipe_does_not_wait_for_others(void **state)
 
     close(flood);
     close(burst);
-    WAIT_UNTIL(n_ended == 2);
-    km_listener_stop(listener);
-    km_listener_close(listener);
+    close_listener(listener, 2);
+}
+
+/* Waits until the listener has accepted `client`, and returns its descriptor for it, or -1. */
+static int find_other_end(int client)
+{
+    uint8_t greeting[KM_SP_GREETING_LEN];
+    struct sockaddr_in local = {0};
+    socklen_t len = sizeof(local);
+
+    assert_true(read(client, greeting, sizeof(greeting)) > 0);
+    assert_int_equal(getsockname(client, (struct sockaddr *)&local, &len), 0);
+
+    for (int fd = 0; fd < FD_SETSIZE; fd++) {
+        struct sockaddr_in remote = {0};
+
+        len = sizeof(remote);
+        if (getpeername(fd, (struct sockaddr *)&remote, &len) == 0 &&
+            memcmp(&remote, &local, sizeof(local)) == 0)
+            return fd;
+    }
+
+    return -1;
+}
+
+static void check_keepalive_and_close(int client)
+{
+    int fd = find_other_end(client);
+    int idle_s = 0;
+    socklen_t len = sizeof(idle_s);
+
+    assert_int_equal(getsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, &len), 0);
+    assert_int_equal(idle_s, 30);
+    close(client);
+}
+
+static void the_first_connections_get_the_short_keepalive_too(void **state)
+{
+    int port = net_free_port();
+
+    (void)state;
+    early_port = port;
+    struct km_listener *listener = open_listener(port);
+
+    for (size_t i = 0; i < EARLY_CLIENTS; i++)
+        check_keepalive_and_close(early_clients[i]);
+    check_keepalive_and_close(net_connect(port, false /* is_other_source */));
+    close_listener(listener, EARLY_CLIENTS + 1);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_prioritized_pipe_does_not_wait_for_others),
+        cmocka_unit_test(the_first_connections_get_the_short_keepalive_too),
     };
 
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);

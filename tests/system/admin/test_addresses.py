@@ -226,6 +226,7 @@ class Addresses(AddressTest):
         self.assert_replicates(*self.cluster.servers)
 
         time.sleep(KEEPALIVE_S / 2)
+        self.network.print_connections()
         wait_until(lambda: not accepted & self.network.connections(), "the servers close them")
 
     def start_with_names(self, size):
