@@ -211,11 +211,22 @@ static CK_RV get_attributes(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, 
     return real->C_GetAttributeValue(session, object, attrs, n);
 }
 
+static void hold_while_set(const char *name)
+{
+    while (is_set(name)) {
+        close(open_setting("held", O_WRONLY | O_CREAT));
+        usleep(10000);
+    }
+}
+
 static CK_RV create_object(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n,
                            CK_OBJECT_HANDLE *ret)
 {
     if (find(attrs, n, CKA_VALUE) && is_set("no-import"))
         return CKR_TEMPLATE_INCONSISTENT;
+
+    if (is_token(attrs, n))
+        hold_while_set("hold-import");
 
     CK_RV rv = real->C_CreateObject(session, attrs, n, ret);
     if (rv == CKR_OK && !reference_key && find(attrs, n, CKA_VALUE))
@@ -261,6 +272,9 @@ static CK_RV unwrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_O
                         CK_BYTE *wrapped, CK_ULONG len, CK_ATTRIBUTE *attrs, CK_ULONG n,
                         CK_OBJECT_HANDLE *ret)
 {
+    if (is_token(attrs, n))
+        hold_while_set("hold-import");
+
     CK_RV rv = real->C_UnwrapKey(session, mechanism, kek, wrapped, len, attrs, n, ret);
 
     if (rv == CKR_OK)
@@ -299,10 +313,8 @@ static CK_RV generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK
         return rv;
 
     run_generation_script(mechanism->mechanism);
-    while (!is_token(attrs, n) && is_set("hold")) {
-        close(open_setting("held", O_WRONLY | O_CREAT));
-        usleep(10000);
-    }
+    if (!is_token(attrs, n))
+        hold_while_set("hold");
 
     if (is_set("profile") && type && *type == CKK_SHA256_HMAC)
         return generate_hmac_key(session, mechanism, attrs, n, ret);

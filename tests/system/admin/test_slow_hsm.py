@@ -17,6 +17,7 @@ from fixture import ck, mechanism, reference, template
 from fixture.application import Application
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
+from fixture.hsm_objects import object_files
 from fixture.forwarder import Forwarder
 
 ON_GENERATE = "echo >>generations; while [ -e hold ]; do sleep 0.2; done"
@@ -29,10 +30,6 @@ def hold_file(server):
 def generations(server):
     path = server.directory / "hsm/generations"
     return len(path.read_text()) if path.exists() else 0
-
-
-def hsm_objects(server):
-    return set(server.directory.glob("hsm/tokens/*/*.object"))
 
 
 class SlowHsmTest(ClusterTest):
@@ -221,7 +218,7 @@ class Faults(SlowHsmTest):
     def test_native_mode_keeps_no_key_of_an_application_that_has_gone(self):
         self.start(size=1, hsm_settings="mode = native")
         generator, server = self.start_generation()
-        before = hsm_objects(server)
+        before = object_files(server)
 
         generator.kill()
         self.assert_ok(self.user.destroy(self.old_key))
@@ -232,7 +229,7 @@ class Faults(SlowHsmTest):
         self.assert_succeeds(successor)
         self.assert_totals(started=2, on_token=1)
         self.assert_ok(self.user.destroy(self.user.find(LABEL=b"new").objects.objects[0]))
-        wait_until(lambda: hsm_objects(server) < before, "all three keys have left the HSM")
+        wait_until(lambda: object_files(server) < before, "all three keys have left the HSM")
 
     def test_a_finished_generation_excuses_a_late_request_only_once(self):
         self.start(size=1, blocks=False, hsm_settings="mode = native")

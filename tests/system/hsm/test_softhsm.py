@@ -4,7 +4,9 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, fake_hsm, keyset, wait_until
+from fixture import ClusterTest, fake_hsm, keyset, made, mechanism, reference, wait_until
+from fixture.environment import TIMEOUT_S
+from fixture.hsm_objects import object_files
 
 ROUNDS = 40
 
@@ -15,32 +17,66 @@ class Races(ClusterTest):
         (server,) = cluster.servers
         user, operator = cluster.new_token(), cluster.operator()
 
-        def count_objects():
-            return len(list(server.directory.glob("hsm/tokens/*/*.object")))
-
         def create_keys():
             for _ in range(ROUNDS):
                 user.generate_aes(TOKEN=True, SENSITIVE=True)
                 user.generate_ec(TOKEN=True)
                 user.import_secret(os.urandom(32))
 
-        before = count_objects()
+        before = len(object_files(server))
         with ThreadPoolExecutor() as pool:
             creation = pool.submit(create_keys)
             while not creation.done():
                 keyset.listed_sets(operator)  # makes the server search for key sets
             creation.result()
 
-        self.assertEqual(count_objects(), before + 3 * ROUNDS)
+        self.assertEqual(len(object_files(server)), before + 3 * ROUNDS)
         self.assertEqual(cluster.status().hsm.restarts, 0)
 
-    def test_a_token_that_is_unreadable_for_one_call_stays_in_use(self):
-        """This happens when another process, such as `keymoot hsm status`, logs in."""
-        cluster = self.start_cluster(hsm=True)
+    def start_with_fake_hsm(self, **settings):
+        cluster = self.start_cluster(hsm=True, **settings)
         (server,) = cluster.servers
         fake_hsm.install(server)
         cluster.restart()
         keyset.wait_for_status(cluster, server, "up")
+        return cluster, server
+
+    def check_search_during(self, create_key):
+        """The first use of a native key searches for it, and so waits for create_key(client)."""
+        cluster, server = self.start_with_fake_hsm(hsm_settings="mode = native")
+        user = cluster.new_token()
+        key = user.import_secret(os.urandom(32), SENSITIVE=True)
+        use = {"operation": "ENCRYPT", "key": reference(key), "mechanism": mechanism("AES_ECB")}
+
+        with ThreadPoolExecutor() as pool, fake_hsm.setting(server, "hold-import"):
+            creation = pool.submit(create_key, user.clone())
+            held = fake_hsm.path(server, "held")
+            wait_until(lambda: held.exists() or creation.done(), "the HSM creates the key")
+
+            # The first request's second timeout passes while the others wait.
+            for _ in range(3):
+                reply = user.call_once(use=use | {"data": bytes(16)}, timeout_ms=TIMEOUT_S * 1000)
+                self.assertIn("the HSM is busy", reply.reason)
+
+        self.assert_ok(user.encrypt(creation.result()))
+        self.assert_ok(user.encrypt(key))
+        self.assertEqual(cluster.status().hsm.restarts, 0)
+
+    def test_waiting_for_a_slow_import_does_not_restart_the_hsm(self):
+        self.check_search_during(lambda user: user.import_secret(os.urandom(32), SENSITIVE=True))
+
+    def test_waiting_for_a_slow_unwrap_does_not_restart_the_hsm(self):
+        def unwrap(user):
+            kek = user.generate_aes(WRAP=True, UNWRAP=True, SENSITIVE=True)
+            key = user.generate_aes(SENSITIVE=False, EXTRACTABLE=True)
+            wrapped = self.assert_ok(user.wrap(kek, key)).use.data
+            return made(user.unwrap(kek, wrapped, SENSITIVE=True, TOKEN=True))
+
+        self.check_search_during(unwrap)
+
+    def test_a_token_that_is_unreadable_for_one_call_stays_in_use(self):
+        """This happens when another process, such as `keymoot hsm status`, logs in."""
+        cluster, server = self.start_with_fake_hsm()
 
         with fake_hsm.setting(server, "error", "C_GetTokenInfo 1") as calls:
             wait_until(lambda: calls() > 2, "the call has been repeated")

@@ -59,6 +59,7 @@ struct km_supervisor {
 
     TAILQ_HEAD(, running_generation) generating; /* the oldest first */
     int64_t unblocked_ms;                        /* when a slow key generation last ended */
+    int64_t importing_ms;                        /* when a slow import was last seen to run */
     struct abandoned_request abandoned[KM_HSM_SESSIONS_MAX];
     size_t n_abandoned;
     Kmh__Request *deferred[DEFERRED_MAX]; /* removals of keys that found the HSM busy */

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Sends requests to the child process, each on a channel of its own. A late reply means that the
- * library hangs, unless a key generation explains it. In that case the request fails early, so
- * that the client can try another server, and the reply is discarded when it arrives. Any
- * thread.
+ * library hangs, unless the generation or import of a key explains it. In that case the request
+ * fails early, so that the client can try another server, and the reply is discarded when it
+ * arrives. Any thread.
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
@@ -19,7 +19,7 @@
 #define LONG_REQUEST_MS 60000 /* for requests that check an RSA key or take many steps */
 #define WAIT_MS 2000          /* for an idle channel */
 
-#define BUSY_REASON "the HSM is busy generating a key"
+#define BUSY_REASON "the HSM is busy generating or importing a key"
 
 /* Requires the lock. */
 static bool accepts_requests(const struct km_supervisor *supervisor)
@@ -107,13 +107,18 @@ static void return_channel(struct km_supervisor *supervisor, struct km_ipc_chann
     pthread_mutex_unlock(&supervisor->lock);
 }
 
+static bool is_import(const Kmh__Request *request)
+{
+    return request->op == KMH__REQUEST__OP__IMPORT || request->op == KMH__REQUEST__OP__UNWRAP;
+}
+
 /* Returns the timeout in milliseconds for any request but a key generation. */
 static unsigned timeout_of(const Kmh__Request *request)
 {
     Kmh__Request__Op op = request->op;
 
     /* Checking a client's RSA key takes about as long as generating one. */
-    if (op == KMH__REQUEST__OP__IMPORT || op == KMH__REQUEST__OP__UNWRAP)
+    if (is_import(request))
         return LONG_REQUEST_MS;
 
     /* These search the whole token. */
@@ -144,7 +149,7 @@ static void explain(enum km_err err, const Kmh__Reply *reply, struct km_error *e
         km_error_set(error, "%s", reply->reason);
 }
 
-/* --- requests that a key generation blocks --- */
+/* --- requests that a key generation or import blocks --- */
 
 static void abandon(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
                     unsigned incarnation, unsigned timeout_ms)
@@ -169,9 +174,9 @@ static bool take_abandoned(struct km_supervisor *supervisor, struct km_ipc_chann
          i++) {
         struct abandoned_request *request = &supervisor->abandoned[i];
         struct pollfd readable = {.fd = request->channel.fd, .events = POLLIN};
-        bool is_overdue =
-            !km_supervisor_is_generating_slowly(supervisor) &&
-            km_now_ms() > MAX(request->since_ms, supervisor->unblocked_ms) + request->timeout_ms;
+        int64_t free_since_ms = MAX(supervisor->unblocked_ms, supervisor->importing_ms);
+        bool is_overdue = !km_supervisor_is_generating_slowly(supervisor) &&
+                          km_now_ms() > MAX(request->since_ms, free_since_ms) + request->timeout_ms;
 
         is_taken = poll(&readable, 1, 0) > 0 || is_overdue;
         if (is_taken) {
@@ -281,6 +286,15 @@ void km_supervisor_send_deferred(struct km_supervisor *supervisor)
 
 /* --- waiting for a reply --- */
 
+/* Whether a slow generation or import has run since start_ms. Imports do not excuse each other, so
+ * that one that hangs still causes a restart. Requires the lock. */
+static bool is_delay_explained(const struct km_supervisor *supervisor, const Kmh__Request *request,
+                               int64_t start_ms)
+{
+    return km_supervisor_is_generating_slowly(supervisor) || supervisor->unblocked_ms > start_ms ||
+           (!is_import(request) && supervisor->importing_ms > start_ms);
+}
+
 /* Errors: as km_ipc_receive; KM_ERR_BUSY if the caller should give up although the reply may
  * still arrive. */
 static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
@@ -293,9 +307,10 @@ static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_chan
         bool is_late = waited_ms >= timeout_ms;
 
         pthread_mutex_lock(&supervisor->lock);
-        bool overlaps_generation =
-            km_supervisor_is_generating_slowly(supervisor) || supervisor->unblocked_ms > start_ms;
-        bool is_blocked = supervisor->status.is_busy || (is_late && overlaps_generation);
+        if (is_import(request))
+            supervisor->importing_ms = km_now_ms();
+        bool is_blocked = supervisor->status.is_busy ||
+                          (is_late && is_delay_explained(supervisor, request, start_ms));
         bool is_interrupted = supervisor->is_interrupted && waited_ms >= REQUEST_MS;
         pthread_mutex_unlock(&supervisor->lock);
 
