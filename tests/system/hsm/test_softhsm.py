@@ -4,7 +4,8 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, fake_hsm, keyset, made, mechanism, reference, wait_until
+from fixture import ClusterTest, fake_hsm, keyset, wait_until
+from fixture import ck, made, mechanism, reference, template
 from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import object_files
 
@@ -73,6 +74,16 @@ class Races(ClusterTest):
             return made(user.unwrap(kek, wrapped, SENSITIVE=True, TOKEN=True))
 
         self.check_search_during(unwrap)
+
+    def test_an_import_that_hangs_restarts_the_hsm(self):
+        cluster, server = self.start_with_fake_hsm(hsm_settings="mode = native")
+        user = cluster.new_token()
+        key = template(CLASS=ck.CKO_SECRET_KEY, KEY_TYPE=ck.CKK_AES, TOKEN=True, VALUE=bytes(32))
+
+        with fake_hsm.setting(server, "hold-import"):
+            reply = user.call_once(object_create={"template": key}, timeout_ms=TIMEOUT_S * 1000)
+            self.assertIn("did not respond in time", reply.reason)
+            wait_until(lambda: cluster.status().hsm.restarts, "the library is restarted")
 
     def test_a_token_that_is_unreadable_for_one_call_stays_in_use(self):
         """This happens when another process, such as `keymoot hsm status`, logs in."""
