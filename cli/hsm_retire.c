@@ -120,8 +120,7 @@ static enum cli_exit report_nothing_to_retire(const Kmw__HsmSurveyReply *survey,
         if (!is_state_known(survey->hsms[i])) {
             km_log(KM_LOG_ERROR,
                    "key set %u is the current one, but the key sets of server %s are unknown; "
-                   "start that server and its HSM, or remove the server if it is lost, and repeat "
-                   "this command",
+                   "start that server and see keymoot hsm status there, or remove it if it is lost",
                    current, survey->hsms[i]->server);
             return CLI_FAILED;
         }
@@ -166,7 +165,8 @@ static enum cli_exit destroy_everywhere(const struct command *command, Kmw__Requ
             printf("server %s: the retired key sets are destroyed\n", server->name);
         } else {
             km_log(KM_LOG_ERROR,
-                   "server %s may still have retired key sets: %s; repeat this command",
+                   "server %s may still have retired key sets: %s; repeat this command when that "
+                   "server runs, or remove it if it is lost",
                    server->name, error.reason);
             code = CLI_FAILED;
         }

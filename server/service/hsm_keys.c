@@ -68,7 +68,7 @@ static void destroy_key(struct km_service *service, const Kml__Object *object)
     struct km_backend *hsm = km_router_hsm(service->backend);
     if (hsm && km_hsm_destroy(hsm, object, &error) != KM_BE_OK)
         KM_LOG_LIMITED(KM_LOG_WARN,
-                       "an unused key stays in this server's HSM until `keymoot hsm orphans "
+                       "an unused key may stay in this server's HSM until `keymoot hsm orphans "
                        "--remove`: %s",
                        error.reason);
 }

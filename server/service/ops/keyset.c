@@ -110,7 +110,7 @@ static enum km_flow refuse_hsm(struct km_call *call, const char *server, const c
 
     km_fail_rv(&error, CKR_ACTION_PROHIBITED,
                "the HSM of server %.64s (%.16s) is not known to have key set %u; see keymoot hsm "
-               "status there",
+               "status there, or remove that server if it is lost",
                server, state, number);
     return km_call_fail(call, &error);
 }
