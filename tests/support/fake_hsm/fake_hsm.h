@@ -19,6 +19,7 @@
  *   blocks              make other calls wait meanwhile, like a device with a single queue
  *   hold                C_GenerateKey of a session key creates the file "held" and waits
  *   hold-import         C_CreateObject and C_UnwrapKey of a token key do the same
+ *   hold-login          C_Login does the same, and creates "logged-in" when it has finished
  *
  *   kill SCOPE N        end the process after the Nth call in SCOPE
  *   error SCOPE N       fail the Nth call in SCOPE without passing it on

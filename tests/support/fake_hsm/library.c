@@ -69,6 +69,14 @@ static unsigned long read_number(const char *name)
     return read_setting(name, value) ? strtoul(value, NULL, 10) : 0;
 }
 
+static void hold_while_set(const char *name)
+{
+    while (is_set(name)) {
+        close(open_setting("held", O_WRONLY | O_CREAT));
+        usleep(10000);
+    }
+}
+
 static void run_script(const char *name)
 {
     char command[64];
@@ -201,7 +209,13 @@ static CK_RV login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_BYTE *pin, C
         abort();
     if (read_number("flags") & CKF_USER_PIN_LOCKED)
         return CKR_PIN_LOCKED;
-    return real->C_Login(session, user, pin, len);
+    if (!is_set("hold-login"))
+        return real->C_Login(session, user, pin, len);
+
+    hold_while_set("hold-login");
+    CK_RV rv = real->C_Login(session, user, pin, len);
+    close(open_setting("logged-in", O_WRONLY | O_CREAT));
+    return rv;
 }
 
 static CK_RV get_attributes(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE *attrs,
@@ -209,14 +223,6 @@ static CK_RV get_attributes(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, 
 {
     wait_for_device();
     return real->C_GetAttributeValue(session, object, attrs, n);
-}
-
-static void hold_while_set(const char *name)
-{
-    while (is_set(name)) {
-        close(open_setting("held", O_WRONLY | O_CREAT));
-        usleep(10000);
-    }
 }
 
 static CK_RV create_object(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n,

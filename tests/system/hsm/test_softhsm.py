@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Servers work around the races in SoftHSMv2's token files."""
 
+import contextlib
 import os
+import signal
+import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, fake_hsm, keyset, wait_until
+from fixture import BUILD, ClusterTest, fake_hsm, keyset, wait_until
 from fixture import ck, made, mechanism, reference, template
 from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import object_files
@@ -92,3 +96,54 @@ class Races(ClusterTest):
         with fake_hsm.setting(server, "error", "C_GetTokenInfo 1") as calls:
             wait_until(lambda: calls() > 2, "the call has been repeated")
         self.assertEqual(cluster.status().hsm.restarts, 0)
+
+
+class InterruptedLogin(ClusterTest):
+    """C_Login empties the token's file and rewrites it. A kill in between would lose every key."""
+
+    SERVER = [BUILD / "keymootd"]
+    COMMAND = [BUILD / "keymoot", "hsm", "init"]
+
+    def setUp(self):
+        cluster = self.start_cluster(hsm=True)
+        (self.server,) = cluster.servers
+        cluster.stop()
+        fake_hsm.install(self.server)
+
+    @contextlib.contextmanager
+    def held_login(self, command):
+        """Yields the process. Its stderr stays open until its child has exited too."""
+        options = {"stderr": subprocess.PIPE, "start_new_session": True}
+        for name in "held", "logged-in":
+            fake_hsm.path(self.server, name).unlink(missing_ok=True)
+
+        with fake_hsm.setting(self.server, "hold-login"):
+            process = subprocess.Popen([*command, "--config", self.server.config], **options)
+            self.addCleanup(process.kill)
+            wait_until(fake_hsm.path(self.server, "held").exists, "the login has begun")
+            yield process
+
+    def assert_login_finishes(self, command, send, number):
+        with self.held_login(command) as process:
+            send(process.pid, number)
+            time.sleep(2)  # gives the process time to kill its child
+
+        process.communicate(timeout=TIMEOUT_S)
+        self.assertTrue(fake_hsm.path(self.server, "logged-in").exists(), number.name)
+
+    def test_stopping_the_server_lets_it_finish(self):
+        self.assert_login_finishes(self.SERVER, os.killpg, signal.SIGTERM)
+
+    def test_killing_the_server_lets_it_finish(self):
+        self.assert_login_finishes(self.SERVER, os.kill, signal.SIGKILL)
+
+    def test_interrupting_a_command_lets_it_finish(self):
+        self.assert_login_finishes(self.COMMAND, os.kill, signal.SIGKILL)
+        for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT:
+            self.assert_login_finishes(self.COMMAND, os.killpg, number)
+
+    def test_a_login_that_hangs_leaves_no_process(self):
+        for number in signal.SIGTERM, signal.SIGKILL:
+            with self.held_login(self.SERVER) as process:
+                process.send_signal(number)
+                process.communicate(timeout=TIMEOUT_S)

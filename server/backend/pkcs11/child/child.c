@@ -188,7 +188,10 @@ static bool log_in(struct km_ipc_channel *control, struct km_p11 *p11)
         return false;
     kmh__request__free_unpacked(request, NULL);
 
+    km_sandbox_delay_kill(true);
     enum km_err err = km_p11_login(p11, &error);
+    km_sandbox_delay_kill(false);
+
     return reply_opened(control, err, &error) && !err;
 }
 
@@ -280,16 +283,18 @@ static int run(unsigned n_channels)
     return is_ok ? EXIT_SUCCESS : EXIT_FAILURE;
 }
 
-/* The supervisor's thread blocks all signals and this process inherits that, but a vendor library
- * may depend on them. SIGTERM and SIGHUP are left alone, because they are meant for the server. */
-static void unblock_signals(void)
+/* Blocks the signals that a terminal or a service manager sends to the parent's whole group; this
+ * process ends with the parent. Unblocks all others, because a vendor library may need them. */
+static void set_signal_mask(void)
 {
     sigset_t signals;
 
-    sigfillset(&signals);
-    sigdelset(&signals, SIGTERM);
-    sigdelset(&signals, SIGHUP);
-    sigprocmask(SIG_UNBLOCK, &signals, NULL);
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGHUP);
+    sigaddset(&signals, SIGINT);
+    sigaddset(&signals, SIGQUIT);
+    sigaddset(&signals, SIGTERM);
+    sigprocmask(SIG_SETMASK, &signals, NULL);
 }
 
 int km_hsm_child(char **argv)
@@ -306,8 +311,7 @@ int km_hsm_child(char **argv)
         return 2;
     }
 
-    unblock_signals();
+    set_signal_mask();
     signal(SIGPIPE, SIG_IGN);
-    signal(SIGINT, SIG_IGN); /* ^C at a terminal is for the parent */
     return run((unsigned)n);
 }

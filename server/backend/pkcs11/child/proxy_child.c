@@ -7,6 +7,7 @@
 
 #include "common/util/secret.h"
 
+#include "server/backend/pkcs11/child/sandbox.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 #include "server/util/arena.h"
 
@@ -53,6 +54,14 @@ static bool encode_values(struct km_arena *arena, const Kmh__ProxyCall *call,
     return true;
 }
 
+static CK_RV log_in(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call)
+{
+    km_sandbox_delay_kill(true);
+    CK_RV rv = f->C_Login(call->handle, call->first, call->input.data, call->input.len);
+    km_sandbox_delay_kill(false);
+    return rv;
+}
+
 static CK_RV dispatch(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call, CK_ATTRIBUTE *attrs,
                       CK_ATTRIBUTE *private_attrs, void *output, CK_ULONG *n_items)
 {
@@ -75,7 +84,7 @@ static CK_RV dispatch(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call, CK_ATTRIB
     case KMH__PROXY_CALL__FUNCTION__CLOSE_SESSION:
         return f->C_CloseSession(handle);
     case KMH__PROXY_CALL__FUNCTION__LOGIN:
-        return f->C_Login(handle, call->first, call->input.data, call->input.len);
+        return log_in(f, call);
     case KMH__PROXY_CALL__FUNCTION__LOGOUT:
         return f->C_Logout(handle);
     case KMH__PROXY_CALL__FUNCTION__CREATE_OBJECT:

@@ -30,6 +30,9 @@
 #define NR_SETXATTRAT 463
 #define NR_REMOVEXATTRAT 466
 
+#define KILL_DELAY_S 15
+#define PARENT_DEATH_SIGNAL SIGPWR /* one that a vendor's library is unlikely to use */
+
 static bool is_entered;
 
 /* Inspecting other processes, changing the kernel or the mounts. */
@@ -199,4 +202,19 @@ enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *er
 bool km_sandbox_is_entered(void)
 {
     return is_entered;
+}
+
+static void on_parent_death(int number)
+{
+    (void)number;
+    signal(SIGALRM, SIG_DFL);
+    alarm(KILL_DELAY_S);
+}
+
+void km_sandbox_delay_kill(bool is_delayed)
+{
+    const struct sigaction action = {.sa_handler = on_parent_death, .sa_flags = SA_RESTART};
+
+    sigaction(PARENT_DEATH_SIGNAL, &action, NULL);
+    prctl(PR_SET_PDEATHSIG, is_delayed ? PARENT_DEATH_SIGNAL : SIGKILL);
 }

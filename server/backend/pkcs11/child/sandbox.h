@@ -17,6 +17,11 @@ enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *er
 /* True if km_sandbox_enter has succeeded in this process. */
 bool km_sandbox_is_entered(void);
 
+/* The parent's death normally kills this process at once. While `is_delayed` is set, it does so
+ * after 15 seconds. Set it around C_Login: SoftHSMv2 empties the token's file there before it
+ * rewrites it, so a kill would lose every key. Main thread only. */
+void km_sandbox_delay_kill(bool is_delayed);
+
 /* The Landlock part of km_sandbox_enter: enforces conf->hidden and conf->read_only. Returns false
  * and sets errno on failure. */
 bool km_sandbox_restrict_files(const struct km_hsm_conf *conf);

@@ -12,7 +12,7 @@
 
 /* Executes `program` (NULL: this program) as the child. It inherits copies of the `n_fds`
  * channel sockets, standard error, and a minimal environment. The child is killed when the
- * calling thread ends. Returns 0 or an errno value. */
+ * calling thread ends; see km_sandbox_delay_kill. Returns 0 or an errno value. */
 int km_child_spawn(const char *program, const int *fds, unsigned n_fds, pid_t *ret_pid);
 
 /* Closes the sending side of `control_fd`, gives the child a moment to exit, and then kills it. The

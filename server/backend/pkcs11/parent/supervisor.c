@@ -304,6 +304,14 @@ static bool check_health(struct km_supervisor *supervisor, struct km_error *erro
 
 /* --- the supervisor thread --- */
 
+static void set_logging_in(struct km_supervisor *supervisor, bool is_logging_in)
+{
+    pthread_mutex_lock(&supervisor->lock);
+    supervisor->is_logging_in = is_logging_in;
+    pthread_cond_broadcast(&supervisor->free);
+    pthread_mutex_unlock(&supervisor->lock);
+}
+
 /* Starts a child process and logs in. On failure, `*ret_refused` is set if there must be no
  * retry. */
 static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct km_error *error)
@@ -328,7 +336,10 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
         return false;
 
     request.conf = NULL;
-    if (!open_step(supervisor, &request, true, ret_refused, error))
+    set_logging_in(supervisor, true);
+    bool is_logged_in = open_step(supervisor, &request, true, ret_refused, error);
+    set_logging_in(supervisor, false);
+    if (!is_logged_in)
         return false;
 
     supervisor->did_log_in = true;
@@ -501,6 +512,8 @@ void km_supervisor_free(struct km_supervisor *supervisor)
 
     pthread_mutex_lock(&supervisor->lock);
     supervisor->is_stopping = true;
+    while (supervisor->is_logging_in) /* for at most OPEN_MS */
+        pthread_cond_wait(&supervisor->free, &supervisor->lock);
 
     /* The supervisor thread may be blocked waiting for the child. */
     if (supervisor->pid > 0 &&

@@ -56,6 +56,7 @@ struct km_supervisor {
     struct km_error failure; /* why the process must be replaced; empty if it need not */
     bool is_stopping;
     bool is_interrupted;
+    bool is_logging_in; /* the child must not be killed; see km_sandbox_delay_kill */
 
     TAILQ_HEAD(, running_generation) generating; /* the oldest first */
     int64_t unblocked_ms;                        /* when a slow key generation last ended */
