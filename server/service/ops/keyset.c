@@ -109,8 +109,8 @@ static enum km_flow refuse_hsm(struct km_call *call, const char *server, const c
     struct km_error error = {0};
 
     km_fail_rv(&error, CKR_ACTION_PROHIBITED,
-               "the HSM of server %.64s (%.16s) is not known to have key set %u; see keymoot hsm "
-               "status there, or remove that server if it is lost",
+               "the HSM of server %.64s (%.16s) is not known to have key set %u; start that server "
+               "and see keymoot hsm status there, or remove it if it is lost",
                server, state, number);
     return km_call_fail(call, &error);
 }

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from fixture import BUILD, ClusterTest, fake_hsm, keyset, wait_until
 from fixture import ck, made, mechanism, reference, template
+from fixture.cluster import SANITIZER_REPORT
 from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import object_files
 
@@ -98,6 +99,11 @@ class Races(ClusterTest):
         self.assertEqual(cluster.status().hsm.restarts, 0)
 
 
+def pause_child_and_kill(pid, number):
+    subprocess.run(["pkill", "--signal", "STOP", "--parent", str(pid)], check=True)
+    os.kill(pid, number)
+
+
 class InterruptedLogin(ClusterTest):
     """C_Login empties the token's file and rewrites it. A kill in between would lose every key."""
 
@@ -123,12 +129,17 @@ class InterruptedLogin(ClusterTest):
             wait_until(fake_hsm.path(self.server, "held").exists, "the login has begun")
             yield process
 
+    def assert_exits(self, process, number):
+        _, errors = process.communicate(timeout=TIMEOUT_S)
+        self.assertNotRegex(errors.decode(), SANITIZER_REPORT)
+        self.assertIn(process.returncode, (0, -number), errors)
+
     def assert_login_finishes(self, command, send, number):
         with self.held_login(command) as process:
             send(process.pid, number)
             time.sleep(2)  # gives the process time to kill its child
 
-        process.communicate(timeout=TIMEOUT_S)
+        self.assert_exits(process, number)
         self.assertTrue(fake_hsm.path(self.server, "logged-in").exists(), number.name)
 
     def test_stopping_the_server_lets_it_finish(self):
@@ -146,4 +157,9 @@ class InterruptedLogin(ClusterTest):
         for number in signal.SIGTERM, signal.SIGKILL:
             with self.held_login(self.SERVER) as process:
                 process.send_signal(number)
-                process.communicate(timeout=TIMEOUT_S)
+                self.assert_exits(process, number)
+
+    def test_a_paused_login_is_resumed(self):
+        """`keymoot drill stall-hsm` pauses the process at any moment."""
+        for number in signal.SIGTERM, signal.SIGKILL:
+            self.assert_login_finishes(self.SERVER, pause_child_and_kill, number)

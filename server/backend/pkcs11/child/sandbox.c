@@ -31,9 +31,9 @@
 #define NR_REMOVEXATTRAT 466
 
 #define KILL_DELAY_S 15
-#define PARENT_DEATH_SIGNAL SIGPWR /* one that a vendor's library is unlikely to use */
 
 static bool is_entered;
+static volatile sig_atomic_t parent_pid;
 
 /* Inspecting other processes, changing the kernel or the mounts. */
 static const int forbidden[] = {
@@ -204,17 +204,25 @@ bool km_sandbox_is_entered(void)
     return is_entered;
 }
 
-static void on_parent_death(int number)
+static void on_continue(int number)
 {
     (void)number;
+    if (getppid() == parent_pid)
+        return;
+
     signal(SIGALRM, SIG_DFL);
     alarm(KILL_DELAY_S);
 }
 
+/* SIGCONT reports the parent's death, because it also reaches a process that is paused. */
 void km_sandbox_delay_kill(bool is_delayed)
 {
-    const struct sigaction action = {.sa_handler = on_parent_death, .sa_flags = SA_RESTART};
+    const struct sigaction action = {.sa_handler = on_continue, .sa_flags = SA_RESTART};
 
-    sigaction(PARENT_DEATH_SIGNAL, &action, NULL);
-    prctl(PR_SET_PDEATHSIG, is_delayed ? PARENT_DEATH_SIGNAL : SIGKILL);
+    if (is_delayed) {
+        parent_pid = getppid();
+        sigaction(SIGCONT, &action, NULL);
+    }
+
+    prctl(PR_SET_PDEATHSIG, is_delayed ? SIGCONT : SIGKILL);
 }

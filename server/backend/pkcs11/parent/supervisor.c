@@ -172,12 +172,48 @@ static void explain_failure(struct km_error *error, enum km_err err, const Kmh__
         km_error_set(error, "%s", reply->reason);
 }
 
+static bool is_child_stopped(const struct km_supervisor *supervisor)
+{
+    siginfo_t info = {0};
+
+    return waitid(P_PID, (id_t)supervisor->pid, &info, WSTOPPED | WNOHANG | WNOWAIT) == 0 &&
+           info.si_pid != 0;
+}
+
+static void set_logging_in(struct km_supervisor *supervisor, bool is_logging_in)
+{
+    pthread_mutex_lock(&supervisor->lock);
+    supervisor->is_logging_in = is_logging_in;
+    pthread_cond_broadcast(&supervisor->free);
+    pthread_mutex_unlock(&supervisor->lock);
+}
+
+/* A login must not be cut short (see km_sandbox_delay_kill), so this resumes a child that a drill
+ * has paused instead of letting it time out. */
+static enum km_err log_in(struct km_supervisor *supervisor, const Kmh__Request *request,
+                          Kmh__Reply **ret)
+{
+    set_logging_in(supervisor, true);
+    enum km_err err = km_supervisor_exchange(&supervisor->control, request, SLICE_MS, ret);
+
+    for (unsigned ms = SLICE_MS; err == KM_ERR_TIMEOUT && ms < OPEN_MS; ms += SLICE_MS) {
+        if (is_child_stopped(supervisor))
+            kill(supervisor->pid, SIGCONT);
+        err = km_supervisor_receive(&supervisor->control, SLICE_MS, ret);
+    }
+
+    set_logging_in(supervisor, false);
+    return err;
+}
+
 /* Performs one step of opening the HSM. `*ret_refused` is set if the PIN must not be retried. */
 static bool open_step(struct km_supervisor *supervisor, Kmh__Request *request, bool is_login,
                       bool *ret_refused, struct km_error *error)
 {
     Kmh__Reply *reply = NULL;
-    enum km_err err = km_supervisor_exchange(&supervisor->control, request, OPEN_MS, &reply);
+    enum km_err err = is_login
+                          ? log_in(supervisor, request, &reply)
+                          : km_supervisor_exchange(&supervisor->control, request, OPEN_MS, &reply);
     bool is_ok = err == KM_OK && reply->result == KM_BE_OK;
 
     if (!is_ok)
@@ -226,15 +262,6 @@ void km_supervisor_take_status(struct km_supervisor *supervisor, const Kmh__Stat
     km_keyset_list_decode(from->key_sets, &to->sets);
     to->loaded = from->loaded;
     pthread_mutex_unlock(&supervisor->lock);
-}
-
-/* With the lock. */
-static bool is_child_stopped(const struct km_supervisor *supervisor)
-{
-    siginfo_t info = {0};
-
-    return waitid(P_PID, (id_t)supervisor->pid, &info, WSTOPPED | WNOHANG | WNOWAIT) == 0 &&
-           info.si_pid != 0;
 }
 
 /* The health check is late. Marks the HSM busy and returns true if a key generation explains that.
@@ -304,14 +331,6 @@ static bool check_health(struct km_supervisor *supervisor, struct km_error *erro
 
 /* --- the supervisor thread --- */
 
-static void set_logging_in(struct km_supervisor *supervisor, bool is_logging_in)
-{
-    pthread_mutex_lock(&supervisor->lock);
-    supervisor->is_logging_in = is_logging_in;
-    pthread_cond_broadcast(&supervisor->free);
-    pthread_mutex_unlock(&supervisor->lock);
-}
-
 /* Starts a child process and logs in. On failure, `*ret_refused` is set if there must be no
  * retry. */
 static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct km_error *error)
@@ -336,10 +355,7 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
         return false;
 
     request.conf = NULL;
-    set_logging_in(supervisor, true);
-    bool is_logged_in = open_step(supervisor, &request, true, ret_refused, error);
-    set_logging_in(supervisor, false);
-    if (!is_logged_in)
+    if (!open_step(supervisor, &request, true, ret_refused, error))
         return false;
 
     supervisor->did_log_in = true;
