@@ -17,7 +17,7 @@ host_preload=$(ldd "$module" 2>/dev/null | awk '/lib[at]san/ {print $3}')
 . "$src/contrib/cluster.sh"
 
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/keymoot-test.XXXXXX")
-PIN=24681357 SO_PIN=13572468
+PIN=userPin7 SO_PIN=soPinXy9 # not digits, which a search for leaks would find in hashes and times
 passed=0 failed=0 skipped=0
 
 # These timeouts detect hangs and are not latency limits. See also conf_with_timeout.
