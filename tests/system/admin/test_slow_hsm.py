@@ -17,8 +17,8 @@ from fixture import ck, mechanism, reference, template
 from fixture.application import Application
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
-from fixture.hsm_objects import object_files
 from fixture.forwarder import Forwarder
+from fixture.hsm_objects import object_files
 
 ON_GENERATE = "echo >>generations; while [ -e hold ]; do sleep 0.2; done"
 

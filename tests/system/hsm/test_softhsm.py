@@ -59,7 +59,8 @@ class Races(ClusterTest):
             held = fake_hsm.path(server, "held")
             wait_until(lambda: held.exists() or creation.done(), "the HSM creates the key")
 
-            # The first request's second timeout passes while the others wait.
+            # The server keeps waiting for the HSM's reply to a request that it has refused. Three
+            # requests last long enough for that wait to time out too.
             for _ in range(3):
                 reply = user.call_once(use=use | {"data": bytes(16)}, timeout_ms=TIMEOUT_S * 1000)
                 self.assertIn("the HSM is busy", reply.reason)
