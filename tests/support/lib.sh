@@ -129,6 +129,22 @@ contains() { grep -c "$@" >/dev/null; }
 # prints PATTERN COMMAND...: the command's output matches.
 prints() { "${@:2}" | contains -- "$1"; }
 
+# omits PATTERN COMMAND...: the command succeeds, and its output does not match. Shows any match.
+omits() {
+    local output
+
+    output=$("${@:2}") || fail "$2 failed" || return
+    ! grep -E -- "$1" <<<"$output"
+}
+
+# files_with_secret PATH... <SECRET: lists the files that contain the secret in a common encoding.
+files_with_secret() { /usr/bin/python3 "$src/tests/support/find_secret.py" "$@"; }
+
+# assert_not_stored WHAT PATH... <SECRET
+assert_not_stored() { omits . files_with_secret "${@:2}" || fail "the search for $1; see above"; }
+
+unhex() { tr a-f A-F | basenc --base16 --decode; }
+
 # wait_until COMMAND...: polls until the command succeeds. On a timeout, shows its last output and
 # fails. The interval grows, so that a waiting test leaves the processor to the others.
 wait_until() {

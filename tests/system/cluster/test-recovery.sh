@@ -44,8 +44,7 @@ a_backup_opens_for_a_quorum_of_custodians_only() {
         --master-key "$c/pki/master.key" \
         --custodians "$c/pki/alice.crt,$c/pki/bob.crt,$c/pki/carol.crt" |
         grep 'any 2 of 3 shares restore it$'
-    ! grep -qaF "$(cat "$c/pki/master.key")" "$scratch/backup" ||
-        fail "the master key is readable in the backup"
+    unhex <"$c/pki/master.key" | assert_not_stored "the master key" "$scratch/backup"
     ! share app 2>"$scratch/output" || fail "a client certificate opened a share"
     grep -q 'has no share for' "$scratch/output"
     cluster_stop "$c"

@@ -57,7 +57,7 @@ apache_scenario() {
     loop two apache_answers
     leader_dies 30
     apache_stop
-    ! grep -E 'Segmentation|exit signal' "$scratch/apache/error.log" ||
+    omits 'Segmentation|exit signal' cat "$scratch/apache/error.log" ||
         fail "an Apache process crashed"
 }
 

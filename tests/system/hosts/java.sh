@@ -51,7 +51,7 @@ keytool_makes_lists_certifies_imports_and_deletes() {
     keytool_with -list -v -alias java-signed | contains 'Issuer: CN=CA' ||
         fail "the imported certificate is missing"
     keytool_with -delete -alias java-signed
-    ! keytool_with -list | grep java-signed >/dev/null || fail "java-signed was not deleted"
+    omits java-signed keytool_with -list || fail "java-signed was not deleted"
 }
 
 java_uses_keys_of_every_kind() {

@@ -122,23 +122,22 @@ mariadb_restart() {
     [ "$before" -gt 0 ] && [ "$after" = "$before" ]
 }
 
-mariadb_files_with() { grep -rlaF -- "$1" "$mariadb_dir/data" "$mariadb_dir/log" "$agent_dir/log"; }
-
 mariadb_has_no_plaintext() {
+    local paths=("$mariadb_dir/data" "$mariadb_dir/log" "$agent_dir/log")
     local version key
 
     # The control: the same search finds the rows of a table that is not encrypted.
     sql "SET GLOBAL innodb_encrypt_tables = ON;
         CREATE TABLE test.control ENCRYPTED=NO SELECT CONCAT('control-marker-', RAND()) AS text"
     mariadb_stop TERM
-    prints /control.ibd mariadb_files_with control-marker-
+    printf control-marker- | prints /control.ibd files_with_secret "${paths[@]}"
 
-    not mariadb_files_with card-marker-
-    not mariadb_files_with "$(cat "$agent_dir/bearer")"
+    printf card-marker- | assert_not_stored "a row" "${paths[@]}"
+    tr -d '\n' <"$agent_dir/bearer" | assert_not_stored "the bearer token" "${paths[@]}"
     for version in "$@"; do
         key=$(mariadb_secret get 1 --version "$version")
         [ ${#key} -eq 64 ]
-        not mariadb_files_with "$key"
+        unhex <<<"$key" | assert_not_stored "the key" "${paths[@]}"
     done
 }
 

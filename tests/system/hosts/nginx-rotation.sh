@@ -55,7 +55,7 @@ site_resume() {
 # Stops nginx, which must not have logged a failure.
 site_stop() {
     nginx_stop
-    ! grep -E 'SSL_do_handshake\(\) failed|\[emerg\]|exited on signal (6|11)' \
+    omits 'SSL_do_handshake\(\) failed|\[emerg\]|exited on signal (6|11)' cat \
         "$scratch/nginx/error.log" || fail "nginx logged a failure"
 }
 

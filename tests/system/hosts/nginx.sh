@@ -77,14 +77,10 @@ nginx_scenario() {
     }
     leader_dies 60 "$broken"
     nginx_stop
-    ! grep -qE 'SSL_do_handshake\(\) failed' "$scratch/nginx/error.log" || {
-        grep SSL_do_handshake "$scratch/nginx/error.log"
+    omits 'SSL_do_handshake\(\) failed' cat "$scratch/nginx/error.log" ||
         fail "a handshake failed at the server's end"
-    }
-    ! grep -qE 'signal 11|exited on signal (6|11)|core dumped' "$scratch/nginx/error.log" || {
-        grep signal "$scratch/nginx/error.log"
+    omits 'signal 11|exited on signal (6|11)|core dumped' cat "$scratch/nginx/error.log" ||
         fail "a process of nginx crashed"
-    }
 }
 
 nginx_with_the_provider_loses_no_handshake() {

@@ -71,7 +71,7 @@ postgresql_scenario() {
     loop one pg_query "$1"
     loop two pg_query "$1"
     leader_dies 20
-    ! grep -E 'could not accept SSL|was terminated by signal' "$pg/log" ||
+    omits 'could not accept SSL|was terminated by signal' cat "$pg/log" ||
         fail "a connection failed on the server"
 }
 

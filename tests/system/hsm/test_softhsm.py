@@ -92,7 +92,7 @@ class Races(ClusterTest):
             wait_until(lambda: cluster.status().hsm.restarts, "the library is restarted")
 
     def test_a_token_that_is_unreadable_for_one_call_stays_in_use(self):
-        """This happens when another process, such as `keymoot hsm status`, logs in."""
+        """This happens when another process, such as `keymoot hsm init`, logs in."""
         cluster, server = self.start_with_fake_hsm()
 
         with fake_hsm.setting(server, "error", "C_GetTokenInfo 1") as calls:
