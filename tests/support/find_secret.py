@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Usage: find_secret.py PATH... <SECRET
 
-Lists the files that contain the secret: raw, in hex, or in base64 at any offset. Searches
+Lists the files that contain the secret: raw, in hex, or in one line of base64. Searches
 directories recursively. The exit status is 0 unless the search failed.
 """
 
@@ -36,14 +36,23 @@ def contains(path, secret):
     return False
 
 
+def raise_unless_removed(error):
+    if not isinstance(error, FileNotFoundError):
+        raise error
+
+
 def main():
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+
     secret = sys.stdin.buffer.read()
     if len(secret) < 8:
         sys.exit("find_secret.py: a secret of fewer than 8 bytes would match by chance")
 
     for argument in sys.argv[1:]:
         top = Path(argument).resolve(strict=True)
-        files = [Path(parent, name) for parent, _, names in os.walk(top) for name in names]
+        tree = os.walk(top, onerror=raise_unless_removed) if top.is_dir() else []
+        files = [Path(parent, name) for parent, _, names in tree for name in names]
         for path in [top, *files]:
             if contains(path, secret):
                 print(path)

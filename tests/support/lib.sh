@@ -129,19 +129,26 @@ contains() { grep -c "$@" >/dev/null; }
 # prints PATTERN COMMAND...: the command's output matches.
 prints() { "${@:2}" | contains -- "$1"; }
 
-# omits PATTERN COMMAND...: the command succeeds, and its output does not match. Shows any match.
+# omits EXTENDED_REGEX COMMAND...: the command succeeds, and its output does not match. Shows any
+# match.
 omits() {
-    local output
+    local output grep_status=0
 
     output=$("${@:2}") || fail "$2 failed" || return
-    ! grep -E -- "$1" <<<"$output"
+    grep -E -- "$1" <<<"$output" || grep_status=$?
+    [ $grep_status -eq 1 ]
 }
 
 # files_with_secret PATH... <SECRET: lists the files that contain the secret in a common encoding.
 files_with_secret() { /usr/bin/python3 "$src/tests/support/find_secret.py" "$@"; }
 
-# assert_not_stored WHAT PATH... <SECRET
-assert_not_stored() { omits . files_with_secret "${@:2}" || fail "the search for $1; see above"; }
+# assert_not_stored WHAT PATH... <SECRET: a final newline counts as part of the secret.
+assert_not_stored() {
+    local found
+
+    found=$(files_with_secret "${@:2}") || fail "cannot search for $1" || return
+    [ -z "$found" ] || fail "$1 is in: $found"
+}
 
 unhex() { tr a-f A-F | basenc --base16 --decode; }
 
