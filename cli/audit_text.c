@@ -111,6 +111,15 @@ static void print_outcome(const json_t *record)
         printf(" count=%" PRIu64, km_audit_field_number(record, "count"));
 }
 
+/* A single action follows from the operation's name, and is left out. */
+static void print_actions(const json_t *members)
+{
+    char text[KM_AUDIT_FIELD_MAX];
+
+    if (strchr(km_audit_field_text(members, "actions", text, sizeof(text)), ' '))
+        print_value("actions", text);
+}
+
 void audit_print(const struct audit_record *record, bool is_json)
 {
     char time[KM_UTC_TEXT_MAX];
@@ -133,6 +142,7 @@ void audit_print(const struct audit_record *record, bool is_json)
     print_member("token", members, "token_label", "token");
     print_objects(json_object_get(members, "objects"));
     print_args(json_object_get(members, "args"));
+    print_actions(members);
     print_member("rule", members, "rule", NULL);
     print_member("would-deny", members, "would_deny", NULL);
     print_member("reason", members, "reason", NULL);

@@ -207,8 +207,11 @@ static void print_text(const struct km_document *document, const char *source,
                        const struct explanation *explanation)
 {
     const struct km_verdict *verdict = &explanation->verdict;
+    char actions[KM_PERMISSIONS_TEXT_SIZE];
 
     printf("Policy:    %s\n", source);
+    if (strchr(km_permissions_text(verdict->permissions, actions), ' '))
+        printf("Counts as: %s\n", actions);
     printf("Decision:  %s\n",
            verdict->approval ? "allow, once approved" : km_verdict_names[verdict->outcome]);
 

@@ -322,6 +322,8 @@ server_libkmserver_la_SOURCES = \
 	server/policy/document_overlap.c \
 	server/policy/document_overlap.h \
 	server/policy/document_private.h \
+	server/policy/effect.c \
+	server/policy/effect.h \
 	server/policy/key_class.c \
 	server/policy/key_class.h \
 	server/policy/lineage.c \
@@ -379,7 +381,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/approval_quorum.h \
 	server/service/approval_subject.c \
 	server/service/approval_subject.h \
-	server/service/approval_subject_cluster.c \
 	server/service/approval_subject_object.c \
 	server/service/call.c \
 	server/service/call.h \
@@ -430,7 +431,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/crypto.c \
 	server/service/ops/derive.c \
 	server/service/ops/destroy.c \
-	server/service/ops/destroy.h \
 	server/service/ops/encapsulate.c \
 	server/service/ops/generate.c \
 	server/service/ops/generate.h \
@@ -444,6 +444,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/key_list.c \
 	server/service/ops/key_state.c \
 	server/service/ops/key_state.h \
+	server/service/ops/key_state_effects.c \
 	server/service/ops/key_state_versions.c \
 	server/service/ops/keyset.c \
 	server/service/ops/login.c \
@@ -453,7 +454,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/object.c \
 	server/service/ops/policy.c \
 	server/service/ops/rotate.c \
-	server/service/ops/rotate.h \
 	server/service/ops/secret.c \
 	server/service/ops/token.c \
 	server/service/ops/token.h \
@@ -479,6 +479,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/resolve.h \
 	server/service/draft_version.c \
 	server/service/draft_version.h \
+	server/service/effects.c \
+	server/service/effects.h \
 	server/service/executor.c \
 	server/service/executor.h \
 	server/service/rotation_plan.c \

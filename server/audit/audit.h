@@ -83,6 +83,7 @@ struct km_audit_event {
     const char *program;                   /* as claimed by the client; not verified */
     uint32_t uid;                          /* as claimed by the client; not verified */
     const char *operation;                 /* such as "use.sign" */
+    const char *actions;                   /* of the policy, separated by spaces */
     const uint8_t *token;                  /* 16 bytes */
     const char *token_label;               /* NULL: unresolved; trailing blanks are left out */
     const char *user;                      /* "user", "so" or NULL */

@@ -219,6 +219,7 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
     put(&out, text, (size_t)snprintf(text, sizeof(text), "\"server\":%" PRIu64, server_id));
     put_number(&out, "time_ms", event->utc_ms);
     put_text(&out, "op", event->operation);
+    put_text(&out, "actions", event->actions);
     if (event->request_id != 0) {
         snprintf(text, sizeof(text), "%016" PRIx64, event->request_id);
         put_text(&out, "request", text);

@@ -88,23 +88,30 @@ const struct km_rule *km_document_decide_visibility(const struct km_document *do
     return rule;
 }
 
-const struct km_rule *km_document_forbids_erasure(const struct km_document *document,
-                                                  const struct km_query *query)
+size_t km_query_expand(struct km_query query, enum km_role role,
+                       struct km_query ret[KM_QUERIES_PER_EFFECT])
 {
-    const struct km_rule_index *index = &document->private->forbid_index;
-    uint64_t destroy = KM_PERMISSION_BIT(KM_PERMISSION_DESTROY);
-    struct km_query for_class = *query;
+    ret[0] = query;
+    if (!query.class)
+        return 1;
 
-    for_class.class = "";
-    const struct km_rule *rule = km_rule_index_find(index, &for_class, destroy);
+    /* Revoking a key is as permanent as erasing it. An officer needs no PIN, and could empty a
+     * token instead of deleting it. */
+    if (query.permission == KM_PERMISSION_REVOKE || query.permission == KM_PERMISSION_DELETE_TOKEN)
+        query.permission = KM_PERMISSION_DESTROY;
+    else if (query.permission == KM_PERMISSION_DESTROY && role == KM_ROLE_OFFICER)
+        query.permission = KM_PERMISSION_DELETE_TOKEN;
+    else
+        return 1;
 
-    for (size_t i = 0; i < document->n_classes && !rule; i++) {
-        for_class.class = document->classes[i].name;
-        if (km_class_covers_token(&document->classes[i], query->token))
-            rule = km_rule_index_find(index, &for_class, destroy);
-    }
+    query.is_implied = true;
+    ret[1] = query;
+    return 2;
+}
 
-    return rule;
+bool km_approval_rule_matches(const struct km_approval_rule *entry, const struct km_query *query)
+{
+    return !query->is_routine && km_selector_matches(&entry->selector, query);
 }
 
 const struct km_key_class *km_document_classify(const struct km_document *document,

@@ -15,6 +15,7 @@
 
 #define KM_DOCUMENT_MAX (256u * 1024) /* bytes of YAML text */
 #define KM_HOURS_PER_WEEK (7 * 24)
+#define KM_QUERIES_PER_EFFECT 2 /* see km_query_expand */
 
 /* The ids of the denials that no rule of a document causes. */
 #define KM_RULE_DEFAULT "default-deny" /* no rule allows the request */
@@ -234,9 +235,17 @@ struct km_query {
     const uint8_t *address; /* KM_ADDRESS_LEN bytes */
     uint64_t now_ms;
 
-    /* The access follows from another one, such as the derivation that made this session key. It
-     * needs no allow rule of its own, but forbid rules apply. The lookup functions ignore this. */
+    /* The object is a key that the token lacks now, so it matches every class. `class` is "". */
+    bool is_any_class;
+
+    /* The request only amounts to this access. It needs no allow rule of its own, but forbid rules,
+     * approvals, limits and alerts apply. */
     bool is_implied;
+
+    /* There is nothing for a person to judge: the access changes nothing, continues an approved
+     * change, or reads the secret of one connection. It needs no approval and is no export for
+     * alerts. */
+    bool is_routine;
 };
 
 /* The text of the policy that a new cluster has. */
@@ -275,10 +284,13 @@ const struct km_rule *km_document_decide(const struct km_document *document,
 const struct km_rule *km_document_decide_visibility(const struct km_document *document,
                                                     const struct km_query *query);
 
-/* Returns a rule that forbids the caller to destroy some class of objects that the token of `query`
- * can contain (borrowed), or NULL. Erasing a token must not get around such a rule. */
-const struct km_rule *km_document_forbids_erasure(const struct km_document *document,
-                                                  const struct km_query *query);
+/* Writes `query`, followed by what its action always amounts to for a caller with `role`, and
+ * returns the number of both. */
+size_t km_query_expand(struct km_query query, enum km_role role,
+                       struct km_query ret[KM_QUERIES_PER_EFFECT]);
+
+/* True if `entry` demands votes for `query`. */
+bool km_approval_rule_matches(const struct km_approval_rule *entry, const struct km_query *query);
 
 /* Returns the class of a new object (borrowed), or NULL. `label` has `label_len` arbitrary bytes.
  */

@@ -59,43 +59,39 @@ static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, c
     return (struct km_verdict){.rule_id = rule_id, .rule = rule, .cause = cause};
 }
 
-/* Deleting a token and revoking a key also count as destruction, and an officer's destruction also
- * counts as deleting the token. */
-static bool matches_approval(const struct km_approval_rule *entry, struct km_query query)
+/* Adds one effect to an allowing verdict, which a forbid rule turns into a denial. */
+static void add_effect(const struct km_document *document, struct km_query effect,
+                       enum km_role role, struct km_verdict *verdict)
 {
-    enum km_role role;
-    bool is_officer = km_parse_who(query.who, &role) && role == KM_ROLE_OFFICER;
+    struct km_query queries[KM_QUERIES_PER_EFFECT];
+    size_t n = km_query_expand(effect, role, queries);
 
-    if (km_selector_matches(&entry->selector, &query))
-        return true;
+    for (size_t i = 0; i < n && verdict->outcome != KM_VERDICT_DENY; i++) {
+        const struct km_rule *rule = km_document_decide(document, &queries[i]);
+        uint64_t permissions = verdict->permissions | KM_PERMISSION_BIT(queries[i].permission);
 
-    if (query.permission == KM_PERMISSION_DELETE_TOKEN || query.permission == KM_PERMISSION_REVOKE)
-        query.permission = KM_PERMISSION_DESTROY;
-    else if (query.permission == KM_PERMISSION_DESTROY && is_officer)
-        query.permission = KM_PERMISSION_DELETE_TOKEN;
-    else
-        return false;
+        for (size_t j = 0; j < document->n_approvals && !verdict->approval; j++)
+            if (km_approval_rule_matches(&document->approvals[j], &queries[i]))
+                verdict->approval = &document->approvals[j];
 
-    return km_selector_matches(&entry->selector, &query);
+        if (rule && rule->forbids)
+            *verdict = deny(rule->id, rule, "it forbids what the request amounts to");
+        verdict->permissions = permissions;
+    }
 }
 
 /* Deleting a token affects every class that the token can contain. */
-static bool needs_approval(const struct km_document *document, const struct km_approval_rule *entry,
-                           struct km_query query)
+static void add_contents(const struct km_document *document, struct km_query effect,
+                         enum km_role role, struct km_verdict *verdict)
 {
-    if (matches_approval(entry, query))
-        return true;
-    if (query.permission != KM_PERMISSION_DELETE_TOKEN)
-        return false;
+    effect.class = "";
+    add_effect(document, effect, role, verdict);
 
     for (size_t i = 0; i < document->n_classes; i++) {
-        query.class = document->classes[i].name;
-        if (km_class_covers_token(&document->classes[i], query.token) &&
-            matches_approval(entry, query))
-            return true;
+        effect.class = document->classes[i].name;
+        if (km_class_covers_token(&document->classes[i], effect.token))
+            add_effect(document, effect, role, verdict);
     }
-
-    return false;
 }
 
 struct km_verdict km_document_evaluate(const struct km_document *document,
@@ -116,19 +112,14 @@ struct km_verdict km_document_evaluate(const struct km_document *document,
         return deny(KM_RULE_DEFAULT, NULL,
                     "the class is not for this token, so the token is hidden");
 
-    if (query->permission == KM_PERMISSION_DELETE_TOKEN) {
-        const struct km_rule *forbid = km_document_forbids_erasure(document, query);
+    struct km_verdict verdict = {.outcome = KM_VERDICT_ALLOW, .rule_id = rule->id, .rule = rule};
 
-        if (forbid)
-            return deny(forbid->id, forbid, "it forbids destroying the token's objects");
-    }
+    add_effect(document, *query, role, &verdict);
+    if (query->permission == KM_PERMISSION_DELETE_TOKEN)
+        add_contents(document, *query, role, &verdict);
 
-    struct km_verdict verdict = {.rule_id = rule->id, .rule = rule};
-    for (size_t i = 0; i < document->n_approvals && !verdict.approval; i++)
-        if (needs_approval(document, &document->approvals[i], *query))
-            verdict.approval = &document->approvals[i];
-
-    verdict.outcome = verdict.approval ? KM_VERDICT_APPROVAL : KM_VERDICT_ALLOW;
+    if (verdict.approval)
+        verdict.outcome = KM_VERDICT_APPROVAL;
     return verdict;
 }
 
@@ -209,8 +200,9 @@ static uint64_t permissions_in_scope(const struct km_selector *selector)
 {
     uint64_t on_object = KM_PERMISSIONS_ON_OBJECT | KM_PERMISSION_BIT(KM_PERMISSION_INSPECT);
 
+    /* Deleting a token is an effect on each object in it. */
     if (selector->classes.n > 0)
-        return on_object;
+        return on_object | KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN);
     if (selector->tokens.n > 0 || selector->is_owner_only)
         return on_object | KM_PERMISSIONS_ON_TOKEN;
     return KM_PERMISSIONS_ALL;
@@ -255,6 +247,18 @@ static enum km_err check_selector(const char *id, const struct km_selector *sele
     return KM_OK;
 }
 
+/* Returns the actions that requests with `permissions` can amount to: C_InitPIN can reset a PIN,
+ * and `hsm retire` destroys key sets. */
+static uint64_t with_implied(uint64_t permissions)
+{
+    if (permissions & KM_PERMISSION_BIT(KM_PERMISSION_SET_PIN))
+        permissions |= KM_PERMISSION_BIT(KM_PERMISSION_RESET_PIN);
+    if (permissions & KM_PERMISSION_BIT(KM_PERMISSION_HSM))
+        permissions |= KM_PERMISSION_BIT(KM_PERMISSION_DESTROY);
+
+    return permissions;
+}
+
 static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struct km_error *error)
 {
     const struct km_selector *selector = &rule->selector;
@@ -265,11 +269,18 @@ static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struc
                           "warning: %s allows %s, which no role in its who can perform; remove the "
                           "action, or name another role",
                           rule->id, action);
-    if (action && !(selector->permissions & km_who_permissions(&selector->who)))
+    if (action && !(selector->permissions & with_implied(km_who_permissions(&selector->who))))
         return km_fail_at(error, rule->position,
                           "warning: %s forbids only actions that no role in its who can perform; "
                           "name other actions, or another role",
                           rule->id);
+    if (!rule->forbids && selector->classes.n > 0 &&
+        impossible_action(selector, ~KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN)))
+        return km_fail_at(error, rule->position,
+                          "warning: %s cannot allow delete-token for a class; move the action to a "
+                          "rule without class",
+                          rule->id);
+
     return check_selector(rule->id, selector, rule->position, now_ms, error);
 }
 
@@ -375,11 +386,9 @@ size_t km_document_report_warnings(const struct km_document *document, uint64_t 
 
     for (size_t i = 0; i < document->n_approvals; i++) {
         const struct km_approval_rule *entry = &document->approvals[i];
-        struct km_selector selector = entry->selector;
 
-        /* An approval for a class applies to the deletion of a token that holds it. */
-        selector.permissions &= ~KM_PERMISSION_BIT(KM_PERMISSION_DELETE_TOKEN);
-        if (check_selector(entry->id, &selector, entry->position, now_ms, &warning) != KM_OK) {
+        if (check_selector(entry->id, &entry->selector, entry->position, now_ms, &warning) !=
+            KM_OK) {
             report(context, warning.reason);
             n++;
         }

@@ -19,7 +19,8 @@ struct km_verdict {
     const char *rule_id;                     /* of `rule`, or KM_RULE_DEFAULT or KM_RULE_ROLE */
     const struct km_rule *rule;              /* or NULL */
     const struct km_approval_rule *approval; /* the first that applies, or NULL */
-    const char *cause; /* of a denial that `rule` alone does not explain, or NULL */
+    const char *cause;    /* of a denial that `rule` alone does not explain, or NULL */
+    uint64_t permissions; /* KM_PERMISSION_BIT values of its effects; 0 if its action is denied */
 };
 
 /* Receives a message of the form "LINE:COLUMN: cause". */

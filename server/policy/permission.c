@@ -19,6 +19,22 @@ const char *km_permission_name(enum km_permission permission)
     return names[permission];
 }
 
+const char *km_permissions_text(uint64_t permissions, char ret[KM_PERMISSIONS_TEXT_SIZE])
+{
+    char *end = stpcpy(ret, "");
+
+    for (enum km_permission each = 0; each < KM_N_PERMISSIONS; each++) {
+        if (!(permissions & KM_PERMISSION_BIT(each)))
+            continue;
+
+        if (end > ret)
+            *end++ = ' ';
+        end = stpcpy(end, km_permission_name(each));
+    }
+
+    return ret;
+}
+
 /* The words in the roles column of actions.def. */
 enum {
 #define KM_ROLE_ROW(name, text) name = 1 << KM_ROLE_##name,

@@ -18,6 +18,11 @@
 #define KM_PERMISSIONS_ON_OBJECT KM_PERMISSION_RANGE(SIGN, REVOKE)
 #define KM_PERMISSIONS_ON_TOKEN KM_PERMISSION_RANGE(CREATE_TOKEN, RESET_PIN)
 
+#define KM_PERMISSIONS_TEXT_SIZE (KM_N_PERMISSIONS * sizeof("revoke-identity"))
+
+/* Writes the names of `permissions`, separated by spaces, and returns `ret`. */
+const char *km_permissions_text(uint64_t permissions, char ret[KM_PERMISSIONS_TEXT_SIZE]);
+
 /* Returns the actions that actions.def lets a role perform. No rule can add to them. */
 uint64_t km_role_permissions(enum km_role role);
 

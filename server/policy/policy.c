@@ -133,6 +133,9 @@ static struct km_decision check_login(const struct km_policy_request *request)
                       is_private(request->target);
     for (size_t i = 0; i < request->n_drafts; i++)
         needs_user |= request->drafts[i]->is_private;
+    for (size_t i = 0; i < request->effects->n; i++)
+        if (!request->effects->items[i].is_implied)
+            needs_user |= is_private(request->effects->items[i].object);
 
     if (request->identity->role != KM_ROLE_CLIENT || request->login == KM_LOGIN_USER)
         return KM_ALLOW;
@@ -318,6 +321,20 @@ static struct km_decision check_copy(const struct km_policy_object *source,
     return KM_ALLOW;
 }
 
+static struct km_decision check_destroyable(const struct km_policy_request *request)
+{
+    /* An application must not be able to keep an officer from emptying its token. */
+    if (request->identity->role == KM_ROLE_OFFICER)
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < request->effects->n; i++)
+        if (!km_metadata_bool(request->effects->items[i].metadata, CKA_DESTROYABLE, true))
+            return KM_DENY(CKR_ACTION_PROHIBITED, "destroyable",
+                           "the object's CKA_DESTROYABLE is false");
+
+    return KM_ALLOW;
+}
+
 static struct km_decision check_object(const struct km_policy_request *request)
 {
     const struct km_policy_object *object = request->key;
@@ -336,15 +353,9 @@ static struct km_decision check_object(const struct km_policy_request *request)
 
         return KM_ALLOW;
 
-    /* An application must not be able to keep an officer from emptying its token. */
     case KM_ACTION_OBJECT_DESTROY:
     case KM_ACTION_KEY_DESTROY:
-        if (!km_metadata_bool(object->metadata, CKA_DESTROYABLE, true) &&
-            request->identity->role != KM_ROLE_OFFICER)
-            return KM_DENY(CKR_ACTION_PROHIBITED, "destroyable",
-                           "the object's CKA_DESTROYABLE is false");
-
-        return KM_ALLOW;
+        return check_destroyable(request);
 
     case KM_ACTION_OBJECT_EXPORT:
         if (km_lineage_is_protected(object->metadata))
@@ -386,6 +397,23 @@ static bool only_manages_key(enum km_action action)
     }
 }
 
+/* If the effect makes its object useless at once, returns why a waiting period rules that out. */
+static const char *skips_wait(const struct km_policy_request *request,
+                              const struct km_effect *effect)
+{
+    if (effect->permission == KM_PERMISSION_DELETE_TOKEN)
+        return "the token has keys or secrets with a waiting period; destroy them first, and "
+               "repeat this once they are erased";
+    if (effect->permission == KM_PERMISSION_REVOKE && request->identity->role == KM_ROLE_CLIENT)
+        return "retiring cannot be undone, and the key's class has a waiting period for "
+               "destruction; ask an officer";
+    if (effect->permission == KM_PERMISSION_DESTROY && effect->is_implied)
+        return "the change cannot be undone, and the object's class has a waiting period for "
+               "destruction; change a copy instead";
+
+    return NULL;
+}
+
 /* The handle of a waiting key is not called invalid, because the module would drop it. An
  * application that still needs the key then continues as soon as the destruction is canceled. */
 static struct km_decision check_destruction(const struct km_document *document,
@@ -406,20 +434,15 @@ static struct km_decision check_destruction(const struct km_document *document,
         return KM_POLICY_DENY(uses_secret ? CKR_KEY_FUNCTION_NOT_PERMITTED : CKR_ACTION_PROHIBITED,
                               KM_RULE_DESTRUCTION, waiting, NULL);
 
-    if (km_policy_client_retires_version(request) &&
-        km_class_destruction_wait_ms(document, request->token, request->key->metadata) > 0)
-        return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION,
-                              "retiring cannot be undone, and the key's class has a waiting "
-                              "period for destruction; ask an officer",
-                              NULL);
+    for (size_t i = 0; i < request->effects->n; i++) {
+        const struct km_effect *effect = &request->effects->items[i];
+        const char *reason = effect->object ? skips_wait(request, effect) : NULL;
 
-    if (request->changes &&
-        km_policy_change_is_permanent(request->key->metadata, request->changes) &&
-        km_class_destruction_wait_ms(document, request->token, request->key->metadata) > 0)
-        return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION,
-                              "the change cannot be undone, and the object's class has a waiting "
-                              "period for destruction; change a copy instead",
-                              NULL);
+        if (reason &&
+            (is_waiting(effect->object) ||
+             km_class_destruction_wait_ms(document, request->token, effect->metadata) > 0))
+            return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION, reason, NULL);
+    }
 
     return KM_ALLOW;
 }
@@ -508,6 +531,17 @@ struct km_decision km_policy_decide(const struct km_document *document,
     KM_REQUIRE(check_role(request));
     if (request->is_preliminary)
         return KM_ALLOW;
+
+    struct km_policy_request completed;
+    struct km_effects effects;
+
+    if (!request->effects) {
+        km_effects_init(&effects, request, NULL /* arena */);
+        km_effects_add_action(&effects);
+        completed = *request;
+        completed.effects = &effects;
+        request = &completed;
+    }
 
     KM_REQUIRE(check_login(request));
     KM_REQUIRE(check_officer(request));

@@ -23,9 +23,6 @@ enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
 /* The `uri` and `who` of a server's own background jobs. No certificate can have it. */
 #define KM_SYSTEM_IDENTITY "system"
 
-/* The most queries of one request: three for each of its keys, and one for each new object. */
-#define KM_QUERIES_MAX 24
-
 /* An existing object whose authenticity has been established. */
 struct km_policy_object {
     const Kml__Metadata *metadata;
@@ -64,6 +61,9 @@ struct km_policy_request {
     size_t n_drafts;
     const Kmw__Template *changes; /* the validated template of C_SetAttributeValue */
 
+    /* See effect.h. NULL: the request does only what its action says. */
+    const struct km_effects *effects;
+
     /* For a second decision, once the back end has made a key from one of the drafts: */
     const Kml__Metadata *made;
     const Kml__Metadata *duplicate; /* a key in the token with the same secret */
@@ -88,29 +88,8 @@ struct km_decision {
 struct km_decision km_policy_decide(const struct km_document *document,
                                     const struct km_policy_request *request, uint64_t now_ms);
 
-/* Decides whether an allowed request to erase a token may erase `object`, which is in it. An object
- * keeps its class even if the class no longer names the token. */
-struct km_decision km_policy_decide_erasure(const struct km_document *document,
-                                            const struct km_policy_request *request,
-                                            const struct km_policy_object *object, uint64_t now_ms);
-
-/* Writes the distinct accesses that `request` makes to `ret`, and returns their number. The
- * request's own action comes first. There are none for servers, for temporary keys, and for
- * requests that only need to see a token or an object. The queries borrow from `document` and from
- * the request's identity, token and label. */
-size_t km_policy_queries(const struct km_document *document,
-                         const struct km_policy_request *request, uint64_t now_ms,
-                         struct km_query ret[KM_QUERIES_MAX]);
-
-/* True if `changes` (may be NULL) alters `object` so that no later C_SetAttributeValue can restore
- * it. Rules and approvals count that as destroying the object. */
-bool km_policy_change_is_permanent(const Kml__Metadata *object, const Kmw__Template *changes);
-
 /* True if the key's state allows it to verify, decrypt and unwrap. */
 bool km_policy_may_process(const struct km_policy_object *key);
-
-/* True if two queries of one request are equal. */
-bool km_query_is_same_access(const struct km_query *a, const struct km_query *b);
 
 /* True if the rules let `identity` create a token with some label. */
 bool km_policy_may_create_token(const struct km_document *document,

@@ -1,28 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Turns a request into the queries that the policy's rules decide on, and asks the rules. This is
- * the only place that knows which permissions a request needs. No state; any thread.
+ * Turns the effects of a request into queries, and asks the policy's rules. No state; any thread.
  */
 #include "server/policy/rules.h"
 
-#include "common/pkcs11/attr.h"
-#include "common/pkcs11/secret_object.h"
 #include "server/policy/key_class.h"
-#include "server/policy/lineage.h"
 #include "server/policy/permission.h"
-#include "server/policy/separation.h"
 
-#include <assert.h>
 #include <string.h>
-
-/* The queries of one request, while they are collected. */
-struct queries {
-    const struct km_document *document;
-    const struct km_policy_request *request;
-    uint64_t now_ms;
-    struct km_query *items;
-    size_t n;
-};
 
 /* Returns a query about the request's token, without an object. */
 static struct km_query query_of(const struct km_policy_request *request,
@@ -46,179 +31,34 @@ static bool is_exempt(const struct km_policy_request *request)
     return request->identity->role == KM_ROLE_SERVER;
 }
 
-/* --- the queries of a request --- */
-
-static void add(struct queries *queries, struct km_query query)
+size_t km_effect_queries(const struct km_document *document,
+                         const struct km_policy_request *request, const struct km_effect *effect,
+                         uint64_t now_ms, struct km_query ret[KM_QUERIES_PER_EFFECT])
 {
-    assert(queries->n < KM_QUERIES_MAX);
-    queries->items[queries->n++] = query;
-}
+    const Kml__Metadata *object = effect->metadata;
+    struct km_query query = query_of(request, effect->permission, now_ms);
 
-static void add_access(struct queries *queries, enum km_permission permission,
-                       const Kml__Metadata *object, bool is_implied)
-{
-    struct km_query query = query_of(queries->request, permission, queries->now_ms);
-
-    if (object->scope == KML__METADATA__SCOPE__TEMPORARY)
-        return;
-
-    query.class = km_class_name_of(queries->document, queries->request->token, object);
-    query.is_implied = is_implied;
-
-    for (size_t i = 0; i < queries->n; i++)
-        if (km_query_is_same_access(&queries->items[i], &query))
-            return;
-    add(queries, query);
-}
-
-static void add_object(struct queries *queries, enum km_permission permission,
-                       const Kml__Metadata *object)
-{
-    add_access(queries, permission, object, object->scope == KML__METADATA__SCOPE__DERIVED);
-}
-
-static void add_keys(struct queries *queries, enum km_permission permission)
-{
-    add_object(queries, permission, queries->request->key->metadata);
-    if (queries->request->other)
-        add_object(queries, permission, queries->request->other->metadata);
-}
-
-static void add_own_permission(struct queries *queries, enum km_permission permission)
-{
-    const struct km_policy_request *request = queries->request;
-
-    /* These two are needed for the drafts and for the new label. */
-    if (permission == KM_PERMISSION_CREATE || permission == KM_PERMISSION_CREATE_TOKEN)
-        return;
-
-    if (!request->key) {
-        add(queries, query_of(request, permission, queries->now_ms));
-        return;
-    }
-
-    if (permission == KM_PERMISSION_MODIFY && request->key->metadata->is_session)
-        return;
-    if (permission == KM_PERMISSION_EXPORT && !km_metadata_has_sealed_value(request->key->metadata))
-        return;
-
-    add_keys(queries, permission);
-}
-
-static void add_new_label(struct queries *queries)
-{
-    const struct km_policy_request *request = queries->request;
-    struct km_query query = query_of(request, KM_PERMISSION_CREATE_TOKEN, queries->now_ms);
-
-    if (request->token && km_token_label_equal(request->token->label, request->label))
-        return;
-
-    query.token = request->label;
-    query.is_owner |= request->action == KM_ACTION_TOKEN_CREATE;
-    add(queries, query);
-}
-
-/* Setting CKA_SENSITIVE counts too: it makes a key useless to an application that has to read it.
- */
-bool km_policy_change_is_permanent(const Kml__Metadata *object, const Kmw__Template *changes)
-{
-    for (size_t i = 0; changes && i < changes->n_attrs; i++) {
-        const Kmw__Attr *attr = changes->attrs[i];
-        const struct km_attr_row *row = km_attr_row(attr->type, object->class_, object->key_type);
-
-        if (row && (row->flags & (KM_AF_STICKY_TRUE | KM_AF_STICKY_FALSE | KM_AF_SEALED)) &&
-            !km_attr_is(km_metadata_find(object, attr->type), &attr->value))
-            return true;
-    }
-
-    return false;
-}
-
-static bool makes_keys_from_key(const struct km_policy_request *request)
-{
-    return request->action == KM_ACTION_DERIVE || request->action == KM_ACTION_DECAPSULATE ||
-           request->action == KM_ACTION_UNWRAP;
-}
-
-bool km_policy_client_retires_version(const struct km_policy_request *request)
-{
-    return request->identity->role == KM_ROLE_CLIENT && request->action == KM_ACTION_VERSION_RETIRE;
-}
-
-/* Adds what a request does with `key` in effect, so that it cannot get around a forbid rule. */
-static void add_effects(struct queries *queries, const struct km_policy_object *key)
-{
-    const struct km_policy_request *request = queries->request;
-
-    if (!key)
-        return;
-
-    if (!key->metadata->is_session &&
-        km_policy_change_is_permanent(key->metadata, request->changes))
-        add_access(queries, KM_PERMISSION_DESTROY, key->metadata, true /* is_implied */);
-    if (km_policy_client_retires_version(request))
-        add_access(queries, KM_PERMISSION_DESTROY, key->metadata, true /* is_implied */);
-    if (makes_keys_from_key(request) && km_separation_may_reveal(request, key->metadata))
-        add_access(queries, KM_PERMISSION_EXPORT, key->metadata, true /* is_implied */);
-}
-
-/* True if the caller supplies the next value of a secret, or another format, which could be short
- * enough to guess. */
-static bool chooses_secret(const struct km_policy_request *request)
-{
-    if (request->action != KM_ACTION_SECRET_UPDATE || request->n_drafts == 0)
-        return false;
-
-    const ProtobufCBinaryData *format = km_metadata_value(request->drafts[0], CKA_KEYMOOT_FORMAT);
-    return !format ||
-           !km_attr_is(km_metadata_find(request->key->metadata, CKA_KEYMOOT_FORMAT), format);
-}
-
-size_t km_policy_queries(const struct km_document *document,
-                         const struct km_policy_request *request, uint64_t now_ms,
-                         struct km_query ret[KM_QUERIES_MAX])
-{
-    struct queries queries = {document, request, now_ms, ret, 0};
-    enum km_permission permission = km_action_permission(request->action);
-
-    if (is_exempt(request))
+    if (is_exempt(request) || (object && object->scope == KML__METADATA__SCOPE__TEMPORARY))
         return 0;
 
-    if (permission != KM_PERMISSION_NONE)
-        add_own_permission(&queries, permission);
-    if (request->action == KM_ACTION_KEY_REPLACE)
-        add_keys(&queries, KM_PERMISSION_REVOKE);
-    if (request->label)
-        add_new_label(&queries);
-    if (request->target)
-        add_object(&queries, KM_PERMISSION_EXPORT, request->target->metadata);
+    /* What a derived session key can do was allowed and approved with its derivation. */
+    bool is_derived = object && object->scope == KML__METADATA__SCOPE__DERIVED;
+    query.is_implied = effect->is_implied || is_derived;
+    query.is_routine = effect->is_routine || is_derived;
+    query.is_any_class = effect->is_any_class;
 
-    if (request->action == KM_ACTION_DERIVE &&
-        km_lineage_reveals_base(request->mech, request->key->metadata))
-        add_keys(&queries, KM_PERMISSION_EXPORT);
+    if (object)
+        query.class = km_class_name_of(document, request->token, object);
+    else if (effect->is_any_class)
+        query.class = "";
 
-    add_effects(&queries, request->key);
-    add_effects(&queries, request->other);
+    /* Match the new label. A client creates a token for itself, and an officer for a client. */
+    if (effect->permission == KM_PERMISSION_CREATE_TOKEN) {
+        query.token = request->label;
+        query.is_owner |= !request->token && request->identity->role == KM_ROLE_CLIENT;
+    }
 
-    /* The result is not temporary, and a refusal tells whether the token has the same key. */
-    if (request->action == KM_ACTION_UNWRAP && request->n_drafts > 0 &&
-        request->key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
-        add_object(&queries, KM_PERMISSION_UNWRAP, request->drafts[0]);
-
-    bool creates = (permission != KM_PERMISSION_MODIFY && permission != KM_PERMISSION_ROTATE) ||
-                   chooses_secret(request);
-    for (size_t i = 0; i < request->n_drafts && creates; i++)
-        if (!request->drafts[i]->is_session)
-            add_object(&queries, KM_PERMISSION_CREATE, request->drafts[i]);
-
-    return queries.n;
-}
-
-bool km_query_is_same_access(const struct km_query *a, const struct km_query *b)
-{
-    bool is_same_class = a->class && b->class ? !strcmp(a->class, b->class) : a->class == b->class;
-
-    return is_same_class && a->permission == b->permission && a->is_implied == b->is_implied;
+    return km_query_expand(query, request->identity->role, ret);
 }
 
 /* --- decisions --- */
@@ -254,9 +94,12 @@ static struct km_decision deny(const struct km_policy_request *request,
         rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     const char *reason = "the policy denies this identity the action";
+    if (query->is_implied && query->permission != km_action_permission(request->action))
+        reason =
+            "this counts as another action too, and the policy denies this identity the action";
     if (query->is_implied && query->permission == KM_PERMISSION_DESTROY)
         reason = "the change cannot be undone, and the policy denies this identity the action";
-    if (makes_keys_from_key(request) && query->permission == KM_PERMISSION_EXPORT)
+    if (request->n_drafts > 0 && query->permission == KM_PERMISSION_EXPORT)
         reason = "this operation can reveal keys, and the policy denies this identity the action";
 
     return KM_POLICY_DENY(rv, name_of(rule), reason, km_permission_name(query->permission));
@@ -282,64 +125,29 @@ static struct km_decision check_visible(const struct km_document *document,
                           "there is no such token for this identity", NULL);
 }
 
-/* Erasing a token needs no permission for its objects, but must not get around a rule that forbids
- * destroying them. Every class that a new object can get counts, even one that is created
- * during the request. km_policy_decide_erasure covers the classes of older objects. */
-static struct km_decision check_erasure(const struct km_document *document,
-                                        const struct km_policy_request *request, uint64_t now_ms)
-{
-    struct km_query query = query_of(request, KM_PERMISSION_DESTROY, now_ms);
-
-    if (request->token->objects == 0)
-        return KM_ALLOW;
-
-    const struct km_rule *rule = km_document_forbids_erasure(document, &query);
-    return rule ? deny(request, &query, rule) : KM_ALLOW;
-}
-
-struct km_decision km_policy_decide_erasure(const struct km_document *document,
-                                            const struct km_policy_request *request,
-                                            const struct km_policy_object *object, uint64_t now_ms)
-{
-    struct km_query query = query_of(request, KM_PERMISSION_DESTROY, now_ms);
-
-    query.class = km_class_name_of(document, request->token, object->metadata);
-    const struct km_rule *rule = km_document_decide(document, &query);
-    if (rule && rule->forbids)
-        return deny(request, &query, rule);
-
-    if (object->erase_ms != 0 ||
-        km_class_destruction_wait_ms(document, request->token, object->metadata) > 0)
-        return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION,
-                              "the token has keys or secrets with a waiting period; destroy them "
-                              "first, and repeat this once they are erased",
-                              NULL);
-
-    return KM_ALLOW;
-}
-
 struct km_decision km_rules_decide(const struct km_document *document,
                                    const struct km_policy_request *request, uint64_t now_ms)
 {
-    struct km_query queries[KM_QUERIES_MAX];
-    size_t n = km_policy_queries(document, request, now_ms, queries);
     const struct km_rule *allowing = NULL;
 
     if (is_exempt(request))
         return KM_ALLOW;
 
-    for (size_t i = 0; i < n; i++) {
-        const struct km_rule *rule = km_document_decide(document, &queries[i]);
+    for (size_t i = 0; i < request->effects->n; i++) {
+        struct km_query queries[KM_QUERIES_PER_EFFECT];
+        size_t n =
+            km_effect_queries(document, request, &request->effects->items[i], now_ms, queries);
 
-        if (!rule && queries[i].is_implied)
-            continue;
-        if (!allows(rule))
-            return deny(request, &queries[i], rule);
+        for (size_t j = 0; j < n; j++) {
+            const struct km_rule *rule = km_document_decide(document, &queries[j]);
 
-        if (queries[i].permission == KM_PERMISSION_DELETE_TOKEN && request->token)
-            KM_REQUIRE(check_erasure(document, request, now_ms));
-        if (!allowing)
-            allowing = rule;
+            if (!rule && queries[j].is_implied)
+                continue;
+            if (!allows(rule))
+                return deny(request, &queries[j], rule);
+            if (!allowing)
+                allowing = rule;
+        }
     }
 
     if (allowing)

@@ -5,7 +5,7 @@
 #ifndef KM_POLICY_RULES_H
 #define KM_POLICY_RULES_H
 
-#include "server/policy/policy.h"
+#include "server/policy/effect.h"
 
 #define KM_RULE_DESTRUCTION "destruction"
 
@@ -28,10 +28,6 @@
         if (decision_.rv != CKR_OK)             \
             return decision_;                   \
     } while (0)
-
-/* True if a client retires a version. Like a permanent change of attributes, that can amount to
- * destroying it. */
-bool km_policy_client_retires_version(const struct km_policy_request *request);
 
 /* Applies the document's `rules`. An allowing decision names the rule. */
 struct km_decision km_rules_decide(const struct km_document *document,

@@ -90,8 +90,9 @@ bool km_condition_holds(enum km_condition condition, const struct km_selector *s
     case KM_CONDITION_TOKEN:
         return selector->tokens.n == 0 || km_patterns_match(&selector->tokens, query->token);
     case KM_CONDITION_CLASS:
-        return selector->classes.n == 0 || (query->class && query->class[0] != '\0' &&
-                                            km_patterns_match(&selector->classes, query->class));
+        return selector->classes.n == 0 || query->is_any_class ||
+               (query->class && query->class[0] != '\0' &&
+                km_patterns_match(&selector->classes, query->class));
     case KM_CONDITION_WHO:
         return selector->who.n == 0 || km_patterns_match(&selector->who, query->who);
     case KM_CONDITION_EXCEPT:

@@ -46,8 +46,7 @@ bool km_alerts_is_blocked(const struct km_call *call, char ret_rule[KM_NAME_MAX 
 
 enum km_flow km_alerts_check_block(struct km_call *call)
 {
-    /* The members of a batch are refused one by one. */
-    if (call->action == KM_ACTION_BATCH || !km_alerts_is_blocked(call, call->blocking_rule))
+    if ((call->row->flags & KM_ROW_HAS_MEMBERS) || !km_alerts_is_blocked(call, call->blocking_rule))
         return KM_FLOW_CONTINUE;
 
     struct km_error error = {0};
@@ -144,26 +143,24 @@ static bool selects_export(const struct km_alert_rule *rule, const struct km_cal
 
     for (size_t i = 0; i < call->n_queries; i++) {
         const struct km_query *query = &call->queries[i];
-        bool is_routine = !is_denial(call) && (query->is_implied || !is_key);
+        bool is_routine = !is_denial(call) && (query->is_routine || !is_key);
 
         if (query->permission == KM_PERMISSION_EXPORT && !is_routine &&
             km_selector_matches(&rule->selector, query))
             return true;
     }
 
-    /* These attempts end before the rules are asked about an export. */
-    bool reads_value =
-        call->row->op == KMW__REQUEST__OP_OBJECT_GET && call->in->object_get->with_secrets;
-    bool is_sensitive = reads_value && is_key && km_lineage_is_protected(object);
-    bool is_hidden =
-        (reads_value || call->action == KM_ACTION_WRAP) && call->n_queries == 0 && is_denial(call);
+    /* Two attempts have no such effect: one on a hidden key, and reading a sensitive key. */
+    bool is_sensitive = !call->mech && is_key && km_lineage_is_protected(object);
+    bool is_hidden = call->n_queries == 0 && is_denial(call);
 
-    return (is_sensitive || is_hidden) && selects_as(rule, call, KM_PERMISSION_EXPORT);
+    return call->asks_for_export && (is_sensitive || is_hidden) &&
+           selects_as(rule, call, KM_PERMISSION_EXPORT);
 }
 
 static bool is_failed_decryption(const struct km_call *call)
 {
-    switch (call->out.rv) {
+    switch (call->backend_rv != CKR_OK ? call->backend_rv : call->out.rv) {
     case CKR_ENCRYPTED_DATA_INVALID:
     case CKR_ENCRYPTED_DATA_LEN_RANGE:
     case CKR_AEAD_DECRYPT_FAILED:
@@ -299,13 +296,13 @@ void km_alerts_observe(struct km_call *call)
         return;
 
     /* Whoever holds an invitation for the identity's name can make these requests. */
-    if (call->action == KM_ACTION_IDENTITY_ENROLL || call->action == KM_ACTION_CLUSTER_JOIN ||
-        call->action == KM_ACTION_SERVER_LIST)
+    if (call->row->flags & (KM_ROW_INVITED | KM_ROW_JOINING))
         return;
 
     /* A request that will be sent again counts then. Without a lease, the rules and the known
-     * networks may be out of date. */
-    if (km_call_was_deferred(call) || !km_replica_has_lease(call->service->replica))
+     * networks may be out of date; a key was used with one. */
+    if (km_call_was_deferred(call) ||
+        (!call->has_used_key && !km_replica_has_lease(call->service->replica)))
         return;
 
     for (size_t i = 0; i < call->document->n_alerts; i++)

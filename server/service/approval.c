@@ -35,11 +35,12 @@ enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id)
 /* The code that the request's PKCS#11 function has for a forbidden action. */
 static CK_RV refusal_rv(const struct km_call *call)
 {
-    if (call->action == KM_ACTION_WRAP)
+    if (call->keys[KM_KEY_TARGET])
         return CKR_KEY_NOT_WRAPPABLE;
-    if (call->action == KM_ACTION_OBJECT_EXPORT || call->action == KM_ACTION_DERIVE ||
-        call->action == KM_ACTION_UNWRAP)
-        return CKR_KEY_FUNCTION_NOT_PERMITTED;
+
+    for (size_t i = 0; i < call->n_queries; i++)
+        if (call->queries[i].permission == KM_PERMISSION_EXPORT)
+            return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     return CKR_ACTION_PROHIBITED;
 }
@@ -143,7 +144,7 @@ static Kml__Approval *find_approval(struct km_call *call, const struct km_subjec
 /* False for a read, and for a derivation or unwrapping that makes only session keys. */
 static bool is_numbered_change(const struct km_call *call)
 {
-    bool writes = call->action != KM_ACTION_DERIVE && call->action != KM_ACTION_UNWRAP;
+    bool writes = call->n_drafts == 0;
 
     for (size_t i = 0; i < call->n_drafts; i++)
         writes |= !call->drafts[i]->is_session;

@@ -8,7 +8,6 @@
 #include "server/service/approval_subject.h"
 
 #include "common/util/sanitize.h"
-#include "server/policy/key_class.h"
 #include "server/service/operations.h"
 
 #include <endian.h>
@@ -18,45 +17,7 @@
 #include <stdarg.h>
 #include <string.h>
 
-typedef void describe_fn(struct km_subject *subject);
-
 /* --- building --- */
-
-static void note_match(struct km_subject *subject, size_t i)
-{
-    const struct km_approval_rule *rule = &subject->call->document->approvals[i];
-
-    subject->matches[i] = true;
-    if (rule->within_ms < subject->within_ms)
-        subject->within_ms = rule->within_ms;
-}
-
-void km_subject_require(struct km_subject *subject, enum km_permission permission,
-                        const Kml__Metadata *object)
-{
-    const struct km_call *call = subject->call;
-    const struct km_document *document = call->document;
-    const char *class = object ? km_class_name_of(document, &call->token, object) : NULL;
-    const struct km_query query = km_call_query(call, permission, class);
-
-    for (size_t i = 0; i < document->n_approvals; i++)
-        if (km_selector_matches(&document->approvals[i].selector, &query))
-            note_match(subject, i);
-}
-
-void km_subject_require_any_class(struct km_subject *subject, enum km_permission permission)
-{
-    const struct km_document *document = subject->call->document;
-    const struct km_query query = km_call_query(subject->call, permission, NULL);
-
-    for (size_t i = 0; i < document->n_approvals; i++) {
-        struct km_selector selector = document->approvals[i].selector;
-
-        selector.classes.n = 0;
-        if (km_selector_matches(&selector, &query))
-            note_match(subject, i);
-    }
-}
 
 void km_subject_bind(struct km_subject *subject, const void *data, size_t len)
 {
@@ -102,20 +63,18 @@ void km_subject_allow_repetition(struct km_subject *subject)
     subject->attempt.len = 0;
 }
 
-/* --- kinds of requests --- */
-
-/* For a request that needs only the permission of its action. Its audit record describes it. */
-static void describe_by_arguments(struct km_subject *subject)
+void km_subject_describe_arguments(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
     const char *action = km_action_name(call->action);
-
-    km_subject_require(subject, km_action_permission(call->action), NULL);
 
     if (call->has_token)
         km_subject_say(subject, "%s in token '%s'", action, call->token.label);
     else
         km_subject_say(subject, "%s", action);
+
+    if (call->keys[KM_KEY_MAIN])
+        km_subject_add_object(subject, "", call->keys[KM_KEY_MAIN]);
 
     for (size_t i = 0; i < call->n_args; i++) {
         const struct km_audit_arg *arg = &call->args[i];
@@ -124,76 +83,6 @@ static void describe_by_arguments(struct km_subject *subject)
             km_subject_say(subject, "%s: %s", arg->name, arg->text);
         else
             km_subject_say(subject, "%s: %" PRIu64, arg->name, arg->number);
-    }
-}
-
-static void describe_officer_revocation(struct km_subject *subject)
-{
-    describe_by_arguments(subject);
-    subject->approval.excluded = subject->call->in->identity_revoke->who;
-}
-
-/* The SO could otherwise take over the user's keys without the approval that an officer needs. */
-static void describe_pin_init(struct km_subject *subject)
-{
-    const struct km_token *token = &subject->call->token;
-
-    if (token->has_user_pin)
-        km_subject_require(subject, KM_PERMISSION_RESET_PIN, NULL);
-    km_subject_say(subject, "replace the user PIN of token '%s', as its SO", token->label);
-}
-
-/* Returns NULL if the action never needs an approval. */
-static describe_fn *describer_of(enum km_action action)
-{
-    /* These may do more or less than their own permission says. */
-    switch (action) {
-    case KM_ACTION_OBJECT_SET:
-        return km_subject_of_modification;
-    case KM_ACTION_DESTRUCTION_CANCEL:
-        return km_subject_of_cancellation;
-    case KM_ACTION_DESTRUCTION_CANCEL_OWN:
-        return NULL;
-    case KM_ACTION_PIN_INIT:
-        return describe_pin_init;
-    case KM_ACTION_WRAP:
-        return km_subject_of_wrapping;
-    case KM_ACTION_DERIVE:
-        return km_subject_of_derivation;
-    case KM_ACTION_UNWRAP:
-        return km_subject_of_unwrapping;
-    case KM_ACTION_KEY_REPLACE:
-    case KM_ACTION_VERSION_RETIRE:
-        return km_subject_of_version_revocation;
-    case KM_ACTION_HSM_RETIRE:
-        return km_subject_of_key_set_retirement;
-    default:
-        break;
-    }
-
-    enum km_permission permission = km_action_permission(action);
-
-    switch (permission) {
-    case KM_PERMISSION_DESTROY:
-        return km_subject_of_destruction;
-    case KM_PERMISSION_DELETE_TOKEN:
-        return km_subject_of_erasure;
-    case KM_PERMISSION_RESUME:
-    case KM_PERMISSION_REVOKE:
-        return km_subject_of_key_state;
-    case KM_PERMISSION_EXPORT:
-        return km_subject_of_reading;
-    case KM_PERMISSION_POLICY:
-        return km_subject_of_policy;
-    case KM_PERMISSION_BACKUP:
-        return km_subject_of_backup;
-    case KM_PERMISSION_MEMBERSHIP:
-        return km_subject_of_membership;
-    case KM_PERMISSION_REVOKE_OFFICER:
-        return describe_officer_revocation;
-    default:
-        return KM_PERMISSION_BIT(permission) & KM_PERMISSIONS_APPROVABLE ? describe_by_arguments
-                                                                         : NULL;
     }
 }
 
@@ -239,22 +128,44 @@ static void bind_request(struct km_subject *subject)
     km_subject_bind(subject, versions, sizeof(versions));
 }
 
+static bool applies_to(const struct km_approval_rule *rule, const struct km_call *call)
+{
+    for (size_t i = 0; i < call->n_queries; i++)
+        if (km_approval_rule_matches(rule, &call->queries[i]))
+            return true;
+
+    return false;
+}
+
+static bool needs_approval(const struct km_call *call)
+{
+    for (size_t i = 0; i < call->document->n_approvals; i++)
+        if (applies_to(&call->document->approvals[i], call))
+            return true;
+
+    return false;
+}
+
 static void list_rules(struct km_subject *subject)
 {
     const struct km_document *document = subject->call->document;
     Kml__Approval *approval = &subject->approval;
 
     for (size_t i = 0; i < document->n_approvals; i++) {
-        const char *id = document->approvals[i].id;
+        const struct km_approval_rule *rule = &document->approvals[i];
 
-        if (subject->matches[i]) {
-            approval->rules[approval->n_rules++] = (char *)(uintptr_t)id;
-            km_subject_bind(subject, id, strlen(id));
-        }
+        subject->matches[i] = applies_to(rule, subject->call);
+        if (!subject->matches[i])
+            continue;
+
+        approval->rules[approval->n_rules++] = (char *)(uintptr_t)rule->id;
+        km_subject_bind(subject, rule->id, strlen(rule->id));
+        if (rule->within_ms < subject->within_ms)
+            subject->within_ms = rule->within_ms;
     }
 }
 
-static enum km_flow build(struct km_subject *subject, describe_fn *describe)
+static enum km_flow build(struct km_subject *subject)
 {
     struct km_call *call = subject->call;
     struct km_backend *backend = call->service->backend;
@@ -264,12 +175,16 @@ static enum km_flow build(struct km_subject *subject, describe_fn *describe)
         return km_call_err(call, KM_ERR_NOMEM, "describing the change");
 
     identify_attempt(subject);
-    describe(subject);
-    list_rules(subject);
-    if (subject->approval.n_rules > 0 && subject->refusal)
+    if (call->row->functions->describe)
+        call->row->functions->describe(subject);
+    else
+        km_subject_describe_arguments(subject);
+
+    if (subject->refusal)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, subject->refusal);
-    if (subject->approval.n_rules > 0)
-        bind_request(subject);
+
+    list_rules(subject);
+    bind_request(subject);
 
     if (subject->has_failed || !EVP_DigestFinal(subject->hash, hash + 1, NULL))
         return km_call_err(call, KM_ERR_NOMEM, "describing the change");
@@ -282,9 +197,8 @@ static enum km_flow build(struct km_subject *subject, describe_fn *describe)
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret)
 {
     size_t n_rules = call->document->n_approvals;
-    describe_fn *describe = n_rules > 0 ? describer_of(call->action) : NULL;
 
-    if (!describe)
+    if (!needs_approval(call))
         return KM_FLOW_CONTINUE;
 
     struct km_subject *subject = km_call_alloc(call, 1, sizeof(*subject));
@@ -303,10 +217,9 @@ enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret)
     subject->request = (const void *)call->in->token_init; /* any member of the union */
 
     subject->hash = EVP_MD_CTX_new();
-    enum km_flow flow = build(subject, describe);
+    enum km_flow flow = build(subject);
     EVP_MD_CTX_free(subject->hash);
 
-    if (subject->approval.n_rules > 0)
-        *ret = subject;
+    *ret = subject;
     return flow;
 }

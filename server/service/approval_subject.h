@@ -13,6 +13,9 @@
 
 #define KM_SUBJECT_LINES_MAX 168 /* enough for every key of a state change */
 #define KM_SUBJECT_LINE_SIZE 320 /* enough for the longest address */
+#define KM_SUBJECT_LABEL_MAX 64  /* bytes of a label that are shown */
+#define KM_SUBJECT_NAME_SIZE (KM_SUBJECT_LABEL_MAX + 32)
+#define KM_SUBJECT_LISTED_MAX 16 /* see km_subject_list_object */
 
 struct km_subject {
     Kml__Approval approval;      /* has digest, rules, description, new_policy and target */
@@ -27,6 +30,7 @@ struct km_subject {
     bool has_failed;     /* memory ran out */
     bool is_commenting;  /* the digest does not cover the lines that are added now */
     const char *refusal; /* why the request cannot be approved as it is, or NULL */
+    size_t n_listed;     /* see km_subject_list_object */
     uint64_t attempt_numbers[2];
     char target[32];
     uint8_t digest[KM_APPROVAL_DIGEST_LEN];
@@ -37,14 +41,7 @@ struct km_subject {
  * Otherwise leaves it unchanged. Errors: out of memory; the request cannot be approved. */
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret);
 
-/* --- for the functions that describe a request; on failure they set `has_failed` --- */
-
-/* Notes that the request performs `permission` on `object` (NULL: none). */
-void km_subject_require(struct km_subject *subject, enum km_permission permission,
-                        const Kml__Metadata *object);
-
-/* Like km_subject_require, for an object of unknown class. */
-void km_subject_require_any_class(struct km_subject *subject, enum km_permission permission);
+/* --- for an operation's `describe` function; on failure they set `has_failed` --- */
 
 /* Adds a line to the description. The digest covers it, unless `is_commenting` is set. The first
  * line is a summary. The text is sanitized, and must contain no secret. A line that is too long
@@ -59,20 +56,35 @@ void km_subject_bind(struct km_subject *subject, const void *data, size_t len);
  * after an interruption. Without this, only retries of the same request pass. */
 void km_subject_allow_repetition(struct km_subject *subject);
 
-/* Each of these describes one kind of request. */
-void km_subject_of_destruction(struct km_subject *subject);
-void km_subject_of_cancellation(struct km_subject *subject);
-void km_subject_of_modification(struct km_subject *subject);
-void km_subject_of_erasure(struct km_subject *subject);
-void km_subject_of_key_state(struct km_subject *subject);
-void km_subject_of_version_revocation(struct km_subject *subject);
-void km_subject_of_reading(struct km_subject *subject);
-void km_subject_of_wrapping(struct km_subject *subject);
-void km_subject_of_derivation(struct km_subject *subject);
-void km_subject_of_unwrapping(struct km_subject *subject);
-void km_subject_of_policy(struct km_subject *subject);
-void km_subject_of_backup(struct km_subject *subject);
-void km_subject_of_membership(struct km_subject *subject);
-void km_subject_of_key_set_retirement(struct km_subject *subject);
+/* Describes the request as its audit record does: by its action, token, key and arguments. */
+void km_subject_describe_arguments(struct km_subject *subject);
+
+/* --- approval_subject_object.c --- */
+
+/* Writes a name such as "private key 'tls'" and returns `ret`. */
+const char *km_subject_object_name(const Kml__Metadata *object, char ret[KM_SUBJECT_NAME_SIZE]);
+
+/* Makes the digest cover the id, the version and the state of `object`. */
+void km_subject_bind_object(struct km_subject *subject, const struct km_object *object);
+
+/* Says which object is meant, after the words in `role`. */
+void km_subject_say_object(struct km_subject *subject, const char *role,
+                           const Kml__Metadata *object, struct km_fingerprint fingerprint);
+
+/* Does both of the above. */
+void km_subject_add_object(struct km_subject *subject, const char *role,
+                           const struct km_resolved_object *object);
+
+/* Begins the description of a request that acts on one object, and adds that object. */
+void km_subject_summarize(struct km_subject *subject, const char *verb,
+                          const struct km_resolved_object *object);
+
+/* Shows one of arbitrarily many objects and returns true. Of those without `must_show`, all after
+ * the first KM_SUBJECT_LISTED_MAX are only counted. */
+bool km_subject_list_object(struct km_subject *subject, const struct km_object *object,
+                            bool must_show);
+
+/* Says how many objects were only counted, if any. `what` names them, in the plural. */
+void km_subject_end_list(struct km_subject *subject, const char *what);
 
 #endif

@@ -78,6 +78,11 @@ bool km_call_is_so(const struct km_call *call)
     return call->has_ticket && call->ticket.user_type == CKU_SO;
 }
 
+bool km_call_uses_secrets(const struct km_call *call)
+{
+    return call->keys[KM_KEY_MAIN] && (call->mech || call->reads_secret);
+}
+
 bool km_call_has_hsm_key(const struct km_call *call)
 {
     for (size_t i = 0; i < KM_KEY_ROLES; i++)

@@ -72,7 +72,8 @@ struct km_call {
     /* Set by the operation's `parse` function: */
     enum km_action action;
     const Kmw__Mechanism *param;
-    const char *label; /* the new label of a token */
+    const Kmw__CryptoRequest *use; /* the data and the PIN of a key use, or NULL */
+    const char *label;             /* the new label of a token */
     struct km_named_key named[KM_KEY_ROLES];
     ProtobufCBinaryData
         *listed_ids; /* instead of `named`: objects that are authorized one by one */
@@ -80,6 +81,9 @@ struct km_call {
     struct km_audit_arg args[KM_CALL_ARGS_MAX];
     size_t n_args;
     bool is_audited;
+    bool needs_no_master_key;
+    bool takes_public_key; /* the main key may be sent as a template */
+    bool asks_for_export;  /* even if it is refused before its effects are known */
 
     /* Verified by the pipeline: */
     const struct km_active_policy *policy; /* set before the first stage; see km_call_load_policy */
@@ -103,22 +107,17 @@ struct km_call {
     Kml__Attr **secrets; /* to be sealed with the first draft */
     size_t n_secrets;
     const Kml__ObjectCreate *create_command; /* further fields of the drafts' command, or NULL */
-    /* Objects that the request changes without naming them. They are authorized too. */
-    struct km_resolved_object *affected;
-    size_t n_affected;
-    const struct km_destruction_plan *destruction; /* see ops/destroy.h */
-    size_t data_len; /* bytes of a derived data object; 0: the mechanism's default */
-    void *prepared;  /* whatever else `execute` needs, in the call's memory */
+    const Kmw__Template *changes; /* the draft is the main key with these changes, or NULL */
+    bool reads_secret; /* it reads or copies the main key's secret, without a mechanism */
+    size_t data_len;   /* bytes of a derived data object; 0: the mechanism's default */
+    void *prepared;    /* whatever else `execute` needs, in the call's memory */
 
     /* Set by the authorize stage: */
-    struct km_query *queries; /* see km_policy_queries; also if the request is denied */
+    const struct km_effects *effects; /* also if the request is denied */
+    struct km_query *queries;         /* the distinct queries of the effects under `document` */
     size_t n_queries;
     const char *allowing_rule; /* the document's rule that allowed the request, or NULL */
     const char *would_deny; /* the rule of the policy in report-only mode that denies it, or NULL */
-
-    /* Set by the `prepare` function of a state change: */
-    bool resumes_key;                    /* a resumption has found a restriction to lift */
-    const Kml__Series *whole_key_series; /* the change applies to all these versions, or NULL */
 
     /* Progress: */
     uint8_t hash[32];                    /* identifies the content of a change */
@@ -132,6 +131,8 @@ struct km_call {
     bool is_behind;    /* the store lacks entries that the client has seen */
     bool is_pending;   /* refused until its approval has enough votes */
     bool is_executed;  /* the handler was called */
+    bool has_used_key; /* a back end has computed with it, even if the result is withheld */
+    CK_RV backend_rv;  /* that result */
     bool is_proposed;  /* the audit log has a "proposed" record */
     bool is_committed; /* the requested change has been made */
     bool is_replay;    /* an earlier request made the change */
@@ -176,6 +177,9 @@ bool km_call_is_user(const struct km_call *call);
 
 /* True if the request has a valid login of the security officer. */
 bool km_call_is_so(const struct km_call *call);
+
+/* True if the result depends on the secret of an existing object. */
+bool km_call_uses_secrets(const struct km_call *call);
 
 /* True if one of the call's resolved keys is held by an HSM. */
 bool km_call_has_hsm_key(const struct km_call *call);

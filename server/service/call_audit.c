@@ -13,6 +13,7 @@
 #include "server/service/call_sync.h"
 #include "server/service/caller.h"
 #include "server/service/service_private.h"
+#include "server/policy/permission.h"
 
 #include <assert.h>
 #include <string.h>
@@ -23,6 +24,7 @@
 struct record {
     struct km_audit_event event;
     struct km_audit_object objects[OBJECTS_MAX];
+    char actions[KM_PERMISSIONS_TEXT_SIZE];
 };
 
 static void add_arg(struct km_call *call, struct km_audit_arg arg)
@@ -95,14 +97,13 @@ static void add_named_keys(struct record *record, const struct km_call *call)
 {
     static const char *const roles[] = {
         [KM_KEY_MAIN] = "key", [KM_KEY_OTHER] = "other", [KM_KEY_TARGET] = "target"};
-    const Kmw__Template *changes = call->action == KM_ACTION_OBJECT_SET ? call->templates[0] : NULL;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
         const Kml__Metadata *key =
             call->keys[role] ? call->keys[role]->policy_object.metadata : NULL;
 
         if (key)
-            add_object(record, roles[role], &key->id, key, changes);
+            add_object(record, roles[role], &key->id, key, call->changes);
         else if (call->named[role].key)
             add_object(record, roles[role], &call->named[role].key->id,
                        hidden_object(call, &call->named[role].key->id), NULL);
@@ -116,13 +117,41 @@ static void add_named_keys(struct record *record, const struct km_call *call)
     }
 }
 
+static bool has_object(const struct record *record, const ProtobufCBinaryData *id)
+{
+    for (size_t i = 0; i < record->event.n_objects; i++)
+        if (id->len == KM_ID_LEN && memcmp(record->objects[i].id, id->data, KM_ID_LEN) == 0)
+            return true;
+
+    return false;
+}
+
+/* Adds the actions of the effects, and those of their objects that the request does not name. */
+static void add_effects(struct record *record, const struct km_call *call)
+{
+    uint64_t permissions = 0;
+
+    for (size_t i = 0; i < call->n_queries; i++)
+        permissions |= KM_PERMISSION_BIT(call->queries[i].permission);
+    record->event.actions = km_permissions_text(permissions, record->actions);
+
+    for (size_t i = 0; i < call->effects->n && record->event.n_objects < KM_OBJECTS_PER_COMMAND;
+         i++) {
+        const struct km_effect *effect = &call->effects->items[i];
+        const char *role = record->event.n_objects == 0 ? "key" : "other";
+
+        if (effect->object && !effect->is_implied && !has_object(record, &effect->metadata->id))
+            add_object(record, role, &effect->metadata->id, effect->metadata, NULL);
+    }
+}
+
 /* The ids come from the reply if there is one, because a retry gets the objects that the first
  * attempt created. */
 static void add_new_objects(struct record *record, const struct km_call *call)
 {
     bool creates = call->n_drafts > 0 || call->is_replay;
 
-    if (!creates || call->action == KM_ACTION_OBJECT_SET)
+    if (!creates || call->changes)
         return;
 
     if (call->out.result_case == KMW__REPLY__RESULT_OBJECTS) {
@@ -175,6 +204,8 @@ static void describe(const struct km_call *call, struct record *ret)
     }
 
     add_named_keys(ret, call);
+    if (call->effects)
+        add_effects(ret, call);
     add_new_objects(ret, call);
 }
 
@@ -231,16 +262,8 @@ static void describe_command(struct record *record, const struct km_call *call,
     if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
         command->key_state->ids != call->listed_ids)
         for (size_t i = 0; i < command->key_state->n_ids; i++)
-            add_object(record, call->whole_key_series ? "version" : "copy",
+            add_object(record, call->effects->items[0].covers_versions ? "version" : "copy",
                        &command->key_state->ids[i], NULL, NULL);
-
-    for (size_t i = 0; call->destruction && i < call->n_affected && i < KM_OBJECTS_PER_COMMAND;
-         i++) {
-        const Kml__Metadata *object = call->affected[i].policy_object.metadata;
-
-        if (call->affected[i].stored != call->keys[KM_KEY_MAIN]->stored)
-            add_object(record, "other", &object->id, object, NULL);
-    }
 }
 
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command)

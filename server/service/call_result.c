@@ -51,8 +51,18 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
                       verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR, reason);
 }
 
+enum km_flow km_call_conflict(struct km_call *call, const char *reason)
+{
+    call->is_conflict = true;
+    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, reason);
+}
+
 bool km_call_was_deferred(const struct km_call *call)
 {
+    /* Even a withheld result tells the caller something, such as that a tag was wrong. */
+    if (call->has_used_key)
+        return false;
+
     return call->out.verdict == KMW__REPLY__VERDICT__BUSY ||
            call->out.verdict == KMW__REPLY__VERDICT__RETRY_OTHER;
 }
@@ -175,8 +185,13 @@ static const char *reason_or(const struct km_error *error, const char *fallback)
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
                              const struct km_error *error)
 {
-
     CK_RV rv = error ? error->rv : CKR_OK;
+
+    if (call->is_executed && km_call_uses_secrets(call) &&
+        (result == KM_BE_OK || result == KM_BE_ARG)) {
+        call->has_used_key = true;
+        call->backend_rv = rv;
+    }
 
     switch (result) {
     case KM_BE_OK:

@@ -25,7 +25,10 @@ enum km_flow km_call_login_ended(struct km_call *call, const char *reason);
 /* Replies without a result, so that the client retries on this server or another. */
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason);
 
-/* True if the verdict says that the request was not executed and should be sent again. */
+/* Replies with BUSY, because another change has overtaken this one; see KM_ROW_RERUNS. */
+enum km_flow km_call_conflict(struct km_call *call, const char *reason);
+
+/* True if the request should be sent again and has used no key, so that it need not be counted. */
 bool km_call_was_deferred(const struct km_call *call);
 
 /* Replies with an empty success. */
@@ -52,6 +55,7 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 #define km_call_fail(...) (km_call_fail(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_login_ended(...) (km_call_login_ended(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_verdict(...) (km_call_verdict(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_conflict(...) (km_call_conflict(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_done(...) (km_call_done(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_err(...) (km_call_err(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_no_memory(...) (km_call_no_memory(__VA_ARGS__), KM_FLOW_REPLY)

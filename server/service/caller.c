@@ -37,13 +37,12 @@ enum km_flow km_caller_check_standing(struct km_call *call)
         return KM_FLOW_CONTINUE;
 
     case KM_STANDING_INVITED:
-        /* The list has the notices of removed servers. */
-        if (call->action == KM_ACTION_IDENTITY_ENROLL || call->action == KM_ACTION_SERVER_LIST)
+        if (call->row->flags & KM_ROW_INVITED)
             return KM_FLOW_CONTINUE;
         return deny(call, "not-enrolled", "an invitation can only be used with `keymoot enroll`");
 
     case KM_STANDING_JOINING:
-        if (call->action == KM_ACTION_CLUSTER_JOIN || call->action == KM_ACTION_SERVER_LIST)
+        if (call->row->flags & KM_ROW_JOINING)
             return KM_FLOW_CONTINUE;
         return deny(call, "not-enrolled",
                     "a server's invitation can only be used with `keymoot cluster join`");

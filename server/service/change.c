@@ -17,6 +17,7 @@
 #include "server/service/progress.h"
 #include "server/service/service_private.h"
 #include "server/util/fair_share.h"
+#include "server/service/effects.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -59,9 +60,8 @@ static enum km_flow hash_request(struct km_call *call)
  * register again. */
 static enum km_flow reply_with_result(struct km_call *call, const Kml__Result *result)
 {
-    call->is_conflict = result->rv == CKR_FUNCTION_REJECTED;
-    if (call->is_conflict)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+    if (result->rv == CKR_FUNCTION_REJECTED)
+        return km_call_conflict(call, result->reason);
     if (result->rv == CKR_DEVICE_ERROR)
         return km_call_rv(call, CKR_FUNCTION_REJECTED, result->reason);
     if (result->rv != CKR_OK)
@@ -195,6 +195,7 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
 
 enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
 {
+    KM_STEP(km_effects_check_command(call, command));
     KM_STEP(km_call_audit_proposal(call, command));
     return submit(call, command, ret);
 }
@@ -247,6 +248,7 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the client stopped waiting, so the change was discarded");
 
+    KM_STEP(km_effects_check_command(call, command));
     KM_STEP(km_call_audit_proposal(call, command));
     enum km_flow flow = km_pipeline_recheck(call);
 

@@ -434,7 +434,9 @@ enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
 
 enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template)
 {
-    return draft_changed(call, km_template_set, template);
+    KM_STEP(draft_changed(call, km_template_set, template));
+    call->changes = or_empty(template);
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- publishing --- */

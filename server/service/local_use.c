@@ -22,7 +22,7 @@ static bool alert_watches(const struct km_alert_rule *alert, const struct km_que
 
     switch (alert->kind) {
     case KM_ALERT_EXPORT:
-        return query->permission == KM_PERMISSION_EXPORT && !query->is_implied;
+        return query->permission == KM_PERMISSION_EXPORT && !query->is_routine;
     case KM_ALERT_FAILED_DECRYPTIONS:
         return query->permission == KM_PERMISSION_DECRYPT;
     default:
@@ -34,7 +34,7 @@ static bool alert_watches(const struct km_alert_rule *alert, const struct km_que
 static bool is_supervised(const struct km_document *document, const struct km_query *query)
 {
     for (size_t i = 0; i < document->n_approvals; i++)
-        if (!query->is_implied && km_selector_matches(&document->approvals[i].selector, query))
+        if (km_approval_rule_matches(&document->approvals[i], query))
             return true;
 
     for (size_t i = 0; i < document->n_rate_limits; i++) {
@@ -62,17 +62,26 @@ static bool is_unrestricted(const struct km_call *call, enum km_action action,
         .param = mech ? &no_param : NULL,
         .key = &call->keys[KM_KEY_MAIN]->policy_object,
     };
-    struct km_query queries[KM_QUERIES_MAX];
+    struct km_effects effects;
+
+    km_call_complete_request(call, &request);
+    km_effects_init(&effects, &request, NULL /* arena */);
+    km_effects_add_action(&effects);
+    request.effects = &effects;
 
     struct km_decision decision = km_call_decide(call, &request);
     if (decision.rv != CKR_OK || decision.needs_pin)
         return false;
 
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
-    size_t n = km_policy_queries(call->document, &request, now_ms, queries);
-    for (size_t i = 0; i < n; i++)
-        if (is_supervised(call->document, &queries[i]))
-            return false;
+    for (size_t i = 0; i < effects.n; i++) {
+        struct km_query queries[KM_QUERIES_PER_EFFECT];
+        size_t n = km_effect_queries(call->document, &request, &effects.items[i], now_ms, queries);
+
+        for (size_t j = 0; j < n; j++)
+            if (is_supervised(call->document, &queries[j]))
+                return false;
+    }
 
     return true;
 }

@@ -6,7 +6,7 @@
 #define KM_SERVICE_OP_TABLE_H
 
 #include "common/wire/wire.pb-c.h"
-#include "server/policy/policy.h"
+#include "server/policy/effect.h"
 #include "server/service/flow.h"
 #include "server/store/log.pb-c.h"
 
@@ -19,10 +19,14 @@ enum km_op_kind {
 };
 
 enum km_row_flag {
-    KM_ROW_TOKEN = 1 << 0,   /* works in the token that the request names */
-    KM_ROW_TICKET = 1 << 1,  /* takes the request's login into account */
-    KM_ROW_AUDITED = 1 << 2, /* every outcome is audited, not only denials */
-    KM_ROW_REVOKES = 1 << 3, /* replies only when no server can still use the old state */
+    KM_ROW_TOKEN = 1 << 0,       /* works in the token that the request names */
+    KM_ROW_TICKET = 1 << 1,      /* takes the request's login into account */
+    KM_ROW_AUDITED = 1 << 2,     /* every outcome is audited, not only denials */
+    KM_ROW_REVOKES = 1 << 3,     /* replies only when no server can still use the old state */
+    KM_ROW_RERUNS = 1 << 4,      /* is run again at once if it conflicts with another change */
+    KM_ROW_HAS_MEMBERS = 1 << 5, /* only carries other requests, which are decided one by one */
+    KM_ROW_INVITED = 1 << 6,     /* is open to a client's invitation */
+    KM_ROW_JOINING = 1 << 7,     /* is open to a server's invitation */
 
     /* Is served without a lease, and so possibly to an identity that has been revoked. Only for
      * what is needed to diagnose and end an outage; SECURITY.md lists these operations. */
@@ -37,6 +41,11 @@ enum {
     KM_N_OPS
 };
 
+struct km_subject;
+
+/* Adds everything that a prepared call would do to `effects`. See effects.h. */
+typedef void km_effects_fn(struct km_call *call, struct km_effects *effects);
+
 /* The functions of an operation, in the order in which the pipeline calls them. Only `execute` is
  * required. */
 struct km_op {
@@ -45,11 +54,20 @@ struct km_op {
     /* Drafts the objects to be created or changed. The keys are resolved, but nothing is authorized
      * yet. */
     enum km_flow (*prepare)(struct km_call *call);
+    /* Tells approvers what the authorized call would do, if one of its effects needs votes; see
+     * approval_subject.h. NULL: km_subject_describe_arguments. */
+    void (*describe)(struct km_subject *subject);
     /* The handler: does the authorized work and fills call->out. */
     enum km_flow (*execute)(struct km_call *call);
     /* Builds the reply to a committed change or its retry. NULL: an empty reply. */
     enum km_flow (*reply)(struct km_call *call, const Kml__Result *result);
 };
+
+/* Defines an operation: its km_effects_fn, followed by the members of its struct km_op. The effects
+ * are a symbol of their own, so that the server cannot be built without them. */
+#define KM_DEFINE_OP(name, effects, ...)           \
+    km_effects_fn *const name##_effects = effects; \
+    const struct km_op name = {__VA_ARGS__}
 
 /* A row of dispatch.def. */
 struct km_op_row {
@@ -59,6 +77,7 @@ struct km_op_row {
     enum km_op_kind kind;
     unsigned flags; /* enum km_row_flag */
     const struct km_op *functions;
+    km_effects_fn *const *effects;
 };
 
 #endif

@@ -6,7 +6,9 @@
 #ifndef KM_SERVICE_OPERATIONS_H
 #define KM_SERVICE_OPERATIONS_H
 
+#include "server/service/approval_subject.h"
 #include "server/service/call.h"
+#include "server/service/effects.h"
 #include "server/service/call_audit.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
@@ -17,7 +19,9 @@
 #include "server/service/resolve.h"
 #include "server/service/service_private.h"
 
-#define KM_OP(op, name, action, kind, flags, functions) extern const struct km_op functions;
+#define KM_OP(op, name, action, kind, flags, functions) \
+    extern const struct km_op functions;                \
+    extern km_effects_fn *const functions##_effects;
 #include "server/service/dispatch.def"
 #undef KM_OP
 

@@ -8,7 +8,7 @@
  *   validate      the operation's fields and the mechanism's parameters
  *   synchronize   this server has a lease and is as up to date as the request requires
  *   resolve       token, login and keys are looked up and verified; new objects are drafted
- *   authorize     km_policy_decide, on everything that was resolved
+ *   authorize     the operation lists its effects, and km_policy_decide decides on them
  *   limit         the policy's rate limits
  *   approve       if the policy demands an approval, one is used or requested
  *   execute       the operation's handler
@@ -40,16 +40,21 @@
 #include <inttypes.h>
 #include <string.h>
 
-#define CONFLICT_ATTEMPTS_MAX 5 /* see depends_on_version */
+#define CONFLICT_ATTEMPTS_MAX 5 /* see KM_ROW_RERUNS */
 
 #define TOKEN KM_ROW_TOKEN
 #define SESSION (KM_ROW_TOKEN | KM_ROW_TICKET)
 #define AUDITED KM_ROW_AUDITED
 #define REVOKES KM_ROW_REVOKES
+#define RERUNS KM_ROW_RERUNS
+#define HAS_MEMBERS KM_ROW_HAS_MEMBERS
+#define INVITED KM_ROW_INVITED
+#define JOINING KM_ROW_JOINING
 #define NO_LEASE KM_ROW_NO_LEASE
 static const struct km_op_row rows[] = {
-#define KM_OP(op, name, action, kind, flags, functions) \
-    {KMW__REQUEST__OP_##op, name, KM_ACTION_##action, KM_KIND_##kind, flags, &functions},
+#define KM_OP(op, name, action, kind, flags, functions)                                  \
+    {KMW__REQUEST__OP_##op, name, KM_ACTION_##action, KM_KIND_##kind, flags, &functions, \
+     &functions##_effects},
 #include "server/service/dispatch.def"
 #undef KM_OP
 };
@@ -156,8 +161,8 @@ static enum km_flow validate(struct km_call *call)
 
     struct km_error error = {0};
     CK_RV rv = km_mech_check_param(call->mech, function, call->param, &error);
-    if (rv == CKR_OK && call->row->op == KMW__REQUEST__OP_USE)
-        rv = km_mech_check_use(call->mech, call->in->use, &error);
+    if (rv == CKR_OK && call->use)
+        rv = km_mech_check_use(call->mech, call->use, &error);
     if (rv != CKR_OK)
         return km_call_rv(call, rv, error.reason);
 
@@ -168,16 +173,11 @@ static enum km_flow validate(struct km_call *call)
 
 /* --- synchronize --- */
 
-/* A server that has lost the current key must not block the rotation to a key that it has. */
-static bool needs_master_key(const struct km_call *call)
-{
-    return call->action != KM_ACTION_MASTER_KEY_PREPARE;
-}
-
 /* With the wrong master key, correct PINs would count as failures and new keys would be lost. */
 static enum km_flow check_master_key(struct km_call *call)
 {
-    if (!needs_master_key(call) || km_master_keys_update(call->service->master_keys, &call->error))
+    if (call->needs_no_master_key ||
+        km_master_keys_update(call->service->master_keys, &call->error))
         return KM_FLOW_CONTINUE;
 
     return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
@@ -187,11 +187,11 @@ static enum km_flow check_master_key(struct km_call *call)
 static enum km_flow check_health(struct km_call *call)
 {
     /* Without a lease, the audit log has not been compared with the committed head either. */
-    if (call->is_audited && call->action != KM_ACTION_CLUSTER_SET &&
+    if (call->is_audited && !(call->row->flags & KM_ROW_NO_LEASE) &&
         !km_audit_admits(call->service->audit, km_call_audit_priority(call), &call->error))
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
 
-    if (call->is_audited && needs_master_key(call)) {
+    if (call->is_audited && !call->needs_no_master_key) {
         if (km_service_is_operational(call->service, &call->error))
             return KM_FLOW_CONTINUE;
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
@@ -313,11 +313,11 @@ static enum km_flow resolve(struct km_call *call)
 /* CKA_ALWAYS_AUTHENTICATE (PKCS#11 v3.2 5.6.8). Only a CryptoRequest can carry the PIN. */
 static enum km_flow verify_context_pin(struct km_call *call)
 {
-    if (call->row->op != KMW__REQUEST__OP_USE || call->in->use->context_pin.len == 0)
+    if (!call->use || call->use->context_pin.len == 0)
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
                           "the key has CKA_ALWAYS_AUTHENTICATE and requires the PIN for each use");
 
-    const Kmw__CryptoRequest *use = call->in->use;
+    const Kmw__CryptoRequest *use = call->use;
     return km_pin_verify(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
 }
 
@@ -334,7 +334,7 @@ static void consult_trial_policy(struct km_call *call)
 
 static enum km_flow authorize(struct km_call *call)
 {
-    KM_STEP(km_authorize_collect_queries(call));
+    KM_STEP(km_authorize_list_effects(call));
 
     struct km_decision decision = km_authorize_under(call, call->document);
     if (decision.rv != CKR_OK)
@@ -384,15 +384,6 @@ static bool was_refused_while_behind(const struct km_call *call)
            call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
 }
 
-/* These fail if their object or token changes after it was resolved, and are then run again. For
- * C_InitToken, even resetting its own failed PIN attempts is such a change. */
-static bool depends_on_version(const struct km_call *call)
-{
-    return call->row->op == KMW__REQUEST__OP_OBJECT_SET ||
-           call->row->op == KMW__REQUEST__OP_SECRET_PUT ||
-           call->row->op == KMW__REQUEST__OP_TOKEN_INIT;
-}
-
 enum km_flow km_pipeline_run(struct km_call *call)
 {
     if (call->continuation) { /* the handler began on another thread */
@@ -401,7 +392,7 @@ enum km_flow km_pipeline_run(struct km_call *call)
     }
 
     for (int attempt = 1;; attempt++) {
-        bool may_retry = depends_on_version(call) && attempt < CONFLICT_ATTEMPTS_MAX;
+        bool may_retry = (call->row->flags & KM_ROW_RERUNS) && attempt < CONFLICT_ATTEMPTS_MAX;
         enum km_flow flow = run_stages(call);
 
         if (flow == KM_FLOW_REPLY && was_refused_while_behind(call))
@@ -412,13 +403,6 @@ enum km_flow km_pipeline_run(struct km_call *call)
 }
 
 /* --- recheck --- */
-
-/* True if the result depends on the secret of an existing object. */
-static bool uses_secrets(const struct km_call *call)
-{
-    return call->keys[KM_KEY_MAIN] && (call->mech || call->action == KM_ACTION_OBJECT_EXPORT ||
-                                       call->action == KM_ACTION_OBJECT_COPY);
-}
 
 /* The client repeats the request, which the new policy then decides. What an operation of kind
  * BLOCKING has proposed is not deduplicated, so it stands. */
@@ -444,12 +428,12 @@ static enum km_flow recheck_locally(struct km_call *call)
 
     KM_STEP(km_caller_check(call));
     KM_STEP(recheck_policy(call));
-    return uses_secrets(call) ? km_recheck_keys(call) : KM_FLOW_CONTINUE;
+    return km_call_uses_secrets(call) ? km_recheck_keys(call) : KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_pipeline_recheck(struct km_call *call)
 {
-    if (call->row->kind == KM_KIND_USE || uses_secrets(call))
+    if (call->row->kind == KM_KIND_USE || km_call_uses_secrets(call))
         KM_STEP(km_call_confirm(call));
     return recheck_locally(call);
 }
@@ -461,7 +445,7 @@ static bool needs_recheck(const struct km_call *call)
     if (!call->is_executed || call->is_committed || (call->row->flags & KM_ROW_NO_LEASE))
         return false;
     return call->out.verdict == KMW__REPLY__VERDICT__ANSWER &&
-           (call->out.rv == CKR_OK || uses_secrets(call));
+           (call->out.rv == CKR_OK || km_call_uses_secrets(call));
 }
 
 /* --- audit --- */
@@ -470,7 +454,7 @@ static void audit(struct km_call *call, bool is_withheld)
 {
     /* A key use is recorded even if it fails. Only refusals are rate-limited. */
     bool is_mandatory =
-        is_withheld || call->is_proposed || (call->is_executed && uses_secrets(call));
+        is_withheld || call->is_proposed || (call->is_executed && km_call_uses_secrets(call));
 
     enum km_err err = km_call_audit_outcome(call, is_mandatory);
     if (!err || !call->is_audited)
@@ -489,7 +473,7 @@ static void audit(struct km_call *call, bool is_withheld)
 static void note_last_use(const struct km_call *call)
 {
     if (call->out.verdict != KMW__REPLY__VERDICT__ANSWER || call->out.rv != CKR_OK ||
-        !uses_secrets(call))
+        !km_call_uses_secrets(call))
         return;
 
     /* A rotation has a mechanism, but only to generate the new version. */

@@ -178,4 +178,4 @@ static enum km_flow execute_progress(struct km_call *poll)
     return km_call_done(poll);
 }
 
-const struct km_op km_op_progress = {.execute = execute_progress};
+KM_DEFINE_OP(km_op_progress, km_effects_of_action, .execute = execute_progress);

@@ -143,7 +143,7 @@ static enum km_flow limit_emergencies(struct km_call *call)
     struct km_error error = {0};
 
     if (!call->is_audited || call->identity->role != KM_ROLE_OPERATOR ||
-        call->action == KM_ACTION_CLUSTER_SET ||
+        (call->row->flags & KM_ROW_NO_LEASE) ||
         km_audit_admits(call->service->audit, KM_AUDIT_ADMINISTRATION, &error) ||
         km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;

@@ -279,7 +279,7 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
         call->rule = decision.rule;
     }
 
-    if (call->in->op_case == KMW__REQUEST__OP_KEY_STATE) /* operators and officers do not log in */
+    if (call->n_listed > 0) /* only administrators list keys, and they do not log in */
         return km_call_rv(call, invalid,
                           "the token has no such object; name the key by its fingerprint");
     if (version > 0)
@@ -511,8 +511,7 @@ static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
 {
     const Kmw__Key *key = call->named[role].key;
     CK_RV invalid = call->named[role].invalid;
-    bool takes_public_key = role == KM_KEY_MAIN && (call->action == KM_ACTION_WRAP ||
-                                                    call->action == KM_ACTION_ENCAPSULATE);
+    bool takes_public_key = role == KM_KEY_MAIN && call->takes_public_key;
 
     if (!key)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no object");

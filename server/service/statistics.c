@@ -139,9 +139,8 @@ static void count_by_name(struct km_statistics *statistics, const struct km_call
 
 static bool has_added_version(const struct km_call *call)
 {
-    return call->is_committed && !call->is_replay &&
-           (call->action == KM_ACTION_KEY_ROTATE || call->action == KM_ACTION_KEY_REPLACE ||
-            call->action == KM_ACTION_SECRET_UPDATE);
+    return call->is_committed && !call->is_replay && call->n_drafts > 0 &&
+           km_action_permission(call->action) == KM_PERMISSION_ROTATE;
 }
 
 void km_statistics_count(struct km_statistics *statistics, const struct km_call *call, unsigned op)

@@ -181,13 +181,12 @@ enum km_flow km_version_conclude(struct km_call *call, enum km_backend_result re
     if (call->n_candidates == 0 || !is_mismatch(result, error))
         return km_call_backend(call, result, error);
 
+    (void)km_call_backend(call, result, error);
     if (km_transparent_is_rotated(&call->keys[KM_KEY_MAIN]->policy_object))
         (void)km_call_rv(
             call, error->rv,
             "no usable version of the key fits: the data is damaged, or was made with "
             "another key, other parameters, or a version that is disabled or destroyed");
-    else
-        (void)km_call_backend(call, result, error);
 
     return confirm_failure(call);
 }

@@ -18,8 +18,10 @@
 
 #include <raft.h>
 #include <string.h>
+#include <inttypes.h>
 
 #define MEMBERS_MAX 32
+#define SERVER_NAME_SIZE (KM_NAME_MAX + 32)
 
 static const char *role_text(int role)
 {
@@ -206,7 +208,7 @@ static enum km_flow execute_status(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_cluster_status = {.execute = execute_status};
+KM_DEFINE_OP(km_op_cluster_status, km_effects_of_action, .execute = execute_status);
 
 /* The timeout for a membership change. It is shorter than the request's, so that the command
  * line tool gets a reply, can show the progress, and asks again. */
@@ -311,9 +313,78 @@ enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server
     return pack_member(call, ret, ret_packed);
 }
 
+/* Writes a name such as "server c (3)" and returns `ret`. It stays the same after a removal. */
+static const char *name_server(struct km_subject *subject, uint64_t id, char ret[SERVER_NAME_SIZE])
+{
+    struct km_call *call = subject->call;
+    const Kml__ClusterState *cluster =
+        km_replica_cluster(call->service->replica, &call->arena.allocator);
+    const Kml__ServerRecord *record = cluster ? km_server_record(cluster, id) : NULL;
+
+    subject->has_failed |= !cluster;
+    snprintf(ret, SERVER_NAME_SIZE, "server %.*s (%" PRIu64 ")", KM_NAME_MAX,
+             record ? record->name : "?", id);
+    return ret;
+}
+
+/* Repeating a change of a member does nothing, until another change of that member ends that. */
+static void target_server(struct km_subject *subject, uint64_t id)
+{
+    km_subject_allow_repetition(subject);
+    snprintf(subject->target, sizeof(subject->target), "server %" PRIu64, id);
+}
+
+static void say_addresses(struct km_subject *subject, const char *address, const char *peer_address)
+{
+    km_subject_say(subject, "address for clients: %s", address);
+    km_subject_say(subject, "address for servers: %s", peer_address);
+}
+
+void km_subject_describe_server(struct km_subject *subject, const Kmw__Server *server)
+{
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+
+    km_subject_say(subject, "name: %s", server->name);
+    km_subject_say(subject, "zone: %s", server->zone);
+    say_addresses(subject, server->address, server->peer_address);
+
+    /* Otherwise the holder of the CA's key could connect in the new server's place. */
+    if (server->first_key.len != KM_TLS_KEY_LEN) {
+        subject->refusal = "a new server needs approval, which must cover its key; name its "
+                           "certificate with --certificate";
+        return;
+    }
+
+    km_subject_say(subject, "key: %s",
+                   km_hex_encode(server->first_key.data, KM_TLS_KEY_LEN, hex, sizeof(hex)));
+    km_subject_say(subject, "the holder of this key will be able to bypass all approvals");
+}
+
+static void describe_addition(struct km_subject *subject, const Kmw__ClusterAdd *add)
+{
+    const Kmw__Server *server = add->server;
+    const char *role = strcmp(server->role, "standby") == 0 ? "standby" : "voter";
+    char name[SERVER_NAME_SIZE];
+
+    target_server(subject, server->id);
+    if (add->replaces != 0)
+        km_subject_say(subject, "replace %s with a new %s, id %" PRIu64,
+                       name_server(subject, add->replaces, name), role, server->id);
+    else
+        km_subject_say(subject, "add a new %s, id %" PRIu64, role, server->id);
+
+    km_subject_describe_server(subject, server);
+    km_subject_say(subject, "compare it with `keymoot pki show` on the new server");
+}
+
 static enum km_flow parse_add(struct km_call *call)
 {
     return km_call_audit_server(call, call->in->cluster_add->server);
+}
+
+static void describe_add(struct km_subject *subject)
+{
+    describe_addition(subject, subject->call->in->cluster_add);
 }
 
 static enum km_flow execute_add(struct km_call *call)
@@ -332,7 +403,8 @@ static enum km_flow execute_add(struct km_call *call)
         call, km_replica_add(call->service->replica, &member, step_ms(call)), "adding the server");
 }
 
-const struct km_op km_op_cluster_add = {.parse = parse_add, .execute = execute_add};
+KM_DEFINE_OP(km_op_cluster_add, km_effects_of_action, .parse = parse_add, .describe = describe_add,
+             .execute = execute_add);
 
 static enum km_flow run_command(struct km_call *call, Kml__Command *command)
 {
@@ -352,6 +424,16 @@ static enum km_flow parse_move(struct km_call *call)
     km_call_audit_text(call, "address", call->in->cluster_move->address);
     km_call_audit_text(call, "peer_address", call->in->cluster_move->peer_address);
     return KM_FLOW_CONTINUE;
+}
+
+static void describe_move(struct km_subject *subject)
+{
+    const Kmw__ClusterMove *in = subject->call->in->cluster_move;
+    char name[SERVER_NAME_SIZE];
+
+    target_server(subject, in->id);
+    km_subject_say(subject, "move %s", name_server(subject, in->id, name));
+    say_addresses(subject, in->address, in->peer_address);
 }
 
 static enum km_flow execute_move(struct km_call *call)
@@ -384,7 +466,8 @@ static enum km_flow execute_move(struct km_call *call)
     return run_command(call, &command);
 }
 
-const struct km_op km_op_cluster_move = {.parse = parse_move, .execute = execute_move};
+KM_DEFINE_OP(km_op_cluster_move, km_effects_of_action, .parse = parse_move,
+             .describe = describe_move, .execute = execute_move);
 
 static enum km_flow parse_remove(struct km_call *call)
 {
@@ -406,6 +489,38 @@ static enum km_flow store_notice(struct km_call *call)
     return run_command(call, &command);
 }
 
+/* A notice only tells clients of a removal that has happened. */
+static void effects_of_remove(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_step(effects, call->in->cluster_remove->notice.len == 0);
+}
+
+static void describe_remove(struct km_subject *subject)
+{
+    const Kmw__ClusterRemove *in = subject->call->in->cluster_remove;
+    char name[SERVER_NAME_SIZE];
+
+    if (!in->successor || in->id == 0) {
+        target_server(subject, in->id);
+        km_subject_say(subject, "remove %s and revoke its keys",
+                       name_server(subject, in->id, name));
+        return;
+    }
+
+    /* Both requests of a replacement get the digest of its ClusterAdd. */
+    Kmw__ClusterAdd *add = km_call_alloc(subject->call, 1, sizeof(*add));
+    if (!add) {
+        subject->has_failed = true;
+        return;
+    }
+
+    kmw__cluster_add__init(add);
+    add->server = in->successor;
+    add->replaces = in->id;
+    subject->request = &add->base;
+    describe_addition(subject, add);
+}
+
 static enum km_flow execute_remove(struct km_call *call)
 {
     if (call->in->cluster_remove->notice.len > 0)
@@ -418,13 +533,23 @@ static enum km_flow execute_remove(struct km_call *call)
         "removing the server");
 }
 
-const struct km_op km_op_cluster_remove = {.parse = parse_remove, .execute = execute_remove};
+KM_DEFINE_OP(km_op_cluster_remove, effects_of_remove, .parse = parse_remove,
+             .describe = describe_remove, .execute = execute_remove);
 
 static enum km_flow parse_assign(struct km_call *call)
 {
     km_call_audit_number(call, "id", call->in->cluster_assign->id);
     km_call_audit_text(call, "role", call->in->cluster_assign->role);
     return KM_FLOW_CONTINUE;
+}
+
+static void describe_assign(struct km_subject *subject)
+{
+    const Kmw__ClusterAssign *in = subject->call->in->cluster_assign;
+    char name[SERVER_NAME_SIZE];
+
+    target_server(subject, in->id);
+    km_subject_say(subject, "make %s a %s", name_server(subject, in->id, name), in->role);
 }
 
 static enum km_flow execute_assign(struct km_call *call)
@@ -441,7 +566,8 @@ static enum km_flow execute_assign(struct km_call *call)
         "changing the server's role");
 }
 
-const struct km_op km_op_cluster_assign = {.parse = parse_assign, .execute = execute_assign};
+KM_DEFINE_OP(km_op_cluster_assign, km_effects_of_action, .parse = parse_assign,
+             .describe = describe_assign, .execute = execute_assign);
 
 static enum km_flow parse_transfer(struct km_call *call)
 {
@@ -467,13 +593,28 @@ static enum km_flow execute_transfer(struct km_call *call)
     }
 }
 
-const struct km_op km_op_cluster_transfer = {.parse = parse_transfer, .execute = execute_transfer};
+KM_DEFINE_OP(km_op_cluster_transfer, km_effects_of_action, .parse = parse_transfer,
+             .execute = execute_transfer);
 
 static enum km_flow parse_auto_promote(struct km_call *call)
 {
     km_call_audit_number(call, "voters", call->in->cluster_auto_promote->voters);
     km_call_audit_number(call, "timeout_s", call->in->cluster_auto_promote->after_s);
     return KM_FLOW_CONTINUE;
+}
+
+static void describe_auto_promote(struct km_subject *subject)
+{
+    const Kmw__ClusterAutoPromote *in = subject->call->in->cluster_auto_promote;
+
+    km_subject_allow_repetition(subject);
+    strcpy(subject->target, "auto-promote");
+
+    if (in->voters == 0)
+        km_subject_say(subject, "turn automatic promotion off");
+    else
+        km_subject_say(subject, "keep %u voters, and replace one that is down for %u s", in->voters,
+                       in->after_s);
 }
 
 static enum km_flow execute_auto_promote(struct km_call *call)
@@ -488,8 +629,8 @@ static enum km_flow execute_auto_promote(struct km_call *call)
     return run_command(call, &command);
 }
 
-const struct km_op km_op_cluster_auto_promote = {.parse = parse_auto_promote,
-                                                 .execute = execute_auto_promote};
+KM_DEFINE_OP(km_op_cluster_auto_promote, km_effects_of_action, .parse = parse_auto_promote,
+             .describe = describe_auto_promote, .execute = execute_auto_promote);
 
 static enum km_flow parse_set(struct km_call *call)
 {
@@ -593,7 +734,7 @@ static enum km_flow execute_set(struct km_call *call)
     return flow;
 }
 
-const struct km_op km_op_cluster_set = {.parse = parse_set, .execute = execute_set};
+KM_DEFINE_OP(km_op_cluster_set, km_effects_of_action, .parse = parse_set, .execute = execute_set);
 
 static enum km_flow parse_backup_done(struct km_call *call)
 {
@@ -601,6 +742,13 @@ static enum km_flow parse_backup_done(struct km_call *call)
     if (call->in->backup_done->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the backup names too many key sets");
     return KM_FLOW_CONTINUE;
+}
+
+/* The report belongs to a backup that was approved when it was taken. */
+static void effects_of_backup_done(struct km_call *call, struct km_effects *effects)
+{
+    (void)call;
+    km_effects_add_step(effects, false /* makes_change */);
 }
 
 static enum km_flow execute_backup_done(struct km_call *call)
@@ -617,7 +765,8 @@ static enum km_flow execute_backup_done(struct km_call *call)
     return run_command(call, &command);
 }
 
-const struct km_op km_op_backup_done = {.parse = parse_backup_done, .execute = execute_backup_done};
+KM_DEFINE_OP(km_op_backup_done, effects_of_backup_done, .parse = parse_backup_done,
+             .execute = execute_backup_done);
 
 bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n)
 {
@@ -695,7 +844,7 @@ static enum km_flow execute_server_list(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_server_list = {.execute = execute_server_list};
+KM_DEFINE_OP(km_op_server_list, km_effects_of_action, .execute = execute_server_list);
 
 static enum km_flow parse_upgrade(struct km_call *call)
 {
@@ -714,4 +863,5 @@ static enum km_flow execute_upgrade(struct km_call *call)
     return run_command(call, &command);
 }
 
-const struct km_op km_op_cluster_upgrade = {.parse = parse_upgrade, .execute = execute_upgrade};
+KM_DEFINE_OP(km_op_cluster_upgrade, km_effects_of_action, .parse = parse_upgrade,
+             .execute = execute_upgrade);

@@ -7,7 +7,7 @@
 
 #include "common/wire/wire.pb-c.h"
 #include "server/raft/replica.h"
-#include "server/service/flow.h"
+#include "server/service/op_table.h"
 
 #include <stdbool.h>
 
@@ -22,6 +22,10 @@ enum km_flow km_call_audit_server(struct km_call *call, const Kmw__Server *serve
  * Errors: CKR_ARGUMENTS_BAD. */
 enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server,
                                  struct km_member *ret, char ret_packed[KM_MEMBER_PACKED_MAX]);
+
+/* Shows approvers the name, zone, addresses and key of a new server. Without a key, the request is
+ * refused. */
+void km_subject_describe_server(struct km_subject *subject, const Kmw__Server *server);
 
 /* Replies with the result of a membership change. `what` names the change in an error. */
 enum km_flow km_call_member_result(struct km_call *call, enum km_err err, const char *what);

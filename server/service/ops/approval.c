@@ -268,7 +268,7 @@ static enum km_flow execute_list(struct km_call *call)
     return reply_approvals(call, call->in->approval_list->id);
 }
 
-const struct km_op km_op_approval_list = {.execute = execute_list};
+KM_DEFINE_OP(km_op_approval_list, km_effects_of_action, .execute = execute_list);
 
 /* --- voting --- */
 
@@ -334,4 +334,5 @@ static enum km_flow execute_vote(struct km_call *call)
     return reply_approvals(call, body.id);
 }
 
-const struct km_op km_op_approval_vote = {.parse = parse_vote, .execute = execute_vote};
+KM_DEFINE_OP(km_op_approval_vote, km_effects_of_action, .parse = parse_vote,
+             .execute = execute_vote);

@@ -10,6 +10,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <endian.h>
 
 #define PIECE_LEN (1024 * 1024)
 #define COPIES_MAX 4
@@ -90,6 +91,28 @@ static enum km_flow parse_backup(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* Only the first request takes a snapshot. The others read that one. */
+static void effects_of_backup(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_step(effects, call->in->backup->index == 0);
+}
+
+static void describe_backup(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    uint64_t last_index;
+    uint64_t last_ms;
+
+    km_subject_say(subject, "take a backup of all tokens and sealed keys");
+    for (size_t i = 0; i < call->in->backup->n_protection; i++)
+        km_subject_say(subject, "the requester states: %s", call->in->backup->protection[i]);
+
+    /* An interrupted backup may start again, until one has been completed. */
+    km_store_keys_since_backup(call->service->store, &last_index, &last_ms);
+    subject->attempt_numbers[0] = htobe64(last_index);
+    subject->attempt_numbers[1] = 0;
+}
+
 static enum km_flow execute_backup(struct km_call *call)
 {
     Kmw__BackupReply *out = km_call_alloc(call, 1, sizeof(*out));
@@ -115,4 +138,5 @@ static enum km_flow execute_backup(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_backup = {.parse = parse_backup, .execute = execute_backup};
+KM_DEFINE_OP(km_op_backup, effects_of_backup, .parse = parse_backup, .describe = describe_backup,
+             .execute = execute_backup);

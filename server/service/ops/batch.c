@@ -128,4 +128,4 @@ static enum km_flow execute_batch(struct km_call *call)
     return KM_FLOW_PENDING;
 }
 
-const struct km_op km_op_batch = {.execute = execute_batch};
+KM_DEFINE_OP(km_op_batch, km_effects_of_action, .execute = execute_batch);

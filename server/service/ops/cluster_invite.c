@@ -11,6 +11,7 @@
 #include "server/service/operations.h"
 #include "server/service/ops/admin.h"
 #include "server/store/store_identity.h"
+#include "common/util/duration.h"
 
 #include <openssl/rand.h>
 #include <openssl/sha.h>
@@ -76,6 +77,28 @@ static enum km_flow certify(struct km_call *call, struct km_identity *ret_identi
     return KM_FLOW_CONTINUE;
 }
 
+/* Withdrawing an invitation changes no member. */
+static void effects_of_invite(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_step(effects, call->in->cluster_invite->valid_s > 0);
+}
+
+/* The digest leaves out the invitation's own key, which can add only the server described here.
+ * Each invitation can be used anew, so the request cannot be repeated. */
+static void describe_invite(struct km_subject *subject)
+{
+    const Kmw__ClusterInvite *in = subject->call->in->cluster_invite;
+    char duration[KM_DURATION_TEXT_MAX];
+
+    subject->request = &in->server->base;
+    km_subject_say(subject, "invite a new %s",
+                   strcmp(in->server->role, "standby") == 0 ? "standby" : "voter");
+    km_subject_describe_server(subject, in->server);
+    km_subject_say(subject, "compare it with the key that `keymoot cluster invite` printed");
+    km_subject_say(subject, "the invitation is valid for %s",
+                   km_duration_text((uint64_t)in->valid_s * 1000, duration));
+}
+
 static enum km_flow execute_invite(struct km_call *call)
 {
     const Kmw__ClusterInvite *in = call->in->cluster_invite;
@@ -130,11 +153,8 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_cluster_invite = {
-    .parse = parse_invite,
-    .execute = execute_invite,
-    .reply = reply_invite,
-};
+KM_DEFINE_OP(km_op_cluster_invite, effects_of_invite, .parse = parse_invite,
+             .describe = describe_invite, .execute = execute_invite, .reply = reply_invite);
 
 /* --- joining --- */
 
@@ -320,4 +340,5 @@ static enum km_flow execute_join(struct km_call *call)
     return call->in->cluster_join->is_ready ? add(call, join) : reply_with_seal_key(call, join);
 }
 
-const struct km_op km_op_cluster_join = {.parse = parse_join, .execute = execute_join};
+KM_DEFINE_OP(km_op_cluster_join, km_effects_of_action, .parse = parse_join,
+             .execute = execute_join);

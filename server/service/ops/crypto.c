@@ -65,6 +65,7 @@ static enum km_flow parse_use(struct km_call *call)
         return km_call_rv(call, CKR_MECHANISM_INVALID, "unknown cryptographic operation");
 
     call->action = actions[use->operation];
+    call->use = use;
     call->param = use->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, use->key, CKR_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
@@ -86,11 +87,8 @@ static enum km_flow execute_use(struct km_call *call)
     return is_quick ? use_key(call) : km_call_run_on_worker(call, use_key);
 }
 
-const struct km_op km_op_use = {
-    .parse = parse_use,
-    .prepare = km_version_select,
-    .execute = execute_use,
-};
+KM_DEFINE_OP(km_op_use, km_effects_of_action, .parse = parse_use, .prepare = km_version_select,
+             .execute = execute_use);
 
 static enum km_flow parse_random(struct km_call *call)
 {
@@ -119,4 +117,4 @@ static enum km_flow execute_random(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_random = {.parse = parse_random, .execute = execute_random};
+KM_DEFINE_OP(km_op_random, km_effects_of_action, .parse = parse_random, .execute = execute_random);

@@ -3,6 +3,8 @@
  * C_DeriveKey (PKCS#11 v3.2 5.18.6). Runs on a thread that may block.
  */
 #include "server/service/operations.h"
+#include "server/policy/separation.h"
+#include "server/policy/lineage.h"
 
 static enum km_flow parse_derive(struct km_call *call)
 {
@@ -35,6 +37,62 @@ static enum km_flow prepare_derive(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* No later request with a derived session key needs approval, so all that it allows counts now. */
+static bool makes_readable_session_key(const struct km_call *call)
+{
+    for (size_t i = 0; i < call->n_drafts; i++) {
+        const Kml__Metadata *result = call->drafts[i];
+
+        if (result->is_session && (km_metadata_bool(result, CKA_EXTRACTABLE, true) ||
+                                   km_metadata_bool(result, CKA_DERIVE, false)))
+            return true;
+    }
+
+    return false;
+}
+
+/* Adds an export of `base` if the caller could learn that key, or the keys derived from it. */
+static void add_export(const struct km_call *call, struct km_effects *effects,
+                       const struct km_policy_object *base)
+{
+    bool reveals_base = km_lineage_reveals_base(call->mech, effects->request->key->metadata);
+    bool is_secret_key = base->metadata->class_ == CKO_SECRET_KEY;
+    const struct km_effect effect = {
+        .permission = KM_PERMISSION_EXPORT,
+        .object = base,
+        .is_implied = !reveals_base,
+        .is_routine = !is_secret_key, /* protocols read an ECDH secret for each connection */
+    };
+
+    if (reveals_base || km_separation_may_reveal(effects->request, base->metadata) ||
+        (is_secret_key && makes_readable_session_key(call)))
+        km_effects_add(effects, effect);
+}
+
+static void effects_of_derive(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_action(effects);
+    add_export(call, effects, effects->request->key);
+    if (effects->request->other)
+        add_export(call, effects, effects->request->other);
+    km_effects_add_drafts(effects);
+}
+
+static void describe_derive(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+    const struct km_resolved_object *base = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
+    bool reveals_base = km_lineage_reveals_base(call->mech, base->policy_object.metadata);
+
+    km_subject_summarize(
+        subject, reveals_base ? "derive a key that reveals" : "reveal keys derived from", base);
+    if (other)
+        km_subject_add_object(subject, "and ", other);
+
+    km_subject_say(subject, "mechanism %s", call->mech->name);
+}
+
 static enum km_flow execute_derive(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
@@ -56,9 +114,5 @@ static enum km_flow execute_derive(struct km_call *call)
     return km_drafts_publish(call, records);
 }
 
-const struct km_op km_op_key_derive = {
-    .parse = parse_derive,
-    .prepare = prepare_derive,
-    .execute = execute_derive,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_key_derive, effects_of_derive, .parse = parse_derive, .prepare = prepare_derive,
+             .describe = describe_derive, .execute = execute_derive, .reply = km_reply_result);

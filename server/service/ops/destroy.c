@@ -4,15 +4,28 @@
  * that they select. If the class of those has a waiting period, they are only disabled, and
  * server/jobs/destruction.c erases them later. Runs on a thread that may block.
  */
-#include "server/service/ops/destroy.h"
-
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
 #include "server/service/operations.h"
 #include "server/store/store_destruction.h"
+#include "common/util/duration.h"
 
 #include <string.h>
+#include <inttypes.h>
+
+/* What `prepare` passes to `execute`. */
+struct plan {
+    const struct km_resolved_object *named; /* the object that the request names */
+    struct km_resolved_object *objects;     /* those that it changes */
+    size_t n_objects;
+    bool is_whole_key; /* it applies to all versions */
+    uint64_t wait_ms;  /* 0: the objects are erased at once */
+
+    /* Of the key's kml.Series when the objects were chosen; 0 if there was none: */
+    uint32_t newest;
+    uint32_t current;
+};
 
 static bool is_officer(const struct km_call *call)
 {
@@ -31,15 +44,16 @@ static Kml__Destruction destruction_of(const struct km_call *call, const uint8_t
 
 /* --- selecting the objects --- */
 
-/* Adds an object to call->affected, unless it has just been erased. A public key never selects a
+/* Adds an object to the plan, unless it has just been erased. A public key never selects a
  * private key, because any client can relabel it without a PIN. */
 static enum km_flow select_object(struct km_call *call, const uint8_t id[KM_ID_LEN])
 {
+    struct plan *plan = call->prepared;
     const struct km_object *object = km_store_object(call->service->store, id);
     bool names_public_key = call->keys[KM_KEY_MAIN]->stored->class == CKO_PUBLIC_KEY;
 
     if (object && (object->class == CKO_PUBLIC_KEY || !names_public_key))
-        return km_resolve_stored(call, object, &call->affected[call->n_affected++]);
+        return km_resolve_stored(call, object, &plan->objects[plan->n_objects++]);
 
     km_object_unref(object);
     return KM_FLOW_CONTINUE;
@@ -108,7 +122,7 @@ static bool has_other_versions(const struct km_call *call, const Kml__Series *se
 
 /* Refuses to destroy one version if applications would lose the others with it. */
 static enum km_flow check_single_version(struct km_call *call, const Kml__Series *series,
-                                         struct km_destruction_plan *plan)
+                                         struct plan *plan)
 {
     uint32_t number = plan->named->policy_object.version.number;
     bool is_handle = km_transparent_is_handle(&plan->named->policy_object);
@@ -145,16 +159,16 @@ static enum km_flow check_single_cancellation(struct km_call *call, const Kml__S
 
 /* `series` is NULL for a key that was never rotated. */
 static enum km_flow select_objects(struct km_call *call, const Kml__Series *series,
-                                   struct km_destruction_plan *plan)
+                                   struct plan *plan)
 {
     const struct km_resolved_object *named = plan->named;
     bool is_transparent = series && series->mode == KML__SERIES__MODE__TRANSPARENT;
     bool is_secret = km_metadata_is_named_secret(named->policy_object.metadata);
     size_t n_versions = series ? series->n_versions : 1;
 
-    call->affected =
-        km_call_alloc(call, n_versions * KM_OBJECTS_PER_VERSION, sizeof(*call->affected));
-    if (!call->affected)
+    plan->objects =
+        km_call_alloc(call, n_versions * KM_OBJECTS_PER_VERSION, sizeof(*plan->objects));
+    if (!plan->objects)
         return km_call_err(call, KM_ERR_NOMEM, "selecting the objects");
 
     /* Applications see each version of the other keys as an object of its own. A disabled current
@@ -185,10 +199,11 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
  * period by now. */
 static uint64_t longest_wait_ms(const struct km_call *call)
 {
+    const struct plan *plan = call->prepared;
     uint64_t longest_ms = 0;
 
-    for (size_t i = 0; i < call->n_affected; i++) {
-        const struct km_resolved_object *object = &call->affected[i];
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        const struct km_resolved_object *object = &plan->objects[i];
         uint64_t begun_ms = destruction_of(call, object->stored->id).wait_ms;
         uint64_t class_ms = km_class_destruction_wait_ms(call->document, &call->token,
                                                          object->policy_object.metadata);
@@ -215,19 +230,20 @@ static bool would_change(const struct km_call *call, const struct km_resolved_ob
 /* The command names only objects that it changes, because only those need an approval. */
 static void keep_changed_objects(struct km_call *call)
 {
+    struct plan *plan = call->prepared;
     size_t n = 0;
 
-    for (size_t i = 0; i < call->n_affected; i++)
-        if (would_change(call, &call->affected[i]))
-            call->affected[n++] = call->affected[i];
+    for (size_t i = 0; i < plan->n_objects; i++)
+        if (would_change(call, &plan->objects[i]))
+            plan->objects[n++] = plan->objects[i];
 
-    call->n_affected = n;
+    plan->n_objects = n;
 }
 
 static enum km_flow prepare(struct km_call *call)
 {
     const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
-    struct km_destruction_plan *plan = km_call_alloc(call, 1, sizeof(*plan));
+    struct plan *plan = km_call_alloc(call, 1, sizeof(*plan));
     const Kml__Series *series;
 
     if (!plan)
@@ -238,6 +254,7 @@ static enum km_flow prepare(struct km_call *call)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the key was rotated during the request");
 
+    call->prepared = plan;
     plan->named = named;
     plan->newest = series ? series->newest : 0;
     plan->current = series ? series->current : 0;
@@ -245,24 +262,105 @@ static enum km_flow prepare(struct km_call *call)
 
     plan->wait_ms = longest_wait_ms(call);
     keep_changed_objects(call);
-    call->destruction = plan;
 
     if (!is_cancellation(call) && plan->wait_ms > 0)
         km_call_audit_number(call, "wait_ms", plan->wait_ms);
     return KM_FLOW_CONTINUE;
 }
 
+/* --- effects and approval --- */
+
+static void effects_of_destruction(struct km_call *call, struct km_effects *effects)
+{
+    const struct plan *plan = call->prepared;
+    struct km_effect effect = {
+        .permission = km_action_permission(call->action),
+        .object = &plan->named->policy_object,
+
+        /* A client cancels with the permission to destroy, but that destroys nothing. */
+        .is_routine = plan->n_objects == 0 || call->action == KM_ACTION_DESTRUCTION_CANCEL_OWN,
+    };
+
+    if (plan->n_objects == 0)
+        km_effects_add(effects, effect);
+
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        effect.object = &plan->objects[i].policy_object;
+        km_effects_add(effects, effect);
+    }
+}
+
+/* Describes the objects that a destruction or its cancellation changes. The digest covers their
+ * versions only for a client, which could otherwise have a key approved under another label. */
+static void describe_objects(struct km_subject *subject, const char *verb)
+{
+    const struct km_call *call = subject->call;
+    const struct plan *plan = call->prepared;
+    const struct km_policy_object *named = &plan->named->policy_object;
+    bool has_versions = named->version.mode != KML__SERIES__MODE__NONE;
+    char name[KM_SUBJECT_NAME_SIZE];
+    char scope[32] = "";
+
+    if (has_versions && plan->is_whole_key)
+        snprintf(scope, sizeof(scope), "all versions of ");
+    else if (has_versions)
+        snprintf(scope, sizeof(scope), "version %" PRIu32 " of ", named->version.number);
+
+    subject->is_commenting = call->identity->role != KM_ROLE_CLIENT;
+    km_subject_say(subject, "%s %s%s in token '%s'", verb, scope,
+                   km_subject_object_name(named->metadata, name), call->token.label);
+
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        const struct km_resolved_object *object = &plan->objects[i];
+        const struct km_version *version = &object->policy_object.version;
+        bool is_current = km_version_is_current(version);
+
+        if (subject->is_commenting)
+            km_subject_bind(subject, object->stored->id, KM_ID_LEN);
+        else
+            km_subject_bind_object(subject, object->stored);
+
+        if (km_subject_list_object(subject, object->stored, is_current /* must_show */) &&
+            has_versions)
+            km_subject_say(subject, "  version %" PRIu32 "%s", version->number,
+                           is_current ? ", the current one" : "");
+    }
+
+    km_subject_end_list(subject, "objects");
+}
+
+static void describe(struct km_subject *subject)
+{
+    const struct plan *plan = subject->call->prepared;
+    char wait[KM_DURATION_TEXT_MAX];
+
+    if (is_cancellation(subject->call)) {
+        describe_objects(subject, "cancel the destruction of");
+        return;
+    }
+
+    describe_objects(subject, "destroy");
+
+    /* After a cancellation, a repeated request would destroy the key a second time. */
+    if (plan->wait_ms == 0)
+        km_subject_allow_repetition(subject);
+    else
+        km_subject_say(subject, "disabled at once, and erased after %s unless this is canceled",
+                       km_duration_text(plan->wait_ms, wait));
+}
+
 /* --- the commands --- */
 
 static enum km_flow list_ids(struct km_call *call, ProtobufCBinaryData **ret)
 {
-    ProtobufCBinaryData *ids = km_call_alloc(call, call->n_affected, sizeof(*ids));
+    const struct plan *plan = call->prepared;
+    ProtobufCBinaryData *ids = km_call_alloc(call, plan->n_objects, sizeof(*ids));
 
     if (!ids)
         return km_call_err(call, KM_ERR_NOMEM, "listing the objects");
 
-    for (size_t i = 0; i < call->n_affected; i++)
-        ids[i] = call->affected[i].policy_object.metadata->id;
+    for (size_t i = 0; i < plan->n_objects; i++)
+        ids[i] = plan->objects[i].policy_object.metadata->id;
 
     *ret = ids;
     return KM_FLOW_CONTINUE;
@@ -272,7 +370,8 @@ static enum km_flow list_ids(struct km_call *call, ProtobufCBinaryData **ret)
  * servers had applied it. */
 static enum km_flow reply_unchanged(struct km_call *call)
 {
-    ProtobufCBinaryData id = call->destruction->named->policy_object.metadata->id;
+    const struct plan *plan = call->prepared;
+    ProtobufCBinaryData id = plan->named->policy_object.metadata->id;
 
     KM_STEP(km_change_await_revocations(call));
     if (!call->row->functions->reply)
@@ -282,16 +381,16 @@ static enum km_flow reply_unchanged(struct km_call *call)
 
 static enum km_flow execute_destroy(struct km_call *call)
 {
-    const struct km_destruction_plan *plan = call->destruction;
+    const struct plan *plan = call->prepared;
     const uint8_t *series = plan->named->policy_object.version.series;
     Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    if (call->n_affected == 0)
+    if (plan->n_objects == 0)
         return reply_unchanged(call);
 
     KM_STEP(list_ids(call, &body.ids));
-    body.n_ids = call->n_affected;
+    body.n_ids = plan->n_objects;
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.wait_ms = plan->wait_ms;
     body.is_by_officer = is_officer(call);
@@ -306,17 +405,18 @@ static enum km_flow execute_destroy(struct km_call *call)
 
 static enum km_flow execute_cancel(struct km_call *call)
 {
+    const struct plan *plan = call->prepared;
     Kml__DestructionCancel body = KML__DESTRUCTION_CANCEL__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    if (call->n_affected == 0 && call->destruction->named->policy_object.erase_ms != 0)
+    if (plan->n_objects == 0 && plan->named->policy_object.erase_ms != 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "an officer has destroyed this key, so only an officer can cancel that");
-    if (call->n_affected == 0)
+    if (plan->n_objects == 0)
         return reply_unchanged(call);
 
     KM_STEP(list_ids(call, &body.ids));
-    body.n_ids = call->n_affected;
+    body.n_ids = plan->n_objects;
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.is_by_officer = is_officer(call);
 
@@ -340,11 +440,8 @@ static enum km_flow parse_object(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-const struct km_op km_op_object_destroy = {
-    .parse = parse_object,
-    .prepare = prepare,
-    .execute = execute_destroy,
-};
+KM_DEFINE_OP(km_op_object_destroy, effects_of_destruction, .parse = parse_object,
+             .prepare = prepare, .describe = describe, .execute = execute_destroy);
 
 /* --- KeyDestroy --- */
 
@@ -401,9 +498,5 @@ static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_key_destroy = {
-    .parse = parse_key,
-    .prepare = prepare,
-    .execute = execute_key,
-    .reply = reply_key,
-};
+KM_DEFINE_OP(km_op_key_destroy, effects_of_destruction, .parse = parse_key, .prepare = prepare,
+             .describe = describe, .execute = execute_key, .reply = reply_key);

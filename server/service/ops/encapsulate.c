@@ -4,12 +4,14 @@
  * compute or HSM pool, decapsulation on a thread that may block.
  */
 #include "server/service/operations.h"
+#include "server/policy/separation.h"
 
 static enum km_flow parse_encapsulate(struct km_call *call)
 {
     const Kmw__KeyEncapsulate *in = call->in->key_encapsulate;
 
     call->param = in->mechanism;
+    call->takes_public_key = true;
     km_call_name_key(call, KM_KEY_MAIN, in->public_key, CKR_KEY_HANDLE_INVALID);
 
     /* Checking a client's public key takes too long for a network thread. */
@@ -56,11 +58,8 @@ static enum km_flow execute_encapsulate(struct km_call *call)
     return km_call_run_on_worker(call, encapsulate);
 }
 
-const struct km_op km_op_key_encapsulate = {
-    .parse = parse_encapsulate,
-    .prepare = prepare_encapsulate,
-    .execute = execute_encapsulate,
-};
+KM_DEFINE_OP(km_op_key_encapsulate, km_effects_of_creation, .parse = parse_encapsulate,
+             .prepare = prepare_encapsulate, .execute = execute_encapsulate);
 
 static enum km_flow parse_decapsulate(struct km_call *call)
 {
@@ -79,6 +78,20 @@ static enum km_flow prepare_decapsulate(struct km_call *call)
                               CKO_SECRET_KEY);
 }
 
+static void effects_of_decapsulate(struct km_call *call, struct km_effects *effects)
+{
+    const struct km_effect effect = {
+        .permission = KM_PERMISSION_EXPORT,
+        .object = effects->request->key,
+        .is_implied = true,
+        .is_routine = true, /* protocols read such a secret for each connection */
+    };
+
+    km_effects_of_creation(call, effects);
+    if (km_separation_may_reveal(effects->request, effect.object->metadata))
+        km_effects_add(effects, effect);
+}
+
 static enum km_flow execute_decapsulate(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
@@ -93,9 +106,6 @@ static enum km_flow execute_decapsulate(struct km_call *call)
     return km_drafts_publish(call, &record);
 }
 
-const struct km_op km_op_key_decapsulate = {
-    .parse = parse_decapsulate,
-    .prepare = prepare_decapsulate,
-    .execute = execute_decapsulate,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_key_decapsulate, effects_of_decapsulate, .parse = parse_decapsulate,
+             .prepare = prepare_decapsulate, .execute = execute_decapsulate,
+             .reply = km_reply_result);

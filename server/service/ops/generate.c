@@ -84,12 +84,8 @@ static enum km_flow prepare_generate(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-const struct km_op km_op_key_generate = {
-    .parse = parse_generate,
-    .prepare = prepare_generate,
-    .execute = km_generate_drafts,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_key_generate, km_effects_of_creation, .parse = parse_generate,
+             .prepare = prepare_generate, .execute = km_generate_drafts, .reply = km_reply_result);
 
 static enum km_flow parse_pair(struct km_call *call)
 {
@@ -106,9 +102,5 @@ static enum km_flow prepare_pair(struct km_call *call)
     return km_drafts_pair(call);
 }
 
-const struct km_op km_op_key_pair_generate = {
-    .parse = parse_pair,
-    .prepare = prepare_pair,
-    .execute = km_generate_drafts,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_key_pair_generate, km_effects_of_creation, .parse = parse_pair,
+             .prepare = prepare_pair, .execute = km_generate_drafts, .reply = km_reply_result);

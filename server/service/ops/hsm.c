@@ -114,4 +114,4 @@ static enum km_flow execute_check(struct km_call *call)
     return reply_status(call);
 }
 
-const struct km_op km_op_hsm_check = {.execute = execute_check};
+KM_DEFINE_OP(km_op_hsm_check, km_effects_of_action, .execute = execute_check);

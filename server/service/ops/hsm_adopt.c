@@ -354,4 +354,4 @@ static enum km_flow execute_adopt(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_hsm_adopt = {.parse = parse_adopt, .execute = execute_adopt};
+KM_DEFINE_OP(km_op_hsm_adopt, km_effects_of_action, .parse = parse_adopt, .execute = execute_adopt);

@@ -127,11 +127,8 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
     return reply_with(call, issued);
 }
 
-const struct km_op km_op_identity_invite = {
-    .parse = parse_invite,
-    .execute = execute_invite,
-    .reply = reply_invite,
-};
+KM_DEFINE_OP(km_op_identity_invite, km_effects_of_action, .parse = parse_invite,
+             .execute = execute_invite, .reply = reply_invite);
 
 /* --- enrollment and renewal --- */
 
@@ -204,7 +201,7 @@ static enum km_flow execute_enroll(struct km_call *call)
     return commit_and_reply(call, &command, issued);
 }
 
-const struct km_op km_op_identity_enroll = {.execute = execute_enroll};
+KM_DEFINE_OP(km_op_identity_enroll, km_effects_of_action, .execute = execute_enroll);
 
 static enum km_flow execute_renew(struct km_call *call)
 {
@@ -235,4 +232,4 @@ static enum km_flow execute_renew(struct km_call *call)
     return commit_and_reply(call, &command, issued);
 }
 
-const struct km_op km_op_identity_renew = {.execute = execute_renew};
+KM_DEFINE_OP(km_op_identity_renew, km_effects_of_action, .execute = execute_renew);

@@ -128,6 +128,13 @@ static enum km_flow prepare_revoke(struct km_call *call)
     return km_call_may(call, call->action, NULL) ? check_lockout(call, &unused) : KM_FLOW_CONTINUE;
 }
 
+static void describe_revoke(struct km_subject *subject)
+{
+    km_subject_describe_arguments(subject);
+    if (subject->call->action == KM_ACTION_OFFICER_REVOKE)
+        subject->approval.excluded = subject->call->in->identity_revoke->who;
+}
+
 static enum km_flow execute_revoke(struct km_call *call)
 {
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
@@ -147,8 +154,5 @@ static enum km_flow execute_revoke(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_identity_revoke = {
-    .parse = parse_revoke,
-    .prepare = prepare_revoke,
-    .execute = execute_revoke,
-};
+KM_DEFINE_OP(km_op_identity_revoke, km_effects_of_action, .parse = parse_revoke,
+             .prepare = prepare_revoke, .describe = describe_revoke, .execute = execute_revoke);

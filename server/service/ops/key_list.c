@@ -44,7 +44,7 @@ static enum km_flow execute_list(struct km_call *call)
     return km_reply_keys(call, &page);
 }
 
-const struct km_op km_op_key_list = {.parse = choose_action, .execute = execute_list};
+KM_DEFINE_OP(km_op_key_list, km_effects_of_action, .parse = choose_action, .execute = execute_list);
 
 /* --- show --- */
 
@@ -177,4 +177,4 @@ static enum km_flow execute_show(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_key_show = {.parse = parse_show, .execute = execute_show};
+KM_DEFINE_OP(km_op_key_show, km_effects_of_action, .parse = parse_show, .execute = execute_show);

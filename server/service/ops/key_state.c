@@ -76,13 +76,14 @@ static enum km_flow parse_state(struct km_call *call)
 
 /* The change reaches every key with the fingerprint, so the rules must see their class. Those that
  * have a secret all have the same. */
-static enum km_flow add_affected(struct km_call *call, struct km_fingerprint fingerprint)
+static enum km_flow add_holder(struct km_call *call, struct km_fingerprint fingerprint)
 {
-    struct km_resolved_object *key = &call->affected[call->n_affected];
+    struct km_state_plan *plan = call->prepared;
+    struct km_resolved_object *key = &plan->holders[plan->n_holders];
 
     KM_STEP(km_resolve_fingerprint(call, fingerprint, key));
     if (key->stored)
-        call->n_affected++;
+        plan->n_holders++;
 
     return KM_FLOW_CONTINUE;
 }
@@ -121,13 +122,6 @@ Kml__KeyStatus km_key_state_wanted(const struct km_call *call)
     status.state = (Kml__KeyStatus__State)in->state;
     status.may_process = in->may_process && in->state != KMW__KEY_STATE__KEY_ACTIVE;
     return status;
-}
-
-struct km_fingerprint km_key_state_fingerprint(const struct km_call *call)
-{
-    if (call->n_listed > 0)
-        return (struct km_fingerprint){0};
-    return km_fingerprint_from(call->in->key_state->fingerprint);
 }
 
 static void visit_copies(const struct km_call *call, struct km_fingerprint fingerprint,
@@ -177,36 +171,43 @@ void km_key_state_each(const struct km_call *call, km_key_state_fn *visit, void 
 static void note_restriction(void *arg, Kml__KeyStatus status, struct km_fingerprint fingerprint,
                              const struct km_object *key)
 {
-    struct km_call *call = arg;
+    const struct km_call *call = arg;
+    struct km_state_plan *plan = call->prepared;
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
 
     (void)fingerprint;
     (void)key;
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE &&
         (wanted.state == KML__KEY_STATUS__STATE__ACTIVE || !status.may_process))
-        call->resumes_key = true;
+        plan->resumes_key = true;
 }
 
 static enum km_flow prepare_state(struct km_call *call)
 {
+    struct km_state_plan *plan = call->prepared = km_call_alloc(call, 1, sizeof(*plan));
+    if (!plan)
+        return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
+
     KM_STEP(km_call_sync(call));
     KM_STEP(km_key_state_select_versions(call));
 
-    call->affected = km_call_alloc(call, call->n_listed + 1, sizeof(*call->affected));
-    if (!call->affected)
+    plan->holders = km_call_alloc(call, call->n_listed + 1, sizeof(*plan->holders));
+    if (!plan->holders)
         return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
 
-    if (call->n_listed == 0)
-        KM_STEP(add_affected(call, km_key_state_fingerprint(call)));
+    if (call->n_listed == 0) {
+        plan->fingerprint = km_fingerprint_from(call->in->key_state->fingerprint);
+        KM_STEP(add_holder(call, plan->fingerprint));
+    }
 
     for (size_t i = 0; i < call->n_listed; i++) {
         if (!is_key(call->listed[i].stored->class) &&
             !km_metadata_is_named_secret(call->listed[i].policy_object.metadata))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
-        KM_STEP(add_affected(call, call->listed[i].stored->fingerprint));
+        KM_STEP(add_holder(call, call->listed[i].stored->fingerprint));
     }
 
-    if (call->whole_key_series)
+    if (plan->series)
         return km_key_state_prepare_versions(call);
 
     if (only_allows_processing(call))
@@ -388,6 +389,7 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 
 static enum km_flow execute_state(struct km_call *call)
 {
+    const struct km_state_plan *plan = call->prepared;
     const Kmw__KeySetState *in = call->in->key_state;
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = km_key_state_wanted(call);
@@ -395,11 +397,11 @@ static enum km_flow execute_state(struct km_call *call)
     const Kml__Result *result = NULL;
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
-    if (call->action == KM_ACTION_KEY_RESUME && !call->resumes_key)
+    if (call->action == KM_ACTION_KEY_RESUME && !plan->resumes_key)
         return reply_state(call, &(Kml__Result){.ids = call->listed_ids, .n_ids = call->n_listed});
 
-    if (call->whole_key_series)
-        return km_key_state_execute_versions(call, call->whole_key_series);
+    if (plan->series)
+        return km_key_state_execute_versions(call);
 
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.status = &status;
@@ -409,7 +411,7 @@ static enum km_flow execute_state(struct km_call *call)
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
 
-    struct km_fingerprint named = km_key_state_fingerprint(call);
+    struct km_fingerprint named = plan->fingerprint;
     if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
         KM_STEP(name_fingerprints(call, &body));
     else if (named.len > 0)
@@ -426,19 +428,17 @@ static enum km_flow execute_state(struct km_call *call)
     for (size_t i = 0; i < call->n_listed; i++)
         KM_STEP(km_key_state_change_copies(call, command, call->listed[i].stored->fingerprint));
 
-    /* The key's first rotation may have overtaken this request. */
+    /* The key's first rotation may have overtaken this request. Its versions were not authorized,
+     * so start again. */
     const Kml__Series *series;
     KM_STEP(km_key_state_find_series(call, &series));
     if (series && in->version == 0 && !body.is_resumption)
-        return km_key_state_execute_versions(call, series);
+        return km_call_conflict(call, "the key was rotated during the request");
 
     /* Only now may a retry find the change complete. */
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_key_state = {
-    .parse = parse_state,
-    .prepare = prepare_state,
-    .execute = execute_state,
-    .reply = reply_state,
-};
+KM_DEFINE_OP(km_op_key_state, km_effects_of_key_state, .parse = parse_state,
+             .prepare = prepare_state, .describe = km_key_state_describe, .execute = execute_state,
+             .reply = reply_state);

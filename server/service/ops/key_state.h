@@ -7,6 +7,15 @@
 
 #include "server/service/call.h"
 
+/* What `prepare` has selected besides call->listed. It is call->prepared. */
+struct km_state_plan {
+    struct km_fingerprint fingerprint;  /* selects the keys; empty if call->listed does */
+    const Kml__Series *series;          /* the change applies to all these versions, or NULL */
+    struct km_resolved_object *holders; /* for each fingerprint, see km_resolve_fingerprint */
+    size_t n_holders;
+    bool resumes_key; /* a resumption has found a restriction to lift */
+};
+
 /* Visits a current state. `key` is borrowed. It is NULL for the state of a fingerprint, which also
  * applies to keys that are imported or unwrapped later. */
 typedef void km_key_state_fn(void *arg, Kml__KeyStatus status, struct km_fingerprint fingerprint,
@@ -19,13 +28,18 @@ Kml__KeyStatus km_key_state_wanted(const struct km_call *call);
  */
 void km_key_state_each(const struct km_call *call, km_key_state_fn *visit, void *arg);
 
-/* Returns the fingerprint that selects the request's keys. It is empty if call->listed does. */
-struct km_fingerprint km_key_state_fingerprint(const struct km_call *call);
-
 /* Applies the state in `command` to every object with this fingerprint: copies, and both halves of
  * a pair (SP 800-57 part 1, 7.3). Errors: those of km_change_propose; UNDECIDED at the deadline. */
 enum km_flow km_key_state_change_copies(struct km_call *call, Kml__Command command,
                                         struct km_fingerprint fingerprint);
+
+/* --- key_state_effects.c --- */
+
+/* The operation's km_effects_fn. */
+void km_effects_of_key_state(struct km_call *call, struct km_effects *effects);
+
+/* Describes the request for approvers. */
+void km_key_state_describe(struct km_subject *subject);
 
 /* --- key_state_versions.c --- */
 
@@ -44,16 +58,16 @@ bool km_key_state_of_version(const struct km_call *call, const Kml__SeriesVersio
 enum km_flow km_key_state_find_series(struct km_call *call, const Kml__Series **ret);
 
 /* For a key that has versions, sets call->listed to the version that the request selects. If it
- * selects all, that is the newest, and call->whole_key_series is set too. Errors:
+ * selects all, that is the newest, and plan->series is set too. Errors:
  * CKR_OBJECT_HANDLE_INVALID (no such version), CKR_ARGUMENTS_BAD. */
 enum km_flow km_key_state_select_versions(struct km_call *call);
 
-/* Sets call->action and call->resumes_key for a change of call->whole_key_series. Errors:
+/* Sets call->action and plan->resumes_key for a change of plan->series. Errors:
  * CKR_ACTION_PROHIBITED. */
 enum km_flow km_key_state_prepare_versions(struct km_call *call);
 
-/* Changes all versions of `series` and their copies, and completes the call. Errors: those of
+/* Changes all versions of plan->series and their copies, and completes the call. Errors: those of
  * km_change_commit; BUSY if a version changes meanwhile; UNDECIDED if the deadline passes first. */
-enum km_flow km_key_state_execute_versions(struct km_call *call, const Kml__Series *series);
+enum km_flow km_key_state_execute_versions(struct km_call *call);
 
 #endif

@@ -108,6 +108,7 @@ static enum km_flow list_version(struct km_call *call, const Kml__SeriesVersion 
 
 enum km_flow km_key_state_select_versions(struct km_call *call)
 {
+    struct km_state_plan *plan = call->prepared;
     uint32_t number = call->in->key_state->version;
     const Kml__SeriesVersion *version = NULL;
     const Kml__Series *series;
@@ -129,9 +130,15 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
             return km_call_rv(call, CKR_ARGUMENTS_BAD,
                               "a key that has versions must be the only key of the request");
 
+    struct km_fingerprint named = km_fingerprint_from(call->in->key_state->fingerprint);
+    if (named.len > 0 && !km_call_has_version(call, series, named))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "no version of the key has this fingerprint; repeat the command, or "
+                          "name the key with --object");
+
     if (number == 0) {
         km_call_audit_number(call, "versions", km_series_count(series));
-        call->whole_key_series = series;
+        plan->series = series;
     }
 
     return list_version(call, version);
@@ -193,7 +200,8 @@ static bool is_same_status(Kml__KeyStatus a, Kml__KeyStatus b)
 
 enum km_flow km_key_state_prepare_versions(struct km_call *call)
 {
-    const Kml__Series *series = call->whole_key_series;
+    struct km_state_plan *plan = call->prepared;
+    const Kml__Series *series = plan->series;
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
     const struct km_object *newest = call->listed[0].stored;
     bool restricts_any = false;
@@ -218,10 +226,10 @@ enum km_flow km_key_state_prepare_versions(struct km_call *call)
     if (call->action != KM_ACTION_KEY_RESUME)
         return KM_FLOW_CONTINUE;
 
-    call->resumes_key = series->is_suspended && wanted.state == ACTIVE;
+    plan->resumes_key = series->is_suspended && wanted.state == ACTIVE;
     for (size_t i = 0; i < series->n_versions; i++)
         if (km_key_state_of_version(call, series->versions[i], &now))
-            call->resumes_key |= !is_same_status(now.status, next_status(call, now.status));
+            plan->resumes_key |= !is_same_status(now.status, next_status(call, now.status));
 
     return KM_FLOW_CONTINUE;
 }
@@ -350,8 +358,10 @@ static enum km_flow change_copies(struct km_call *call, const Kml__Series *serie
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_key_state_execute_versions(struct km_call *call, const Kml__Series *series)
+enum km_flow km_key_state_execute_versions(struct km_call *call)
 {
+    const struct km_state_plan *plan = call->prepared;
+    const Kml__Series *series = plan->series;
     Kml__KeyStatus wanted = km_key_state_wanted(call);
     Kml__KeyState body;
     Kml__Command mark = command_for(call, &wanted, &body);

@@ -89,7 +89,7 @@ static enum km_flow execute_survey(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_hsm_survey = {.execute = execute_survey};
+KM_DEFINE_OP(km_op_hsm_survey, km_effects_of_action, .execute = execute_survey);
 
 static enum km_flow commit(struct km_call *call, Kml__Command *command)
 {
@@ -174,6 +174,24 @@ static enum km_flow parse_retire(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* The HSMs destroy only the key sets that the step COMMIT has retired. */
+static void effects_of_retire(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_action(effects);
+    if (call->in->hsm_retire->step == KMW__HSM_RETIRE__STEP__COMMIT)
+        km_effects_add(effects,
+                       (struct km_effect){.permission = KM_PERMISSION_DESTROY, .is_implied = true});
+}
+
+static void describe_retire(struct km_subject *subject)
+{
+    const Kmw__HsmRetire *in = subject->call->in->hsm_retire;
+
+    km_subject_allow_repetition(subject);
+    km_subject_say(subject, "destroy the HSM key sets before number %u", in->current);
+    km_subject_say(subject, "backups that need them can then no longer be restored");
+}
+
 static enum km_flow execute_retire(struct km_call *call)
 {
     const Kmw__HsmRetire *in = call->in->hsm_retire;
@@ -194,7 +212,8 @@ static enum km_flow execute_retire(struct km_call *call)
     return commit(call, &command);
 }
 
-const struct km_op km_op_hsm_retire = {.parse = parse_retire, .execute = execute_retire};
+KM_DEFINE_OP(km_op_hsm_retire, effects_of_retire, .parse = parse_retire,
+             .describe = describe_retire, .execute = execute_retire);
 
 static enum km_flow execute_reset(struct km_call *call)
 {
@@ -206,4 +225,4 @@ static enum km_flow execute_reset(struct km_call *call)
     return commit(call, &command);
 }
 
-const struct km_op km_op_hsm_reset = {.execute = execute_reset};
+KM_DEFINE_OP(km_op_hsm_reset, km_effects_of_action, .execute = execute_reset);

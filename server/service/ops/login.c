@@ -267,7 +267,7 @@ static enum km_flow execute_login(struct km_call *call)
     return reply_ticket(call, in->user_type, &proof, km_replica_time_ms(call->service->replica));
 }
 
-const struct km_op km_op_login = {.parse = parse_login, .execute = execute_login};
+KM_DEFINE_OP(km_op_login, km_effects_of_action, .parse = parse_login, .execute = execute_login);
 
 /* --- PINs --- */
 
@@ -320,12 +320,28 @@ static enum km_flow parse_pin_init(struct km_call *call)
     return km_pin_check_len(call, &call->in->pin_init->pin);
 }
 
+/* By replacing the PIN, the SO takes over the user's keys as an officer would. */
+static void effects_of_pin_init(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_action(effects);
+    if (call->token.has_user_pin)
+        km_effects_add(
+            effects, (struct km_effect){.permission = KM_PERMISSION_RESET_PIN, .is_implied = true});
+}
+
+static void describe_pin_init(struct km_subject *subject)
+{
+    km_subject_say(subject, "replace the user PIN of token '%s', as its SO",
+                   subject->call->token.label);
+}
+
 static enum km_flow execute_pin_init(struct km_call *call)
 {
     return km_pin_change(call, CKU_USER, &call->in->pin_init->pin);
 }
 
-const struct km_op km_op_pin_init = {.parse = parse_pin_init, .execute = execute_pin_init};
+KM_DEFINE_OP(km_op_pin_init, effects_of_pin_init, .parse = parse_pin_init,
+             .describe = describe_pin_init, .execute = execute_pin_init);
 
 static enum km_flow parse_pin_set(struct km_call *call)
 {
@@ -369,8 +385,5 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
     return reply_ticket(call, next.user_type, &next.proof, next.issued_ms);
 }
 
-const struct km_op km_op_pin_set = {
-    .parse = parse_pin_set,
-    .execute = execute_pin_set,
-    .reply = reply_pin_set,
-};
+KM_DEFINE_OP(km_op_pin_set, km_effects_of_action, .parse = parse_pin_set,
+             .execute = execute_pin_set, .reply = reply_pin_set);

@@ -105,7 +105,7 @@ static enum km_flow execute_status(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_master_key_status = {.execute = execute_status};
+KM_DEFINE_OP(km_op_master_key_status, km_effects_of_action, .execute = execute_status);
 
 /* --- the steps of a rotation --- */
 
@@ -125,6 +125,9 @@ static enum km_flow parse_change(struct km_call *call)
                           "the request needs a known step and a check value of 16 bytes");
 
     call->action = actions[in->step];
+
+    /* A server that has lost the current key must not block the rotation to a key that it has. */
+    call->needs_no_master_key = call->action == KM_ACTION_MASTER_KEY_PREPARE;
 
     char *text = km_call_alloc(call, text_size, 1);
     if (!text)
@@ -273,4 +276,5 @@ static enum km_flow execute_change(struct km_call *call)
     return flow;
 }
 
-const struct km_op km_op_master_key_change = {.parse = parse_change, .execute = execute_change};
+KM_DEFINE_OP(km_op_master_key_change, km_effects_of_action, .parse = parse_change,
+             .execute = execute_change);

@@ -8,6 +8,7 @@
 #include "server/service/local_use.h"
 #include "server/service/operations.h"
 #include "server/service/search.h"
+#include "common/pkcs11/attr.h"
 
 /* Makes the record for the call's draft: with a new secret, the source object's secret, or none. */
 static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
@@ -50,11 +51,8 @@ static enum km_flow execute_create(struct km_call *call)
     return km_drafts_publish(call, &record);
 }
 
-const struct km_op km_op_object_create = {
-    .prepare = prepare_create,
-    .execute = execute_create,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_object_create, km_effects_of_creation, .prepare = prepare_create,
+             .execute = execute_create, .reply = km_reply_result);
 
 static enum km_flow parse_copy(struct km_call *call)
 {
@@ -64,15 +62,12 @@ static enum km_flow parse_copy(struct km_call *call)
 
 static enum km_flow prepare_copy(struct km_call *call)
 {
+    call->reads_secret = true;
     return km_draft_copy(call, call->in->object_copy->template_);
 }
 
-const struct km_op km_op_object_copy = {
-    .parse = parse_copy,
-    .prepare = prepare_copy,
-    .execute = execute_create,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_object_copy, km_effects_of_creation, .parse = parse_copy,
+             .prepare = prepare_copy, .execute = execute_create, .reply = km_reply_result);
 
 /* --- set --- */
 
@@ -85,6 +80,59 @@ static enum km_flow parse_set(struct km_call *call)
 static enum km_flow prepare_set(struct km_call *call)
 {
     return km_draft_update(call, call->in->object_set->template_);
+}
+
+/* True if no later change can restore the object. Setting CKA_SENSITIVE counts too: it makes a key
+ * useless to an application that has to read it. */
+static bool is_permanent(const Kml__Metadata *object, const Kmw__Template *changes)
+{
+    for (size_t i = 0; i < changes->n_attrs; i++) {
+        const Kmw__Attr *attr = changes->attrs[i];
+        const struct km_attr_row *row = km_attr_row(attr->type, object->class_, object->key_type);
+
+        if (row && (row->flags & (KM_AF_STICKY_TRUE | KM_AF_STICKY_FALSE | KM_AF_SEALED)) &&
+            !km_attr_is(km_metadata_find(object, attr->type), &attr->value))
+            return true;
+    }
+
+    return false;
+}
+
+static void effects_of_set(struct km_call *call, struct km_effects *effects)
+{
+    const struct km_policy_object *object = effects->request->key;
+
+    if (object->metadata->is_session)
+        return;
+
+    km_effects_add_action(effects);
+    if (is_permanent(object->metadata, call->changes))
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_DESTROY,
+                                                   .object = object,
+                                                   .is_implied = true});
+}
+
+static void describe_set(struct km_subject *subject)
+{
+    const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
+    const Kml__Metadata *metadata = object->policy_object.metadata;
+    const Kmw__Template *changes = subject->call->changes;
+
+    km_subject_allow_repetition(subject);
+    km_subject_summarize(subject, "permanently change", object);
+
+    for (size_t i = 0; i < changes->n_attrs; i++) {
+        const Kmw__Attr *attr = changes->attrs[i];
+        const char *name = km_attr_name(attr->type);
+
+        if (km_attr_is(km_metadata_find(metadata, attr->type), &attr->value))
+            continue;
+
+        if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
+            km_subject_say(subject, "%s becomes %s", name, attr->value.data[0] ? "true" : "false");
+        else
+            km_subject_say(subject, "%s is overwritten", name);
+    }
 }
 
 static enum km_flow execute_set(struct km_call *call)
@@ -105,12 +153,8 @@ static enum km_flow execute_set(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_object_set = {
-    .parse = parse_set,
-    .prepare = prepare_set,
-    .execute = execute_set,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_object_set, effects_of_set, .parse = parse_set, .prepare = prepare_set,
+             .describe = describe_set, .execute = execute_set, .reply = km_reply_result);
 
 /* --- get --- */
 
@@ -123,8 +167,15 @@ static enum km_flow parse_get(struct km_call *call)
                           "with_secrets and local_use_mechanism exclude each other");
 
     km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_OBJECT_HANDLE_INVALID);
+    call->asks_for_export = in->with_secrets;
     call->is_audited = in->with_secrets || in->local_use_mechanism != 0;
     return KM_FLOW_CONTINUE;
+}
+
+static void make_export(struct km_call *call)
+{
+    call->action = KM_ACTION_OBJECT_EXPORT;
+    call->reads_secret = true;
 }
 
 static Kmw__LocalUse local_use_of(const struct km_call *call)
@@ -139,7 +190,7 @@ static enum km_flow prepare_local_use(struct km_call *call)
 
     call->is_audited = lifetime_ms > 0;
     if (lifetime_ms > 0) {
-        call->action = KM_ACTION_OBJECT_EXPORT;
+        make_export(call);
         km_call_audit_number(call, "local_use_ms", lifetime_ms);
     }
 
@@ -167,11 +218,26 @@ static enum km_flow prepare_get(struct km_call *call)
         return prepare_local_use(call);
 
     if (call->in->object_get->with_secrets && !km_lineage_is_protected(object->metadata))
-        call->action = KM_ACTION_OBJECT_EXPORT;
+        make_export(call);
     if (km_metadata_is_named_secret(object->metadata))
         km_call_audit_number(call, "key_version", object->version.number);
 
     return KM_FLOW_CONTINUE;
+}
+
+static void effects_of_get(struct km_call *call, struct km_effects *effects)
+{
+    if (km_metadata_has_sealed_value(call->keys[KM_KEY_MAIN]->policy_object.metadata))
+        km_effects_add_action(effects);
+}
+
+static void describe_get(struct km_subject *subject)
+{
+    const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
+
+    km_subject_summarize(subject, "read the value of", object);
+    if (object->policy_object.version.mode != KML__SERIES__MODE__NONE)
+        km_subject_say(subject, "version %u", object->policy_object.version.number);
 }
 
 static enum km_flow execute_get(struct km_call *call)
@@ -181,7 +247,7 @@ static enum km_flow execute_get(struct km_call *call)
     const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
     Kmw__Template *secrets = NULL;
 
-    if (call->action == KM_ACTION_OBJECT_EXPORT && object->record.seal.len > 0) {
+    if (call->reads_secret && object->record.seal.len > 0) {
         struct km_secret packed = KM_SECRET_EMPTY;
 
         KM_STEP(km_call_backend(
@@ -200,8 +266,8 @@ static enum km_flow execute_get(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_object_get = {
-    .parse = parse_get, .prepare = prepare_get, .execute = execute_get};
+KM_DEFINE_OP(km_op_object_get, effects_of_get, .parse = parse_get, .prepare = prepare_get,
+             .describe = describe_get, .execute = execute_get);
 
 /* --- find --- */
 
@@ -219,4 +285,4 @@ static enum km_flow execute_find(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_object_find = {.execute = execute_find};
+KM_DEFINE_OP(km_op_object_find, km_effects_of_action, .execute = execute_find);

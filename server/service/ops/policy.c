@@ -11,6 +11,7 @@
 
 #include <openssl/sha.h>
 #include <string.h>
+#include <inttypes.h>
 
 /* Whole weeks, so that the hour of the week stays the same: about 10,000 years. */
 #define BEYOND_END_DATES_MS (UINT64_C(520000) * KM_HOURS_PER_WEEK * 3600 * 1000)
@@ -98,7 +99,7 @@ static enum km_flow execute_get(struct km_call *call)
     return KM_FLOW_REPLY;
 }
 
-const struct km_op km_op_policy_get = {.execute = execute_get};
+KM_DEFINE_OP(km_op_policy_get, km_effects_of_action, .execute = execute_get);
 
 /* --- changing --- */
 
@@ -232,6 +233,29 @@ static enum km_flow prepare_apply(struct km_call *call)
     return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
 }
 
+/* A policy in report-only mode decides nothing. */
+static void effects_of_apply(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_step(effects, !call->in->policy_apply->is_trial);
+}
+
+static void describe_apply(struct km_subject *subject)
+{
+    const Kmw__PolicyApply *in = subject->call->in->policy_apply;
+    uint8_t hash[SHA256_DIGEST_LENGTH];
+    char hex[KM_HEX_SIZE(sizeof(hash))];
+
+    km_subject_allow_repetition(subject);
+    subject->approval.new_policy = in->text;
+    subject->has_failed |= !SHA256(in->text.data, in->text.len, hash);
+
+    km_subject_say(subject, "replace version %" PRIu64 " of the policy", in->expect_version);
+    km_subject_say(subject, "SHA-256 of the new text: %s",
+                   km_hex_encode(hash, sizeof(hash), hex, sizeof(hex)));
+    if (in->comment[0] != '\0')
+        km_subject_say(subject, "the requester states: %s", in->comment);
+}
+
 static enum km_flow execute_apply(struct km_call *call)
 {
     const Kmw__PolicyApply *in = call->in->policy_apply;
@@ -255,8 +279,5 @@ static enum km_flow execute_apply(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_policy_apply = {
-    .parse = parse_apply,
-    .prepare = prepare_apply,
-    .execute = execute_apply,
-};
+KM_DEFINE_OP(km_op_policy_apply, effects_of_apply, .parse = parse_apply, .prepare = prepare_apply,
+             .describe = describe_apply, .execute = execute_apply);

@@ -4,8 +4,6 @@
  * objects, so `prepare` replaces the call's key with the secret or private key that the policy has
  * to decide on. Each request is one log entry. Runs on a thread that may block.
  */
-#include "server/service/ops/rotate.h"
-
 #include "server/policy/lineage.h"
 #include "server/service/draft_version.h"
 #include "server/service/operations.h"
@@ -133,16 +131,42 @@ static enum km_flow build_revocation(struct km_call *call, struct plan *plan)
     return KM_FLOW_CONTINUE;
 }
 
-const struct km_resolved_object *km_rotate_revoked_version(const struct km_call *call,
-                                                           Kml__KeyStatus *ret_status)
+static void effects_of_revocation(struct km_call *call, struct km_effects *effects)
 {
     const struct plan *plan = call->prepared;
+    const struct km_object *key = plan->revoked.stored;
+    const struct km_effect effect = {
+        .permission = KM_PERMISSION_REVOKE,
+        .object = &plan->revoked.policy_object,
+        .fingerprint = &key->fingerprint,
+        .is_routine = plan->existing || is_refused(plan) || key->state == plan->status.state,
+    };
 
-    if (!plan->revoked.stored || plan->existing || is_refused(plan))
-        return NULL;
+    km_effects_add(effects, effect);
+}
 
-    *ret_status = plan->status;
-    return &plan->revoked;
+static void describe_revocation(struct km_subject *subject)
+{
+    const struct plan *plan = subject->call->prepared;
+    const struct km_resolved_object *key = &plan->revoked;
+    char name[KM_SUBJECT_NAME_SIZE];
+    const Kml__Metadata *metadata = key->policy_object.metadata;
+    bool is_replaced = subject->call->action == KM_ACTION_KEY_REPLACE;
+
+    km_subject_allow_repetition(subject);
+    km_subject_bind(subject, key->stored->id, KM_ID_LEN);
+
+    subject->is_commenting = true;
+    km_subject_say(subject, "permanently %s version %u of %s in token '%s'",
+                   is_replaced ? "revoke" : "retire", key->policy_object.version.number,
+                   km_subject_object_name(metadata, name), subject->call->token.label);
+    km_subject_say_object(subject, "", metadata, key->stored->fingerprint);
+
+    if (is_replaced)
+        km_subject_say(subject, "it is marked as compromised, and the key gets a new version");
+    km_subject_say(subject, "the revoked version and its copies may then %s",
+                   plan->status.may_process ? "only verify, decrypt and unwrap"
+                                            : "not be used at all");
 }
 
 /* --- KeyRotate --- */
@@ -238,6 +262,15 @@ static enum km_flow prepare_rotate(struct km_call *call)
     return km_draft_version(call, &plan->rotation, &plan->public_key);
 }
 
+static void effects_of_rotate(struct km_call *call, struct km_effects *effects)
+{
+    const struct plan *plan = call->prepared;
+
+    km_effects_add_action(effects);
+    if (plan->revoked.stored)
+        effects_of_revocation(call, effects);
+}
+
 /* Describes the key as version 1, for its first rotation. */
 static enum km_flow build_first_version(struct km_call *call, struct plan *plan)
 {
@@ -327,12 +360,8 @@ static enum km_flow execute_rotate(struct km_call *call)
     return km_generate_drafts(call);
 }
 
-const struct km_op km_op_key_rotate = {
-    .parse = parse_rotate,
-    .prepare = prepare_rotate,
-    .execute = execute_rotate,
-    .reply = reply_rotate,
-};
+KM_DEFINE_OP(km_op_key_rotate, effects_of_rotate, .parse = parse_rotate, .prepare = prepare_rotate,
+             .describe = describe_revocation, .execute = execute_rotate, .reply = reply_rotate);
 
 /* --- KeyPromote and KeyRetire --- */
 
@@ -385,11 +414,8 @@ static enum km_flow execute_promote(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_key_promote = {
-    .parse = parse_promote,
-    .prepare = prepare_promote,
-    .execute = execute_promote,
-};
+KM_DEFINE_OP(km_op_key_promote, km_effects_of_action, .parse = parse_promote,
+             .prepare = prepare_promote, .execute = execute_promote);
 
 static enum km_flow parse_retire(struct km_call *call)
 {
@@ -448,8 +474,5 @@ static enum km_flow execute_retire(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_key_retire = {
-    .parse = parse_retire,
-    .prepare = prepare_retire,
-    .execute = execute_retire,
-};
+KM_DEFINE_OP(km_op_key_retire, effects_of_revocation, .parse = parse_retire,
+             .prepare = prepare_retire, .describe = describe_revocation, .execute = execute_retire);

@@ -171,6 +171,24 @@ static enum km_flow prepare_put(struct km_call *call)
     return mark_as_secret(call, put->format);
 }
 
+/* True if the caller supplies the value, or a new format, which could be short enough to guess. */
+static bool chooses_value(const struct km_call *call)
+{
+    const struct km_resolved_object *previous = call->keys[KM_KEY_MAIN];
+    const ProtobufCBinaryData *format = km_metadata_value(call->drafts[0], CKA_KEYMOOT_FORMAT);
+
+    return !previous || !format ||
+           !km_attr_is(km_metadata_find(previous->policy_object.metadata, CKA_KEYMOOT_FORMAT),
+                       format);
+}
+
+static void effects_of_put(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_action(effects);
+    if (chooses_value(call))
+        km_effects_add_drafts(effects);
+}
+
 /* --- execute --- */
 
 static enum km_flow check_expectation(struct km_call *call, uint32_t newest)
@@ -235,9 +253,5 @@ static enum km_flow execute_put(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_secret_put = {
-    .parse = parse_put,
-    .prepare = prepare_put,
-    .execute = execute_put,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_secret_put, effects_of_put, .parse = parse_put, .prepare = prepare_put,
+             .execute = execute_put, .reply = km_reply_result);

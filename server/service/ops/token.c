@@ -237,7 +237,7 @@ static enum km_flow execute_list(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_token_list = {.execute = execute_list};
+KM_DEFINE_OP(km_op_token_list, km_effects_of_action, .execute = execute_list);
 
 static enum km_flow execute_register(struct km_call *call)
 {
@@ -268,7 +268,59 @@ static enum km_flow execute_register(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_client_register = {.execute = execute_register};
+KM_DEFINE_OP(km_op_client_register, km_effects_of_action, .execute = execute_register);
+
+/* --- erasing a token --- */
+
+struct erasure {
+    struct km_call *call;
+    struct km_effects *effects;
+};
+
+static bool add_erased_object(void *arg, const struct km_object *object)
+{
+    const struct erasure *erasure = arg;
+
+    km_effects_add_sample(erasure->call, erasure->effects, KM_PERMISSION_DELETE_TOKEN, object);
+    return true;
+}
+
+/* The command expects the token's version, so it cannot erase an object that is added later. */
+void km_effects_of_erasure(struct km_call *call, struct km_effects *effects)
+{
+    struct erasure erasure = {call, effects};
+
+    km_effects_add_action(effects);
+
+    /* Skip the walk for a caller that is refused anyway. */
+    if (call->has_token && km_call_may(call, call->action, NULL))
+        km_store_walk_token(call->service->store, call->token.id, add_erased_object, &erasure);
+}
+
+static bool list_erased_object(void *subject, const struct km_object *object)
+{
+    km_subject_bind(subject, object->id, KM_ID_LEN);
+    km_subject_list_object(subject, object, false /* must_show */);
+    return true;
+}
+
+void km_token_describe_erasure(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+
+    km_subject_allow_repetition(subject);
+    km_subject_say(subject, "%s token '%s' and destroy all its objects",
+                   call->label ? "reinitialize" : "delete", call->token.label);
+    if (call->label)
+        km_subject_say(subject, "the new label is '%s'", call->label);
+
+    /* Leave labels out of the digest, or a client could keep an officer from acting. */
+    subject->is_commenting = true;
+    km_store_walk_token(call->service->store, call->token.id, list_erased_object, subject);
+    km_subject_end_list(subject, "objects");
+}
+
+/* --- initializing a token --- */
 
 /* `pin_id` names the token's instance and the SO PIN's generation after the change. */
 static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
@@ -398,6 +450,13 @@ static enum km_flow prepare_init(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+static void effects_of_init(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_of_erasure(call, effects);
+    if (call->has_token && !km_token_label_equal(call->token.label, call->label))
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_CREATE_TOKEN});
+}
+
 static enum km_flow execute_init(struct km_call *call)
 {
     const Kmw__TokenInit *in = call->in->token_init;
@@ -436,12 +495,9 @@ enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_token_init = {
-    .parse = parse_init,
-    .prepare = prepare_init,
-    .execute = execute_init,
-    .reply = km_token_reply,
-};
+KM_DEFINE_OP(km_op_token_init, effects_of_init, .parse = parse_init, .prepare = prepare_init,
+             .describe = km_token_describe_erasure, .execute = execute_init,
+             .reply = km_token_reply);
 
 /* --- consistency settings --- */
 
@@ -465,8 +521,5 @@ static enum km_flow execute_set(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_token_set = {
-    .parse = parse_set,
-    .execute = execute_set,
-    .reply = km_token_reply,
-};
+KM_DEFINE_OP(km_op_token_set, km_effects_of_action, .parse = parse_set, .execute = execute_set,
+             .reply = km_token_reply);

@@ -7,6 +7,7 @@
 
 #include "server/service/flow.h"
 #include "server/store/log.pb-c.h"
+#include "server/service/op_table.h"
 
 /* Removes the padding from `label`, a field of the request, checks it, and makes it call->label.
  * Errors: CKR_ARGUMENTS_BAD. */
@@ -21,5 +22,11 @@ enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *ow
 
 /* Replies with the token that `result` names. Errors: CKR_TOKEN_NOT_PRESENT. */
 enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result);
+
+/* The km_effects_fn of a request that erases the call's token, if it has one. */
+void km_effects_of_erasure(struct km_call *call, struct km_effects *effects);
+
+/* Describes such a request for approvers. */
+void km_token_describe_erasure(struct km_subject *subject);
 
 #endif

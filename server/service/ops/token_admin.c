@@ -82,11 +82,8 @@ static enum km_flow reply_create(struct km_call *call, const Kml__Result *result
     return flow;
 }
 
-const struct km_op km_op_token_create = {
-    .parse = parse_create,
-    .execute = execute_create,
-    .reply = reply_create,
-};
+KM_DEFINE_OP(km_op_token_create, km_effects_of_action, .parse = parse_create,
+             .execute = execute_create, .reply = reply_create);
 
 /* --- deleting --- */
 
@@ -113,6 +110,15 @@ static enum km_flow prepare_delete(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+static void describe_delete(struct km_subject *subject)
+{
+    /* Any application can change the token's version, even by a failed login. */
+    static const Kmw__TokenDelete without_version = KMW__TOKEN_DELETE__INIT;
+
+    subject->request = &without_version.base;
+    km_token_describe_erasure(subject);
+}
+
 static enum km_flow execute_delete(struct km_call *call)
 {
     Kml__TokenDelete body = KML__TOKEN_DELETE__INIT;
@@ -126,7 +132,8 @@ static enum km_flow execute_delete(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_token_delete = {.prepare = prepare_delete, .execute = execute_delete};
+KM_DEFINE_OP(km_op_token_delete, km_effects_of_erasure, .prepare = prepare_delete,
+             .describe = describe_delete, .execute = execute_delete);
 
 /* --- unlocking --- */
 
@@ -159,7 +166,8 @@ static enum km_flow execute_unlock(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-const struct km_op km_op_token_unlock = {.parse = parse_unlock, .execute = execute_unlock};
+KM_DEFINE_OP(km_op_token_unlock, km_effects_of_action, .parse = parse_unlock,
+             .execute = execute_unlock);
 
 /* --- resetting a PIN --- */
 
@@ -200,8 +208,5 @@ static enum km_flow execute_reset(struct km_call *call)
     return km_pin_change(call, in->user_type, &in->pin);
 }
 
-const struct km_op km_op_pin_reset = {
-    .parse = parse_reset,
-    .prepare = prepare_reset,
-    .execute = execute_reset,
-};
+KM_DEFINE_OP(km_op_pin_reset, km_effects_of_action, .parse = parse_reset, .prepare = prepare_reset,
+             .execute = execute_reset);

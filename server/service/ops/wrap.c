@@ -5,17 +5,36 @@
  */
 #include "server/service/operations.h"
 #include "server/service/version_select.h"
+#include "server/policy/separation.h"
 
 static enum km_flow parse_wrap(struct km_call *call)
 {
     const Kmw__KeyWrap *in = call->in->key_wrap;
 
     call->param = in->mechanism;
+    call->takes_public_key = true;
+    call->asks_for_export = true;
     km_call_name_key(call, KM_KEY_MAIN, in->wrapping_key, CKR_WRAPPING_KEY_HANDLE_INVALID);
     km_call_name_key(call, KM_KEY_TARGET, in->key, CKR_KEY_HANDLE_INVALID);
 
     /* Checking a client's public key takes too long for a network thread. */
     return call->context < KM_CONTEXT_COMPUTE ? KM_FLOW_NEEDS_WORKER : KM_FLOW_CONTINUE;
+}
+
+static void effects_of_wrap(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_of_action(call, effects);
+    km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_EXPORT,
+                                               .object = effects->request->target});
+}
+
+static void describe_wrap(struct km_subject *subject)
+{
+    const struct km_call *call = subject->call;
+
+    km_subject_summarize(subject, "export a wrapped copy of", call->keys[KM_KEY_TARGET]);
+    km_subject_add_object(subject, "wrapped under ", call->keys[KM_KEY_MAIN]);
+    km_subject_say(subject, "mechanism %s", call->mech->name);
 }
 
 static enum km_flow wrap_key(struct km_call *call)
@@ -39,11 +58,8 @@ static enum km_flow execute_wrap(struct km_call *call)
     return km_call_run_on_worker(call, wrap_key);
 }
 
-const struct km_op km_op_key_wrap = {
-    .parse = parse_wrap,
-    .prepare = km_version_select,
-    .execute = execute_wrap,
-};
+KM_DEFINE_OP(km_op_key_wrap, effects_of_wrap, .parse = parse_wrap, .prepare = km_version_select,
+             .describe = describe_wrap, .execute = execute_wrap);
 
 static enum km_flow parse_unwrap(struct km_call *call)
 {
@@ -59,6 +75,30 @@ static enum km_flow prepare_unwrap(struct km_call *call)
     KM_STEP(km_version_select(call));
     return km_draft_from_keys(call, call->in->key_unwrap->template_, CKA_UNWRAP_TEMPLATE,
                               KM_PHASE_UNWRAP, CKO_SECRET_KEY);
+}
+
+static void effects_of_unwrap(struct km_call *call, struct km_effects *effects)
+{
+    const struct km_policy_object *key = effects->request->key;
+
+    km_effects_add_action(effects);
+    if (km_separation_may_reveal(effects->request, key->metadata))
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_EXPORT,
+                                                   .object = key,
+                                                   .is_implied = true});
+
+    /* The result is not temporary, and a refusal tells whether the token has the same key. */
+    if (key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
+        km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_UNWRAP,
+                                                   .metadata = call->drafts[0]});
+
+    km_effects_add_drafts(effects);
+}
+
+static void describe_unwrap(struct km_subject *subject)
+{
+    km_subject_summarize(subject, "reveal keys wrapped under", subject->call->keys[KM_KEY_MAIN]);
+    km_subject_say(subject, "mechanism %s", subject->call->mech->name);
 }
 
 static enum km_flow execute_unwrap(struct km_call *call)
@@ -79,9 +119,5 @@ static enum km_flow execute_unwrap(struct km_call *call)
     return km_drafts_publish(call, &record);
 }
 
-const struct km_op km_op_key_unwrap = {
-    .parse = parse_unwrap,
-    .prepare = prepare_unwrap,
-    .execute = execute_unwrap,
-    .reply = km_reply_result,
-};
+KM_DEFINE_OP(km_op_key_unwrap, effects_of_unwrap, .parse = parse_unwrap, .prepare = prepare_unwrap,
+             .describe = describe_unwrap, .execute = execute_unwrap, .reply = km_reply_result);

@@ -5,99 +5,15 @@ import hashlib
 import json
 import os
 import re
-import subprocess
 from types import SimpleNamespace
 
 import pytest
 
-from fixture import BUILD, READABLE, SO_PIN, ClusterTest, attribute, backup, ck, is_ok
+from fixture import READABLE, SO_PIN, attribute, backup, ck, is_ok
 from fixture import keyset, made, mechanism, members, reference, wait_until
 from fixture.application import run_pkcs11_tool
+from fixture.approval import OFFICERS, ApprovalTest, entry, id_in
 from fixture.enrollment import succeeded, try_enroll
-
-OFFICERS = ["officer/ana", "officer/ben", "officer/chi"]
-
-POLICY = """\
-format: 1
-classes:
-  cardholder: {{label: card-*}}
-rules:
-  - {{id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}}
-  - {{id: applications, who: [client/app, client/other], allow: all}}
-approvers:
-{approvers}
-approvals:
-{approvals}
-"""
-
-
-def entry(action, conditions="", name="two", by="officer/*", need=2):
-    return f"  - {{id: {name}, action: [{action}], by: {by}, need: {need}, {conditions}}}"
-
-
-def id_in(text):
-    match = re.search(r"approval ([0-9a-f]{16}) is pending", text)
-    if not match:
-        raise AssertionError(f"no approval is pending: {text}")
-    return match[1]
-
-
-class ApprovalTest(ClusterTest):
-    def start(self, *entries, size=1, sections="", **options):
-        self.cluster = self.start_cluster(size, **options)
-        self.user = self.cluster.new_token()
-
-        approvers = []
-        for officer in OFFICERS:
-            self.cluster.config(officer)
-            certificate = self.cluster.directory / f"pki/{officer.split('/')[1]}.crt"
-            shown = subprocess.check_output([BUILD / "keymoot", "pki", "show", certificate])
-            approvers.append("  " + re.search(r"(?m)^approver +(.*)", shown.decode())[1])
-
-        self.policy = POLICY.format(approvers="\n".join(approvers), approvals="\n".join(entries))
-        self.cluster.apply_policy(self.policy + sections)
-
-    def keymoot(self, identity, *arguments):
-        return self.cluster.keymoot(*arguments, config=self.cluster.config(identity))
-
-    def succeeds(self, identity, *arguments):
-        return self.cluster.run(*arguments, config=self.cluster.config(identity))
-
-    def vote(self, officer, approval, operation="approval_approve", server=None):
-        client = self.cluster.connect(officer, server=server)
-        return client.call(**{operation: {"id": int(approval, 16)}})
-
-    def approve(self, approval):
-        for officer in OFFICERS[:2]:
-            self.assert_ok(self.vote(officer, approval))
-
-    def show(self, approval):
-        return json.loads(self.succeeds("auditor/auditor", "approval", "show", approval, "--json"))
-
-    def states(self):
-        output = self.succeeds("auditor/auditor", "approval", "list", "--all", "--json")
-        return [row["state"] for row in json.loads(output)["approvals"]]
-
-    def pending(self, reply, expected="ACTION_PROHIBITED"):
-        """Asserts that a request was held back, and returns the approval's id."""
-        self.assert_refused(reply, expected)
-        return id_in(reply.reason)
-
-    def needs_approval(self, send, expected="ACTION_PROHIBITED"):
-        """Asserts that send() succeeds only once it is approved. Returns that reply."""
-        self.approve(self.pending(send(), expected))
-        return self.assert_ok(send())
-
-    def command_needs_approval(self, identity, *arguments):
-        """Like needs_approval(), for a command. Returns the approval's description."""
-        process = self.keymoot(identity, *arguments)
-        self.assertEqual(process.returncode, 4, process.stderr)
-
-        approval = id_in(process.stderr)
-        self.approve(approval)
-        self.succeeds(identity, *arguments)
-        self.assertEqual(self.show(approval)["state"], "used")
-        return "\n".join(self.show(approval)["description"])
 
 
 class Votes(ApprovalTest):

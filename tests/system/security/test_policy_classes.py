@@ -133,6 +133,7 @@ class Classes(ClusterTest):
             (data, {"CLASS": ck.CKO_DATA, "VALUE_LEN": 32, "PRIVATE": False}),
             (HKDF, GENERIC | {"VALUE_LEN": 1}),
             (HKDF, GENERIC | {"VALUE_LEN": 33}),
+            (HKDF, GENERIC | {"VALUE_LEN": 32, **READABLE}),
             (HKDF, GENERIC | {"VALUE_LEN": 32, "DERIVE": True}),
             (HKDF, {"KEY_TYPE": ck.CKK_AES_XTS, "VALUE_LEN": 32}),
             (EXTRACT, GENERIC | {"VALUE_LEN": 32}),
@@ -144,8 +145,12 @@ class Classes(ClusterTest):
         reply = shop.derive(free, salted, VALUE_LEN=1, **GENERIC)
         self.assert_refused(reply, NOT_PERMITTED, "(rule no-export)")
 
-        key = made(shop.derive(card, HKDF, KEY_TYPE=ck.CKK_AES, VALUE_LEN=32, **READABLE))
+        key = made(shop.derive(card, HKDF, KEY_TYPE=ck.CKK_AES, VALUE_LEN=32, EXTRACTABLE=False))
         self.assert_ok(shop.encrypt(key))
+
+        public, private = self.user.generate_ec(LABEL=b"card-2", DERIVE=True)
+        ecdh = mechanism("ECDH1_DERIVE", kdf=ck.CKD_NULL, public_data=attribute(public, "EC_POINT"))
+        key = made(shop.derive(private, ecdh, KEY_TYPE=ck.CKK_AES, VALUE_LEN=32, **READABLE))
         self.assert_refused(shop.get(key), NOT_PERMITTED, "(rule no-export)")
 
     def test_a_base_key_without_a_class_derives_into_none(self):

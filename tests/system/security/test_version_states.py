@@ -5,7 +5,7 @@ import json
 import threading
 
 from fixture import GCM, ClusterTest, is_ok, made, wait_until, wire
-from .test_approvals import ApprovalTest, entry, id_in
+from fixture.approval import ApprovalTest, entry, id_in
 
 ONLY_GCM = {"ALLOWED_MECHANISMS": GCM.type}
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"

@@ -1,0 +1,73 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The list of a request's effects, and the effects that follow from its action alone. Each
+ * operation in server/service/ops adds its own. No state; any thread.
+ */
+#include "server/policy/effect.h"
+
+#include <assert.h>
+#include <string.h>
+
+void km_effects_init(struct km_effects *effects, const struct km_policy_request *request,
+                     ProtobufCAllocator *arena)
+{
+    effects->request = request;
+    effects->items = effects->inline_items;
+    effects->n = 0;
+    effects->has_failed = false;
+    effects->capacity = KM_EFFECTS_INLINE;
+    effects->arena = arena;
+}
+
+static bool grow(struct km_effects *effects)
+{
+    size_t size = effects->capacity * sizeof(*effects->items);
+
+    assert(effects->arena);
+    void *items = effects->arena->alloc(effects->arena->allocator_data, 2 * size);
+    if (!items)
+        return false;
+
+    effects->items = memcpy(items, effects->items, size);
+    effects->capacity *= 2;
+    return true;
+}
+
+void km_effects_add(struct km_effects *effects, struct km_effect effect)
+{
+    assert(effect.permission != KM_PERMISSION_NONE);
+
+    if (effects->n == effects->capacity && !grow(effects)) {
+        effects->has_failed = true;
+        return;
+    }
+
+    if (effect.object)
+        effect.metadata = effect.object->metadata;
+    effects->items[effects->n++] = effect;
+}
+
+void km_effects_add_action(struct km_effects *effects)
+{
+    const struct km_policy_request *request = effects->request;
+    enum km_permission permission = km_action_permission(request->action);
+
+    if (permission == KM_PERMISSION_NONE || permission == KM_PERMISSION_CREATE ||
+        (permission == KM_PERMISSION_CREATE_TOKEN && !request->label))
+        return;
+
+    km_effects_add(effects, (struct km_effect){.permission = permission, .object = request->key});
+    if (request->other)
+        km_effects_add(effects,
+                       (struct km_effect){.permission = permission, .object = request->other});
+}
+
+void km_effects_add_drafts(struct km_effects *effects)
+{
+    const struct km_policy_request *request = effects->request;
+
+    for (size_t i = 0; i < request->n_drafts; i++)
+        if (!request->drafts[i]->is_session)
+            km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_CREATE,
+                                                       .metadata = request->drafts[i]});
+}

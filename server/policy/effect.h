@@ -1,0 +1,68 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The effects of a request: everything that it does, directly or in effect. The list is complete
+ * before the request is authorized, and does not depend on a policy. Rules, waiting periods,
+ * approvals, rate limits, alerts and the audit record all read it. Any thread.
+ */
+#ifndef KM_POLICY_EFFECT_H
+#define KM_POLICY_EFFECT_H
+
+#include "server/policy/policy.h"
+
+/* Room for the effects of km_effects_add_action: each use of two keys. */
+#define KM_EFFECTS_INLINE 16
+
+/* An action on one object or, without one, on the request's token or the cluster. All pointers are
+ * borrowed. */
+struct km_effect {
+    const struct km_policy_object *object; /* an existing object, or NULL */
+    const Kml__Metadata *metadata;         /* of `object` or of a new object, or NULL */
+
+    /* If set, the effect extends to every key with this fingerprint, even a future one. */
+    const struct km_fingerprint *fingerprint;
+
+    enum km_permission permission;
+    bool covers_versions; /* it extends to all versions of `object`, and to their copies */
+
+    /* As in struct km_query: */
+    bool is_any_class;
+    bool is_implied;
+    bool is_routine;
+};
+
+/* Must not be copied, because `items` may point into it. */
+struct km_effects {
+    const struct km_policy_request *request;
+    struct km_effect *items; /* the request's own action comes first */
+    size_t n;
+    bool has_failed; /* memory ran out, so the list is incomplete */
+
+    size_t capacity;
+    ProtobufCAllocator *arena;
+    struct km_effect inline_items[KM_EFFECTS_INLINE];
+};
+
+/* Starts an empty list for `request`, which it borrows. Beyond KM_EFFECTS_INLINE effects, it takes
+ * memory from `arena` and never frees it. `arena` may be NULL if the list stays that short. */
+void km_effects_init(struct km_effects *effects, const struct km_policy_request *request,
+                     ProtobufCAllocator *arena);
+
+/* Appends an effect, whose `metadata` defaults to that of its `object`. Sets `has_failed` when out
+ * of memory, as do the following functions. */
+void km_effects_add(struct km_effects *effects, struct km_effect effect);
+
+/* Adds the permission of the request's action (actions.def), on its keys if it has any. Adds
+ * nothing for an action that needs no permission, or needs one only for new objects. */
+void km_effects_add_action(struct km_effects *effects);
+
+/* Adds the creation of the request's new token objects. */
+void km_effects_add_drafts(struct km_effects *effects);
+
+/* Writes the queries that `document` must decide for one effect of `request`, and returns their
+ * number. There are none for servers and for temporary keys. The queries borrow from `document`
+ * and from the request's identity, token and label. */
+size_t km_effect_queries(const struct km_document *document,
+                         const struct km_policy_request *request, const struct km_effect *effect,
+                         uint64_t now_ms, struct km_query ret[KM_QUERIES_PER_EFFECT]);
+
+#endif

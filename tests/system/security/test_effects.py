@@ -1,0 +1,329 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Rules, approvals, limits, alerts and the audit log agree on what a request does."""
+
+import itertools
+import os
+
+from fixture import GCM, READABLE, ck, is_ok, made, mechanism, outcome, reference, template
+from fixture import wait_until, wire
+from fixture.approval import ApprovalTest, entry
+from fixture.client import SO_PIN, require_ok
+from fixture.rotation import GCM_ONLY
+
+APPROVABLE = (
+    "destroy export resume revoke delete-token unlock reset-pin policy invite revoke-identity "
+    "revoke-officer membership backup"
+).split()
+
+# The operations that never count as one of those actions, or only as a routine step. Every other
+# operation of the protocol needs a row in Requests.
+NEVER_NEED_VOTES = """
+    token_list client_register pin_set login object_create object_copy object_find key_generate
+    key_pair_generate key_encapsulate key_decapsulate use batch progress random key_list key_show
+    key_promote secret_put token_create token_set policy_get alert_list alert_clear identity_list
+    identity_enroll identity_renew approval_list approval_approve approval_reject hsm_list
+    hsm_adopt hsm_remove audit_heads audit_read audit_copy server_list cluster_status metrics
+    cluster_join cluster_transfer cluster_set master_key_status master_key_change cluster_upgrade
+    backup_done hsm_reset hsm_survey hsm_check
+""".split()
+
+
+class Requests:
+    """Each row has a request's approvable actions, its sender's role, operation and body."""
+
+    def __init__(self, user, policy):
+        self.user = user
+        self.officer = user.cluster.officer(user.token)
+        self.policy = policy
+
+    def key(self, **attributes):
+        return self.user.generate_aes(**attributes)
+
+    def rotated(self):
+        key = self.key()
+        require_ok(self.user.rotate(key, "STAGED"))
+        require_ok(self.user.promote(key, 2))
+        return key
+
+    def suspended(self, key):
+        require_ok(self.officer.set_state("KEY_SUSPENDED", key))
+        return key
+
+    def token(self, label):
+        owner = self.user.cluster.new_token(label)
+        owner.generate_aes()
+        return owner.token
+
+    def destructions(self):
+        yield "destroy", "client", "object_destroy", {"id": self.key().id}
+        yield "destroy", "client", "key_destroy", {"key": reference(self.key())}
+        yield "destroy delete-token", "officer", "key_destroy", {"key": reference(self.key())}
+
+        change = {"key": reference(self.key()), "template": template(DECRYPT=False)}
+        yield "destroy", "client", "object_set", change
+
+        deletion = {"token": self.token("deleted").id, "instance": 1}
+        yield "destroy delete-token", "officer", "token_delete", deletion
+
+        erasure = {"slot": self.token("erased").slot, "label": "erased", "so_pin": SO_PIN}
+        yield "destroy delete-token", "client", "token_init", erasure
+        yield "destroy", "operator", "hsm_retire", {"step": "COMMIT", "current": 2}
+
+    def states(self):
+        for make in (self.key, self.rotated):
+            yield "resume", "officer", "key_state", {"ids": [self.suspended(make()).id]}
+            for state in ("KEY_DEACTIVATED", "KEY_COMPROMISED"):
+                yield "destroy revoke", "officer", "key_state", {"ids": [make().id], "state": state}
+
+        absent = {"fingerprint": os.urandom(16), "state": "KEY_COMPROMISED"}
+        yield "destroy revoke", "officer", "key_state", absent
+
+        replacement = {"key": reference(self.key()), "compromised_version": 1}
+        yield "destroy revoke", "officer", "key_rotate", replacement
+
+        for role in ("client", "officer"):
+            version = {"id": self.rotated().id, "version": 1}
+            yield "destroy revoke", role, "key_retire", {"key": version}
+
+        waiting = self.key(LABEL=b"card-1")
+        require_ok(self.user.destroy(waiting))
+        yield "resume", "officer", "key_destroy", {"key": reference(waiting), "cancels": True}
+
+    def exports(self):
+        key = reference(self.key(DERIVE=True, **READABLE))
+        kek = reference(self.user.import_secret(os.urandom(32), WRAP=True, UNWRAP=True))
+        secret = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_GENERIC_SECRET, "VALUE_LEN": 32}
+        hkdf = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True)
+
+        yield "export", "client", "object_get", {"key": key, "with_secrets": True}
+
+        wrapping = {"wrapping_key": kek, "key": key, "mechanism": mechanism("AES_KEY_WRAP")}
+        yield "export", "client", "key_wrap", wrapping
+
+        yield "export", "client", "key_unwrap", {
+            "unwrapping_key": kek,
+            "mechanism": mechanism("AES_CBC", iv=bytes(16)),
+            "wrapped": bytes(32),
+            "template": template(**secret),
+        }
+
+        for mech, result in [
+            (mechanism("XOR_BASE_AND_DATA", shared_data=bytes(32)), secret),
+            (hkdf, secret | READABLE),
+            (hkdf, secret | {"VALUE_LEN": 1, "EXTRACTABLE": False}),
+        ]:
+            derivation = {"base_key": key, "mechanism": mech, "templates": [template(**result)]}
+            yield "export", "client", "key_derive", derivation
+
+    def administration(self):
+        server = {"name": "e", "zone": "e", "first_key": bytes(32)}
+        addresses = {"address": "127.0.0.1:1", "peer_address": "127.0.0.1:2"}
+        invitation = {"server": server | addresses, "valid_s": 60}
+
+        yield "membership", "operator", "cluster_add", {"server": server}
+        yield "membership", "operator", "cluster_invite", invitation
+        yield "membership", "operator", "cluster_remove", {"id": 9}
+        yield "membership", "operator", "cluster_move", {"id": 9, **addresses}
+        yield "membership", "operator", "cluster_assign", {"id": 9, "role": "voter"}
+        yield "membership", "operator", "cluster_auto_promote", {}
+        yield "backup", "operator", "backup", {}
+        yield "invite", "officer", "identity_invite", {"who": "client/a", "valid_s": 60, "days": 1}
+        yield "revoke-identity", "officer", "identity_revoke", {"who": "client/b"}
+        yield "revoke-officer", "officer", "identity_revoke", {"who": "officer/c"}
+        yield "unlock", "officer", "token_unlock", {}
+        yield "policy", "officer", "policy_apply", {"text": self.policy.encode()}
+
+        # These two end logins, so they come last.
+        yield "reset-pin", "so", "pin_init", {"pin": b"chosen by the SO"}
+        yield "reset-pin", "officer", "pin_reset", {"pin": b"chosen anew", "instance": 1}
+
+    def rows(self):
+        return [*self.destructions(), *self.states(), *self.exports(), *self.administration()]
+
+
+class AllOperations(ApprovalTest):
+    SENDERS = "[client/app, operator/ops, officer/chi]"
+
+    def setUp(self):
+        self.start(entry("backup"))
+        self.policy = self.policy.partition("approvals:")[0]
+        self.policy = self.policy.replace("card-*", "card-*, destruction: {wait: 7d}")
+        self.cluster.apply_policy(self.policy)
+
+        self.rows = Requests(self.user, self.policy).rows()
+        self.request_ids = itertools.count(1)
+        self.senders = {
+            "client": self.user,
+            "so": self.user.as_so(),
+            "officer": self.cluster.connect("officer/chi", self.user.token),
+            "operator": self.cluster.connect("operator/ops", self.user.token),
+        }
+
+    def send(self, role, operation, body):
+        self.request_id = next(self.request_ids)
+        if operation == "policy_apply":
+            version = self.cluster.auditor().call(policy_get={}).policy.version
+            body = body | {"expect_version": version}
+        return self.senders[role].call(id=self.request_id, **{operation: body})
+
+    def rows_of(self, action):
+        return [request for actions, *request in self.rows if action in actions.split()]
+
+    def test_approvals_and_the_audit_log_name_the_same_actions(self):
+        operations = {field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields}
+        self.assertEqual({row[2] for row in self.rows}, operations - set(NEVER_NEED_VOTES))
+
+        entries = [entry(action, name=action) for action in APPROVABLE]
+        self.cluster.apply_policy(self.policy + "approvals:\n" + "\n".join(entries) + "\n")
+        expected = {}
+
+        for actions, *request in self.rows:
+            reply = self.send(*request)
+            shown = self.show(self.pending(reply, outcome(reply)))
+            self.assertEqual({each["rule"] for each in shown["quorums"]}, set(actions.split()))
+            expected[f"{self.request_id:016x}"] = set(actions.split())
+
+        self.cluster.stop()
+        audited = {
+            record["request"]: set(record.get("actions", "").split()) & set(APPROVABLE)
+            for record in self.cluster.servers[0].audit_records()
+            if record.get("request") in expected
+        }
+        self.assertEqual(audited, expected)
+
+    def test_what_needs_approval_as_an_action_is_refused_where_that_is_forbidden(self):
+        for action in APPROVABLE:
+            rule = f"rules:\n  - {{id: never, who: {self.SENDERS}, forbid: [{action}]}}"
+            self.cluster.apply_policy(self.policy.replace("rules:", rule))
+
+            for request in self.rows_of(action):
+                reply = self.send(*request)
+                self.assertFalse(is_ok(reply), request)
+                self.assertIn(f"the action {action} (rule never)", reply.reason, request)
+
+    def test_limits_and_alerts_count_a_request_as_each_of_its_actions(self):
+        # No limit applies to an officer's change of the policy.
+        rows = [row for row in self.rows if row[0] != "policy"]
+        expected = set()
+
+        for number, (actions, role, operation, body) in enumerate(rows):
+            for action in actions.split():
+                name = f"row-{number}-{action}"
+                selector = f"action: [{action}, {self.spare_action(role)}], rate: 1/d"
+                self.cluster.apply_policy(
+                    self.policy + f"rate_limits: [{{id: limit-{name}, {selector}}}]\n"
+                    f"alerts: [{{id: {name}, when: rate, {selector}}}]\n"
+                )
+
+                self.use_up_limit(role)
+                reply = self.send(role, operation, body)
+                self.assert_refused(reply, "FUNCTION_FAILED", f"rule limit-{name}")
+                expected.add(name)
+
+        def raised():
+            reply = self.assert_ok(self.senders["officer"].call(alert_list={}))
+            return {alert.rule for alert in reply.alert_list.alerts}
+
+        wait_until(lambda: raised() == expected, "each request has raised its alerts")
+
+    def spare_action(self, role):
+        return "create" if role in ("client", "so") else "suspend"
+
+    def use_up_limit(self, role):
+        if self.spare_action(role) == "create":
+            self.user.generate_aes()
+        else:
+            self.assert_ok(self.senders[role].set_state("KEY_SUSPENDED", fingerprint=bytes(16)))
+
+
+class Explanations(ApprovalTest):
+    def test_explain_agrees_with_the_servers_on_what_an_action_amounts_to(self):
+        self.start(entry("backup"))
+        key = self.user.generate_aes(LABEL=b"card-1")
+        officer = self.cluster.officer(self.user.token)
+        deletion = {"token": self.user.token.id, "instance": 1}
+
+        for forbidden, action, send in [
+            ("destroy", "revoke", lambda: officer.set_state("KEY_COMPROMISED", key)),
+            ("delete-token", "destroy", lambda: officer.destroy_key(key)),
+            ("destroy", "delete-token", lambda: officer.call(token_delete=deletion)),
+            ("delete-token", "delete-token", lambda: officer.call(token_delete=deletion)),
+        ]:
+            rule = f"{{id: never, who: anyone, forbid: [{forbidden}], class: cardholder}}"
+            self.cluster.apply_policy(self.policy.replace("rules:", f"rules:\n  - {rule}"))
+            self.assert_refused(send(), "ACTION_PROHIBITED", "rule never")
+
+            query = ["--who", officer.identity, "--action", action, "--token", "shared"]
+            if action != "delete-token":
+                query += ["--class", "cardholder"]
+            self.assertRegex(
+                self.cluster.run("policy", "explain", *query),
+                rf"Counts as: .*{forbidden}.*\nDecision: +deny\nRule: +never",
+            )
+
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", key))
+
+
+class Objects(ApprovalTest):
+    def setUp(self):
+        self.start(entry("revoke", "class: cardholder"))
+        self.officer = self.cluster.officer(self.user.token)
+
+    def fingerprint_of(self, key):
+        shown = self.assert_ok(self.user.call(key_show={"key": reference(key)}))
+        return shown.key_show.versions[0].fingerprint
+
+    def wait_until_disabled(self, key):
+        wait_until(lambda: not is_ok(self.user.encrypt(key)), "the revocation has begun")
+
+    def test_a_rotation_does_not_extend_a_revocation_to_another_key(self):
+        decoy = self.user.generate_aes()
+        victim = self.user.generate_aes(LABEL=b"card-1")
+        body = {"fingerprint": self.fingerprint_of(decoy), "state": "KEY_COMPROMISED"}
+
+        # Revoking these takes many log entries, between which the victim gets its second version.
+        for _ in range(1000):
+            made(self.user.copy(decoy))
+
+        self.officer.send(self.officer.request(key_state=body | {"ids": [victim.id]}))
+        self.wait_until_disabled(decoy)
+        self.assert_ok(self.user.rotate(victim, "STAGED"))
+        self.officer.receive()
+        self.assert_ok(self.user.encrypt(victim))
+
+        reply = self.officer.call(key_state=body | {"ids": [victim.id]})
+        self.assert_refused(reply, "ARGUMENTS_BAD", "no version of the key has this fingerprint")
+
+    def test_the_audit_record_names_the_key_behind_a_fingerprint(self):
+        fingerprint = self.fingerprint_of(self.user.generate_aes(LABEL=b"tls"))
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", fingerprint=fingerprint))
+
+        shown = self.succeeds("auditor/auditor", "audit", "search", "--key", "tls")
+        self.assertRegex(shown, r'key.revoke ok .*key=tls .*actions="destroy revoke"')
+
+
+class Counting(ApprovalTest):
+    def test_a_decryption_counts_even_if_its_failure_is_withheld(self):
+        sections = (
+            "rate_limits: [{id: few, action: [decrypt], rate: 2/h}]\n"
+            "alerts: [{id: oracle, when: failed-decryptions, rate: 1/h}]\n"
+        )
+        self.start(entry("backup"), sections=sections, size=3)
+        self.cluster.run("cluster", "set", "--lease", "1h")
+        key = self.user.generate_aes(**GCM_ONLY)
+        use = {"operation": "DECRYPT", "key": reference(key), "mechanism": GCM, "data": bytes(32)}
+
+        leader = self.cluster.leader()
+        follower = next(server for server in self.cluster.servers if server is not leader)
+        user = self.cluster.connect(token=self.user.token, server=follower).login()
+        self.assert_ok(user.find())
+
+        # The server cannot ask whether the key was just rotated, so it defers the failures.
+        with self.cluster.commits_stalled(follower):
+            for _ in range(2):
+                reply = user.call_once(use=use, timeout_ms=1000)
+                self.assertNotEqual(reply.verdict, wire.Reply.ANSWER)
+
+        self.assert_refused(user.call(use=use), "FUNCTION_FAILED", "rule few")
+        officer = self.cluster.officer()
+        wait_until(lambda: officer.call(alert_list={}).alert_list.alerts, "the alert is raised")
