@@ -4,7 +4,7 @@
 import json
 from pathlib import Path
 
-from fixture import READABLE, TEST_POLICY, ClusterTest, ck, made, mechanism, reference
+from fixture import READABLE, TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference
 
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"
 VALUE = bytes(range(32))
