@@ -92,8 +92,8 @@ static bool is_same_fingerprint(struct km_fingerprint a, struct km_fingerprint b
     return a.len > 0 && a.len == b.len && memcmp(a.data, b.data, a.len) == 0;
 }
 
-bool km_call_has_version(const struct km_call *call, const Kml__Series *series,
-                         struct km_fingerprint fingerprint)
+static bool has_version(const struct km_call *call, const Kml__Series *series,
+                        struct km_fingerprint fingerprint)
 {
     bool is_found = false;
 
@@ -151,7 +151,7 @@ static bool covers_fingerprint(struct scope *scope, struct km_fingerprint finger
             return true;
 
     if (scope->versions && !is_same_fingerprint(scope->known, fingerprint) &&
-        km_call_has_version(scope->call, scope->versions, fingerprint))
+        has_version(scope->call, scope->versions, fingerprint))
         scope->known = fingerprint;
     return is_same_fingerprint(scope->known, fingerprint);
 }

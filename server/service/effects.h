@@ -23,10 +23,6 @@ void km_effects_add_step(struct km_effects *effects, bool makes_change);
 void km_effects_add_sample(struct km_call *call, struct km_effects *effects,
                            enum km_permission permission, const struct km_object *object);
 
-/* True if an existing version of `series` has this fingerprint. */
-bool km_call_has_version(const struct km_call *call, const Kml__Series *series,
-                         struct km_fingerprint fingerprint);
-
 /* Checks that `command` changes only objects that are among the call's effects. Errors: BUSY, so
  * that the request is decided again. */
 enum km_flow km_effects_check_command(struct km_call *call, const Kml__Command *command);

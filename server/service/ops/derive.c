@@ -61,7 +61,9 @@ static void add_export(const struct km_call *call, struct km_effects *effects,
         .permission = KM_PERMISSION_EXPORT,
         .object = base,
         .is_implied = !reveals_base,
-        .is_routine = !is_secret_key, /* protocols read an ECDH secret for each connection */
+
+        /* Protocols read an ECDH secret for each connection. */
+        .is_routine = !is_secret_key && !reveals_base,
     };
 
     if (reveals_base || km_separation_may_reveal(effects->request, base->metadata) ||

@@ -27,7 +27,11 @@ struct copies {
 static void add_copy(const struct copies *copies, enum km_permission permission,
                      const struct km_object *key)
 {
-    /* If only the state is left, it applies to the key when that is unwrapped, into any class. */
+    /* Skip public keys: a client could import one into a class whose rules stop the officer. */
+    if (key && key->class == CKO_PUBLIC_KEY && key->fingerprint.len > 0)
+        return;
+
+    /* If the token lacks the secret, the state applies when that is unwrapped, into any class. */
     if (key)
         km_effects_add_sample(copies->call, copies->effects, permission, key);
     else if (!copies->has_secret)

@@ -130,12 +130,6 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
             return km_call_rv(call, CKR_ARGUMENTS_BAD,
                               "a key that has versions must be the only key of the request");
 
-    struct km_fingerprint named = km_fingerprint_from(call->in->key_state->fingerprint);
-    if (named.len > 0 && !km_call_has_version(call, series, named))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "no version of the key has this fingerprint; repeat the command, or "
-                          "name the key with --object");
-
     if (number == 0) {
         km_call_audit_number(call, "versions", km_series_count(series));
         plan->series = series;

@@ -291,9 +291,7 @@ void km_effects_of_erasure(struct km_call *call, struct km_effects *effects)
     struct erasure erasure = {call, effects};
 
     km_effects_add_action(effects);
-
-    /* Skip the walk for a caller that is refused anyway. */
-    if (call->has_token && km_call_may(call, call->action, NULL))
+    if (call->has_token)
         km_store_walk_token(call->service->store, call->token.id, add_erased_object, &erasure);
 }
 

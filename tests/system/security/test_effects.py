@@ -4,8 +4,8 @@
 import itertools
 import os
 
-from fixture import GCM, READABLE, ck, is_ok, made, mechanism, outcome, reference, template
-from fixture import wait_until, wire
+from fixture import GCM, READABLE, attribute, ck, is_ok, made, mechanism, outcome, reference
+from fixture import template, wait_until, wire
 from fixture.approval import ApprovalTest, entry
 from fixture.client import SO_PIN, require_ok
 from fixture.rotation import GCM_ONLY
@@ -271,7 +271,7 @@ class Objects(ApprovalTest):
 
     def fingerprint_of(self, key):
         shown = self.assert_ok(self.user.call(key_show={"key": reference(key)}))
-        return shown.key_show.versions[0].fingerprint
+        return shown.key_show.versions[-1].fingerprint
 
     def wait_until_disabled(self, key):
         wait_until(lambda: not is_ok(self.user.encrypt(key)), "the revocation has begun")
@@ -291,8 +291,27 @@ class Objects(ApprovalTest):
         self.officer.receive()
         self.assert_ok(self.user.encrypt(victim))
 
-        reply = self.officer.call(key_state=body | {"ids": [victim.id]})
-        self.assert_refused(reply, "ARGUMENTS_BAD", "no version of the key has this fingerprint")
+        self.pending(self.officer.call(key_state=body | {"ids": [victim.id]}))
+
+    def test_destroying_the_version_that_an_officer_saw_does_not_prevent_a_suspension(self):
+        key = self.user.generate_aes()
+        self.assert_ok(self.user.rotate(key, "STAGED"))
+        newest = self.fingerprint_of(key)
+        self.assert_ok(self.user.destroy_key(key, 2))
+
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, fingerprint=newest))
+        self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
+
+    def test_a_public_key_in_a_protected_class_does_not_prevent_a_revocation(self):
+        rule = "rules:\n  - {id: keep, who: anyone, forbid: [destroy], class: cardholder}"
+        self.cluster.apply_policy(self.policy.replace("rules:", rule))
+        public, private = self.user.generate_ec()
+        parts = {name: attribute(public, name) for name in ("EC_PARAMS", "EC_POINT")}
+        parts |= {"CLASS": ck.CKO_PUBLIC_KEY, "KEY_TYPE": ck.CKK_EC}
+        self.assert_ok(self.user.create(TOKEN=True, LABEL=b"card-1", **parts))
+
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", private))
+        self.assert_refused(self.user.sign(private), "KEY_FUNCTION_NOT_PERMITTED")
 
     def test_the_audit_record_names_the_key_behind_a_fingerprint(self):
         fingerprint = self.fingerprint_of(self.user.generate_aes(LABEL=b"tls"))
