@@ -12,7 +12,6 @@
 #include <assert.h>
 #include <openssl/crypto.h>
 #include <openssl/evp.h>
-#include <openssl/rand.h>
 
 /* Encrypts or decrypts `data` with the request's key and version. `(*ret)->use` is not NULL. */
 static enum km_err use_key(struct login *login, const struct agent_request *parsed,
@@ -39,19 +38,15 @@ static enum km_err use_key(struct login *login, const struct agent_request *pars
 }
 
 /* Returns {"data": {FIELD: TEXT}}, or NULL if memory runs out. TEXT is `prefix` and the base64 of
- * `iv`, if that is not NULL, and of `data`. */
-static json_t *describe(const char *field, const char *prefix, const uint8_t *iv,
-                        ProtobufCBinaryData data)
+ * `data`. */
+static json_t *describe(const char *field, const char *prefix, ProtobufCBinaryData data)
 {
-    _Static_assert(AGENT_IV_LEN % 3 == 0, "the IV's base64 must need no padding");
-
-    size_t size = (AGENT_IV_LEN + data.len + 2) / 3 * 4 + 1;
+    size_t size = (data.len + 2) / 3 * 4 + 1;
     uint8_t *base64 = OPENSSL_malloc(size);
     if (!base64)
         return NULL;
 
-    int iv_len = iv ? EVP_EncodeBlock(base64, iv, AGENT_IV_LEN) : 0;
-    (void)EVP_EncodeBlock(base64 + iv_len, data.data, (int)data.len);
+    (void)EVP_EncodeBlock(base64, data.data, (int)data.len);
 
     json_t *body = json_pack("{s:{s:s+}}", "data", field, prefix, (const char *)base64);
     OPENSSL_clear_free(base64, size);
@@ -62,12 +57,9 @@ enum km_err agent_transit_encrypt(struct login *login, const struct agent_reques
                                   json_t **ret, struct km_error *error)
 {
     ProtobufCBinaryData plaintext = {request->len, request->data};
-    uint8_t iv[AGENT_IV_LEN];
+    uint8_t iv[AGENT_IV_LEN] = {0};
     char prefix[32];
     Kmw__Reply *reply = NULL;
-
-    if (RAND_bytes(iv, sizeof(iv)) != 1)
-        return km_fail(error, KM_ERR_CRYPTO, "cannot generate an IV");
 
     enum km_err err = use_key(login, request, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, iv,
                               plaintext, &reply, error);
@@ -76,7 +68,7 @@ enum km_err agent_transit_encrypt(struct login *login, const struct agent_reques
 
     assert(reply);
     snprintf(prefix, sizeof(prefix), AGENT_CIPHERTEXT_PREFIX "%u:", reply->use->key_version);
-    *ret = describe("ciphertext", prefix, iv, reply->use->data);
+    *ret = describe("ciphertext", prefix, reply->use->data);
     kmw__reply__free_unpacked(reply, NULL);
     return KM_OK;
 }
@@ -93,7 +85,7 @@ enum km_err agent_transit_decrypt(struct login *login, const struct agent_reques
         return err;
 
     assert(reply);
-    *ret = describe("plaintext", "", NULL /* iv */, reply->use->data);
+    *ret = describe("plaintext", "", reply->use->data);
     km_wipe(reply->use->data.data, reply->use->data.len);
     kmw__reply__free_unpacked(reply, NULL);
     return KM_OK;

@@ -220,11 +220,13 @@ enum cli_exit envelope_wrap(const struct envelope_token *token, const struct env
                             const char *context, const struct km_secret *data_key,
                             struct envelope_header *header, struct km_error *error)
 {
-    ProtobufCBinaryData wrapped = {sizeof(header->wrapped_key), header->wrapped_key};
+    /* The result is the rest of the header: the nonce and the wrapped key. */
+    ProtobufCBinaryData wrapped = {sizeof(*header) - ENVELOPE_ASSOCIATED_LEN,
+                                   (uint8_t *)header + ENVELOPE_ASSOCIATED_LEN};
     struct key_gcm gcm = {0};
 
     envelope_set_key(header, key);
-    randombytes_buf(header->nonce, sizeof(header->nonce));
+    memset(header->nonce, 0, sizeof(header->nonce));
 
     gcm.operation = KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
     gcm.data = (ProtobufCBinaryData){data_key->len, data_key->data};

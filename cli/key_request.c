@@ -149,6 +149,7 @@ enum cli_exit key_request_gcm(struct login *login, struct key_gcm gcm, Kmw__Repl
 
     mechanism.type = CKM_AES_GCM;
     mechanism.iv = gcm.iv;
+    mechanism.generate_iv = gcm.operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
     mechanism.aad = gcm.aad;
     mechanism.tag_bits = GCM_TAG_BITS;
 

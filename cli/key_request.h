@@ -38,13 +38,14 @@ enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancel
 struct key_gcm {
     Kmw__CryptoRequest__Operation operation;
     Kmw__Key key;
-    bool needs_hsm; /* as in kmw.Request */
-    ProtobufCBinaryData iv;
+    bool needs_hsm;         /* as in kmw.Request */
+    ProtobufCBinaryData iv; /* for an encryption, only its length matters */
     ProtobufCBinaryData aad;
     ProtobufCBinaryData data;
 };
 
-/* Lets the cluster compute `gcm`. The reply has `use`; the caller wipes a plaintext in it. */
+/* Lets the cluster compute `gcm`. The reply has `use`; the caller wipes a plaintext in it. The
+ * result of an encryption begins with the IV, which the server chooses. */
 enum cli_exit key_request_gcm(struct login *login, struct key_gcm gcm, Kmw__Reply **ret,
                               struct km_error *error);
 

@@ -400,6 +400,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/draft.c \
 	server/service/draft.h \
 	server/service/flow.h \
+	server/service/generated_iv.c \
+	server/service/generated_iv.h \
 	server/service/health.c \
 	server/service/health.h \
 	server/service/hsm_keys.c \

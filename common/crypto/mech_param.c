@@ -160,8 +160,8 @@ static bool check_generated_iv(const struct check *check, const Kmw__Mechanism *
     if (!param->generate_iv)
         return true;
 
-    if (check->function != CKF_WRAP)
-        return refuse(check, "generate_iv is defined for wrapping only; omit it");
+    if (check->function != CKF_WRAP && check->function != CKF_ENCRYPT)
+        return refuse(check, "generate_iv is defined for encryption and wrapping only; omit it");
     if (param->iv.len < KM_GENERATED_IV_MIN || param->iv.len > KM_GENERATED_IV_MAX)
         return refuse(check, "iv must be %d or %d bytes with generate_iv", KM_GENERATED_IV_MIN,
                       KM_GENERATED_IV_MAX);

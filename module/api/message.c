@@ -32,7 +32,8 @@ static CK_RV process_message(struct km_session *session, struct km_operation *op
 {
     struct km_buffer text = {0};
     Kmw__Reply *reply = NULL;
-    size_t reply_len = is_encrypting(op) ? len + param->tag_len : len;
+    size_t iv_len = op->param->generate_iv ? param->iv_len : 0;
+    size_t reply_len = is_encrypting(op) ? iv_len + len + param->tag_len : len;
     CK_RV rv = km_buffer_add(&text, in, len, KM_BUFFERED_MAX);
 
     if (rv == CKR_OK && !is_encrypting(op))
@@ -42,10 +43,13 @@ static CK_RV process_message(struct km_session *session, struct km_operation *op
                            NULL, 0, &reply);
     if (rv == CKR_OK && reply->use->data.len != reply_len)
         rv = CKR_DEVICE_ERROR;
-    if (rv == CKR_OK && is_encrypting(op))
-        memcpy(param->tag, reply->use->data.data + len, param->tag_len);
-    if (rv == CKR_OK)
+    if (rv == CKR_OK && is_encrypting(op)) {
+        memcpy(param->iv, reply->use->data.data, iv_len);
+        memcpy(param->tag, reply->use->data.data + iv_len + len, param->tag_len);
+        rv = km_copy_out(reply->use->data.data + iv_len, len, out, out_len);
+    } else if (rv == CKR_OK) {
         rv = km_copy_out(reply->use->data.data, len, out, out_len);
+    }
     if (reply && reply->use && reply->use->data.data)
         km_wipe(reply->use->data.data, reply->use->data.len);
 
@@ -92,9 +96,13 @@ static CK_RV process_single_part(struct km_session *session, struct km_operation
         return km_copy_out(NULL, in_len, out, out_len);
 
     rv = begin_message(op, &given, aad, aad_len);
-    if (rv == CKR_OK)
-        rv = process_message(session, op, &given, in, in_len, out, out_len);
-    return leave_message(op, rv);
+    if (rv != CKR_OK)
+        return leave_message(op, rv);
+
+    /* Only here can a server choose the IV: C_EncryptMessageBegin must return it in advance. */
+    op->param->generate_iv =
+        is_encrypting(op) && km_param_is_server_iv(given.generator, given.iv_len, given.fixed_bits);
+    return leave_message(op, process_message(session, op, &given, in, in_len, out, out_len));
 }
 
 static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, const CK_BYTE *aad,

@@ -11,6 +11,7 @@
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
 #include "module/core/new_template.h"
+#include "module/core/message_param.h"
 #include "module/core/remote.h"
 
 #include <string.h>
@@ -44,9 +45,7 @@ static CK_RV set_iv(struct wrap_param *w, CK_BYTE *iv, CK_ULONG len, CK_ULONG fi
 {
     KM_REQUIRE(iv && len >= 1 && len <= 128, CKR_MECHANISM_PARAM_INVALID);
     if (is_wrap && generator != CKG_NO_GENERATE) {
-        KM_REQUIRE((generator == CKG_GENERATE || generator == CKG_GENERATE_RANDOM) &&
-                       fixed_bits == 0 && (len == 12 || len == 13),
-                   CKR_MECHANISM_PARAM_INVALID);
+        KM_REQUIRE(km_param_is_server_iv(generator, len, fixed_bits), CKR_MECHANISM_PARAM_INVALID);
         w->param->generate_iv = true;
         w->iv = iv;
     }

@@ -7,6 +7,7 @@
  */
 #include "module/core/message_param.h"
 
+#include "common/crypto/mech_param.h"
 #include "common/crypto/symmetric.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
@@ -109,6 +110,12 @@ CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK
 }
 
 /* --- IV generation --- */
+
+bool km_param_is_server_iv(CK_GENERATOR_FUNCTION generator, size_t len, size_t fixed_bits)
+{
+    return (generator == CKG_GENERATE || generator == CKG_GENERATE_RANDOM) && fixed_bits == 0 &&
+           len >= KM_GENERATED_IV_MIN && len <= KM_GENERATED_IV_MAX;
+}
 
 /* Replaces the last `bits` bits of `iv` with those of `source`. */
 static void put_tail(uint8_t *iv, const uint8_t *source, size_t len, size_t bits)

@@ -26,6 +26,9 @@ CK_RV km_message_param_check(const CK_MECHANISM *mechanism);
 CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK_ULONG param_len,
                             struct km_message_param *ret);
 
+/* True if a server can generate this IV of `len` bytes. It must be entirely random. */
+bool km_param_is_server_iv(CK_GENERATOR_FUNCTION generator, size_t len, size_t fixed_bits);
+
 /* Builds the wire mechanism for one message, with its IV and associated data. When encrypting,
  * the IV is generated if the application asked for that. The caller frees `*ret` with
  * kmw__mechanism__free_unpacked. Errors: CKR_KEY_EXHAUSTED if the counter has run out,

@@ -258,40 +258,6 @@ static CK_RV wrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *with
     return rv;
 }
 
-/* The IV has at least 96 random bits, so it is unique and unpredictable (SP 800-38D 8.2.2). */
-static CK_RV wrap_with_new_iv(struct km_backend *backend, struct km_loaded_key *with,
-                              const struct km_mech *mech, const Kmw__Mechanism *param,
-                              const struct km_secret *bytes, uint8_t **ret, size_t *ret_len)
-{
-    Kmw__Mechanism with_iv = *param;
-    uint8_t iv[KM_GENERATED_IV_MAX];
-    uint8_t *text = NULL;
-    uint8_t *both;
-    size_t iv_len = param->iv.len;
-    size_t len = 0;
-    CK_RV rv;
-
-    if (RAND_bytes(iv, (int)iv_len) != 1)
-        return CKR_FUNCTION_FAILED;
-
-    with_iv.iv = (ProtobufCBinaryData){iv_len, iv};
-    rv = run_cipher(backend, with, mech, &with_iv, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
-                    bytes->data, bytes->len, &text, &len);
-    if (rv != CKR_OK)
-        return rv;
-
-    both = malloc(iv_len + len);
-    if (both) {
-        memcpy(both, iv, iv_len);
-        memcpy(both + iv_len, text, len);
-        *ret = both;
-        *ret_len = iv_len + len;
-    }
-
-    free(text);
-    return both ? CKR_OK : CKR_HOST_MEMORY;
-}
-
 static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct km_loaded_key *key,
                   const struct km_mech *mech, const Kmw__Mechanism *param, uint8_t **ret,
                   size_t *ret_len)
@@ -314,8 +280,6 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct
 
     if (rv == CKR_OK && mech->scheme == KM_MS_RSA_AES_WRAP)
         rv = wrap_rsa_aes(backend, with, param, &bytes, ret, ret_len);
-    else if (rv == CKR_OK && param->generate_iv)
-        rv = wrap_with_new_iv(backend, with, mech, param, &bytes, ret, ret_len);
     else if (rv == CKR_OK)
         rv = run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
                         bytes.data, bytes.len, ret, ret_len);

@@ -8,6 +8,7 @@
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
+#include "server/service/generated_iv.h"
 #include "server/service/operations.h"
 #include "server/service/version_select.h"
 
@@ -22,6 +23,10 @@ static enum km_flow use_key(struct km_call *call)
     size_t len = 0;
     struct km_error error = {0};
     enum km_backend_result result;
+    Kmw__Mechanism param;
+
+    KM_STEP(km_iv_generate(call, &param));
+    use.mechanism = &param;
 
     /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
     if (use.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
@@ -33,7 +38,7 @@ static enum km_flow use_key(struct km_call *call)
     while (km_version_try_next(call, result, &error));
 
     KM_STEP(km_version_conclude(call, result, &error));
-    return km_reply_bytes(call, data, len);
+    return km_iv_reply(call, &param, data, len);
 }
 
 /* True if clients should batch operations like this one: it is too short to delay the others in a

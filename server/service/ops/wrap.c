@@ -3,6 +3,7 @@
  * C_WrapKey, C_UnwrapKey and their authenticated forms (PKCS#11 v3.2 5.18.4 to 5.18.7). Wrapping
  * runs on the compute or HSM pool, unwrapping on a thread that may block.
  */
+#include "server/service/generated_iv.h"
 #include "server/service/operations.h"
 #include "server/service/version_select.h"
 #include "server/policy/separation.h"
@@ -45,12 +46,15 @@ static enum km_flow wrap_key(struct km_call *call)
     uint8_t *data = NULL;
     size_t len = 0;
     struct km_error error = {0};
+    Kmw__Mechanism param;
 
-    enum km_backend_result result = backend->ops->wrap(backend, wrapping_key, key, call->mech,
-                                                       call->param, &data, &len, &error);
+    KM_STEP(km_iv_generate(call, &param));
+
+    enum km_backend_result result =
+        backend->ops->wrap(backend, wrapping_key, key, call->mech, &param, &data, &len, &error);
 
     KM_STEP(km_call_backend(call, result, &error));
-    return km_reply_bytes(call, data, len);
+    return km_iv_reply(call, &param, data, len);
 }
 
 static enum km_flow execute_wrap(struct km_call *call)
