@@ -328,6 +328,9 @@ server_libkmserver_la_SOURCES = \
 	server/policy/key_class.h \
 	server/policy/lineage.c \
 	server/policy/lineage.h \
+	server/policy/mech_effects.c \
+	server/policy/mech_effects.def \
+	server/policy/mech_effects.h \
 	server/policy/parser.c \
 	server/policy/parser.h \
 	server/policy/parser_sections.c \

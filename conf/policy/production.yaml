@@ -29,7 +29,7 @@ classes:
     owner: payments team
     purpose: encryption of card numbers
     classification: restricted
-    # Key pairs, because a caller that may encrypt with an AES key can also use it to decrypt.
+    # Key pairs, so that the shop can encrypt without sending card numbers to the cluster.
     algorithms: [rsa-3072]
     rotation: {mode: staged, every: 730d, backup_first: true}
     # A destroyed key is disabled at once, and can be restored until it is erased.

@@ -5,6 +5,8 @@
  */
 #include "server/policy/effect.h"
 
+#include "server/policy/mech_effects.h"
+
 #include <assert.h>
 #include <string.h>
 
@@ -47,6 +49,16 @@ void km_effects_add(struct km_effects *effects, struct km_effect effect)
     effects->items[effects->n++] = effect;
 }
 
+/* These are not implied effects, so a rule must allow each of them. */
+static void add_computable(struct km_effects *effects, const struct km_policy_object *key)
+{
+    uint64_t computable = km_mech_effects(effects->request, key).permissions;
+
+    for (enum km_permission use = KM_PERMISSION_SIGN; use <= KM_PERMISSION_DERIVE; use++)
+        if (computable & KM_PERMISSION_BIT(use))
+            km_effects_add(effects, (struct km_effect){.permission = use, .object = key});
+}
+
 void km_effects_add_action(struct km_effects *effects)
 {
     const struct km_policy_request *request = effects->request;
@@ -60,6 +72,9 @@ void km_effects_add_action(struct km_effects *effects)
     if (request->other)
         km_effects_add(effects,
                        (struct km_effect){.permission = permission, .object = request->other});
+
+    add_computable(effects, request->key);
+    add_computable(effects, request->other);
 }
 
 void km_effects_add_drafts(struct km_effects *effects)

@@ -51,8 +51,9 @@ void km_effects_init(struct km_effects *effects, const struct km_policy_request 
  * of memory, as do the following functions. */
 void km_effects_add(struct km_effects *effects, struct km_effect effect);
 
-/* Adds the permission of the request's action (actions.def), on its keys if it has any. Adds
- * nothing for an action that needs no permission, or needs one only for new objects. */
+/* Adds the permission of the request's action (actions.def), on its keys if it has any, and all
+ * that its mechanism can compute (mech_effects.h). Adds nothing for an action that needs no
+ * permission, or needs one only for new objects. */
 void km_effects_add_action(struct km_effects *effects);
 
 /* Adds the creation of the request's new token objects. */

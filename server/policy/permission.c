@@ -35,6 +35,12 @@ const char *km_permissions_text(uint64_t permissions, char ret[KM_PERMISSIONS_TE
     return ret;
 }
 
+bool km_permission_protects(enum km_permission permission)
+{
+    return permission != KM_PERMISSION_VERIFY && permission != KM_PERMISSION_DECRYPT &&
+           permission != KM_PERMISSION_UNWRAP;
+}
+
 /* The words in the roles column of actions.def. */
 enum {
 #define KM_ROLE_ROW(name, text) name = 1 << KM_ROLE_##name,

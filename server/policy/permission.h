@@ -23,6 +23,10 @@
 /* Writes the names of `permissions`, separated by spaces, and returns `ret`. */
 const char *km_permissions_text(uint64_t permissions, char ret[KM_PERMISSIONS_TEXT_SIZE]);
 
+/* False for verify, decrypt and unwrap, which only process data that was protected earlier (NIST
+ * SP 800-57 part 1, 5.3.5). */
+bool km_permission_protects(enum km_permission permission);
+
 /* Returns the actions that actions.def lets a role perform. No rule can add to them. */
 uint64_t km_role_permissions(enum km_role role);
 

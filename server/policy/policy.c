@@ -10,6 +10,8 @@
 #include "common/pkcs11/secret_object.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
+#include "server/policy/mech_effects.h"
+#include "server/policy/permission.h"
 
 #include <string.h>
 
@@ -43,20 +45,18 @@ static const struct key_usage {
     enum km_action action;
     CK_ATTRIBUTE_TYPE attribute;
     CK_OBJECT_CLASS pair_class; /* the key of a pair that it needs; secret keys also qualify */
-    bool applies_protection;    /* as opposed to processing data that was protected earlier */
     CK_RV wrong_type;
 } usages[] = {
-    {KM_ACTION_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_SIGN_RECOVER, CKA_SIGN_RECOVER, CKO_PRIVATE_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, false, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, false, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_DERIVE, CKA_DERIVE, CKO_PRIVATE_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_WRAP, CKA_WRAP, CKO_PUBLIC_KEY, true, CKR_WRAPPING_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_UNWRAP, CKA_UNWRAP, CKO_PRIVATE_KEY, false, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_ENCAPSULATE, CKA_ENCAPSULATE, CKO_PUBLIC_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_DECAPSULATE, CKA_DECAPSULATE, CKO_PRIVATE_KEY, false,
-     CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_SIGN_RECOVER, CKA_SIGN_RECOVER, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_DERIVE, CKA_DERIVE, CKO_PRIVATE_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_WRAP, CKA_WRAP, CKO_PUBLIC_KEY, CKR_WRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_UNWRAP, CKA_UNWRAP, CKO_PRIVATE_KEY, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_ENCAPSULATE, CKA_ENCAPSULATE, CKO_PUBLIC_KEY, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_DECAPSULATE, CKA_DECAPSULATE, CKO_PRIVATE_KEY, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
 };
 
 const char *km_action_name(enum km_action action)
@@ -194,8 +194,9 @@ static struct km_decision check_officer(const struct km_policy_request *request)
 
 /* --- keys --- */
 
-static struct km_decision check_state(const struct km_policy_object *key, bool applies_protection,
-                                      CK_RV rv)
+/* Decides whether the state of `key` allows an action. A denial has the error `rv`. */
+static struct km_decision check_state(const struct km_policy_object *key,
+                                      enum km_permission permission, CK_RV rv)
 {
     static const char *const reasons[] = {
         [KML__KEY_STATUS__STATE__SUSPENDED] =
@@ -210,7 +211,8 @@ static struct km_decision check_state(const struct km_policy_object *key, bool a
         return KM_DENY(rv, "key-state",
                        "this version is in the pre-activation state until a backup contains it; "
                        "run `keymoot backup`");
-    if (key->state == KML__KEY_STATUS__STATE__ACTIVE || (key->may_process && !applies_protection))
+    if (key->state == KML__KEY_STATUS__STATE__ACTIVE ||
+        (key->may_process && !km_permission_protects(permission)))
         return KM_ALLOW;
     if (key->metadata->is_session)
         return KM_DENY(
@@ -223,13 +225,12 @@ static struct km_decision check_state(const struct km_policy_object *key, bool a
 
 bool km_policy_may_process(const struct km_policy_object *key)
 {
-    return check_state(key, false /* applies_protection */, CKR_KEY_FUNCTION_NOT_PERMITTED).rv ==
-           CKR_OK;
+    return check_state(key, KM_PERMISSION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED).rv == CKR_OK;
 }
 
 static struct km_decision check_usage(const struct km_policy_object *key,
                                       const struct key_usage *usage, const struct km_mech *mech,
-                                      uint64_t now_ms)
+                                      enum km_permission permission, uint64_t now_ms)
 {
     const Kml__Metadata *metadata = key->metadata;
     bool is_right_type =
@@ -248,11 +249,11 @@ static struct km_decision check_usage(const struct km_policy_object *key,
                        "the mechanism is not in the key's CKA_ALLOWED_MECHANISMS");
     if (!km_attr_is_within_dates(km_metadata_value(metadata, CKA_START_DATE),
                                  km_metadata_value(metadata, CKA_END_DATE), now_ms,
-                                 usage->applies_protection))
+                                 km_permission_protects(permission)))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-dates",
                        "today is not within the key's CKA_START_DATE and CKA_END_DATE");
 
-    return check_state(key, usage->applies_protection, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    return check_state(key, permission, CKR_KEY_FUNCTION_NOT_PERMITTED);
 }
 
 /* PKCS#11 v3.2 5.18.4 */
@@ -261,7 +262,7 @@ static struct km_decision check_wrap(const Kml__Metadata *wrapping_key,
 {
     const Kml__Metadata *metadata = target->metadata;
 
-    KM_REQUIRE(check_state(target, true /* applies_protection */, CKR_KEY_NOT_WRAPPABLE));
+    KM_REQUIRE(check_state(target, KM_PERMISSION_EXPORT, CKR_KEY_NOT_WRAPPABLE));
     if (!km_metadata_is_secret_or_private_key(metadata))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "key-type",
                        "only private and secret keys can be wrapped");
@@ -303,7 +304,7 @@ static struct km_decision check_copy(const struct km_policy_object *source,
 {
     const Kml__Metadata *metadata = source->metadata;
 
-    KM_REQUIRE(check_state(source, true /* applies_protection */, CKR_ACTION_PROHIBITED));
+    KM_REQUIRE(check_state(source, KM_PERMISSION_CREATE, CKR_ACTION_PROHIBITED));
     if (!km_metadata_bool(metadata, CKA_COPYABLE, true))
         return KM_DENY(CKR_ACTION_PROHIBITED, "copyable", "the object's CKA_COPYABLE is false");
     if (!metadata->is_session && copy->is_session && km_lineage_is_protected(metadata))
@@ -364,8 +365,10 @@ static struct km_decision check_object(const struct km_policy_request *request)
 
         /* An application that reads a key or secret needs a revoked version to decrypt old data.
          * Revocation is permanent, so refusing that would lose the data. */
-        return check_state(object, object->state < KML__KEY_STATUS__STATE__DEACTIVATED,
-                           CKR_KEY_FUNCTION_NOT_PERMITTED);
+        if (object->state >= KML__KEY_STATUS__STATE__DEACTIVATED)
+            return check_state(object, KM_PERMISSION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED);
+
+        return check_state(object, KM_PERMISSION_EXPORT, CKR_KEY_FUNCTION_NOT_PERMITTED);
 
     default:
         return KM_ALLOW;
@@ -501,17 +504,44 @@ static struct km_decision check_classes(const struct km_document *document,
 
 /* --- the decision --- */
 
+/* Decides whether the keys are fit for the request, if it counts as `permission`. */
+static struct km_decision check_use_as(const struct km_document *document,
+                                       const struct km_policy_request *request,
+                                       enum km_permission permission, uint64_t now_ms)
+{
+    const struct key_usage *usage = usage_of(request->action);
+    bool protects = km_permission_protects(permission);
+
+    KM_REQUIRE(km_transparent_decide_use(request, protects));
+    KM_REQUIRE(check_usage(request->key, usage, request->mech, permission, now_ms));
+    if (request->other)
+        KM_REQUIRE(check_usage(request->other, usage, request->mech, permission, now_ms));
+
+    return km_algorithm_decide_use(document, request, protects, now_ms);
+}
+
+/* A key that may only process old data must not sign by decrypting or verifying. */
+static struct km_decision check_computable(const struct km_document *document,
+                                           const struct km_policy_request *request, uint64_t now_ms)
+{
+    struct km_mech_effects effects = km_mech_effects(request, request->key);
+
+    if (!(effects.required_of_key & KM_PERMISSION_BIT(KM_PERMISSION_SIGN)))
+        return KM_ALLOW;
+
+    struct km_decision decision = check_use_as(document, request, KM_PERMISSION_SIGN, now_ms);
+    decision.advice = effects.advice;
+    return decision;
+}
+
 static struct km_decision check_keys(const struct km_document *document,
                                      const struct km_policy_request *request, uint64_t now_ms)
 {
     const struct key_usage *usage = usage_of(request->action);
 
     if (usage) {
-        KM_REQUIRE(km_transparent_decide_use(request, usage->applies_protection));
-        KM_REQUIRE(check_usage(request->key, usage, request->mech, now_ms));
-        if (request->other)
-            KM_REQUIRE(check_usage(request->other, usage, request->mech, now_ms));
-        KM_REQUIRE(km_algorithm_decide_use(document, request, usage->applies_protection, now_ms));
+        KM_REQUIRE(check_use_as(document, request, km_action_permission(request->action), now_ms));
+        KM_REQUIRE(check_computable(document, request, now_ms));
     }
 
     KM_REQUIRE(km_transparent_decide_object(request));

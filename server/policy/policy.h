@@ -52,6 +52,7 @@ struct km_policy_request {
 
     const struct km_mech *mech;
     const Kmw__Mechanism *param; /* validated */
+    size_t data_len;             /* bytes to sign, verify, encrypt or decrypt */
 
     const struct km_policy_object *key;    /* the key that is used, or the object acted on */
     const struct km_policy_object *other;  /* the second key of a derivation */
@@ -78,6 +79,7 @@ struct km_decision {
 
     const char *reason;  /* denied: cause and remedy (static) */
     const char *subject; /* denied: a name that completes the reason (static), or NULL */
+    const char *advice;  /* denied: why the mechanism counts as that action (static), or NULL */
     bool is_by_document; /* denied by the document, and not by a built-in rule */
     bool needs_pin;      /* allowed only if the request proves the user PIN */
 };

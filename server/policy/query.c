@@ -5,6 +5,7 @@
 #include "server/policy/rules.h"
 
 #include "server/policy/key_class.h"
+#include "server/policy/mech_effects.h"
 #include "server/policy/permission.h"
 
 #include <string.h>
@@ -102,7 +103,13 @@ static struct km_decision deny(const struct km_policy_request *request,
     if (request->n_drafts > 0 && query->permission == KM_PERMISSION_EXPORT)
         reason = "this operation can reveal keys, and the policy denies this identity the action";
 
-    return KM_POLICY_DENY(rv, name_of(rule), reason, km_permission_name(query->permission));
+    struct km_decision denial =
+        KM_POLICY_DENY(rv, name_of(rule), reason, km_permission_name(query->permission));
+    struct km_mech_effects computable = km_mech_effects(request, request->key);
+
+    if (computable.permissions & KM_PERMISSION_BIT(query->permission))
+        denial.advice = computable.advice;
+    return denial;
 }
 
 /* Decides whether the caller may see the request's token object or, without one, its token. */

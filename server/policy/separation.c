@@ -30,6 +30,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "server/policy/lineage.h"
+#include "server/policy/mech_effects.h"
 #include "server/policy/rules.h"
 
 #define TAG_BITS_MIN 96        /* SP 800-38D 5.2.1.2 and appendix C */
@@ -421,14 +422,22 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
 
 /* --- other rules --- */
 
-static struct km_decision check_signature(const struct km_policy_request *request)
+/* A mechanism must not compute what the key's attributes exclude. */
+static struct km_decision check_computable(const struct km_policy_request *request)
 {
-    if (request->mech->scheme != KM_MS_RAW ||
-        km_metadata_bool(request->key->metadata, CKA_DECRYPT, false))
-        return KM_ALLOW;
-    return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
-                   "a raw RSA signature amounts to decryption and requires CKA_DECRYPT; use "
-                   "CKM_RSA_PKCS or CKM_RSA_PKCS_PSS");
+    struct km_mech_effects effects = km_mech_effects(request, request->key);
+    struct km_decision denial = KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
+                                        "this mechanism also requires the key's attribute");
+
+    if ((effects.required_of_key & KM_PERMISSION_BIT(KM_PERMISSION_SIGN)) &&
+        !km_metadata_bool(request->key->metadata, CKA_SIGN, false))
+        denial.subject = "CKA_SIGN";
+    if ((effects.required_of_key & KM_PERMISSION_BIT(KM_PERMISSION_DECRYPT)) &&
+        !km_metadata_bool(request->key->metadata, CKA_DECRYPT, false))
+        denial.subject = "CKA_DECRYPT";
+
+    denial.advice = effects.advice;
+    return denial.subject ? denial : KM_ALLOW;
 }
 
 static struct km_decision check_single_purpose(const struct km_policy_request *request)
@@ -458,7 +467,9 @@ struct km_decision km_separation_decide(enum km_separation_mode mode,
     switch (request->action) {
     case KM_ACTION_SIGN:
     case KM_ACTION_SIGN_RECOVER:
-        return check_signature(request);
+    case KM_ACTION_VERIFY:
+    case KM_ACTION_DECRYPT:
+        return check_computable(request);
     case KM_ACTION_WRAP:
         return apply(check_wrap, mode, request, request->key, CKA_UNWRAP_TEMPLATE);
     case KM_ACTION_UNWRAP:

@@ -122,6 +122,8 @@ enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decisi
                      decision->rule);
     else
         km_error_set(&error, "%s (rule %s)", decision->reason, decision->rule);
+    if (decision->advice)
+        km_error_set(&error, "%s; %s", error.reason, decision->advice);
 
     call->rule = decision->rule;
     call->out.is_policy_denial = decision->is_by_document;

@@ -218,6 +218,7 @@ class Failures(AgentTest):
     def test_a_refusal_has_a_status_except_for_mariadb(self):
         agent = self.set_up_secrets()
         self.keymoot("key", "create", "--label", "key", "--algorithm", "aes-256")
+        self.cluster.apply_policy(POLICY + "  - {id: write-only, who: anyone, forbid: [decrypt]}")
         self.encrypt("key", b"text")
 
         self.cluster.apply_policy(POLICY + "  - {id: no, who: anyone, forbid: [export, encrypt]}")

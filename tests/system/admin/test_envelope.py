@@ -158,6 +158,7 @@ class Encryption(EnvelopeCase):
         rule = "  - {id: no-reading, who: client/app, forbid: [decrypt]}\n"
         self.cluster.apply_policy(TEST_POLICY + rule)
         self.refuse("no-reading", "decrypt", path, status=4)
+        self.encrypt_to("written without decrypt")
 
         self.config = self.cluster.config("officer/officer")
         self.refuse("only clients can use keys", "decrypt", path, status=4)
@@ -165,7 +166,7 @@ class Encryption(EnvelopeCase):
         self.cluster.stop()
         records = self.cluster.servers[0].audit_records()
         uses = [record["op"] for record in records if record["op"].endswith("crypt")]
-        self.assertEqual(uses, ["use.encrypt", "use.decrypt", "use.decrypt"])
+        self.assertEqual(uses, ["use.encrypt", "use.decrypt", "use.decrypt", "use.encrypt"])
 
 
 class HostileFiles(EnvelopeCase):

@@ -8,7 +8,7 @@ import tempfile
 import textwrap
 from pathlib import Path
 
-from fixture import BUILD, ClusterTest
+from fixture import GCM_NEW_IV, BUILD, ClusterTest
 from fixture.environment import SOURCE
 
 EXAMPLES = SOURCE / "conf" / "policy"
@@ -225,7 +225,7 @@ class Online(ClusterTest):
             return json.loads(cluster.run("policy", "explain", "--json", *query))
 
         self.assertEqual(explain("encrypt", "--class", "card")["decision"], "allow")
-        self.assert_ok(user.encrypt(card))
+        self.assert_ok(user.encrypt(card, GCM_NEW_IV))
 
         for explanation, reply, rule in [
             (explain("encrypt"), user.encrypt(plain), "default-deny"),

@@ -5,6 +5,7 @@ import json
 from pathlib import Path
 
 from fixture import READABLE, TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, reference
+from fixture import GCM_NEW_IV
 
 NOT_PERMITTED = "KEY_FUNCTION_NOT_PERMITTED"
 VALUE = bytes(range(32))
@@ -234,7 +235,7 @@ class Classes(ClusterTest):
         shop = self.cluster.connect("client/shop", self.user.token).login()
 
         self.assertEqual([found.id for found in shop.find().objects.objects], [card.id])
-        self.assert_ok(shop.encrypt(card))
+        self.assert_ok(shop.encrypt(card, GCM_NEW_IV))
 
         self.assert_ok(self.user.set(other, LABEL=b"card-2"))
         for reply in (shop.encrypt(other), shop.get(other)):

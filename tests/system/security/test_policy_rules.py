@@ -168,7 +168,8 @@ class Time(ClusterTest):
     def test_hours_and_end_dates(self):
         cluster = self.start_cluster()
         owner = cluster.new_token("web")
-        key = owner.generate_aes(SIGN=True)
+        key = owner.generate_aes(ALLOWED_MECHANISMS=ck.CKM_AES_ECB)
+        _, signing_key = owner.generate_ec()
 
         now = datetime.datetime.now(datetime.timezone.utc)
         end = (now + datetime.timedelta(hours=3)).strftime("%Y-%m-%dT%H:%M:%SZ")
@@ -185,9 +186,9 @@ class Time(ClusterTest):
         cluster.restart()
         web = cluster.connect("client/web", owner.token).login()
         self.assert_ok(web.encrypt(key))
-        self.assert_ok(web.sign(key, mechanism("AES_CMAC")))
+        self.assert_ok(web.sign(signing_key))
 
         clock.set_offset(4 * HOUR)
         wait_until(lambda: not is_ok(web.encrypt(key)), "the server has the new time")
         self.assert_refused(web.encrypt(key), NOT_PERMITTED, "(rule default-deny)")
-        self.assert_refused(web.sign(key, mechanism("AES_CMAC")), NOT_PERMITTED, "default-deny")
+        self.assert_refused(web.sign(signing_key), NOT_PERMITTED, "default-deny")

@@ -23,7 +23,7 @@ class RateLimits(ClusterTest):
     def start(self, *limits):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()
-        self.key = self.user.generate_aes()
+        self.key = self.user.generate_aes(ALLOWED_MECHANISMS=ck.CKM_AES_ECB)
         self.apply(*limits)
 
     def apply(self, *limits):
