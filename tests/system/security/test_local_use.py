@@ -82,7 +82,9 @@ class LocalUse(ClusterTest):
 
     def test_the_policy_decides(self):
         self.start()
-        key = self.data_key()
+
+        # Only with ECB alone does neither direction compute the other.
+        key = self.data_key(ALLOWED_MECHANISMS=ck.CKM_AES_ECB)
         cases = {
             lifetime("5m"): (300_000, True, True),
             lifetime("off"): None,
@@ -102,10 +104,10 @@ class LocalUse(ClusterTest):
 
         for policy, expected in cases.items():
             self.apply(policy)
-            self.assertEqual(self.ask(key), expected, policy)
+            self.assertEqual(self.ask(key, ck.CKM_AES_ECB), expected, policy)
 
         self.assert_ok(self.cluster.officer(self.user.token).call(token_set={"is_strict": True}))
-        self.assertIsNone(self.ask(key))
+        self.assertIsNone(self.ask(key, ck.CKM_AES_ECB))
 
         n_granted = sum(expected is not None for expected in cases.values())
         self.assertEqual(len(self.audited("object.export")), n_granted)

@@ -69,12 +69,14 @@ class Search(Case):
         for key in keys:
             self.assert_ok(self.officer.set_state("KEY_ACTIVE", key))
 
+        # check_only_processes() shows that no other function achieves anything.
+        readers = {f"only-{use}": clients[f"only-{use}"] for use in BACKWARD}
         for state in ("KEY_SUSPENDED", "KEY_DEACTIVATED", "KEY_COMPROMISED"):
             for key in keys:
                 self.assert_ok(self.officer.set_state(state, key, may_process=True))
             for target in targets:
                 self.check_only_processes(target)
-                self.check_grants(target, clients)
+                self.check_grants(target, readers)
             self.assertIn(("decrypt", "decrypt", "CTR"), targets[0].search(self.user))
 
     def test_no_action_yields_another_with_built_in_keys(self):
