@@ -92,9 +92,43 @@ CK_RV km_attr_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type, c
     return km_fail_rv(error, rv, "attribute 0x%lx %s", type, problem);
 }
 
-size_t km_attr_default(const struct km_attr_row *row, uint8_t ret[8])
+static int default_of(const struct km_attr_row *row, const Kmw__Template *template,
+                      bool is_unwrapped)
 {
-    km_attr_put_u64(ret, (uint64_t)row->init);
+    Kmw__Attr *const *attrs = template->attrs;
+    size_t n = template->n_attrs;
+
+    /* Java's SunPKCS11 creates secret session keys without these attributes, and reads them. */
+    bool is_readable = row->classes == KM_AC_SECRET && !km_attr_bool(attrs, n, CKA_TOKEN, false);
+
+    switch (row->type) {
+    case CKA_SENSITIVE:
+        return row->init && !is_readable;
+    case CKA_EXTRACTABLE:
+        return row->init || is_readable || is_unwrapped; /* PKCS#11 v3.2 5.18.5 */
+
+    /* Give a wrapping key no other use, which would keep it from wrapping sensitive keys. */
+    case CKA_ENCRYPT:
+    case CKA_DECRYPT:
+    case CKA_SIGN:
+    case CKA_SIGN_RECOVER:
+    case CKA_VERIFY:
+    case CKA_VERIFY_RECOVER:
+    case CKA_DERIVE:
+    case CKA_ENCAPSULATE:
+    case CKA_DECAPSULATE:
+        return row->init && !km_attr_bool(attrs, n, CKA_WRAP, false) &&
+               !km_attr_bool(attrs, n, CKA_UNWRAP, false);
+
+    default:
+        return row->init;
+    }
+}
+
+size_t km_attr_default(const struct km_attr_row *row, const Kmw__Template *template,
+                       bool is_unwrapped, uint8_t ret[8])
+{
+    km_attr_put_u64(ret, (uint64_t)default_of(row, template, is_unwrapped));
     if (row->kind == KM_ATTR_BOOL)
         return 1;
 

@@ -101,8 +101,10 @@ CK_RV km_attr_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type, c
 /* Returns the whole table, which has `*ret_n` rows. */
 const struct km_attr_row *km_attr_rows(size_t *ret_n);
 
-/* Writes the default of a row that has one to `ret`, in wire form, and returns its length. */
-size_t km_attr_default(const struct km_attr_row *row, uint8_t ret[8]);
+/* Writes the default of a row that has one to `ret`, in wire form, and returns its length.
+ * `template` is that of the new object, and `is_unwrapped` says that C_UnwrapKey makes it. */
+size_t km_attr_default(const struct km_attr_row *row, const Kmw__Template *template,
+                       bool is_unwrapped, uint8_t ret[8]);
 
 /* True if the untrusted `value` is well-formed for the attribute's kind: the right length, a
  * boolean of 0 or 1, a valid date. Nested templates are not examined. */

@@ -83,12 +83,21 @@ static CK_RV move_to_token(struct km_session *session, Kmw__Object *created, boo
     return rv;
 }
 
+static bool given_or_default(const Kmw__Template *template, CK_ATTRIBUTE_TYPE type)
+{
+    const struct km_attr_row *row = km_attr_row(type, CKO_SECRET_KEY, KM_KEY_TYPE_ANY);
+    uint8_t value[8];
+
+    km_attr_default(row, template, false /* is_unwrapped */, value);
+    return km_attr_bool(template->attrs, template->n_attrs, type, value[0]);
+}
+
 static CK_RV encapsulate(struct km_session *session, const struct km_input_key *kem_key,
                          Kmw__Mechanism *param, Kmw__Template *template, bool is_on_token,
                          CK_BYTE *out, CK_ULONG *out_len, CK_OBJECT_HANDLE *ret)
 {
-    bool is_sensitive = km_attr_bool(template->attrs, template->n_attrs, CKA_SENSITIVE, true);
-    bool is_extractable = km_attr_bool(template->attrs, template->n_attrs, CKA_EXTRACTABLE, false);
+    bool is_sensitive = given_or_default(template, CKA_SENSITIVE);
+    bool is_extractable = given_or_default(template, CKA_EXTRACTABLE);
     Kmw__KeyEncapsulate op = KMW__KEY_ENCAPSULATE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;

@@ -147,7 +147,7 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
 
 /* Adds the default values, and checks that the required attributes are present. */
 static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
-                  struct km_error *error)
+                  const Kmw__Template *template, struct km_error *error)
 {
     uint8_t value[8];
     const struct km_attr_row *rows;
@@ -163,7 +163,8 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
         REQUIRE_ATTR(!(row->flags & KM_AF_REQUIRED), CKR_TEMPLATE_INCOMPLETE, row->type,
                      KM_ATTR_IS_MISSING);
         if (row->init >= 0)
-            KM_TRY(put_object(object, row->type, value, km_attr_default(row, value)));
+            KM_TRY(put_object(object, row->type, value,
+                              km_attr_default(row, template, false /* is_unwrapped */, value)));
     }
 
     return CKR_OK;
@@ -293,7 +294,7 @@ static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_
 
     KM_TRY(check_types(class, subtype, error));
     KM_TRY(apply(object, class, subtype, template, KM_AF_CREATE, is_so, error));
-    KM_TRY(fill(object, class, subtype, error));
+    KM_TRY(fill(object, class, subtype, template, error));
     KM_TRY(check(object, error));
     KM_TRY(put_new_id(object));
     object->version = 1;

@@ -150,13 +150,9 @@ static CK_RV take_attr(struct builder *builder, const Kmw__Attr *attr)
     return CKR_OK;
 }
 
-/* Checks for required attributes and adds the defaults from attr.def. A wrapping key gets no
- * other usage by default, because a key that can also decrypt may not wrap sensitive keys
- * (policy/separation.c). */
-static CK_RV add_defaults(struct builder *builder)
+/* Checks for required attributes and adds the defaults from attr.def. */
+static CK_RV add_defaults(struct builder *builder, const Kmw__Template *template)
 {
-    bool is_wrapping = km_metadata_bool(builder->metadata, CKA_WRAP, false) ||
-                       km_metadata_bool(builder->metadata, CKA_UNWRAP, false);
     const struct km_attr_row *rows;
     size_t n;
 
@@ -175,13 +171,7 @@ static CK_RV add_defaults(struct builder *builder)
         if (row->init < 0)
             continue;
 
-        size_t len = km_attr_default(row, value);
-        if (builder->phase == KM_PHASE_UNWRAP &&
-            row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
-            value[0] = CK_TRUE;
-        if (is_wrapping &&
-            (km_lineage_usage_of_attr(row->type) & ~(KM_USAGE_WRAP | KM_USAGE_UNWRAP)) != 0)
-            value[0] = CK_FALSE;
+        size_t len = km_attr_default(row, template, builder->phase == KM_PHASE_UNWRAP, value);
         if (km_metadata_put(builder->metadata, row->type, value, len) != KM_OK)
             return no_memory(builder->error);
     }
@@ -213,8 +203,7 @@ void km_template_read_flags(Kml__Metadata *metadata)
     metadata->is_private = km_metadata_bool(metadata, CKA_PRIVATE, true);
 }
 
-/* Adds the attributes that record how a key came to exist. attr.def explains why session secret
- * keys are readable by default. */
+/* Adds the attributes that record how a key came to exist. */
 static CK_RV add_origin(struct builder *builder, const struct km_mech *mech)
 {
     Kml__Metadata *metadata = builder->metadata;
@@ -226,19 +215,14 @@ static CK_RV add_origin(struct builder *builder, const struct km_mech *mech)
         [KM_PHASE_ADOPT] = KML__LINEAGE__ORIGIN__ADOPTED,
     };
     bool is_generated = builder->phase == KM_PHASE_GENERATE;
-    bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, !metadata->is_session);
-    bool is_extractable = km_metadata_bool(
-        metadata, CKA_EXTRACTABLE, metadata->is_session || builder->phase == KM_PHASE_UNWRAP);
+    bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, false);
+    bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, true);
     bool has_secret = km_metadata_is_secret_or_private_key(metadata);
     enum km_err err = km_metadata_put_bool(metadata, CKA_LOCAL, is_generated);
 
     if (err == KM_OK)
         err = km_metadata_put_ulong(metadata, CKA_KEY_GEN_MECHANISM,
                                     is_generated ? mech->type : CK_UNAVAILABLE_INFORMATION);
-    if (err == KM_OK && has_secret)
-        err = km_metadata_put_bool(metadata, CKA_SENSITIVE, is_sensitive);
-    if (err == KM_OK && has_secret)
-        err = km_metadata_put_bool(metadata, CKA_EXTRACTABLE, is_extractable);
     if (err == KM_OK && has_secret)
         err = km_metadata_put_bool(metadata, CKA_ALWAYS_SENSITIVE, is_generated && is_sensitive);
     if (err == KM_OK && has_secret)
@@ -557,7 +541,7 @@ CK_RV km_template_new(const Kmw__Template *template, enum km_template_phase phas
     for (size_t i = 0; i < template->n_attrs && rv == CKR_OK; i++)
         rv = take_attr(&builder, template->attrs[i]);
     if (rv == CKR_OK)
-        rv = add_defaults(&builder);
+        rv = add_defaults(&builder, template);
 
     km_template_read_flags(builder.metadata);
     if (rv == CKR_OK && is_key(builder.metadata->class_))
