@@ -8,6 +8,7 @@
 #include "server/store/store_members.h"
 
 #include "server/store/store_bytes.h"
+#include "common/wire/wire.pb-c.h"
 #include "server/store/store_state.h"
 
 #include <stdlib.h>
@@ -203,6 +204,16 @@ bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *bod
     return true;
 }
 
+static bool notice_names(ProtobufCBinaryData packed, const Kml__ServerRecord *server)
+{
+    Kmw__Revocation *notice = kmw__revocation__unpack(&km_xallocator, packed.len, packed.data);
+    bool is_match = notice && strcmp(notice->name, server->name) == 0 &&
+                    km_bytes_cmp(notice->tls_keys, server->tls_keys) == 0;
+
+    kmw__revocation__free_unpacked(notice, &km_xallocator);
+    return is_match;
+}
+
 bool km_apply_server_notice(struct km_state *state, const Kml__ServerNotice *body,
                             struct km_outcome *ret)
 {
@@ -212,6 +223,13 @@ bool km_apply_server_notice(struct km_state *state, const Kml__ServerNotice *bod
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no removed server has this id");
     if (body->notice.len > KM_NOTICE_MAX)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "a revocation notice must not exceed 16 KiB");
+
+    /* A notice needs no approval, so it must say only what the approved removal decided. */
+    if (!notice_names(body->notice, old))
+        return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                         "the notice does not have the name and keys of the removed server %s; "
+                         "repeat `keymoot cluster remove`",
+                         old->name);
     if (old->notice.len > 0)
         return true;
 
