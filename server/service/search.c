@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Searches a token. The store matches plain attributes; this file applies the policy, compares
- * sealed data values, and bounds the size of a page. Runs on a thread that may block.
+ * Searches a token. The store matches plain attributes; this file applies the policy and bounds the
+ * size of a page. A sealed value never matches, because that would confirm a guess without the
+ * approvals, limits and audit record of an export. Runs on a thread that may block.
  */
 #include "server/service/search.h"
 
@@ -13,14 +14,12 @@
 #include "server/service/resolve.h"
 #include "server/service/service_private.h"
 
-#include <openssl/crypto.h>
 #include <string.h>
 
 struct query {
     Kml__Attr storage[KM_ATTRS_MAX];
     Kml__Attr *attrs[KM_ATTRS_MAX]; /* what the store matches */
     size_t n_attrs;
-    const ProtobufCBinaryData *value; /* CKA_VALUE, if it may be sealed; otherwise NULL */
     size_t max;
     bool has_only_keys;
     bool names_object; /* the template has an attribute that differs between versions */
@@ -41,20 +40,11 @@ enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
     return KM_FLOW_CONTINUE;
 }
 
-static void build_query(const struct km_call *call, const Kmw__Template *template,
-                        struct query *query)
+static void build_query(const Kmw__Template *template, struct query *query)
 {
-    bool may_be_sealed = km_call_is_user(call) && km_attr_ulong(template->attrs, template->n_attrs,
-                                                                CKA_CLASS, CKO_DATA) == CKO_DATA;
-
     for (size_t i = 0; i < template->n_attrs; i++) {
         const Kmw__Attr *wanted = template->attrs[i];
         Kml__Attr *attr = &query->storage[i];
-
-        if (may_be_sealed && !query->value && wanted->type == CKA_VALUE && wanted->value.len > 0) {
-            query->value = &wanted->value;
-            continue;
-        }
 
         query->names_object |= wanted->type == CKA_ID || wanted->type == CKA_UNIQUE_ID;
 
@@ -63,26 +53,6 @@ static void build_query(const struct km_call *call, const Kmw__Template *templat
         attr->value = wanted->value;
         query->attrs[query->n_attrs++] = attr;
     }
-}
-
-static bool has_sealed_value(struct km_call *call, const struct km_object *object,
-                             const ProtobufCBinaryData *value, struct km_arena *scratch)
-{
-    struct km_error error = {0};
-    struct km_backend *backend = call->service->backend;
-    Kml__Object record = km_object_record(object);
-    struct km_secret packed = KM_SECRET_EMPTY;
-
-    if (backend->ops->reveal(backend, &record, &packed, &error) != KM_BE_OK)
-        return false;
-
-    Kmw__Template *secrets = kmw__template__unpack(&scratch->allocator, packed.len, packed.data);
-    km_secret_free(&packed);
-
-    const Kmw__Attr *sealed =
-        secrets ? km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE) : NULL;
-    return sealed && sealed->value.len == value->len &&
-           CRYPTO_memcmp(sealed->value.data, value->data, value->len) == 0;
 }
 
 /* False if the object that applications find in place of `object` has been destroyed. */
@@ -120,8 +90,7 @@ static bool is_version_found(const struct km_call *call, const struct query *que
 }
 
 static bool is_match(struct km_call *call, const struct query *query,
-                     const struct km_object *object, const Kml__Metadata *metadata,
-                     struct km_arena *scratch)
+                     const struct km_object *object, const Kml__Metadata *metadata)
 {
     const struct km_policy_object policy_object = km_policy_object_of(call, object, metadata);
 
@@ -134,18 +103,7 @@ static bool is_match(struct km_call *call, const struct query *query,
 
     struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &policy_object};
     km_call_consult_trial(call, &request);
-
-    if (!query->value)
-        return true;
-    if (object->class != CKO_DATA || object->seal_len == 0)
-        return km_attr_is(km_metadata_find(metadata, CKA_VALUE), query->value);
-
-    /* A search would confirm a guess without an audit record or an approval. */
-    if (km_metadata_is_named_secret(metadata))
-        return false;
-
-    return km_call_may(call, KM_ACTION_OBJECT_EXPORT, &policy_object) &&
-           has_sealed_value(call, object, query->value, scratch);
+    return true;
 }
 
 /* Takes the reference. A candidate that is not added leaves nothing in the call's memory. */
@@ -158,7 +116,7 @@ static enum km_flow consider(struct km_call *call, const struct query *query,
     const Kml__Metadata *metadata =
         kml__metadata__unpack(&scratch.allocator, object->metadata_len, object->metadata);
     bool is_decoded = metadata != NULL;
-    bool matches = is_decoded && is_match(call, query, object, metadata, &scratch);
+    bool matches = is_decoded && is_match(call, query, object, metadata);
 
     km_arena_fini(&scratch);
 
@@ -227,6 +185,6 @@ enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
         call->in->op_case == KMW__REQUEST__OP_KEY_LIST &&
         !(template && km_attr_find(template->attrs, template->n_attrs, CKA_CLASS));
     if (template)
-        build_query(call, template, &query);
+        build_query(template, &query);
     return scan(call, &query, after->len > 0 ? after->data : NULL, ret);
 }
