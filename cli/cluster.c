@@ -263,13 +263,14 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
     return code;
 }
 
-static enum cli_exit try_list_tokens(struct km_client *client, Kmw__Reply **ret,
-                                     struct km_error *error)
+static enum cli_exit try_list_tokens(struct km_client *client, const char *wanted_label,
+                                     Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
+    list.wanted_label = (char *)(uintptr_t)wanted_label;
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
 
@@ -290,7 +291,7 @@ static enum cli_exit try_list_tokens(struct km_client *client, Kmw__Reply **ret,
 enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret)
 {
     struct km_error error = {0};
-    enum cli_exit code = try_list_tokens(client, ret, &error);
+    enum cli_exit code = try_list_tokens(client, "", ret, &error);
 
     return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
 }
@@ -302,7 +303,7 @@ enum cli_exit cluster_try_find_token(struct km_client *client, const char *label
     Kmw__Reply *reply = NULL;
     size_t n = 0;
 
-    enum cli_exit code = try_list_tokens(client, &reply, error);
+    enum cli_exit code = try_list_tokens(client, label, &reply, error);
     if (code != CLI_OK)
         return code;
 

@@ -422,6 +422,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/last_use.h \
 	server/service/master_keys.c \
 	server/service/master_keys.h \
+	server/service/omission.c \
+	server/service/omission.h \
 	server/service/op_table.h \
 	server/service/operations.h \
 	server/service/ops/admin.c \

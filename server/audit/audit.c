@@ -389,7 +389,8 @@ static bool has_budget(const struct km_audit_event *event)
     if (event->budget != KM_AUDIT_BUDGET_REFUSALS)
         return event->budget != KM_AUDIT_BUDGET_NONE;
 
-    return event->rv != 0 || (event->outcome && strcmp(event->outcome, "answer"));
+    return event->rv != 0 || event->is_denied ||
+           (event->outcome && strcmp(event->outcome, "answer"));
 }
 
 /* Returns true if an event that has a budget is only counted. Called with the lock held. */

@@ -124,12 +124,16 @@ static struct km_decision check_visible(const struct km_document *document,
     const struct km_rule *rule = km_document_decide_visibility(document, &query);
     if (allows(rule))
         return allow_by(rule);
-    if (query.class)
-        return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, name_of(rule),
-                              "the policy allows this identity no action on the object", NULL);
 
-    return KM_POLICY_DENY(CKR_TOKEN_NOT_PRESENT, name_of(rule),
-                          "there is no such token for this identity", NULL);
+    struct km_decision denial = KM_POLICY_DENY(CKR_TOKEN_NOT_PRESENT, name_of(rule),
+                                               "there is no such token for this identity", NULL);
+    if (query.class)
+        denial = KM_POLICY_DENY(CKR_ACTION_PROHIBITED, name_of(rule),
+                                "the policy allows this identity no action on the object", NULL);
+
+    query.is_anywhere_anytime = true;
+    denial.has_allow_rule = km_document_decide_visibility(document, &query) != NULL;
+    return denial;
 }
 
 struct km_decision km_rules_decide(const struct km_document *document,

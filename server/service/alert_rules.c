@@ -65,7 +65,8 @@ enum km_flow km_alerts_check_block(struct km_call *call)
 /* True for a denial by the document or because of the role. */
 static bool is_denial(const struct km_call *call)
 {
-    return (call->out.is_policy_denial && !call->is_pending) || call->out.is_wrong_role;
+    return (call->out.is_policy_denial && !call->is_pending) || call->out.is_wrong_role ||
+           call->is_denied_by_omission;
 }
 
 /* Returns the token that the request is about, even if the policy hides it, or NULL. */

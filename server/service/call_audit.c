@@ -115,6 +115,9 @@ static void add_named_keys(struct record *record, const struct km_call *call)
 
         add_object(record, "key", id, key ? key : hidden_object(call, id), NULL);
     }
+
+    if (record->event.n_objects == 0 && call->hidden_object)
+        add_object(record, "key", &call->hidden_object->id, call->hidden_object, NULL);
 }
 
 static bool has_object(const struct record *record, const ProtobufCBinaryData *id)
@@ -190,7 +193,7 @@ static void describe(const struct km_call *call, struct record *ret)
     event->program = call->in->program;
     event->uid = call->in->uid;
 
-    if (call->has_token)
+    if (call->has_token || call->is_token_hidden)
         event->token = call->token.id;
     else if ((call->row->flags & KM_ROW_TOKEN) && call->in->token.len == KM_ID_LEN)
         event->token = call->in->token.data;
@@ -289,7 +292,7 @@ static enum km_audit_budget budget_of(const struct km_call *call)
     char rule[KM_NAME_MAX + 1];
 
     /* Rate limits count neither replays nor all of the requests that are not audited. */
-    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK)
+    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK && !call->rule)
         return call->is_replay || !call->is_audited || call->action == KM_ACTION_AUDIT_READ
                    ? KM_AUDIT_BUDGET_READS
                    : KM_AUDIT_BUDGET_NONE;

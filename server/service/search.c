@@ -23,6 +23,7 @@ struct query {
     size_t max;
     bool has_only_keys;
     bool names_object; /* the template has an attribute that differs between versions */
+    bool has_label;
 };
 
 enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
@@ -47,6 +48,7 @@ static void build_query(const Kmw__Template *template, struct query *query)
         Kml__Attr *attr = &query->storage[i];
 
         query->names_object |= wanted->type == CKA_ID || wanted->type == CKA_UNIQUE_ID;
+        query->has_label |= wanted->type == CKA_LABEL;
 
         kml__attr__init(attr);
         attr->type = wanted->type;
@@ -90,7 +92,8 @@ static bool is_version_found(const struct km_call *call, const struct query *que
 }
 
 static bool is_match(struct km_call *call, const struct query *query,
-                     const struct km_object *object, const Kml__Metadata *metadata)
+                     const struct km_object *object, const Kml__Metadata *metadata,
+                     struct km_omission *omission)
 {
     const struct km_policy_object policy_object = km_policy_object_of(call, object, metadata);
 
@@ -98,10 +101,11 @@ static bool is_match(struct km_call *call, const struct query *query,
         return false;
     if (!is_version_found(call, query, object, &policy_object))
         return false;
-    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &policy_object))
-        return false;
 
     struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &policy_object};
+    if (!km_omission_check(call, omission, &request, query->names_object || query->has_label))
+        return false;
+
     km_call_consult_trial(call, &request);
     return true;
 }
@@ -116,7 +120,7 @@ static enum km_flow consider(struct km_call *call, const struct query *query,
     const Kml__Metadata *metadata =
         kml__metadata__unpack(&scratch.allocator, object->metadata_len, object->metadata);
     bool is_decoded = metadata != NULL;
-    bool matches = is_decoded && is_match(call, query, object, metadata);
+    bool matches = is_decoded && is_match(call, query, object, metadata, &page->omission);
 
     km_arena_fini(&scratch);
 
@@ -186,5 +190,7 @@ enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
         !(template && km_attr_find(template->attrs, template->n_attrs, CKA_CLASS));
     if (template)
         build_query(template, &query);
-    return scan(call, &query, after->len > 0 ? after->data : NULL, ret);
+
+    KM_STEP(scan(call, &query, after->len > 0 ? after->data : NULL, ret));
+    return km_omission_report(call, &ret->omission, ret->n_objects == 0 && after->len == 0);
 }

@@ -7,6 +7,7 @@
 
 #include "common/client/client.h"
 #include "server/service/call.h"
+#include "server/service/omission.h"
 
 /* A page ends with the object that brings its total metadata to this many bytes. */
 #define KM_PAGE_BYTES (512u * 1024)
@@ -17,6 +18,7 @@ struct km_page {
     size_t n_objects;
     size_t bytes;
     bool has_more; /* continue after the last object */
+    struct km_omission omission;
 };
 
 /* Appends `object` to a page of at most `max` objects, or sets `has_more` if the page is full.

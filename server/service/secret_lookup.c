@@ -71,6 +71,26 @@ static uint32_t select_version(const struct km_call *call, const Kmw__Key *key,
                                                             : secret->last_existing;
 }
 
+enum km_flow km_named_secret_require_visible(struct km_call *call,
+                                             const struct km_resolved_object *version,
+                                             CK_RV invalid)
+{
+    if (!version->stored)
+        return km_named_secret_refuse_missing(call, invalid);
+
+    struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE,
+                                        .key = &version->policy_object};
+    struct km_decision decision = km_call_decide(call, &request);
+    if (decision.rv == CKR_OK)
+        return KM_FLOW_CONTINUE;
+
+    /* Names can be guessed, so the reply does not tell a hidden secret from a missing one. */
+    call->rule = decision.rule;
+    call->hidden_object = version->policy_object.metadata;
+    call->is_denied_by_omission = decision.is_by_document;
+    return km_named_secret_refuse_missing(call, invalid);
+}
+
 enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, CK_RV invalid,
                                      struct km_resolved_object *ret)
 {
@@ -83,15 +103,5 @@ enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, 
 
     KM_STEP(km_named_secret_lookup(call, key->secret, &secret));
     KM_STEP(km_resolve_version(call, secret.id, select_version(call, key, &secret), ret));
-    if (!ret->stored)
-        return km_named_secret_refuse_missing(call, invalid);
-
-    struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &ret->policy_object};
-    struct km_decision decision = km_call_decide(call, &request);
-    if (decision.rv == CKR_OK)
-        return KM_FLOW_CONTINUE;
-
-    /* Names can be guessed, so only the audit log tells a hidden secret from a missing one. */
-    call->rule = decision.rule;
-    return km_named_secret_refuse_missing(call, invalid);
+    return km_named_secret_require_visible(call, ret, invalid);
 }

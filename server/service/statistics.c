@@ -96,7 +96,7 @@ static enum outcome outcome_of(const struct km_call *call)
 {
     if (call->out.verdict != KMW__REPLY__VERDICT__ANSWER)
         return RETRY;
-    if (call->out.rv == CKR_OK)
+    if (call->out.rv == CKR_OK && !call->is_denied_by_omission)
         return SUCCESS;
     return call->rule ? DENIED : ERROR;
 }

@@ -83,8 +83,7 @@ static enum km_flow choose_format(struct km_call *call, struct put *put)
     if (!call->in->secret_put->rotates)
         return KM_FLOW_CONTINUE;
 
-    if (!put->previous.stored || !km_call_may(call, KM_ACTION_OBJECT_SEE, previous))
-        return km_named_secret_refuse_missing(call, CKR_OBJECT_HANDLE_INVALID);
+    KM_STEP(km_named_secret_require_visible(call, &put->previous, CKR_OBJECT_HANDLE_INVALID));
 
     const ProtobufCBinaryData *packed = km_metadata_value(previous->metadata, CKA_KEYMOOT_FORMAT);
     if (!packed)

@@ -9,6 +9,7 @@
 #include "common/util/sanitize.h"
 #include "server/backend/router.h"
 #include "server/policy/algorithm.h"
+#include "server/service/omission.h"
 #include "server/service/operations.h"
 #include "server/service/ops/login.h"
 
@@ -192,6 +193,8 @@ static bool may_create_token(const struct km_call *call)
 
 static enum km_flow execute_list(struct km_call *call)
 {
+    const char *wanted = call->in->token_list->wanted_label;
+    struct km_omission omission = {0};
     struct km_token *tokens = NULL;
     size_t n = 0;
 
@@ -207,7 +210,10 @@ static enum km_flow execute_list(struct km_call *call)
     out->tokens = list;
 
     for (size_t i = 0; i < n; i++) {
-        if (!is_visible(call, &tokens[i]))
+        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+        bool is_named = wanted[0] != '\0' && strcmp(wanted, tokens[i].label) == 0;
+
+        if (!km_omission_check(call, &omission, &request, is_named))
             continue;
 
         put_info(call, &tokens[i], &infos[out->n_tokens]);
@@ -218,6 +224,11 @@ static enum km_flow execute_list(struct km_call *call)
 
     if (may_create_token(call))
         out->free_slot = km_store_free_slot(call->service->store);
+
+    /* A new application that is offered a free slot has not been refused. */
+    bool is_empty = out->n_tokens == 0 && out->free_slot == 0;
+    KM_STEP(
+        km_omission_report(call, &omission, is_empty || omission.interest == KM_INTEREST_NAMED));
 
     struct km_backend *backend = call->service->backend;
     bool hsm_mechanisms = call->in->token_list->hsm_mechanisms;
