@@ -342,6 +342,7 @@ server_libkmserver_la_SOURCES = \
 	server/policy/policy.c \
 	server/policy/policy.h \
 	server/policy/query.c \
+	server/policy/requirements.c \
 	server/policy/rotation.c \
 	server/policy/rotation.h \
 	server/policy/rule_index.c \

@@ -21,6 +21,8 @@ classes:
     owner: web team
     purpose: TLS server keys
     classification: confidential
+    # No private key has ever been outside the cluster, and a label names one key.
+    require: {generated: true, sensitive: true, unique: true}
     # The cluster prepares a version, and the deployment job certifies and promotes it.
     rotation: {mode: staged, every: 365d}
   cardholder:
@@ -29,6 +31,8 @@ classes:
     owner: payments team
     purpose: encryption of card numbers
     classification: restricted
+    # Nobody can substitute a key of their own for a card key.
+    require: {generated: true, sensitive: true, unique: true}
     # Key pairs, so that the shop can encrypt without sending card numbers to the cluster.
     algorithms: [rsa-3072]
     rotation: {mode: staged, every: 730d, backup_first: true}
@@ -41,10 +45,10 @@ rules:
   - {id: operators, who: operator/*, allow: all}
   - {id: auditors, who: auditor/*, allow: all}
 
-  # The web servers can only sign. The deployment job manages their keys.
+  # The web servers can only sign. The deployment job manages their keys and imports certificates.
   - {id: web-sign, who: web, allow: [sign], class: tls, from: [192.0.2.0/24]}
   - {id: web-deploy, who: client/deploy, token: web,
-     allow: [create, modify, rotate, revoke, destroy, sign]}
+     allow: [create, import, modify, rotate, revoke, destroy, sign]}
 
   # The shop stores card numbers, but only the settlement job reads them. The shop gets the
   # public key, and encrypts with RSA-OAEP on its own machine.
@@ -111,6 +115,7 @@ tests:
      at: 2030-01-07T10:00:00Z, expect: allow, rule: settlement}
   - {who: client/forensics, action: decrypt, token: pay, class: cardholder, at: 2030-01-16,
      expect: deny}
+  - {who: client/pay-admin, action: import, token: pay, class: cardholder, expect: deny}
   - {who: client/pay-admin, action: destroy, token: pay, class: cardholder, expect: approval}
   - {who: client/deploy, action: export, token: web, class: tls, expect: deny, rule: no-export}
   - {who: officer/ana, action: policy, expect: approval, rule: two-officers}

@@ -101,6 +101,8 @@ size_t km_query_expand(struct km_query query, enum km_role role,
         query.permission = KM_PERMISSION_DESTROY;
     else if (query.permission == KM_PERMISSION_DESTROY && role == KM_ROLE_OFFICER)
         query.permission = KM_PERMISSION_DELETE_TOKEN;
+    else if (query.permission == KM_PERMISSION_IMPORT)
+        query.permission = KM_PERMISSION_CREATE;
     else
         return 1;
 

@@ -103,6 +103,13 @@ struct km_rotation_settings {
     bool needs_backup; /* a new version cannot be used until a backup contains it */
 };
 
+/* What a class demands of its new token keys. */
+struct km_key_requirements {
+    bool is_generated;
+    bool is_sensitive; /* also unextractable and private */
+    bool is_unique;    /* in its label and CKA_ID */
+};
+
 /* An entry of `classes`. A new object gets the first class that it matches, and keeps it. */
 struct km_key_class {
     const char *name;
@@ -112,6 +119,7 @@ struct km_key_class {
     const char *purpose;
     const char *classification;
     struct km_patterns algorithms; /* further limits the document's algorithms; empty: does not */
+    struct km_key_requirements require;
     struct km_rotation_settings rotation;
     uint64_t destruction_wait_ms; /* 0: objects are erased at once */
     struct km_position position;

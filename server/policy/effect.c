@@ -5,6 +5,7 @@
  */
 #include "server/policy/effect.h"
 
+#include "server/policy/lineage.h"
 #include "server/policy/mech_effects.h"
 
 #include <assert.h>
@@ -65,6 +66,7 @@ void km_effects_add_action(struct km_effects *effects)
     enum km_permission permission = km_action_permission(request->action);
 
     if (permission == KM_PERMISSION_NONE || permission == KM_PERMISSION_CREATE ||
+        permission == KM_PERMISSION_IMPORT ||
         (permission == KM_PERMISSION_CREATE_TOKEN && !request->label))
         return;
 
@@ -77,12 +79,27 @@ void km_effects_add_action(struct km_effects *effects)
     add_computable(effects, request->other);
 }
 
+enum km_permission km_draft_permission(const struct km_policy_request *request,
+                                       const Kml__Metadata *draft)
+{
+    if (draft->class_ == CKO_DATA)
+        return KM_PERMISSION_CREATE;
+
+    /* A caller can go on using a session key outside the rules, even if it was generated. */
+    if (request->action == KM_ACTION_OBJECT_COPY)
+        return request->key->metadata->is_session ? KM_PERMISSION_IMPORT : KM_PERMISSION_CREATE;
+
+    /* Unwrapping, deriving and decapsulating can all yield a value that the caller knows. */
+    return km_lineage_is_generated(draft) ? KM_PERMISSION_CREATE : KM_PERMISSION_IMPORT;
+}
+
 void km_effects_add_drafts(struct km_effects *effects)
 {
     const struct km_policy_request *request = effects->request;
 
     for (size_t i = 0; i < request->n_drafts; i++)
         if (!request->drafts[i]->is_session)
-            km_effects_add(effects, (struct km_effect){.permission = KM_PERMISSION_CREATE,
+            km_effects_add(effects, (struct km_effect){.permission = km_draft_permission(
+                                                           request, request->drafts[i]),
                                                        .metadata = request->drafts[i]});
 }

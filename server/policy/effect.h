@@ -56,7 +56,11 @@ void km_effects_add(struct km_effects *effects, struct km_effect effect);
  * permission, or needs one only for new objects. */
 void km_effects_add_action(struct km_effects *effects);
 
-/* Adds the creation of the request's new token objects. */
+/* Returns the permission for adding `draft`, a new object of `request`: create or import. */
+enum km_permission km_draft_permission(const struct km_policy_request *request,
+                                       const Kml__Metadata *draft);
+
+/* Adds the creation or import of the request's new token objects. */
 void km_effects_add_drafts(struct km_effects *effects);
 
 /* Writes the queries that `document` must decide for one effect of `request`, and returns their

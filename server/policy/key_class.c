@@ -62,6 +62,15 @@ uint64_t km_class_destruction_wait_ms(const struct km_document *document,
     return class ? class->destruction_wait_ms : 0;
 }
 
+bool km_class_requires_unique(const struct km_document *document, const struct km_token *token,
+                              const Kml__Metadata *object)
+{
+    const struct km_key_class *class = km_class_of(document, token, object);
+
+    return class && class->require.is_unique && object->class_ != CKO_DATA &&
+           object->class_ != CKO_CERTIFICATE;
+}
+
 enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
                             Kml__Metadata *draft)
 {

@@ -31,6 +31,10 @@ const char *km_class_name_of(const struct km_document *document, const struct km
 uint64_t km_class_destruction_wait_ms(const struct km_document *document,
                                       const struct km_token *token, const Kml__Metadata *object);
 
+/* True if `object` is a key whose class requires a unique label and CKA_ID. */
+bool km_class_requires_unique(const struct km_document *document, const struct km_token *token,
+                              const Kml__Metadata *object);
+
 /* Gives `draft` the class that matches its label. Errors: KM_ERR_NOMEM. */
 enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
                             Kml__Metadata *draft) KM_CHECKED;

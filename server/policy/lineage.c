@@ -72,6 +72,11 @@ Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_T
     return kmw__template__unpack(NULL, value->len, value->data);
 }
 
+bool km_lineage_is_generated(const Kml__Metadata *metadata)
+{
+    return metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__GENERATED;
+}
+
 /* --- new keys --- */
 
 /* An unwrapped key may have every usage except wrapping and unwrapping, unless

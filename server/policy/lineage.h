@@ -87,4 +87,7 @@ bool km_lineage_reveals_base(const struct km_mech *mech, const Kml__Metadata *ba
  * frees it with kmw__template__free_unpacked. NULL: out of memory. */
 Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
 
+/* True if the cluster generated the value of this key at random. */
+bool km_lineage_is_generated(const Kml__Metadata *metadata);
+
 #endif

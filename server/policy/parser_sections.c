@@ -210,6 +210,18 @@ static bool read_destruction(struct km_parser *parser, const struct km_node *nod
     return km_read_fields(parser, node, fields, ret);
 }
 
+static bool read_requirements(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    static const struct km_field fields[] = {
+        KM_OPTIONAL("generated", km_read_bool, struct km_key_requirements, is_generated),
+        KM_OPTIONAL("sensitive", km_read_bool, struct km_key_requirements, is_sensitive),
+        KM_OPTIONAL("unique", km_read_bool, struct km_key_requirements, is_unique),
+        {0},
+    };
+
+    return km_read_fields(parser, node, fields, ret);
+}
+
 static bool read_class(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
@@ -219,6 +231,7 @@ static bool read_class(struct km_parser *parser, const struct km_node *node, voi
         KM_OPTIONAL("purpose", km_read_text, struct km_key_class, purpose),
         KM_OPTIONAL("classification", km_read_text, struct km_key_class, classification),
         KM_OPTIONAL("algorithms", read_algorithm_list, struct km_key_class, algorithms),
+        KM_OPTIONAL("require", read_requirements, struct km_key_class, require),
         KM_OPTIONAL("rotation", read_rotation, struct km_key_class, rotation),
         KM_OPTIONAL("destruction", read_destruction, struct km_key_class, destruction_wait_ms),
         {0},

@@ -183,7 +183,7 @@ static struct km_decision check_officer(const struct km_policy_request *request)
         return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
                        "an officer cannot make a key from a password");
 
-    /* The store checks only that the private key's label is unused. */
+    /* Applications find both keys of a pair by one label. */
     if (request->action == KM_ACTION_GENERATE_PAIR && request->n_drafts == 2 &&
         !have_same_label(request->drafts[0], request->drafts[1]))
         return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
@@ -551,6 +551,7 @@ static struct km_decision check_keys(const struct km_document *document,
 
     KM_REQUIRE(km_algorithm_decide_drafts(document, request, now_ms));
     KM_REQUIRE(check_classes(document, request));
+    KM_REQUIRE(km_requirements_decide(document, request));
     return km_separation_decide(
         km_document_token_settings(document, request->token->label).separation, request);
 }

@@ -78,7 +78,7 @@ struct km_decision {
     const char *rule;
 
     const char *reason;  /* denied: cause and remedy (static) */
-    const char *subject; /* denied: a name that completes the reason (static), or NULL */
+    const char *subject; /* denied: a name that completes the reason (borrowed), or NULL */
     const char *advice;  /* denied: why the mechanism counts as that action (static), or NULL */
     bool is_by_document; /* denied by the document, and not by a built-in rule */
     bool has_allow_rule; /* hidden only by a forbid rule, or by `from`, `hours` or `until` */

@@ -43,6 +43,10 @@ struct km_decision km_algorithm_decide_drafts(const struct km_document *document
                                               const struct km_policy_request *request,
                                               uint64_t now_ms);
 
+/* Applies the `require` settings of the document's classes to the request's drafts. */
+struct km_decision km_requirements_decide(const struct km_document *document,
+                                          const struct km_policy_request *request);
+
 /* Applies the rules of transparent rotation to a use of the request's key. */
 struct km_decision km_transparent_decide_use(const struct km_policy_request *request,
                                              bool applies_protection);

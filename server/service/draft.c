@@ -471,6 +471,14 @@ static bool asks_for_unused_label(const Kmw__Request *request)
 
 static bool needs_unused_label(const struct km_call *call)
 {
+    /* The versions of a key share its label. */
+    if (call->create_command && call->create_command->new_version)
+        return false;
+
+    for (size_t i = 0; i < call->n_drafts; i++)
+        if (km_class_requires_unique(call->document, &call->token, call->drafts[i]))
+            return true;
+
     /* An officer must not add a key that applications would take for one of theirs. */
     if (call->identity->role == KM_ROLE_OFFICER)
         return call->action == KM_ACTION_GENERATE || call->action == KM_ACTION_GENERATE_PAIR;

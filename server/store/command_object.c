@@ -105,17 +105,26 @@ static bool check_adoption(const struct km_state *state, const struct creation *
     return true;
 }
 
+static bool is_name_used(const struct km_state *state, const struct creation *creation,
+                         CK_ATTRIBUTE_TYPE type)
+{
+    for (size_t i = 0; i < creation->n; i++)
+        if (km_record_name_is_used(state, creation->tokens[i], creation->records[i], type,
+                                   creation->records, i))
+            return true;
+
+    return false;
+}
+
 static bool check_label(const struct km_state *state, const struct creation *creation,
                         struct km_outcome *ret)
 {
-    size_t last = creation->n - 1;
-
-    if (km_record_name_is_used(state, creation->tokens[last], creation->records[last], CKA_LABEL))
+    if (is_name_used(state, creation, CKA_LABEL))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the token already has a key with this label; choose another label, or "
                          "see `keymoot key list`; if that key is scheduled for destruction, "
                          "`keymoot key destroy --cancel` restores it");
-    if (km_record_name_is_used(state, creation->tokens[last], creation->records[last], CKA_ID))
+    if (is_name_used(state, creation, CKA_ID))
         return km_refuse(
             ret, CKR_ACTION_PROHIBITED,
             "the token already has a key with this CKA_ID; choose another --id, or leave it out");

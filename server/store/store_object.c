@@ -798,8 +798,19 @@ static bool matches(const struct search *search, const struct km_object *object)
     return true;
 }
 
+/* True if `other` is a key, and not the other half of the pair to which `key` belongs. */
+static bool is_another_key(const struct km_object *key, const struct km_object *other)
+{
+    if (other->class == CKO_DATA || other->class == CKO_CERTIFICATE)
+        return false;
+
+    return other->class == key->class || key->fingerprint.len == 0 ||
+           memcmp(key->fingerprint.data, other->fingerprint.data, KM_FINGERPRINT_LEN) != 0;
+}
+
 bool km_record_name_is_used(const struct km_state *state, const struct km_token_state *token,
-                            const struct km_record *record, CK_ATTRIBUTE_TYPE type)
+                            const struct km_record *record, CK_ATTRIBUTE_TYPE type,
+                            struct km_record *const *pending, size_t n_pending)
 {
     const struct km_object *object = &record->object;
     struct cursor metadata = {object->metadata, object->metadata + object->metadata_len};
@@ -818,13 +829,16 @@ bool km_record_name_is_used(const struct km_state *state, const struct km_token_
     search_init(&search, (Kml__Attr *[]){&name}, 1, true /* with_private */, NULL);
     add_wanted(&search, &name);
 
+    for (size_t i = 0; i < n_pending; i++)
+        if (is_another_key(object, &pending[i]->object) && matches(&search, &pending[i]->object))
+            return true;
+
     for (size_t i = 0; i < LABEL_CANDIDATES_MAX; i++) {
         const struct km_record *other = next_candidate(&search, state, token);
 
         if (!other)
             return false;
-        if (other->object.class != CKO_DATA && other->object.class != CKO_CERTIFICATE &&
-            matches(&search, &other->object))
+        if (is_another_key(object, &other->object) && matches(&search, &other->object))
             return true;
     }
 

@@ -421,10 +421,12 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
  * of km_store_take_removed, or releases it. */
 void km_record_release(struct km_state *state, struct km_record *record);
 
-/* True if a key in the token has the same CKA_LABEL or CKA_ID (`type`) as `record`, or if very many
- * other objects have it. An empty CKA_ID never counts. */
+/* True if a key in the token or in `pending` has the same CKA_LABEL or CKA_ID (`type`) as `record`,
+ * or if very many other objects have it. Neither an empty CKA_ID nor the other half of a pair
+ * counts. */
 bool km_record_name_is_used(const struct km_state *state, const struct km_token_state *token,
-                            const struct km_record *record, CK_ATTRIBUTE_TYPE type);
+                            const struct km_record *record, CK_ATTRIBUTE_TYPE type,
+                            struct km_record *const *pending, size_t n_pending);
 
 /* Drops the records with this id that km_store_take_removed has not returned yet. */
 void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN]);

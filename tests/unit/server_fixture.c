@@ -321,7 +321,7 @@ void fixture_apply_test_policy(void)
         "  - {id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}\n"
         "  - {id: app, who: client/app, allow: all, owner_only: true}\n"
         "  - {id: friend, who: client/friend, token: [shared, attempts, tickets],\n"
-        "     allow: [use, create, modify, destroy, export, set-pin]}\n"
+        "     allow: [use, create, import, modify, destroy, export, set-pin]}\n"
         "  - {id: holder, who: client/holder, allow: all, token: reserved, owner_only: true}\n"
         "  - {id: reserved, who: client/app, forbid: [create-token], token: reserved}\n";
     Kmw__Request request = KMW__REQUEST__INIT;

@@ -303,6 +303,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     body.objects = objects;
     body.n_objects = call->n_drafts;
     body.is_adoption = true;
+    body.needs_unused_label =
+        km_class_requires_unique(call->document, &call->token, call->drafts[0]);
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
     KM_STEP(km_change_propose(call, &command, &result));

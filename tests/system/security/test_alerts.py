@@ -23,7 +23,7 @@ classes:
 rules:
   - {id: govern, who: officer/*, allow: [policy, inspect, clear-alert, suspend, invite]}
   - {id: inspect, who: [operator/*, auditor/*], allow: [inspect]}
-  - {id: work, who: client/*, allow: [use, create, export, create-token, set-pin]}
+  - {id: work, who: client/*, allow: [use, create, import, export, create-token, set-pin]}
   - {id: keep-cards, who: anyone, forbid: [export], class: cardholder}
 alerts:
 """

@@ -15,7 +15,7 @@ format: 1
 rules:
   - {id: govern, who: officer/*, allow: [policy, inspect]}
   - {id: inspect, who: operator/*, allow: [inspect]}
-  - {id: work, who: client/*, allow: [use, create, create-token, set-pin]}
+  - {id: work, who: client/*, allow: [use, create, import, create-token, set-pin]}
 """
 
 

@@ -1,0 +1,117 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Applies the `require` settings of classes to new and renamed token objects. Whether a name is in
+ * use is left to the store, which sees concurrent requests in one order. No state; any thread.
+ */
+#include "server/policy/rules.h"
+
+#include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
+
+#define REFUSE(reason, class) \
+    KM_POLICY_DENY(CKR_ACTION_PROHIBITED, "classes", reason, (class)->name)
+
+static bool has_requirements(const struct km_key_class *class)
+{
+    return class &&
+           (class->require.is_generated || class->require.is_sensitive || class->require.is_unique);
+}
+
+static bool differs(const Kml__Metadata *old, const Kml__Metadata *draft, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = km_metadata_value(draft, type);
+
+    return value && !km_attr_is(km_metadata_find(old, type), value);
+}
+
+/* An object can inherit a class that its label does not match, but applications go by the label. */
+static struct km_decision check_label(const struct km_document *document,
+                                      const struct km_token *token, const Kml__Metadata *draft)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(draft, CKA_LABEL);
+    if (!label || draft->is_session)
+        return KM_ALLOW;
+
+    const struct km_key_class *class =
+        km_document_classify(document, token->label, label->data, label->len);
+    if (has_requirements(class) && class != km_class_of(document, token, draft))
+        return REFUSE("choose another label; this one is reserved for the class", class);
+
+    return KM_ALLOW;
+}
+
+static struct km_decision check_change(const struct km_document *document,
+                                       const struct km_policy_request *request,
+                                       const Kml__Metadata *draft)
+{
+    const Kml__Metadata *old = request->key->metadata;
+    bool is_relabeled = differs(old, draft, CKA_LABEL);
+
+    if (km_class_requires_unique(document, request->token, draft) &&
+        (is_relabeled || differs(old, draft, CKA_ID)))
+        return REFUSE("make a copy instead; a key keeps its label and CKA_ID in the class",
+                      km_class_of(document, request->token, draft));
+
+    return is_relabeled ? check_label(document, request->token, draft) : KM_ALLOW;
+}
+
+static bool is_sensitive(const Kml__Metadata *key)
+{
+    return key->is_private && km_metadata_bool(key, CKA_SENSITIVE, false) &&
+           !km_metadata_bool(key, CKA_EXTRACTABLE, true);
+}
+
+static struct km_decision check_new(const struct km_document *document,
+                                    const struct km_policy_request *request,
+                                    const Kml__Metadata *draft)
+{
+    const struct km_key_class *class = km_class_of(document, request->token, draft);
+
+    /* A new version has the label of its predecessor, which may be older than the class. */
+    if (km_action_permission(request->action) != KM_PERMISSION_ROTATE)
+        KM_REQUIRE(check_label(document, request->token, draft));
+    if (!has_requirements(class) || draft->class_ == CKO_CERTIFICATE)
+        return KM_ALLOW;
+
+    /* Without a login, a refusal would reveal the labels of private keys. */
+    if (request->identity->role == KM_ROLE_CLIENT && request->login == KM_LOGIN_NONE)
+        return KM_POLICY_DENY(CKR_USER_NOT_LOGGED_IN, "classes", "log in to add a key to the class",
+                              class->name);
+    if (draft->is_session)
+        return REFUSE("set CKA_TOKEN for both keys of a pair in the class", class);
+
+    bool is_generated = km_lineage_is_generated(draft) &&
+                        km_draft_permission(request, draft) == KM_PERMISSION_CREATE;
+    if (class->require.is_generated && !is_generated)
+        return REFUSE("generate the key in the token; no other keys are accepted in the class",
+                      class);
+    if (class->require.is_sensitive && draft->class_ != CKO_PUBLIC_KEY && !is_sensitive(draft))
+        return REFUSE(
+            "set CKA_PRIVATE and CKA_SENSITIVE, and clear CKA_EXTRACTABLE, for a key in the class",
+            class);
+
+    return KM_ALLOW;
+}
+
+struct km_decision km_requirements_decide(const struct km_document *document,
+                                          const struct km_policy_request *request)
+{
+    bool changes_token = false;
+
+    for (size_t i = 0; i < request->n_drafts; i++)
+        changes_token |= !request->drafts[i]->is_session;
+
+    for (size_t i = 0; changes_token && i < request->n_drafts; i++) {
+        const Kml__Metadata *draft = request->drafts[i];
+
+        if (draft->class_ == CKO_DATA)
+            continue;
+
+        if (request->changes)
+            KM_REQUIRE(check_change(document, request, draft));
+        else
+            KM_REQUIRE(check_new(document, request, draft));
+    }
+
+    return KM_ALLOW;
+}
