@@ -370,7 +370,7 @@ static void seed_tokens(void)
 static void seed_objects(void)
 {
     static const char *const templates[] = {
-        "CKA_CLASS: CKO_DATA CKA_VALUE: 8",
+        "CKA_CLASS: CKO_DATA CKA_PRIVATE: 0 CKA_VALUE: 8",
         "CKA_CLASS: CKO_DATA CKA_PRIVATE: 1 CKA_VALUE: 8",
         "CKA_CLASS: CKO_CERTIFICATE CKA_CERTIFICATE_TYPE: CKC_X_509 CKA_SUBJECT: <3000> CKA_VALUE: "
         "32",

@@ -29,9 +29,10 @@ static CK_OBJECT_HANDLE create_data(CK_SESSION_HANDLE session, const char *label
     CK_OBJECT_HANDLE handle = 0;
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
                                {CKA_LABEL, (void *)label, strlen(label)},
+                               {CKA_PRIVATE, &(CK_BBOOL){CK_FALSE}, 1},
                                {CKA_VALUE, (void *)"v", 1}};
 
-    assert_int_equal(C_CreateObject(session, template, 3, &handle), CKR_OK);
+    assert_int_equal(C_CreateObject(session, template, 4, &handle), CKR_OK);
     return handle;
 }
 

@@ -58,7 +58,7 @@ static void save_and_free(struct saved *saved, Kmw__Reply *reply, size_t i)
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static Kmw__Template *t_data(bool is_token)
+static Kmw__Template *t_private_data(bool is_token)
 {
     Kmw__Template *t = t_new();
 
@@ -66,6 +66,14 @@ static Kmw__Template *t_data(bool is_token)
     t_bool(t, CKA_TOKEN, is_token);
     t_bytes(t, CKA_LABEL, "note", 4);
     t_bytes(t, CKA_VALUE, "text", 4);
+    return t;
+}
+
+static Kmw__Template *t_data(bool is_token)
+{
+    Kmw__Template *t = t_private_data(is_token);
+
+    t_bool(t, CKA_PRIVATE, false);
     return t;
 }
 
@@ -204,13 +212,12 @@ static void a_batch_runs_only_key_uses(void **state)
 static void private_objects_need_a_user_login(void **state)
 {
     (void)state;
-    Kmw__Template *secret = t_data(true);
+    Kmw__Template *secret = t_private_data(true);
     Kmw__Template *set = t_new();
     struct saved saved;
     size_t all = count_objects(&app);
 
     save_and_free(&saved, send_request(&app, req_create(t_data(true)), true), 0);
-    t_bool(secret, CKA_PRIVATE, true);
     EXPECT_RV(&app, req_create(secret), true, CKR_OK);
     assert_int_equal(count_objects(&app), all + 2);
 
@@ -226,8 +233,7 @@ static void private_objects_need_a_user_login(void **state)
     t_bytes(set, CKA_LABEL, "renamed", 7);
     EXPECT_RV(&anonymous, req_set(&saved.id, set), true, CKR_OK); /* a public object */
     app.number = anonymous.number;
-    secret = t_data(true);
-    t_bool(secret, CKA_PRIVATE, true);
+    secret = t_private_data(true);
     EXPECT_RV(&anonymous, req_create(secret), true, CKR_USER_NOT_LOGGED_IN);
     app.number = anonymous.number;
 
@@ -537,8 +543,7 @@ static void a_change_number_identifies_one_change_of_one_session(void **state)
 static void out_of_memory_redirects_the_client(void **state)
 {
     (void)state;
-    Kmw__Template *secret = t_data(true);
-    t_bool(secret, CKA_PRIVATE, true);
+    Kmw__Template *secret = t_private_data(true);
     atomic_store(&fixture_is_out_of_memory, true);
 
     Kmw__Reply *reply = send_request(&app, req_create(secret), true);

@@ -182,15 +182,15 @@ static void an_imported_key_was_never_always_sensitive(void **state)
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
-static void public_objects_have_their_defaults(void **state)
+static void data_and_certificates_have_their_defaults(void **state)
 {
-    Kml__Metadata *data = created(TMPL(DATA, A_STR(CKA_VALUE, "v")));
+    Kml__Metadata *data = created(TMPL(DATA));
     Kml__Metadata *cert = created(TMPL(CERT, A_BOOL(CKA_TOKEN, 1)));
     static const uint8_t kcv[] = {0xa9, 0x99, 0x3e}; /* SHA-1 of abc */
 
     (void)state;
 
-    assert_true(!data->is_private && data->is_session && is_true(data, CKA_MODIFIABLE) &&
+    assert_true(data->is_private && data->is_session && is_true(data, CKA_MODIFIABLE) &&
                 is_true(data, CKA_COPYABLE) && is_true(data, CKA_DESTROYABLE));
     assert_int_equal(km_metadata_find(data, CKA_LABEL)->value.len, 0);
     assert_true(!cert->is_private && !cert->is_session && !is_true(cert, CKA_TRUSTED));
@@ -275,7 +275,7 @@ static void private_data_values_are_sealed(void **state)
     assert_int_equal(n, 0);
     kml__metadata__free_unpacked(changed, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
-    metadata = created(TMPL(DATA, A_STR(CKA_VALUE, "open")));
+    metadata = created(TMPL(DATA, A_BOOL(CKA_PRIVATE, 0), A_STR(CKA_VALUE, "open")));
     assert_int_equal(copy(metadata, TMPL(A_BOOL(CKA_PRIVATE, 1)), &changed), CKR_OK);
     assert_int_equal(km_template_take_secrets(changed, &secrets, &n), CKR_OK);
     assert_int_equal(n, 1);
@@ -595,7 +595,7 @@ int main(void)
         cmocka_unit_test(a_generated_private_key_is_sensitive_by_default),
         cmocka_unit_test(secret_keys_are_readable_by_default_in_sessions_only),
         cmocka_unit_test(an_imported_key_was_never_always_sensitive),
-        cmocka_unit_test(public_objects_have_their_defaults),
+        cmocka_unit_test(data_and_certificates_have_their_defaults),
         cmocka_unit_test(three_certificate_types_are_supported),
         cmocka_unit_test(private_data_values_are_sealed),
         cmocka_unit_test(a_public_key_is_completed_and_checked),

@@ -571,11 +571,12 @@ static int set_up(unsigned process)
         CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
                             {CKA_TOKEN, &yes, 1},
                             {CKA_LABEL, name, (CK_ULONG)len},
-                            {CKA_VALUE, &value, sizeof(value)}};
+                            {CKA_VALUE, &value, sizeof(value)},
+                            {CKA_PRIVATE, &(CK_BBOOL){CK_FALSE}, 1}};
         if ((rv = load_find(p11, session, name, &object, &n)) == CKR_OK && n > 0)
             rv = p11->C_SetAttributeValue(session, object, &t[3], 1);
         else if (rv == CKR_OK)
-            rv = p11->C_CreateObject(session, t, 4, &object);
+            rv = p11->C_CreateObject(session, t, 5, &object);
         if (rv != CKR_OK)
             die("creating the data objects", rv);
     }

@@ -177,7 +177,7 @@ class AroundTheWait(DestructionTest):
     def test_a_token_can_be_erased_once_its_keys_are(self):
         self.start("1s")
         key = self.user.generate_aes(LABEL=b"kept")
-        self.assert_ok(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, LABEL=b"kept", VALUE=b"x"))
+        self.assert_ok(self.user.create(**PRIVATE_DATA | {"PRIVATE": False}, LABEL=b"kept"))
 
         self.assert_ok(self.user.destroy(key))
         self.wait_until_erased(key)

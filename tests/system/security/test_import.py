@@ -1,0 +1,200 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The action `import`, and what a class can require of its keys."""
+
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+from fixture import READABLE, USER_PIN, ClusterTest, attribute, ck, is_ok, made, mechanism
+from fixture import outcome, reference, template
+from fixture.cryptoki import P256_OID
+
+POLICY = """\
+format: 1
+classes:
+  generated: {label: generated-*, require: {generated: true}}
+  sensitive: {label: sensitive-*, require: {sensitive: true}}
+  unique: {label: unique-*, require: {unique: true}}
+rules:
+  - {id: all, who: [operator/*, officer/*, auditor/*, client/app], allow: all}
+"""
+WITHOUT_IMPORT = """\
+format: 1
+rules:
+  - {id: all, who: [operator/*, officer/*, auditor/*], allow: all}
+  - {id: app, who: client/app, allow: [use, create, rotate, export, create-token, set-pin]}
+"""
+
+AES = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_AES}
+PUBLIC_KEY = {
+    "CLASS": ck.CKO_PUBLIC_KEY,
+    "KEY_TYPE": ck.CKK_RSA,
+    "MODULUS": b"\xc5" * 256,
+    "PUBLIC_EXPONENT": b"\1\0\1",
+}
+CERTIFICATE = {
+    "CLASS": ck.CKO_CERTIFICATE,
+    "CERTIFICATE_TYPE": ck.CKC_WTLS,
+    "SUBJECT": b"subject",
+    "VALUE": b"certificate",
+}
+
+
+def imports(user, label):
+    """Tries each way to put a key that the caller controls into the token. Yields the replies."""
+    named = {"TOKEN": True, "LABEL": label}
+    sized = named | AES | {"VALUE_LEN": 32}
+
+    def session_key(**attributes):
+        return user.import_secret(os.urandom(32), TOKEN=False, **attributes)
+
+    yield user.create(VALUE=os.urandom(32), **named, **AES)
+    yield user.create(**named, **PUBLIC_KEY)
+    yield user.copy(session_key(), **named)
+    yield user.copy(user.generate_aes(TOKEN=False, SENSITIVE=True, EXTRACTABLE=False), **named)
+
+    kek = session_key(WRAP=True, UNWRAP=True)
+    yield user.unwrap(kek, user.wrap(kek, session_key()).use.data, **named)
+
+    hkdf = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True)
+    yield user.derive(session_key(DERIVE=True), hkdf, **sized)
+
+    password = {"password": os.urandom(8), "salt": bytes(16), "iterations": 1000}
+    pbkdf2 = mechanism("PKCS5_PBKD2", kdf=ck.CKP_PKCS5_PBKD2_HMAC_SHA256, **password)
+    yield user.generate(pbkdf2, **sized)
+
+
+def generate(user, **attributes):
+    return user.generate(mechanism("AES_KEY_GEN"), TOKEN=True, VALUE_LEN=32, **attributes)
+
+
+def generate_pair(user, public, private):
+    return user.generate_pair("EC_KEY_PAIR_GEN", public | {"EC_PARAMS": P256_OID}, private)
+
+
+class Action(ClusterTest):
+    def test_create_does_not_import(self):
+        user = self.start_cluster(policy=WITHOUT_IMPORT).new_token()
+
+        for reply in *imports(user, b"key"), user.create(TOKEN=True, **CERTIFICATE):
+            self.assert_refused(reply, "ACTION_PROHIBITED", "action import")
+
+        self.assert_ok(user.copy(user.generate_aes()))
+        self.assert_ok(user.rotate(user.generate_ec()[1], "STAGED"))
+        self.assert_ok(user.create(CLASS=ck.CKO_DATA, TOKEN=True, VALUE=b"data"))
+
+    def test_import_suffices_unless_create_is_forbidden(self):
+        policy = WITHOUT_IMPORT.replace("create,", "import,")
+        user = self.start_cluster(policy=policy).new_token()
+
+        self.assert_refused(generate(user), "ACTION_PROHIBITED", "action create")
+        for reply in *imports(user, b"key"), user.create(TOKEN=True, **CERTIFICATE):
+            self.assert_ok(reply)
+
+        user.cluster.apply_policy(policy + "  - {id: frozen, who: anyone, forbid: [create]}\n")
+        for reply in imports(user, b"key"):
+            self.assert_refused(reply, "ACTION_PROHIBITED", "frozen")
+
+
+class Requirements(ClusterTest):
+    def start(self, size=1):
+        self.cluster = self.start_cluster(size, policy=POLICY)
+        return self.cluster.new_token()
+
+    def refused(self, reply, reason):
+        self.assert_refused(reply, "ACTION_PROHIBITED", reason)
+
+    def test_generated(self):
+        user = self.start()
+        named = {"LABEL": b"generated-1"}
+
+        for reply in imports(user, b"generated-1"):
+            self.refused(reply, "generate the key in the token")
+        self.refused(generate_pair(user, named, {"TOKEN": False}), "both keys")
+
+        self.assert_ok(user.copy(user.generate_aes(**named)))
+        self.assert_ok(user.create(TOKEN=True, **named, **CERTIFICATE))
+
+    def test_sensitive(self):
+        user = self.start()
+        named = {"LABEL": b"sensitive-1"}
+
+        for weakness in {"SENSITIVE": False}, {"EXTRACTABLE": True}, {"PRIVATE": False}:
+            self.refused(generate(user, **named, **weakness), "CKA_SENSITIVE")
+            self.refused(generate_pair(user, named, weakness), "CKA_SENSITIVE")
+
+        user.import_secret(os.urandom(32), **named)
+
+    def test_other_objects_cannot_take_a_label_of_the_class(self):
+        user = self.start()
+        named = {"LABEL": b"generated-1"}
+
+        for attributes in PUBLIC_KEY, CERTIFICATE:
+            other = made(user.create(TOKEN=True, **attributes))
+            self.refused(user.set(other, **named), "reserved")
+            self.refused(user.copy(other, **named), "reserved")
+            self.assert_ok(user.set(other, LABEL=b"other"))
+
+        self.refused(generate_pair(user, named, {"LABEL": b"unique-1", **READABLE}), "reserved")
+
+    def test_unique(self):
+        user = self.start()
+        first, second = {"LABEL": b"unique-1", "ID": b"1"}, {"LABEL": b"unique-2", "ID": b"2"}
+        public, _ = user.generate_ec(first, **first)
+
+        for reply in *imports(user, b"unique-1"), user.copy(public):
+            self.refused(reply, "already has a key")
+        self.assert_refused(user.without_login().copy(public), "USER_NOT_LOGGED_IN")
+
+        for name, value in first.items():
+            self.refused(generate_pair(user, second | {name: value}, second), "already has a key")
+
+        other = user.generate_aes(**second)
+        for name, value in first.items():
+            self.refused(user.set(other, **{name: value}), "keeps its label")
+        self.assert_ok(user.set(other, **second))
+
+    def test_keys_of_one_request_are_unique_too(self):
+        user = self.start()
+        base = reference(user.generate_aes(LABEL=b"unique-base", DERIVE=True))
+        mech = mechanism("SP800_108_COUNTER_KDF", kdf=ck.CKM_AES_CMAC)
+        mech.parts.add(type=ck.CK_SP800_108_ITERATION_VARIABLE, bits=32)
+
+        def derive(*labels):
+            keys = [template(TOKEN=True, LABEL=label, VALUE_LEN=32, **AES) for label in labels]
+            return user.call(key_derive={"base_key": base, "mechanism": mech, "templates": keys})
+
+        self.refused(derive(b"unique-1", b"unique-1"), "already has a key")
+        self.assert_ok(derive(b"unique-1", b"unique-2"))
+
+    def test_the_halves_of_an_imported_pair_share_their_label(self):
+        user = self.start()
+        key, pin = self.cluster.directory / "imported.key", self.cluster.directory / "pin"
+        subprocess.run(["openssl", "genpkey", "-algorithm", "ed25519", "-out", key], check=True)
+        pin.touch(0o600)
+        pin.write_bytes(USER_PIN)
+
+        options = ["--token", "shared", "--label", "unique-1", "--pin-file", pin]
+        self.cluster.run("key", "import", key, *options, config=self.cluster.config("client/app"))
+        self.assertEqual(len(user.find(LABEL=b"unique-1").objects.objects), 2)
+
+    def test_a_label_stays_unique_across_servers_and_rotations(self):
+        user = self.start(3)
+        named = {"LABEL": b"unique-1"}
+
+        def race(servers):
+            clients = [self.cluster.connect(token=user.token, server=s).login() for s in servers]
+            with ThreadPoolExecutor(len(clients)) as pool:
+                return list(pool.map(lambda client: generate_pair(client, named, named), clients))
+
+        (winner,) = filter(is_ok, race(2 * self.cluster.servers))
+        key = winner.objects.objects[1]
+        self.assert_ok(user.rotate(key, "STAGED"))
+        self.assert_ok(user.promote(key, 2))
+
+        current = made(user.find(CLASS=ck.CKO_PUBLIC_KEY, **named))
+        self.refused(generate(user, LABEL=b"unique-2", ID=attribute(current, "ID")), "CKA_ID")
+
+        self.cluster.restart()
+        self.cluster.servers[0].kill()
+        self.assertEqual(set(map(outcome, race(self.cluster.servers[1:]))), {"ACTION_PROHIBITED"})
