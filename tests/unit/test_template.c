@@ -40,6 +40,7 @@ static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__M
         .action = action,
         .login = KM_LOGIN_USER,
         .mech = mech,
+        .param = &(Kmw__Mechanism)KMW__MECHANISM__INIT,
         .key = &(struct km_policy_object){.metadata = metadata},
         .drafts = &draft,
         .n_drafts = draft != NULL,

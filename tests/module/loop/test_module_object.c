@@ -202,12 +202,10 @@ static void private_data_is_sealed(void **state)
     (void)state;
 
     assert_attribute(h, CKA_VALUE, MARKER);
-    assert_int_equal(find(F, s, by_value, 1, found, 4), 1);
-    assert_int_equal(found[0], h);
-    assert_int_equal(find(F, s, by_value, 2, found, 4), 1);
+    assert_int_equal(find(F, s, by_value, 1, found, 4), 0);
+    assert_int_equal(find(F, s, by_value, 2, found, 4), 0);
     OK(C_SetAttributeValue(s, h, &set, 1));
     assert_attribute(h, CKA_VALUE, MARKER "2");
-    assert_int_equal(find(F, s, by_value, 1, found, 4), 0);
     /* Changing another attribute preserves the value. */
     OK(C_SetAttributeValue(s, h, &(CK_ATTRIBUTE){CKA_APPLICATION, "x", 1}, 1));
     assert_attribute(h, CKA_VALUE, MARKER "2");

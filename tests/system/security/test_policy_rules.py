@@ -67,7 +67,7 @@ class Rules(ClusterTest):
         public, temporary = web.generate_ec({"TOKEN": False}, TOKEN=False, DERIVE=True)
 
         self.assert_ok(web.get(made(ecdh(web, temporary, self.public))))
-        self.assert_refused(web.copy(temporary, TOKEN=True), "ACTION_PROHIBITED", "create")
+        self.assert_refused(web.copy(temporary, TOKEN=True), "ACTION_PROHIBITED", "import")
 
         self.allow("id: agree, who: client/web, allow: [derive], token: web")
         agreed = made(ecdh(web, self.key, public))

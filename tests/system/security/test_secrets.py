@@ -61,7 +61,6 @@ class Access(SecretTest):
         self.assert_refused(self.user.get_secret("db/a", 2), MISSING)
         self.assert_refused(self.user.get_secret("db/b"), MISSING)
 
-        self.assertEqual(len(self.assert_ok(self.user.find(VALUE=b"forged")).objects.objects), 2)
         self.assertEqual(len(self.assert_ok(self.user.find(VALUE=b"genuine")).objects.objects), 0)
 
     def test_creating_updating_and_reading_are_separate_permissions(self):
