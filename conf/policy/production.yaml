@@ -73,8 +73,6 @@ rules:
 
 rate_limits:
   - {id: forensics-rate, who: client/forensics, action: [decrypt], rate: 100/h}
-  # This counts every audited request, so that no identity can quickly fill the audit log.
-  - {id: audit-volume, rate: 10000000/d}
 
 approvers:
   officer/ana: sha256:1111111111111111111111111111111111111111111111111111111111111111
@@ -104,7 +102,9 @@ alerts:
   - {id: probing, when: denials, rate: 10/m}
   - {id: export-attempt, when: export}
 
-audit: {retention: 400d, quota: 50GiB, when_full: drop-oldest}
+# No single application can displace the last week's records: it is refused once it has written an
+# eighth of the quota in a week. Raise the quota for an application that needs more.
+audit: {retention: 400d, quota: 50GiB, protect: 7d, when_full: drop-oldest}
 
 tests:
   - {who: client/web-1, action: sign, token: web, class: tls, from: 192.0.2.7, expect: allow}

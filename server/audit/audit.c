@@ -31,6 +31,10 @@
  * at which other records are refused and that at which Raft refuses commands. */
 #define EMERGENCY_BYTES (256 * 1024)
 
+/* An identity can write two shares within one period: a burst, and the refill. That is half of the
+ * server's own log, which has at least half of the quota. */
+#define SHARES_PER_QUOTA 8
+
 static void wait_until(struct km_audit *audit, pthread_cond_t *cond, int64_t until_ms)
 {
     struct timespec t = km_clock_at(until_ms);
@@ -421,6 +425,28 @@ static bool claim_space(struct km_audit *audit, const struct km_audit_event *eve
     return true;
 }
 
+/* Returns false if the identity's bytes are not counted. Called with the lock held. */
+static bool get_share(const struct km_audit *audit, const char *identity, struct km_rate *ret)
+{
+    if (!identity || audit->limits.protect_ms == 0)
+        return false;
+
+    *ret = (struct km_rate){identity, "audit bytes", audit->limits.quota_bytes / SHARES_PER_QUOTA,
+                            audit->limits.protect_ms};
+    return true;
+}
+
+bool km_audit_is_over_share(struct km_audit *audit, const char *identity)
+{
+    struct km_rate share;
+
+    pthread_mutex_lock(&audit->lock);
+    bool has_share = get_share(audit, identity, &share);
+    pthread_mutex_unlock(&audit->lock);
+
+    return has_share && km_rate_is_exceeded(audit->refusals.budgets, &share, km_now_ms());
+}
+
 enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event)
 {
     enum km_err err = KM_OK;
@@ -449,6 +475,12 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
         err = KM_ERR_BUSY;
         goto out;
     }
+
+    /* Records with a budget are bounded by that. Charging them too would let the retries of a
+     * refused application keep it over its share. */
+    struct km_rate share;
+    if (!has_budget(event) && get_share(audit, event->identity, &share))
+        km_rate_add(audit->refusals.budgets, &share, len, km_now_ms());
 
     uint64_t position = audit->queued;
     int64_t until = is_stuck ? 0 : km_now_ms() + WAIT_MAX_MS;

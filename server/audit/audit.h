@@ -131,6 +131,10 @@ bool km_audit_is_synchronous(const struct km_audit *audit);
 bool km_audit_admits(const struct km_audit *audit, enum km_audit_priority priority,
                      struct km_error *error);
 
+/* True if `identity` (as in km_audit_event) has written its share of the quota. Its records are
+ * still accepted, so the caller must refuse the requests that would cause more. */
+bool km_audit_is_over_share(struct km_audit *audit, const char *identity);
+
 /* Queues one record, and waits until it is durable if event->wait requires that. A refusal is an
  * event whose rv is not CKR_OK or whose outcome is not "answer". An event that has a budget is only
  * counted if it exceeds that or the log is full; see audit_refusals.h. Errors: KM_ERR_IO (the log
@@ -150,6 +154,7 @@ struct km_audit_limits {
     uint64_t retention_ms;
     uint64_t quota_bytes; /* for this server's log and its copies of others */
     bool stops_when_full; /* false: the oldest records are dropped */
+    uint64_t protect_ms;  /* the period of each identity's share of the quota; 0: no shares */
 };
 
 /* Compares the log with the head that the cluster has committed for this server (zeros: none), and

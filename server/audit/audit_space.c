@@ -310,9 +310,11 @@ static void note_limits(struct km_audit *audit, const struct km_audit_limits *li
         {.name = "when_full", .text = limits->stops_when_full ? "stop" : "drop-oldest"},
         {.name = "old_retention_s", .number = audit->limits.retention_ms / 1000},
         {.name = "old_quota_bytes", .number = audit->limits.quota_bytes},
+        {.name = "protect_s", .number = limits->protect_ms / 1000},
     };
     bool is_changed = limits->retention_ms != audit->limits.retention_ms ||
                       limits->quota_bytes != audit->limits.quota_bytes ||
+                      limits->protect_ms != audit->limits.protect_ms ||
                       limits->stops_when_full != audit->limits.stops_when_full;
 
     if (is_changed && audit->limits.quota_bytes != 0) {
@@ -320,7 +322,7 @@ static void note_limits(struct km_audit *audit, const struct km_audit_limits *li
                "audit: the policy now has a retention of %" PRIu64
                " days, a quota of %.1f MiB and `when_full: %s`",
                limits->retention_ms / KM_DAY_MS, mib(limits->quota_bytes), args[2].text);
-        if (write_system_record(audit, "audit.settings", args, 5, false /* frees_space */) != KM_OK)
+        if (write_system_record(audit, "audit.settings", args, 6, false /* frees_space */) != KM_OK)
             km_log(KM_LOG_ERROR, "audit: cannot record the change of the settings");
     }
 

@@ -78,6 +78,7 @@ static void maintain(const struct km_job_env *env)
     const struct km_audit_limits limits = {
         .retention_ms = policy->document->audit.retention_ms,
         .quota_bytes = policy->document->audit.quota_bytes,
+        .protect_ms = policy->document->audit.protect_ms,
         .stops_when_full = policy->document->audit.stops_when_full,
     };
     km_active_policy_unref(policy);

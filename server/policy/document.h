@@ -205,6 +205,7 @@ struct km_alert_rule {
 struct km_audit_settings {
     uint64_t retention_ms;
     uint64_t quota_bytes;
+    uint64_t protect_ms;  /* 0: identities have no share of the quota */
     bool stops_when_full; /* false: the oldest records are dropped */
 };
 

@@ -557,11 +557,24 @@ static bool read_audit_quota(struct km_parser *parser, const struct km_node *nod
            (*(uint64_t *)ret >= 1024 * 1024 || km_parser_expected(parser, node, "at least 1MiB"));
 }
 
+static bool read_protect(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    const uint64_t *protect_ms = ret;
+
+    if (!km_read_duration(parser, node, ret))
+        return false;
+    if (*protect_ms < DAY_MS || *protect_ms > 3650 * DAY_MS)
+        return km_parser_expected(parser, node, "1d to 3650d");
+
+    return true;
+}
+
 static bool read_audit(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
         KM_OPTIONAL("retention", read_retention, struct km_audit_settings, retention_ms),
         KM_OPTIONAL("quota", read_audit_quota, struct km_audit_settings, quota_bytes),
+        KM_OPTIONAL("protect", read_protect, struct km_audit_settings, protect_ms),
         KM_OPTIONAL("when_full", read_when_full, struct km_audit_settings, stops_when_full),
         {0},
     };

@@ -151,12 +151,31 @@ static enum km_flow limit_emergencies(struct km_call *call)
     return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
 }
 
+/* Officers are exempt, because they must be able to revoke an identity and to raise the quota. */
+static enum km_flow limit_audit_bytes(struct km_call *call)
+{
+    enum km_role role = call->identity->role;
+
+    if (call->document->audit.protect_ms == 0 || !call->is_audited || role == KM_ROLE_OFFICER ||
+        role == KM_ROLE_SERVER ||
+        !km_audit_is_over_share(call->service->audit, call->identity->uri))
+        return KM_FLOW_CONTINUE;
+
+    call->service->n_rate_limited++;
+    call->rule = "audit-share";
+    call->out.is_policy_denial = true;
+    return km_call_rv(call, CKR_FUNCTION_FAILED,
+                      "this identity has written its share of the audit log; try again later, or "
+                      "raise `audit.quota` in the policy (rule audit-share)");
+}
+
 enum km_flow km_rate_limit_charge(struct km_call *call)
 {
     const struct km_document *document = call->document;
 
     KM_STEP(limit_unauthorized(call));
     KM_STEP(limit_emergencies(call));
+    KM_STEP(limit_audit_bytes(call));
 
     for (; call->n_limits_charged < document->n_rate_limits; call->n_limits_charged++) {
         const struct km_rate_limit *limit = &document->rate_limits[call->n_limits_charged];

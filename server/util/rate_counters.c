@@ -18,7 +18,7 @@
 #define SWEEP_MIN 1024 /* buckets */
 
 struct key {
-    char who[KM_WHO_MAX];
+    char who[KM_IDENTITY_MAX];
     char rule[KM_NAME_MAX + 1];
     uint64_t count;
     uint64_t period_ms;
@@ -143,6 +143,40 @@ enum km_err km_rate_count(struct km_rate_counters *counters, const struct km_rat
     enum km_err err = bucket ? fill(bucket, rate, now_ns) : KM_ERR_NOMEM;
     pthread_mutex_unlock(&counters->lock);
     return err;
+}
+
+void km_rate_add(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n,
+                 int64_t now_ms)
+{
+    int64_t now_ns = now_ms * NS_PER_MS;
+    int64_t latest_ns = now_ns + 2 * (int64_t)rate->count * interval_ns(rate);
+    struct key key;
+
+    make_key(rate, &key);
+
+    pthread_mutex_lock(&counters->lock);
+    struct bucket *bucket = find_bucket(counters, &key);
+    if (!bucket)
+        bucket = add_bucket(counters, &key, now_ns);
+    if (bucket)
+        bucket->empty_ns =
+            MIN(MAX(bucket->empty_ns, now_ns) + (int64_t)n * interval_ns(rate), latest_ns);
+    pthread_mutex_unlock(&counters->lock);
+}
+
+bool km_rate_is_exceeded(struct km_rate_counters *counters, const struct km_rate *rate,
+                         int64_t now_ms)
+{
+    int64_t full_ns = now_ms * NS_PER_MS + (int64_t)rate->count * interval_ns(rate);
+    struct key key;
+
+    make_key(rate, &key);
+
+    pthread_mutex_lock(&counters->lock);
+    const struct bucket *bucket = find_bucket(counters, &key);
+    bool is_exceeded = bucket && bucket->empty_ns > full_ns;
+    pthread_mutex_unlock(&counters->lock);
+    return is_exceeded;
 }
 
 void km_rate_uncount(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n)

@@ -9,6 +9,7 @@
 
 #include "common/util/error.h"
 
+#include <stdbool.h>
 #include <stdint.h>
 
 struct km_rate_counters;
@@ -31,6 +32,15 @@ void km_rate_counters_free(struct km_rate_counters *counters);
  * (it exceeds the rate), KM_ERR_NOMEM. */
 enum km_err km_rate_count(struct km_rate_counters *counters, const struct km_rate *rate,
                           int64_t now_ms) KM_CHECKED;
+
+/* Counts `n` events that have happened already, even beyond the rate, up to twice its count. They
+ * are not counted if memory runs out. `n` is at most rate->count. */
+void km_rate_add(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n,
+                 int64_t now_ms);
+
+/* True while km_rate_add has counted more than the rate allows. */
+bool km_rate_is_exceeded(struct km_rate_counters *counters, const struct km_rate *rate,
+                         int64_t now_ms);
 
 /* Takes back `n` events, or as many as are still counted. `n` is at most rate->count. */
 void km_rate_uncount(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n);

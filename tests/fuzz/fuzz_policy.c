@@ -38,7 +38,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
              "quotas: {tokens_per_identity: 64, mib_total: 900}\n"
              "alerts: [{id: n, when: outside-hours, usual_hours: Sat UTC},\n"
              "         {id: d, when: denials, rate: 20/m, block: true}]\n"
-             "audit: {retention: 400d, quota: 10GiB, when_full: stop}\n",
+             "audit: {retention: 400d, quota: 10GiB, protect: 7d, when_full: stop}\n",
         "%YAML 1.1\n---\na: &x !!str b\nc: *x\n---\n? [a]\n: \"\\u202e\"\n",
         "[[[[[[[[[[{a: {b: c}}]]]]]]]]]]",
         "",

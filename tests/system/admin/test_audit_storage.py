@@ -88,6 +88,31 @@ class AuditTest(ClusterTest):
         self.cluster.run("key", "suspend", *options, config=self.officer)
 
 
+class Shares(AuditTest):
+    def test_one_identity_cannot_displace_the_records_of_another(self):
+        self.start()
+        self.set_limits("quota: 1MiB, protect: 7d")
+        wait_until(lambda: "a quota of 1.0 MiB" in self.server.log(), "the limits apply")
+        other = self.cluster.new_token("other", "client/other")
+        key = other.generate_aes()
+        self.assert_ok(other.encrypt(key))
+
+        replies = [self.try_key() for _ in range(6000)]
+        self.assert_ok(replies[100])
+        self.assert_refused(replies[-1], "FUNCTION_FAILED", "share of the audit log")
+        self.assert_ok(other.encrypt(key))
+
+        officer = self.cluster.officer()
+        for _ in range(200):
+            self.assert_ok(officer.call(client_register={}, program="x" * 256))
+
+        self.set_limits("quota: 2MiB, protect: 7d")
+        wait_until(lambda: self.try_key().rv == 0, "the larger quota applies")
+        uses = self.cluster.final_audit_records("use.encrypt")
+        self.assertEqual(sum("client/other" in record["identity"] for record in uses), 2)
+        self.assertIn("audit-share", [record.get("rule") for record in uses])
+
+
 class Damage(AuditTest):
     def test_a_deleted_log_is_reported_and_service_continues(self):
         self.start()
