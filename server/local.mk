@@ -479,8 +479,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/rate_limit.h \
 	server/service/recent_reads.c \
 	server/service/recent_reads.h \
-	server/service/record_counts.c \
-	server/service/record_counts.h \
 	server/service/reply.c \
 	server/service/reply.h \
 	server/service/resolve.c \
@@ -560,6 +558,8 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_tombstone.c \
 	server/store/store_tree.c \
 	server/store/store_tree.h \
+	server/store/store_counts.c \
+	server/store/store_erasure.c \
 	server/store/store_walk.c \
 	server/store/tables.def \
 	server/util/arena.c \

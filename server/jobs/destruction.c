@@ -21,22 +21,6 @@
 
 /* --- finding what is due --- */
 
-struct survey {
-    uint64_t now_ms;
-    uint8_t ids[KEYS_PER_ROUND][KM_ID_LEN];
-    size_t n;
-};
-
-static bool note_if_due(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    struct survey *survey = arg;
-    const Kml__Destruction *destruction = value;
-
-    if (destruction->erase_ms <= survey->now_ms && key.len == KM_ID_LEN)
-        memcpy(survey->ids[survey->n++], key.data, KM_ID_LEN);
-    return survey->n < KEYS_PER_ROUND;
-}
-
 /* The objects of one key that are due. They are erased together, so that canceling never restores
  * only a part of a key's versions. */
 struct erasure {
@@ -178,19 +162,20 @@ static bool advance_time(const struct km_job_env *env)
 unsigned km_job_finish_destructions(void *arg)
 {
     const struct km_job_env *env = arg;
-    struct survey survey = {.now_ms = km_replica_time_ms(env->replica)};
+    uint8_t ids[KEYS_PER_ROUND][KM_ID_LEN];
 
     if (!km_replica_is_leader(env->replica) ||
         !km_audit_admits(env->audit, KM_AUDIT_ADMINISTRATION, NULL))
         return PERIOD_MS;
 
-    km_store_table_each(env->store, KM_TABLE_DESTRUCTIONS, note_if_due, &survey);
-    if (survey.n == 0 || !advance_time(env))
+    size_t n = km_store_due_destructions(env->store, km_replica_time_ms(env->replica), ids,
+                                         KEYS_PER_ROUND);
+    if (n == 0 || !advance_time(env))
         return PERIOD_MS;
 
-    for (size_t i = 0; i < survey.n; i++)
-        if (!erase_key(env, survey.ids[i]))
+    for (size_t i = 0; i < n; i++)
+        if (!erase_key(env, ids[i]))
             return PERIOD_MS;
 
-    return survey.n == KEYS_PER_ROUND ? PERIOD_MS / 100 : PERIOD_MS;
+    return n == KEYS_PER_ROUND ? PERIOD_MS / 100 : PERIOD_MS;
 }

@@ -110,8 +110,17 @@ static void expire_session_halves(struct km_housekeeping *state)
 
 unsigned km_job_advance_time(void *arg)
 {
-    tick_if_idle(arg);
-    expire_session_halves(arg);
+    struct km_housekeeping *state = arg;
+    const struct km_job_env *env = state->env;
+
+    tick_if_idle(state);
+    expire_session_halves(state);
+
+    /* Each tick does a bounded part of the work, and other commands are applied in between. */
+    if (km_replica_is_leader(env->replica) && km_store_has_deferred_work(env->store) &&
+        propose_tick(env, 0))
+        return 0;
+
     return PERIOD_MS;
 }
 

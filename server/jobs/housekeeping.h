@@ -31,7 +31,8 @@ unsigned km_job_wipe_keys(void *housekeeping);
 unsigned km_job_probe_backend(void *housekeeping);
 
 /* On the leader, advances the cluster's time while the log is idle, so that client sessions and
- * copies of session keys expire. */
+ * copies of session keys expire. Also proposes the ticks that continue the store's deferred work.
+ */
 unsigned km_job_advance_time(void *housekeeping);
 
 /* Records newly seen certificates for `keymoot identity list`. */

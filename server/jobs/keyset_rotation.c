@@ -15,7 +15,6 @@
 #include "server/object/metadata.h"
 #include "server/service/call_audit.h"
 #include "server/service/change.h"
-#include "server/service/record_counts.h"
 #include "server/util/log_limiter.h"
 
 #include <inttypes.h>
@@ -235,14 +234,9 @@ static void set_problem(struct km_keyset_rotation *rotation, const char *problem
 static void count_records_left(struct km_keyset_rotation *rotation, struct km_keyset_list *in_log,
                                unsigned newest)
 {
-    bool has_older = false;
     uint64_t left = 0;
 
-    for (size_t i = 0; i < in_log->n; i++)
-        has_older |= !in_log->sets[i].is_retired && in_log->sets[i].number < newest;
-    if (has_older && km_count_keyset_records(rotation->env->store, in_log) != KM_OK)
-        return;
-
+    km_store_count_keysets(rotation->env->store, in_log);
     for (size_t i = 0; i < in_log->n && in_log->sets[i].number < newest; i++)
         left += in_log->sets[i].records;
     rotation->report.n_records_left = left;

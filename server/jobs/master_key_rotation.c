@@ -16,7 +16,6 @@
 #include "server/service/change.h"
 #include "server/service/health.h"
 #include "server/service/master_keys.h"
-#include "server/service/record_counts.h"
 #include "server/util/log_limiter.h"
 
 #include <string.h>
@@ -204,12 +203,12 @@ static bool reseal_slice(const struct km_job_env *env, const Kml__MasterKeyState
 static bool should_reseal(const struct km_job_env *env, struct km_master_key_rotation *rotation,
                           const Kml__MasterKeyState *state)
 {
-    uint64_t count = 0;
-
     if (rotation->has_taken_over || km_replica_is_leader(env->replica))
         return true;
-    if (km_now_ms() < rotation->next_count_ms || km_count_outdated_seals(env->store, state, &count))
+    if (km_now_ms() < rotation->next_count_ms)
         return false;
+
+    uint64_t count = km_store_outdated_seals(env->store, state->check);
 
     rotation->has_taken_over = rotation->next_count_ms != 0 && count == rotation->last_count;
     rotation->last_count = count;
@@ -234,15 +233,13 @@ static unsigned continue_rotation(const struct km_job_env *env,
                                   struct km_master_key_rotation *rotation,
                                   Kml__MasterKeyState *state)
 {
-    uint64_t count = 0;
-
     if (!should_reseal(env, rotation, state))
         return IDLE_MS;
     if (reseal_slice(env, state, &rotation->position))
         return 0;
 
     rotation->has_taken_over = false;
-    if (km_count_outdated_seals(env->store, state, &count) || count > 0)
+    if (km_store_outdated_seals(env->store, state->check) > 0)
         return IDLE_MS;
 
     if (finish_rotation(env, state))

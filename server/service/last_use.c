@@ -5,6 +5,7 @@
  */
 #include "server/service/last_use.h"
 
+#include "common/util/clock.h"
 #include "common/util/hash_table.h"
 #include "server/service/change.h"
 #include "server/service/service_private.h"
@@ -58,12 +59,19 @@ void km_last_use_queue_free(struct km_last_use_queue *queue)
     free(queue);
 }
 
-static void add(struct km_last_use_queue *queue, const uint8_t id[KM_ID_LEN])
+static void add(struct km_service *service, const char *who, const uint8_t id[KM_ID_LEN])
 {
+    const struct km_rate share = {who, "last use", KM_USES_PER_COMMAND / 4, 1000 /* ms */};
+    struct km_last_use_queue *queue = service->last_use_queue;
     struct use *use = NULL;
 
     HASH_FIND(hh, queue->uses, id, KM_ID_LEN, use);
     if (use || HASH_COUNT(queue->uses) >= QUEUE_MAX)
+        return;
+
+    /* The queue drains by one command each second, so one identity cannot fill its second half. */
+    if (HASH_COUNT(queue->uses) >= QUEUE_MAX / 2 &&
+        km_rate_count(service->rate_counters, &share, km_now_ms()) != KM_OK)
         return;
 
     use = calloc(1, sizeof(*use));
@@ -76,7 +84,7 @@ static void add(struct km_last_use_queue *queue, const uint8_t id[KM_ID_LEN])
         free(use);
 }
 
-void km_last_use_note(struct km_service *service, const uint8_t id[KM_ID_LEN])
+void km_last_use_note(struct km_service *service, const char *who, const uint8_t id[KM_ID_LEN])
 {
     struct km_last_use_queue *queue = service->last_use_queue;
 
@@ -84,7 +92,7 @@ void km_last_use_note(struct km_service *service, const uint8_t id[KM_ID_LEN])
         return;
 
     pthread_mutex_lock(&queue->lock);
-    add(queue, id);
+    add(service, who, id);
     pthread_mutex_unlock(&queue->lock);
 }
 

@@ -17,8 +17,8 @@ struct km_last_use_queue *km_last_use_queue_new(void);
 void km_last_use_queue_free(struct km_last_use_queue *queue);
 
 /* Queues a use of the token object `id`, unless one was recorded within the last hour. If the queue
- * is full, the use is not recorded. */
-void km_last_use_note(struct km_service *service, const uint8_t id[KM_ID_LEN]);
+ * is full, or half full and `who` has added its share, the use is not recorded. */
+void km_last_use_note(struct km_service *service, const char *who, const uint8_t id[KM_ID_LEN]);
 
 /* Writes the oldest queued uses to the log, in one entry. They stay queued if that fails. Blocks.
  * Only one thread may call this. */

@@ -110,8 +110,7 @@ static bool remove_if_expired(void *arg, ProtobufCBinaryData who, const void *va
 {
     struct km_state *state = arg;
     const Kml__Identity *record = value;
-    bool is_needed = record->revocation ||
-                     (record->invitation && record->invitation->expires_ms > state->time_ms);
+    bool is_needed = record->revocation || km_invitation_is_open(state, record->invitation);
 
     for (size_t i = 0; i < record->n_keys; i++)
         is_needed |=
@@ -122,19 +121,36 @@ static bool remove_if_expired(void *arg, ProtobufCBinaryData who, const void *va
     return true;
 }
 
-static bool make_room(struct km_state *state, const char *who, size_t max, struct km_outcome *ret)
+/* This applies to invitations too, because the officer could revoke the invited names next. */
+static bool check_quota(const struct km_state *state, const char *who, struct km_outcome *ret)
 {
-    if (km_identity_find(state, who) || state->tables[KM_TABLE_IDENTITIES].n < max)
+    const char *officer = state->command->actor->who;
+
+    if (km_identity_find(state, who) ||
+        km_count(state, KM_COUNT_IDENTITIES, officer, strlen(officer)) < KM_REVOCATIONS_PER_OFFICER)
+        return true;
+
+    return km_refuse(
+        ret, CKR_DEVICE_MEMORY,
+        "this officer has revoked %d identities, and can only invite or revoke those in "
+        "`keymoot identity list`; ask another officer",
+        KM_REVOCATIONS_PER_OFFICER);
+}
+
+static bool make_room(struct km_state *state, const char *who, struct km_outcome *ret)
+{
+    if (km_identity_find(state, who) ||
+        km_count(state, KM_COUNT_IDENTITIES, "", 0) < KM_IDENTITIES_MAX)
         return true;
 
     km_table_each(state, KM_TABLE_IDENTITIES, remove_if_expired, state);
-    if (state->tables[KM_TABLE_IDENTITIES].n < max)
+    if (km_count(state, KM_COUNT_IDENTITIES, "", 0) < KM_IDENTITIES_MAX)
         return true;
 
     return km_refuse(ret, CKR_DEVICE_MEMORY,
-                     "the cluster knows %zu identities, which is the limit; only those in `keymoot "
-                     "identity list` can be invited or revoked",
-                     max);
+                     "the cluster knows %d identities, which is the limit; revoke those in "
+                     "`keymoot identity list` that are no longer needed",
+                     KM_IDENTITIES_MAX);
 }
 
 /* --- the commands --- */
@@ -153,7 +169,7 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
     for (size_t i = 0; i < body->n_needed; i++)
         if (km_identity_standing(state, body->needed[i]) != KM_STANDING_ACTIVE)
             return km_refuse(ret, CKR_FUNCTION_REJECTED, "an officer was revoked concurrently");
-    if (!make_room(state, body->who, KM_IDENTITIES_REVOKED_MAX, ret))
+    if (!check_quota(state, body->who, ret))
         return false;
 
     revocation.by = state->command->actor->who;
@@ -192,7 +208,7 @@ bool km_apply_identity_invite(struct km_state *state, const Kml__IdentityInvite 
     if (!is_well_formed(state->command->actor) || !km_text_fits(body->who, KM_WHO_MAX - 1) ||
         body->key.len != KM_TLS_KEY_LEN)
         return refuse_malformed(ret);
-    if (!make_room(state, body->who, KM_IDENTITIES_MAX, ret))
+    if (!check_quota(state, body->who, ret) || !make_room(state, body->who, ret))
         return false;
 
     draft_begin(state, body->who, &draft);

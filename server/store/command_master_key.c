@@ -116,25 +116,18 @@ static bool drops_a_key(const Kml__MasterKeyState *before, const Kml__MasterKeyS
     return !holds_key(after, before->check);
 }
 
-struct search {
-    ProtobufCBinaryData current;
-    bool has_outdated;
-};
-
-static void search_record(void *arg, struct km_tree_node *node)
+static uint64_t count_outdated(const struct km_state *state, ProtobufCBinaryData current)
 {
-    struct search *search = arg;
-    const struct km_object *object = &KM_TREE_OF(node, struct km_record, by_id)->object;
-
-    search->has_outdated |= km_seal_is_outdated(object->seal, object->seal_len, search->current);
+    return km_count(state, KM_COUNT_BUILTIN_SEALS, "", 0) -
+           km_count(state, KM_COUNT_MASTER_KEY_SEALS, current.data, current.len);
 }
 
-static bool has_outdated_records(const struct km_state *state, ProtobufCBinaryData current)
+uint64_t km_store_outdated_seals(struct km_store *store, ProtobufCBinaryData current)
 {
-    struct search search = {.current = current};
-
-    km_tree_each(state->objects, search_record, &search);
-    return search.has_outdated;
+    pthread_rwlock_rdlock(&store->lock);
+    uint64_t n = count_outdated(store->state, current);
+    pthread_rwlock_unlock(&store->lock);
+    return n;
 }
 
 bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpdate *body,
@@ -155,7 +148,7 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
 
     bool may_have_outdated = is_switch || before->is_resealing;
     if (may_have_outdated && (!after.is_resealing || drops_a_key(before, &after)) &&
-        has_outdated_records(state, after.check))
+        count_outdated(state, after.check) > 0)
         return km_refuse(
             ret, CKR_ACTION_PROHIBITED,
             "objects are still sealed under an old master key; see `keymoot master-key status`");

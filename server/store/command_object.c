@@ -31,12 +31,15 @@ struct creation {
     size_t n;
 };
 
-static bool is_new(const struct km_state *state, const struct creation *creation, const uint8_t *id)
+static bool is_new(const struct km_state *state, const struct creation *creation,
+                   const struct km_record *record)
 {
     for (size_t i = 0; i + 1 < creation->n; i++)
-        if (memcmp(creation->records[i]->object.id, id, KM_ID_LEN) == 0)
+        if (memcmp(creation->records[i]->object.id, record->object.id, KM_ID_LEN) == 0)
             return false;
-    return !km_record_find(state, id, KM_ID_LEN);
+
+    /* An object of an erased token occupies its id until it is freed. */
+    return !km_tree_find(state->objects, &record->by_id, km_record_cmp_id);
 }
 
 static bool create_prepare(const struct km_state *state, const Kml__Object *object,
@@ -59,7 +62,7 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
     km_record_set_created(record, state->index);
     if (record->object.version != 1)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "a new object must have version 1");
-    if (!is_new(state, creation, record->object.id))
+    if (!is_new(state, creation, record))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object id is already in use");
 
     creation->tokens[creation->n - 1] = expect_token_of(state, record, instance, ret);
@@ -331,8 +334,8 @@ static bool check_transition(Kml__KeyStatus now, const Kml__KeyState *body, stru
     return true;
 }
 
-static bool check_fingerprints(const struct km_token_state *token, const Kml__KeyState *body,
-                               struct km_outcome *ret)
+static bool check_fingerprints(const struct km_state *state, const struct km_token_state *token,
+                               const Kml__KeyState *body, struct km_outcome *ret)
 {
     for (size_t i = 0; i < body->n_fingerprints; i++) {
         struct km_fingerprint fingerprint = km_fingerprint_from(body->fingerprints[i]);
@@ -340,6 +343,8 @@ static bool check_fingerprints(const struct km_token_state *token, const Kml__Ke
         if (fingerprint.len == 0)
             return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key fingerprint must have 16 bytes");
         if (!check_transition(km_fingerprint_status(token, fingerprint), body, ret))
+            return false;
+        if (!km_tombstone_find(token, fingerprint) && !km_quota_allows_tombstone(state, token, ret))
             return false;
     }
 
@@ -418,7 +423,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no keys, or too many");
     if (body->is_by_client && !check_client_retirement(state, token, body, ret))
         return false;
-    if (!check_fingerprints(token, body, ret))
+    if (!check_fingerprints(state, token, body, ret))
         return false;
 
     for (size_t i = 0; i < body->n_ids; i++) {

@@ -190,6 +190,12 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     const Kml__Series *series = km_series_find(state, version->series.data, version->series.len);
     uint32_t newest = series ? series->newest : version->first != NULL;
 
+    /* A secret continues the numbers of an erased one, which are recorded when that is freed. */
+    if (!version->first &&
+        km_erasure_is_pending(state, &km_token_find(state, token, KM_ID_LEN)->token))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the token's former objects are still being erased; try again");
+
     if (version->has_expectation && version->expect_newest != newest)
         return km_refuse(ret, version->may_retry ? CKR_FUNCTION_REJECTED : CKR_ACTION_PROHIBITED,
                          "the newest version is %u, not %u", newest, version->expect_newest);
@@ -375,6 +381,8 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
 struct backup_walk {
     struct km_state *state;
     uint64_t index;
+    size_t steps;
+    bool is_interrupted;
 };
 
 static bool is_covered(const Kml__SeriesVersion *version, uint64_t index)
@@ -382,13 +390,28 @@ static bool is_covered(const Kml__SeriesVersion *version, uint64_t index)
     return version->awaits_backup && version->created_index <= index;
 }
 
+/* Records the id of the series at which the activation continues. */
+static void put_cursor(struct km_state *state, ProtobufCBinaryData id)
+{
+    Kml__Series cursor = KML__SERIES__INIT;
+
+    cursor.id = id;
+    km_table_put(state, KM_TABLE_BACKUP_CURSOR, "", 0, &cursor.base);
+}
+
 static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *value)
 {
-    const struct backup_walk *walk = arg;
+    struct backup_walk *walk = arg;
     const Kml__Series *old = value;
     bool has_change = false;
 
-    (void)key;
+    if (walk->steps >= KM_STEPS_PER_COMMAND) {
+        put_cursor(walk->state, key);
+        walk->is_interrupted = true;
+        return false;
+    }
+
+    walk->steps += old->n_versions;
     for (size_t i = 0; i < old->n_versions; i++)
         has_change |= is_covered(old->versions[i], walk->index);
     if (!has_change)
@@ -420,11 +443,25 @@ static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *va
     return true;
 }
 
-void km_series_note_backup(struct km_state *state, uint64_t index)
+void km_series_continue_activation(struct km_state *state)
 {
-    struct backup_walk walk = {state, index};
+    const Kml__Series *cursor = km_table_get(state, KM_TABLE_BACKUP_CURSOR, "", 0);
+    const Kml__BackupRecord *backup = state->cluster->last_backup;
 
-    km_table_each(state, KM_TABLE_SERIES, activate_versions, &walk);
+    if (!cursor || !backup)
+        return;
+
+    struct backup_walk walk = {.state = state, .index = backup->index};
+
+    km_table_each_from(state, KM_TABLE_SERIES, cursor->id, activate_versions, &walk);
+    if (!walk.is_interrupted)
+        km_table_remove(state, KM_TABLE_BACKUP_CURSOR, "", 0);
+}
+
+void km_series_note_backup(struct km_state *state)
+{
+    put_cursor(state, (ProtobufCBinaryData){0});
+    km_series_continue_activation(state);
 }
 
 /* --- destruction --- */
@@ -492,32 +529,22 @@ void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData 
     }
 }
 
-struct token_walk {
-    struct km_state *state;
-    ProtobufCBinaryData token;
-};
-
-static bool remove_if_in_token(void *arg, ProtobufCBinaryData key, const void *value)
+size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN])
 {
-    const struct token_walk *walk = arg;
-    const Kml__Series *series = value;
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__Series *series =
+        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
 
-    (void)key;
-    if (km_bytes_cmp(series->token, walk->token) != 0)
-        return true;
+    if (!series)
+        return 0;
 
-    for (size_t i = 0; i < series->n_versions; i++)
+    size_t n_versions = series->n_versions;
+
+    for (size_t i = 0; i < n_versions; i++)
         for (size_t j = 0; j < series->versions[i]->n_ids; j++)
-            km_table_remove(walk->state, KM_TABLE_VERSION_LINKS, series->versions[i]->ids[j].data,
+            km_table_remove(state, KM_TABLE_VERSION_LINKS, series->versions[i]->ids[j].data,
                             series->versions[i]->ids[j].len);
 
-    remove_series(walk->state, series);
-    return true;
-}
-
-void km_series_clear_token(struct km_state *state, const uint8_t token[KM_ID_LEN])
-{
-    struct token_walk walk = {state, {KM_ID_LEN, (uint8_t *)(size_t)token}};
-
-    km_table_each(state, KM_TABLE_SERIES, remove_if_in_token, &walk);
+    remove_series(state, series);
+    return n_versions;
 }

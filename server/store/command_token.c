@@ -454,5 +454,8 @@ bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outc
     (void)ret;
     if (body->session_half_age_ms > 0)
         km_client_expire_session_halves(state, body->session_half_age_ms);
+
+    km_erasure_continue(state);
+    km_series_continue_activation(state);
     return true;
 }

@@ -273,6 +273,14 @@ bool km_store_has_session_halves(struct km_store *store)
     return has_session_halves;
 }
 
+bool km_store_has_deferred_work(struct km_store *store)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    bool has_work = store->state->erased || store->state->tables[KM_TABLE_BACKUP_CURSOR].n > 0;
+    pthread_rwlock_unlock(&store->lock);
+    return has_work;
+}
+
 uint32_t km_store_feature_level(const struct km_store *store)
 {
     return atomic_load_explicit(&store->feature_level, memory_order_relaxed);

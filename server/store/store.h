@@ -264,8 +264,7 @@ struct km_keyset_list;
 /* Copies the HSM key sets that the log lists, without counting the objects that use them. */
 void km_store_keysets(struct km_store *store, struct km_keyset_list *ret);
 
-/* Like km_store_keysets, but with the counts. Holds the lock while it visits every object, so a
- * running server must not call it. */
+/* Like km_store_keysets, and also counts the records under each key set. Needs no HSM. */
 void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret);
 
 /* Returns false if `seal` uses an HSM key set that is retired or that the log does not list. */
@@ -357,10 +356,17 @@ enum km_err km_store_walk_from(struct km_store *store, struct km_walk_position *
 bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN], km_visit_fn *visit,
                          void *arg);
 
+/* Returns the number of objects under a master key whose check value is not `current`. */
+uint64_t km_store_outdated_seals(struct km_store *store, ProtobufCBinaryData current);
+
+/* True if a command has left work that Tick commands must continue. */
+bool km_store_has_deferred_work(struct km_store *store);
+
 /* An iterator over the keys that share a fingerprint. Initialize it with zeros. */
 struct km_copy_cursor {
     bool is_started;
     Kml__KeyStatus__State state;
+    uint64_t class;
     uint8_t id[KM_ID_LEN];
 };
 

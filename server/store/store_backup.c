@@ -39,7 +39,7 @@ static void put_backup(struct km_state *state, Kml__BackupRecord backup)
     km_cluster_put(state, &cluster);
     if (state->keys_since_backup > 0)
         km_backup_recount(state);
-    km_series_note_backup(state, backup.index);
+    km_series_note_backup(state);
 }
 
 bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *body,

@@ -239,11 +239,14 @@ void km_client_trim(struct km_state *state, const char *identity)
 
 void km_client_expire(struct km_state *state)
 {
-    struct km_client_session *client = least_recently_used(state->idle);
+    for (size_t steps = 0; steps < KM_STEPS_PER_COMMAND; steps++) {
+        struct km_client_session *client = least_recently_used(state->idle);
 
-    while (client && state->time_ms - client->last_ms > KM_CLIENT_TTL_MS) {
+        if (!client || state->time_ms - client->last_ms <= KM_CLIENT_TTL_MS)
+            return;
+
+        steps += client->n;
         km_client_drop(state, client);
-        client = least_recently_used(state->idle);
     }
 }
 

@@ -26,19 +26,57 @@ bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBi
     return false;
 }
 
-static bool copy_entry(void *arg, ProtobufCBinaryData key, const void *value)
+/* The sum of the time's jumps, modulo 2^64. Each stored erase_ms is relative to it, so that a jump
+ * changes only one entry. */
+static uint64_t shift_ms(const struct km_state *state)
 {
-    (void)key;
-    *(Kml__Destruction *)arg = *(const Kml__Destruction *)value;
-    return true;
+    const Kml__Destruction *shift = km_table_get(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0);
+
+    return shift ? shift->erase_ms : 0;
 }
 
 Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[KM_ID_LEN])
 {
     Kml__Destruction destruction = KML__DESTRUCTION__INIT;
 
-    km_store_table_peek(store, KM_TABLE_DESTRUCTIONS, id, KM_ID_LEN, copy_entry, &destruction);
+    pthread_rwlock_rdlock(&store->lock);
+    const Kml__Destruction *stored =
+        km_table_get(store->state, KM_TABLE_DESTRUCTIONS, id, KM_ID_LEN);
+    if (stored) {
+        destruction = *stored;
+        destruction.erase_ms += shift_ms(store->state);
+    }
+
+    pthread_rwlock_unlock(&store->lock);
     return destruction;
+}
+
+struct survey {
+    const struct km_store *store;
+    uint64_t now_ms;
+    uint8_t (*ids)[KM_ID_LEN];
+    size_t max;
+    size_t n;
+};
+
+static bool note_if_due(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct survey *survey = arg;
+    const Kml__Destruction *destruction = value;
+
+    if (destruction->erase_ms + shift_ms(survey->store->state) <= survey->now_ms &&
+        key.len == KM_ID_LEN)
+        memcpy(survey->ids[survey->n++], key.data, KM_ID_LEN);
+    return survey->n < survey->max;
+}
+
+size_t km_store_due_destructions(struct km_store *store, uint64_t now_ms, uint8_t ret[][KM_ID_LEN],
+                                 size_t max)
+{
+    struct survey survey = {.store = store, .now_ms = now_ms, .ids = ret, .max = max};
+
+    km_store_table_each(store, KM_TABLE_DESTRUCTIONS, note_if_due, &survey);
+    return survey.n;
 }
 
 /* --- commands --- */
@@ -102,7 +140,7 @@ static void schedule(struct km_state *state, const Kml__ObjectDestroy *body, Pro
     Kml__Destruction destruction = KML__DESTRUCTION__INIT;
 
     destruction.wait_ms = body->wait_ms;
-    destruction.erase_ms = state->time_ms + body->wait_ms;
+    destruction.erase_ms = state->time_ms + body->wait_ms - shift_ms(state);
     if (old)
         destruction = *old;
 
@@ -172,7 +210,7 @@ bool km_apply_destruction_finish(struct km_state *state, const Kml__DestructionF
     for (size_t i = 0; i < body->n_ids; i++) {
         const Kml__Destruction *destruction = find(state, body->ids[i]);
 
-        if (!destruction || destruction->erase_ms > state->time_ms)
+        if (!destruction || destruction->erase_ms + shift_ms(state) > state->time_ms)
             return km_refuse(ret, CKR_ACTION_PROHIBITED,
                              "the destruction was canceled or is not due");
     }
@@ -184,35 +222,18 @@ bool km_apply_destruction_finish(struct km_state *state, const Kml__DestructionF
 
 /* --- time --- */
 
-struct time_change {
-    struct km_state *state;
-    uint64_t time_ms;
-};
-
-static bool keep_remaining_time(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    const struct time_change *change = arg;
-    struct km_state *state = change->state;
-    Kml__Destruction destruction = *(const Kml__Destruction *)value;
-    uint64_t remaining_ms = 0;
-
-    if (destruction.erase_ms > state->time_ms)
-        remaining_ms = destruction.erase_ms - state->time_ms;
-
-    destruction.erase_ms = change->time_ms + remaining_ms;
-    km_table_put(state, KM_TABLE_DESTRUCTIONS, key.data, key.len, &destruction.base);
-    return true;
-}
-
 void km_destructions_note_time(struct km_state *state, uint64_t time_ms)
 {
     bool is_small_step =
         time_ms >= state->time_ms && time_ms - state->time_ms <= KM_TIME_STEP_MAX_MS;
     bool is_serving = state->cluster->history.len > 0; /* false after a restore or recovery */
+    Kml__Destruction shift = KML__DESTRUCTION__INIT;
 
-    if (!is_small_step || !is_serving)
-        km_table_each(state, KM_TABLE_DESTRUCTIONS, keep_remaining_time,
-                      &(struct time_change){state, time_ms});
+    if ((is_small_step && is_serving) || state->tables[KM_TABLE_DESTRUCTIONS].n == 0)
+        return;
+
+    shift.erase_ms = shift_ms(state) + time_ms - state->time_ms;
+    km_table_put(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0, &shift.base);
 }
 
 static bool restart_wait(void *arg, ProtobufCBinaryData key, const void *value)
@@ -220,7 +241,7 @@ static bool restart_wait(void *arg, ProtobufCBinaryData key, const void *value)
     struct km_state *state = arg;
     Kml__Destruction destruction = *(const Kml__Destruction *)value;
 
-    destruction.erase_ms = state->time_ms + destruction.wait_ms;
+    destruction.erase_ms = state->time_ms + destruction.wait_ms - shift_ms(state);
     km_table_put(state, KM_TABLE_DESTRUCTIONS, key.data, key.len, &destruction.base);
     return true;
 }

@@ -16,4 +16,8 @@
  * result contains no pointers. */
 Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[KM_ID_LEN]);
 
+/* Stores the ids of up to `max` (not 0) objects that are due at `now_ms`. Returns their number. */
+size_t km_store_due_destructions(struct km_store *store, uint64_t now_ms, uint8_t ret[][KM_ID_LEN],
+                                 size_t max);
+
 #endif

@@ -5,9 +5,9 @@
  * suspended and revoked together.
  *
  * Invariant: every key with a fingerprint is in its token's by_fingerprint tree, ordered by
- * (fingerprint, state from most to least restrictive, id). The first key with a fingerprint
- * therefore shows whether any of them is inactive. Modified under the store's write lock; read
- * on any thread under the read lock.
+ * (fingerprint, state from most to least restrictive, public keys last, id). The first key with a
+ * fingerprint therefore shows whether any of them is inactive. Modified under the store's write
+ * lock; read on any thread under the read lock.
  */
 #include "server/store/store_state.h"
 
@@ -30,6 +30,10 @@ static int cmp_by_fingerprint(const struct km_tree_node *a, const struct km_tree
         return order;
     if (left->state != right->state)
         return left->state > right->state ? -1 : 1;
+
+    order = (left->class == CKO_PUBLIC_KEY) - (right->class == CKO_PUBLIC_KEY);
+    if (order)
+        return order;
 
     return memcmp(left->id, right->id, KM_ID_LEN);
 }
@@ -64,6 +68,23 @@ static const struct km_record *next_with_fingerprint(const struct km_token_state
     bool is_match = record && !compare_fingerprints(record->object.fingerprint, fingerprint);
 
     return is_match ? record : NULL;
+}
+
+/* Like next_with_fingerprint, but skips the public keys of each state in one step. */
+static const struct km_record *next_secret_copy(const struct km_token_state *token,
+                                                struct km_fingerprint fingerprint,
+                                                const struct km_record *last)
+{
+    const struct km_record *record = next_with_fingerprint(token, fingerprint, last);
+
+    while (record && record->object.class == CKO_PUBLIC_KEY) {
+        struct km_record last_public = {.object = record->object};
+
+        memset(last_public.object.id, 0xff, KM_ID_LEN);
+        record = next_with_fingerprint(token, fingerprint, &last_public);
+    }
+
+    return record;
 }
 
 bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
@@ -112,9 +133,8 @@ bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km
 {
     const struct km_record *record = NULL;
 
-    while ((record = next_with_fingerprint(token, key->fingerprint, record)))
-        if (record->object.class != CKO_PUBLIC_KEY &&
-            memcmp(record->object.id, key->id, KM_ID_LEN) != 0)
+    while ((record = next_secret_copy(token, key->fingerprint, record)))
+        if (memcmp(record->object.id, key->id, KM_ID_LEN) != 0)
             return true;
 
     return false;
@@ -134,7 +154,8 @@ const struct km_object *km_store_next_copy(struct km_store *store,
                                            struct km_fingerprint fingerprint,
                                            struct km_copy_cursor *cursor)
 {
-    struct km_record last = {.object = {.state = cursor->state, .fingerprint = fingerprint}};
+    struct km_record last = {
+        .object = {.state = cursor->state, .class = cursor->class, .fingerprint = fingerprint}};
 
     memcpy(last.object.id, cursor->id, KM_ID_LEN);
 
@@ -154,6 +175,7 @@ const struct km_object *km_store_next_copy(struct km_store *store,
 
     cursor->is_started = true;
     cursor->state = record->object.state;
+    cursor->class = record->object.class;
     memcpy(cursor->id, record->object.id, KM_ID_LEN);
     return &record->object;
 }
@@ -173,10 +195,7 @@ bool km_state_locate_key(const struct km_state *state, struct km_fingerprint fin
             return true;
         }
 
-        const struct km_record *record = next_with_fingerprint(token, fingerprint, NULL);
-        while (record && record->object.class == CKO_PUBLIC_KEY)
-            record = next_with_fingerprint(token, fingerprint, record);
-
+        const struct km_record *record = next_secret_copy(token, fingerprint, NULL);
         if (record && !is_found) {
             *ret = (struct km_key_location){.token = token->token};
             memcpy(ret->id, record->object.id, KM_ID_LEN);

@@ -43,12 +43,16 @@ static bool is_revoked(const struct km_state *state, const char *who, ProtobufCB
     return entry ? entry->revocation != NULL : record && record->revocation;
 }
 
+bool km_invitation_is_open(const struct km_state *state, const Kml__Invitation *invitation)
+{
+    return invitation && state->time_ms < invitation->expires_ms && invitation->inviter &&
+           !is_revoked(state, invitation->inviter->who, invitation->inviter->key);
+}
+
 static bool is_invited(const struct km_state *state, const Kml__Invitation *invitation,
                        ProtobufCBinaryData key)
 {
-    return invitation && km_bytes_cmp(invitation->key, key) == 0 &&
-           state->time_ms < invitation->expires_ms && invitation->inviter &&
-           !is_revoked(state, invitation->inviter->who, invitation->inviter->key);
+    return km_invitation_is_open(state, invitation) && km_bytes_cmp(invitation->key, key) == 0;
 }
 
 struct invitation_search {
@@ -130,7 +134,7 @@ bool km_identity_is_sighting_new(const struct km_state *state, const Kml__Sighti
     if (!record) {
         bool is_client = strncmp(credential->who, "client/", strlen("client/")) == 0;
 
-        return state->tables[KM_TABLE_IDENTITIES].n <
+        return km_count(state, KM_COUNT_IDENTITIES, "", 0) <
                (is_client ? KM_IDENTITIES_MAX : KM_IDENTITIES_ADMINISTRATORS_MAX);
     }
 

@@ -10,11 +10,11 @@
 #include "common/util/identity.h"
 #include "server/store/store.h"
 
-/* Limits on the table's size. Each kind of entry has room that the ones before it cannot take, so
- * that an administrator who has filled the table can still be revoked. */
+/* Limits on the table's size. An entry with a revocation never expires, so it counts only against
+ * the officer who revoked it. A listed identity can always be revoked. */
 #define KM_IDENTITIES_MAX 20000                /* for clients that are invited or seen */
-#define KM_IDENTITIES_REVOKED_MAX 30000        /* for names that are unknown when revoked */
-#define KM_IDENTITIES_ADMINISTRATORS_MAX 31000 /* for administrators that are seen */
+#define KM_IDENTITIES_ADMINISTRATORS_MAX 21000 /* for administrators that are seen */
+#define KM_REVOCATIONS_PER_OFFICER 10000       /* after these, the officer can add no names */
 #define KM_IDENTITY_KEYS_MAX 16
 
 #define KM_REVOCATION_REASON_MAX 200 /* bytes */

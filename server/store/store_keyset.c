@@ -34,20 +34,13 @@ static void list_sets(const struct km_state *state, struct km_keyset_list *ret)
             ret->n++;
 }
 
-static void count_record(void *arg, struct km_tree_node *node)
+static void count_records(const struct km_state *state, struct km_keyset_list *list)
 {
-    struct km_keyset_list *list = arg;
-    const struct km_object *object = &KM_TREE_OF(node, struct km_record, by_id)->object;
+    for (size_t i = 0; i < list->n; i++) {
+        uint32_t number = list->sets[i].number;
 
-    Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_xallocator);
-
-    if (!seal)
-        return;
-
-    for (size_t i = 0; i < list->n; i++)
-        if (list->sets[i].number == seal->set)
-            list->sets[i].records++;
-    kmh__seal__free_unpacked(seal, NULL);
+        list->sets[i].records = km_count(state, KM_COUNT_KEY_SET_SEALS, &number, sizeof(number));
+    }
 }
 
 static uint64_t count_records_below(const struct km_state *state, uint64_t number)
@@ -56,7 +49,7 @@ static uint64_t count_records_below(const struct km_state *state, uint64_t numbe
     uint64_t count = 0;
 
     list_sets(state, &list);
-    km_tree_each(state->objects, count_record, &list);
+    count_records(state, &list);
 
     for (size_t i = 0; i < list.n && list.sets[i].number < number; i++)
         count += list.sets[i].records;
@@ -207,7 +200,7 @@ void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret)
 {
     pthread_rwlock_rdlock(&store->lock);
     list_sets(store->state, ret);
-    km_tree_each(store->state->objects, count_record, ret);
+    count_records(store->state, ret);
     pthread_rwlock_unlock(&store->lock);
 }
 

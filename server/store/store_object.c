@@ -517,6 +517,23 @@ static int cmp_label(const struct km_tree_node *a, const struct km_tree_node *b)
     return cmp_ids(left, right);
 }
 
+static struct km_class_index *class_find(const struct km_token_state *token, uint64_t class)
+{
+    for (size_t i = 0; i < token->n_classes; i++)
+        if (token->classes[i].class == class)
+            return &token->classes[i];
+    return NULL;
+}
+
+/* False for a record of an erased token that has not been freed yet; see store_erasure.c. */
+static bool is_in_its_token(const struct km_state *state, const struct km_record *record)
+{
+    const struct km_token_state *token = km_token_find(state, record->object.token, KM_ID_LEN);
+    const struct km_class_index *class = token ? class_find(token, record->object.class) : NULL;
+
+    return class && km_tree_find(class->objects, &record->by_class, cmp_class);
+}
+
 struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len)
 {
     struct km_record probe = {.object = {.version = 0}};
@@ -525,16 +542,13 @@ struct km_record *km_record_find(const struct km_state *state, const uint8_t *id
         return NULL;
 
     memcpy(probe.object.id, id, KM_ID_LEN);
-    return KM_TREE_OF(km_tree_find(state->objects, &probe.by_id, km_record_cmp_id),
-                      struct km_record, by_id);
-}
 
-static struct km_class_index *class_find(const struct km_token_state *token, uint64_t class)
-{
-    for (size_t i = 0; i < token->n_classes; i++)
-        if (token->classes[i].class == class)
-            return &token->classes[i];
-    return NULL;
+    struct km_tree_node *node = km_tree_find(state->objects, &probe.by_id, km_record_cmp_id);
+    struct km_record *record = KM_TREE_OF(node, struct km_record, by_id);
+    if (record && state->erased && !is_in_its_token(state, record))
+        return NULL;
+
+    return record;
 }
 
 static struct km_class_index *class_get_or_add(struct km_token_state *token, uint64_t class)
@@ -578,7 +592,6 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
     struct km_sum sum = record_sum(state, record);
 
     km_sum_add(&state->sum, &sum);
-    km_sum_add(&token->sum, &sum);
     km_tree_insert(&state->objects, &record->by_id, km_record_cmp_id);
     km_tree_insert(&class->objects, &record->by_class, cmp_class);
     class->n++;
@@ -589,6 +602,7 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
 
     km_fingerprint_index_add(token, record);
     km_usage_add(state, record);
+    km_count_record(state, record, 1);
     state->n_objects++;
     token->token.objects++;
 }
@@ -600,7 +614,6 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
 
     assert(class);
     km_sum_sub(&state->sum, &sum);
-    km_sum_sub(&token->sum, &sum);
     km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     km_tree_remove(&class->objects, &record->by_class, cmp_class);
     if (--class->n == 0)
@@ -612,6 +625,7 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
 
     km_fingerprint_index_remove(token, record);
     km_usage_remove(state, record);
+    km_count_record(state, record, -1);
     state->n_objects--;
     token->token.objects--;
     km_record_release(state, record);

@@ -110,6 +110,26 @@ bool km_quota_allows_token(const struct km_state *state, const char *owner, stru
     return is_within(owned + 1, quota->tokens_per_identity, "tokens_per_identity", ret);
 }
 
+bool km_quota_allows_tombstone(const struct km_state *state, const struct km_token_state *token,
+                               struct km_outcome *ret)
+{
+    const Kml__Quota *quota = state->command->quota;
+    const struct km_token_state *other = NULL;
+    const Kml__Credential *actor = state->command->actor;
+    uint64_t n = 0;
+
+    /* A full quota must not keep an administrator from disabling a key. */
+    if (!quota || !actor || strncmp(actor->who, "client/", strlen("client/")) != 0)
+        return true;
+
+    while ((other = km_token_next(state, other)))
+        if (strcmp(other->token.owner, token->token.owner) == 0)
+            n += other->n_tombstones;
+    return is_within(n + 1, quota->objects_per_identity,
+                     "the revoked keys of the token's owner have reached objects_per_identity",
+                     ret);
+}
+
 static uint64_t round_up_to_mib(uint64_t bytes)
 {
     return (bytes + MIB - 1) / MIB;

@@ -168,10 +168,13 @@ static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t 
     struct km_token_state *token = km_token_find(r->state, record->object.token, KM_ID_LEN);
     bool is_next =
         r->state->n_objects == 0 || memcmp(record->object.id, r->object_id, KM_ID_LEN) > 0;
-    if (!token || token->token.instance != instance || !is_next) {
+    if ((token && token->token.instance < instance) || !is_next) {
         km_object_unref(&record->object);
         return KM_ERR_CORRUPT;
     }
+
+    if (!token || token->token.instance != instance)
+        token = km_erasure_get_or_add(r->state, record->object.token, instance);
 
     memcpy(r->object_id, record->object.id, KM_ID_LEN);
     km_record_add(r->state, token, record);

@@ -89,9 +89,22 @@ struct km_version km_store_version_of(struct km_store *store, const uint8_t id[K
     return ret;
 }
 
+/* The series of an erased token stay in the table until their objects are freed. */
+static bool has_objects(void *arg, ProtobufCBinaryData key, const void *series)
+{
+    const struct km_store *store = arg;
+    const Kml__SeriesVersion *last = km_series_last(series);
+
+    (void)key;
+    return last && km_record_find(store->state, last->ids[0].data, last->ids[0].len);
+}
+
 Kml__Series *km_store_series(struct km_store *store, const uint8_t id[KM_ID_LEN])
 {
     struct km_version version = km_store_version_of(store, id);
+
+    if (!km_store_table_peek(store, KM_TABLE_SERIES, version.series, KM_ID_LEN, has_objects, store))
+        return NULL;
 
     return km_store_table_get(store, KM_TABLE_SERIES, version.series, KM_ID_LEN);
 }

@@ -137,10 +137,7 @@ static void put_token(void *arg, struct km_tree_node *node)
     km_tree_each(state->attempts, count_node, &n);
     list.messages = calloc(n + 1, sizeof(*list.messages));
     list.pointers = calloc(n + 1, sizeof(*list.pointers));
-
-    size_t n_tombstones = 0;
-    km_tree_each(state->tombstones, count_node, &n_tombstones);
-    message.tombstones = calloc(n_tombstones + 1, sizeof(*message.tombstones));
+    message.tombstones = calloc(state->n_tombstones + 1, sizeof(*message.tombstones));
     if (!list.messages || !list.pointers || !message.tombstones) {
         w->has_failed = true;
         goto out;

@@ -96,6 +96,8 @@ void km_state_free(struct km_state *state)
     }
 
     km_tree_drain(&state->tokens, free_token, NULL);
+    km_tree_drain(&state->erased, free_token, NULL);
+    km_counts_free(state);
     km_client_free_all(state);
     km_usage_free_all(state);
     km_tables_free(state);

@@ -25,6 +25,9 @@
 #define KM_ATTEMPT_LEN 16
 #define KM_TOKENS_MAX 4096
 
+/* How much of a long task one command does. A step is an object, a version or a session. */
+#define KM_STEPS_PER_COMMAND 1024
+
 /* The longest identity, in bytes without the terminating NUL. */
 #define KM_STORE_IDENTITY_MAX (sizeof(((struct km_token *)0)->owner) - 1)
 
@@ -86,12 +89,12 @@ struct km_token_state {
     struct km_token token;
     struct km_tree_node *attempts;
     struct km_tree_node *tombstones;
+    size_t n_tombstones;
     struct km_class_index *classes;
     size_t n_classes;
     struct km_tree_node *by_cka_id;
     struct km_tree_node *by_label;
     struct km_tree_node *by_fingerprint;
-    struct km_sum sum; /* of its objects and PIN attempts, to clear them without rehashing */
 };
 
 /* The cached result of one request. */
@@ -157,6 +160,8 @@ struct km_state {
     size_t n_tokens;
     struct km_tree_node *objects;
     size_t n_objects;
+    struct km_tree_node *erased;  /* token instances that still have objects (store_erasure.c) */
+    struct km_tree_node *counts;  /* derived (store_counts.c) */
     struct km_tree_node *usage;   /* by identity; derived from the objects (store_quota.c) */
     uint64_t object_bytes;        /* of all identities */
     uint64_t keys_since_backup;   /* derived from the objects (store_backup.c) */
@@ -244,6 +249,9 @@ const Kml__Identity *km_identity_find(const struct km_state *state, const char *
 const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *state,
                                                        const Kml__Credential *credential);
 
+/* True unless `invitation` is NULL, has expired, or is from an inviter who has been revoked. */
+bool km_invitation_is_open(const struct km_state *state, const Kml__Invitation *invitation);
+
 /* Withdraws the invitations of all servers. */
 void km_server_invitations_clear(struct km_state *state);
 
@@ -283,6 +291,10 @@ void km_table_remove(struct km_state *state, enum km_table table, const void *ke
 /* Calls `visit` for each entry in order. It may replace or remove that entry, but no other. */
 void km_table_each(const struct km_state *state, enum km_table table, km_table_visit_fn *visit,
                    void *arg);
+
+/* Like km_table_each, but begins at the first key that is not less than `from`. */
+void km_table_each_from(const struct km_state *state, enum km_table table, ProtobufCBinaryData from,
+                        km_table_visit_fn *visit, void *arg);
 
 /* Calls `put` for each entry of each table, in the order of a snapshot. */
 void km_tables_encode(const struct km_state *state,
@@ -371,9 +383,45 @@ void km_pin_attempts_drop(struct km_state *state, struct km_token_state *token,
 /* Frees a token that is no longer in the state, but not its objects. Accepts NULL. */
 void km_token_free(struct km_token_state *token);
 
+/* --- store_erasure.c --- */
+
 /* Removes all objects and PIN attempts. Tombstones remain, since the keys may still exist in an
- * HSM. */
+ * HSM. The caller then drops the token or increments its instance. */
 void km_token_clear(struct km_state *state, struct km_token_state *token);
+
+/* Returns the holder (borrowed) of the objects of an erased token instance, adding it if needed. */
+struct km_token_state *km_erasure_get_or_add(struct km_state *state, const uint8_t token[KM_ID_LEN],
+                                             uint64_t instance);
+
+/* True if objects remain of an erased token that had the id or the label of `token`. */
+bool km_erasure_is_pending(const struct km_state *state, const struct km_token *token);
+
+/* Frees the next objects of erased tokens, if there are any. */
+void km_erasure_continue(struct km_state *state);
+
+/* --- store_counts.c --- */
+
+/* What is counted, and by which key. */
+enum km_count {
+    KM_COUNT_BUILTIN_SEALS,      /* no key */
+    KM_COUNT_MASTER_KEY_SEALS,   /* the master key's check value */
+    KM_COUNT_KEY_SET_SEALS,      /* the set's number, as a uint32_t */
+    KM_COUNT_IDENTITIES,         /* the officer who revoked the name or a key; no key: nobody did */
+    KM_COUNT_DELETED_TOMBSTONES, /* the deleted token's label */
+};
+
+/* Returns a count. */
+uint64_t km_count(const struct km_state *state, enum km_count kind, const void *key,
+                  size_t key_len);
+
+/* Update the counts for a record or table entry that enters (`delta` 1) or leaves (-1) the state.
+ */
+void km_count_record(struct km_state *state, const struct km_record *record, int delta);
+void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
+                    const void *value, int delta);
+
+/* Frees all counts. */
+void km_counts_free(struct km_state *state);
 
 /* --- store_object.c --- */
 
@@ -408,7 +456,7 @@ struct km_charge {
  * restricting or revoking a key. */
 struct km_charge km_record_charge(const struct km_record *record);
 
-/* Returns the record with this id (borrowed), or NULL. */
+/* Returns the record with this id (borrowed), or NULL if there is none or its token was erased. */
 struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len);
 
 /* Adds a record whose id is unused. Takes over the caller's reference. */
@@ -465,11 +513,14 @@ void km_series_add_version(struct km_state *state, const Kml__NewVersion *versio
  * objects left. */
 void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n);
 
-/* Removes all series of a token whose objects are being removed. */
-void km_series_clear_token(struct km_state *state, const uint8_t token[KM_ID_LEN]);
+/* Removes the whole series of the object `id`, if it has one. Returns its number of versions. */
+size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
-/* Activates the versions that wait for a backup and were created up to log index `index`. */
-void km_series_note_backup(struct km_state *state, uint64_t index);
+/* Begins to activate the versions that have waited for the last backup. */
+void km_series_note_backup(struct km_state *state);
+
+/* Continues km_series_note_backup, if that has not reached the last series yet. */
+void km_series_continue_activation(struct km_state *state);
 
 /* --- store_destruction.c --- */
 
@@ -546,6 +597,10 @@ void km_usage_free_all(struct km_state *state);
 /* Returns true if the current command's quota allows `owner` another token; else refuses. */
 bool km_quota_allows_token(const struct km_state *state, const char *owner, struct km_outcome *ret);
 
+/* Returns true if the current command's quota allows the token another tombstone; else refuses. */
+bool km_quota_allows_tombstone(const struct km_state *state, const struct km_token_state *token,
+                               struct km_outcome *ret);
+
 /* Returns true if the current command's quota allows storing `n` records in place of `old` (may
  * be NULL); else refuses. Leaves the state unchanged. */
 bool km_quota_allows_objects(struct km_state *state, struct km_record *const *records, size_t n,
@@ -590,7 +645,7 @@ void km_client_rewind(struct km_state *state);
  * KM_RESULT_BYTES_PER_IDENTITY. */
 void km_client_trim(struct km_state *state, const char *identity);
 
-/* Removes the sessions that have been idle for longer than KM_CLIENT_TTL_MS. */
+/* Removes a bounded number of the sessions that have been idle for over KM_CLIENT_TTL_MS. */
 void km_client_expire(struct km_state *state);
 
 /* Adds a session from a snapshot. Returns false if it is invalid. */

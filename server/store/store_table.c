@@ -9,6 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define ENTRIES_PER_HOLD 256 /* that a reader visits before it releases the lock */
+
 static const struct {
     uint32_t number;
     const ProtobufCMessageDescriptor *descriptor;
@@ -40,16 +42,16 @@ static struct entry *find(const struct km_state *state, enum km_table table, con
                       struct entry, node);
 }
 
-static struct entry *next(const struct km_state *state, enum km_table table,
-                          const struct entry *entry)
+/* Returns the first entry whose key is greater than `key` (or equal, if `is_inclusive`), or NULL.
+ */
+static struct entry *above(const struct km_state *state, enum km_table table,
+                           ProtobufCBinaryData key, bool is_inclusive)
 {
+    const struct entry probe = {.packed.key = key};
     struct km_tree_node *root = state->tables[table].entries;
 
-    if (!entry)
-        return KM_TREE_OF(km_tree_first(root), struct entry, node);
-
-    return KM_TREE_OF(km_tree_above(root, &entry->node, false /* is_inclusive */, compare_entries),
-                      struct entry, node);
+    return KM_TREE_OF(km_tree_above(root, &probe.node, is_inclusive, compare_entries), struct entry,
+                      node);
 }
 
 static ProtobufCMessage *unpack(enum km_table table, ProtobufCBinaryData value)
@@ -106,6 +108,7 @@ void km_table_put(struct km_state *state, enum km_table table, const void *key, 
     km_table_remove(state, table, entry->bytes, key_len);
     km_tree_insert(&state->tables[table].entries, &entry->node, compare_entries);
     state->tables[table].n++;
+    km_count_entry(state, table, entry->packed.key, entry->value, 1);
     state->tables[table].version++;
 
     struct km_sum sum = entry_sum(state, entry);
@@ -123,6 +126,7 @@ void km_table_remove(struct km_state *state, enum km_table table, const void *ke
 
     km_tree_remove(&state->tables[table].entries, &entry->node, compare_entries);
     state->tables[table].n--;
+    km_count_entry(state, table, entry->packed.key, entry->value, -1);
     state->tables[table].version++;
     free_entry(NULL, &entry->node);
 }
@@ -130,10 +134,17 @@ void km_table_remove(struct km_state *state, enum km_table table, const void *ke
 void km_table_each(const struct km_state *state, enum km_table table, km_table_visit_fn *visit,
                    void *arg)
 {
-    const struct entry *entry = next(state, table, NULL);
+    km_table_each_from(state, table, (ProtobufCBinaryData){0}, visit, arg);
+}
+
+void km_table_each_from(const struct km_state *state, enum km_table table, ProtobufCBinaryData from,
+                        km_table_visit_fn *visit, void *arg)
+{
+    const struct entry *entry = above(state, table, from, true /* is_inclusive */);
 
     while (entry) {
-        const struct entry *following = next(state, table, entry);
+        const struct entry *following =
+            above(state, table, entry->packed.key, false /* is_inclusive */);
 
         if (!visit(arg, entry->packed.key, entry->value))
             return;
@@ -217,7 +228,25 @@ void km_store_table_each(struct km_store *store, enum km_table table, km_table_v
                          void *arg)
 {
     pthread_rwlock_rdlock(&store->lock);
-    km_table_each(store->state, table, visit, arg);
+    const struct entry *entry =
+        above(store->state, table, (ProtobufCBinaryData){0}, true /* is_inclusive */);
+
+    for (size_t n = 1; entry && visit(arg, entry->packed.key, entry->value); n++) {
+        ProtobufCBinaryData key = entry->packed.key;
+        uint8_t *copy = NULL;
+
+        /* Let the event loop write. It may free the entry, so continue from a copy of the key. */
+        if (n % ENTRIES_PER_HOLD == 0) {
+            copy = km_xcalloc(key.len + 1);
+            key.data = memcpy(copy, key.data, key.len);
+            pthread_rwlock_unlock(&store->lock);
+            pthread_rwlock_rdlock(&store->lock);
+        }
+
+        entry = above(store->state, table, key, false /* is_inclusive */);
+        free(copy);
+    }
+
     pthread_rwlock_unlock(&store->lock);
 }
 

@@ -29,7 +29,8 @@ void *km_store_table_get(struct km_store *store, enum km_table table, const void
 bool km_store_table_peek(struct km_store *store, enum km_table table, const void *key,
                          size_t key_len, km_table_visit_fn *visit, void *arg);
 
-/* Calls `visit` for each entry in order, under the same conditions. */
+/* Calls `visit` for each entry in order, under the same conditions. The lock is released every 256
+ * entries, so a longer table may change during the call. */
 void km_store_table_each(struct km_store *store, enum km_table table, km_table_visit_fn *visit,
                          void *arg);
 

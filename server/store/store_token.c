@@ -205,7 +205,6 @@ void km_pin_attempts_add(struct km_state *state, struct km_token_state *token,
 {
     struct km_sum sum = attempts_sum(state, token, attempts);
     km_sum_add(&state->sum, &sum);
-    km_sum_add(&token->sum, &sum);
     km_tree_insert(&token->attempts, &attempts->node, cmp_attempts);
 }
 
@@ -223,7 +222,6 @@ void km_pin_attempts_drop(struct km_state *state, struct km_token_state *token,
     struct km_sum sum = attempts_sum(state, token, attempts);
 
     km_sum_sub(&state->sum, &sum);
-    km_sum_sub(&token->sum, &sum);
     km_tree_remove(&token->attempts, &attempts->node, cmp_attempts);
     free_attempts(NULL, &attempts->node);
 }
@@ -239,39 +237,9 @@ void km_token_free(struct km_token_state *token)
     free(token);
 }
 
-static void remove_record(void *arg, struct km_tree_node *node)
-{
-    struct km_state *state = arg;
-    struct km_record *record = KM_TREE_OF(node, struct km_record, by_class);
-
-    km_table_remove(state, KM_TABLE_LAST_USES, record->object.id, KM_ID_LEN);
-    km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
-    state->n_objects--;
-    km_usage_remove(state, record);
-    km_record_release(state, record);
-}
-
 void km_token_note_change(struct km_state *state, struct km_token_state *token)
 {
     km_token_digest_remove(state, token);
     token->token.version++;
     km_token_digest_add(state, token);
-}
-
-void km_token_clear(struct km_state *state, struct km_token_state *token)
-{
-    km_series_clear_token(state, token->token.id);
-    km_sum_sub(&state->sum, &token->sum);
-    token->sum = (struct km_sum){{0}};
-    km_tree_drain(&token->attempts, free_attempts, NULL);
-    token->by_cka_id = NULL;
-    token->by_label = NULL;
-    token->by_fingerprint = NULL;
-
-    for (size_t i = 0; i < token->n_classes; i++)
-        km_tree_drain(&token->classes[i].objects, remove_record, state);
-    free(token->classes);
-    token->classes = NULL;
-    token->n_classes = 0;
-    token->token.objects = 0;
 }

@@ -2,8 +2,8 @@
  *
  * A tombstone records that a key fingerprint is suspended or revoked, independently of any
  * object, so that importing or unwrapping the same key does not make it usable again. A token
- * has at most one for each fingerprint that an operator or officer has suspended or revoked, so
- * clients cannot create an unbounded number.
+ * has at most one for each fingerprint. A quota limits those that clients cause by retiring
+ * versions.
  *
  * When a token is deleted, its tombstones wait in a table for the next token with the same label.
  *
@@ -62,6 +62,7 @@ void km_tombstone_put(struct km_state *state, struct km_token_state *token,
     struct km_sum sum = tombstone_sum(state, token, tombstone);
     km_sum_add(&state->sum, &sum);
     km_tree_insert(&token->tombstones, &tombstone->node, cmp_tombstone);
+    token->n_tombstones++;
 }
 
 void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
@@ -71,6 +72,7 @@ void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
 
     km_sum_sub(&state->sum, &sum);
     km_tree_remove(&token->tombstones, &tombstone->node, cmp_tombstone);
+    token->n_tombstones--;
     free(tombstone);
 }
 
@@ -151,6 +153,12 @@ static bool inherit_entry(void *arg, ProtobufCBinaryData key, const void *value)
 
 void km_tombstones_inherit(struct km_state *state, struct km_token_state *token)
 {
+    const char *label = token->token.label;
+
+    /* Clients can initialize tokens at will, so visit the table only once for each deletion. */
+    if (km_count(state, KM_COUNT_DELETED_TOMBSTONES, label, km_token_label_len(label)) == 0)
+        return;
+
     km_table_each(state, KM_TABLE_DELETED_TOMBSTONES, inherit_entry,
                   &(struct inheritance){state, token});
 }
@@ -167,16 +175,20 @@ static bool search_entry(void *arg, ProtobufCBinaryData key, const void *value)
     if (is_valid_entry(key, value) &&
         memcmp(key.data, search->fingerprint.data, KM_FINGERPRINT_LEN) == 0)
         search->found = (const struct deleted_key *)key.data;
-    return !search->found;
+    return false;
 }
 
 bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
                                   struct km_key_location *ret)
 {
     struct search search = {.fingerprint = fingerprint};
+    struct deleted_key first = {0};
 
+    memcpy(first.fingerprint, fingerprint.data, sizeof(first.fingerprint));
     if (fingerprint.len > 0)
-        km_table_each(state, KM_TABLE_DELETED_TOMBSTONES, search_entry, &search);
+        km_table_each_from(state, KM_TABLE_DELETED_TOMBSTONES,
+                           (ProtobufCBinaryData){sizeof(first), (uint8_t *)&first}, search_entry,
+                           &search);
     if (!search.found)
         return false;
 

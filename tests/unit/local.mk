@@ -27,7 +27,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_sp tests/unit/test_store tests/unit/test_store_client \
 	tests/unit/test_store_find tests/unit/test_store_master_key tests/unit/test_store_members \
 	tests/unit/test_store_last_use tests/unit/test_store_memory tests/unit/test_store_quota \
-	tests/unit/test_store_series tests/unit/test_store_destruction \
+	tests/unit/test_store_series tests/unit/test_store_destruction tests/unit/test_store_work \
 	tests/unit/test_store_snapshot tests/unit/test_surface tests/unit/test_template \
 	tests/unit/test_transfer tests/unit/test_watermark
 check_PROGRAMS += $(unit_programs)
@@ -259,6 +259,11 @@ tests_unit_test_store_series_LDADD = $(store_libs)
 tests_unit_test_store_snapshot_SOURCES = tests/unit/test_store_snapshot.c \
 	tests/unit/store_fixture.c
 tests_unit_test_store_snapshot_LDADD = $(store_libs)
+
+tests_unit_test_store_work_SOURCES = tests/unit/test_store_work.c tests/unit/store_fixture.c
+tests_unit_test_store_work_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=pthread_rwlock_unlock \
+	-Wl,--wrap=km_tree_above,--wrap=km_tree_remove,--wrap=km_tree_each
+tests_unit_test_store_work_LDADD = $(store_libs)
 
 tests_unit_test_surface_SOURCES = tests/unit/test_surface.c tests/unit/fake_client.c
 tests_unit_test_surface_LDADD = $(module_libs)

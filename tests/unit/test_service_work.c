@@ -5,6 +5,9 @@
  */
 #include "tests/unit/server_fixture.h"
 
+#include "server/service/last_use.h"
+#include "server/service/service_private.h"
+#include "server/store/store_last_use.h"
 #include "server/store/store_tree.h"
 
 #include <pthread.h>
@@ -229,6 +232,63 @@ static void an_identity_has_one_large_uncommitted_change(void **state)
     assert_int_equal(rv_of(send_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
 }
 
+static void looking_for_a_secret_copy_skips_the_public_keys(void **state)
+{
+    struct km_key_location location;
+
+    (void)state;
+    caller_init(&app, "client/app");
+    make_token(&app, "public copies");
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
+
+    Kmw__Reply *pair = make_pair(&app, "key");
+    const struct km_object *key =
+        km_store_object(fixture_store, pair->objects->objects[1]->id.data);
+
+    assert_int_equal(key->class, CKO_PRIVATE_KEY);
+    for (size_t i = 0; i < 100; i++)
+        EXPECT_RV(&app, req_copy(&pair->objects->objects[0]->id, NULL, t_new()), true, CKR_OK);
+
+    work = (struct work){0};
+    assert_false(km_store_has_copy(fixture_store, key));
+    assert_true(km_store_locate_key(fixture_store, key->fingerprint, &location));
+    assert_in_range(work.steps_in_hold_max, 1, 32);
+
+    EXPECT_RV(&app, req_copy(&pair->objects->objects[1]->id, NULL, t_new()), true, CKR_OK);
+    assert_true(km_store_has_copy(fixture_store, key));
+    km_object_unref(key);
+    rv_of(pair);
+}
+
+static void a_flood_of_key_uses_leaves_room_for_the_last_use_of_others(void **state)
+{
+    /* The fixture's job commits the real queue, so this test needs one of its own. */
+    struct km_service service = {
+        .store = fixture_store,
+        .replica = fixture_replica(),
+        .rate_counters = fixture_service->rate_counters,
+        .last_use_queue = km_last_use_queue_new(),
+    };
+
+    (void)state;
+    caller_init(&app, "client/app");
+    make_token(&app, "used");
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
+
+    Kmw__Reply *pair = make_pair(&app, "key");
+    const uint8_t *id = pair->objects->objects[1]->id.data;
+
+    for (uint64_t flood[2] = {0}; flood[0] < 100000; flood[0]++)
+        km_last_use_note(&service, "client/other", (const uint8_t *)flood);
+    km_last_use_note(&service, "client/app", id);
+
+    for (size_t i = 0; i < 100; i++)
+        km_last_use_commit(&service);
+    assert_int_not_equal(km_store_last_use_ms(fixture_store, id), 0);
+    km_last_use_queue_free(service.last_use_queue);
+    rv_of(pair);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -236,6 +296,8 @@ int main(void)
         cmocka_unit_test(revoking_many_copies_takes_linear_work_in_short_steps),
         cmocka_unit_test(one_command_revokes_few_large_copies),
         cmocka_unit_test(an_identity_has_one_large_uncommitted_change),
+        cmocka_unit_test(looking_for_a_secret_copy_skips_the_public_keys),
+        cmocka_unit_test(a_flood_of_key_uses_leaves_room_for_the_last_use_of_others),
     };
 
     return cmocka_run_group_tests(tests, fixture_setup, fixture_teardown);

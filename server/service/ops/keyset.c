@@ -10,7 +10,6 @@
 #include "server/service/operations.h"
 #include "server/service/ops/admin.h"
 #include "server/service/ops/hsm.h"
-#include "server/service/record_counts.h"
 
 #include <stdlib.h>
 
@@ -75,9 +74,10 @@ static enum km_flow execute_survey(struct km_call *call)
     KM_STEP(km_call_sync(call));
 
     Kmw__HsmSurveyReply *out = km_call_alloc(call, 1, sizeof(*out));
-    if (!peers || !out || km_count_keyset_records(call->service->store, &listed) != KM_OK)
+    if (!peers || !out)
         return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
 
+    km_store_count_keysets(call->service->store, &listed);
     kmw__hsm_survey_reply__init(out);
     out->listed = encode_list(call, &listed);
     if (!out->listed || !add_hsms(call, peers, out) ||

@@ -7,7 +7,6 @@
 #include "server/backend/secret_source.h"
 #include "server/object/metadata.h"
 #include "server/service/operations.h"
-#include "server/service/record_counts.h"
 
 #define MEMBERS_MAX 32
 
@@ -96,9 +95,8 @@ static enum km_flow execute_status(struct km_call *call)
     status->reply.is_resealing = state->is_resealing;
     add_files(status, service->master_keys);
     add_old_keys(status, state);
-    if (state->is_resealing &&
-        km_count_outdated_seals(service->store, state, &status->reply.records_left))
-        return km_call_err(call, KM_ERR_NOMEM, "counting the records");
+    if (state->is_resealing)
+        status->reply.records_left = km_store_outdated_seals(service->store, state->check);
 
     call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
     call->out.master_key_status = &status->reply;

@@ -41,6 +41,47 @@ class StoredState(ClusterTest):
         self.assert_refused(refusal, "DEVICE_MEMORY", "objects_per_identity = 25")
         self.assert_ok(cluster.connect("client/other", user.token).create(**DATA))
 
+    def test_a_client_cannot_leave_more_tombstones_than_the_quota(self):
+        cluster = self.start_cluster(policy=TEST_POLICY + "quotas: {objects_per_identity: 4}\n")
+        user = cluster.new_token()
+
+        for _ in range(4):
+            key = user.generate_aes(LABEL=b"key")
+            self.assert_ok(user.rotate(key, "STAGED"))
+            self.assert_ok(user.promote(key, 2))
+            self.assert_ok(user.retire(key, 1))
+            self.assert_ok(cluster.officer(user.token).destroy_key(key))
+
+        key = user.generate_aes(LABEL=b"key")
+        self.assert_ok(user.rotate(key, "STAGED"))
+        self.assert_ok(user.promote(key, 2))
+        self.assert_refused(user.retire(key, 1), "DEVICE_MEMORY", "revoked keys")
+        self.assert_ok(cluster.officer(user.token).retire(key, 1))
+
+    def test_a_large_erasure_finishes_after_the_leader_is_lost(self):
+        cluster = self.start_cluster(size=3, hsm=True)
+        user = cluster.new_token()
+        self.assert_ok(user.put_secret("name", b"old"))
+        key = user.generate_aes()
+
+        def fill(client):
+            for _ in range(150):
+                self.assert_ok(client.create(**DATA))
+
+        with ThreadPoolExecutor(16) as pool:
+            list(pool.map(fill, [user.clone() for _ in range(16)]))
+
+        leader = cluster.leader()
+        cluster.run("token", "delete", "shared", "--yes", config=cluster.directory / "officer.conf")
+        leader.kill()
+
+        survivor = next(server for server in cluster.servers if server is not leader)
+        user = cluster.new_token(server=survivor)
+        self.assertEqual(outcome(user.encrypt(key)), "KEY_HANDLE_INVALID")
+        self.assert_ok(user.put_secret("name", b"new"))
+        self.assert_ok(user.get_secret("name", version=2))
+        self.assertEqual(cluster.status(survivor).keys_since_backup, 1)
+
     def test_large_commands_do_not_pile_up_in_the_log(self):
         cluster = self.start_cluster()
         user = cluster.new_token()

@@ -1,0 +1,347 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The work under the store's lock does not grow with what clients have stored, and one identity
+ * cannot fill a table for the others. Linker wrappers count the steps through the store's trees.
+ */
+#include "tests/unit/store_fixture.h"
+
+#include "server/store/store_destruction.h"
+#include "server/store/store_series.h"
+#include "server/store/store_tree.h"
+
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#define OK(result) assert_int_equal(rv_of(result), CKR_OK)
+#define WRAP(function) __typeof__(function) __real_##function, __wrap_##function
+#define TOKEN 1
+#define SECRETS 8000
+#define SERIES(n) (1000000 + (n))
+#define TICKS 20 /* enough to finish any deferred work */
+#define FEW_STEPS 16
+
+static const struct requester nobody;
+
+static size_t steps;     /* since the lock was last released */
+static size_t steps_max; /* in one hold of the lock */
+
+WRAP(pthread_rwlock_unlock);
+int __wrap_pthread_rwlock_unlock(pthread_rwlock_t *lock)
+{
+    if (steps > steps_max)
+        steps_max = steps;
+    steps = 0;
+    return __real_pthread_rwlock_unlock(lock);
+}
+
+WRAP(km_tree_above);
+struct km_tree_node *__wrap_km_tree_above(struct km_tree_node *root,
+                                          const struct km_tree_node *probe, bool is_inclusive,
+                                          km_tree_cmp cmp)
+{
+    steps++;
+    return __real_km_tree_above(root, probe, is_inclusive, cmp);
+}
+
+WRAP(km_tree_remove);
+void __wrap_km_tree_remove(struct km_tree_node **root, struct km_tree_node *node, km_tree_cmp cmp)
+{
+    steps++;
+    __real_km_tree_remove(root, node, cmp);
+}
+
+static void count_step(void *arg, struct km_tree_node *node)
+{
+    (void)arg;
+    (void)node;
+    steps++;
+}
+
+WRAP(km_tree_each);
+void __wrap_km_tree_each(struct km_tree_node *root, void (*each)(void *, struct km_tree_node *),
+                         void *arg)
+{
+    __real_km_tree_each(root, count_step, NULL);
+    __real_km_tree_each(root, each, arg);
+}
+
+/* Adds the object `id` to secret `n`. Each version but the first waits for a backup. */
+static uint64_t put_secret(struct fixture *f, uint64_t token, uint64_t instance, unsigned n,
+                           uint64_t id)
+{
+    char name[16];
+    const struct test_object secret = {.id = id,
+                                       .token = token,
+                                       .instance = instance,
+                                       .version = 1,
+                                       .class = CKO_DATA,
+                                       .label = name};
+    Kml__Object object = KML__OBJECT__INIT;
+    Kml__NewVersion version = KML__NEW_VERSION__INIT;
+    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    snprintf(name, sizeof(name), "%u", n);
+    object.metadata = metadata_of(&secret);
+    version.series = id_data(SERIES(n));
+    version.mode = KML__SERIES__MODE__VERSIONED;
+    version.awaits_backup = true;
+
+    body.objects = (Kml__Object *[]){&object};
+    body.n_objects = 1;
+    body.new_version = &version;
+    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
+    command.object_create = &body;
+
+    uint64_t rv = rv_of(apply(f, &command, nobody));
+    free(object.metadata.data);
+    return rv;
+}
+
+static int setup(void **state)
+{
+    if (fixture_setup(state) != 0)
+        return -1;
+
+    raise_feature_level(*state, KM_FEATURE_LEVEL);
+    OK(token_init(*state, TOKEN, 1, 0, nobody));
+    for (unsigned n = 1; n <= SECRETS; n++)
+        assert_int_equal(put_secret(*state, TOKEN, 1, n, n), CKR_OK);
+
+    steps_max = 0;
+    return 0;
+}
+
+/* A second store that starts from a snapshot must take the same steps. */
+static void finish_deferred_work(struct fixture *f)
+{
+    struct fixture restored = *f;
+    uint8_t *data = NULL;
+    size_t len = 0;
+
+    assert_in_range(steps_max, 1, SECRETS / 2);
+    restored.store = km_store_new();
+    assert_int_equal(km_store_snapshot(f->store, &data, &len), KM_OK);
+    assert_int_equal(km_store_restore(restored.store, data, len), KM_OK);
+    free(data);
+
+    steps_max = 0;
+    for (size_t i = 0; i < TICKS; i++) {
+        OK(tick(f));
+        OK(tick(&restored));
+        assert_memory_equal(digest_of(f), digest_of(&restored), 32);
+    }
+
+    assert_in_range(steps_max, 1, SECRETS / 2);
+    fixture_fini(&restored);
+}
+
+static void delete_token(struct fixture *f)
+{
+    Kml__TokenDelete body = KML__TOKEN_DELETE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.token = id_data(TOKEN);
+    body.expect_instance = 1;
+    command.body_case = KML__COMMAND__BODY_TOKEN_DELETE;
+    command.token_delete = &body;
+    OK(apply(f, &command, nobody));
+}
+
+static void an_erased_token_is_empty_at_once_and_is_freed_in_steps(void **state)
+{
+    struct fixture *f = *state;
+    struct test_object object = {.id = SECRETS, .token = TOKEN, .instance = 2, .version = 1};
+
+    OK(token_init(f, TOKEN, 1, 1, nobody));
+    uint64_t erasure_index = f->index;
+
+    assert_in_range(steps_max, 1, SECRETS / 2);
+    assert_null(km_store_object(f->store, id_of(SECRETS)));
+    assert_null(km_store_series(f->store, id_of(SERIES(SECRETS))));
+    assert_int_equal(rv_of(object_create(f, &object, 1, nobody)), CKR_FUNCTION_REJECTED);
+
+    object.id++;
+    OK(object_create(f, &object, 1, nobody));
+    finish_deferred_work(f);
+    assert_int_equal(km_store_object_count(f->store), 1);
+    assert_true(km_store_obsolete_index(f->store) > erasure_index + TICKS / 2);
+    OK(object_destroy(f, TOKEN, object.id));
+}
+
+static void a_secret_continues_the_numbers_of_a_token_that_is_being_freed(void **state)
+{
+    struct fixture *f = *state;
+
+    delete_token(f);
+    f->label = "label 1";
+    OK(token_init(f, 2, 2, 0, nobody));
+    assert_int_equal(put_secret(f, 2, 1, SECRETS, SECRETS + 1), CKR_FUNCTION_REJECTED);
+
+    finish_deferred_work(f);
+    assert_int_equal(put_secret(f, 2, 1, SECRETS, SECRETS + 1), CKR_OK);
+    assert_int_equal(km_store_version_of(f->store, id_of(SECRETS + 1)).number, 2);
+}
+
+static void a_new_token_visits_no_series_or_tombstones_of_others(void **state)
+{
+    struct fixture *f = *state;
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+    Kml__KeyState body = KML__KEY_STATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    struct km_key_location location;
+
+    status.state = KML__KEY_STATUS__STATE__COMPROMISED;
+    body.status = &status;
+    body.n_fingerprints = 1;
+    command.body_case = KML__COMMAND__BODY_KEY_STATE;
+    command.key_state = &body;
+
+    for (unsigned n = 1; n <= 100; n++) {
+        body.token = id_data(TOKEN);
+        body.fingerprints = (ProtobufCBinaryData[]){id_data(n)};
+        OK(apply(f, &command, nobody));
+    }
+
+    delete_token(f);
+    steps_max = 0;
+    OK(token_init(f, 2, 2, 0, nobody));
+    OK(token_init(f, 2, 2, 1, nobody));
+    assert_true(km_store_locate_key(f->store, km_fingerprint_from(id_data(100)), &location));
+    assert_false(km_store_locate_key(f->store, km_fingerprint_from(id_data(0)), &location));
+    assert_in_range(steps_max, 1, FEW_STEPS);
+}
+
+static void a_backup_activates_versions_in_steps(void **state)
+{
+    struct fixture *f = *state;
+    Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    for (unsigned n = 1; n <= SECRETS; n++)
+        assert_int_equal(put_secret(f, TOKEN, 1, n, SECRETS + n), CKR_OK);
+
+    body.index = f->index;
+    command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
+    command.backup_record = &body;
+    OK(apply(f, &command, nobody));
+
+    finish_deferred_work(f);
+    for (unsigned n = 1; n <= SECRETS; n++)
+        assert_int_equal(km_store_version_of(f->store, id_of(n)).current, 2);
+}
+
+static void a_clock_jump_visits_no_destructions_and_few_sessions(void **state)
+{
+    struct fixture *f = *state;
+    Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.wait_ms = 1000;
+    body.n_ids = 1;
+    command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
+    command.object_destroy = &body;
+
+    for (unsigned n = 1; n <= SECRETS; n++) {
+        body.token = id_data(TOKEN);
+        body.ids = (ProtobufCBinaryData[]){id_data(n)};
+        OK(apply(f, &command, nobody));
+        client_register(f, ALICE);
+    }
+
+    f->time_ms += 2 * KM_CLIENT_TTL_MS;
+    OK(tick(f));
+    finish_deferred_work(f);
+    assert_int_equal(km_store_destruction(f->store, id_of(1)).erase_ms, f->time_ms + body.wait_ms);
+}
+
+static void checking_the_key_sets_visits_no_objects(void **state)
+{
+    Kml__KeySetReset body = KML__KEY_SET_RESET__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    command.body_case = KML__COMMAND__BODY_KEY_SET_RESET;
+    command.key_set_reset = &body;
+    OK(apply(*state, &command, nobody));
+    assert_in_range(steps_max, 0, FEW_STEPS);
+}
+
+static bool count_entry(void *n, ProtobufCBinaryData key, const void *value)
+{
+    (void)key;
+    (void)value;
+    ++*(size_t *)n;
+    return true;
+}
+
+static void a_reader_of_a_long_table_releases_the_lock(void **state)
+{
+    struct fixture *f = *state;
+    size_t n = 0;
+
+    km_store_table_each(f->store, KM_TABLE_SERIES, count_entry, &n);
+    assert_int_equal(n, SECRETS);
+    assert_in_range(steps_max, 1, 256);
+}
+
+/* Invites or revokes client number `n`. */
+static uint64_t change_identity(struct fixture *f, const char *officer, Kml__Command__BodyCase kind,
+                                unsigned n)
+{
+    Kml__Credential actor = KML__CREDENTIAL__INIT;
+    Kml__IdentityInvite invite = KML__IDENTITY_INVITE__INIT;
+    Kml__IdentityRevoke revoke = KML__IDENTITY_REVOKE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    char who[32];
+
+    snprintf(who, sizeof(who), "client/%u", n);
+    actor.who = (char *)(uintptr_t)officer;
+    actor.key = hash_data(1);
+    invite.who = who;
+    invite.key = hash_data(2);
+    invite.valid_s = 60;
+    revoke.who = who;
+
+    command.actor = &actor;
+    command.body_case = kind;
+    if (kind == KML__COMMAND__BODY_IDENTITY_INVITE)
+        command.identity_invite = &invite;
+    else
+        command.identity_revoke = &revoke;
+    return rv_of(apply(f, &command, nobody));
+}
+
+static void revoked_names_count_only_against_their_officer(void **state)
+{
+    const Kml__Command__BodyCase invite = KML__COMMAND__BODY_IDENTITY_INVITE;
+    const Kml__Command__BodyCase revoke = KML__COMMAND__BODY_IDENTITY_REVOKE;
+    struct fixture *f = *state;
+    unsigned n = 0;
+
+    while (n < 40000 && change_identity(f, "officer/chi", revoke, n) == CKR_OK)
+        n++;
+
+    reload_from_snapshot(f);
+    assert_int_equal(change_identity(f, "officer/chi", invite, n), CKR_DEVICE_MEMORY);
+    assert_int_equal(change_identity(f, "officer/ana", invite, n), CKR_OK);
+    assert_int_equal(change_identity(f, "officer/ana", revoke, n + 1), CKR_OK);
+    assert_int_equal(change_identity(f, "officer/chi", revoke, n), CKR_OK);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, fixture_teardown)
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(an_erased_token_is_empty_at_once_and_is_freed_in_steps),
+        TEST(a_secret_continues_the_numbers_of_a_token_that_is_being_freed),
+        TEST(a_new_token_visits_no_series_or_tombstones_of_others),
+        TEST(a_backup_activates_versions_in_steps),
+        TEST(a_clock_jump_visits_no_destructions_and_few_sessions),
+        TEST(checking_the_key_sets_visits_no_objects),
+        TEST(a_reader_of_a_long_table_releases_the_lock),
+        TEST(revoked_names_count_only_against_their_officer),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
