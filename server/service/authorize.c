@@ -68,7 +68,7 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
         .label = call->label,
         .mech = call->mech,
         .param = call->param,
-        .data_len = call->in->op_case == KMW__REQUEST__OP_USE ? call->in->use->data.len : 0,
+        .data_len = call->use ? call->use->data.len : 0,
         .key = facts_of(call->keys[KM_KEY_MAIN]),
         .other = facts_of(call->keys[KM_KEY_OTHER]),
         .target = facts_of(call->keys[KM_KEY_TARGET]),

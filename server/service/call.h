@@ -82,8 +82,10 @@ struct km_call {
     size_t n_args;
     bool is_audited;
     bool needs_no_master_key;
-    bool takes_public_key; /* the main key may be sent as a template */
-    bool asks_for_export;  /* even if it is refused before its effects are known */
+    bool wants_unused_label;    /* the new object must not share its label */
+    bool needs_current_version; /* no other version of a named secret may stand in */
+    bool takes_public_key;      /* the main key may be sent as a template */
+    bool asks_for_export;       /* even if it is refused before its effects are known */
 
     /* Verified by the pipeline: */
     const struct km_active_policy *policy; /* set before the first stage; see km_call_load_policy */

@@ -50,10 +50,10 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call)
 
     /* These changes also need registrations, which have no permission, and votes. */
     enum km_permission permission = km_action_permission(call->action);
-    bool is_emergency =
-        permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
-        permission == KM_PERMISSION_REVOKE_IDENTITY || permission == KM_PERMISSION_REVOKE_OFFICER ||
-        permission == KM_PERMISSION_NONE || call->action == KM_ACTION_APPROVAL_APPROVE;
+    bool is_emergency = permission == KM_PERMISSION_SUSPEND || permission == KM_PERMISSION_POLICY ||
+                        permission == KM_PERMISSION_REVOKE_IDENTITY ||
+                        permission == KM_PERMISSION_REVOKE_OFFICER ||
+                        permission == KM_PERMISSION_NONE || (call->row->flags & KM_ROW_URGENT);
 
     return is_emergency ? KM_AUDIT_EMERGENCY : KM_AUDIT_ADMINISTRATION;
 }
@@ -293,7 +293,8 @@ static enum km_audit_budget budget_of(const struct km_call *call)
 
     /* Rate limits count neither replays nor all of the requests that are not audited. */
     if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK && !call->rule)
-        return call->is_replay || !call->is_audited || call->action == KM_ACTION_AUDIT_READ
+        return call->is_replay || !call->is_audited ||
+                       km_action_permission(call->action) == KM_PERMISSION_AUDIT
                    ? KM_AUDIT_BUDGET_READS
                    : KM_AUDIT_BUDGET_NONE;
 

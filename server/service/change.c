@@ -26,15 +26,15 @@
  * command in progress, and two identities that do still leave room for small ones. */
 #define CHARGE_MAX (KM_UNCOMMITTED_BYTES / 8 * 3)
 
-/* The hash is keyed because a request may contain a PIN. A PinSet is answered with a new ticket, so
- * its hash covers the old one: a replay with a later ticket is a different request. */
+/* The hash is keyed because a request may contain a PIN. If the reply has a new ticket, the
+ * hash covers the old one: a replay with a later ticket is a different request. */
 static enum km_flow hash_request(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     const ProtobufCMessage *op = (const void *)call->in->token_init; /* any member of the union */
     uint32_t op_case = (uint32_t)call->in->op_case;
     size_t header_len = 1 + sizeof(op_case) + KM_ID_LEN;
-    size_t ticket_len = op_case == KMW__REQUEST__OP_PIN_SET ? call->in->ticket.len : 0;
+    size_t ticket_len = (call->row->flags & KM_ROW_RENEWS_TICKET) ? call->in->ticket.len : 0;
     size_t len = header_len + protobuf_c_message_get_packed_size(op) + ticket_len;
 
     uint8_t *data = km_call_alloc(call, len, 1);

@@ -455,20 +455,6 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
     return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "creating the object");
 }
 
-static bool asks_for_unused_label(const Kmw__Request *request)
-{
-    switch (request->op_case) {
-    case KMW__REQUEST__OP_OBJECT_CREATE:
-        return request->object_create->needs_unused_label;
-    case KMW__REQUEST__OP_KEY_GENERATE:
-        return request->key_generate->needs_unused_label;
-    case KMW__REQUEST__OP_KEY_PAIR_GENERATE:
-        return request->key_pair_generate->needs_unused_label;
-    default:
-        return false;
-    }
-}
-
 static bool needs_unused_label(const struct km_call *call)
 {
     /* The versions of a key share its label. */
@@ -484,7 +470,7 @@ static bool needs_unused_label(const struct km_call *call)
         return call->action == KM_ACTION_GENERATE || call->action == KM_ACTION_GENERATE_PAIR;
 
     /* Without a login, a refusal would reveal the labels of private keys. */
-    return asks_for_unused_label(call->in) && call->drafts[call->n_drafts - 1]->is_private;
+    return call->wants_unused_label && call->drafts[call->n_drafts - 1]->is_private;
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Object *records)

@@ -19,18 +19,20 @@ enum km_op_kind {
 };
 
 enum km_row_flag {
-    KM_ROW_TOKEN = 1 << 0,       /* works in the token that the request names */
-    KM_ROW_TICKET = 1 << 1,      /* takes the request's login into account */
-    KM_ROW_AUDITED = 1 << 2,     /* every outcome is audited, not only denials */
-    KM_ROW_REVOKES = 1 << 3,     /* replies only when no server can still use the old state */
-    KM_ROW_RERUNS = 1 << 4,      /* is run again at once if it conflicts with another change */
-    KM_ROW_HAS_MEMBERS = 1 << 5, /* only carries other requests, which are decided one by one */
-    KM_ROW_INVITED = 1 << 6,     /* is open to a client's invitation */
-    KM_ROW_JOINING = 1 << 7,     /* is open to a server's invitation */
+    KM_ROW_TOKEN = 1 << 0,         /* works in the token that the request names */
+    KM_ROW_TICKET = 1 << 1,        /* takes the request's login into account */
+    KM_ROW_AUDITED = 1 << 2,       /* every outcome is audited, not only denials */
+    KM_ROW_REVOKES = 1 << 3,       /* replies only when no server can still use the old state */
+    KM_ROW_RERUNS = 1 << 4,        /* is run again at once if it conflicts with another change */
+    KM_ROW_HAS_MEMBERS = 1 << 5,   /* only carries other requests, which are decided one by one */
+    KM_ROW_INVITED = 1 << 6,       /* is open to a client's invitation */
+    KM_ROW_JOINING = 1 << 7,       /* is open to a server's invitation */
+    KM_ROW_RENEWS_TICKET = 1 << 8, /* ends the request's login, and replies with a new one */
+    KM_ROW_URGENT = 1 << 9, /* is a step of changes that must work while the audit disk is full */
 
     /* Is served without a lease, and so possibly to an identity that has been revoked. Only for
      * what is needed to diagnose and end an outage; SECURITY.md lists these operations. */
-    KM_ROW_NO_LEASE = 1 << 8,
+    KM_ROW_NO_LEASE = 1 << 10,
 };
 
 /* The index of each operation in dispatch.def. */

@@ -50,6 +50,8 @@
 #define HAS_MEMBERS KM_ROW_HAS_MEMBERS
 #define INVITED KM_ROW_INVITED
 #define JOINING KM_ROW_JOINING
+#define RENEWS_TICKET KM_ROW_RENEWS_TICKET
+#define URGENT KM_ROW_URGENT
 #define NO_LEASE KM_ROW_NO_LEASE
 static const struct km_op_row rows[] = {
 #define KM_OP(op, name, action, kind, flags, functions)                                  \

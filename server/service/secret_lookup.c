@@ -67,8 +67,7 @@ static uint32_t select_version(const struct km_call *call, const Kmw__Key *key,
     if (key->version > 0)
         return key->version;
 
-    return call->in->op_case == KMW__REQUEST__OP_OBJECT_GET ? secret->current
-                                                            : secret->last_existing;
+    return call->needs_current_version ? secret->current : secret->last_existing;
 }
 
 enum km_flow km_named_secret_require_visible(struct km_call *call,

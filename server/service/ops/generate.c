@@ -70,6 +70,7 @@ enum km_flow km_generate_drafts(struct km_call *call)
 static enum km_flow parse_generate(struct km_call *call)
 {
     call->param = call->in->key_generate->mechanism;
+    call->wants_unused_label = call->in->key_generate->needs_unused_label;
     return KM_FLOW_CONTINUE;
 }
 
@@ -90,6 +91,7 @@ KM_DEFINE_OP(km_op_key_generate, km_effects_of_creation, .parse = parse_generate
 static enum km_flow parse_pair(struct km_call *call)
 {
     call->param = call->in->key_pair_generate->mechanism;
+    call->wants_unused_label = call->in->key_pair_generate->needs_unused_label;
     return KM_FLOW_CONTINUE;
 }
 

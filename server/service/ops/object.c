@@ -38,6 +38,12 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 
 /* --- create and copy --- */
 
+static enum km_flow parse_create(struct km_call *call)
+{
+    call->wants_unused_label = call->in->object_create->needs_unused_label;
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow prepare_create(struct km_call *call)
 {
     return km_draft_new(call, call->in->object_create->template_, KM_PHASE_CREATE, CKO_DATA);
@@ -51,8 +57,8 @@ static enum km_flow execute_create(struct km_call *call)
     return km_drafts_publish(call, &record);
 }
 
-KM_DEFINE_OP(km_op_object_create, km_effects_of_creation, .prepare = prepare_create,
-             .execute = execute_create, .reply = km_reply_result);
+KM_DEFINE_OP(km_op_object_create, km_effects_of_creation, .parse = parse_create,
+             .prepare = prepare_create, .execute = execute_create, .reply = km_reply_result);
 
 static enum km_flow parse_copy(struct km_call *call)
 {
@@ -167,6 +173,7 @@ static enum km_flow parse_get(struct km_call *call)
                           "with_secrets and local_use_mechanism exclude each other");
 
     km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_OBJECT_HANDLE_INVALID);
+    call->needs_current_version = true;
     call->asks_for_export = in->with_secrets;
     call->is_audited = in->with_secrets || in->local_use_mechanism != 0;
     return KM_FLOW_CONTINUE;
