@@ -292,15 +292,12 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
                                     struct km_resolved_object *ret)
 {
     struct km_store *store = call->service->store;
-    struct km_copy_cursor cursor = {0};
-    const struct km_object *found = NULL;
-    const struct km_object *next;
+    struct km_copy_cursor secret = {.skips_public_keys = true};
+    struct km_copy_cursor any = {0};
 
-    while ((!found || found->class == CKO_PUBLIC_KEY) &&
-           (next = km_store_next_copy(store, call->token.id, fingerprint, &cursor))) {
-        km_object_unref(found);
-        found = next;
-    }
+    const struct km_object *found = km_store_next_copy(store, call->token.id, fingerprint, &secret);
+    if (!found)
+        found = km_store_next_copy(store, call->token.id, fingerprint, &any);
 
     *ret = (struct km_resolved_object){0};
     return found ? km_resolve_stored(call, found, ret) : KM_FLOW_CONTINUE;

@@ -364,6 +364,7 @@ bool km_store_has_deferred_work(struct km_store *store);
 
 /* An iterator over the keys that share a fingerprint. Initialize it with zeros. */
 struct km_copy_cursor {
+    bool skips_public_keys; /* the caller may set this before the first step */
     bool is_started;
     Kml__KeyStatus__State state;
     uint64_t class;

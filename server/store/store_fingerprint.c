@@ -156,14 +156,17 @@ const struct km_object *km_store_next_copy(struct km_store *store,
 {
     struct km_record last = {
         .object = {.state = cursor->state, .class = cursor->class, .fingerprint = fingerprint}};
+    const struct km_record *after = cursor->is_started ? &last : NULL;
 
     memcpy(last.object.id, cursor->id, KM_ID_LEN);
 
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     const struct km_record *record = NULL;
-    if (token)
-        record = next_with_fingerprint(token, fingerprint, cursor->is_started ? &last : NULL);
+    if (token && cursor->skips_public_keys)
+        record = next_secret_copy(token, fingerprint, after);
+    else if (token)
+        record = next_with_fingerprint(token, fingerprint, after);
     if (record)
         atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1,
                                   memory_order_relaxed);

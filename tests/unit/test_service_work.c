@@ -189,8 +189,8 @@ static void revoking_many_copies_takes_linear_work_in_short_steps(void **state)
     revoke_copies("many", COPIES, 1);
     assert_in_range(work.steps_in_hold_max, 1, 64);
 
-    /* One of these passes lists the effects, and up to one more looks for the private key. */
-    assert_in_range(work.steps, COPIES, 5 * COPIES);
+    /* One of these passes lists the effects. */
+    assert_in_range(work.steps, COPIES, 4 * COPIES);
 }
 
 static void one_command_revokes_few_large_copies(void **state)
