@@ -73,6 +73,10 @@ struct cli_usage {
     const char *example; /* the arguments of an example */
 };
 
+/* Prints `text` and a newline to standard output, whose cursor is at `column`. Wraps the text at
+ * spaces with `line_break`, a newline and its indentation. A newline in it starts a paragraph. */
+void cli_print_wrapped(int column, const char *line_break, const char *text);
+
 /* Parses the options into their targets, or prints the help for --help. Logs usage errors. Returns
  * CLI_PROCEED, or the exit status. */
 enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *usage, int argc,

@@ -47,8 +47,7 @@ static int print_item(int column, const char *line_break, const char *text, size
     return column + printf("%.*s", (int)len, text);
 }
 
-/* Wraps `text` at spaces. A newline in it starts a new paragraph. */
-static void print_wrapped(int column, const char *line_break, const char *text)
+void cli_print_wrapped(int column, const char *line_break, const char *text)
 {
     while (*text != '\0') {
         size_t len = strcspn(text, " \n");
@@ -82,7 +81,7 @@ static void print_synopsis(const char *command, const struct km_option *options)
 
 static void print_option(const char *name, const char *help)
 {
-    print_wrapped(printf("  %-26s", name), "\n                             ", help);
+    cli_print_wrapped(printf("  %-26s", name), "\n                             ", help);
 }
 
 /* Breaks a long example before an option, with a backslash, so that it can be pasted. */
@@ -110,7 +109,7 @@ static void print_help(const struct cli_command *self, const struct cli_usage *u
     printf("\n%s.\n", self->summary);
     if (usage->text) {
         putchar('\n');
-        print_wrapped(0, "\n", usage->text);
+        cli_print_wrapped(0, "\n", usage->text);
     }
 
     printf("\nOptions:\n");

@@ -44,6 +44,7 @@ struct explanation {
     struct km_verdict verdict;
     struct near_rule near[NEAR_RULES_MAX];
     size_t n_near;
+    json_t *further; /* the effects of some such requests that change the decision */
 };
 
 /* --- the query --- */
@@ -176,11 +177,34 @@ static void add_near_rules(const struct km_document *document, const struct km_q
     }
 }
 
+/* Returns a new array of the further effects that would make the decision stricter. */
+static json_t *list_further_effects(const struct km_document *document,
+                                    const struct km_query *query, enum km_verdict_kind outcome)
+{
+    json_t *rows = json_array();
+
+    for (const struct km_further_effect *each = km_further_effects; each->actions; each++) {
+        struct km_verdict verdict = km_document_evaluate_with(document, query, each);
+        if (verdict.outcome == outcome)
+            continue;
+
+        json_t *row =
+            json_pack("{s:s, s:s, s:s, s:s}", "action", km_permission_name(each->permission),
+                      "condition", each->condition, "decision", km_verdict_names[verdict.outcome],
+                      "rule", verdict.approval ? verdict.approval->id : verdict.rule_id);
+        cli_check_allocation(json_array_append_new(rows, row) == 0);
+    }
+
+    return rows;
+}
+
 static void explain(const struct km_document *document, const struct km_query *query,
                     struct explanation *explanation)
 {
     explanation->verdict = km_document_evaluate(document, query);
-    if (strcmp(explanation->verdict.rule_id, KM_RULE_ROLE) == 0)
+    explanation->further = list_further_effects(document, query, explanation->verdict.outcome);
+    if (strcmp(explanation->verdict.rule_id, KM_RULE_ROLE) == 0 ||
+        strcmp(explanation->verdict.rule_id, KM_RULE_DESTRUCTION) == 0)
         return;
 
     add_near_rules(document, query, true /* names_caller */, explanation);
@@ -203,6 +227,21 @@ static void print_approval(const struct km_document *document, const struct km_a
     putchar('\n');
 }
 
+static void print_further_effects(const json_t *rows)
+{
+    if (json_array_size(rows) > 0)
+        printf("\nThe decision differs if the request also counts as (see docs/policy.md):\n");
+
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const json_t *row = json_array_get(rows, i);
+
+        printf("  %s %s: %s (%s)\n", json_string_value(json_object_get(row, "action")),
+               json_string_value(json_object_get(row, "condition")),
+               json_string_value(json_object_get(row, "decision")),
+               json_string_value(json_object_get(row, "rule")));
+    }
+}
+
 static void print_text(const struct km_document *document, const char *source,
                        const struct explanation *explanation)
 {
@@ -215,17 +254,18 @@ static void print_text(const struct km_document *document, const char *source,
     printf("Decision:  %s\n",
            verdict->approval ? "allow, once approved" : km_verdict_names[verdict->outcome]);
 
-    printf("Rule:      %s", verdict->rule_id);
+    int column = printf("Rule:      %s", verdict->rule_id);
     if (verdict->rule)
-        printf(" (line %u)", verdict->rule->position.line);
+        column += printf(" (line %u)", verdict->rule->position.line);
     if (verdict->cause)
-        printf(": %s", verdict->cause);
-    putchar('\n');
+        column += printf(":");
+    cli_print_wrapped(column, "\n           ", verdict->cause ? verdict->cause : "");
 
     if (verdict->rule && verdict->rule->reason)
         printf("Reason:    %s\n", verdict->rule->reason);
     if (verdict->approval)
         print_approval(document, verdict->approval);
+    print_further_effects(explanation->further);
 
     if (explanation->n_near > 0)
         printf("\nRules that could %s this request:\n",
@@ -248,10 +288,11 @@ static void print_json(const struct explanation *explanation)
         cli_check_allocation(json_array_append_new(near_rules, row) == 0);
     }
 
-    cli_json_print(
-        json_pack("{s:s, s:s, s:s?, s:s?, s:o}", "decision", km_verdict_names[verdict->outcome],
-                  "rule", verdict->rule_id, "cause", verdict->cause, "approval",
-                  verdict->approval ? verdict->approval->id : NULL, "near_rules", near_rules));
+    cli_json_print(json_pack("{s:s, s:s, s:s?, s:s?, s:o, s:O}", "decision",
+                             km_verdict_names[verdict->outcome], "rule", verdict->rule_id, "cause",
+                             verdict->cause, "approval",
+                             verdict->approval ? verdict->approval->id : NULL, "near_rules",
+                             near_rules, "further_actions", explanation->further));
 }
 
 static enum cli_exit run(const struct arguments *arguments)
@@ -272,6 +313,7 @@ static enum cli_exit run(const struct arguments *arguments)
     else
         print_text(document, arguments->file ? arguments->file : explanation.source, &explanation);
 
+    json_decref(explanation.further);
     km_document_free(document);
     return CLI_OK;
 }
@@ -300,9 +342,11 @@ enum cli_exit cli_policy_explain(const struct cli_command *self, int argc, char 
     };
     const struct cli_usage usage = {
         options,
-        "The command prints the decision, the deciding rule, any approval that is needed, and why "
-        "similar rules do not match. It covers roles, rules and approvals, but not algorithms, "
-        "limits, PINs or the attributes and states of keys. The exit status is 0 for any decision.",
+        "The command prints the decision, the deciding rule, any approval that is needed, further "
+        "actions that such a request can count as, and why similar rules do not match. It covers "
+        "roles, rules, waiting periods and approvals, but not algorithms, limits, PINs or the "
+        "attributes and states of keys. It assumes that a token holds keys of each of its classes. "
+        "The exit status is 0 for any decision.",
         "--who client/web-1 --action sign --token web --from 192.0.2.7",
     };
 

@@ -18,8 +18,9 @@
 #define KM_QUERIES_PER_EFFECT 2 /* see km_query_expand */
 
 /* The ids of the denials that no rule of a document causes. */
-#define KM_RULE_DEFAULT "default-deny" /* no rule allows the request */
-#define KM_RULE_ROLE "role"            /* the caller's role can never make it */
+#define KM_RULE_DEFAULT "default-deny"    /* no rule allows the request */
+#define KM_RULE_ROLE "role"               /* the caller's role can never make it */
+#define KM_RULE_DESTRUCTION "destruction" /* a waiting period rules it out */
 
 enum km_permission {
 #define KM_PERMISSION(id, name) KM_PERMISSION_##id,

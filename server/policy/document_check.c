@@ -5,6 +5,7 @@
 #include "server/policy/document_private.h"
 
 #include "server/policy/document_overlap.h"
+#include "server/policy/effect.h"
 #include "server/policy/permission.h"
 #include "server/policy/syntax.h"
 #include "server/policy/yaml_tree.h"
@@ -15,6 +16,31 @@ const char *const km_verdict_names[] = {[KM_VERDICT_DENY] = "deny",
                                         [KM_VERDICT_ALLOW] = "allow",
                                         [KM_VERDICT_APPROVAL] = "approval",
                                         NULL};
+
+#define BIT(name) KM_PERMISSION_BIT(KM_PERMISSION_##name)
+#define FURTHER(role, actions, permission, is_implied, condition) \
+    {actions, KM_ROLE_##role, KM_PERMISSION_##permission, is_implied, condition}
+#define BY_MECHANISM "with some mechanisms"
+
+/* test_effects.py compares this with the actions in the audit records of real requests. */
+const struct km_further_effect km_further_effects[] = {
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, SIGN, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, ENCRYPT, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, DECRYPT, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, WRAP, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, UNWRAP, false, BY_MECHANISM),
+    FURTHER(CLIENT, KM_PERMISSIONS_USE, DERIVE, false, BY_MECHANISM),
+    FURTHER(CLIENT, BIT(WRAP), EXPORT, false, "of a wrapped key in the same class"),
+    FURTHER(CLIENT, BIT(DERIVE), EXPORT, false, "if the result reveals the base key"),
+    FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), EXPORT, true, "if it can reveal other keys"),
+    FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), IMPORT, false, "if the result is a token key"),
+    FURTHER(CLIENT, BIT(MODIFY), DESTROY, true, "if the change cannot be undone"),
+    FURTHER(CLIENT, BIT(ROTATE), CREATE, false, "if it supplies a secret's value"),
+    FURTHER(OFFICER, BIT(ROTATE), REVOKE, false, "with --compromised"),
+    FURTHER(CLIENT, BIT(SET_PIN), RESET_PIN, true, "if C_InitPIN replaces a PIN"),
+    FURTHER(OPERATOR, BIT(HSM), DESTROY, true, "with hsm retire"),
+    {0},
+};
 
 /* --- evaluation --- */
 
@@ -59,12 +85,28 @@ static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, c
     return (struct km_verdict){.rule_id = rule_id, .rule = rule, .cause = cause};
 }
 
-/* Adds one effect to an allowing verdict, which a forbid rule turns into a denial. */
+/* Returns why the waiting period of the query's class rules it out, or NULL. */
+static const char *skips_wait(const struct km_document *document, const struct km_query *query,
+                              enum km_role role)
+{
+    const struct km_effect effect = {.permission = query->permission,
+                                     .is_implied = query->is_implied};
+
+    for (size_t i = 0; i < document->n_classes && query->class; i++)
+        if (strcmp(document->classes[i].name, query->class) == 0 &&
+            document->classes[i].destruction_wait_ms > 0)
+            return km_effect_skips_wait(&effect, role);
+
+    return NULL;
+}
+
+/* Adds one effect to an allowing verdict, which may turn it into a denial. */
 static void add_effect(const struct km_document *document, struct km_query effect,
                        enum km_role role, struct km_verdict *verdict)
 {
     struct km_query queries[KM_QUERIES_PER_EFFECT];
     size_t n = km_query_expand(effect, role, queries);
+    const char *waiting = skips_wait(document, &effect, role);
 
     for (size_t i = 0; i < n && verdict->outcome != KM_VERDICT_DENY; i++) {
         const struct km_rule *rule = km_document_decide(document, &queries[i]);
@@ -76,6 +118,12 @@ static void add_effect(const struct km_document *document, struct km_query effec
 
         if (rule && rule->forbids)
             *verdict = deny(rule->id, rule, "it forbids what the request amounts to");
+        else if (!rule && !queries[i].is_implied)
+            *verdict = deny(KM_RULE_DEFAULT, NULL, "no rule allows what the request amounts to");
+        else if (i == n - 1 && waiting)
+            *verdict = deny(KM_RULE_DESTRUCTION, NULL, waiting);
+        else if (verdict->approval)
+            verdict->outcome = KM_VERDICT_APPROVAL;
         verdict->permissions = permissions;
     }
 }
@@ -84,6 +132,7 @@ static void add_effect(const struct km_document *document, struct km_query effec
 static void add_contents(const struct km_document *document, struct km_query effect,
                          enum km_role role, struct km_verdict *verdict)
 {
+    effect.is_implied = true;
     effect.class = "";
     add_effect(document, effect, role, verdict);
 
@@ -118,8 +167,23 @@ struct km_verdict km_document_evaluate(const struct km_document *document,
     if (query->permission == KM_PERMISSION_DELETE_TOKEN)
         add_contents(document, *query, role, &verdict);
 
-    if (verdict.approval)
-        verdict.outcome = KM_VERDICT_APPROVAL;
+    return verdict;
+}
+
+struct km_verdict km_document_evaluate_with(const struct km_document *document,
+                                            const struct km_query *query,
+                                            const struct km_further_effect *further)
+{
+    struct km_verdict verdict = km_document_evaluate(document, query);
+    struct km_query effect = *query;
+    enum km_role role;
+
+    effect.permission = further->permission;
+    effect.is_implied = further->is_implied;
+    if ((further->actions & KM_PERMISSION_BIT(query->permission)) &&
+        km_parse_who(query->who, &role) && role == further->role)
+        add_effect(document, effect, role, &verdict);
+
     return verdict;
 }
 
@@ -247,16 +311,16 @@ static enum km_err check_selector(const char *id, const struct km_selector *sele
     return KM_OK;
 }
 
-/* Returns the actions that requests with `permissions` can amount to: C_InitPIN can reset a PIN,
- * and `hsm retire` destroys key sets. */
+/* Returns the actions that requests with `permissions` can amount to. */
 static uint64_t with_implied(uint64_t permissions)
 {
-    if (permissions & KM_PERMISSION_BIT(KM_PERMISSION_SET_PIN))
-        permissions |= KM_PERMISSION_BIT(KM_PERMISSION_RESET_PIN);
-    if (permissions & KM_PERMISSION_BIT(KM_PERMISSION_HSM))
-        permissions |= KM_PERMISSION_BIT(KM_PERMISSION_DESTROY);
+    uint64_t all = permissions;
 
-    return permissions;
+    for (const struct km_further_effect *each = km_further_effects; each->actions; each++)
+        if (each->actions & permissions)
+            all |= KM_PERMISSION_BIT(each->permission);
+
+    return all;
 }
 
 static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struct km_error *error)

@@ -23,6 +23,18 @@ struct km_verdict {
     uint64_t permissions; /* KM_PERMISSION_BIT values of its effects; 0 if its action is denied */
 };
 
+/* An effect that only some requests for an action have. */
+struct km_further_effect {
+    uint64_t actions;  /* KM_PERMISSION_BIT values of those requests */
+    enum km_role role; /* of their callers */
+    enum km_permission permission;
+    bool is_implied;       /* as in struct km_query */
+    const char *condition; /* which requests have it */
+};
+
+/* The further effects that operations declare, followed by a zeroed element. */
+extern const struct km_further_effect km_further_effects[];
+
 /* Receives a message of the form "LINE:COLUMN: cause". */
 typedef void km_finding_fn(void *context, const char *message);
 
@@ -30,10 +42,16 @@ typedef void km_finding_fn(void *context, const char *message);
  * KM_ERR_ARG if it lacks a token that the action has, or has a token or class that it has not. */
 enum km_err km_query_complete(struct km_query *query, struct km_error *error) KM_CHECKED;
 
-/* Decides a completed query by the role's limits, the rules and the approvals. Assumes that a
- * token has objects of every class that it can contain. */
+/* Decides a completed query by the role's limits, the rules, waiting periods and approvals. Assumes
+ * that a token has objects of every class that it can contain. */
 struct km_verdict km_document_evaluate(const struct km_document *document,
                                        const struct km_query *query);
+
+/* Like km_document_evaluate, for a request that also has the effect `further`, if its action and
+ * role can have that. */
+struct km_verdict km_document_evaluate_with(const struct km_document *document,
+                                            const struct km_query *query,
+                                            const struct km_further_effect *further);
 
 /* Like km_document_check, but reports every failure. Returns their number. */
 size_t km_document_report_errors(const struct km_document *document, uint64_t now_ms,

@@ -7,6 +7,7 @@
 
 #include "server/policy/lineage.h"
 #include "server/policy/mech_effects.h"
+#include "server/policy/permission.h"
 
 #include <assert.h>
 #include <string.h>
@@ -53,11 +54,19 @@ void km_effects_add(struct km_effects *effects, struct km_effect effect)
 /* These are not implied effects, so a rule must allow each of them. */
 static void add_computable(struct km_effects *effects, const struct km_policy_object *key)
 {
-    uint64_t computable = km_mech_effects(effects->request, key).permissions;
+    struct km_mech_effects computable = km_mech_effects(effects->request, key);
 
-    for (enum km_permission use = KM_PERMISSION_SIGN; use <= KM_PERMISSION_DERIVE; use++)
-        if (computable & KM_PERMISSION_BIT(use))
-            km_effects_add(effects, (struct km_effect){.permission = use, .object = key});
+    for (enum km_permission use = KM_PERMISSION_SIGN; use <= KM_PERMISSION_DERIVE; use++) {
+        const struct km_effect effect = {
+            .permission = use,
+            .object = key,
+            .advice = computable.advice,
+            .is_required_of_key = computable.required_of_key & KM_PERMISSION_BIT(use),
+        };
+
+        if (computable.permissions & KM_PERMISSION_BIT(use))
+            km_effects_add(effects, effect);
+    }
 }
 
 void km_effects_add_action(struct km_effects *effects)
@@ -70,10 +79,16 @@ void km_effects_add_action(struct km_effects *effects)
         (permission == KM_PERMISSION_CREATE_TOKEN && !request->label))
         return;
 
-    km_effects_add(effects, (struct km_effect){.permission = permission, .object = request->key});
-    if (request->other)
-        km_effects_add(effects,
-                       (struct km_effect){.permission = permission, .object = request->other});
+    struct km_effect effect = {
+        .permission = permission,
+        .object = request->key,
+        .is_required_of_key = KM_PERMISSIONS_USE & KM_PERMISSION_BIT(permission),
+    };
+    km_effects_add(effects, effect);
+
+    effect.object = request->other;
+    if (effect.object)
+        km_effects_add(effects, effect);
 
     add_computable(effects, request->key);
     add_computable(effects, request->other);
@@ -102,4 +117,19 @@ void km_effects_add_drafts(struct km_effects *effects)
             km_effects_add(effects, (struct km_effect){.permission = km_draft_permission(
                                                            request, request->drafts[i]),
                                                        .metadata = request->drafts[i]});
+}
+
+const char *km_effect_skips_wait(const struct km_effect *effect, enum km_role role)
+{
+    if (effect->permission == KM_PERMISSION_DELETE_TOKEN)
+        return "the token has keys or secrets with a waiting period; destroy them first, and "
+               "repeat this once they are erased";
+    if (effect->permission == KM_PERMISSION_REVOKE && role == KM_ROLE_CLIENT)
+        return "retiring cannot be undone, and the key's class has a waiting period for "
+               "destruction; ask an officer";
+    if (effect->permission == KM_PERMISSION_DESTROY && effect->is_implied)
+        return "the change cannot be undone, and the object's class has a waiting period for "
+               "destruction; change a copy instead";
+
+    return NULL;
 }

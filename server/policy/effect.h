@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The effects of a request: everything that it does, directly or in effect. The list is complete
- * before the request is authorized, and does not depend on a policy. Rules, waiting periods,
- * approvals, rate limits, alerts and the audit record all read it. Any thread.
+ * before the request is authorized. Rules, key states, waiting periods, approvals, rate limits,
+ * alerts and the audit record all read it. Any thread.
  */
 #ifndef KM_POLICY_EFFECT_H
 #define KM_POLICY_EFFECT_H
@@ -21,8 +21,12 @@ struct km_effect {
     /* If set, the effect extends to every key with this fingerprint, even a future one. */
     const struct km_fingerprint *fingerprint;
 
+    /* Why the request's mechanism amounts to this effect, and a safer one (static), or NULL. */
+    const char *advice;
+
     enum km_permission permission;
-    bool covers_versions; /* it extends to all versions of `object`, and to their copies */
+    bool is_required_of_key; /* a use that the state and attributes of `object` must allow */
+    bool covers_versions;    /* it extends to all versions of `object`, and to their copies */
 
     /* As in struct km_query: */
     bool is_any_class;
@@ -62,6 +66,10 @@ enum km_permission km_draft_permission(const struct km_policy_request *request,
 
 /* Adds the creation or import of the request's new token objects. */
 void km_effects_add_drafts(struct km_effects *effects);
+
+/* If the effect, caused by an identity with `role`, makes its object useless at once, returns why a
+ * waiting period for destruction rules that out (static). Otherwise returns NULL. */
+const char *km_effect_skips_wait(const struct km_effect *effect, enum km_role role);
 
 /* Writes the queries that `document` must decide for one effect of `request`, and returns their
  * number. There are none for servers and for temporary keys. The queries borrow from `document`

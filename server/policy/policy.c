@@ -10,9 +10,9 @@
 #include "common/pkcs11/secret_object.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
-#include "server/policy/mech_effects.h"
 #include "server/policy/permission.h"
 
+#include <assert.h>
 #include <string.h>
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
@@ -400,23 +400,6 @@ static bool only_manages_key(enum km_action action)
     }
 }
 
-/* If the effect makes its object useless at once, returns why a waiting period rules that out. */
-static const char *skips_wait(const struct km_policy_request *request,
-                              const struct km_effect *effect)
-{
-    if (effect->permission == KM_PERMISSION_DELETE_TOKEN)
-        return "the token has keys or secrets with a waiting period; destroy them first, and "
-               "repeat this once they are erased";
-    if (effect->permission == KM_PERMISSION_REVOKE && request->identity->role == KM_ROLE_CLIENT)
-        return "retiring cannot be undone, and the key's class has a waiting period for "
-               "destruction; ask an officer";
-    if (effect->permission == KM_PERMISSION_DESTROY && effect->is_implied)
-        return "the change cannot be undone, and the object's class has a waiting period for "
-               "destruction; change a copy instead";
-
-    return NULL;
-}
-
 /* The handle of a waiting key is not called invalid, because the module would drop it. An
  * application that still needs the key then continues as soon as the destruction is canceled. */
 static struct km_decision check_destruction(const struct km_document *document,
@@ -439,9 +422,9 @@ static struct km_decision check_destruction(const struct km_document *document,
 
     for (size_t i = 0; i < request->effects->n; i++) {
         const struct km_effect *effect = &request->effects->items[i];
-        const char *reason = effect->object ? skips_wait(request, effect) : NULL;
+        const char *reason = km_effect_skips_wait(effect, request->identity->role);
 
-        if (reason &&
+        if (reason && effect->object &&
             (is_waiting(effect->object) ||
              km_class_destruction_wait_ms(document, request->token, effect->metadata) > 0))
             return KM_POLICY_DENY(CKR_ACTION_PROHIBITED, KM_RULE_DESTRUCTION, reason, NULL);
@@ -504,34 +487,17 @@ static struct km_decision check_classes(const struct km_document *document,
 
 /* --- the decision --- */
 
-/* Decides whether the keys are fit for the request, if it counts as `permission`. */
-static struct km_decision check_use_as(const struct km_document *document,
-                                       const struct km_policy_request *request,
-                                       enum km_permission permission, uint64_t now_ms)
+/* Decides whether a key is fit for one of the uses that the request amounts to. */
+static struct km_decision check_use(const struct km_document *document,
+                                    const struct km_policy_request *request,
+                                    const struct km_effect *effect, uint64_t now_ms)
 {
-    const struct key_usage *usage = usage_of(request->action);
-    bool protects = km_permission_protects(permission);
+    bool protects = km_permission_protects(effect->permission);
 
     KM_REQUIRE(km_transparent_decide_use(request, protects));
-    KM_REQUIRE(check_usage(request->key, usage, request->mech, permission, now_ms));
-    if (request->other)
-        KM_REQUIRE(check_usage(request->other, usage, request->mech, permission, now_ms));
-
+    KM_REQUIRE(check_usage(effect->object, usage_of(request->action), request->mech,
+                           effect->permission, now_ms));
     return km_algorithm_decide_use(document, request, protects, now_ms);
-}
-
-/* A key that may only process old data must not sign by decrypting or verifying. */
-static struct km_decision check_computable(const struct km_document *document,
-                                           const struct km_policy_request *request, uint64_t now_ms)
-{
-    struct km_mech_effects effects = km_mech_effects(request, request->key);
-
-    if (!(effects.required_of_key & KM_PERMISSION_BIT(KM_PERMISSION_SIGN)))
-        return KM_ALLOW;
-
-    struct km_decision decision = check_use_as(document, request, KM_PERMISSION_SIGN, now_ms);
-    decision.advice = effects.advice;
-    return decision;
 }
 
 static struct km_decision check_keys(const struct km_document *document,
@@ -539,9 +505,16 @@ static struct km_decision check_keys(const struct km_document *document,
 {
     const struct key_usage *usage = usage_of(request->action);
 
-    if (usage) {
-        KM_REQUIRE(check_use_as(document, request, km_action_permission(request->action), now_ms));
-        KM_REQUIRE(check_computable(document, request, now_ms));
+    assert(!usage || request->effects->items[0].is_required_of_key);
+    for (size_t i = 0; i < request->effects->n; i++) {
+        const struct km_effect *effect = &request->effects->items[i];
+
+        if (!effect->is_required_of_key)
+            continue;
+
+        struct km_decision decision = check_use(document, request, effect, now_ms);
+        decision.advice = effect->advice;
+        KM_REQUIRE(decision);
     }
 
     KM_REQUIRE(km_transparent_decide_object(request));

@@ -5,7 +5,6 @@
 #include "server/policy/rules.h"
 
 #include "server/policy/key_class.h"
-#include "server/policy/mech_effects.h"
 #include "server/policy/permission.h"
 
 #include <string.h>
@@ -80,7 +79,8 @@ static struct km_decision allow_by(const struct km_rule *rule)
 }
 
 static struct km_decision deny(const struct km_policy_request *request,
-                               const struct km_query *query, const struct km_rule *rule)
+                               const struct km_effect *effect, const struct km_query *query,
+                               const struct km_rule *rule)
 {
     CK_RV rv = CKR_ACTION_PROHIBITED;
 
@@ -105,10 +105,7 @@ static struct km_decision deny(const struct km_policy_request *request,
 
     struct km_decision denial =
         KM_POLICY_DENY(rv, name_of(rule), reason, km_permission_name(query->permission));
-    struct km_mech_effects computable = km_mech_effects(request, request->key);
-
-    if (computable.permissions & KM_PERMISSION_BIT(query->permission))
-        denial.advice = computable.advice;
+    denial.advice = effect->advice;
     return denial;
 }
 
@@ -145,9 +142,9 @@ struct km_decision km_rules_decide(const struct km_document *document,
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->effects->n; i++) {
+        const struct km_effect *effect = &request->effects->items[i];
         struct km_query queries[KM_QUERIES_PER_EFFECT];
-        size_t n =
-            km_effect_queries(document, request, &request->effects->items[i], now_ms, queries);
+        size_t n = km_effect_queries(document, request, effect, now_ms, queries);
 
         for (size_t j = 0; j < n; j++) {
             const struct km_rule *rule = km_document_decide(document, &queries[j]);
@@ -155,7 +152,7 @@ struct km_decision km_rules_decide(const struct km_document *document,
             if (!rule && queries[j].is_implied)
                 continue;
             if (!allows(rule))
-                return deny(request, &queries[j], rule);
+                return deny(request, effect, &queries[j], rule);
             if (!allowing)
                 allowing = rule;
         }

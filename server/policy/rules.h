@@ -7,8 +7,6 @@
 
 #include "server/policy/effect.h"
 
-#define KM_RULE_DESTRUCTION "destruction"
-
 #define KM_ALLOW ((struct km_decision){.rv = CKR_OK})
 #define KM_DENY(code, name, text) \
     ((struct km_decision){.rv = (code), .rule = (name), .reason = (text)})

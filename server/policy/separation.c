@@ -30,7 +30,6 @@
 
 #include "common/pkcs11/attr.h"
 #include "server/policy/lineage.h"
-#include "server/policy/mech_effects.h"
 #include "server/policy/rules.h"
 
 #define TAG_BITS_MIN 96        /* SP 800-38D 5.2.1.2 and appendix C */
@@ -425,19 +424,23 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
 /* A mechanism must not compute what the key's attributes exclude. */
 static struct km_decision check_computable(const struct km_policy_request *request)
 {
-    struct km_mech_effects effects = km_mech_effects(request, request->key);
     struct km_decision denial = KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
                                         "this mechanism also requires the key's attribute");
 
-    if ((effects.required_of_key & KM_PERMISSION_BIT(KM_PERMISSION_SIGN)) &&
-        !km_metadata_bool(request->key->metadata, CKA_SIGN, false))
-        denial.subject = "CKA_SIGN";
-    if ((effects.required_of_key & KM_PERMISSION_BIT(KM_PERMISSION_DECRYPT)) &&
-        !km_metadata_bool(request->key->metadata, CKA_DECRYPT, false))
-        denial.subject = "CKA_DECRYPT";
+    /* The first effect is the request's own action, whose attribute has been checked. */
+    for (size_t i = 1; i < request->effects->n; i++) {
+        const struct km_effect *effect = &request->effects->items[i];
+        bool signs = effect->permission == KM_PERMISSION_SIGN;
 
-    denial.advice = effects.advice;
-    return denial.subject ? denial : KM_ALLOW;
+        if (effect->is_required_of_key &&
+            !km_metadata_bool(effect->metadata, signs ? CKA_SIGN : CKA_DECRYPT, false)) {
+            denial.subject = signs ? "CKA_SIGN" : "CKA_DECRYPT";
+            denial.advice = effect->advice;
+            return denial;
+        }
+    }
+
+    return KM_ALLOW;
 }
 
 static struct km_decision check_single_purpose(const struct km_policy_request *request)

@@ -2,12 +2,15 @@
 """Rules, approvals, limits, alerts and the audit log agree on what a request does."""
 
 import itertools
+import json
 import os
+import re
 
 from fixture import GCM, READABLE, attribute, ck, is_ok, made, mechanism, outcome, reference
 from fixture import template, wait_until, wire
 from fixture.approval import ApprovalTest, entry
 from fixture.client import SO_PIN, require_ok
+from fixture.environment import SOURCE
 from fixture.rotation import GCM_ONLY
 
 APPROVABLE = (
@@ -191,6 +194,37 @@ class AllOperations(ApprovalTest):
         }
         self.assertEqual(audited, expected)
 
+    def test_explain_names_every_action_that_a_request_is_audited_as(self):
+        text = self.policy + "approvals:\n" + entry(", ".join(APPROVABLE), name="all") + "\n"
+        self.cluster.apply_policy(text)
+        for _, *request in self.rows:
+            self.send(*request)
+
+        self.cluster.stop()
+        table = (SOURCE / "server/policy/actions.def").read_text()
+        own = set(re.findall(r'"(.*)", .*, (.*), .*\)', table.lower().replace("_", "-")))
+        cases = {
+            (record["identity"].split("/", 3)[3], action, other)
+            for record in self.cluster.servers[0].audit_records()
+            for action, other in itertools.permutations(record.get("actions", "").split(), 2)
+            if (record["op"], action) in own
+        }
+        self.assertIn(("client/app", "set-pin", "reset-pin"), cases)
+
+        for who, action, forbidden in sorted(cases):
+            self.assertIn("never", self.deciding_rules(who, action, forbidden), (action, forbidden))
+
+    def deciding_rules(self, who, action, forbidden):
+        path = self.cluster.directory / "explained.yaml"
+        rule = f"rules:\n  - {{id: never, who: {who}, forbid: [{forbidden}]}}"
+        path.write_text(self.policy.replace("rules:", rule))
+
+        query = ["--file", path, "--json", "--who", who, "--action", action]
+        if action != "hsm":
+            query += ["--token", "shared", "--owner"]
+        shown = json.loads(self.cluster.run("policy", "explain", *query))
+        return [each["rule"] for each in [shown, *shown["further_actions"]]]
+
     def test_what_needs_approval_as_an_action_is_refused_where_that_is_forbidden(self):
         for action in APPROVABLE:
             rule = f"rules:\n  - {{id: never, who: {self.SENDERS}, forbid: [{action}]}}"
@@ -262,6 +296,23 @@ class Explanations(ApprovalTest):
             )
 
         self.assert_ok(officer.set_state("KEY_SUSPENDED", key))
+
+    def test_explain_knows_what_a_waiting_period_rules_out(self):
+        self.start(entry("backup"))
+        self.cluster.apply_policy(self.policy.replace("card-*", "card-*, destruction: {wait: 7d}"))
+        key = self.user.generate_aes(LABEL=b"card-1")
+        self.assert_ok(self.user.rotate(key, "STAGED"))
+        self.assert_ok(self.user.promote(key, 2))
+        erasure = {"slot": self.user.token.slot, "label": "shared", "so_pin": SO_PIN}
+
+        for query, reply, expected in [
+            ("revoke --class cardholder", self.user.retire(key, 1), "Rule: +destruction"),
+            ("modify --class cardholder", self.user.set(key, DECRYPT=False), r"deny \(destruction"),
+            ("delete-token", self.user.call(token_init=erasure), "Rule: +destruction"),
+        ]:
+            self.assert_refused(reply, "ACTION_PROHIBITED", "rule destruction")
+            command = f"policy explain --who client/app --token shared --owner --action {query}"
+            self.assertRegex(self.cluster.run(*command.split()), expected)
 
 
 class Objects(ApprovalTest):
