@@ -46,6 +46,7 @@ mariadb_create() {
 user = mysql
 datadir = $mariadb_dir/data
 socket = $mariadb_dir/socket
+tmpdir = $mariadb_dir
 skip-networking
 log-bin = binlog
 innodb-log-file-size = 16M
@@ -171,22 +172,24 @@ mariadb_writes_through_rotations_a_leader_kill_and_a_loss_of_quorum() {
     mariadb_has_no_plaintext 1 2 3 4
 }
 
-mariadb_fill() { sql "USE test; CREATE TABLE $1 (id SERIAL) SELECT seq AS id FROM seq_1_to_2000"; }
+# Creates a table under key 2. The system's pages use key 1, so reading them
+# fetches no version of this key.
+mariadb_fill() {
+    sql "USE test; CREATE TABLE $1 (id SERIAL) ENCRYPTED=YES ENCRYPTION_KEY_ID=2
+        SELECT seq AS id FROM seq_1_to_2000"
+}
 
 # Leaves the table test.cold at a key version that the running server has not fetched.
 mariadb_make_cold_table() {
-    mariadb_stop TERM
-    mariadb_rotate
-    mariadb_start
+    mariadb_secret put 2 --generate hex --length 32 >/dev/null
     mariadb_fill cold
-    mariadb_stop TERM
 
-    # This rewrites the system's pages that have the same version.
-    mariadb_rotate
+    # After a fast shutdown, the purge of old row versions would read the table.
+    sql "SET GLOBAL innodb_fast_shutdown = 0"
+    mariadb_stop TERM
+    mariadb_secret rotate 2 >/dev/null
     mariadb_start
     mariadb_fill warm
-    mariadb_stop TERM
-    mariadb_start
 }
 
 mariadb_count_cold_rows() { sql "SELECT COUNT(*) FROM test.cold" >"$mariadb_dir/count" 2>&1 & }
