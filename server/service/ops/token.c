@@ -438,6 +438,7 @@ static enum km_flow parse_init(struct km_call *call)
 static enum km_flow prepare_init(struct km_call *call)
 {
     uint64_t slot = call->in->token_init->slot;
+    struct km_omission omission = {0};
     struct km_token *tokens = NULL;
     size_t n = 0;
 
@@ -445,13 +446,17 @@ static enum km_flow prepare_init(struct km_call *call)
     KM_STEP(read_tokens(call, &tokens, &n));
 
     for (size_t i = 0; i < n; i++) {
-        if (tokens[i].slot == slot && is_visible(call, &tokens[i])) {
+        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &tokens[i]};
+
+        if (tokens[i].slot == slot &&
+            km_omission_check(call, &omission, &request, true /* is_named */)) {
             call->token = tokens[i];
             call->has_token = true;
             return KM_FLOW_CONTINUE;
         }
     }
 
+    KM_STEP(km_omission_report(call, &omission, true /* is_empty */));
     if (slot != km_store_free_slot(call->service->store))
         return km_call_rv(call, CKR_SLOT_ID_INVALID, "no such slot for this identity");
 

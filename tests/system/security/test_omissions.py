@@ -40,6 +40,12 @@ class Omissions(ClusterTest):
         alerts = wait_until(lambda: auditor.call(alert_list={}).alert_list.alerts, "an alert")
         self.assertEqual([alert.who for alert in alerts], [who])
 
+    def test_initializing_a_hidden_token_is_recorded_as_a_denial(self):
+        reply = self.cluster.connect("client/new").init_token("mine", self.owner.token.slot)
+
+        self.assert_refused(reply, "SLOT_ID_INVALID")
+        self.assertEqual([record["token_label"] for record in self.denials()], ["shared"])
+
     def test_only_omissions_that_affect_the_caller_are_recorded(self):
         for name in "new", "mail", "mail-moved", "mail-ended", "stranger":
             self.cluster.connect(f"client/{name}").list_tokens()
