@@ -90,6 +90,8 @@ approvals:
   # Revoking a key is permanent. In an emergency, one person can suspend it.
   - {id: revoke-key, who: officers, action: [revoke], by: officers, need: 2}
   - {id: destroy-card-key, action: [destroy], class: cardholder, by: officers, need: 2}
+  # `keymoot hsm retire` destroys the key sets that earlier backups need.
+  - {id: retire-key-sets, who: operator/*, action: [destroy], by: officers, need: 2}
 
 alerts:
   - id: night

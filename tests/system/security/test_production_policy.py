@@ -139,6 +139,9 @@ class Web(ProductionTest):
             self.assert_ok(self.vote("officer/ana", self.pending(self.ana.call(**request))))
             self.pending(self.ana.call(**request))
 
+    def test_one_operator_cannot_make_the_backups_unusable(self):
+        self.pending(self.cluster.operator().call(hsm_retire={"step": "COMMIT", "current": 2}))
+
     def test_one_person_can_suspend_a_key_but_not_revoke_it(self):
         _, key = self.job.generate_ec(WWW, **WWW)
 
