@@ -233,10 +233,13 @@ static enum km_flow prepare_apply(struct km_call *call)
     return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
 }
 
-/* A policy in report-only mode decides nothing. */
+/* A policy in report-only mode decides nothing, but it is evaluated for every request and can slow
+ * them all. So only its removal is routine. */
 static void effects_of_apply(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_add_step(effects, !call->in->policy_apply->is_trial);
+    const Kmw__PolicyApply *in = call->in->policy_apply;
+
+    km_effects_add_step(effects, !in->is_trial || in->text.len > 0);
 }
 
 static void describe_apply(struct km_subject *subject)
@@ -245,11 +248,16 @@ static void describe_apply(struct km_subject *subject)
     uint8_t hash[SHA256_DIGEST_LENGTH];
     char hex[KM_HEX_SIZE(sizeof(hash))];
 
-    km_subject_allow_repetition(subject);
     subject->approval.new_policy = in->text;
     subject->has_failed |= !SHA256(in->text.data, in->text.len, hash);
 
-    km_subject_say(subject, "replace version %" PRIu64 " of the policy", in->expect_version);
+    if (in->is_trial) {
+        km_subject_say(subject, "try a policy in report-only mode");
+    } else {
+        km_subject_allow_repetition(subject);
+        km_subject_say(subject, "replace version %" PRIu64 " of the policy", in->expect_version);
+    }
+
     km_subject_say(subject, "SHA-256 of the new text: %s",
                    km_hex_encode(hash, sizeof(hash), hex, sizeof(hex)));
     if (in->comment[0] != '\0')

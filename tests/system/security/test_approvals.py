@@ -41,12 +41,16 @@ class Votes(ApprovalTest):
         self.assertEqual(self.states(), ["void", "used", "void"])
         self.assert_refused(self.vote("officer/ana", earlier), "ACTION_PROHIBITED", "void")
 
-    def test_rollback_needs_approval_but_report_only_mode_does_not(self):
+    def test_rollback_and_report_only_mode_need_approval(self):
         self.start(entry("policy"))
         path = self.cluster.directory / "new.yaml"
         path.write_text(self.policy + "# changed\n")
 
-        self.succeeds("officer/ana", "policy", "apply", "--yes", "--report-only", path)
+        trial = ["policy", "apply", "--yes", "--report-only", path]
+        self.assertIn("report-only mode", self.command_needs_approval("officer/ana", *trial))
+        self.succeeds("officer/ben", "policy", "rollback", "--yes", "--report-only")
+        self.assertEqual(self.keymoot("officer/ana", *trial).returncode, 4)
+
         self.command_needs_approval("officer/ana", "policy", "rollback", "0", "--yes")
 
     def test_only_pinned_keys_of_listed_officers_vote(self):
