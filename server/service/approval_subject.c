@@ -63,6 +63,12 @@ void km_subject_allow_repetition(struct km_subject *subject)
     subject->attempt.len = 0;
 }
 
+void km_subject_allow_repetition_while(struct km_subject *subject, uint64_t generation)
+{
+    subject->attempt_numbers[0] = htobe64(generation);
+    subject->attempt_numbers[1] = 0;
+}
+
 void km_subject_describe_arguments(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;

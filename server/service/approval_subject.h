@@ -56,6 +56,10 @@ void km_subject_bind(struct km_subject *subject, const void *data, size_t len);
  * after an interruption. Without this, only retries of the same request pass. */
 void km_subject_allow_repetition(struct km_subject *subject);
 
+/* Like km_subject_allow_repetition, but only for the time that retries have, and only while
+ * `generation` has the same value as at the approval's first use. */
+void km_subject_allow_repetition_while(struct km_subject *subject, uint64_t generation);
+
 /* Describes the request as its audit record does: by its action, token, key and arguments. */
 void km_subject_describe_arguments(struct km_subject *subject);
 
@@ -83,6 +87,11 @@ void km_subject_summarize(struct km_subject *subject, const char *verb,
  * the first KM_SUBJECT_LISTED_MAX are only counted. */
 bool km_subject_list_object(struct km_subject *subject, const struct km_object *object,
                             bool must_show);
+
+/* Lists the token's secret or private keys with `fingerprint` or, without any, its public keys.
+ * Leaves out the object `shown_id` (NULL: none). Returns true if it has shown one. */
+bool km_subject_list_copies(struct km_subject *subject, struct km_fingerprint fingerprint,
+                            const uint8_t *shown_id);
 
 /* Says how many objects were only counted, if any. `what` names them, in the plural. */
 void km_subject_end_list(struct km_subject *subject, const char *what);

@@ -6,8 +6,10 @@
 
 #include "common/util/hex.h"
 #include "server/policy/key_class.h"
+#include "server/service/service_private.h"
 
 #include <endian.h>
+#include <string.h>
 
 static const char *kind_of(const Kml__Metadata *object)
 {
@@ -91,8 +93,8 @@ void km_subject_summarize(struct km_subject *subject, const char *verb,
     km_subject_add_object(subject, "", object);
 }
 
-bool km_subject_list_object(struct km_subject *subject, const struct km_object *object,
-                            bool must_show)
+static bool list_object(struct km_subject *subject, const char *role,
+                        const struct km_object *object, bool must_show)
 {
     if (!must_show && subject->n_listed++ >= KM_SUBJECT_LISTED_MAX)
         return false;
@@ -103,9 +105,57 @@ bool km_subject_list_object(struct km_subject *subject, const struct km_object *
         return false;
     }
 
-    km_subject_say_object(subject, "", metadata, object->fingerprint);
+    km_subject_say_object(subject, role, metadata, object->fingerprint);
     kml__metadata__free_unpacked(metadata, NULL);
     return true;
+}
+
+bool km_subject_list_object(struct km_subject *subject, const struct km_object *object,
+                            bool must_show)
+{
+    return list_object(subject, "", object, must_show);
+}
+
+/* Returns the log index at which the oldest secret copy was created, or UINT64_MAX. */
+static uint64_t find_original(const struct km_call *call, struct km_fingerprint fingerprint)
+{
+    struct km_copy_cursor cursor = {.skips_public_keys = true};
+    const struct km_object *copy;
+    uint64_t index = UINT64_MAX;
+
+    while (
+        (copy = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor))) {
+        if (km_object_created_index(copy) < index)
+            index = km_object_created_index(copy);
+        km_object_unref(copy);
+    }
+
+    return index;
+}
+
+bool km_subject_list_copies(struct km_subject *subject, struct km_fingerprint fingerprint,
+                            const uint8_t *shown_id)
+{
+    const struct km_call *call = subject->call;
+    uint64_t original = find_original(call, fingerprint);
+    struct km_copy_cursor cursor = {.skips_public_keys = original < UINT64_MAX};
+    const char *role = shown_id ? "this also affects " : "";
+    const struct km_object *copy;
+    bool has_shown = false;
+
+    while (
+        (copy = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor))) {
+        /* Always show the original, so that a client cannot hide it among harmless labels. */
+        bool is_original = km_object_created_index(copy) == original;
+        if (is_original)
+            original = UINT64_MAX; /* one entry can create several equal keys */
+
+        if (!shown_id || memcmp(copy->id, shown_id, KM_ID_LEN) != 0)
+            has_shown |= list_object(subject, role, copy, is_original);
+        km_object_unref(copy);
+    }
+
+    return has_shown;
 }
 
 void km_subject_end_list(struct km_subject *subject, const char *what)

@@ -309,6 +309,9 @@ const struct km_object *km_store_object(struct km_store *store, const uint8_t id
 /* Releases a reference that the store returned. Accepts NULL. */
 void km_object_unref(const struct km_object *object);
 
+/* Returns the index of the log entry that created `object`, which must come from a store. */
+uint64_t km_object_created_index(const struct km_object *object);
+
 /* Returns true once this version is no longer in the store, because the object was destroyed or
  * replaced, its token was reinitialized, or a snapshot was restored. */
 bool km_object_is_removed(const struct km_object *object);

@@ -323,6 +323,11 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
     return record;
 }
 
+uint64_t km_object_created_index(const struct km_object *object)
+{
+    return ((const struct km_record *)object)->created_index;
+}
+
 void km_record_set_created(struct km_record *record, uint64_t index)
 {
     uint8_t *field = record->bytes + record->len - CREATED_INDEX_LEN;

@@ -10,7 +10,6 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
-#include <endian.h>
 
 #define PIECE_LEN (1024 * 1024)
 #define COPIES_MAX 4
@@ -109,8 +108,7 @@ static void describe_backup(struct km_subject *subject)
 
     /* An interrupted backup may start again, until one has been completed. */
     km_store_keys_since_backup(call->service->store, &last_index, &last_ms);
-    subject->attempt_numbers[0] = htobe64(last_index);
-    subject->attempt_numbers[1] = 0;
+    km_subject_allow_repetition_while(subject, last_index);
 }
 
 static enum km_flow execute_backup(struct km_call *call)

@@ -119,19 +119,12 @@ struct state_change {
     struct km_subject *subject;
     struct bound_key keys[KM_OBJECTS_PER_COMMAND];
     size_t n_keys;
-
-    /* About the current key, while its copies are visited: */
-    bool has_secret;
-    bool is_shown;
 };
 
-/* Completes the current key, which has the state `status`. */
-static void end_key(struct state_change *change, const uint8_t *name, Kml__KeyStatus status)
+static void add_bound_key(struct state_change *change, const uint8_t *name, Kml__KeyStatus status)
 {
     const struct km_state_plan *plan = change->subject->call->prepared;
-    struct km_subject *subject = change->subject;
     struct bound_key *key = &change->keys[change->n_keys++];
-    char hex[KM_HEX_SIZE(sizeof(key->name))];
 
     memcpy(key->name, name, sizeof(key->name));
     if (plan->resumes_key) {
@@ -139,34 +132,23 @@ static void end_key(struct state_change *change, const uint8_t *name, Kml__KeySt
         key->lifted[1] = htobe64(status.may_process != 0);
         key->lifted[2] = htobe64(status.since_ms);
     }
-
-    if (!change->is_shown)
-        km_subject_say(subject, "public or destroyed key, fingerprint %s",
-                       km_hex_encode(key->name, sizeof(key->name), hex, sizeof(hex)));
-
-    change->has_secret = false;
-    change->is_shown = false;
 }
 
 static void add_key_state(void *arg, Kml__KeyStatus status, struct km_fingerprint fingerprint,
                           const struct km_object *key)
 {
     struct state_change *change = arg;
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
 
     if (!key) {
-        end_key(change, fingerprint.data, status);
-        return;
+        add_bound_key(change, fingerprint.data, status);
+        if (!km_subject_list_copies(change->subject, fingerprint, NULL))
+            km_subject_say(change->subject, "public or destroyed key, fingerprint %s",
+                           km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex)));
+    } else if (fingerprint.len == 0) {
+        add_bound_key(change, key->id, status);
+        km_subject_list_object(change->subject, key, true /* must_show */);
     }
-
-    bool has_fingerprint = fingerprint.len > 0;
-    bool is_first_secret = key->class != CKO_PUBLIC_KEY && !change->has_secret;
-
-    change->has_secret |= is_first_secret;
-    change->is_shown |=
-        km_subject_list_object(change->subject, key, is_first_secret || !has_fingerprint);
-
-    if (!has_fingerprint)
-        end_key(change, key->id, status);
 }
 
 static int compare_keys(const void *a, const void *b)
@@ -209,8 +191,39 @@ static const char *verb_of_state_change(const struct km_call *call)
     return km_key_state_wanted(call).may_process ? "partly resume" : "resume";
 }
 
-/* A client could keep an officer from revoking a key by rotating it, so the digest covers only the
- * versions whose restrictions a resumption lifts. */
+/* A client can copy a key, and rotate the copy under a harmless label. */
+static void list_copies_of_versions(struct km_subject *subject, const Kml__Series *series)
+{
+    for (size_t i = 0; i < series->n_versions; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        for (size_t j = 0; j < version->n_ids; j++) {
+            const struct km_object *key =
+                km_store_object(subject->call->service->store, version->ids[j].data);
+
+            if (key && (key->class != CKO_PUBLIC_KEY || version->n_ids == 1))
+                km_subject_list_copies(subject, key->fingerprint, key->id);
+            km_object_unref(key);
+        }
+    }
+
+    km_subject_end_list(subject, "copies");
+}
+
+/* Votes against a key must not carry over to the replacement that an officer has made since. */
+static void bind_replacement(struct km_subject *subject, const Kml__Series *series)
+{
+    uint32_t number = 0;
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        if (strncmp(series->versions[i]->creator, "officer/", strlen("officer/")) == 0)
+            number = htobe32(series->versions[i]->number);
+
+    km_subject_bind(subject, &number, sizeof(number));
+}
+
+/* A client could keep an officer from revoking a key by rotating it, so the digest covers a
+ * client's versions only if a resumption lifts their restrictions. */
 static void describe_all_versions(struct km_subject *subject)
 {
     const struct km_state_plan *plan = subject->call->prepared;
@@ -222,9 +235,11 @@ static void describe_all_versions(struct km_subject *subject)
     km_subject_say(subject, "this applies to all %zu versions of the key, and to their copies",
                    km_series_count(series));
     km_subject_say_object(subject, "the newest is ", metadata, newest->stored->fingerprint);
+    list_copies_of_versions(subject, series);
 
     omit_key_names(subject);
     km_subject_bind(subject, series->id.data, series->id.len);
+    bind_replacement(subject, series);
 
     for (size_t i = 0; i < series->n_versions && plan->resumes_key; i++) {
         struct km_version_state now;
@@ -255,6 +270,8 @@ void km_key_state_describe(struct km_subject *subject)
 
     if (km_key_state_wanted(call).may_process)
         km_subject_say(subject, "the key may then verify, decrypt and unwrap");
+    else if (plan->series && !plan->resumes_key)
+        km_subject_allow_repetition_while(subject, plan->series->newest);
     else
         km_subject_allow_repetition(subject);
 
@@ -267,6 +284,6 @@ void km_key_state_describe(struct km_subject *subject)
         km_subject_say(subject, "this applies only to version %u", call->in->key_state->version);
 
     km_key_state_each(call, add_key_state, &change);
-    km_subject_end_list(subject, "copies and public halves of these keys");
+    km_subject_end_list(subject, "copies of these keys");
     bind_keys(&change);
 }

@@ -161,6 +161,8 @@ static void describe_revocation(struct km_subject *subject)
                    is_replaced ? "revoke" : "retire", key->policy_object.version.number,
                    km_subject_object_name(metadata, name), subject->call->token.label);
     km_subject_say_object(subject, "", metadata, key->stored->fingerprint);
+    km_subject_list_copies(subject, key->stored->fingerprint, key->stored->id);
+    km_subject_end_list(subject, "copies");
 
     if (is_replaced)
         km_subject_say(subject, "it is marked as compromised, and the key gets a new version");

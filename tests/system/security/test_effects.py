@@ -364,6 +364,43 @@ class Objects(ApprovalTest):
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", private))
         self.assert_refused(self.user.sign(private), "KEY_FUNCTION_NOT_PERMITTED")
 
+    def test_a_used_approval_does_not_revoke_later_versions(self):
+        key = self.user.generate_aes(LABEL=b"card-1")
+        self.assert_ok(self.user.rotate(key, "STAGED"))
+        secret = made(self.user.put_secret("card-pin", b"old"))
+
+        for revoked, replace in [
+            (secret, lambda: self.user.put_secret("card-pin", b"new")),
+            (key, lambda: self.officer.rotate(key)),
+        ]:
+            self.needs_approval(lambda: self.officer.set_state("KEY_COMPROMISED", revoked))
+            self.assert_ok(self.officer.set_state("KEY_COMPROMISED", revoked))
+
+            self.assert_ok(replace())
+            self.pending(self.officer.set_state("KEY_COMPROMISED", revoked))
+
+    def test_votes_do_not_extend_to_a_replacement_by_an_officer(self):
+        key = self.user.generate_aes(LABEL=b"card-1")
+        self.assert_ok(self.user.rotate(key, "STAGED"))
+        self.approve(self.pending(self.officer.set_state("KEY_COMPROMISED", key)))
+
+        self.needs_approval(lambda: self.officer.rotate(key, compromised_version=2))
+        self.pending(self.officer.set_state("KEY_COMPROMISED", key))
+
+    def test_approvers_see_the_key_of_which_a_version_is_a_copy(self):
+        original = self.user.generate_aes(LABEL=b"card-1")
+        decoys = [made(self.user.copy(original, LABEL=b"card-test")) for _ in range(200)]
+        self.assert_ok(self.user.rotate(decoys[0], "STAGED"))
+        self.assert_ok(self.user.promote(decoys[0], 2))
+
+        for reply in [
+            self.officer.set_state("KEY_COMPROMISED", decoys[0]),
+            self.officer.set_state("KEY_COMPROMISED", decoys[1]),
+            self.officer.retire(decoys[0], 1),
+            self.officer.rotate(decoys[0], compromised_version=1),
+        ]:
+            self.assertIn("'card-1'", "\n".join(self.show(self.pending(reply))["description"]))
+
     def test_the_audit_record_names_the_key_behind_a_fingerprint(self):
         fingerprint = self.fingerprint_of(self.user.generate_aes(LABEL=b"tls"))
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", fingerprint=fingerprint))
