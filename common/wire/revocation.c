@@ -114,6 +114,17 @@ static bool is_authentic(const struct km_tls *tls, const Kmw__Revocation *notice
            signer.role == KM_ROLE_OPERATOR && strcmp(signer.cluster, tls->cluster) == 0;
 }
 
+enum km_err km_revocation_verify(const struct km_tls *tls, ProtobufCBinaryData packed)
+{
+    Kmw__Revocation *notice = kmw__revocation__unpack(NULL, packed.len, packed.data);
+    if (!notice)
+        return KM_ERR_PROTO;
+
+    bool is_valid = is_authentic(tls, notice);
+    kmw__revocation__free_unpacked(notice, NULL);
+    return is_valid ? KM_OK : KM_ERR_IDENTITY;
+}
+
 static bool is_new(const Kmw__Revocation *notice)
 {
     for (size_t at = 0; at + KM_TLS_KEY_LEN <= notice->tls_keys.len; at += KM_TLS_KEY_LEN)

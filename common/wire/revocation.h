@@ -31,4 +31,8 @@ enum km_err km_revocation_sign(const struct km_tls *tls, const char *name,
  */
 enum km_err km_revocation_accept(const struct km_tls *tls, ProtobufCBinaryData notice) KM_CHECKED;
 
+/* Checks `notice` like km_revocation_accept, but revokes nothing. Errors: KM_ERR_PROTO,
+ * KM_ERR_IDENTITY. */
+enum km_err km_revocation_verify(const struct km_tls *tls, ProtobufCBinaryData notice) KM_CHECKED;
+
 #endif

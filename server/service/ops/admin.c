@@ -11,6 +11,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "common/wire/revocation.h"
 #include "server/service/health.h"
 #include "server/service/operations.h"
 #include "server/service/ops/hsm.h"
@@ -477,10 +478,42 @@ static enum km_flow parse_remove(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+enum km_flow km_call_load_tls(struct km_call *call, struct km_tls **ret)
+{
+    const struct km_server_credentials *self = &call->service->conf.credentials;
+    struct km_error error = {0};
+
+    if (!self->certificate)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, "this server has no certificate");
+    if (km_tls_new(self->cluster, self->certificate, self->key, self->ca, true /* server */, ret,
+                   &error) != KM_OK)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* Only the first notice is kept, so one that clients would ignore must not be stored. */
+static enum km_flow verify_notice(struct km_call *call)
+{
+    struct km_tls *tls = NULL;
+
+    KM_STEP(km_call_load_tls(call, &tls));
+    enum km_err err = km_revocation_verify(tls, call->in->cluster_remove->notice);
+    km_tls_unref(tls);
+
+    if (err)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the removal notice is not signed by an operator of this cluster; "
+                          "repeat `keymoot cluster remove`");
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow store_notice(struct km_call *call)
 {
     Kml__ServerNotice body = KML__SERVER_NOTICE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
+    KM_STEP(verify_notice(call));
 
     body.id = call->in->cluster_remove->id;
     body.notice = call->in->cluster_remove->notice;

@@ -5,11 +5,16 @@
 #ifndef KM_SERVICE_OPS_ADMIN_H
 #define KM_SERVICE_OPS_ADMIN_H
 
+#include "common/wire/tls.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/raft/replica.h"
 #include "server/service/op_table.h"
 
 #include <stdbool.h>
+
+/* Reads this server's certificate, key and CA, which may have been renewed. May block. Release
+ * `*ret` with km_tls_unref. Errors: CKR_FUNCTION_FAILED. */
+enum km_flow km_call_load_tls(struct km_call *call, struct km_tls **ret);
 
 /* Lists the signed revocations of removed servers. The call owns `*ret`. False: out of memory. */
 bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n);

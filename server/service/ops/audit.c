@@ -11,6 +11,7 @@
 #include "server/audit/audit_page.h"
 #include "server/audit/audit_reader.h"
 #include "server/service/operations.h"
+#include "server/service/ops/admin.h"
 #include "server/service/recent_reads.h"
 
 #include <inttypes.h>
@@ -196,21 +197,15 @@ static enum km_err collect_heads(struct km_service *service, const struct member
     return err;
 }
 
-/* The certificate is read each time, so that a renewed one is used. */
 static enum km_flow put_checkpoint(struct km_call *call, const struct members *members,
                                    Kmw__AuditHeadsReply *out)
 {
     const struct km_server_credentials *self = &call->service->conf.credentials;
     struct km_audit_anchors heads = {0};
-    struct km_error error = {0};
     struct km_tls *tls = NULL;
     char *line = NULL;
 
-    if (!self->certificate)
-        return km_call_rv(call, CKR_FUNCTION_FAILED, "this server has no certificate");
-    if (km_tls_new(self->cluster, self->certificate, self->key, self->ca, true /* server */, &tls,
-                   &error) != KM_OK)
-        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+    KM_STEP(km_call_load_tls(call, &tls));
 
     enum km_err err = collect_heads(call->service, members, out, &heads);
     if (!err)
