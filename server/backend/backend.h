@@ -92,7 +92,8 @@ struct km_backend_ops {
                            CK_MECHANISM_INFO *ret);
 
     /* Signs, verifies, encrypts or decrypts. The caller wipes and frees `*ret`; verification has no
-     * output. A wrong signature is KM_BE_ARG with CKR_SIGNATURE_INVALID. */
+     * output. A wrong signature is KM_BE_ARG with CKR_SIGNATURE_INVALID. With `generate_iv`, the
+     * mechanism has a random IV, which an HSM may overwrite with its own. */
     enum km_backend_result (*use)(struct km_backend *backend, const Kml__Object *object,
                                   const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                   uint8_t **ret, size_t *ret_len, struct km_error *error);

@@ -19,7 +19,6 @@ enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
     if (!call->param->generate_iv)
         return KM_FLOW_CONTINUE;
 
-    ret->generate_iv = false;
     ret->iv.data = km_call_alloc(call, ret->iv.len, 1);
     if (!ret->iv.data)
         return km_call_err(call, KM_ERR_NOMEM, "generating an IV");

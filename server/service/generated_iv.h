@@ -8,7 +8,7 @@
 #include "server/service/call.h"
 
 /* Copies the call's parameter to `ret` for the back end, with a random IV if the request asks for
- * one. `ret` borrows from the call. */
+ * one. An HSM may replace that IV. `ret` borrows from the call. */
 enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret);
 
 /* Like km_reply_bytes, but puts the IV of `param` before `data` if it was generated. */

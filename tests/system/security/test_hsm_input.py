@@ -87,3 +87,9 @@ class HsmInput(ClusterTest):
             self.assert_ok(sign(32))
             self.assert_refused(sign(20), "MECHANISM_PARAM_INVALID", "salt length")
             self.assert_refused(user.encrypt(aes, gcm), "MECHANISM_PARAM_INVALID", "given IV")
+
+            # The HSM's own IV is as good as the server's.
+            gcm.generate_iv = True
+            result = self.assert_ok(user.encrypt(aes, gcm, b"text")).use.data
+            gcm.generate_iv, gcm.iv = False, result[:12]
+            self.assertEqual(user.use("DECRYPT", aes, gcm, result[12:]).use.data, b"text")

@@ -99,7 +99,7 @@ static bool is_gcm_as_requested(const Kmw__CryptoRequest *use,
     const Kmw__Mechanism *param = use->mechanism;
 
     return out_len == use->data.len + param->tag_bits / 8 &&
-           memcmp(translated->iv, param->iv.data, param->iv.len) == 0;
+           (param->generate_iv || memcmp(translated->iv, param->iv.data, param->iv.len) == 0);
 }
 
 static CK_RV check_result(struct km_p11 *p11, struct km_loaded_key *key, const struct km_mech *mech,
@@ -150,9 +150,16 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
         km_operation_session_release(&p11->library, session, rv);
     }
 
-    const ProtobufCBinaryData result = {out_len, out};
+    ProtobufCBinaryData result = {out_len, out};
     if (rv == CKR_OK)
         rv = check_result(p11, key, mech, use, &translated, &result, error);
+
+    /* The parent takes the IV that the HSM has used from the end of the result. */
+    if (rv == CKR_OK && use->mechanism->generate_iv) {
+        memcpy(out + result.len, translated.iv, use->mechanism->iv.len);
+        result.len += use->mechanism->iv.len;
+    }
+
     if (rv == CKR_OK && out_len > 0)
         *ret = result;
     else

@@ -250,6 +250,20 @@ static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech 
     return km_supervisor_mechanism_info(of(backend)->supervisor, mech->type, ret);
 }
 
+/* Moves a generated IV from the end of `output` to `iv`. */
+static enum km_backend_result take_iv(ProtobufCBinaryData *output, ProtobufCBinaryData iv,
+                                      struct km_error *error)
+{
+    if (output->len < iv.len) {
+        km_fail_rv(error, CKR_DEVICE_ERROR, "the HSM process returned no IV");
+        return KM_BE_UNAVAILABLE;
+    }
+
+    output->len -= iv.len;
+    memcpy(iv.data, output->data + output->len, iv.len);
+    return KM_BE_OK;
+}
+
 static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Object *object,
                                       const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                       uint8_t **ret, size_t *ret_len, struct km_error *error)
@@ -271,6 +285,8 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
         reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
 
     error->rv = reply ? reply->rv : CKR_DEVICE_ERROR;
+    if (result == KM_BE_OK && use->mechanism->generate_iv)
+        result = take_iv(&reply->data, use->mechanism->iv, error);
     if (result == KM_BE_OK) {
         *ret = reply->data.data;
         *ret_len = reply->data.len;
