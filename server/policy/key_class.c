@@ -4,6 +4,8 @@
  */
 #include "server/policy/key_class.h"
 
+#include "server/policy/document_private.h"
+
 #include <string.h>
 
 static const ProtobufCBinaryData no_label = {0, NULL};
@@ -69,6 +71,25 @@ bool km_class_requires_unique(const struct km_document *document, const struct k
 
     return class && class->require.is_unique && object->class_ != CKO_DATA &&
            object->class_ != CKO_CERTIFICATE;
+}
+
+/* Unlike a label, an id does not select a class, so it is unique among all keys of the token. */
+bool km_class_needs_unused_id(const struct km_document *document, const struct km_token *token,
+                              const Kml__Metadata *old, const Kml__Metadata *draft)
+{
+    const ProtobufCBinaryData *id = km_metadata_value(draft, CKA_ID);
+
+    if (!id || id->len == 0 || draft->is_session || draft->class_ == CKO_CERTIFICATE)
+        return false;
+    if (old && km_attr_is(km_metadata_find(old, CKA_ID), id))
+        return false;
+
+    for (size_t i = 0; i < document->n_classes; i++)
+        if (document->classes[i].require.is_unique &&
+            km_class_covers_token(&document->classes[i], token->label))
+            return true;
+
+    return false;
 }
 
 enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,

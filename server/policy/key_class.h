@@ -35,6 +35,11 @@ uint64_t km_class_destruction_wait_ms(const struct km_document *document,
 bool km_class_requires_unique(const struct km_document *document, const struct km_token *token,
                               const Kml__Metadata *object);
 
+/* True if `draft` is a token key that takes a CKA_ID, and some class in its token requires unique
+ * keys. `old` is the object that it replaces, or NULL. */
+bool km_class_needs_unused_id(const struct km_document *document, const struct km_token *token,
+                              const Kml__Metadata *old, const Kml__Metadata *draft);
+
 /* Gives `draft` the class that matches its label. Errors: KM_ERR_NOMEM. */
 enum km_err km_class_assign(const struct km_document *document, const struct km_token *token,
                             Kml__Metadata *draft) KM_CHECKED;

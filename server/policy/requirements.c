@@ -17,6 +17,12 @@ static bool has_requirements(const struct km_key_class *class)
            (class->require.is_generated || class->require.is_sensitive || class->require.is_unique);
 }
 
+/* A refusal by the store would reveal the labels and ids of private keys to such a caller. */
+static bool lacks_login(const struct km_policy_request *request)
+{
+    return request->identity->role == KM_ROLE_CLIENT && request->login == KM_LOGIN_NONE;
+}
+
 static bool differs(const Kml__Metadata *old, const Kml__Metadata *draft, CK_ATTRIBUTE_TYPE type)
 {
     const ProtobufCBinaryData *value = km_metadata_value(draft, type);
@@ -45,10 +51,13 @@ static struct km_decision check_change(const struct km_document *document,
                                        const Kml__Metadata *draft)
 {
     const Kml__Metadata *old = request->key->metadata;
+    const ProtobufCBinaryData *id = km_metadata_value(old, CKA_ID);
     bool is_relabeled = differs(old, draft, CKA_LABEL);
 
-    if (km_class_requires_unique(document, request->token, draft) &&
-        (is_relabeled || differs(old, draft, CKA_ID)))
+    /* Some programs generate a pair without a CKA_ID, and then compute one from the public key. */
+    bool loses_id = id && id->len > 0 && differs(old, draft, CKA_ID);
+
+    if (km_class_requires_unique(document, request->token, draft) && (is_relabeled || loses_id))
         return REFUSE("make a copy instead; a key keeps its label and CKA_ID in the class",
                       km_class_of(document, request->token, draft));
 
@@ -73,8 +82,7 @@ static struct km_decision check_new(const struct km_document *document,
     if (!has_requirements(class) || draft->class_ == CKO_CERTIFICATE)
         return KM_ALLOW;
 
-    /* Without a login, a refusal would reveal the labels of private keys. */
-    if (request->identity->role == KM_ROLE_CLIENT && request->login == KM_LOGIN_NONE)
+    if (lacks_login(request))
         return KM_POLICY_DENY(CKR_USER_NOT_LOGGED_IN, "classes", "log in to add a key to the class",
                               class->name);
     if (draft->is_session)
@@ -83,8 +91,9 @@ static struct km_decision check_new(const struct km_document *document,
     bool is_generated = km_lineage_is_generated(draft) &&
                         km_draft_permission(request, draft) == KM_PERMISSION_CREATE;
     if (class->require.is_generated && !is_generated)
-        return REFUSE("generate the key in the token; no other keys are accepted in the class",
-                      class);
+        return REFUSE(
+            "generate the key in the token, or have an officer lift `generated` for the class",
+            class);
     if (class->require.is_sensitive && draft->class_ != CKO_PUBLIC_KEY && !is_sensitive(draft))
         return REFUSE(
             "set CKA_PRIVATE and CKA_SENSITIVE, and clear CKA_EXTRACTABLE, for a key in the class",
@@ -103,11 +112,17 @@ struct km_decision km_requirements_decide(const struct km_document *document,
 
     for (size_t i = 0; changes_token && i < request->n_drafts; i++) {
         const Kml__Metadata *draft = request->drafts[i];
+        const Kml__Metadata *old = request->changes ? request->key->metadata : NULL;
 
         if (draft->class_ == CKO_DATA)
             continue;
 
-        if (request->changes)
+        if (lacks_login(request) && km_class_needs_unused_id(document, request->token, old, draft))
+            return KM_POLICY_DENY(
+                CKR_USER_NOT_LOGGED_IN, "classes",
+                "log in to give a key a CKA_ID, which must be unique in this token", NULL);
+
+        if (old)
             KM_REQUIRE(check_change(document, request, draft));
         else
             KM_REQUIRE(check_new(document, request, draft));

@@ -287,7 +287,13 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
 enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,
                                 CK_OBJECT_CLASS class, const Kml__Metadata *previous)
 {
-    KM_STEP(draft_new(call, template, KM_PHASE_GENERATE, class, previous->backend));
+    const char *backend = previous->backend;
+
+    /* A readable key is never in an HSM, but its class may make its successor sensitive. */
+    if (!km_lineage_is_protected(previous))
+        backend = km_call_backend_for(call, call->token.label);
+
+    KM_STEP(draft_new(call, template, KM_PHASE_GENERATE, class, backend));
 
     Kml__Metadata *draft = call->drafts[call->n_drafts - 1];
 
@@ -491,6 +497,11 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
             KM_STEP(km_call_encode(call, &records[i].base, &body.session_half));
         else
             stored[body.n_objects++] = &records[i];
+
+        /* A new version has a random id, or that of its key. */
+        if (!body.new_version &&
+            km_class_needs_unused_id(call->document, &call->token, NULL, call->drafts[i]))
+            body.needs_unused_id = true;
 
         if (body.mark_index == 0 && call->drafts[i]->mark && km_hsm_is_native(&records[i]))
             body.mark_index = call->drafts[i]->mark->index;

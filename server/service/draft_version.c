@@ -7,6 +7,7 @@
 #include "server/service/draft_version.h"
 
 #include "server/object/metadata.h"
+#include "server/policy/key_class.h"
 #include "server/service/call_memory.h"
 #include "server/service/call_result.h"
 #include "server/service/draft.h"
@@ -50,6 +51,22 @@ static void add_inherited(Kmw__Template *template, const Kml__Metadata *key)
     for (size_t i = 0; i < key->n_attrs; i++)
         if (is_inherited(key, key->attrs[i]))
             km_draft_template_add(template, key->attrs[i]->type, &key->attrs[i]->value);
+}
+
+/* Rotation is how a key that is older than its class's `sensitive` comes to meet it. */
+static void make_sensitive(Kmw__Template *template)
+{
+    static uint8_t yes = CK_TRUE;
+    static uint8_t no = CK_FALSE;
+
+    for (size_t i = 0; i < template->n_attrs; i++) {
+        Kmw__Attr *attr = template->attrs[i];
+
+        if (attr->type == CKA_PRIVATE || attr->type == CKA_SENSITIVE)
+            attr->value.data = &yes;
+        else if (attr->type == CKA_EXTRACTABLE)
+            attr->value.data = &no;
+    }
 }
 
 /* For a private key whose public key is not in the token. */
@@ -137,6 +154,7 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
                               struct km_resolved_object *ret_public)
 {
     const Kml__Metadata *key = rotation->model.policy_object.metadata;
+    const struct km_key_class *class = km_class_of(call->document, &call->token, key);
     bool is_pair = key->class_ == CKO_PRIVATE_KEY;
     Kmw__Template *template = NULL;
 
@@ -149,6 +167,9 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
 
     KM_STEP(km_draft_template(call, &template));
     add_inherited(template, key);
+    if (class && class->require.is_sensitive)
+        make_sensitive(template);
+
     KM_STEP(km_draft_successor(call, template, key->class_, key));
     if (is_pair)
         KM_STEP(km_drafts_pair(call));

@@ -127,11 +127,16 @@ static bool check_label(const struct km_state *state, const struct creation *cre
                          "the token already has a key with this label; choose another label, or "
                          "see `keymoot key list`; if that key is scheduled for destruction, "
                          "`keymoot key destroy --cancel` restores it");
-    if (is_name_used(state, creation, CKA_ID))
-        return km_refuse(
-            ret, CKR_ACTION_PROHIBITED,
-            "the token already has a key with this CKA_ID; choose another --id, or leave it out");
 
+    return true;
+}
+
+static bool check_id(const struct km_state *state, const struct creation *creation,
+                     struct km_outcome *ret)
+{
+    if (is_name_used(state, creation, CKA_ID))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the token already has a key with this CKA_ID; choose another id");
     return true;
 }
 
@@ -174,6 +179,8 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         is_valid = check_adoption(state, &creation, ret);
     if (is_valid && body->needs_unused_label)
         is_valid = check_label(state, &creation, ret);
+    if (is_valid && (body->needs_unused_label || body->needs_unused_id))
+        is_valid = check_id(state, &creation, ret);
     if (is_valid && body->new_version)
         is_valid =
             km_series_check_version(state, body->new_version, creation.records, creation.n, ret);
@@ -287,7 +294,10 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         km_refuse(ret, CKR_FUNCTION_REJECTED, "the object was destroyed concurrently");
     else if (replace_check(&old->object, &record->object, body->expect_version, ret))
         token = expect_token_of(state, record, instance, ret);
-    if (!token || !charge_replacement(state, old, &record, ret)) {
+
+    const struct creation renamed = {.records = {record}, .tokens = {token}, .n = 1};
+    if (!token || (body->needs_unused_id && !check_id(state, &renamed, ret)) ||
+        !charge_replacement(state, old, &record, ret)) {
         km_object_unref(&record->object);
         return false;
     }

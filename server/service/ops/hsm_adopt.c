@@ -305,6 +305,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     body.is_adoption = true;
     body.needs_unused_label =
         km_class_requires_unique(call->document, &call->token, call->drafts[0]);
+    body.needs_unused_id =
+        km_class_needs_unused_id(call->document, &call->token, NULL, call->drafts[0]);
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
     KM_STEP(km_change_propose(call, &command, &result));
@@ -325,7 +327,6 @@ static enum km_flow execute_adopt(struct km_call *call)
     ProtobufCBinaryData locator = {0, NULL};
 
     KM_STEP(draft_objects(call, &locator));
-    KM_STEP(authorize_drafts(call));
 
     const Kml__Metadata *metadata = call->drafts[0];
 
@@ -342,6 +343,10 @@ static enum km_flow execute_adopt(struct km_call *call)
     } else {
         out->was_present = token_has(call, metadata, CKA_VALUE, CKA_ID);
     }
+
+    /* Requirements that were added after an adoption do not keep it from being repeated. */
+    if (!out->was_present)
+        KM_STEP(authorize_drafts(call));
 
     if (out->was_present)
         km_call_audit_number(call, "was_present", 1);

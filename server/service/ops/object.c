@@ -4,6 +4,7 @@
  * that may block.
  */
 #include "server/object/metadata.h"
+#include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/service/local_use.h"
 #include "server/service/operations.h"
@@ -154,6 +155,9 @@ static enum km_flow execute_set(struct km_call *call)
 
     body.object = &record;
     body.expect_version = stored->version;
+    body.needs_unused_id =
+        km_class_needs_unused_id(call->document, &call->token,
+                                 call->keys[KM_KEY_MAIN]->policy_object.metadata, call->drafts[0]);
     command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
     command.object_replace = &body;
     return km_change_commit(call, &command);

@@ -7,7 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 from fixture import READABLE, USER_PIN, ClusterTest, attribute, ck, is_ok, made, mechanism
 from fixture import outcome, reference, template
+from fixture.backup import restore, take_backup
 from fixture.cryptoki import P256_OID
+from fixture.hsm_objects import Hsm, adopt, try_adopt
+from fixture.rotation import new_version
 
 POLICY = """\
 format: 1
@@ -97,8 +100,8 @@ class Action(ClusterTest):
 
 
 class Requirements(ClusterTest):
-    def start(self, size=1):
-        self.cluster = self.start_cluster(size, policy=POLICY)
+    def start(self, size=1, policy=POLICY, **options):
+        self.cluster = self.start_cluster(size, policy=policy, **options)
         return self.cluster.new_token()
 
     def refused(self, reply, reason):
@@ -153,6 +156,77 @@ class Requirements(ClusterTest):
         for name, value in first.items():
             self.refused(user.set(other, **{name: value}), "keeps its label")
         self.assert_ok(user.set(other, **second))
+
+    def test_other_keys_cannot_take_an_id_of_the_class(self):
+        user = self.start()
+        user.generate_ec({"ID": b"1"}, LABEL=b"unique-1", ID=b"1")
+        other = made(user.create(TOKEN=True, ID=b"2", **PUBLIC_KEY))
+
+        self.refused(user.create(TOKEN=True, ID=b"1", **PUBLIC_KEY), "CKA_ID")
+        self.refused(user.copy(other, ID=b"1"), "CKA_ID")
+        self.refused(user.set(other, ID=b"1"), "CKA_ID")
+        self.assert_refused(user.without_login().set(other, ID=b"1"), "USER_NOT_LOGGED_IN")
+
+        self.assert_ok(user.set(other, ID=b"3"))
+        self.assert_ok(user.set(other, LABEL=b"other"))
+        x509 = CERTIFICATE | {"CERTIFICATE_TYPE": ck.CKC_X_509}
+        self.assert_ok(user.create(TOKEN=True, ID=b"1", **x509))
+
+        for half in user.generate_ec(LABEL=b"unique-2", public={"LABEL": b"unique-2"}):
+            self.refused(user.set(half, ID=b"1"), "CKA_ID")
+            self.assert_ok(user.set(half, ID=b"2"))
+
+    def test_rotation_makes_an_older_key_meet_the_requirements(self):
+        user = self.start(policy=POLICY.replace("true", "false"), hsm=True)
+        key = user.import_secret(os.urandom(32), LABEL=b"sensitive-1", PRIVATE=False, **READABLE)
+        self.cluster.apply_policy(POLICY.replace("{sensitive:", "{generated: true, sensitive:"))
+
+        successor = new_version(user.rotate(key, "STAGED"))
+        self.assertTrue(successor.needs_hsm)
+        self.assertIsNone(attribute(made(user.get(successor)), "VALUE"))
+        self.assert_ok(user.encrypt(successor))
+        self.assertTrue(attribute(made(user.get(key)), "VALUE"))
+
+    def test_adoption_and_restore(self):
+        lifted = POLICY.replace("generated: true", "generated: false")
+        user = self.start(hsm=True)
+        hsm = Hsm(self.cluster.servers[0])
+        key = user.generate_aes(LABEL=b"unique-1", ID=b"1")
+
+        for label, key_id, reason in [
+            ("unique-1", b"2", "this label"),
+            ("other", b"1", "this CKA_ID"),
+            ("generated-1", b"3", "lift `generated`"),
+        ]:
+            hsm.create_secret(os.urandom(32), LABEL=label.encode(), ID=key_id)
+            self.assertIn(reason, try_adopt(self.cluster, "--label", label).stderr)
+
+        for policy, result in (lifted, "adopted"), (POLICY, "already adopted"):
+            self.cluster.apply_policy(policy)
+            self.assertEqual(adopt(self.cluster, "--label", "generated-1")[0]["result"], result)
+
+        restore(self.cluster, take_backup(self.cluster))
+        user = user.without_login().login()
+        self.assert_ok(user.encrypt(key))
+        self.assert_ok(user.encrypt(made(user.find(LABEL=b"generated-1"))))
+        self.refused(generate(user, LABEL=b"unique-1"), "this label")
+        self.refused(generate(user, ID=b"1"), "this CKA_ID")
+
+    def test_an_id_stays_unique_across_servers(self):
+        user = self.start(2)
+        other = made(user.create(TOKEN=True, **PUBLIC_KEY))
+        a, b = (self.cluster.connect(token=user.token, server=s) for s in self.cluster.servers)
+        a.login()
+        b.login()
+
+        with ThreadPoolExecutor(2) as pool:
+            for name in (b"unique-%d" % i for i in range(10)):
+                attempts = [
+                    pool.submit(generate, a, LABEL=name, ID=name),
+                    pool.submit(b.set, other, ID=name),
+                ]
+                outcomes = {outcome(attempt.result()) for attempt in attempts}
+                self.assertEqual(outcomes, {"OK", "ACTION_PROHIBITED"})
 
     def test_keys_of_one_request_are_unique_too(self):
         user = self.start()

@@ -182,6 +182,14 @@ class Payments(ProductionTest):
         self.assertTrue(self.decrypt(self.ana).is_wrong_role)
         self.assertFalse(self.cluster.connect("client/settlement").list_tokens().tokens)
 
+    def test_the_settlement_job_reads_what_the_shop_encrypts_with_oaep(self):
+        self.create_key()
+        oaep = mechanism("RSA_PKCS_OAEP", hash=ck.CKM_SHA_1, mgf=ck.CKG_MGF1_SHA1)
+
+        data = self.assert_ok(self.client("shop").encrypt(self.public, oaep, NUMBER)).use.data
+        reply = self.client("settlement").login().use("DECRYPT", self.key, oaep, data)
+        self.assertEqual(self.assert_ok(reply).use.data, NUMBER)
+
     def test_hours_and_end_dates_apply(self):
         self.deploy("pay", "pay-admin", in_time=False, hsm=True)
 
