@@ -77,6 +77,14 @@ bool km_lineage_is_generated(const Kml__Metadata *metadata)
     return metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__GENERATED;
 }
 
+bool km_lineage_is_repeatable(const Kml__Metadata *metadata)
+{
+    const Kml__Lineage *lineage = metadata->lineage;
+
+    return lineage && (lineage->origin == KML__LINEAGE__ORIGIN__DERIVED ||
+                       lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED);
+}
+
 /* --- new keys --- */
 
 /* An unwrapped key may have every usage except wrapping and unwrapping, unless

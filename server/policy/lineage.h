@@ -90,4 +90,8 @@ Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_T
 /* True if the cluster generated the value of this key at random. */
 bool km_lineage_is_generated(const Kml__Metadata *metadata);
 
+/* True if an application can derive or unwrap the key again with other attributes, so that the
+ * key's own attributes and templates guarantee nothing. */
+bool km_lineage_is_repeatable(const Kml__Metadata *metadata);
+
 #endif

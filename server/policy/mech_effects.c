@@ -145,6 +145,22 @@ static unsigned exposed_primitives(const struct km_policy_request *request,
 
 /* --- what that computes --- */
 
+static uint32_t usages_of(const Kml__Metadata *key)
+{
+    /* The lineage keeps the usages that were cleared, or left out of a copy. */
+    uint32_t usages = key->lineage ? key->lineage->usages : KM_USAGE_ALL;
+
+    /* The caller chose the attributes of such a key, and others may use the same value with the
+     * default ones. To assume every purpose would make a plain data key need every action. */
+    if (km_lineage_is_repeatable(key)) {
+        usages |= KM_USAGE_DECRYPT;
+        if (key->key_type != CKK_AES)
+            usages |= KM_USAGE_SIGN;
+    }
+
+    return usages;
+}
+
 static bool computes(unsigned primitives, const struct use *use, const Kml__Metadata *key)
 {
     const ProtobufCBinaryData *allowed = km_metadata_value(key, CKA_ALLOWED_MECHANISMS);
@@ -162,7 +178,7 @@ static bool computes(unsigned primitives, const struct use *use, const Kml__Meta
 
         if ((sufficient & primitives) && (mech->flags & use->function) &&
             (mech->key_type == KM_KEY_TYPE_ANY || km_mech_accepts_key_type(mech, key->key_type)) &&
-            km_attr_allows(allowed, mech->type))
+            (km_lineage_is_repeatable(key) || km_attr_allows(allowed, mech->type)))
             return true;
     }
 
@@ -190,9 +206,10 @@ static const char *advise(const struct km_policy_request *request, unsigned expo
     if (exposed == ROOT && protects(request))
         return "signing raw or long input with RSA can decrypt, unlike signing a hash with "
                "CKM_RSA_PKCS or CKM_RSA_PKCS_PSS";
+    if (request->mech->scheme == KM_MS_RAW)
+        return "raw RSA can sign; use CKM_RSA_PKCS_OAEP, or see raw_use_until in docs/policy.md";
     if (exposed == ROOT)
-        return "raw and PKCS #1 v1.5 decryption can compute any RSA operation, unlike "
-               "CKM_RSA_PKCS_OAEP";
+        return "PKCS #1 v1.5 decryption can compute any RSA operation, unlike CKM_RSA_PKCS_OAEP";
     if (request->action == KM_ACTION_VERIFY)
         return "verifying truncated MACs can compute MACs, unlike verifying whole ones";
     if ((exposed & ~WHOLE_MESSAGES) && (request->mech->flags & CKF_ENCRYPT))
@@ -215,10 +232,7 @@ struct km_mech_effects km_mech_effects(const struct km_policy_request *request,
     if (exposed == 0)
         return effects;
 
-    /* The lineage keeps the usages that were cleared, or left out of a copy. */
-    const Kml__Lineage *lineage = key->metadata->lineage;
-    uint32_t usages = lineage ? lineage->usages : KM_USAGE_ALL;
-
+    uint32_t usages = usages_of(key->metadata);
     for (const struct use *use = uses; use < uses + sizeof(uses) / sizeof(uses[0]); use++)
         if (use->permission != own && (usages & use->purpose) &&
             computes(exposed, use, key->metadata))

@@ -67,14 +67,6 @@ static bool has_origin(const Kml__Metadata *key, Kml__Lineage__Origin origin)
     return key->lineage && key->lineage->origin == origin;
 }
 
-/* True if the application can recreate the key with other templates, so that the key's own
- * templates guarantee nothing. */
-static bool is_repeatable(const Kml__Metadata *key)
-{
-    return has_origin(key, KML__LINEAGE__ORIGIN__DERIVED) ||
-           has_origin(key, KML__LINEAGE__ORIGIN__UNWRAPPED);
-}
-
 static bool makes_keys(const Kml__Metadata *key)
 {
     return (km_lineage_usages(key) & (KM_USAGE_DERIVE | KM_USAGE_WRAPPING)) != 0;
@@ -93,7 +85,7 @@ static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
     for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
         is_fixed |= km_attr_bool(imposed->attrs, imposed->n_attrs, uses[i], false);
 
-    if (!makes_keys(result) || (is_fixed && !is_repeatable(source)))
+    if (!makes_keys(result) || (is_fixed && !km_lineage_is_repeatable(source)))
         return KM_ALLOW;
     return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
                    "the new key may derive, wrap or unwrap only if its source key was generated or "
@@ -314,7 +306,7 @@ static struct km_decision check_unwrap(enum km_separation_mode mode,
 static CK_ULONG derived_len(enum km_separation_mode mode, const Kml__Metadata *base,
                             const Kmw__Template *imposed)
 {
-    if (mode == KM_SEPARATION_STRICT && is_repeatable(base))
+    if (mode == KM_SEPARATION_STRICT && km_lineage_is_repeatable(base))
         return DERIVED_LEN_DEFAULT;
     return km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_VALUE_LEN, DERIVED_LEN_DEFAULT);
 }
