@@ -3,90 +3,16 @@
 
 import os
 
-from fixture import GCM_NEW_IV, READABLE, TEST_POLICY, ClusterTest, ck, is_ok, made, mechanism
-from fixture.action_search import BACKWARD, GENERIC, HMAC, TEXT, ZERO, create_targets, gcm
+from fixture import GCM_NEW_IV, READABLE, ck, is_ok, made, mechanism
 from fixture.application import Application
-
-USES = {"sign", "verify", "encrypt", "decrypt", "wrap", "unwrap", "derive"}
-GRANTS = {f"only-{use}": {use} for use in USES} | {f"no-{use}": USES - {use} for use in USES}
-
-# `export` lets a caller read what it unwraps or derives. The keys under attack are sensitive.
-POLICY = TEST_POLICY + "".join(
-    f"  - {{id: {name}, who: client/{name}, allow: [export, {', '.join(uses)}], token: shared}}\n"
-    for name, uses in GRANTS.items()
-)
+from fixture.grants import GENERIC, HMAC, POLICY, TEXT, ZERO, GrantsTest, gcm
 
 DENIED = "KEY_FUNCTION_NOT_PERMITTED"
 RAW = mechanism("RSA_X_509")
 PKCS1 = mechanism("RSA_PKCS")
 
 
-class Case(ClusterTest):
-    def start(self, policy="", **options):
-        self.cluster = self.start_cluster(policy=POLICY + policy, **options)
-        self.user = self.cluster.new_token()
-        self.officer = self.cluster.officer(self.user.token)
-
-    def client(self, name, **options):
-        return self.cluster.connect(f"client/{name}", self.user.token, **options).login()
-
-
-class Search(Case):
-    def check_routes_work(self, target):
-        """SoftHSMv2 lacks many of the mechanisms, but must have a route to every goal."""
-        found = target.search(self.user)
-        goals = {action for actions, *_ in target.goals for action in actions}
-
-        self.assertEqual({action for action, *_ in found}, goals, target.name)
-        if not target.key.needs_hsm:
-            self.assertEqual({result[1:] for result in found}, set(target.routes), target.name)
-
-    def check_grants(self, target, clients):
-        for name, client in clients.items():
-            gained = [result for result in target.search(client) if result[0] not in GRANTS[name]]
-            self.assertFalse(sorted(gained), f"{name} gains an action with {target.name}")
-
-    def check_only_processes(self, target):
-        for action, function, route in target.search(self.user):
-            # Old data must stay readable, even in a mode whose decryption can also encrypt.
-            reads_old_data = function in BACKWARD and target.name != "RSA"
-            self.assertTrue(reads_old_data, f"a disabled key can {action} by {function}, {route}")
-
-    def search(self, hsm):
-        self.start(hsm=hsm)
-        targets = create_targets(self.user)
-        keys = {target.key.id: target.key for target in targets}.values()
-        clients = {name: self.client(name) for name in sorted(GRANTS)}
-        self.assertEqual({key.needs_hsm for key in keys}, {hsm})
-
-        for target in targets:
-            self.check_routes_work(target)
-            self.check_grants(target, clients)
-
-        for key in keys:
-            self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key))
-        self.assertFalse([target.name for target in targets if target.search(self.user)])
-        for key in keys:
-            self.assert_ok(self.officer.set_state("KEY_ACTIVE", key))
-
-        # check_only_processes() shows that no other function achieves anything.
-        readers = {f"only-{use}": clients[f"only-{use}"] for use in BACKWARD}
-        for state in ("KEY_SUSPENDED", "KEY_DEACTIVATED", "KEY_COMPROMISED"):
-            for key in keys:
-                self.assert_ok(self.officer.set_state(state, key, may_process=True))
-            for target in targets:
-                self.check_only_processes(target)
-                self.check_grants(target, readers)
-            self.assertIn(("decrypt", "decrypt", "CTR"), targets[0].search(self.user))
-
-    def test_no_action_yields_another_with_built_in_keys(self):
-        self.search(hsm=False)
-
-    def test_no_action_yields_another_with_hsm_keys(self):
-        self.search(hsm=True)
-
-
-class Mechanisms(Case):
+class Mechanisms(GrantsTest):
     def test_signing_a_hash_needs_only_sign(self):
         self.start()
         _, key = self.user.generate_rsa()
@@ -144,6 +70,49 @@ class Mechanisms(Case):
         self.assert_ok(writer.encrypt(limited, cbc))
         self.assert_refused(writer.encrypt(self.user.generate_aes(), cbc), DENIED, "generated IV")
 
+    def test_a_caller_gains_nothing_by_unwrapping_a_key_with_fewer_uses(self):
+        uses = "unwrap, encrypt, decrypt"
+        self.start(f"  - {{id: data, who: client/data, allow: [{uses}], token: shared}}\n")
+        kek = self.user.generate_aes(WRAP=True, UNWRAP=True)
+        wrapped = self.user.wrap(kek, self.user.generate_aes(EXTRACTABLE=True)).use.data
+        writer, reader = self.client("no-decrypt"), self.client("data")
+
+        key = made(writer.unwrap(kek, wrapped, ALLOWED_MECHANISMS=ck.CKM_AES_ECB))
+        self.assert_refused(writer.encrypt(key), DENIED, "action decrypt")
+        key = made(writer.unwrap(kek, wrapped, SIGN=True, ENCRYPT=False, DECRYPT=False))
+        self.assert_refused(writer.sign(key, mechanism("AES_CMAC")), DENIED, "action decrypt")
+
+        self.assert_ok(writer.encrypt(made(writer.unwrap(kek, wrapped)), GCM_NEW_IV))
+        self.assert_ok(reader.encrypt(made(reader.unwrap(kek, wrapped)), gcm(bytes(12))))
+
+    def test_an_officer_can_let_a_retired_key_decrypt_with_raw_rsa(self):
+        self.start(hsm=True)
+        public, key = self.user.generate_rsa()
+        data = self.assert_ok(self.user.encrypt(public, RAW, 16 * TEXT)).use.data
+
+        def decrypt(client=self.user):
+            return client.use("DECRYPT", key, RAW, data)
+
+        def allow_until(date):
+            setting = f"\ntokens:\n  - {{token: shared, raw_use_until: {date}}}"
+            self.cluster.apply_policy(POLICY.replace("\ntokens:", setting))
+
+        self.assert_ok(self.user.rotate(key, "STAGED"))
+        self.assert_ok(self.user.promote(key, 2))
+        self.assert_ok(self.user.retire(key, 1))
+        self.assert_refused(decrypt(), DENIED, "raw_use_until in docs/policy.md")
+        allow_until("2020-01-01")
+        self.assert_refused(decrypt(), DENIED, "key-state")
+
+        allow_until("2099-01-01")
+        self.assert_refused(self.user.sign(key, RAW, data), DENIED, "key-state")
+        self.assert_refused(decrypt(self.client("no-sign")), DENIED, "action sign")
+        self.assert_ok(self.user.set(key, SIGN=False))
+        self.assertEqual(self.assert_ok(decrypt()).use.data, 16 * TEXT)
+
+        self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
+        self.assert_refused(decrypt(), DENIED, "key-state")
+
     def test_a_rate_limit_counts_what_a_mechanism_computes(self):
         self.start("rate_limits: [{id: reading, action: [decrypt], rate: 1/d}]\n")
         key = self.user.generate_aes()
@@ -153,7 +122,7 @@ class Mechanisms(Case):
         self.assert_ok(self.user.encrypt(key, GCM_NEW_IV))
 
 
-class GeneratedIv(Case):
+class GeneratedIv(GrantsTest):
     def encrypt_without_decrypt(self, hsm):
         self.start(hsm=hsm)
         key = self.user.generate_aes(ALLOWED_MECHANISMS=ck.CKM_AES_GCM)
