@@ -152,6 +152,8 @@ struct km_token_settings km_document_token_settings(const struct km_document *do
             settings.backend = entry->settings.backend;
         if (entry->settings.login_max_age_ms != 0)
             settings.login_max_age_ms = entry->settings.login_max_age_ms;
+        if (entry->settings.raw_use_until_ms != 0)
+            settings.raw_use_until_ms = entry->settings.raw_use_until_ms;
         if (entry->has_local_use)
             settings.local_use_ms = entry->settings.local_use_ms;
     }

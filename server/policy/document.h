@@ -141,6 +141,7 @@ struct km_token_settings {
     enum km_backend_choice backend;
     uint64_t login_max_age_ms; /* 0: logins do not expire */
     uint64_t local_use_ms;     /* how long the module may use a copy of a key; 0: not at all */
+    uint64_t raw_use_until_ms; /* until then, processing needs no key that is fit to sign */
 };
 
 /* An entry of `rate_limits`: each identity may make `count` such requests per `period_ms`. */

@@ -196,6 +196,7 @@ static bool shares_setting(const struct km_token_rule *a, const struct km_token_
 {
     return (a->has_separation && b->has_separation) || (a->has_backend && b->has_backend) ||
            (a->has_local_use && b->has_local_use) ||
+           (a->settings.raw_use_until_ms != 0 && b->settings.raw_use_until_ms != 0) ||
            (a->settings.login_max_age_ms != 0 && b->settings.login_max_age_ms != 0);
 }
 

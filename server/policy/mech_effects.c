@@ -211,7 +211,7 @@ static const char *advise(const struct km_policy_request *request, unsigned expo
     if (exposed == ROOT)
         return "PKCS #1 v1.5 decryption can compute any RSA operation, unlike CKM_RSA_PKCS_OAEP";
     if (request->action == KM_ACTION_VERIFY)
-        return "verifying truncated MACs can compute MACs, unlike verifying whole ones";
+        return "this can compute MACs; verify whole ones, or see raw_use_until in docs/policy.md";
     if ((exposed & ~WHOLE_MESSAGES) && (request->mech->flags & CKF_ENCRYPT))
         return "this cipher mode can compute other uses of the key, unlike CKM_AES_GCM with a "
                "generated IV and a full tag";

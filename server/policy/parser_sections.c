@@ -94,6 +94,8 @@ static bool read_token_entry(struct km_parser *parser, const struct km_node *nod
         KM_OPTIONAL("login_max_age", km_read_duration, struct km_token_rule,
                     settings.login_max_age_ms),
         {.key = "local_use", .read = read_local_use},
+        KM_OPTIONAL("raw_use_until", km_read_until, struct km_token_rule,
+                    settings.raw_use_until_ms),
         {0},
     };
     struct km_token_rule *entry = ret;

@@ -500,6 +500,30 @@ static struct km_decision check_use(const struct km_document *document,
     return km_algorithm_decide_use(document, request, protects, now_ms);
 }
 
+/* Like check_use, for a use that is not the request's own, but that its mechanism can compute. */
+static struct km_decision check_computed_use(const struct km_document *document,
+                                             const struct km_policy_request *request,
+                                             const struct km_effect *effect, uint64_t now_ms)
+{
+    struct km_token_settings settings = km_document_token_settings(document, request->token->label);
+    bool signs = effect->permission == KM_PERMISSION_SIGN;
+    CK_ATTRIBUTE_TYPE attribute = signs ? CKA_SIGN : CKA_DECRYPT;
+
+    /* Revoking a key and clearing CKA_SIGN are permanent, and must not lose old data for good. */
+    if (signs && now_ms < settings.raw_use_until_ms)
+        return KM_ALLOW;
+
+    KM_REQUIRE(check_use(document, request, effect, now_ms));
+    if (settings.separation == KM_SEPARATION_OFF ||
+        km_metadata_bool(effect->metadata, attribute, false))
+        return KM_ALLOW;
+
+    struct km_decision denial = KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
+                                        "this mechanism also requires the key's attribute");
+    denial.subject = km_attr_name(attribute);
+    return denial;
+}
+
 static struct km_decision check_keys(const struct km_document *document,
                                      const struct km_policy_request *request, uint64_t now_ms)
 {
@@ -512,7 +536,12 @@ static struct km_decision check_keys(const struct km_document *document,
         if (!effect->is_required_of_key)
             continue;
 
-        struct km_decision decision = check_use(document, request, effect, now_ms);
+        struct km_decision decision;
+        if (effect->permission == km_action_permission(request->action))
+            decision = check_use(document, request, effect, now_ms);
+        else
+            decision = check_computed_use(document, request, effect, now_ms);
+
         decision.advice = effect->advice;
         KM_REQUIRE(decision);
     }

@@ -413,28 +413,6 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
 
 /* --- other rules --- */
 
-/* A mechanism must not compute what the key's attributes exclude. */
-static struct km_decision check_computable(const struct km_policy_request *request)
-{
-    struct km_decision denial = KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
-                                        "this mechanism also requires the key's attribute");
-
-    /* The first effect is the request's own action, whose attribute has been checked. */
-    for (size_t i = 1; i < request->effects->n; i++) {
-        const struct km_effect *effect = &request->effects->items[i];
-        bool signs = effect->permission == KM_PERMISSION_SIGN;
-
-        if (effect->is_required_of_key &&
-            !km_metadata_bool(effect->metadata, signs ? CKA_SIGN : CKA_DECRYPT, false)) {
-            denial.subject = signs ? "CKA_SIGN" : "CKA_DECRYPT";
-            denial.advice = effect->advice;
-            return denial;
-        }
-    }
-
-    return KM_ALLOW;
-}
-
 static struct km_decision check_single_purpose(const struct km_policy_request *request)
 {
     /* These can only remove usages, and must work on keys created before the mode became strict. */
@@ -460,11 +438,6 @@ struct km_decision km_separation_decide(enum km_separation_mode mode,
         KM_REQUIRE(check_single_purpose(request));
 
     switch (request->action) {
-    case KM_ACTION_SIGN:
-    case KM_ACTION_SIGN_RECOVER:
-    case KM_ACTION_VERIFY:
-    case KM_ACTION_DECRYPT:
-        return check_computable(request);
     case KM_ACTION_WRAP:
         return apply(check_wrap, mode, request, request->key, CKA_UNWRAP_TEMPLATE);
     case KM_ACTION_UNWRAP:
