@@ -83,8 +83,10 @@ class LocalUse(ClusterTest):
     def test_the_policy_decides(self):
         self.start()
 
-        # Only with ECB alone does neither direction compute the other.
-        key = self.data_key(ALLOWED_MECHANISMS=ck.CKM_AES_ECB)
+        # Only with ECB alone does neither direction compute the other. An unwrapped key would
+        # count as having every mechanism.
+        source = self.user.generate_aes(ALLOWED_MECHANISMS=ck.CKM_AES_ECB, **READABLE)
+        key = made(self.user.copy(source, TOKEN=False))
         cases = {
             lifetime("5m"): (300_000, True, True),
             lifetime("off"): None,
