@@ -127,7 +127,8 @@ static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, str
         return km_refuse(ret, CKR_SLOT_ID_INVALID, "the token is in another slot");
     if (body->so->generation != 0 && body->so->generation != token->token.so_generation + 1)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the SO PIN was changed concurrently");
-    if (!is_label_free(state, body->label, token, ret))
+    if (!is_label_free(state, body->label, token, ret) ||
+        !km_tombstones_check_label(state, token, body->label, ret))
         return false;
 
     km_token_digest_remove(state, token);

@@ -227,21 +227,6 @@ void km_store_watch_removed(struct km_store *store, void (*cb)(void *arg), void 
     pthread_rwlock_unlock(&store->lock);
 }
 
-size_t km_store_take_removed(struct km_store *store, const struct km_object **ret, size_t max)
-{
-    size_t n = 0;
-
-    pthread_rwlock_wrlock(&store->lock);
-    for (; n < max && store->state->removed; n++) {
-        struct km_record *record = KM_TREE_OF(store->state->removed, struct km_record, by_id);
-        store->state->removed = record->by_id.left;
-        ret[n] = &record->object;
-    }
-
-    pthread_rwlock_unlock(&store->lock);
-    return n;
-}
-
 void km_store_digest(struct km_store *store, uint8_t ret[32], uint64_t *ret_index)
 {
     pthread_rwlock_rdlock(&store->lock);

@@ -93,20 +93,12 @@ static const char *revoker_of(const Kml__Identity *record)
     return revocation ? revocation->by : "";
 }
 
-void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
-                    const void *value, int delta)
+void km_count_entry(struct km_state *state, enum km_table table, const void *value, int delta)
 {
     if (table == KM_TABLE_IDENTITIES) {
         const char *revoker = revoker_of(value);
 
         add(state, KM_COUNT_IDENTITIES, revoker, strlen(revoker), delta);
-    }
-
-    if (table == KM_TABLE_DELETED_TOMBSTONES && key.len > KM_FINGERPRINT_LEN) {
-        const char *label = (const char *)key.data + KM_FINGERPRINT_LEN;
-
-        add(state, KM_COUNT_DELETED_TOMBSTONES, label, strnlen(label, key.len - KM_FINGERPRINT_LEN),
-            delta);
     }
 }
 

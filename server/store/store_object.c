@@ -455,6 +455,16 @@ bool km_object_is_removed(const struct km_object *object)
     return atomic_load(&record_of(object)->is_removed);
 }
 
+/* Several versions of one object can wait in the queue. */
+static int cmp_removed(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    int order = km_record_cmp_id(a, b);
+    if (order)
+        return order;
+
+    return ((uintptr_t)a > (uintptr_t)b) - ((uintptr_t)a < (uintptr_t)b);
+}
+
 void km_record_release(struct km_state *state, struct km_record *record)
 {
     atomic_store(&record->is_removed, true);
@@ -463,23 +473,34 @@ void km_record_release(struct km_state *state, struct km_record *record)
         return;
     }
 
-    record->by_id.left = state->removed;
-    state->removed = &record->by_id;
+    km_tree_insert(&state->removed, &record->by_id, cmp_removed);
+}
+
+size_t km_store_take_removed(struct km_store *store, const struct km_object **ret, size_t max)
+{
+    size_t n = 0;
+
+    pthread_rwlock_wrlock(&store->lock);
+    for (; n < max && store->state->removed; n++) {
+        struct km_tree_node *node = km_tree_first(store->state->removed);
+
+        km_tree_remove(&store->state->removed, node, cmp_removed);
+        ret[n] = &KM_TREE_OF(node, struct km_record, by_id)->object;
+    }
+
+    pthread_rwlock_unlock(&store->lock);
+    return n;
 }
 
 void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN])
 {
-    struct km_tree_node **link = &state->removed;
+    struct km_record probe = {.object = {.version = 0}};
+    struct km_tree_node *node;
 
-    while (*link) {
-        struct km_record *record = KM_TREE_OF(*link, struct km_record, by_id);
-
-        if (memcmp(record->object.id, id, KM_ID_LEN) == 0) {
-            *link = record->by_id.left;
-            km_object_unref(&record->object);
-        } else {
-            link = &record->by_id.left;
-        }
+    memcpy(probe.object.id, id, KM_ID_LEN);
+    while ((node = km_tree_find(state->removed, &probe.by_id, km_record_cmp_id))) {
+        km_tree_remove(&state->removed, node, cmp_removed);
+        km_object_unref(&KM_TREE_OF(node, struct km_record, by_id)->object);
     }
 }
 

@@ -113,6 +113,22 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
     return true;
 }
 
+/* Only the label and the tombstones of a deleted token remain. */
+static enum km_err restore_deleted_token(struct reader *r, const Kml__Token *from)
+{
+    struct km_token token = {0};
+
+    if (!fill_token(&token, from) || r->slot != 0 || from->n_tombstones == 0)
+        return KM_ERR_CORRUPT;
+
+    struct km_token_state *holder = km_tombstones_get_or_add_holder(r->state, token.label);
+    for (size_t i = 0; i < from->n_tombstones; i++)
+        if (!restore_tombstone(r->state, holder, from->tombstones[i]))
+            return KM_ERR_CORRUPT;
+
+    return KM_OK;
+}
+
 static enum km_err restore_token(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
@@ -122,6 +138,11 @@ static enum km_err restore_token(struct reader *r, const uint8_t *data, size_t l
         return err;
 
     const Kml__Token *from = (const Kml__Token *)message;
+    if (from->slot == 0) {
+        err = restore_deleted_token(r, from);
+        goto out;
+    }
+
     struct km_token_state *token = km_xcalloc(sizeof(*token));
     err = KM_ERR_CORRUPT;
     if (!fill_token(&token->token, from) || from->slot <= r->slot ||

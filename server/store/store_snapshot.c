@@ -170,6 +170,11 @@ out:
     free(list.pointers);
 }
 
+static void put_deleted_token(void *arg, struct km_tree_node *node)
+{
+    put_token(arg, &KM_TREE_OF(node, struct km_token_state, by_id)->by_slot);
+}
+
 struct part_list {
     struct km_snapshot_part *parts;
     size_t n;
@@ -288,6 +293,7 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part *
     first.next_slot = state->next_slot;
     put(&before, km_snapshot_magic, sizeof(km_snapshot_magic));
     put_scalars(&before, &first);
+    km_tree_each(state->deleted, put_deleted_token, &before);
     km_tree_each(state->slots, put_token, &before);
     km_tree_each(state->clients, put_client, &after);
     put_audit_heads(&after);

@@ -88,13 +88,8 @@ void km_state_free(struct km_state *state)
         return;
 
     km_tree_drain(&state->objects, free_record, NULL);
-    while (state->removed) {
-        struct km_tree_node *node = state->removed;
-
-        state->removed = node->left;
-        free_record(NULL, node);
-    }
-
+    km_tree_drain(&state->removed, free_record, NULL);
+    km_tree_drain(&state->deleted, free_token, NULL);
     km_tree_drain(&state->tokens, free_token, NULL);
     km_tree_drain(&state->erased, free_token, NULL);
     km_counts_free(state);

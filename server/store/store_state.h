@@ -47,7 +47,7 @@ struct km_record {
     uint64_t cka_id_hash;
     uint64_t label_hash;
     uint64_t created_index;
-    struct km_tree_node by_id;     /* in km_state.objects; `left` also links km_state.removed */
+    struct km_tree_node by_id;     /* in km_state.objects, and later in km_state.removed */
     struct km_tree_node by_class;  /* km_token_state.classes[] */
     struct km_tree_node by_cka_id; /* km_token_state.by_cka_id */
     struct km_tree_node by_label;
@@ -90,6 +90,7 @@ struct km_token_state {
     struct km_tree_node *attempts;
     struct km_tree_node *tombstones;
     size_t n_tombstones;
+    struct km_sum tombstone_sum;
     struct km_class_index *classes;
     size_t n_classes;
     struct km_tree_node *by_cka_id;
@@ -161,6 +162,7 @@ struct km_state {
     struct km_tree_node *objects;
     size_t n_objects;
     struct km_tree_node *erased;  /* token instances that still have objects (store_erasure.c) */
+    struct km_tree_node *deleted; /* tombstones of deleted tokens, by label (store_tombstone.c) */
     struct km_tree_node *counts;  /* derived (store_counts.c) */
     struct km_tree_node *usage;   /* by identity; derived from the objects (store_quota.c) */
     uint64_t object_bytes;        /* of all identities */
@@ -403,11 +405,10 @@ void km_erasure_continue(struct km_state *state);
 
 /* What is counted, and by which key. */
 enum km_count {
-    KM_COUNT_BUILTIN_SEALS,      /* no key */
-    KM_COUNT_MASTER_KEY_SEALS,   /* the master key's check value */
-    KM_COUNT_KEY_SET_SEALS,      /* the set's number, as a uint32_t */
-    KM_COUNT_IDENTITIES,         /* the officer who revoked the name or a key; no key: nobody did */
-    KM_COUNT_DELETED_TOMBSTONES, /* the deleted token's label */
+    KM_COUNT_BUILTIN_SEALS,    /* no key */
+    KM_COUNT_MASTER_KEY_SEALS, /* the master key's check value */
+    KM_COUNT_KEY_SET_SEALS,    /* the set's number, as a uint32_t */
+    KM_COUNT_IDENTITIES,       /* the officer who revoked the name or a key; no key: nobody did */
 };
 
 /* Returns a count. */
@@ -417,8 +418,7 @@ uint64_t km_count(const struct km_state *state, enum km_count kind, const void *
 /* Update the counts for a record or table entry that enters (`delta` 1) or leaves (-1) the state.
  */
 void km_count_record(struct km_state *state, const struct km_record *record, int delta);
-void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
-                    const void *value, int delta);
+void km_count_entry(struct km_state *state, enum km_table table, const void *value, int delta);
 
 /* Frees all counts. */
 void km_counts_free(struct km_state *state);
@@ -570,7 +570,15 @@ void km_tombstone_put(struct km_state *state, struct km_token_state *token,
 void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
                        struct km_tombstone *tombstone);
 
-/* Moves the tombstones of a token that is being deleted to the table DELETED_TOMBSTONES. */
+/* Returns the holder (borrowed) of the tombstones of deleted tokens with this label, which must fit
+ * a token. Adds it if needed; the caller then gives it a tombstone. */
+struct km_token_state *km_tombstones_get_or_add_holder(struct km_state *state, const char *label);
+
+/* Returns true if one command can give `token` the tombstones of `label`; else refuses. */
+bool km_tombstones_check_label(const struct km_state *state, const struct km_token_state *token,
+                               const char *label, struct km_outcome *ret);
+
+/* Moves the tombstones of a token that is being deleted to the holder for its label. */
 void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token);
 
 /* Moves the tombstones of a deleted token with the same label to `token`, which has no objects. */

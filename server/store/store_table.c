@@ -108,7 +108,7 @@ void km_table_put(struct km_state *state, enum km_table table, const void *key, 
     km_table_remove(state, table, entry->bytes, key_len);
     km_tree_insert(&state->tables[table].entries, &entry->node, compare_entries);
     state->tables[table].n++;
-    km_count_entry(state, table, entry->packed.key, entry->value, 1);
+    km_count_entry(state, table, entry->value, 1);
     state->tables[table].version++;
 
     struct km_sum sum = entry_sum(state, entry);
@@ -126,7 +126,7 @@ void km_table_remove(struct km_state *state, enum km_table table, const void *ke
 
     km_tree_remove(&state->tables[table].entries, &entry->node, compare_entries);
     state->tables[table].n--;
-    km_count_entry(state, table, entry->packed.key, entry->value, -1);
+    km_count_entry(state, table, entry->value, -1);
     state->tables[table].version++;
     free_entry(NULL, &entry->node);
 }

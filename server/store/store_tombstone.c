@@ -5,7 +5,9 @@
  * has at most one for each fingerprint. A quota limits those that clients cause by retiring
  * versions.
  *
- * When a token is deleted, its tombstones wait in a table for the next token with the same label.
+ * When a token is deleted, its tombstones wait for the next token with the same label. Their holder
+ * is a km_token_state in km_state.deleted that has only a label, and slot 0. The digest covers the
+ * sum of each set of tombstones, so that a whole set can move without being hashed again.
  *
  * Modified on the event loop thread under the store's write lock; looked up under the read lock.
  */
@@ -13,6 +15,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 static int cmp_tombstone(const struct km_tree_node *a, const struct km_tree_node *b)
 {
@@ -20,11 +23,9 @@ static int cmp_tombstone(const struct km_tree_node *a, const struct km_tree_node
                         KM_TREE_OF(b, struct km_tombstone, node)->message.fingerprint);
 }
 
-static struct km_sum tombstone_sum(struct km_state *state, const struct km_token_state *token,
-                                   const struct km_tombstone *tombstone)
+static struct km_sum tombstone_sum(struct km_state *state, const struct km_tombstone *tombstone)
 {
     km_hash_begin(state, 'D');
-    km_hash_bytes(state, token->token.id, KM_ID_LEN);
     km_hash_bytes(state, tombstone->fingerprint, tombstone->message.fingerprint.len);
     km_hash_u64(state, tombstone->status.state);
     km_hash_u64(state, tombstone->status.may_process != 0);
@@ -33,6 +34,24 @@ static struct km_sum tombstone_sum(struct km_state *state, const struct km_token
         km_hash_u64(state, 1);
 
     return km_hash_end(state);
+}
+
+/* `update` is km_sum_sub before a change of the token's tombstones, and km_sum_add after it. */
+static void update_digest(struct km_state *state, const struct km_token_state *token,
+                          void (*update)(struct km_sum *sum, const struct km_sum *term))
+{
+    if (token->n_tombstones == 0)
+        return;
+
+    km_hash_begin(state, 'S');
+    km_hash_u64(state, token->token.slot);
+    if (token->token.slot == 0)
+        km_hash_bytes(state, token->token.label, strlen(token->token.label));
+    for (size_t i = 0; i < sizeof(struct km_sum) / sizeof(uint64_t); i++)
+        km_hash_u64(state, token->tombstone_sum.word[i]);
+
+    struct km_sum term = km_hash_end(state);
+    update(&state->sum, &term);
 }
 
 struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
@@ -59,20 +78,24 @@ void km_tombstone_put(struct km_state *state, struct km_token_state *token,
     tombstone->message.fingerprint = (ProtobufCBinaryData){fingerprint.len, tombstone->fingerprint};
     tombstone->message.status = &tombstone->status;
 
-    struct km_sum sum = tombstone_sum(state, token, tombstone);
-    km_sum_add(&state->sum, &sum);
+    struct km_sum sum = tombstone_sum(state, tombstone);
+    update_digest(state, token, km_sum_sub);
+    km_sum_add(&token->tombstone_sum, &sum);
     km_tree_insert(&token->tombstones, &tombstone->node, cmp_tombstone);
     token->n_tombstones++;
+    update_digest(state, token, km_sum_add);
 }
 
 void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
                        struct km_tombstone *tombstone)
 {
-    struct km_sum sum = tombstone_sum(state, token, tombstone);
+    struct km_sum sum = tombstone_sum(state, tombstone);
 
-    km_sum_sub(&state->sum, &sum);
+    update_digest(state, token, km_sum_sub);
+    km_sum_sub(&token->tombstone_sum, &sum);
     km_tree_remove(&token->tombstones, &tombstone->node, cmp_tombstone);
     token->n_tombstones--;
+    update_digest(state, token, km_sum_add);
     free(tombstone);
 }
 
@@ -89,110 +112,107 @@ void km_tombstone_free_all(struct km_token_state *token)
 
 /* --- deleted tokens --- */
 
-/* A key of the table DELETED_TOMBSTONES. */
-struct deleted_key {
-    uint8_t fingerprint[KM_FINGERPRINT_LEN];
-    char label[sizeof(((struct km_token *)0)->label) - 1]; /* padded with zeros */
-};
-
-static struct deleted_key deleted_key_of(const struct km_token_state *token,
-                                         const uint8_t fingerprint[KM_FINGERPRINT_LEN])
+static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    struct deleted_key key = {0};
+    return strcmp(KM_TREE_OF(a, struct km_token_state, by_id)->token.label,
+                  KM_TREE_OF(b, struct km_token_state, by_id)->token.label);
+}
 
-    memcpy(key.fingerprint, fingerprint, sizeof(key.fingerprint));
-    memcpy(key.label, token->token.label, km_token_label_len(token->token.label));
-    return key;
+static struct km_token_state *find_holder(const struct km_state *state, const char *label)
+{
+    struct km_token_state probe = {0};
+
+    memcpy(probe.token.label, label, km_token_label_len(label));
+    return KM_TREE_OF(km_tree_find(state->deleted, &probe.by_id, cmp_holder), struct km_token_state,
+                      by_id);
+}
+
+struct km_token_state *km_tombstones_get_or_add_holder(struct km_state *state, const char *label)
+{
+    struct km_token_state *holder = find_holder(state, label);
+    if (holder)
+        return holder;
+
+    holder = km_xcalloc(sizeof(*holder));
+    memcpy(holder->token.label, label, km_token_label_len(label));
+    km_tree_insert(&state->deleted, &holder->by_id, cmp_holder);
+    return holder;
+}
+
+static void assign_set(struct km_state *state, struct km_token_state *to,
+                       const struct km_token_state *from)
+{
+    update_digest(state, to, km_sum_sub);
+    to->tombstones = from->tombstones;
+    to->n_tombstones = from->n_tombstones;
+    to->tombstone_sum = from->tombstone_sum;
+    update_digest(state, to, km_sum_add);
+}
+
+/* Visits only the smaller of the two sets. Neither token has objects. */
+static void move_all(struct km_state *state, struct km_token_state *to, struct km_token_state *from)
+{
+    if (from->n_tombstones > to->n_tombstones) {
+        const struct km_token_state smaller = *to;
+
+        assign_set(state, to, from);
+        assign_set(state, from, &smaller);
+    }
+
+    while (from->tombstones) {
+        struct km_tombstone *tombstone = KM_TREE_OF(from->tombstones, struct km_tombstone, node);
+        struct km_fingerprint fingerprint = km_fingerprint_from(tombstone->message.fingerprint);
+        Kml__KeyStatus status = km_fingerprint_status(to, fingerprint);
+
+        if (km_status_is_stricter(&tombstone->status, &status))
+            km_tombstone_put(state, to, fingerprint, &tombstone->status);
+        km_tombstone_drop(state, from, tombstone);
+    }
 }
 
 void km_tombstones_set_aside(struct km_state *state, struct km_token_state *token)
 {
-    while (token->tombstones) {
-        struct km_tombstone *tombstone = KM_TREE_OF(token->tombstones, struct km_tombstone, node);
-        struct deleted_key key = deleted_key_of(token, tombstone->fingerprint);
-
-        km_table_put(state, KM_TABLE_DELETED_TOMBSTONES, &key, sizeof(key),
-                     &tombstone->message.base);
-        km_tombstone_drop(state, token, tombstone);
-    }
+    if (token->tombstones)
+        move_all(state, km_tombstones_get_or_add_holder(state, token->token.label), token);
 }
 
-/* Entries from a snapshot have not been validated. */
-static bool is_valid_entry(ProtobufCBinaryData key, const Kml__Tombstone *tombstone)
+bool km_tombstones_check_label(const struct km_state *state, const struct km_token_state *token,
+                               const char *label, struct km_outcome *ret)
 {
-    return key.len == sizeof(struct deleted_key) &&
-           tombstone->fingerprint.len == KM_FINGERPRINT_LEN && tombstone->status &&
-           km_status_is_valid(tombstone->status);
-}
+    const struct km_token_state *holder = find_holder(state, label);
 
-struct inheritance {
-    struct km_state *state;
-    struct km_token_state *token;
-};
-
-static bool inherit_entry(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    const struct inheritance *to = arg;
-    const Kml__Tombstone *tombstone = value;
-
-    if (!is_valid_entry(key, tombstone))
+    if (!holder || MIN(holder->n_tombstones, token->n_tombstones) <= KM_STEPS_PER_COMMAND)
         return true;
 
-    struct km_fingerprint fingerprint = km_fingerprint_from(tombstone->fingerprint);
-    struct deleted_key own = deleted_key_of(to->token, fingerprint.data);
-    if (memcmp(key.data, &own, sizeof(own)) != 0)
-        return true;
-
-    Kml__KeyStatus status = km_fingerprint_status(to->token, fingerprint);
-    if (km_status_is_stricter(tombstone->status, &status))
-        km_tombstone_put(to->state, to->token, fingerprint, tombstone->status);
-
-    km_table_remove(to->state, KM_TABLE_DELETED_TOMBSTONES, &own, sizeof(own));
-    return true;
+    return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                     "this token and a deleted one with that label each have over %d revoked keys; "
+                     "choose another label, or create a new token",
+                     KM_STEPS_PER_COMMAND);
 }
 
 void km_tombstones_inherit(struct km_state *state, struct km_token_state *token)
 {
-    const char *label = token->token.label;
-
-    /* Clients can initialize tokens at will, so visit the table only once for each deletion. */
-    if (km_count(state, KM_COUNT_DELETED_TOMBSTONES, label, km_token_label_len(label)) == 0)
+    struct km_token_state *holder = find_holder(state, token->token.label);
+    if (!holder)
         return;
 
-    km_table_each(state, KM_TABLE_DELETED_TOMBSTONES, inherit_entry,
-                  &(struct inheritance){state, token});
-}
-
-struct search {
-    struct km_fingerprint fingerprint;
-    const struct deleted_key *found;
-};
-
-static bool search_entry(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    struct search *search = arg;
-
-    if (is_valid_entry(key, value) &&
-        memcmp(key.data, search->fingerprint.data, KM_FINGERPRINT_LEN) == 0)
-        search->found = (const struct deleted_key *)key.data;
-    return false;
+    move_all(state, token, holder);
+    km_tree_remove(&state->deleted, &holder->by_id, cmp_holder);
+    km_token_free(holder);
 }
 
 bool km_tombstones_locate_deleted(const struct km_state *state, struct km_fingerprint fingerprint,
                                   struct km_key_location *ret)
 {
-    struct search search = {.fingerprint = fingerprint};
-    struct deleted_key first = {0};
+    for (struct km_tree_node *node = km_tree_first(state->deleted); node;
+         node = km_tree_above(state->deleted, node, false /* is_inclusive */, cmp_holder)) {
+        const struct km_token_state *holder = KM_TREE_OF(node, struct km_token_state, by_id);
 
-    memcpy(first.fingerprint, fingerprint.data, sizeof(first.fingerprint));
-    if (fingerprint.len > 0)
-        km_table_each_from(state, KM_TABLE_DELETED_TOMBSTONES,
-                           (ProtobufCBinaryData){sizeof(first), (uint8_t *)&first}, search_entry,
-                           &search);
-    if (!search.found)
-        return false;
+        if (km_tombstone_find(holder, fingerprint)) {
+            *ret = (struct km_key_location){.token = holder->token, .is_revoked = true};
+            return true;
+        }
+    }
 
-    *ret = (struct km_key_location){.is_revoked = true};
-    memcpy(ret->token.label, search.found->label, sizeof(search.found->label));
-    return true;
+    return false;
 }

@@ -184,13 +184,11 @@ static void a_secret_continues_the_numbers_of_a_token_that_is_being_freed(void *
     assert_int_equal(km_store_version_of(f->store, id_of(SECRETS + 1)).number, 2);
 }
 
-static void a_new_token_visits_no_series_or_tombstones_of_others(void **state)
+static void revoke_keys(struct fixture *f, uint64_t token, unsigned first, unsigned last)
 {
-    struct fixture *f = *state;
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    struct km_key_location location;
 
     status.state = KML__KEY_STATUS__STATE__COMPROMISED;
     body.status = &status;
@@ -198,12 +196,55 @@ static void a_new_token_visits_no_series_or_tombstones_of_others(void **state)
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
 
-    for (unsigned n = 1; n <= 100; n++) {
-        body.token = id_data(TOKEN);
+    for (unsigned n = first; n <= last; n++) {
+        body.token = id_data(token);
         body.fingerprints = (ProtobufCBinaryData[]){id_data(n)};
         OK(apply(f, &command, nobody));
     }
+}
 
+/* Returns the slot of the token in which key `n` is revoked; 0 for a deleted token. */
+static uint64_t slot_of_revoked(struct fixture *f, unsigned n)
+{
+    struct km_key_location location;
+
+    assert_true(km_store_locate_key(f->store, km_fingerprint_from(id_data(n)), &location));
+    assert_true(location.is_revoked);
+    return location.token.slot;
+}
+
+static void tombstones_pass_to_the_next_token_without_being_visited(void **state)
+{
+    struct fixture *f = *state;
+
+    revoke_keys(f, TOKEN, 1, SECRETS);
+    delete_token(f);
+    finish_deferred_work(f);
+    reload_from_snapshot(f);
+    assert_int_equal(slot_of_revoked(f, SECRETS), 0);
+
+    OK(token_init(f, 2, 2, 0, nobody));
+    OK(token_init(f, 3, 3, 0, nobody));
+    revoke_keys(f, 2, 2 * SECRETS, 2 * SECRETS + 1024);
+    revoke_keys(f, 3, SECRETS, SECRETS + 1);
+
+    steps_max = 0;
+    f->label = "label 1";
+    assert_int_equal(rv_of(token_init(f, 2, 2, 1, nobody)), CKR_ARGUMENTS_BAD);
+    OK(token_init(f, 3, 3, 1, nobody));
+    assert_in_range(steps_max, 1, FEW_STEPS);
+
+    reload_from_snapshot(f);
+    for (unsigned n = 1; n <= SECRETS + 1; n++)
+        assert_int_equal(slot_of_revoked(f, n), 3);
+}
+
+static void a_new_token_visits_no_series_or_tombstones_of_others(void **state)
+{
+    struct fixture *f = *state;
+    struct km_key_location location;
+
+    revoke_keys(f, TOKEN, 1, 100);
     delete_token(f);
     steps_max = 0;
     OK(token_init(f, 2, 2, 0, nobody));
@@ -335,6 +376,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(an_erased_token_is_empty_at_once_and_is_freed_in_steps),
         TEST(a_secret_continues_the_numbers_of_a_token_that_is_being_freed),
+        TEST(tombstones_pass_to_the_next_token_without_being_visited),
         TEST(a_new_token_visits_no_series_or_tombstones_of_others),
         TEST(a_backup_activates_versions_in_steps),
         TEST(a_clock_jump_visits_no_destructions_and_few_sessions),
