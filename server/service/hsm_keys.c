@@ -15,6 +15,7 @@
 #include "server/service/progress.h"
 #include "server/service/service_private.h"
 #include "server/util/log_limiter.h"
+#include "server/util/fair_share.h"
 
 #include <string.h>
 
@@ -58,6 +59,28 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
     }
 
     return KM_FLOW_CONTINUE;
+}
+
+/* --- sessions --- */
+
+enum km_flow km_hsm_session_acquire(struct km_call *call, size_t *ret_n)
+{
+    struct km_service *service = call->service;
+
+    *ret_n = service->conf.hsm_threads > 0 && km_call_has_hsm_key(call);
+    if (*ret_n == 0 ||
+        km_fair_share_acquire_wait(service->hsm_sessions, call->identity, 1, km_call_left_ms(call)))
+        return KM_FLOW_CONTINUE;
+
+    return km_call_verdict(
+        call, KMW__REPLY__VERDICT__BUSY,
+        "this identity's share of the HSM's sessions is in use; send fewer requests at once");
+}
+
+void km_hsm_session_release(struct km_call *call, size_t n)
+{
+    if (n > 0)
+        km_fair_share_release(call->service->hsm_sessions, call->identity, n);
 }
 
 /* --- native keys without a record --- */

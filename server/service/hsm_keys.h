@@ -23,4 +23,12 @@ void km_hsm_discard_uncommitted(struct km_service *service, const Kml__ObjectCre
  * version replaced it. Failures are only logged. */
 void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object);
 
+/* If the call uses an HSM key, waits until its identity's share of the HSM's sessions has room, and
+ * sets `*ret_n` to 1; otherwise to 0. The thread pools do not suffice for this, because an identity
+ * has a share of each. Errors: verdict BUSY. */
+enum km_flow km_hsm_session_acquire(struct km_call *call, size_t *ret_n);
+
+/* Returns the `n` sessions of km_hsm_session_acquire. */
+void km_hsm_session_release(struct km_call *call, size_t n);
+
 #endif

@@ -9,6 +9,7 @@
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/service/generated_iv.h"
+#include "server/service/hsm_keys.h"
 #include "server/service/operations.h"
 #include "server/service/version_select.h"
 
@@ -32,10 +33,13 @@ static enum km_flow use_key(struct km_call *call)
     if (use.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
         use.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
 
+    size_t n_sessions;
+    KM_STEP(km_hsm_session_acquire(call, &n_sessions));
     do
         result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, &use,
                                    &data, &len, &error);
     while (km_version_try_next(call, result, &error));
+    km_hsm_session_release(call, n_sessions);
 
     KM_STEP(km_version_conclude(call, result, &error));
     return km_iv_reply(call, &param, data, len);

@@ -3,6 +3,7 @@
  * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9). Encapsulation runs on the
  * compute or HSM pool, decapsulation on a thread that may block.
  */
+#include "server/service/hsm_keys.h"
 #include "server/service/operations.h"
 #include "server/policy/separation.h"
 
@@ -98,9 +99,12 @@ static enum km_flow execute_decapsulate(struct km_call *call)
     Kml__Object record = KML__OBJECT__INIT;
     struct km_error error = {0};
 
+    size_t n_sessions;
+    KM_STEP(km_hsm_session_acquire(call, &n_sessions));
     enum km_backend_result result = backend->ops->decapsulate(
         backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
         &call->in->key_decapsulate->ciphertext, call->drafts[0], &record, &error);
+    km_hsm_session_release(call, n_sessions);
 
     KM_STEP(km_call_take_records(call, result, &record, &error));
     return km_drafts_publish(call, &record);

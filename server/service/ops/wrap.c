@@ -4,6 +4,7 @@
  * runs on the compute or HSM pool, unwrapping on a thread that may block.
  */
 #include "server/service/generated_iv.h"
+#include "server/service/hsm_keys.h"
 #include "server/service/operations.h"
 #include "server/service/version_select.h"
 #include "server/policy/separation.h"
@@ -112,11 +113,14 @@ static enum km_flow execute_unwrap(struct km_call *call)
     struct km_error error = {0};
     enum km_backend_result result;
 
+    size_t n_sessions;
+    KM_STEP(km_hsm_session_acquire(call, &n_sessions));
     do
         result =
             backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
                                  &call->in->key_unwrap->wrapped, call->drafts[0], &record, &error);
     while (km_version_try_next(call, result, &error));
+    km_hsm_session_release(call, n_sessions);
 
     KM_STEP(km_version_conclude(call, result, &error));
     KM_STEP(km_call_take_records(call, result, &record, &error));

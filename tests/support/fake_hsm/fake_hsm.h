@@ -26,6 +26,7 @@
  *   abort N             abort in the Nth C_Sign of the process
  *   hang N              hang in the Nth C_Sign
  *   stall N             hang in every C_Sign from the Nth on
+ *   stall-rsa           hang in every C_SignInit with CKM_RSA_PKCS
  *   abort-login         abort in C_Login
  *   fail-once           fail the first EC key generation
  *

@@ -377,6 +377,8 @@ static CK_RV sign_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OB
     wait_for_device();
     if (mechanism->mechanism == CKM_RSA_PKCS_PSS && is_set("own-params"))
         ((CK_RSA_PKCS_PSS_PARAMS *)mechanism->pParameter)->sLen = 32;
+    if (mechanism->mechanism == CKM_RSA_PKCS && is_set("stall-rsa"))
+        hang();
     return real->C_SignInit(session, mechanism, key);
 }
 

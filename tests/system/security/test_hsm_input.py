@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Input that an HSM would mishandle does not reach it, or costs only its sender."""
 
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from fixture import TEST_POLICY, ClusterTest, ck, fake_hsm, made, mechanism, pkcs8
 
@@ -54,6 +54,29 @@ class HsmInput(ClusterTest):
             list(pool.map(lambda client: client.sign(key, mechanism("SHA256_RSA_PKCS")), clients))
 
         self.assertEqual(self.cluster.status().hsm.restarts, 0)
+
+    def test_a_slow_key_in_a_strict_token_cannot_hold_all_hsm_sessions(self):
+        (server,) = self.cluster.servers
+        fake_hsm.install(server)
+        self.cluster.restart()
+
+        victim = self.cluster.connect("client/other", self.user.token).login()
+        victims_key = victim.generate_aes()
+        key = made(pkcs8.unwrap(self.user.clone(), slow_rsa_key(), ck.CKK_RSA, SIGN=True))
+        self.assert_ok(self.cluster.officer(self.user.token).call(token_set={"is_strict": True}))
+
+        def sign(client):
+            use = {"key": {"id": key.id}, "mechanism": mechanism("RSA_PKCS"), "data": bytes(32)}
+            return client.exchange(client.request(use=use | {"operation": "SIGN"}, timeout_ms=1000))
+
+        with fake_hsm.setting(server, "stall-rsa"), ThreadPoolExecutor(24) as pool:
+            try:
+                calls = [pool.submit(sign, self.user.clone()) for _ in range(24)]
+                refusal = next(as_completed(calls)).result()
+                self.assert_ok(victim.encrypt(victims_key))
+                self.assertIn("share of the HSM's sessions", refusal.reason)
+            finally:
+                server.kill()
 
     def test_a_key_that_the_hsm_would_pad_is_not_stored(self):
         kwp = mechanism("AES_KEY_WRAP_KWP")
