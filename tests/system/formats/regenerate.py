@@ -1,14 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replaces the sample by files that the current build writes. `make regenerate-formats` runs it."""
 
+import contextlib
 import json
 import os
 import re
 import shutil
+import sqlite3
 import tempfile
+import time
 from pathlib import Path
 
-from fixture import USER_PIN, ck, is_ok, keyset, made, master_key, mechanism, require_ok, wait_until
+from fixture import USER_PIN, ck, is_ok, keyset, log, made, master_key, mechanism, require_ok
+from fixture import wait_until
 from fixture.audit import Auditor
 from fixture.backup import take_backup
 from fixture.bootstrap import CALLER
@@ -32,7 +36,7 @@ rules:
 alerts:
   - {{id: moved, when: new-network, who: client/*-traveler}}
 # With a small quota, the audit log soon has closed and compressed segments.
-audit: {{quota: 1MiB}}
+audit: {{quota: 1MiB, protect: none}}
 approvers:
 {approvers}
 approvals:
@@ -40,6 +44,7 @@ approvals:
 """
 
 APPROVERS = ("officer/ana", "officer/ben")
+DEFERRED_WORK_TABLES = {910, 911}
 
 
 def apply_policy(cluster, part):
@@ -243,6 +248,27 @@ def write_audit_export(cluster, out):
     shutil.copy(auditor.checkpoint_file, out / "checkpoints.jsonl")
 
 
+def add_deferred_work(cluster):
+    """A backup and an erasure that each need slightly more than the 1,024 steps of a command."""
+    users = [cluster.new_token(f"erased-{n}") for n in range(2)]
+    for user, secrets in zip(users, (51, 54)):
+        for n in range(secrets * 10):
+            index = require_ok(user.put_secret(str(n % secrets), b"erased")).index
+
+    require_ok(cluster.operator().call(backup_done={"index": index}))
+    for user in users:
+        cluster.run_as("officer/officer", "token", "delete", user.token.label, "--yes")
+
+
+def tables_in_snapshot(cluster):
+    """Reads a copy of the database, which the running server has locked."""
+    with tempfile.TemporaryDirectory() as copy:
+        shutil.copytree(cluster.servers[0].directory / "data/raft", copy, dirs_exist_ok=True)
+        with contextlib.closing(sqlite3.connect(f"{copy}/raft.db")) as database:
+            ((chunk,),) = database.execute("SELECT data FROM chunk")
+    return {entry.table for entry in log.Snapshot.FromString(chunk.removeprefix(b"KMSNAP")).entries}
+
+
 def take_snapshot(cluster):
     """A server that starts with obsolete records in its log takes a snapshot to erase them."""
     (server,) = cluster.servers
@@ -264,14 +290,28 @@ def write_server(cluster, out):
 
 
 def write_sample(out):
-    with sample.clock_set_to(sample.WRITTEN_AT), sample.new_cluster(erase_within_s=3600) as cluster:
+    """Returns False if the server finished its deferred work before it took the snapshot."""
+    with (
+        sample.clock_set_to(sample.WRITTEN_AT) as clock,
+        sample.new_cluster(erase_within_s=3600) as cluster,
+    ):
         cluster.start()
         write_audit_export(cluster, out)
         add_part(cluster, "snapshot")
 
         # The backup has the first master key and key set, and the data directory has rotated ones.
         write_backup(cluster, out)
+
+        # A jump of the time postpones the scheduled destructions.
+        cluster.stop()
+        clock.set_offset(sample.WRITTEN_AT + 600 - time.time())
+        cluster.start()
+
+        add_deferred_work(cluster)
         take_snapshot(cluster)
+        if not DEFERRED_WORK_TABLES <= tables_in_snapshot(cluster):
+            return False
+
         master_key.rotate(cluster)
         keyset.rotate(cluster)
         add_part(cluster, "log")
@@ -281,11 +321,13 @@ def write_sample(out):
         cluster.stop()
         write_server(cluster, out)
         shutil.copy(cluster.directory / "file.enc", out)
+        return True
 
 
 def main():
     with tempfile.TemporaryDirectory() as directory:
-        write_sample(Path(directory))
+        if not any(write_sample(Path(directory)) for _ in range(10)):
+            raise SystemExit("no snapshot had deferred work; see add_deferred_work")
         shutil.rmtree(sample.SAMPLE, ignore_errors=True)
 
         # Unlike copytree, this gives the files the modes that they have in a checkout.

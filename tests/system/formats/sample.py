@@ -76,12 +76,13 @@ class SampleCluster(Cluster):
 
 @contextlib.contextmanager
 def clock_set_to(timestamp):
-    """Sets the clock of all programs that are started in this context."""
+    """Sets the clock of all programs that are started in this context. Yields the Clock."""
     with tempfile.TemporaryDirectory(prefix="keymoot-test.") as directory:
         programs = SimpleNamespace(directory=Path(directory), environment={})
-        Clock(programs).set_offset(timestamp - time.time())
+        clock = Clock(programs)
+        clock.set_offset(timestamp - time.time())
         with mock.patch.dict(os.environ, programs.environment):
-            yield
+            yield clock
 
 
 @contextlib.contextmanager

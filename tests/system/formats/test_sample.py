@@ -31,12 +31,6 @@ COMMANDS_NOT_IN_THE_SAMPLE = {
     "server_notice",  # only for a removed server that had connected
 }
 
-TABLES_NOT_IN_THE_SAMPLE = {
-    910,  # ERASURES and BACKUP_CURSOR have entries only for seconds, and only in a large store
-    911,
-    912,  # DESTRUCTION_SHIFT needs a jump of the clock
-}
-
 RAFT_COMMAND = 1
 
 
@@ -130,7 +124,7 @@ def test_the_data_directory_has_every_table_and_command():
         snapshot = log.Snapshot.FromString(chunk.removeprefix(b"KMSNAP"))
         definitions = (SOURCE / "server/store/tables.def").read_text()
         tables = {int(number) for number in re.findall(r"(?m)^KM_TABLE\(\w+, (\d+)", definitions)}
-        assert {entry.table for entry in snapshot.entries} == tables - TABLES_NOT_IN_THE_SAMPLE
+        assert {entry.table for entry in snapshot.entries} == tables
 
         query = "SELECT data FROM log WHERE type = ? AND idx > ?"
         entries = database.execute(query, (RAFT_COMMAND, snapshot.index))
