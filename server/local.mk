@@ -121,6 +121,7 @@ server_libkmserver_la_SOURCES = \
 	server/audit/audit_refusals.h \
 	server/audit/audit_segment.c \
 	server/audit/audit_segment.h \
+	server/audit/audit_share.c \
 	server/audit/audit_space.c \
 	server/auth/enrollment.c \
 	server/auth/enrollment.h \

@@ -104,8 +104,8 @@ alerts:
   - {id: probing, when: denials, rate: 10/m}
   - {id: export-attempt, when: export}
 
-# No single application can displace the last week's records: it is refused once it has written an
-# eighth of the quota in a week. Raise the quota for an application that needs more.
+# No single identity can displace the last week's records. Once they fill half of the log, the key
+# uses of a very busy application are only counted. Raise the quota when the servers warn of that.
 audit: {retention: 400d, quota: 50GiB, protect: 7d, when_full: drop-oldest}
 
 tests:

@@ -39,7 +39,7 @@ rules:
 #  objects_per_identity: 250000
 #  mib_per_identity: 192
 #  mib_total: 900
-#audit: {retention: 400d, quota: 10GiB, when_full: drop-oldest}
+#audit: {retention: 400d, quota: 10GiB, protect: 7d, when_full: drop-oldest}
 
 # A policy is applied only if its tests pass.
 #tests:

@@ -31,10 +31,6 @@
  * at which other records are refused and that at which Raft refuses commands. */
 #define EMERGENCY_BYTES (256 * 1024)
 
-/* An identity can write two shares within one period: a burst, and the refill. That is half of the
- * server's own log, which has at least half of the quota. */
-#define SHARES_PER_QUOTA 8
-
 static void wait_until(struct km_audit *audit, pthread_cond_t *cond, int64_t until_ms)
 {
     struct timespec t = km_clock_at(until_ms);
@@ -91,7 +87,9 @@ static void put_summaries(struct km_audit *audit, struct km_audit_kinds *kinds, 
         event.utc_ms = km_utc_ms();
         event.reason = "`count` similar requests were not recorded individually";
         if (!put_event(audit, &event, count))
-            break;
+            return; /* the remaining counts wait until the queue has room */
+
+        kinds->kinds[i - 1].suppressed = 0;
     }
 
     kinds->n = 0;
@@ -397,9 +395,14 @@ static bool has_budget(const struct km_audit_event *event)
            (event->outcome && strcmp(event->outcome, "answer"));
 }
 
-/* Returns true if an event that has a budget is only counted. Called with the lock held. */
+/* Returns true if an event is only counted. Called with the lock held. */
 static bool is_suppressed(struct km_audit *audit, const struct km_audit_event *event)
 {
+    if (!km_audit_share_allows(audit, event, has_budget(event)))
+        return !km_audit_refusals_note(&audit->refusals, event, false /* may_record */);
+    if (!has_budget(event))
+        return false;
+
     bool is_application = event->priority == KM_AUDIT_APPLICATION;
     bool has_space = km_audit_has_space(
         audit, is_application ? KM_AUDIT_APPLICATION : KM_AUDIT_ADMINISTRATION, NULL);
@@ -425,28 +428,6 @@ static bool claim_space(struct km_audit *audit, const struct km_audit_event *eve
     return true;
 }
 
-/* Returns false if the identity's bytes are not counted. Called with the lock held. */
-static bool get_share(const struct km_audit *audit, const char *identity, struct km_rate *ret)
-{
-    if (!identity || audit->limits.protect_ms == 0)
-        return false;
-
-    *ret = (struct km_rate){identity, "audit bytes", audit->limits.quota_bytes / SHARES_PER_QUOTA,
-                            audit->limits.protect_ms};
-    return true;
-}
-
-bool km_audit_is_over_share(struct km_audit *audit, const char *identity)
-{
-    struct km_rate share;
-
-    pthread_mutex_lock(&audit->lock);
-    bool has_share = get_share(audit, identity, &share);
-    pthread_mutex_unlock(&audit->lock);
-
-    return has_share && km_rate_is_exceeded(audit->refusals.budgets, &share, km_now_ms());
-}
-
 enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event)
 {
     enum km_err err = KM_OK;
@@ -460,7 +441,7 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     /* Format the event before taking the lock, which all threads contend for. */
     uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 0, json);
     pthread_mutex_lock(&audit->lock);
-    if (has_budget(event) && is_suppressed(audit, event))
+    if (is_suppressed(audit, event))
         goto out;
 
     if (!claim_space(audit, event, len)) {
@@ -476,11 +457,7 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
         goto out;
     }
 
-    /* Records with a budget are bounded by that. Charging them too would let the retries of a
-     * refused application keep it over its share. */
-    struct km_rate share;
-    if (!has_budget(event) && get_share(audit, event->identity, &share))
-        km_rate_add(audit->refusals.budgets, &share, len, km_now_ms());
+    km_audit_share_charge(audit, event->identity, json, len);
 
     uint64_t position = audit->queued;
     int64_t until = is_stuck ? 0 : km_now_ms() + WAIT_MAX_MS;

@@ -103,7 +103,8 @@ struct km_audit_event {
     uint64_t policy_version;
     const char *reason;
     enum km_audit_budget budget;
-    bool frees_space; /* files are deleted once it is durable, so it is written on a full disk */
+    bool may_summarize; /* it is only counted once the identity has used half of its share */
+    bool frees_space;   /* files are deleted once it is durable, so it is written on a full disk */
     enum km_audit_wait wait;
     enum km_audit_priority priority;
 };
@@ -131,9 +132,9 @@ bool km_audit_is_synchronous(const struct km_audit *audit);
 bool km_audit_admits(const struct km_audit *audit, enum km_audit_priority priority,
                      struct km_error *error);
 
-/* True if `identity` (as in km_audit_event) has written its share of the quota. Its records are
- * still accepted, so the caller must refuse the requests that would cause more. */
-bool km_audit_is_over_share(struct km_audit *audit, const char *identity);
+/* True if the caller must refuse a request, because `identity` has used up its share of the log.
+ * The arguments are those of the request's km_audit_event. */
+bool km_audit_is_over_share(struct km_audit *audit, const char *identity, bool may_summarize);
 
 /* Queues one record, and waits until it is durable if event->wait requires that. A refusal is an
  * event whose rv is not CKR_OK or whose outcome is not "answer". An event that has a budget is only
@@ -154,7 +155,7 @@ struct km_audit_limits {
     uint64_t retention_ms;
     uint64_t quota_bytes; /* for this server's log and its copies of others */
     bool stops_when_full; /* false: the oldest records are dropped */
-    uint64_t protect_ms;  /* the period of each identity's share of the quota; 0: no shares */
+    uint64_t protect_ms;  /* no identity may displace younger records; 0: no shares */
 };
 
 /* Compares the log with the head that the cluster has committed for this server (zeros: none), and
@@ -173,7 +174,7 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
 
 /* --- monitoring --- */
 
-#define KM_AUDIT_WARNINGS_MAX 2
+#define KM_AUDIT_WARNINGS_MAX 3
 
 struct km_audit_status {
     uint64_t bytes;       /* of this server's own log */
@@ -185,7 +186,7 @@ struct km_audit_status {
     uint64_t damage_ms;     /* when damage was last found (UTC), or 0 */
     uint64_t damage_record; /* the newest "audit.damage" record, or 0 */
     size_t n_warnings;
-    struct km_error warnings[KM_AUDIT_WARNINGS_MAX]; /* about space and about damage */
+    struct km_error warnings[KM_AUDIT_WARNINGS_MAX]; /* about space, shares and damage */
 };
 
 /* Reads the state of the log. Does not wait for the disk. */

@@ -11,6 +11,7 @@
 #include "server/audit/audit_refusals.h"
 
 #define KM_AUDIT_DIR_LEN_MAX 3800
+#define KM_AUDIT_RECENT_RECORDS 1024
 
 struct km_audit_buffer {
     uint8_t *data; /* records: 32-bit length, then the JSON */
@@ -44,6 +45,14 @@ struct km_audit_verifier {
     uint64_t unexplained; /* the records up to this one are absent, without an "audit.drop" yet */
 };
 
+/* See audit_share.c. The buckets are in km_audit_refusals.budgets. */
+struct km_audit_shares {
+    uint64_t recent[KM_AUDIT_RECENT_RECORDS]; /* hashes of records */
+    size_t recent_bytes;                      /* of the records since `recent` was cleared */
+    char limited[KM_IDENTITY_MAX];            /* the identity that the warning names */
+    int64_t limited_until_ms;
+};
+
 struct km_audit_copy {
     uint64_t server;
     struct km_audit_log *log;
@@ -67,6 +76,7 @@ struct km_audit {
     uint64_t durable;             /* how many of them are on disk */
     uint64_t awaited;             /* the newest record that a caller waits for */
     struct km_audit_refusals refusals;
+    struct km_audit_shares shares;
     size_t emergency_bytes;          /* queued since the disk last had space for other records */
     struct km_audit_chain head;      /* the last durable record; only the writer changes it */
     struct km_audit_chain published; /* the last head that is known to be true */
@@ -82,6 +92,7 @@ struct km_audit {
     atomic_ullong reserve_bytes;
     atomic_ullong stop_bytes; /* the size of the log at which applications are refused */
     atomic_ullong early_drops;
+    atomic_ullong unprotected_bytes; /* of the segments that are older than limits.protect_ms */
 
     /* Entries are added with `copies_lock` held, and never removed. */
     pthread_mutex_t copies_lock;
@@ -100,6 +111,7 @@ struct km_audit {
     struct km_audit_verifier verifier;
     int64_t next_file_check_ms;
     int64_t next_warning_ms[2]; /* that space is short, and that it has run out */
+    int64_t next_share_warning_ms;
     int64_t next_error_ms;
 };
 
@@ -123,6 +135,22 @@ bool km_audit_write_damage(struct km_audit *audit);
 
 /* Checks the files for changes, and continues the verification of the whole log. Maintenance. */
 void km_audit_look_for_damage(struct km_audit *audit);
+
+/* --- audit_share.c --- */
+
+/* Returns false if the event must only be counted in a summary. The caller holds the lock. */
+bool km_audit_share_allows(struct km_audit *audit, const struct km_audit_event *event,
+                           bool has_budget);
+
+/* Charges a queued record to `identity` (may be NULL). The caller holds the lock. */
+void km_audit_share_charge(struct km_audit *audit, const char *identity, const char *json,
+                           size_t len);
+
+/* Updates `unprotected_bytes`. Maintenance. */
+void km_audit_share_measure(struct km_audit *audit, uint64_t protect_ms);
+
+/* Returns true, with a warning, if shares apply or soon will. Takes the lock. */
+bool km_audit_share_warn(struct km_audit *audit, struct km_error *ret);
 
 /* --- audit_space.c --- */
 

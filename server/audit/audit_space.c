@@ -364,8 +364,13 @@ static bool describe_shortage(const struct km_audit *audit, const struct km_audi
 static void log_shortage(struct km_audit *audit)
 {
     struct km_error error = {0};
-    bool is_full = !km_audit_has_space(audit, KM_AUDIT_APPLICATION, &error);
 
+    if (km_now_ms() >= audit->next_share_warning_ms && km_audit_share_warn(audit, &error)) {
+        audit->next_share_warning_ms = km_now_ms() + LOG_REPEAT_MS;
+        km_log(KM_LOG_WARN, "audit: %s", error.reason);
+    }
+
+    bool is_full = !km_audit_has_space(audit, KM_AUDIT_APPLICATION, &error);
     if (!is_full && !describe_shortage(audit, &audit->limits, &error))
         return;
     if (km_now_ms() < audit->next_warning_ms[is_full])
@@ -401,6 +406,7 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
     audit->stop_bytes = limits->stops_when_full ? own.quota_bytes : UINT64_MAX;
     if (is_compressed)
         drop_own_excess(audit, &own);
+    km_audit_share_measure(audit, limits->protect_ms);
 
     struct allowance copy = own;
     copy.quota_bytes /= MAX(n_copies, 1);
@@ -459,6 +465,8 @@ void km_audit_status(struct km_audit *audit, struct km_audit_status *ret)
     /* Once the space has run out, km_audit_admits gives the reason. */
     if (km_audit_has_space(audit, KM_AUDIT_APPLICATION, NULL))
         ret->n_warnings += describe_shortage(audit, &limits, &ret->warnings[0]);
+    if (km_audit_share_warn(audit, &ret->warnings[ret->n_warnings]))
+        ret->n_warnings++;
     if (damage.utc_ms != 0 && km_utc_ms() < damage.utc_ms + DAMAGE_WARNING_MS)
         describe_damage(&damage, &ret->warnings[ret->n_warnings++]);
 }

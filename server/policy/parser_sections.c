@@ -30,7 +30,9 @@ static const struct km_document defaults = {
                .objects_per_identity = 250000,
                .mib_per_identity = 192,
                .mib_total = 900},
-    .audit = {.retention_ms = 400 * DAY_MS, .quota_bytes = UINT64_C(10) << 30},
+    .audit = {.retention_ms = 400 * DAY_MS,
+              .quota_bytes = UINT64_C(10) << 30,
+              .protect_ms = 7 * DAY_MS},
 };
 
 static bool read_format(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -561,12 +563,17 @@ static bool read_audit_quota(struct km_parser *parser, const struct km_node *nod
 
 static bool read_protect(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    const uint64_t *protect_ms = ret;
+    uint64_t *protect_ms = ret;
+
+    if (strcmp(node->text, "none") == 0) {
+        *protect_ms = 0;
+        return true;
+    }
 
     if (!km_read_duration(parser, node, ret))
         return false;
     if (*protect_ms < DAY_MS || *protect_ms > 3650 * DAY_MS)
-        return km_parser_expected(parser, node, "1d to 3650d");
+        return km_parser_expected(parser, node, "1d to 3650d, or none");
 
     return true;
 }

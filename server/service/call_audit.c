@@ -305,6 +305,13 @@ static enum km_audit_budget budget_of(const struct km_call *call)
     return KM_AUDIT_BUDGET_REFUSALS;
 }
 
+/* Changes, exports and administration always have records of their own. */
+static bool may_summarize(const struct km_call *call)
+{
+    return call->identity->role == KM_ROLE_CLIENT && !call->is_proposed && !call->reads_secret &&
+           !call->keys[KM_KEY_TARGET];
+}
+
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
 {
     static const char *const outcomes[] = {
@@ -327,6 +334,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->would_deny = call->would_deny;
     event->reason = call->error.reason;
     event->budget = is_mandatory ? KM_AUDIT_BUDGET_NONE : budget_of(call);
+    event->may_summarize = may_summarize(call);
     event->wait =
         call->context == KM_CONTEXT_BLOCKING ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
 

@@ -319,6 +319,9 @@ static enum km_flow verify_context_pin(struct km_call *call)
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
                           "the key has CKA_ALWAYS_AUTHENTICATE and requires the PIN for each use");
 
+    /* A PIN attempt can write audit records before the limit stage. */
+    KM_STEP(km_rate_limit_check_audit_share(call));
+
     const Kmw__CryptoRequest *use = call->use;
     return km_pin_verify(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
 }

@@ -10,6 +10,7 @@
 #include "server/policy/permission.h"
 #include "server/policy/selector.h"
 #include "server/service/call.h"
+#include "server/service/call_audit.h"
 #include "server/service/call_result.h"
 #include "server/service/service_private.h"
 
@@ -23,6 +24,9 @@
 
 /* Of an operator, while only emergency commands are accepted. */
 #define EMERGENCY_REQUESTS_PER_DAY 30
+
+/* Emergency requests of an administrator who has used up the share of the audit log. */
+#define REQUESTS_BEYOND_SHARE_PER_DAY 200
 
 /* No limit may keep the officers from correcting the policy. */
 static bool is_exempt(const struct km_call *call, const struct km_query *query)
@@ -151,14 +155,19 @@ static enum km_flow limit_emergencies(struct km_call *call)
     return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
 }
 
-/* Officers are exempt, because they must be able to revoke an identity and to raise the quota. */
-static enum km_flow limit_audit_bytes(struct km_call *call)
+enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
 {
-    enum km_role role = call->identity->role;
+    const struct km_rate rate = {call->identity->who, "audit share", REQUESTS_BEYOND_SHARE_PER_DAY,
+                                 DAY_MS};
+    bool is_plain_use = call->use && call->use->context_pin.len == 0; /* it proposes nothing */
 
-    if (call->document->audit.protect_ms == 0 || !call->is_audited || role == KM_ROLE_OFFICER ||
-        role == KM_ROLE_SERVER ||
-        !km_audit_is_over_share(call->service->audit, call->identity->uri))
+    if (!call->is_audited || call->identity->role == KM_ROLE_SERVER ||
+        !km_audit_is_over_share(call->service->audit, call->identity->uri, is_plain_use))
+        return KM_FLOW_CONTINUE;
+
+    /* An officer must still be able to vote, to revoke an identity and to raise the quota. */
+    if (km_call_audit_priority(call) == KM_AUDIT_EMERGENCY &&
+        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;
 
     call->service->n_rate_limited++;
@@ -175,7 +184,7 @@ enum km_flow km_rate_limit_charge(struct km_call *call)
 
     KM_STEP(limit_unauthorized(call));
     KM_STEP(limit_emergencies(call));
-    KM_STEP(limit_audit_bytes(call));
+    KM_STEP(km_rate_limit_check_audit_share(call));
 
     for (; call->n_limits_charged < document->n_rate_limits; call->n_limits_charged++) {
         const struct km_rate_limit *limit = &document->rate_limits[call->n_limits_charged];

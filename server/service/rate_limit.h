@@ -16,4 +16,8 @@ enum km_flow km_rate_limit_charge(struct km_call *call);
 /* Undoes km_rate_limit_charge, if that was called, for a call that will start or be sent again. */
 void km_rate_limit_refund(struct km_call *call);
 
+/* Refuses an audited call of an identity that has used up its share of the audit log. This is a
+ * part of km_rate_limit_charge. Errors: CKR_FUNCTION_FAILED. */
+enum km_flow km_rate_limit_check_audit_share(struct km_call *call);
+
 #endif

@@ -164,19 +164,20 @@ void km_rate_add(struct km_rate_counters *counters, const struct km_rate *rate, 
     pthread_mutex_unlock(&counters->lock);
 }
 
-bool km_rate_is_exceeded(struct km_rate_counters *counters, const struct km_rate *rate,
-                         int64_t now_ms)
+uint64_t km_rate_level(struct km_rate_counters *counters, const struct km_rate *rate,
+                       int64_t now_ms)
 {
-    int64_t full_ns = now_ms * NS_PER_MS + (int64_t)rate->count * interval_ns(rate);
+    int64_t left_ns = 0;
     struct key key;
 
     make_key(rate, &key);
 
     pthread_mutex_lock(&counters->lock);
     const struct bucket *bucket = find_bucket(counters, &key);
-    bool is_exceeded = bucket && bucket->empty_ns > full_ns;
+    if (bucket)
+        left_ns = MAX(bucket->empty_ns - now_ms * NS_PER_MS, 0);
     pthread_mutex_unlock(&counters->lock);
-    return is_exceeded;
+    return (uint64_t)(left_ns / interval_ns(rate));
 }
 
 void km_rate_uncount(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n)

@@ -9,7 +9,6 @@
 
 #include "common/util/error.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 
 struct km_rate_counters;
@@ -38,9 +37,9 @@ enum km_err km_rate_count(struct km_rate_counters *counters, const struct km_rat
 void km_rate_add(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n,
                  int64_t now_ms);
 
-/* True while km_rate_add has counted more than the rate allows. */
-bool km_rate_is_exceeded(struct km_rate_counters *counters, const struct km_rate *rate,
-                         int64_t now_ms);
+/* Returns how many of the counted events have not drained yet. */
+uint64_t km_rate_level(struct km_rate_counters *counters, const struct km_rate *rate,
+                       int64_t now_ms);
 
 /* Takes back `n` events, or as many as are still counted. `n` is at most rate->count. */
 void km_rate_uncount(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n);

@@ -576,7 +576,7 @@ class Retention(AuditTest):
 
     def test_dropped_records_are_reported_as_such_and_hide_nothing(self):
         self.start(size=1)
-        self.set_limits("quota: 1MiB, when_full: drop-oldest")
+        self.set_limits("quota: 1MiB, protect: none, when_full: drop-oldest")
         self.auditor.checkpoint()
         self.auditor.export()
         old = self.exported_lines()
@@ -611,7 +611,7 @@ class Retention(AuditTest):
 
     def test_a_full_log_can_be_read(self):
         self.start(size=1)
-        self.set_limits("quota: 1MiB, when_full: stop")
+        self.set_limits("quota: 1MiB, protect: none, when_full: stop")
         for _ in range(3):  # compression makes room a few more times
             while is_ok(self.try_key()):
                 pass

@@ -89,28 +89,80 @@ class AuditTest(ClusterTest):
 
 
 class Shares(AuditTest):
-    def test_one_identity_cannot_displace_the_records_of_another(self):
+    def fill(self, limits="quota: 1MiB"):
+        """Another identity uses a key, and then self.user writes until there is a warning."""
         self.start()
-        self.set_limits("quota: 1MiB, protect: 7d")
+        self.set_limits(limits)
         wait_until(lambda: "a quota of 1.0 MiB" in self.server.log(), "the limits apply")
-        other = self.cluster.new_token("other", "client/other")
-        key = other.generate_aes()
-        self.assert_ok(other.encrypt(key))
+        self.other = self.cluster.new_token("other", "client/other")
+        self.other_key = self.other.generate_aes()
+        self.assert_ok(self.other.encrypt(self.other_key))
 
-        replies = [self.try_key() for _ in range(6000)]
-        self.assert_ok(replies[100])
-        self.assert_refused(replies[-1], "FUNCTION_FAILED", "share of the audit log")
-        self.assert_ok(other.encrypt(key))
+        # The other segments are about to shrink.
+        self.uses = 0
+        while sum(path.stat().st_size for path in self.data.glob("audit/*.zst")) < MIB * 0.38:
+            self.use_key(100)
+        self.assert_reported("share")
 
-        officer = self.cluster.officer()
-        for _ in range(200):
-            self.assert_ok(officer.call(client_register={}, program="x" * 256))
+    def use_key(self, n):
+        served = sum(is_ok(self.try_key()) for _ in range(n))
+        self.uses += served
+        return served
 
-        self.set_limits("quota: 2MiB, protect: 7d")
-        wait_until(lambda: self.try_key().rv == 0, "the larger quota applies")
-        uses = self.cluster.final_audit_records("use.encrypt")
-        self.assertEqual(sum("client/other" in record["identity"] for record in uses), 2)
-        self.assertIn("audit-share", [record.get("rule") for record in uses])
+    def first_refusal(self, request):
+        replies = (request(secrets.token_urlsafe(192)) for _ in range(3000))
+        return next(reply for reply in replies if not is_ok(reply))
+
+    def uses_of(self, identity):
+        records = self.cluster.final_audit_records("use.encrypt")
+        return [each.get("count", 1) for each in records if each["identity"].endswith(identity)]
+
+    def test_one_identity_cannot_displace_the_records_of_another(self):
+        self.fill()
+        self.assertEqual(self.use_key(3000), 3000)
+        self.assert_reported("client/app is using up its share")
+
+        self.cluster.restart()
+        self.user = self.user.clone()
+        self.assertEqual(self.use_key(3000), 3000)
+        self.user.generate_aes()
+
+        # At their full size, these records would be twice what an identity may write.
+        other = self.other.clone()
+        for _ in range(120):
+            self.assert_ok(other.encrypt(self.other_key))
+
+        refusal = self.first_refusal(lambda text: self.user.call(client_register={}, program=text))
+        self.assert_refused(refusal, "FUNCTION_FAILED", "share of the audit log")
+        self.assertEqual(self.use_key(1), 1)
+
+        self.assertEqual(self.uses_of("client/other"), [1] * 121)
+        self.assertEqual(sum(self.uses_of("client/app")), self.uses)
+
+    def test_an_officer_beyond_the_share_can_only_act_in_emergencies(self):
+        self.fill()
+        self.use_key(2000)
+
+        hostile = self.cluster.connect("officer/hostile")
+        refusal = self.first_refusal(lambda text: hostile.call(client_register={}, program=text))
+        self.assert_refused(refusal, "FUNCTION_FAILED", "share of the audit log")
+
+        officer = self.cluster.officer(self.user.token)
+        refusal = self.first_refusal(lambda text: officer.call(token_set={}, program=text))
+        self.assert_refused(refusal, "FUNCTION_FAILED", "share of the audit log")
+
+        self.suspend_key()
+        self.set_limits("quota: 10MiB")
+        wait_until(lambda: is_ok(officer.call(token_set={})), "the larger quota applies")
+        self.assertEqual(self.uses_of("client/other"), [1])
+
+    def test_a_log_that_must_be_complete_stops_only_the_identity_that_fills_it(self):
+        self.fill("quota: 1MiB, when_full: stop")
+        self.use_key(3000)
+
+        refusal = self.first_refusal(lambda _: self.try_key())
+        self.assert_refused(refusal, "FUNCTION_FAILED", "share of the audit log")
+        self.assert_ok(self.other.encrypt(self.other_key))
 
 
 class Damage(AuditTest):
@@ -172,7 +224,7 @@ class Space(AuditTest):
 
     def test_a_full_quota_stops_key_use_but_not_administration(self):
         self.start(tmpfs_mib=64, audit="each")
-        self.set_limits("quota: 1MiB, when_full: stop")
+        self.set_limits("quota: 1MiB, protect: none, when_full: stop")
         self.assertEqual(self.page("/health"), "ok\n")
 
         while "warning" not in self.page("/health"):
@@ -225,7 +277,7 @@ class Space(AuditTest):
 
     def test_the_log_leaves_space_to_raft_whatever_the_quota(self):
         self.start(tmpfs_mib=16)
-        self.set_limits("quota: 1TiB, when_full: stop")
+        self.set_limits("quota: 1TiB, protect: none, when_full: stop")
         self.leave_free(0.5)
         self.assert_reported("warning")
 
@@ -240,6 +292,7 @@ class Space(AuditTest):
 
     def test_a_small_disk_drops_the_oldest_records_and_key_use_continues(self):
         self.start(tmpfs_mib=16)
+        self.set_limits("protect: none")
         self.leave_free(4)
 
         while not self.metric("audit_early_drops_total"):

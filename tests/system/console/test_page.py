@@ -232,7 +232,7 @@ alerts: [{{id: leak, when: export}}]
         self.page.check_layout("damaged-audit")
 
     def test_dropped_audit_records_are_not_called_verified(self):
-        limits = "audit: {quota: 1MiB, when_full: drop-oldest}\n"
+        limits = "audit: {quota: 1MiB, protect: none, when_full: drop-oldest}\n"
         self.cluster = self.start_cluster(policy=RULES + limits)
         user = self.cluster.new_token()
         key = user.generate_aes()

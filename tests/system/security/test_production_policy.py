@@ -2,9 +2,10 @@
 """Tries each comment of conf/policy/production.yaml as the identity that it restricts."""
 
 import re
+import secrets
 import time
 
-from fixture import READABLE, SO_PIN, USER_PIN, attribute, ck, is_ok, made, mechanism
+from fixture import READABLE, SO_PIN, USER_PIN, attribute, ck, is_ok, made, mechanism, wait_until
 from fixture.approval import ApprovalTest, entry
 from fixture.environment import SOURCE
 
@@ -30,7 +31,7 @@ def encrypt(public):
 
 
 class ProductionTest(ApprovalTest):
-    def deploy(self, token, owner, in_time=True, hsm=False):
+    def deploy(self, token, owner, in_time=True, hsm=False, audit_quota="50GiB"):
         """Applies the sample, has an officer create a token, and returns its logged-in owner.
 
         `in_time` says whether the rules' hours and end dates include the present.
@@ -44,7 +45,7 @@ class ProductionTest(ApprovalTest):
         times = {"Mon-Fri 06-20": "Mon-Sun", "2030-01-15": "2099-01-15"}
         if not in_time:
             times = {"Mon-Fri 06-20": other_day, "2030-01-15": "2020-01-15"}
-        for old, new in (NETWORKS | times).items():
+        for old, new in (NETWORKS | times | {"50GiB": audit_quota}).items():
             text = text.replace(old, new)
 
         self.policy = text.encode()
@@ -86,6 +87,24 @@ class ProductionTest(ApprovalTest):
             client.destroy(key),
             client.call(pin_set={"old_pin": USER_PIN, "new_pin": b"another PIN"}),
         )
+
+
+class Audit(ProductionTest):
+    def test_no_identity_displaces_recent_records(self):
+        job = self.deploy("web", "deploy", audit_quota="2MiB")
+        wait_until(lambda: "a quota of 2.0" in self.cluster.servers[0].log(), "the quota applies")
+        _, key = job.generate_ec(WWW, **WWW)
+        self.assert_ok(job.sign(key))
+
+        web = self.client("web-1").login()
+        for _ in range(7000):
+            noise = {name: secrets.token_bytes(128) for name in ("LABEL", "ID")}
+            web.generate_aes(TOKEN=False, **noise)
+
+        self.assert_ok(web.sign(key))
+        self.assertIn("client/web-1 is using up", self.succeeds("officer/ana", "cluster", "status"))
+        self.assertIn("client/deploy", self.cluster.final_audit_records("use.sign")[0]["identity"])
+        self.assertEqual(self.cluster.final_audit_records("audit.drop"), [])
 
 
 class Web(ProductionTest):
