@@ -158,6 +158,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
              "new_version { series: " SECRET "mode: VERSIONED has_expectation: 1 "
 #define S1 "'secret version 1' "
 #define S2 "'secret version 2' "
+#define SERVER_KEY "5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a"
 #define NEW_MASTER_KEY "check: 'a new master key' "
 
 static const char *const commands[] = {
@@ -221,7 +222,8 @@ static const char *const commands[] = {
     "so { verifier: 32 } user_verifier: 32 }",
     "creation_fence { index: 1 }",
     "master_key_report { server: 1 check: 16 quorum: 1 }",
-    "server_bind { id: 1 name: 'a' address: 'a:1' is_voter: 1 member_key: 32 tls_key: 32 }",
+    "server_bind { id: 1 name: 'a' address: 'a:1' is_voter: 1 member_key: 32 "
+    "tls_key: <" SERVER_KEY "> }",
     "server_move { id: 1 address: 'a:2' }",
     "actor { " ANA "} server_invite { name: 'b' valid_s: 60 key: " INVITED
     "address: 'b:1' nonce: 16 master_key_check: 16 }",
@@ -231,7 +233,7 @@ static const char *const commands[] = {
     "master_key_update { state { " NEW_MASTER_KEY
     "old_keys { check: 16 sealed: 32 } is_resealing: 1 } members: 1 }",
     "server_revoke { id: 1 has_lease_expired: 1 }",
-    "server_notice { id: 1 notice: 32 }",
+    "server_notice { id: 1 notice: <0a01611220" SERVER_KEY "> }", /* its name and key */
     "key_set_add { set { number: 1 check_values: 80 } }",
     "key_set_add { set { number: 2 check_values: 80 } expect_current: 1 }",
     "backup_record { index: 65 key_sets: 2 }", /* the position of the previous command */
