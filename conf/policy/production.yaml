@@ -73,6 +73,8 @@ rules:
 
 rate_limits:
   - {id: forensics-rate, who: client/forensics, action: [decrypt], rate: 100/h}
+  # This counts every audited request of an identity. `audit.protect` limits their bytes.
+  - {id: audit-volume, rate: 10000000/d}
 
 approvers:
   officer/ana: sha256:1111111111111111111111111111111111111111111111111111111111111111
