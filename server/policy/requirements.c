@@ -88,6 +88,11 @@ static struct km_decision check_new(const struct km_document *document,
     if (draft->is_session)
         return REFUSE("set CKA_TOKEN for both keys of a pair in the class", class);
 
+    /* Rotation and destruction find the public key by its label, and must not leave it behind. */
+    if (class->require.is_unique && request->action == KM_ACTION_GENERATE_PAIR &&
+        differs(request->drafts[0], request->drafts[1], CKA_LABEL))
+        return REFUSE("give both keys of a pair the same label in the class", class);
+
     bool is_generated = km_lineage_is_generated(draft) &&
                         km_draft_permission(request, draft) == KM_PERMISSION_CREATE;
     if (class->require.is_generated && !is_generated)

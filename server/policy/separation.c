@@ -422,9 +422,11 @@ static struct km_decision check_single_purpose(const struct km_policy_request *r
     for (size_t i = 0; i < request->n_drafts; i++)
         if (km_metadata_is_secret_or_private_key(request->drafts[i]) &&
             !km_lineage_has_one_purpose(request->drafts[i]))
-            return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
-                           "keys of this token have one purpose: encryption, signing, wrapping, "
-                           "derivation or encapsulation");
+            return KM_DENY(
+                CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
+                "keys of this token have one purpose: encryption, signing, wrapping, "
+                "derivation or encapsulation; set the other usages to false, as an RSA key "
+                "has both CKA_SIGN and CKA_DECRYPT by default");
 
     return KM_ALLOW;
 }

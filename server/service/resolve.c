@@ -24,6 +24,7 @@
 #include "server/service/service_private.h"
 #include "server/service/template.h"
 #include "server/store/store_destruction.h"
+#include "server/policy/key_class.h"
 
 #include <string.h>
 
@@ -323,6 +324,8 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
     if (key->stored->class != CKO_PRIVATE_KEY)
         return KM_FLOW_CONTINUE;
 
+    bool is_label_unique = km_class_requires_unique(call->document, &call->token, private_key);
+
     for (; n < COPIES_EXAMINED_MAX; n++) {
         const struct km_object *next = km_store_next_copy(call->service->store, call->token.id,
                                                           key->stored->fingerprint, &cursor);
@@ -339,7 +342,7 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
         /* Any client can import the public key again, with other attributes. */
         const Kml__Metadata *public_key = copy.policy_object.metadata;
         if (has_same(private_key, public_key, CKA_LABEL) &&
-            has_same(private_key, public_key, CKA_ID) &&
+            (is_label_unique || has_same(private_key, public_key, CKA_ID)) &&
             (!ret->stored || public_key->created_ms < ret->policy_object.metadata->created_ms))
             *ret = copy;
     }

@@ -55,9 +55,9 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
                                     struct km_resolved_object *ret);
 
 /* Resolves the public key that forms a pair with the token object `key`, which was never rotated:
- * the oldest one with the same fingerprint, label and CKA_ID, or else, unless `needs_same_name`,
- * the only other object with that fingerprint. ret->stored is NULL if there is none or `key` is no
- * private key. Errors: out of memory. */
+ * the oldest one with the same fingerprint, label and (unless the label is unique) CKA_ID, or else,
+ * unless `needs_same_name`, the only other object with that fingerprint. ret->stored is NULL if
+ * there is none or `key` is no private key. Errors: out of memory. */
 enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolved_object *key,
                                     bool needs_same_name, struct km_resolved_object *ret);
 

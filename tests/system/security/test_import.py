@@ -149,17 +149,29 @@ class Requirements(ClusterTest):
             self.refused(reply, "already has a key")
         self.assert_refused(user.without_login().copy(public), "USER_NOT_LOGGED_IN")
 
-        for name, value in first.items():
-            self.refused(generate_pair(user, second | {name: value}, second), "already has a key")
+        self.refused(generate_pair(user, second | {"ID": b"1"}, second), "already has a key")
+        self.refused(generate_pair(user, second | {"LABEL": b"unique-3"}, second), "same label")
 
         other = user.generate_aes(**second)
         for name, value in first.items():
             self.refused(user.set(other, **{name: value}), "keeps its label")
         self.assert_ok(user.set(other, **second))
 
+    def test_a_public_key_without_the_id_stays_with_its_pair(self):
+        user = self.start()
+        name = {"LABEL": b"unique-1"}
+        _, key = user.generate_ec(name, ID=b"1", **name)
+
+        self.assert_ok(user.rotate(key, "STAGED"))
+        self.assert_ok(user.promote(key, 2))
+        self.assertEqual(len(user.find(**name).objects.objects), 2)
+
+        self.assert_ok(user.destroy_key(key))
+        self.assertFalse(user.find(**name).objects.objects)
+
     def test_other_keys_cannot_take_an_id_of_the_class(self):
         user = self.start()
-        user.generate_ec({"ID": b"1"}, LABEL=b"unique-1", ID=b"1")
+        user.generate_ec({"LABEL": b"unique-1", "ID": b"1"}, LABEL=b"unique-1", ID=b"1")
         other = made(user.create(TOKEN=True, ID=b"2", **PUBLIC_KEY))
 
         self.refused(user.create(TOKEN=True, ID=b"1", **PUBLIC_KEY), "CKA_ID")
