@@ -151,7 +151,7 @@ static bool selects_export(const struct km_alert_rule *rule, const struct km_cal
             return true;
     }
 
-    /* Two attempts have no such effect: one on a hidden key, and reading a sensitive key. */
+    /* An attempt to read a hidden or sensitive key has no export among its effects, but counts. */
     bool is_sensitive = !call->mech && is_key && km_lineage_is_protected(object);
     bool is_hidden = call->n_queries == 0 && is_denial(call);
 

@@ -172,13 +172,28 @@ static enum km_err replicate(struct km_call *call, Kml__Command *command, Kml__R
     }
 }
 
+static Kml__Quota quota_of(const struct km_quotas *quotas)
+{
+    Kml__Quota quota = KML__QUOTA__INIT;
+
+    quota.tokens_per_identity = quotas->tokens_per_identity;
+    quota.objects_per_identity = quotas->objects_per_identity;
+    quota.mib_per_identity = quotas->mib_per_identity;
+    quota.mib_total = quotas->mib_total;
+    return quota;
+}
+
 static enum km_flow submit(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
 {
     Kml__Result *result = NULL;
     Kml__Credential actor = km_credential_of(call->identity);
+    Kml__Quota quota = quota_of(&call->document->quotas);
     Kml__Command attributed = *command;
 
     attributed.actor = &actor;
+    if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
+        attributed.quota = &quota;
+
     enum km_err err = replicate(call, &attributed, &result);
 
     if (!err && !km_call_own_message(call, &result->base))
@@ -264,23 +279,11 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
     return flow;
 }
 
-static Kml__Quota quota_of(const struct km_quotas *quotas)
-{
-    Kml__Quota quota = KML__QUOTA__INIT;
-
-    quota.tokens_per_identity = quotas->tokens_per_identity;
-    quota.objects_per_identity = quotas->objects_per_identity;
-    quota.mib_per_identity = quotas->mib_per_identity;
-    quota.mib_total = quotas->mib_total;
-    return quota;
-}
-
 enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
 {
     bool creates_objects = command->body_case == KML__COMMAND__BODY_OBJECT_CREATE;
     Kml__Command numbered = *command;
     Kml__Origin origin = KML__ORIGIN__INIT;
-    Kml__Quota quota = quota_of(&call->document->quotas);
     const Kml__Result *result = NULL;
     size_t charge = 0;
 
@@ -299,9 +302,6 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
         origin.identity = (char *)(uintptr_t)call->identity->uri;
         numbered.origin = &origin;
     }
-
-    if (km_store_feature_level(call->service->store) >= KM_FEATURE_LEVEL_QUOTAS)
-        numbered.quota = &quota;
 
     enum km_flow flow = submit(call, &numbered, &result);
     km_fair_share_release(call->service->uncommitted, call->identity, charge);

@@ -354,7 +354,8 @@ static bool check_fingerprints(const struct km_state *state, const struct km_tok
             return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key fingerprint must have 16 bytes");
         if (!check_transition(km_fingerprint_status(token, fingerprint), body, ret))
             return false;
-        if (!km_tombstone_find(token, fingerprint) && !km_quota_allows_tombstone(state, token, ret))
+        if (!km_tombstone_find(token, fingerprint) &&
+            !km_quota_allows_tombstone(state, token, fingerprint, body, ret))
             return false;
     }
 

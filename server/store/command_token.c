@@ -68,6 +68,16 @@ static bool is_label_free(const struct km_state *state, const char *label,
     return true;
 }
 
+/* Returns the role and name of the command's actor if that is an officer, or else "". */
+static const char *officer_of(const Kml__Command *command)
+{
+    const char *who = command->actor ? command->actor->who : "";
+
+    if (strncmp(who, "officer/", strlen("officer/")) != 0 || !km_text_fits(who, KM_WHO_MAX - 1))
+        return "";
+    return who;
+}
+
 static bool token_create(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     if (body->slot != 0 && body->slot != state->next_slot)
@@ -80,9 +90,10 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     if (body->user_verifier.len != 0 && body->user_verifier.len != KM_VERIFIER_LEN)
         return km_refuse(ret, CKR_PIN_INVALID, "the user PIN has no verifier");
     if (state->n_tokens >= KM_TOKENS_MAX)
-        return km_refuse(ret, CKR_DEVICE_MEMORY, "too many tokens");
+        return km_refuse(ret, CKR_DEVICE_MEMORY,
+                         "the cluster has too many tokens; an officer can delete some");
     if (!is_label_free(state, body->label, NULL, ret) ||
-        !km_quota_allows_token(state, body->owner, ret))
+        !km_quota_allows_token(state, body->owner, officer_of(state->command), ret))
         return false;
 
     struct km_token_state *token = km_xcalloc(sizeof(*token));
@@ -95,6 +106,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     set_label(state, &token->token, body->label);
     set_text(token->token.serial, sizeof(token->token.serial), body->serial);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
+    set_text(token->token.officer, sizeof(token->token.officer), officer_of(state->command));
 
     if (body->user_verifier.len > 0) {
         token->token.has_user_pin = true;

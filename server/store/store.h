@@ -13,13 +13,14 @@
 
 #include "common/util/error.h"
 #include "server/store/log.pb-c.h"
+#include "common/util/identity.h"
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
 #define KM_LOG_VERSION 1
-#define KM_SNAPSHOT_VERSION 1
+#define KM_SNAPSHOT_VERSION 2
 
 /* The highest feature level that this build supports. The rolling-upgrade test lowers it. */
 #ifndef KM_FEATURE_LEVEL
@@ -97,6 +98,7 @@ struct km_token {
     char label[33];
     char serial[17];
     char owner[224];
+    char officer[KM_WHO_MAX];
     uint8_t so_verifier[32];
     uint8_t user_verifier[32];
     bool has_user_pin;

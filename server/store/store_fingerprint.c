@@ -129,6 +129,11 @@ bool km_store_fingerprint_is_active(struct km_store *store, const uint8_t token_
            KML__KEY_STATUS__STATE__ACTIVE;
 }
 
+bool km_fingerprint_has_key(const struct km_token_state *token, struct km_fingerprint fingerprint)
+{
+    return next_with_fingerprint(token, fingerprint, NULL) != NULL;
+}
+
 bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km_object *key)
 {
     const struct km_record *record = NULL;

@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define TOKENS_PER_OFFICER (KM_TOKENS_MAX / 4)
 #define MIB (1024 * 1024)
 
 /* What one identity stores. Exists while `objects` is not 0. */
@@ -95,39 +96,67 @@ static bool is_within(uint64_t used, uint32_t limit, const char *name, struct km
                      limit);
 }
 
-bool km_quota_allows_token(const struct km_state *state, const char *owner, struct km_outcome *ret)
+bool km_quota_allows_token(const struct km_state *state, const char *owner, const char *officer,
+                           struct km_outcome *ret)
 {
     const Kml__Quota *quota = state->command->quota;
     const struct km_token_state *token = NULL;
     uint64_t owned = 0;
+    uint64_t created = 0;
 
     if (!quota)
         return true;
 
-    while ((token = km_token_next(state, token)))
-        if (strcmp(token->token.owner, owner) == 0)
-            owned++;
+    while ((token = km_token_next(state, token))) {
+        owned += strcmp(token->token.owner, owner) == 0;
+        created += strcmp(token->token.officer, officer) == 0;
+    }
+
+    /* An officer can invent owners, so their quotas do not limit the officer. */
+    if (officer[0] != '\0' && created >= TOKENS_PER_OFFICER)
+        return km_refuse(ret, CKR_DEVICE_MEMORY,
+                         "this officer has created %d tokens; delete some, or ask another officer",
+                         TOKENS_PER_OFFICER);
+
     return is_within(owned + 1, quota->tokens_per_identity, "tokens_per_identity", ret);
 }
 
 bool km_quota_allows_tombstone(const struct km_state *state, const struct km_token_state *token,
+                               struct km_fingerprint fingerprint, const Kml__KeyState *body,
                                struct km_outcome *ret)
 {
     const Kml__Quota *quota = state->command->quota;
     const struct km_token_state *other = NULL;
-    const Kml__Credential *actor = state->command->actor;
     uint64_t n = 0;
 
+    if (!quota || quota->objects_per_identity == 0 ||
+        body->status->state == KML__KEY_STATUS__STATE__ACTIVE)
+        return true;
+
     /* A full quota must not keep an administrator from disabling a key. */
-    if (!quota || !actor || strncmp(actor->who, "client/", strlen("client/")) != 0)
+    if (!body->is_by_client && km_fingerprint_has_key(token, fingerprint))
         return true;
 
     while ((other = km_token_next(state, other)))
         if (strcmp(other->token.owner, token->token.owner) == 0)
             n += other->n_tombstones;
-    return is_within(n + 1, quota->objects_per_identity,
-                     "the revoked keys of the token's owner have reached objects_per_identity",
-                     ret);
+
+    if (body->is_by_client)
+        return is_within(n + 1, quota->objects_per_identity,
+                         "the revoked keys of the token's owner have reached objects_per_identity",
+                         ret);
+
+    /* Fingerprints can be invented. Suspensions need no votes, so they must leave room for the
+     * owner, who in turn must leave room for an officer's revocations. */
+    uint64_t limit = 2 * (uint64_t)quota->objects_per_identity;
+    if (body->status->state == KML__KEY_STATUS__STATE__SUSPENDED)
+        limit = quota->objects_per_identity / 2;
+    if (n >= limit)
+        return km_refuse(ret, CKR_DEVICE_MEMORY,
+                         "the token has no key with this fingerprint, and its owner has %" PRIu64
+                         " disabled ones; raise objects_per_identity in the policy's quotas",
+                         n);
+    return true;
 }
 
 static uint64_t round_up_to_mib(uint64_t bytes)

@@ -95,7 +95,8 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
         return false;
     if (!copy_text(token->label, sizeof(token->label), from->label) ||
         !copy_text(token->serial, sizeof(token->serial), from->serial) ||
-        !copy_text(token->owner, sizeof(token->owner), from->owner))
+        !copy_text(token->owner, sizeof(token->owner), from->owner) ||
+        !copy_text(token->officer, sizeof(token->officer), from->officer))
         return false;
 
     memcpy(token->id, from->id.data, KM_ID_LEN);

@@ -151,6 +151,7 @@ static void put_token(void *arg, struct km_tree_node *node)
     message.serial = token->serial;
     message.instance = token->instance;
     message.owner = token->owner;
+    message.officer = token->officer;
     so.verifier = (ProtobufCBinaryData){KM_VERIFIER_LEN, token->so_verifier};
     so.generation = token->so_generation;
     message.so = &so;

@@ -544,6 +544,9 @@ void km_fingerprint_index_remove(struct km_token_state *token, struct km_record 
 /* True if `a` restricts a key more than `b`. */
 bool km_status_is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b);
 
+/* True if the token has a key with this fingerprint, even a public one. */
+bool km_fingerprint_has_key(const struct km_token_state *token, struct km_fingerprint fingerprint);
+
 /* As km_store_has_copy. */
 bool km_fingerprint_has_copy(const struct km_token_state *token, const struct km_object *key);
 
@@ -602,11 +605,15 @@ void km_usage_remove(struct km_state *state, const struct km_record *record);
 /* Frees all counters. */
 void km_usage_free_all(struct km_state *state);
 
-/* Returns true if the current command's quota allows `owner` another token; else refuses. */
-bool km_quota_allows_token(const struct km_state *state, const char *owner, struct km_outcome *ret);
+/* Returns true if the current command's quota allows `owner` another token, which `officer` ("":
+ * none) creates; else refuses. */
+bool km_quota_allows_token(const struct km_state *state, const char *owner, const char *officer,
+                           struct km_outcome *ret);
 
-/* Returns true if the current command's quota allows the token another tombstone; else refuses. */
+/* Returns true if the current command's quota allows `body` to give the token a tombstone for
+ * `fingerprint`; else refuses. */
 bool km_quota_allows_tombstone(const struct km_state *state, const struct km_token_state *token,
+                               struct km_fingerprint fingerprint, const Kml__KeyState *body,
                                struct km_outcome *ret);
 
 /* Returns true if the current command's quota allows storing `n` records in place of `old` (may

@@ -82,6 +82,7 @@ static struct km_sum token_sum(struct km_state *state, const struct km_token *to
     km_hash_text(state, token->serial);
     km_hash_u64(state, token->instance);
     km_hash_text(state, token->owner);
+    km_hash_text(state, token->officer);
     km_hash_bytes(state, token->so_verifier, sizeof(token->so_verifier));
     km_hash_u64(state, token->so_generation);
     km_hash_bytes(state, token->user_verifier,

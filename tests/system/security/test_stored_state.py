@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Quotas across servers, and requests that must not damage or inflate the log."""
 
+import os
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import TEST_POLICY, ClusterTest, ck, made, mechanism, outcome, template, wait_until
+from fixture import SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, made, mechanism, outcome
+from fixture import template, wait_until
 
 DATA = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": False}
 
@@ -57,6 +59,40 @@ class StoredState(ClusterTest):
         self.assert_ok(user.promote(key, 2))
         self.assert_refused(user.retire(key, 1), "DEVICE_MEMORY", "revoked keys")
         self.assert_ok(cluster.officer(user.token).retire(key, 1))
+
+    def test_invented_fingerprints_do_not_use_up_the_quota_of_tombstones(self):
+        cluster = self.start_cluster(policy=TEST_POLICY + "quotas: {objects_per_identity: 4}\n")
+        user = cluster.new_token()
+        operator, officer = cluster.operator(user.token), cluster.officer(user.token)
+        key = user.generate_aes()
+
+        def count_accepted(client, state):
+            replies = [client.set_state(state, fingerprint=os.urandom(16)) for _ in range(10)]
+            self.assert_refused(replies[-1], "DEVICE_MEMORY", "has no key with this fingerprint")
+            return Counter(map(outcome, replies))["OK"]
+
+        self.assertEqual(count_accepted(operator, "KEY_SUSPENDED"), 2)
+        self.assert_ok(user.rotate(key, "STAGED"))
+        self.assert_ok(user.promote(key, 2))
+        self.assert_ok(user.retire(key, 1))
+
+        self.assertEqual(count_accepted(officer, "KEY_COMPROMISED"), 5)
+        self.assert_ok(operator.set_state("KEY_SUSPENDED", key))
+
+    def test_one_officer_cannot_take_every_slot(self):
+        cluster = self.start_cluster()
+        officer = cluster.officer()
+
+        def create(client, number):
+            names = {"label": f"t{number}", "owner": f"client/c{number}"}
+            return client.call(token_create=names | {"so_pin": SO_PIN, "user_pin": USER_PIN})
+
+        for number in range(1024):
+            self.assert_ok(create(officer, number))
+
+        cluster.restart()
+        self.assert_refused(create(cluster.officer(), 1024), "DEVICE_MEMORY", "another officer")
+        self.assert_ok(create(cluster.connect("officer/ben"), 1024))
 
     def test_a_large_erasure_finishes_after_the_leader_is_lost(self):
         cluster = self.start_cluster(size=3, hsm=True)
