@@ -10,8 +10,8 @@
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
-#include "module/core/new_template.h"
 #include "module/core/message_param.h"
+#include "module/core/new_template.h"
 #include "module/core/remote.h"
 
 #include <string.h>

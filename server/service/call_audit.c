@@ -7,13 +7,13 @@
 
 #include "common/util/clock.h"
 #include "server/object/metadata.h"
+#include "server/policy/permission.h"
 #include "server/service/alert_rules.h"
 #include "server/service/call.h"
 #include "server/service/call_result.h"
 #include "server/service/call_sync.h"
 #include "server/service/caller.h"
 #include "server/service/service_private.h"
-#include "server/policy/permission.h"
 
 #include <assert.h>
 #include <string.h>

@@ -12,12 +12,12 @@
 #include "server/service/call_result.h"
 #include "server/service/call_sync.h"
 #include "server/service/caller.h"
+#include "server/service/effects.h"
 #include "server/service/hsm_keys.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
 #include "server/service/service_private.h"
 #include "server/util/fair_share.h"
-#include "server/service/effects.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -14,8 +14,8 @@
 #include "server/service/call_result.h"
 #include "server/service/progress.h"
 #include "server/service/service_private.h"
-#include "server/util/log_limiter.h"
 #include "server/util/fair_share.h"
+#include "server/util/log_limiter.h"
 
 #include <string.h>
 

@@ -15,6 +15,7 @@
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "server/object/metadata.h"
+#include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
 #include "server/service/call.h"
 #include "server/service/call_memory.h"
@@ -24,7 +25,6 @@
 #include "server/service/service_private.h"
 #include "server/service/template.h"
 #include "server/store/store_destruction.h"
-#include "server/policy/key_class.h"
 
 #include <string.h>
 

@@ -12,8 +12,8 @@
 #define KM_STORE_STORE_H
 
 #include "common/util/error.h"
-#include "server/store/log.pb-c.h"
 #include "common/util/identity.h"
+#include "server/store/log.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>

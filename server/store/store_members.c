@@ -7,8 +7,8 @@
  */
 #include "server/store/store_members.h"
 
-#include "server/store/store_bytes.h"
 #include "common/wire/wire.pb-c.h"
+#include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
 
 #include <stdlib.h>

@@ -17,9 +17,9 @@
 #include "server/service/ops/hsm.h"
 #include "server/store/store_alerts.h"
 
+#include <inttypes.h>
 #include <raft.h>
 #include <string.h>
-#include <inttypes.h>
 
 #define MEMBERS_MAX 32
 #define SERVER_NAME_SIZE (KM_NAME_MAX + 32)

@@ -5,13 +5,13 @@
  * first holder of the invitation who asks. The nonce is always new, so inviting again opens no
  * earlier invitation, and no reply contains the master key. Runs on a thread that may block.
  */
+#include "common/util/duration.h"
 #include "common/util/sanitize.h"
 #include "server/auth/enrollment.h"
 #include "server/backend/keyring.h"
 #include "server/service/operations.h"
 #include "server/service/ops/admin.h"
 #include "server/store/store_identity.h"
-#include "common/util/duration.h"
 
 #include <openssl/rand.h>
 #include <openssl/sha.h>

@@ -2,9 +2,9 @@
  *
  * C_DeriveKey (PKCS#11 v3.2 5.18.6). Runs on a thread that may block.
  */
-#include "server/service/operations.h"
-#include "server/policy/separation.h"
 #include "server/policy/lineage.h"
+#include "server/policy/separation.h"
+#include "server/service/operations.h"
 
 static enum km_flow parse_derive(struct km_call *call)
 {

@@ -4,15 +4,15 @@
  * that they select. If the class of those has a waiting period, they are only disabled, and
  * server/jobs/destruction.c erases them later. Runs on a thread that may block.
  */
+#include "common/util/duration.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
 #include "server/service/operations.h"
 #include "server/store/store_destruction.h"
-#include "common/util/duration.h"
 
-#include <string.h>
 #include <inttypes.h>
+#include <string.h>
 
 /* What `prepare` passes to `execute`. */
 struct plan {

@@ -3,9 +3,9 @@
  * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9). Encapsulation runs on the
  * compute or HSM pool, decapsulation on a thread that may block.
  */
+#include "server/policy/separation.h"
 #include "server/service/hsm_keys.h"
 #include "server/service/operations.h"
-#include "server/policy/separation.h"
 
 static enum km_flow parse_encapsulate(struct km_call *call)
 {

@@ -3,13 +3,13 @@
  * Creating, copying, changing, reading and finding objects (PKCS#11 v3.2 5.7). Runs on a thread
  * that may block.
  */
+#include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/service/local_use.h"
 #include "server/service/operations.h"
 #include "server/service/search.h"
-#include "common/pkcs11/attr.h"
 
 /* Makes the record for the call's draft: with a new secret, the source object's secret, or none. */
 static enum km_flow make_record(struct km_call *call, Kml__Object *ret)

@@ -9,9 +9,9 @@
 #include "server/service/operations.h"
 #include "server/store/store_policy.h"
 
+#include <inttypes.h>
 #include <openssl/sha.h>
 #include <string.h>
-#include <inttypes.h>
 
 /* Whole weeks, so that the hour of the week stays the same: about 10,000 years. */
 #define BEYOND_END_DATES_MS (UINT64_C(520000) * KM_HOURS_PER_WEEK * 3600 * 1000)

@@ -6,8 +6,8 @@
 #define KM_SERVICE_OPS_TOKEN_H
 
 #include "server/service/flow.h"
-#include "server/store/log.pb-c.h"
 #include "server/service/op_table.h"
+#include "server/store/log.pb-c.h"
 
 /* Removes the padding from `label`, a field of the request, checks it, and makes it call->label.
  * Errors: CKR_ARGUMENTS_BAD. */

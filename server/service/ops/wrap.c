@@ -3,11 +3,11 @@
  * C_WrapKey, C_UnwrapKey and their authenticated forms (PKCS#11 v3.2 5.18.4 to 5.18.7). Wrapping
  * runs on the compute or HSM pool, unwrapping on a thread that may block.
  */
+#include "server/policy/separation.h"
 #include "server/service/generated_iv.h"
 #include "server/service/hsm_keys.h"
 #include "server/service/operations.h"
 #include "server/service/version_select.h"
-#include "server/policy/separation.h"
 
 static enum km_flow parse_wrap(struct km_call *call)
 {
