@@ -145,7 +145,7 @@ static unsigned exposed_primitives(const struct km_policy_request *request,
 
 /* --- what that computes --- */
 
-static uint32_t usages_of(const Kml__Metadata *key)
+static uint32_t usages_of(const Kml__Metadata *key, unsigned exposed)
 {
     /* The lineage keeps the usages that were cleared, or left out of a copy. */
     uint32_t usages = key->lineage ? key->lineage->usages : KM_USAGE_ALL;
@@ -154,16 +154,26 @@ static uint32_t usages_of(const Kml__Metadata *key)
      * default ones. To assume every purpose would make a plain data key need every action. */
     if (km_lineage_is_repeatable(key)) {
         usages |= KM_USAGE_DECRYPT;
-        if (key->key_type != CKK_AES)
+        if (key->key_type != CKK_AES || (exposed & HMAC))
             usages |= KM_USAGE_SIGN;
     }
 
     return usages;
 }
 
+/* True if the key's value can be in use with `mech`. */
+static bool can_use(const Kml__Metadata *key, const struct km_mech *mech)
+{
+    /* The caller chose the type and the mechanisms of such a key, so neither rules anything out. */
+    if (km_lineage_is_repeatable(key))
+        return true;
+
+    return (mech->key_type == KM_KEY_TYPE_ANY || km_mech_accepts_key_type(mech, key->key_type)) &&
+           km_attr_allows(km_metadata_value(key, CKA_ALLOWED_MECHANISMS), mech->type);
+}
+
 static bool computes(unsigned primitives, const struct use *use, const Kml__Metadata *key)
 {
-    const ProtobufCBinaryData *allowed = km_metadata_value(key, CKA_ALLOWED_MECHANISMS);
     bool is_protecting = km_permission_protects(use->permission);
     size_t n;
     const struct km_mech *mechs = km_mechs(&n);
@@ -176,9 +186,7 @@ static bool computes(unsigned primitives, const struct use *use, const Kml__Meta
         const struct scheme *scheme = &schemes[mech->scheme];
         unsigned sufficient = is_protecting ? scheme->protects_with : scheme->processes_with;
 
-        if ((sufficient & primitives) && (mech->flags & use->function) &&
-            (mech->key_type == KM_KEY_TYPE_ANY || km_mech_accepts_key_type(mech, key->key_type)) &&
-            (km_lineage_is_repeatable(key) || km_attr_allows(allowed, mech->type)))
+        if ((sufficient & primitives) && (mech->flags & use->function) && can_use(key, mech))
             return true;
     }
 
@@ -232,7 +240,7 @@ struct km_mech_effects km_mech_effects(const struct km_policy_request *request,
     if (exposed == 0)
         return effects;
 
-    uint32_t usages = usages_of(key->metadata);
+    uint32_t usages = usages_of(key->metadata, exposed);
     for (const struct use *use = uses; use < uses + sizeof(uses) / sizeof(uses[0]); use++)
         if (use->permission != own && (usages & use->purpose) &&
             computes(exposed, use, key->metadata))

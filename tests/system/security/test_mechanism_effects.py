@@ -113,6 +113,22 @@ class Mechanisms(GrantsTest):
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
         self.assert_refused(decrypt(), DENIED, "key-state")
 
+    def test_unwrapping_as_another_type_does_not_hide_what_a_derivation_computes(self):
+        self.start()
+        kek = self.user.generate_aes(WRAP=True, UNWRAP=True)
+        wrapped = self.assert_ok(self.user.wrap(kek, self.user.generate_aes(**READABLE))).use.data
+        parts = [{"type": ck.CK_SP800_108_ITERATION_VARIABLE, "bits": 8}]
+
+        for action, key_type, prf in [
+            ("sign", ck.CKK_HKDF, ck.CKM_SHA256_HMAC),
+            ("sign", ck.CKK_AES, ck.CKM_SHA256_HMAC),
+            ("decrypt", ck.CKK_GENERIC_SECRET, ck.CKM_AES_CMAC),
+        ]:
+            client = self.client(f"no-{action}")
+            key = made(client.unwrap(kek, wrapped, KEY_TYPE=key_type, DERIVE=True))
+            mech = mechanism("SP800_108_COUNTER_KDF", kdf=prf, parts=parts)
+            self.assert_refused(client.derive(key, mech, VALUE_LEN=32), DENIED, f"action {action}")
+
     def test_a_rate_limit_counts_what_a_mechanism_computes(self):
         self.start("rate_limits: [{id: reading, action: [decrypt], rate: 1/d}]\n")
         key = self.user.generate_aes()
