@@ -301,10 +301,25 @@ enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *templ
     return check_memory(call, km_class_inherit(previous, draft));
 }
 
+/* Some programs label only the private key, but a unique label must name both halves. */
+static enum km_flow share_label(struct km_call *call, Kml__Metadata *public_key,
+                                const Kml__Metadata *private_key)
+{
+    const ProtobufCBinaryData *own = km_metadata_value(public_key, CKA_LABEL);
+    const ProtobufCBinaryData *label = km_metadata_value(private_key, CKA_LABEL);
+
+    if (!label || (own && own->len > 0) ||
+        !km_class_requires_unique(call->document, &call->token, private_key))
+        return KM_FLOW_CONTINUE;
+
+    return check_memory(call, km_metadata_put(public_key, CKA_LABEL, label->data, label->len));
+}
+
 enum km_flow km_drafts_pair(struct km_call *call)
 {
     km_lineage_pair(call->drafts[0], call->drafts[1]);
     KM_STEP(check_memory(call, km_class_pair(call->drafts[0], call->drafts[1])));
+    KM_STEP(share_label(call, call->drafts[0], call->drafts[1]));
 
     if (km_store_feature_level(call->service->store) < KM_FEATURE_LEVEL_PAIR_TEMPLATES)
         return KM_FLOW_CONTINUE;

@@ -157,10 +157,10 @@ class Requirements(ClusterTest):
             self.refused(user.set(other, **{name: value}), "keeps its label")
         self.assert_ok(user.set(other, **second))
 
-    def test_a_public_key_without_the_id_stays_with_its_pair(self):
+    def test_a_public_key_without_a_name_stays_with_its_pair(self):
         user = self.start()
         name = {"LABEL": b"unique-1"}
-        _, key = user.generate_ec(name, ID=b"1", **name)
+        _, key = user.generate_ec(ID=b"1", **name)
 
         self.assert_ok(user.rotate(key, "STAGED"))
         self.assert_ok(user.promote(key, 2))
