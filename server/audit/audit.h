@@ -63,7 +63,8 @@ struct km_audit_object {
     ProtobufCBinaryData label;       /* CKA_LABEL; empty if unknown */
     const char *class;               /* the key class of the policy, or NULL */
     const Kmw__Template *attributes; /* as requested, or NULL; secret values are never written */
-    bool is_unresolved;              /* `id` is only what the request says */
+    bool is_session;
+    bool is_unresolved; /* `id` is only what the request says */
 };
 
 /* An argument of a request. */

@@ -31,6 +31,7 @@ static void copy_text(char *to, size_t size, const char *from)
 static void describe_key(const struct km_audit_object *key, struct km_audit_refusal *ret)
 {
     ret->has_key = true;
+    ret->is_session_key = key->is_session;
     memcpy(ret->key, key->id, sizeof(ret->key));
     COPY_TEXT(ret->key_class, key->class);
 
@@ -63,13 +64,22 @@ static void describe(const struct km_audit_event *event, struct km_audit_refusal
         describe_key(&event->objects[0], ret);
 }
 
-static bool is_denial_of_key(const struct km_audit_refusal *refusal)
+/* Each group has its own limit, so that a caller cannot displace the kinds that officers look for.
+ */
+enum group { DENIAL_OF_KEY, USE_OF_TOKEN_KEY, OTHER };
+
+static enum group group_of(const struct km_audit_refusal *refusal)
 {
-    return refusal->is_denied && refusal->has_key;
+    if (!refusal->has_key || refusal->is_session_key)
+        return OTHER;
+    if (refusal->is_denied)
+        return DENIAL_OF_KEY;
+
+    return refusal->rv == 0 ? USE_OF_TOKEN_KEY : OTHER;
 }
 
-/* Returns the kind of `event`, or NULL if it is new and its identity has `n_max` kinds or the
- * table is full. Denials of keys are limited separately, so that no others can displace them. */
+/* Returns the kind of `event`, or NULL if it is new and its identity has `n_max` kinds in the
+ * same group, or the table is full. */
 static struct km_audit_refusal_kind *find_or_add(struct km_audit_kinds *kinds,
                                                  const struct km_audit_event *event, size_t n_max,
                                                  size_t table_max)
@@ -85,7 +95,7 @@ static struct km_audit_refusal_kind *find_or_add(struct km_audit_kinds *kinds,
             continue;
         if (memcmp(&kind->refusal, &refusal, sizeof(refusal)) == 0)
             return kind;
-        n_of_identity += is_denial_of_key(&kind->refusal) == is_denial_of_key(&refusal);
+        n_of_identity += group_of(&kind->refusal) == group_of(&refusal);
     }
 
     if (n_of_identity >= n_max || kinds->n >= table_max)

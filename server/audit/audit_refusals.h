@@ -23,6 +23,7 @@ struct km_audit_refusal {
     uint8_t token[KM_AUDIT_ID_LEN];
     char token_label[33];
     bool has_key;
+    bool is_session_key;
     uint8_t key[KM_AUDIT_ID_LEN];
     uint8_t key_label[KM_AUDIT_VALUE_MAX];
     size_t key_label_len;

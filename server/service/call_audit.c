@@ -77,6 +77,7 @@ static void add_object(struct record *record, const char *role, const ProtobufCB
     if (label)
         object->label = label->value;
     object->class = metadata->key_class;
+    object->is_session = metadata->is_session;
 
     struct km_fingerprint fingerprint = km_fingerprint_of_metadata(metadata);
     object->has_fingerprint = fingerprint.len > 0;

@@ -28,7 +28,7 @@ enum km_row_flag {
     KM_ROW_INVITED = 1 << 6,       /* is open to a client's invitation */
     KM_ROW_JOINING = 1 << 7,       /* is open to a server's invitation */
     KM_ROW_RENEWS_TICKET = 1 << 8, /* ends the request's login, and replies with a new one */
-    KM_ROW_URGENT = 1 << 9, /* is a step of changes that must work while the audit disk is full */
+    KM_ROW_URGENT = 1 << 9,        /* may use the reserves of an audit log that is full */
 
     /* Is served without a lease, and so possibly to an identity that has been revoked. Only for
      * what is needed to diagnose and end an outage; SECURITY.md lists these operations. */

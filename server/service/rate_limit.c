@@ -25,7 +25,7 @@
 /* Of an operator, while only emergency commands are accepted. */
 #define EMERGENCY_REQUESTS_PER_DAY 30
 
-/* Emergency requests of an administrator who has used up the share of the audit log. */
+/* Urgent requests of an identity that has used up the share of the audit log. */
 #define REQUESTS_BEYOND_SHARE_PER_DAY 200
 
 /* No limit may keep the officers from correcting the policy. */
@@ -165,8 +165,10 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
         !km_audit_is_over_share(call->service->audit, call->identity->uri, is_plain_use))
         return KM_FLOW_CONTINUE;
 
-    /* An officer must still be able to vote, to revoke an identity and to raise the quota. */
-    if (km_call_audit_priority(call) == KM_AUDIT_EMERGENCY &&
+    /* An officer must still be able to vote, to revoke an identity and to raise the quota. An
+     * application must still be able to start. */
+    if ((km_call_audit_priority(call) == KM_AUDIT_EMERGENCY ||
+         (call->row->flags & KM_ROW_URGENT)) &&
         km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;
 

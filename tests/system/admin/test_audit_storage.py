@@ -139,6 +139,20 @@ class Shares(AuditTest):
         self.assertEqual(self.uses_of("client/other"), [1] * 121)
         self.assertEqual(sum(self.uses_of("client/app")), self.uses)
 
+    def test_an_application_beyond_its_share_logs_in_and_cannot_hide_its_key(self):
+        self.fill()
+        key = self.user.generate_aes(LABEL=b"watched")
+        decoys = [self.user.generate_aes(TOKEN=False) for _ in range(40)]
+        self.use_key(2000)
+        self.first_refusal(lambda text: self.user.call(client_register={}, program=text))
+
+        for each in [*decoys, key]:
+            self.assert_ok(self.user.encrypt(each))
+        self.user.login()
+
+        records = self.cluster.final_audit_records("use.encrypt")
+        self.assertIn("watched", {each["objects"][0].get("label") for each in records})
+
     def test_an_officer_beyond_the_share_can_only_act_in_emergencies(self):
         self.fill()
         self.use_key(2000)
