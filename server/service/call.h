@@ -128,6 +128,7 @@ struct km_call {
     bool is_token_hidden; /* `token` is set, but the document does not let the caller see it */
     const Kml__Metadata *hidden_object; /* likewise, or NULL */
     bool is_denied_by_omission;         /* alerts count a denial that the reply does not show */
+    size_t decoded_bytes;               /* see km_call_charge_decoding */
     size_t n_limits_charged; /* the document's rate limits that km_rate_limit_charge has passed */
     bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
     bool is_authenticated;

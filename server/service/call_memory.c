@@ -9,8 +9,12 @@
 #include "server/service/call_result.h"
 #include "server/service/service_private.h"
 #include "server/service/template.h"
+#include "server/util/fair_share.h"
 
+#include <malloc.h>
 #include <stdlib.h>
+
+#define LARGE_READ_BYTES (4u * 1024 * 1024)
 
 enum cleanup_kind {
     FREE_BYTES,
@@ -18,7 +22,8 @@ enum cleanup_kind {
     UNREF_METADATA,
     UNREF_OBJECT,
     UNREF_POLICY,
-    FREE_CALL
+    FREE_CALL,
+    END_LARGE_READ,
 };
 
 struct km_cleanup {
@@ -50,6 +55,9 @@ static void clean(const struct km_call *call, enum cleanup_kind kind, void *data
         km_active_policy_unref(data);
     } else if (kind == FREE_CALL) {
         km_call_free(data);
+    } else if (kind == END_LARGE_READ) {
+        malloc_trim(0); /* or the heap of each thread in turn would keep this call's memory */
+        km_fair_share_release(call->service->large_reads, data, 1);
     } else if (data) {
         km_wipe(data, len);
         free(data);
@@ -97,6 +105,31 @@ bool km_call_own_shared_metadata(struct km_call *call, struct km_shared_metadata
 bool km_call_own_object(struct km_call *call, const struct km_object *object)
 {
     return add_cleanup(call, UNREF_OBJECT, (void *)(uintptr_t)object, 0);
+}
+
+enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)
+{
+    bool was_large = call->decoded_bytes > LARGE_READ_BYTES;
+
+    call->decoded_bytes += len;
+    if (was_large || call->decoded_bytes <= LARGE_READ_BYTES)
+        return KM_FLOW_CONTINUE;
+
+    /* Copy the identity, because the cleanup runs after the reply. */
+    struct km_identity *identity = km_call_alloc(call, 1, sizeof(*identity));
+    if (!identity)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the objects");
+
+    unsigned wait_ms = call->context == KM_CONTEXT_BLOCKING ? km_call_left_ms(call) : 0;
+
+    *identity = *call->identity;
+    if (!km_fair_share_acquire_wait(call->service->large_reads, identity, 1, wait_ms))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "other requests for very large keys are in progress; try again");
+    if (!add_cleanup(call, END_LARGE_READ, identity, 0))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the objects");
+
+    return KM_FLOW_CONTINUE;
 }
 
 void km_call_clean(struct km_call *call)

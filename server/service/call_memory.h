@@ -51,4 +51,9 @@ enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *messag
 enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
                                    Kml__Object *ret_record, const Kml__Metadata **ret_metadata);
 
+/* Counts `len` bytes of stored attributes that the call is about to decode. Only the quotas limit
+ * the size of a key's versions, so an identity can have one call at a time that decodes very much.
+ * May wait on a blocking thread. Errors: BUSY; out of memory. */
+enum km_flow km_call_charge_decoding(struct km_call *call, size_t len);
+
 #endif

@@ -54,13 +54,5 @@ enum km_flow km_omission_report(struct km_call *call, const struct km_omission *
         return KM_FLOW_CONTINUE;
     }
 
-    const struct km_object *object = km_store_object(call->service->store, omission->object);
-    struct km_resolved_object resolved;
-
-    if (!object)
-        return KM_FLOW_CONTINUE;
-
-    KM_STEP(km_resolve_stored(call, object, &resolved));
-    call->hidden_object = resolved.policy_object.metadata;
-    return KM_FLOW_CONTINUE;
+    return km_resolve_hidden(call, km_store_object(call->service->store, omission->object));
 }

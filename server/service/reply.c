@@ -104,7 +104,7 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
 
     /* The handle of a transparently rotated key stands for the current version. */
     if (km_transparent_is_handle(object))
-        KM_STEP(km_resolve_with_handle(call, version->series, version->current, &current));
+        KM_STEP(km_resolve_with_handle(call, object, version->current, &current));
 
     return add_object(call, current.stored ? &current.policy_object : object, secrets);
 }

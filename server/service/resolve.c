@@ -153,19 +153,11 @@ struct km_policy_object km_policy_object_of(const struct km_call *call,
     return ret;
 }
 
-enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
-                               struct km_resolved_object *ret)
+/* The call must own `object` and `metadata`. */
+static void describe_stored(const struct km_call *call, const struct km_object *object,
+                            const Kml__Metadata *metadata, struct km_resolved_object *ret)
 {
-    *ret = (struct km_resolved_object){0};
-    if (!km_call_own_object(call, object))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
-
-    struct km_shared_metadata *shared = km_metadata_cache_get(
-        call->service->metadata_cache, object->metadata, object->metadata_len);
-    if (!shared || !km_call_own_shared_metadata(call, shared))
-        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
-
-    ret->policy_object = km_policy_object_of(call, object, km_shared_metadata(shared));
+    ret->policy_object = km_policy_object_of(call, object, metadata);
     ret->stored = object;
     ret->record = km_object_record(object);
 
@@ -173,6 +165,23 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
         !km_store_fingerprint_is_active(call->service->store, object->token, object->fingerprint))
         ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
+}
+
+enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
+                               struct km_resolved_object *ret)
+{
+    *ret = (struct km_resolved_object){0};
+    if (!km_call_own_object(call, object))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+
+    KM_STEP(km_call_charge_decoding(call, object->metadata_len));
+
+    struct km_shared_metadata *shared = km_metadata_cache_get(
+        call->service->metadata_cache, object->metadata, object->metadata_len);
+    if (!shared || !km_call_own_shared_metadata(call, shared))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+
+    describe_stored(call, object, km_shared_metadata(shared), ret);
     return KM_FLOW_CONTINUE;
 }
 
@@ -185,7 +194,8 @@ enum km_flow km_resolve_version(struct km_call *call, const uint8_t series[KM_ID
     return object ? km_resolve_stored(call, object, ret) : KM_FLOW_CONTINUE;
 }
 
-/* As km_resolve_with_handle. Takes the reference to `object`, which may be NULL. */
+/* As km_resolve_stored, but a version of a transparently rotated key gets the metadata of its
+ * handle. ret->stored is NULL if `object` is, or if that handle no longer exists. */
 static enum km_flow resolve_with_handle(struct km_call *call, const struct km_object *object,
                                         struct km_resolved_object *ret)
 {
@@ -211,11 +221,20 @@ static enum km_flow resolve_with_handle(struct km_call *call, const struct km_ob
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_resolve_with_handle(struct km_call *call, const uint8_t series[KM_ID_LEN],
+enum km_flow km_resolve_with_handle(struct km_call *call, const struct km_policy_object *handle,
                                     uint32_t number, struct km_resolved_object *ret)
 {
-    return resolve_with_handle(call, km_store_version_object(call->service->store, series, number),
-                               ret);
+    const struct km_object *object =
+        km_store_version_object(call->service->store, handle->version.series, number);
+
+    *ret = (struct km_resolved_object){0};
+    if (!object)
+        return KM_FLOW_CONTINUE;
+    if (!km_call_own_object(call, object))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+
+    describe_stored(call, object, handle->metadata, ret);
+    return KM_FLOW_CONTINUE;
 }
 
 /* Returns a reference to an object of the call's token, or NULL. `version` is as in kmw.Key. */
@@ -237,11 +256,8 @@ static const struct km_object *find_in_token(struct km_call *call, const Protobu
     return NULL;
 }
 
-/* Finds the key that a request names in a hidden token, for the audit record and the alerts. */
-static enum km_flow resolve_hidden_key(struct km_call *call)
+enum km_flow km_resolve_hidden(struct km_call *call, const struct km_object *object)
 {
-    const Kmw__Key *key = call->named[KM_KEY_MAIN].key;
-    const struct km_object *object = key ? find_in_token(call, &key->id, key->version) : NULL;
     struct km_resolved_object resolved;
 
     if (!object)
@@ -250,6 +266,14 @@ static enum km_flow resolve_hidden_key(struct km_call *call)
     KM_STEP(km_resolve_stored(call, object, &resolved));
     call->hidden_object = resolved.policy_object.metadata;
     return KM_FLOW_CONTINUE;
+}
+
+/* Finds the key that a request names in a hidden token. */
+static enum km_flow resolve_hidden_key(struct km_call *call)
+{
+    const Kmw__Key *key = call->named[KM_KEY_MAIN].key;
+
+    return km_resolve_hidden(call, key ? find_in_token(call, &key->id, key->version) : NULL);
 }
 
 static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *id,

@@ -35,7 +35,7 @@ struct km_policy_object km_policy_object_of(const struct km_call *call,
                                             const Kml__Metadata *metadata);
 
 /* Resolves an object from the store, such as a search result, and takes the reference. The caller
- * asks km_call_may before it discloses anything. Errors: out of memory. */
+ * asks km_call_may before it discloses anything. Errors: as km_call_charge_decoding. */
 enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
                                struct km_resolved_object *ret);
 
@@ -44,9 +44,13 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
 enum km_flow km_resolve_version(struct km_call *call, const uint8_t series[KM_ID_LEN],
                                 uint32_t number, struct km_resolved_object *ret);
 
-/* As km_resolve_version, but a version of a transparently rotated key gets the metadata of its
- * handle. ret->stored is also NULL if that handle no longer exists. */
-enum km_flow km_resolve_with_handle(struct km_call *call, const uint8_t series[KM_ID_LEN],
+/* Makes `object` the call's hidden object, for the audit record and the alerts. Takes the
+ * reference; NULL does nothing. Errors: as km_resolve_stored. */
+enum km_flow km_resolve_hidden(struct km_call *call, const struct km_object *object);
+
+/* As km_resolve_version, for a transparently rotated key. The version borrows the metadata of
+ * `handle`, so that nothing is decoded, however many versions a request tries. */
+enum km_flow km_resolve_with_handle(struct km_call *call, const struct km_policy_object *handle,
                                     uint32_t number, struct km_resolved_object *ret);
 
 /* Resolves one key of the call's token that has this fingerprint: a public key only if there is no

@@ -199,6 +199,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
         km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
     service->uncommitted = km_fair_share_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
     service->hsm_sessions = km_fair_share_new(conf->hsm_threads, 1 /* reserve */);
+    service->large_reads = km_fair_share_new(2 /* calls */, 1 /* reserve */);
     service->recent_reads = km_recent_reads_new();
     service->progress = km_progress_new();
     service->sightings = km_sightings_new();
@@ -212,7 +213,8 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
         !service->pin_locks || !service->metadata_cache || !service->master_keys ||
         !service->uncommitted || !service->keyset_status || !service->rate_counters ||
         !service->alert_queue || !service->policy_cache || !service->recent_reads ||
-        !service->last_use_queue || !service->statistics || !service->hsm_sessions)
+        !service->last_use_queue || !service->statistics || !service->hsm_sessions ||
+        !service->large_reads)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -271,6 +273,7 @@ void km_service_free(struct km_service *service)
     km_progress_free(service->progress);
     km_policy_cache_free(service->policy_cache);
     km_pin_locks_free(service->pin_locks);
+    km_fair_share_free(service->large_reads);
     km_fair_share_free(service->hsm_sessions);
     km_fair_share_free(service->uncommitted);
     km_metadata_cache_free(service->metadata_cache);

@@ -44,6 +44,7 @@ struct km_service {
     struct km_alert_queue *alert_queue;
     struct km_statistics *statistics;
     struct km_fair_share *hsm_sessions;   /* see km_hsm_session_acquire */
+    struct km_fair_share *large_reads;    /* see km_call_charge_decoding */
     struct km_fair_share *uncommitted;    /* bytes of changes that are being replicated */
     struct km_peer_checker *peer_checker; /* NULL: the service has no certificate */
 

@@ -29,16 +29,35 @@ static void audit_version(struct km_call *call)
 
 /* --- selecting --- */
 
-/* Resolves a version of the call's key. ret->stored is NULL if it does not exist. */
+/* Resolves a version of the call's key, which must be the handle.
+ * ret->stored is NULL if it does not exist. */
 static enum km_flow resolve_number(struct km_call *call, uint32_t number,
                                    struct km_resolved_object *ret)
 {
-    const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    const struct km_policy_object *handle = &call->keys[KM_KEY_MAIN]->policy_object;
 
-    KM_STEP(km_resolve_with_handle(call, named->series, number, ret));
+    KM_STEP(km_resolve_with_handle(call, handle, number, ret));
 
     /* A rotation during the request does not change what the request has selected. */
-    ret->policy_object.version.current = named->current;
+    ret->policy_object.version.current = handle->version.current;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Replaces a version that the request names with its handle, whose attributes apply to it. */
+static enum km_flow select_handle(struct km_call *call)
+{
+    const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    struct km_resolved_object *handle = km_call_alloc(call, 1, sizeof(*handle));
+
+    if (!handle)
+        return km_call_err(call, KM_ERR_NOMEM, "selecting the key's version");
+
+    const struct km_object *object = km_store_object(call->service->store, named->series);
+    if (!object)
+        return km_call_rv(call, call->named[KM_KEY_MAIN].invalid, "the key was destroyed");
+
+    KM_STEP(km_resolve_stored(call, object, handle));
+    call->keys[KM_KEY_MAIN] = handle;
     return KM_FLOW_CONTINUE;
 }
 
@@ -104,8 +123,11 @@ static enum km_flow select_version(struct km_call *call)
     if (!km_version_is_handle(&key->version, named->id.data))
         return KM_FLOW_CONTINUE;
 
-    if (named->version > 0)
+    if (named->version > 0) {
+        KM_STEP(select_handle(call));
         return select_one(call, named->version);
+    }
+
     if (!processes)
         return select_one(call, key->version.current);
     if (km_transparent_has_short_tag(call->mech, call->param))

@@ -5,8 +5,11 @@ These tests use the default limits. test_fair_share.py tests how the limits are 
 """
 
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 
-from fixture import TEST_POLICY, USER_PIN, ClusterTest, ck, is_ok, made, mechanism, wire
+from fixture import GCM, TEST_POLICY, USER_PIN, ClusterTest, ck, is_ok, made, mechanism, wire
+from fixture import template
+from fixture.rotation import GCM_ONLY
 
 LARGE_VALUE = bytes(64 * 1024)
 
@@ -29,10 +32,34 @@ class Exhaustion(ClusterTest):
         self.attacker = self.cluster.connect("client/other", self.user.token)
 
     @contextlib.contextmanager
-    def assert_memory_is_bounded(self):
+    def assert_memory_is_bounded(self, limit_mib=MEMORY_GROWTH_MAX_MIB):
         before = self.user.server.peak_memory_mib()
         yield
-        self.assertLess(self.user.server.peak_memory_mib() - before, MEMORY_GROWTH_MAX_MIB)
+        self.assertLess(self.user.server.peak_memory_mib() - before, limit_mib)
+
+    def test_decrypting_does_not_decode_every_version(self):
+        key = self.user.generate_aes(LABEL=LARGE_VALUE, ID=LARGE_VALUE, **GCM_ONLY)
+        data = self.assert_ok(self.user.encrypt(key, GCM)).use.data
+        for _ in range(99):
+            self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
+
+        use = {"operation": "DECRYPT", "key": {"id": key.id}, "mechanism": GCM, "data": data}
+        member = self.user.request(use=use).SerializeToString()
+        with self.assert_memory_is_bounded():
+            self.assert_ok(self.user.call(batch={"messages": [member] * 8}))
+        self.assert_ok(self.user.call(use=use))
+
+    def test_an_identity_decodes_one_very_large_key_at_a_time(self):
+        large = dict.fromkeys(["WRAP_TEMPLATE", "UNWRAP_TEMPLATE"], template(LABEL=bytes(60000)))
+        key = self.user.generate_aes(LABEL=LARGE_VALUE, DESTROYABLE=False, **large, **GCM_ONLY)
+        for _ in range(200):
+            self.assert_ok(self.user.rotate(key, "VERSIONED"))
+
+        # Each of these requests takes about 80 MiB.
+        clients = [self.user.clone() for _ in range(24)]
+        with self.assert_memory_is_bounded(1000), ThreadPoolExecutor(len(clients)) as pool:
+            for reply in pool.map(lambda client: client.destroy_key(key), clients):
+                self.assert_refused(reply, "ACTION_PROHIBITED", "CKA_DESTROYABLE")
 
     def test_repeating_a_field_does_not_take_quadratic_memory(self):
         # A protobuf decoder merges the occurrences of a message field, copying all earlier ones.
