@@ -84,6 +84,8 @@ static bool does_revoke(const Kml__Command *command)
         return command->object_create->revocation != NULL;
     case KML__COMMAND__BODY_OBJECT_REPLACE:
         return !command->object_replace->skips_lease_wait;
+    case KML__COMMAND__BODY_KEY_STATE:
+        return !command->key_state->skips_lease_wait;
     case KML__COMMAND__BODY_POLICY_CHANGE:
         return !KM_MUTANT(KM_MUTANT_NO_POLICY_WAIT);
     case KML__COMMAND__BODY_IDENTITY_REVOKE:
@@ -92,7 +94,6 @@ static bool does_revoke(const Kml__Command *command)
     case KML__COMMAND__BODY_DESTRUCTION_CANCEL:
     case KML__COMMAND__BODY_IDENTITY_ENROLL:
     case KML__COMMAND__BODY_IDENTITY_INVITE:
-    case KML__COMMAND__BODY_KEY_STATE:
     case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
     case KML__COMMAND__BODY_OBJECT_DESTROY:
     case KML__COMMAND__BODY_PIN_CHANGE:

@@ -234,6 +234,8 @@ static void describe_all_versions(struct km_subject *subject)
 
     km_subject_say(subject, "this applies to all %zu versions of the key, and to their copies",
                    km_series_count(series));
+    if (!plan->resumes_key)
+        km_subject_say(subject, "and to versions that applications or the schedule add meanwhile");
     km_subject_say_object(subject, "the newest is ", metadata, newest->stored->fingerprint);
     list_copies_of_versions(subject, series);
 

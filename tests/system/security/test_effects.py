@@ -401,6 +401,15 @@ class Objects(ApprovalTest):
         ]:
             self.assertIn("'card-1'", "\n".join(self.show(self.pending(reply))["description"]))
 
+    def test_a_version_that_is_named_by_number_has_the_restrictions_of_its_key(self):
+        key = self.user.generate_aes(**GCM_ONLY)
+        self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
+        use = {"operation": "ENCRYPT", "key": {"id": key.id, "version": 2}, "mechanism": GCM}
+
+        self.assert_ok(self.user.call(use=use))
+        self.assert_ok(self.user.set(key, ENCRYPT=False))
+        self.assert_refused(self.user.call(use=use), "KEY_FUNCTION_NOT_PERMITTED")
+
     def test_the_audit_record_names_the_key_behind_a_fingerprint(self):
         fingerprint = self.fingerprint_of(self.user.generate_aes(LABEL=b"tls"))
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", fingerprint=fingerprint))
@@ -434,3 +443,20 @@ class Counting(ApprovalTest):
         self.assert_refused(user.call(use=use), "FUNCTION_FAILED", "rule few")
         officer = self.cluster.officer()
         wait_until(lambda: officer.call(alert_list={}).alert_list.alerts, "the alert is raised")
+
+
+class LostServer(ApprovalTest):
+    def test_the_other_servers_suspend_all_versions_while_its_lease_lasts(self):
+        self.start(entry("backup"), size=3)
+        self.cluster.run("cluster", "set", "--lease", "1h")
+        leader = self.cluster.leader()
+        lost = next(server for server in self.cluster.servers if server is not leader)
+        user = self.cluster.connect(token=self.user.token, server=leader).login()
+        key = user.generate_aes(**GCM_ONLY)
+        self.assert_ok(user.rotate(key, "TRANSPARENT"))
+
+        wait_until(lambda: "lease 3600000 ms" in lost.log(), "the server knows the long lease")
+        lost.kill()
+        officer = self.cluster.connect("officer/ana", user.token, server=leader)
+        officer.send(officer.request(key_state={"ids": [key.id], "state": "KEY_SUSPENDED"}))
+        wait_until(lambda: "suspended" in user.encrypt(key, GCM).reason, "the leader refuses")
