@@ -25,6 +25,7 @@
 /* The most that one command counts towards KM_UNCOMMITTED_BYTES. An identity can have one such
  * command in progress, and two identities that do still leave room for small ones. */
 #define CHARGE_MAX (KM_UNCOMMITTED_BYTES / 8 * 3)
+#define UNCHARGED_MAX 4096 /* bytes; see km_change_propose */
 
 /* The hash is keyed because a request may contain a PIN. If the reply has a new ticket, the
  * hash covers the old one: a replay with a later ticket is a different request. */
@@ -208,13 +209,6 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
-{
-    KM_STEP(km_effects_check_command(call, command));
-    KM_STEP(km_call_audit_proposal(call, command));
-    return submit(call, command, ret);
-}
-
 /* Waits until the identity's share has room for `command`. Sets `*ret_charge` only on success. */
 static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *command,
                                   size_t *ret_charge)
@@ -230,6 +224,25 @@ static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *comm
 
     *ret_charge = charge;
     return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
+{
+    size_t charge = 0;
+
+    KM_STEP(km_effects_check_command(call, command));
+
+    /* Small commands do not wait, so that a full share cannot keep a wrong PIN from being counted.
+     */
+    if (kml__command__get_packed_size(command) > UNCHARGED_MAX)
+        KM_STEP(reserve_bytes(call, command, &charge));
+
+    enum km_flow flow = km_call_audit_proposal(call, command);
+    if (flow == KM_FLOW_CONTINUE)
+        flow = submit(call, command, ret);
+
+    km_fair_share_release(call->service->uncommitted, call->identity, charge);
+    return flow;
 }
 
 enum km_flow km_change_check_number(struct km_call *call)

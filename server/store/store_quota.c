@@ -137,8 +137,13 @@ bool km_quota_allows_tombstone(const struct km_state *state, const struct km_tok
     if (!body->is_by_client && km_fingerprint_has_key(token, fingerprint))
         return true;
 
+    /* An officer can invent owners, so a suspension also counts that officer's other tokens. */
+    bool is_suspension = body->status->state == KML__KEY_STATUS__STATE__SUSPENDED;
+    bool counts_officer = is_suspension && token->token.officer[0] != '\0';
+
     while ((other = km_token_next(state, other)))
-        if (strcmp(other->token.owner, token->token.owner) == 0)
+        if (strcmp(other->token.owner, token->token.owner) == 0 ||
+            (counts_officer && strcmp(other->token.officer, token->token.officer) == 0))
             n += other->n_tombstones;
 
     if (body->is_by_client)
@@ -149,12 +154,12 @@ bool km_quota_allows_tombstone(const struct km_state *state, const struct km_tok
     /* Fingerprints can be invented. Suspensions need no votes, so they must leave room for the
      * owner, who in turn must leave room for an officer's revocations. */
     uint64_t limit = 2 * (uint64_t)quota->objects_per_identity;
-    if (body->status->state == KML__KEY_STATUS__STATE__SUSPENDED)
+    if (is_suspension)
         limit = quota->objects_per_identity / 2;
     if (n >= limit)
         return km_refuse(ret, CKR_DEVICE_MEMORY,
-                         "the token has no key with this fingerprint, and its owner has %" PRIu64
-                         " disabled ones; raise objects_per_identity in the policy's quotas",
+                         "the token has no key with this fingerprint, and %" PRIu64
+                         " are disabled already; raise objects_per_identity in the policy's quotas",
                          n);
     return true;
 }

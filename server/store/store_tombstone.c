@@ -13,6 +13,7 @@
  */
 #include "server/store/store_state.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -114,8 +115,11 @@ void km_tombstone_free_all(struct km_token_state *token)
 
 static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return strcmp(KM_TREE_OF(a, struct km_token_state, by_id)->token.label,
-                  KM_TREE_OF(b, struct km_token_state, by_id)->token.label);
+    const struct km_token_state *left = KM_TREE_OF(a, struct km_token_state, by_id);
+    const struct km_token_state *right = KM_TREE_OF(b, struct km_token_state, by_id);
+
+    assert(left && right);
+    return strcmp(left->token.label, right->token.label);
 }
 
 static struct km_token_state *find_holder(const struct km_state *state, const char *label)

@@ -513,6 +513,8 @@ static enum km_flow store_notice(struct km_call *call)
     Kml__ServerNotice body = KML__SERVER_NOTICE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
+    if (call->in->cluster_remove->notice.len > KM_NOTICE_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a removal notice must not exceed 16 KiB");
     KM_STEP(verify_notice(call));
 
     body.id = call->in->cluster_remove->id;

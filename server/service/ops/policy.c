@@ -220,6 +220,12 @@ static enum km_flow prepare_apply(struct km_call *call)
     if (in->is_trial && in->text.len == 0)
         return KM_FLOW_CONTINUE;
 
+    /* A policy's tests can take seconds, so ask the rules first. */
+    struct km_policy_request request = {.action = call->action};
+    struct km_decision decision = km_call_decide(call, &request);
+    if (decision.rv != CKR_OK)
+        return km_call_deny(call, &decision);
+
     enum km_err err =
         km_document_parse((const char *)in->text.data, in->text.len, &document, &error);
     if (!err)

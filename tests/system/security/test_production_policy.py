@@ -158,6 +158,9 @@ class Web(ProductionTest):
             self.assert_ok(self.vote("officer/ana", self.pending(self.ana.call(**request))))
             self.pending(self.ana.call(**request))
 
+    def test_the_policy_of_an_unlisted_officer_is_not_even_checked(self):
+        self.denied(self.cluster.connect("officer/zed").call(policy_apply={"text": b"invalid"}))
+
     def test_one_operator_cannot_make_the_backups_unusable(self):
         self.pending(self.cluster.operator().call(hsm_retire={"step": "COMMIT", "current": 2}))
 

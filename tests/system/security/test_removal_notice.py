@@ -34,6 +34,7 @@ class RemovalNotice(ClusterTest):
         def store(packed):
             return operator.call(cluster_remove={"id": gone.id, "notice": packed})
 
+        self.assert_refused(store(bytes(20000)), "ARGUMENTS_BAD", "16 KiB")
         for packed in [
             notice(member.name, member.tls_keys),
             notice(member.name, gone.tls_keys),

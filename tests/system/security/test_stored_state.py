@@ -79,6 +79,21 @@ class StoredState(ClusterTest):
         self.assertEqual(count_accepted(officer, "KEY_COMPROMISED"), 5)
         self.assert_ok(operator.set_state("KEY_SUSPENDED", key))
 
+    def test_invented_owners_do_not_multiply_the_quota_of_tombstones(self):
+        cluster = self.start_cluster(policy=TEST_POLICY + "quotas: {objects_per_identity: 2}\n")
+        officer = cluster.officer()
+
+        for name in "first", "second":
+            names = {"label": name, "owner": f"client/{name}"}
+            pins = {"so_pin": SO_PIN, "user_pin": USER_PIN}
+            self.assert_ok(officer.call(token_create=names | pins))
+
+        outcomes = [
+            outcome(cluster.officer(token).set_state("KEY_SUSPENDED", fingerprint=bytes(16)))
+            for token in officer.list_tokens().tokens
+        ]
+        self.assertEqual(outcomes, ["OK", "DEVICE_MEMORY"])
+
     def test_one_officer_cannot_take_every_slot(self):
         cluster = self.start_cluster()
         officer = cluster.officer()
