@@ -116,12 +116,14 @@ unsigned km_job_advance_time(void *arg)
     tick_if_idle(state);
     expire_session_halves(state);
 
+    bool is_recounting = km_store_continue_recount(env->store);
+
     /* Each tick does a bounded part of the work, and other commands are applied in between. */
     if (km_replica_is_leader(env->replica) && km_store_has_deferred_work(env->store) &&
         propose_tick(env, 0))
         return 0;
 
-    return PERIOD_MS;
+    return is_recounting ? 1 /* ms */ : PERIOD_MS;
 }
 
 unsigned km_job_record_sightings(void *arg)

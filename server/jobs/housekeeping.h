@@ -32,7 +32,7 @@ unsigned km_job_probe_backend(void *housekeeping);
 
 /* On the leader, advances the cluster's time while the log is idle, so that client sessions and
  * copies of session keys expire. Also proposes the ticks that continue the store's deferred work.
- */
+ * On every server, continues the count of the keys that the last backup lacks. */
 unsigned km_job_advance_time(void *housekeeping);
 
 /* Records newly seen certificates for `keymoot identity list`. */

@@ -193,6 +193,10 @@ void km_store_end_history(struct km_store *store, bool is_recovery);
 /* Makes `backup` (copied) the last backup of a state that was just restored from it. */
 void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup);
 
+/* After the backup of a large state, km_store_keys_since_backup is too high until the keys are
+ * counted again. Does a bounded part of that, or returns false if nothing remains. Any thread. */
+bool km_store_continue_recount(struct km_store *store);
+
 /* Returns how many private and secret keys are newer than the last backup, with that backup's index
  * and UTC time; both are 0 if there is none. Any thread. */
 uint64_t km_store_keys_since_backup(struct km_store *store, uint64_t *ret_index,

@@ -6,7 +6,11 @@
  */
 #include "server/store/store_state.h"
 
-bool km_record_needs_backup(const struct km_state *state, const struct km_record *record)
+#include <string.h>
+
+#define RECOUNT_STEPS 2048
+
+static bool needs_backup(const struct km_state *state, const struct km_record *record)
 {
     const Kml__BackupRecord *last = state->cluster->last_backup;
     bool is_key = record->object.class == CKO_PRIVATE_KEY || record->object.class == CKO_SECRET_KEY;
@@ -17,18 +21,68 @@ bool km_record_needs_backup(const struct km_state *state, const struct km_record
     return !last || record->created_index > last->index;
 }
 
-static void count_record(void *arg, struct km_tree_node *node)
+void km_backup_count(struct km_state *state, const struct km_record *record, int delta)
 {
-    struct km_state *state = arg;
+    struct km_recount *recount = &state->recount;
 
-    state->keys_since_backup +=
-        km_record_needs_backup(state, KM_TREE_OF(node, struct km_record, by_id));
+    if (!needs_backup(state, record))
+        return;
+
+    state->keys_since_backup += (uint64_t)delta;
+    if (recount->is_running && memcmp(record->object.id, recount->next, KM_ID_LEN) < 0)
+        recount->n += (uint64_t)delta;
+}
+
+static void continue_recount(struct km_state *state)
+{
+    struct km_recount *recount = &state->recount;
+    struct km_record probe = {.object = {.version = 0}};
+
+    memcpy(probe.object.id, recount->next, KM_ID_LEN);
+    struct km_tree_node *node =
+        km_tree_above(state->objects, &probe.by_id, true /* is_inclusive */, km_record_cmp_id);
+
+    for (size_t i = 0; node && i < RECOUNT_STEPS; i++) {
+        recount->n += needs_backup(state, KM_TREE_OF(node, struct km_record, by_id));
+        node = km_tree_above(state->objects, node, false /* is_inclusive */, km_record_cmp_id);
+    }
+
+    const struct km_record *next = KM_TREE_OF(node, struct km_record, by_id);
+
+    recount->is_running = next != NULL;
+    if (next)
+        memcpy(recount->next, next->object.id, KM_ID_LEN);
+    else
+        state->keys_since_backup = recount->n;
+}
+
+static void begin_recount(struct km_state *state)
+{
+    state->recount = (struct km_recount){0};
+    continue_recount(state);
 }
 
 void km_backup_recount(struct km_state *state)
 {
-    state->keys_since_backup = 0;
-    km_tree_each(state->objects, count_record, state);
+    begin_recount(state);
+    while (state->recount.is_running)
+        continue_recount(state);
+}
+
+bool km_store_continue_recount(struct km_store *store)
+{
+    /* Look first, because a waiting writer would hold up all readers. */
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_running = store->state->recount.is_running;
+    pthread_rwlock_unlock(&store->lock);
+    if (!is_running)
+        return false;
+
+    pthread_rwlock_wrlock(&store->lock);
+    if (store->state->recount.is_running)
+        continue_recount(store->state);
+    pthread_rwlock_unlock(&store->lock);
+    return true;
 }
 
 static void put_backup(struct km_state *state, Kml__BackupRecord backup)
@@ -38,7 +92,7 @@ static void put_backup(struct km_state *state, Kml__BackupRecord backup)
     cluster.last_backup = &backup;
     km_cluster_put(state, &cluster);
     if (state->keys_since_backup > 0)
-        km_backup_recount(state);
+        begin_recount(state);
     km_series_note_backup(state);
 }
 

@@ -55,7 +55,7 @@ void km_usage_add(struct km_state *state, const struct km_record *record)
     usage->objects++;
     usage->bytes += charge.bytes;
     state->object_bytes += charge.bytes;
-    state->keys_since_backup += km_record_needs_backup(state, record);
+    km_backup_count(state, record, 1);
 }
 
 void km_usage_remove(struct km_state *state, const struct km_record *record)
@@ -67,7 +67,7 @@ void km_usage_remove(struct km_state *state, const struct km_record *record)
     usage->objects--;
     usage->bytes -= charge.bytes;
     state->object_bytes -= charge.bytes;
-    state->keys_since_backup -= km_record_needs_backup(state, record);
+    km_backup_count(state, record, -1);
 
     if (usage->objects == 0) {
         km_tree_remove(&state->usage, &usage->node, cmp_usage);

@@ -146,6 +146,13 @@ struct km_table_state {
     uint64_t version; /* see km_store_table_version; not replicated */
 };
 
+/* See km_store_continue_recount. */
+struct km_recount {
+    bool is_running;
+    uint8_t next[KM_ID_LEN];
+    uint64_t n; /* among the objects before `next` */
+};
+
 /* The whole state. km_store_restore replaces it. */
 struct km_state {
     uint64_t index;
@@ -167,6 +174,7 @@ struct km_state {
     struct km_tree_node *usage;   /* by identity; derived from the objects (store_quota.c) */
     uint64_t object_bytes;        /* of all identities */
     uint64_t keys_since_backup;   /* derived from the objects (store_backup.c) */
+    struct km_recount recount;
     const Kml__Command *command;  /* the one being applied, else NULL */
     struct km_tree_node *removed; /* queue for km_store_take_removed */
     bool tracks_removed;
@@ -484,8 +492,9 @@ int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
 
 /* --- store_backup.c --- */
 
-/* True for a private or secret key that was created after the last backup. */
-bool km_record_needs_backup(const struct km_state *state, const struct km_record *record);
+/* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that the last backup lacks.
+ */
+void km_backup_count(struct km_state *state, const struct km_record *record, int delta);
 
 /* Recomputes state->keys_since_backup. Visits every object. */
 void km_backup_recount(struct km_state *state);

@@ -273,6 +273,43 @@ static void a_backup_activates_versions_in_steps(void **state)
         assert_int_equal(km_store_version_of(f->store, id_of(n)).current, 2);
 }
 
+static void put_key(struct fixture *f, uint64_t id)
+{
+    const struct test_object key = {
+        .id = id, .token = TOKEN, .instance = 1, .version = 1, .class = CKO_SECRET_KEY};
+
+    OK(object_create(f, &key, 1, nobody));
+}
+
+static void the_keys_that_a_backup_lacks_are_counted_in_steps(void **state)
+{
+    struct fixture *f = *state;
+    Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    uint64_t unused;
+
+    put_key(f, SECRETS + 1);
+    body.index = f->index;
+    put_key(f, SECRETS + 2);
+
+    command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
+    command.backup_record = &body;
+    OK(apply(f, &command, nobody));
+
+    /* These ids are on both sides of the count's position. */
+    for (unsigned id = 1; id <= SECRETS; id += SECRETS / 10) {
+        OK(object_destroy(f, TOKEN, id));
+        put_key(f, id);
+    }
+
+    OK(object_destroy(f, TOKEN, 1));
+    while (km_store_continue_recount(f->store))
+        continue;
+
+    assert_int_equal(km_store_keys_since_backup(f->store, &unused, &unused), 10);
+    assert_in_range(steps_max, 1, SECRETS / 2);
+}
+
 static void a_clock_jump_visits_no_destructions_and_few_sessions(void **state)
 {
     struct fixture *f = *state;
@@ -379,6 +416,7 @@ int main(void)
         TEST(tombstones_pass_to_the_next_token_without_being_visited),
         TEST(a_new_token_visits_no_series_or_tombstones_of_others),
         TEST(a_backup_activates_versions_in_steps),
+        TEST(the_keys_that_a_backup_lacks_are_counted_in_steps),
         TEST(a_clock_jump_visits_no_destructions_and_few_sessions),
         TEST(checking_the_key_sets_visits_no_objects),
         TEST(a_reader_of_a_long_table_releases_the_lock),
