@@ -218,6 +218,16 @@ static enum km_flow prepare_state(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+enum km_flow km_key_state_propose(struct km_call *call, Kml__Command command,
+                                  const Kml__Result **ret)
+{
+    Kml__KeyState body = *command.key_state;
+
+    body.skips_lease_wait = true;
+    command.key_state = &body;
+    return km_change_propose(call, &command, ret);
+}
+
 /* Sets body->ids, stored in `id_bytes`, to the next copies that lack body->status. Applying the
  * command copies and hashes each of them on the event loop thread, so their size is bounded as well
  * as their number. */
@@ -273,7 +283,7 @@ enum km_flow km_key_state_change_copies(struct km_call *call, Kml__Command comma
             return KM_FLOW_CONTINUE;
 
         /* The application may destroy a copy meanwhile. That must not stop a revocation. */
-        KM_STEP(km_change_propose(call, &command, &result));
+        KM_STEP(km_key_state_propose(call, command, &result));
         if (result->rv != CKR_OK && result->rv != CKR_OBJECT_HANDLE_INVALID)
             return km_call_rv(call, result->rv, result->reason);
         if (km_now_ms() >= call->deadline_ms)
@@ -420,7 +430,7 @@ static enum km_flow execute_state(struct km_call *call)
     KM_STEP(km_change_check_number(call));
 
     /* The named keys go first. New copies then inherit their state, so the rest is finite. */
-    KM_STEP(km_change_propose(call, &command, &result));
+    KM_STEP(km_key_state_propose(call, command, &result));
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 

@@ -28,6 +28,12 @@ Kml__KeyStatus km_key_state_wanted(const struct km_call *call);
  */
 void km_key_state_each(const struct km_call *call, km_key_state_fn *visit, void *arg);
 
+/* Like km_change_propose, for a part of a state change. It does not wait for the lease of a lost
+ * server, because the other servers would use the remaining keys meanwhile. The request must end
+ * with km_change_commit, which waits. */
+enum km_flow km_key_state_propose(struct km_call *call, Kml__Command command,
+                                  const Kml__Result **ret);
+
 /* Applies the state in `command` to every object with this fingerprint: copies, and both halves of
  * a pair (SP 800-57 part 1, 7.3). Errors: those of km_change_propose; UNDECIDED at the deadline. */
 enum km_flow km_key_state_change_copies(struct km_call *call, Kml__Command command,

@@ -292,11 +292,7 @@ static enum km_flow propose(struct km_call *call, Kml__Command *command)
 {
     const Kml__Result *result = NULL;
 
-    /* Only the request's last command waits for the lease of a lost server. Otherwise the other
-     * servers would use the remaining versions until that expires. */
-    command->key_state->skips_lease_wait = true;
-    KM_STEP(km_change_propose(call, command, &result));
-    command->key_state->skips_lease_wait = false;
+    KM_STEP(km_key_state_propose(call, *command, &result));
 
     /* The application has retired or destroyed a version meanwhile. The client tries again. */
     if (result->rv == CKR_ACTION_PROHIBITED || result->rv == CKR_OBJECT_HANDLE_INVALID)

@@ -446,7 +446,7 @@ class Counting(ApprovalTest):
 
 
 class LostServer(ApprovalTest):
-    def test_the_other_servers_suspend_all_versions_while_its_lease_lasts(self):
+    def test_the_other_servers_disable_versions_and_copies_while_its_lease_lasts(self):
         self.start(entry("backup"), size=3)
         self.cluster.run("cluster", "set", "--lease", "1h")
         leader = self.cluster.leader()
@@ -455,8 +455,18 @@ class LostServer(ApprovalTest):
         key = user.generate_aes(**GCM_ONLY)
         self.assert_ok(user.rotate(key, "TRANSPARENT"))
 
+        original = user.generate_aes()
+        copy = made(user.copy(original))
+        data = self.assert_ok(user.encrypt(copy, GCM)).use.data
+        officer = self.cluster.connect("officer/ana", user.token, server=leader)
+        other = self.cluster.connect("officer/ben", user.token, server=leader)
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", original, may_process=True))
+        self.assert_ok(user.use("DECRYPT", copy, GCM, data))
+
         wait_until(lambda: "lease 3600000 ms" in lost.log(), "the server knows the long lease")
         lost.kill()
-        officer = self.cluster.connect("officer/ana", user.token, server=leader)
         officer.send(officer.request(key_state={"ids": [key.id], "state": "KEY_SUSPENDED"}))
         wait_until(lambda: "suspended" in user.encrypt(key, GCM).reason, "the leader refuses")
+
+        other.send(other.request(key_state={"ids": [original.id], "state": "KEY_COMPROMISED"}))
+        wait_until(lambda: "revoked" in user.use("DECRYPT", copy, GCM, data).reason, "so is a copy")
