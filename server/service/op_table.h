@@ -56,6 +56,8 @@ struct km_op {
     /* Drafts the objects to be created or changed. The keys are resolved, but nothing is authorized
      * yet. */
     enum km_flow (*prepare)(struct km_call *call);
+    /* Refuses an authorized call that is invalid, before anybody is asked to approve it. */
+    enum km_flow (*check)(struct km_call *call);
     /* Tells approvers what the authorized call would do, if one of its effects needs votes; see
      * approval_subject.h. NULL: km_subject_describe_arguments. */
     void (*describe)(struct km_subject *subject);

@@ -9,6 +9,7 @@
  *   synchronize   this server has a lease and is as up to date as the request requires
  *   resolve       token, login and keys are looked up and verified; new objects are drafted
  *   authorize     the operation lists its effects, and km_policy_decide decides on them
+ *   check         validation that only an authorized caller may cause
  *   limit         the policy's rate limits
  *   approve       if the policy demands an approval, one is used or requested
  *   execute       the operation's handler
@@ -375,6 +376,8 @@ static enum km_flow run_stages(struct km_call *call)
     KM_STEP(km_alerts_check_block(call));
     KM_STEP(resolve(call));
     KM_STEP(authorize(call));
+    if (call->row->functions->check)
+        KM_STEP(call->row->functions->check(call));
     KM_STEP(km_rate_limit_charge(call));
     KM_STEP(km_approval_require(call));
 

@@ -210,8 +210,8 @@ static enum km_err check_document(const struct km_call *call, const struct km_do
     return err ? err : check_caller(call, document, error);
 }
 
-/* This runs before authorization, so that nobody is asked to approve an invalid policy. */
-static enum km_flow prepare_apply(struct km_call *call)
+/* A policy's tests can take seconds, so they run only for an authorized caller. */
+static enum km_flow check_apply(struct km_call *call)
 {
     const Kmw__PolicyApply *in = call->in->policy_apply;
     struct km_document *document = NULL;
@@ -219,12 +219,6 @@ static enum km_flow prepare_apply(struct km_call *call)
 
     if (in->is_trial && in->text.len == 0)
         return KM_FLOW_CONTINUE;
-
-    /* A policy's tests can take seconds, so ask the rules first. */
-    struct km_policy_request request = {.action = call->action};
-    struct km_decision decision = km_call_decide(call, &request);
-    if (decision.rv != CKR_OK)
-        return km_call_deny(call, &decision);
 
     enum km_err err =
         km_document_parse((const char *)in->text.data, in->text.len, &document, &error);
@@ -293,5 +287,5 @@ static enum km_flow execute_apply(struct km_call *call)
     return km_change_commit(call, &command);
 }
 
-KM_DEFINE_OP(km_op_policy_apply, effects_of_apply, .parse = parse_apply, .prepare = prepare_apply,
+KM_DEFINE_OP(km_op_policy_apply, effects_of_apply, .parse = parse_apply, .check = check_apply,
              .describe = describe_apply, .execute = execute_apply);

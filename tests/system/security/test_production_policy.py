@@ -161,6 +161,13 @@ class Web(ProductionTest):
     def test_the_policy_of_an_unlisted_officer_is_not_even_checked(self):
         self.denied(self.cluster.connect("officer/zed").call(policy_apply={"text": b"invalid"}))
 
+        record = self.cluster.final_audit_records("policy.apply")[-1]
+        self.assertEqual((record["denied"], record.get("actions")), (1, "policy"))
+
+    def test_an_invalid_policy_is_not_put_to_a_vote(self):
+        reply = self.ana.call(policy_apply={"text": b"invalid"})
+        self.assert_refused(reply, "ARGUMENTS_BAD", "policy not applied")
+
     def test_one_operator_cannot_make_the_backups_unusable(self):
         self.pending(self.cluster.operator().call(hsm_retire={"step": "COMMIT", "current": 2}))
 
