@@ -407,8 +407,10 @@ static enum km_flow execute_state(struct km_call *call)
     const Kml__Result *result = NULL;
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
-    if (call->action == KM_ACTION_KEY_RESUME && !plan->resumes_key)
+    if (call->action == KM_ACTION_KEY_RESUME && !plan->resumes_key) {
+        KM_STEP(km_change_await_revocations(call)); /* an earlier one may have been interrupted */
         return reply_state(call, &(Kml__Result){.ids = call->listed_ids, .n_ids = call->n_listed});
+    }
 
     if (plan->series)
         return km_key_state_execute_versions(call);

@@ -470,3 +470,25 @@ class LostServer(ApprovalTest):
 
         other.send(other.request(key_state={"ids": [original.id], "state": "KEY_COMPROMISED"}))
         wait_until(lambda: "revoked" in user.use("DECRYPT", copy, GCM, data).reason, "so is a copy")
+
+    def test_a_repeated_resumption_waits_for_its_lease(self):
+        self.start(entry("backup"), size=3)
+        self.cluster.run("cluster", "set", "--lease", "1h")
+        leader = self.cluster.leader()
+        lost = next(server for server in self.cluster.servers if server is not leader)
+        user = self.cluster.connect(token=self.user.token, server=leader).login()
+        key = user.generate_aes()
+        officer = self.cluster.connect("officer/ana", user.token, server=leader)
+        other = self.cluster.connect("officer/ben", user.token, server=leader)
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", key))
+
+        wait_until(lambda: "lease 3600000 ms" in lost.log(), "the server knows the long lease")
+        resumption = {"ids": [key.id], "state": "KEY_ACTIVE"}
+        with lost.paused():
+            officer.send(officer.request(key_state=resumption))
+            wait_until(lambda: is_ok(user.encrypt(key)), "the leader has resumed the key")
+
+            reply = other.call_once(key_state=resumption, timeout_ms=1000)
+            self.assertNotEqual(reply.verdict, wire.Reply.ANSWER)
+
+        self.assert_ok(other.call(key_state=resumption))
