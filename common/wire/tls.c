@@ -289,6 +289,11 @@ static enum km_err decode_pem(const struct km_pem_file *file, STACK_OF(X509) * r
     if (sk_X509_num(ret) <= 0)
         return km_fail(error, KM_ERR_TLS, "%s: contains no certificate", file->path);
 
+    /* OpenSSL decodes extensions on first use. Do that before threads share the certificates.
+     * Verification reports invalid extensions. */
+    for (int i = 0; i < sk_X509_num(ret); i++)
+        (void)X509_check_purpose(sk_X509_value(ret, i), -1, 0);
+
     ERR_clear_error();
     return KM_OK;
 }
