@@ -45,7 +45,8 @@ struct km_audit_verifier {
     uint64_t unexplained; /* the records up to this one are absent, without an "audit.drop" yet */
 };
 
-/* See audit_share.c. The buckets are in km_audit_refusals.budgets. */
+/* The recent records, by which audit_share.c estimates how well a new one compresses, and the last
+ * identity that neared the end of its share. The buckets are in km_audit_refusals.budgets. */
 struct km_audit_shares {
     uint64_t recent[KM_AUDIT_RECENT_RECORDS]; /* hashes of records */
     size_t recent_bytes;                      /* of the records since `recent` was cleared */
