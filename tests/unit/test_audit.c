@@ -365,6 +365,40 @@ static void counted_refusals_keep_identity_token_key_and_rule(void **state)
     assert_contains(contents.match, "\"label\":\"web-tls\",\"class\":\"tls\"");
 }
 
+static void summaries_keep_their_counts_while_the_queue_is_full(void **state)
+{
+    (void)state;
+    enum { QUEUE_MAX = 4096 * KIB, RECORD_SIZE = KIB };
+    struct km_audit_event event = signature();
+    uint32_t len = RECORD_SIZE - sizeof(len);
+    char json[KM_AUDIT_BODY_MAX];
+    uint8_t *full = malloc(QUEUE_MAX);
+
+    assert_non_null(full);
+    memset(full, ' ', QUEUE_MAX);
+    size_t json_len = km_audit_event_json(1, &event, 0, json);
+    assert_in_range(json_len, 1, len);
+    for (size_t at = 0; at < QUEUE_MAX; at += RECORD_SIZE) {
+        memcpy(full + at, &len, sizeof(len));
+        memcpy(full + at + sizeof(len), json, json_len);
+    }
+
+    /* The idle writer finds a full queue and a summary that is due at the same moment. */
+    open_log();
+    pthread_mutex_lock(&audit->lock);
+    free(audit->queue.data);
+    audit->queue = (struct km_audit_buffer){
+        .data = full, .len = QUEUE_MAX, .cap = QUEUE_MAX, .n = QUEUE_MAX / RECORD_SIZE};
+    audit->queued += audit->queue.n;
+    for (int i = 0; i < 77; i++)
+        km_audit_refusals_note(&audit->refusals, &event, false /* may_record */);
+    audit->refusals.minute.summary_ms = km_now_ms() - (int64_t)KM_DAY_MS;
+    pthread_mutex_unlock(&audit->lock);
+
+    close_log();
+    assert_int_equal(read_dir(dir, "\"count\":77").n_matches, 1);
+}
+
 static void an_unwritable_log_admits_only_emergencies_until_it_recovers(void **state)
 {
     (void)state;
@@ -848,6 +882,7 @@ int main(void)
         TEST(client_text_is_escaped),
         TEST(a_record_of_many_keys_with_long_labels_is_complete),
         TEST(counted_refusals_keep_identity_token_key_and_rule),
+        TEST(summaries_keep_their_counts_while_the_queue_is_full),
         TEST(an_unwritable_log_admits_only_emergencies_until_it_recovers),
         TEST(compression_keeps_every_record_in_under_64_bytes),
         TEST(an_interrupted_compression_is_repeated),

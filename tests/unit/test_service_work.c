@@ -8,6 +8,7 @@
 #include "server/service/last_use.h"
 #include "server/service/service_private.h"
 #include "server/store/store_last_use.h"
+#include "server/store/store_policy.h"
 #include "server/store/store_tree.h"
 
 #include <pthread.h>
@@ -289,6 +290,55 @@ static void a_flood_of_key_uses_leaves_room_for_the_last_use_of_others(void **st
     rv_of(pair);
 }
 
+#define PINNED "sha256:00000000000000000000000000000000000000000000000000000000000000"
+
+/* Sends a large policy under which the next change of the policy needs votes. */
+static Kmw__Reply *apply_large_policy(struct caller *officer, const char *comment,
+                                      uint32_t timeout_ms)
+{
+    static const char policy[] = "format: 1\n"
+                                 "rules: [{id: officers, who: officer/*, allow: all}]\n"
+                                 "approvers: {officer/a: " PINNED "01, officer/b: " PINNED "02}\n"
+                                 "approvals: [{id: two, action: policy, by: officer/*, need: 2}]\n";
+    static uint8_t text[2 * VALUE_LEN];
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__PolicyApply body = KMW__POLICY_APPLY__INIT;
+
+    memset(text, '\n', sizeof(text));
+    memcpy(text, policy, sizeof(policy) - 1);
+    body.text = (ProtobufCBinaryData){sizeof(text), text};
+    body.comment = (char *)(uintptr_t)comment;
+    body.expect_version = km_store_policy_version(fixture_store);
+    request.op_case = KMW__REQUEST__OP_POLICY_APPLY;
+    request.policy_apply = &body;
+    request.timeout_ms = timeout_ms;
+
+    return send_large(officer, &request, true);
+}
+
+static void request_while_a_large_request_is_uncommitted(void)
+{
+    Kmw__Reply *reply = apply_large_policy(&other, "second", 3000);
+
+    assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__BUSY);
+    assert_non_null(strstr(reply->reason, "uncommitted changes"));
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+/* This must be the last test, because its policy stays in force. */
+static void a_large_request_for_approval_is_an_uncommitted_change(void **state)
+{
+    (void)state;
+    caller_init(&app, "officer/fixture");
+    caller_init(&other, "officer/fixture");
+    assert_int_equal(rv_of(apply_large_policy(&app, "", 0)), CKR_OK);
+
+    before_commit = request_while_a_large_request_is_uncommitted;
+    assert_int_equal(rv_of(apply_large_policy(&app, "first", 0)), CKR_ACTION_PROHIBITED);
+    assert_true(before_commit == NULL);
+    assert_int_equal(rv_of(apply_large_policy(&other, "second", 0)), CKR_ACTION_PROHIBITED);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -298,6 +348,7 @@ int main(void)
         cmocka_unit_test(an_identity_has_one_large_uncommitted_change),
         cmocka_unit_test(looking_for_a_secret_copy_skips_the_public_keys),
         cmocka_unit_test(a_flood_of_key_uses_leaves_room_for_the_last_use_of_others),
+        cmocka_unit_test(a_large_request_for_approval_is_an_uncommitted_change),
     };
 
     return cmocka_run_group_tests(tests, fixture_setup, fixture_teardown);

@@ -153,6 +153,16 @@ class Shares(AuditTest):
         records = self.cluster.final_audit_records("use.encrypt")
         self.assertIn("watched", {each["objects"][0].get("label") for each in records})
 
+    def test_the_pin_for_a_key_use_is_not_tried_beyond_the_share(self):
+        self.fill()
+        _, key = self.user.generate_ec(ALWAYS_AUTHENTICATE=True)
+        self.use_key(2000)
+        self.first_refusal(lambda text: self.user.call(client_register={}, program=text))
+
+        # The share refills slowly, which may admit one more request.
+        replies = [self.user.sign(key, context_pin=b"wrong") for _ in range(2)]
+        self.assertIn("share of the audit log", " ".join(reply.reason for reply in replies))
+
     def test_an_officer_beyond_the_share_can_only_act_in_emergencies(self):
         self.fill()
         self.use_key(2000)
