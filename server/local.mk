@@ -34,7 +34,7 @@ keymootd_SOURCES = \
 	server/tools/dev_token.c
 
 server_protos = server/object/hsm_seal.proto server/object/object.proto \
-	server/store/log.proto server/backend/pkcs11/ipc/hsm.proto
+	server/store/log.proto server/backend/process/hsm.proto
 server_generated = $(server_protos:.proto=.pb-c.c) $(server_protos:.proto=.pb-c.h)
 BUILT_SOURCES += $(server_generated)
 CLEANFILES += $(server_generated)
@@ -123,10 +123,10 @@ server_libkmserver_la_SOURCES = \
 	server/audit/audit_segment.h \
 	server/audit/audit_share.c \
 	server/audit/audit_space.c \
-	server/auth/enrollment.c \
-	server/auth/enrollment.h \
 	server/audit/audit_verifier.c \
 	server/audit/audit_verifier.h \
+	server/auth/enrollment.c \
+	server/auth/enrollment.h \
 	server/auth/login.c \
 	server/auth/login.h \
 	server/auth/pin_lock.c \
@@ -137,8 +137,8 @@ server_libkmserver_la_SOURCES = \
 	server/backend/backend.h \
 	server/backend/builtin/builtin.c \
 	server/backend/builtin/builtin.h \
-	server/backend/builtin/builtin_private.h \
 	server/backend/builtin/builtin_derive.c \
+	server/backend/builtin/builtin_private.h \
 	server/backend/builtin/crypto.c \
 	server/backend/builtin/crypto.h \
 	server/backend/builtin/crypto_cipher.c \
@@ -149,10 +149,10 @@ server_libkmserver_la_SOURCES = \
 	server/backend/builtin/crypto_mac.c \
 	server/backend/builtin/crypto_message.c \
 	server/backend/builtin/crypto_rsa.c \
+	server/backend/builtin/derive_wrap.h \
 	server/backend/builtin/key_encoding.c \
 	server/backend/builtin/key_generate.c \
 	server/backend/builtin/key_import.c \
-	server/backend/builtin/derive_wrap.h \
 	server/backend/hsm.c \
 	server/backend/hsm.h \
 	server/backend/hsm_conf.c \
@@ -193,14 +193,7 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/child/proxy_child.h \
 	server/backend/pkcs11/child/record.c \
 	server/backend/pkcs11/child/record_check.c \
-	server/backend/pkcs11/child/sandbox.c \
-	server/backend/pkcs11/child/sandbox.h \
-	server/backend/pkcs11/child/sandbox_files.c \
 	server/backend/pkcs11/child/wrap.c \
-	server/backend/pkcs11/ipc/channel.c \
-	server/backend/pkcs11/ipc/channel.h \
-	server/backend/pkcs11/parent/child_spawn.c \
-	server/backend/pkcs11/parent/child_spawn.h \
 	server/backend/pkcs11/parent/hsm_backend.c \
 	server/backend/pkcs11/parent/proxy.c \
 	server/backend/pkcs11/parent/proxy.h \
@@ -214,6 +207,13 @@ server_libkmserver_la_SOURCES = \
 	server/backend/pkcs11/token/keyset_check.c \
 	server/backend/pkcs11/token/library.c \
 	server/backend/pkcs11/token/library.h \
+	server/backend/process/channel.c \
+	server/backend/process/channel.h \
+	server/backend/process/child_spawn.c \
+	server/backend/process/child_spawn.h \
+	server/backend/process/sandbox.c \
+	server/backend/process/sandbox.h \
+	server/backend/process/sandbox_files.c \
 	server/backend/router.c \
 	server/backend/router.h \
 	server/backend/seal.c \
@@ -288,6 +288,10 @@ server_libkmserver_la_SOURCES = \
 	server/net/http.h \
 	server/net/http_tls.c \
 	server/net/http_tls.h \
+	server/net/listener.c \
+	server/net/listener.h \
+	server/net/lookup.c \
+	server/net/lookup.h \
 	server/net/nng_support.c \
 	server/net/nng_support.h \
 	server/net/peer_in.c \
@@ -297,10 +301,6 @@ server_libkmserver_la_SOURCES = \
 	server/net/peers_private.h \
 	server/net/remote_address.c \
 	server/net/remote_address.h \
-	server/net/lookup.c \
-	server/net/lookup.h \
-	server/net/listener.c \
-	server/net/listener.h \
 	server/object/builtin_seal_format.h \
 	server/object/hsm_seal_format.h \
 	server/object/keyset_list.c \
@@ -378,8 +378,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/alert_queue.h \
 	server/service/alert_rules.c \
 	server/service/alert_rules.h \
-	server/service/authorize.c \
-	server/service/authorize.h \
 	server/service/approval.c \
 	server/service/approval.h \
 	server/service/approval_quorum.c \
@@ -387,6 +385,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/approval_subject.c \
 	server/service/approval_subject.h \
 	server/service/approval_subject_object.c \
+	server/service/authorize.c \
+	server/service/authorize.h \
 	server/service/call.c \
 	server/service/call.h \
 	server/service/call_audit.c \
@@ -404,6 +404,12 @@ server_libkmserver_la_SOURCES = \
 	server/service/dispatch.def \
 	server/service/draft.c \
 	server/service/draft.h \
+	server/service/draft_version.c \
+	server/service/draft_version.h \
+	server/service/effects.c \
+	server/service/effects.h \
+	server/service/executor.c \
+	server/service/executor.h \
 	server/service/flow.h \
 	server/service/generated_iv.c \
 	server/service/generated_iv.h \
@@ -418,10 +424,10 @@ server_libkmserver_la_SOURCES = \
 	server/service/keygen_queue.h \
 	server/service/keyset_status.c \
 	server/service/keyset_status.h \
-	server/service/local_use.c \
-	server/service/local_use.h \
 	server/service/last_use.c \
 	server/service/last_use.h \
+	server/service/local_use.c \
+	server/service/local_use.h \
 	server/service/master_keys.c \
 	server/service/master_keys.h \
 	server/service/omission.c \
@@ -431,8 +437,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/ops/admin.c \
 	server/service/ops/admin.h \
 	server/service/ops/alerts.c \
-	server/service/ops/audit.c \
 	server/service/ops/approval.c \
+	server/service/ops/audit.c \
 	server/service/ops/backup.c \
 	server/service/ops/batch.c \
 	server/service/ops/batch.h \
@@ -484,12 +490,6 @@ server_libkmserver_la_SOURCES = \
 	server/service/reply.h \
 	server/service/resolve.c \
 	server/service/resolve.h \
-	server/service/draft_version.c \
-	server/service/draft_version.h \
-	server/service/effects.c \
-	server/service/effects.h \
-	server/service/executor.c \
-	server/service/executor.h \
 	server/service/rotation_plan.c \
 	server/service/rotation_plan.h \
 	server/service/search.c \
@@ -509,10 +509,10 @@ server_libkmserver_la_SOURCES = \
 	server/service/template.h \
 	server/service/template_change.c \
 	server/service/template_rules.h \
-	server/service/version_select.c \
-	server/service/version_select.h \
 	server/service/thread_pool.c \
 	server/service/thread_pool.h \
+	server/service/version_select.c \
+	server/service/version_select.h \
 	server/store/command.c \
 	server/store/command.def \
 	server/store/command_identity.c \
@@ -531,8 +531,10 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_bytes.h \
 	server/store/store_client.c \
 	server/store/store_cluster.c \
+	server/store/store_counts.c \
 	server/store/store_destruction.c \
 	server/store/store_destruction.h \
+	server/store/store_erasure.c \
 	server/store/store_fingerprint.c \
 	server/store/store_identity.c \
 	server/store/store_identity.h \
@@ -545,9 +547,9 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_policy.c \
 	server/store/store_policy.h \
 	server/store/store_quota.c \
+	server/store/store_restore.c \
 	server/store/store_series.c \
 	server/store/store_series.h \
-	server/store/store_restore.c \
 	server/store/store_settings.c \
 	server/store/store_settings.h \
 	server/store/store_snapshot.c \
@@ -559,17 +561,15 @@ server_libkmserver_la_SOURCES = \
 	server/store/store_tombstone.c \
 	server/store/store_tree.c \
 	server/store/store_tree.h \
-	server/store/store_counts.c \
-	server/store/store_erasure.c \
 	server/store/store_walk.c \
 	server/store/tables.def \
 	server/util/arena.c \
 	server/util/arena.h \
 	server/util/bytes.h \
-	server/util/log_limiter.c \
-	server/util/log_limiter.h \
 	server/util/fair_share.c \
 	server/util/fair_share.h \
+	server/util/log_limiter.c \
+	server/util/log_limiter.h \
 	server/util/named_counters.c \
 	server/util/named_counters.h \
 	server/util/rate_counters.c \

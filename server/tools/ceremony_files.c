@@ -8,7 +8,7 @@
 #include "server/tools/ceremony_files.h"
 
 #include "common/util/file.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
 

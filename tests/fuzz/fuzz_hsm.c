@@ -8,7 +8,7 @@
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 #include "tests/unit/pki.h"
 
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,7 +5,7 @@
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 #include "tests/unit/builtin_fixture.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/hsm.h"
 #include "tests/unit/hsm_fixture.h"
 #include "tests/unit/pki.h"

@@ -4,7 +4,7 @@
  */
 #include "tests/support/fake_hsm/fake_hsm.h"
 
-#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/process/channel.h"
 
 #include <fcntl.h>
 #include <signal.h>
@@ -66,10 +66,10 @@ int fake_probe_parent(void)
 
     return WAY(kill(server, 0) == 0) +
            WAY(syscall(SYS_prlimit64, server, RLIMIT_CPU, NULL, &limit) == 0) +
-           WAY(fcntl(KM_HSM_CHILD_FD, F_SETOWN, server) == 0) +
-           WAY(syscall(SYS_fcntl, KM_HSM_CHILD_FD, 1L << 32 | F_SETOWN, server) == 0) +
-           WAY(ioctl(KM_HSM_CHILD_FD, FIOSETOWN, &server) == 0) +
-           WAY(ioctl(KM_HSM_CHILD_FD, SIOCSPGRP, &server) == 0);
+           WAY(fcntl(KM_CHILD_FD, F_SETOWN, server) == 0) +
+           WAY(syscall(SYS_fcntl, KM_CHILD_FD, 1L << 32 | F_SETOWN, server) == 0) +
+           WAY(ioctl(KM_CHILD_FD, FIOSETOWN, &server) == 0) +
+           WAY(ioctl(KM_CHILD_FD, SIOCSPGRP, &server) == 0);
 }
 
 /* The packet has the format of ipc/channel.c. */
@@ -83,5 +83,5 @@ void fake_forge_reply(const char *hex)
     while (packet.len < REPLY_LEN_MAX &&
            sscanf(hex + 2 * packet.len, "%2hhx", &packet.body[packet.len]) == 1)
         packet.len++;
-    send(KM_HSM_CHILD_FD + 1, &packet, sizeof(uint32_t) + packet.len, 0);
+    send(KM_CHILD_FD + 1, &packet, sizeof(uint32_t) + packet.len, 0);
 }

@@ -6,7 +6,7 @@
 #define KM_BACKEND_PKCS11_CEREMONY_ATTEST_H
 
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 
 /* Checks that a certificate in the attestation is for `key` and has a path to one of the trust
  * anchors (RFC 5280 6). Writes the name of that certificate's issuer to `ret_issuer`. Errors:

@@ -8,7 +8,7 @@
 #include "common/wire/revocation.h"
 #include "common/wire/statement.h"
 #include "common/wire/tls.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -7,8 +7,8 @@
 #define KM_BACKEND_PKCS11_CEREMONY_TRANSPORT_KEY_H
 
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 
 #define KM_TRANSPORT_BITS 3072
 #define KM_TRANSPORT_EXPONENT "\x01\x00\x01"

@@ -8,8 +8,8 @@
 #include "server/backend/pkcs11/child/child.h"
 
 #include "server/backend/pkcs11/child/p11.h"
-#include "server/backend/pkcs11/child/sandbox.h"
-#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/process/sandbox.h"
+#include "server/backend/process/channel.h"
 #include "server/backend/pkcs11/child/proxy_child.h"
 
 #include <assert.h>
@@ -209,7 +209,7 @@ static bool run_workers(struct km_p11 *p11, struct km_ipc_channel *control, unsi
         struct worker *worker = &workers[n_started];
 
         worker->p11 = p11;
-        km_ipc_init(&worker->channel, KM_HSM_CHILD_FD + 1 + (int)n_started);
+        km_ipc_init(&worker->channel, KM_CHILD_FD + 1 + (int)n_started);
         if (pthread_create(&worker->thread, NULL, worker_main, worker) != 0)
             break;
     }
@@ -269,7 +269,7 @@ static int run(unsigned n_channels)
     struct km_ipc_channel control;
     struct km_hsm_conf conf;
 
-    km_ipc_init(&control, KM_HSM_CHILD_FD);
+    km_ipc_init(&control, KM_CHILD_FD);
 
     Kmh__Request *first = next_request(&control);
     const char **lists = first && first->conf ? read_conf(first->conf, &conf) : NULL;

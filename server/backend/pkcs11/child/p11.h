@@ -19,7 +19,7 @@
 #include "server/backend/key_cache.h"
 #include "server/backend/pkcs11/token/keyset.h"
 #include "server/backend/hsm_record.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 #include "server/object/hsm_seal_format.h"
 
 #include <openssl/sha.h>

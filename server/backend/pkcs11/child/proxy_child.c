@@ -7,8 +7,8 @@
 
 #include "common/util/secret.h"
 
-#include "server/backend/pkcs11/child/sandbox.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/sandbox.h"
+#include "server/backend/process/hsm.pb-c.h"
 #include "server/util/arena.h"
 
 /* Returns NULL if allocation fails. The template points into `from` and `arena`. */

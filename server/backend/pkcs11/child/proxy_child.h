@@ -6,7 +6,7 @@
 #define KM_BACKEND_PKCS11_CHILD_PROXY_CHILD_H
 
 #include "common/pkcs11/cryptoki.h"
-#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/process/channel.h"
 
 /* Executes the PKCS#11 calls that arrive on `channel` with `library`, until the channel is closed.
  */

@@ -5,9 +5,9 @@
  */
 #include "server/backend/pkcs11/parent/proxy.h"
 
-#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/process/channel.h"
 #include "server/backend/pkcs11/token/library.h"
-#include "server/backend/pkcs11/parent/child_spawn.h"
+#include "server/backend/process/child_spawn.h"
 
 #include <assert.h>
 #include <errno.h>

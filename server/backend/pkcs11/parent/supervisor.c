@@ -6,8 +6,8 @@
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
-#include "server/backend/pkcs11/ipc/channel.h"
-#include "server/backend/pkcs11/parent/child_spawn.h"
+#include "server/backend/process/channel.h"
+#include "server/backend/process/child_spawn.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"

@@ -12,7 +12,7 @@
 #ifndef KM_BACKEND_PKCS11_PARENT_SUPERVISOR_H
 #define KM_BACKEND_PKCS11_PARENT_SUPERVISOR_H
 
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/hsm.h"
 
 struct km_supervisor;

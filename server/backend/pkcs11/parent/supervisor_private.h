@@ -7,7 +7,7 @@
 #define KM_BACKEND_PKCS11_PARENT_SUPERVISOR_PRIVATE_H
 
 #include "server/backend/pkcs11/parent/supervisor.h"
-#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/process/channel.h"
 
 #include <pthread.h>
 #include <sys/queue.h>

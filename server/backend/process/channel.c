@@ -4,11 +4,11 @@
  * as one packet if it fits, and otherwise as several. Messages may contain secrets, so the
  * buffer is wiped after each one. One thread per channel.
  */
-#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/process/channel.h"
 
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 
 #include <errno.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
  * those directories, and files that appear there later are inaccessible.
  */
 #define _GNU_SOURCE /* O_PATH */
-#include "server/backend/pkcs11/child/sandbox.h"
+#include "server/backend/process/sandbox.h"
 
 #include "server/backend/secret_source.h"
 

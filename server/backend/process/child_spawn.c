@@ -4,9 +4,9 @@
  * decides which descriptors and environment variables it inherits. Any thread.
  */
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
-#include "server/backend/pkcs11/parent/child_spawn.h"
+#include "server/backend/process/child_spawn.h"
 
-#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/process/channel.h"
 
 #include <fcntl.h>
 #include <fnmatch.h>
@@ -48,7 +48,7 @@ static bool is_inherited(const char *variable)
 
 static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, unsigned n)
 {
-    int spare = KM_HSM_CHILD_FD;
+    int spare = KM_CHILD_FD;
     int rc = 0;
 
     /* A source descriptor may have the target number of another, so move all to spare numbers
@@ -61,12 +61,12 @@ static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, 
         rc = posix_spawn_file_actions_adddup2(actions, fds[i], spare + (int)i);
 
     for (unsigned i = 0; i < n && rc == 0; i++)
-        rc = posix_spawn_file_actions_adddup2(actions, spare + (int)i, KM_HSM_CHILD_FD + (int)i);
+        rc = posix_spawn_file_actions_adddup2(actions, spare + (int)i, KM_CHILD_FD + (int)i);
 
     if (rc == 0)
         rc = posix_spawn_file_actions_addopen(actions, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
     if (rc == 0)
-        rc = posix_spawn_file_actions_addclosefrom_np(actions, KM_HSM_CHILD_FD + (int)n);
+        rc = posix_spawn_file_actions_addclosefrom_np(actions, KM_CHILD_FD + (int)n);
     return rc;
 }
 

@@ -4,8 +4,8 @@
  * the sandbox denies it that user's access to the server's files and processes. SECURITY.md lists
  * the limits.
  */
-#ifndef KM_BACKEND_PKCS11_CHILD_SANDBOX_H
-#define KM_BACKEND_PKCS11_CHILD_SANDBOX_H
+#ifndef KM_BACKEND_PROCESS_SANDBOX_H
+#define KM_BACKEND_PROCESS_SANDBOX_H
 
 #include "server/backend/hsm.h"
 

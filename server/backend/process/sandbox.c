@@ -5,7 +5,7 @@
  * threads.
  */
 #define _GNU_SOURCE /* F_SETOWN_EX */
-#include "server/backend/pkcs11/child/sandbox.h"
+#include "server/backend/process/sandbox.h"
 
 #include "common/util/log.h"
 

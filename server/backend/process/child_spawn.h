@@ -2,10 +2,10 @@
  *
  * Starts and ends the child process (child/child.h), for a server or for a ceremony.
  */
-#ifndef KM_BACKEND_PKCS11_PARENT_CHILD_SPAWN_H
-#define KM_BACKEND_PKCS11_PARENT_CHILD_SPAWN_H
+#ifndef KM_BACKEND_PROCESS_CHILD_SPAWN_H
+#define KM_BACKEND_PROCESS_CHILD_SPAWN_H
 
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/hsm.h"
 
 #include <sys/types.h>

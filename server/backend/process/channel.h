@@ -8,8 +8,8 @@
  * is the control channel, for opening the HSM and for health checks. Each other channel is served
  * by its own worker thread.
  */
-#ifndef KM_BACKEND_PKCS11_IPC_CHANNEL_H
-#define KM_BACKEND_PKCS11_IPC_CHANNEL_H
+#ifndef KM_BACKEND_PROCESS_CHANNEL_H
+#define KM_BACKEND_PROCESS_CHANNEL_H
 
 #include "common/util/error.h"
 
@@ -20,7 +20,7 @@
 #include <stdint.h>
 
 #define KM_HSM_CHILD "--hsm-child"
-#define KM_HSM_CHILD_FD 3
+#define KM_CHILD_FD 3
 
 struct km_ipc_channel {
     int fd;              /* -1 if closed */
