@@ -74,16 +74,18 @@ common_libkmcommon_la_SOURCES = \
 	common/pkcs11/cryptoki_funcs.def \
 	common/pkcs11/cryptoki_mech.h \
 	common/pkcs11/cryptoki_params.h \
-	common/pkcs11/param_set.c \
-	common/pkcs11/param_set.def \
-	common/pkcs11/param_set.h \
-	common/pkcs11/secret_object.h \
 	common/pkcs11/error_rv.c \
 	common/pkcs11/error_rv.h \
 	common/pkcs11/hash.def \
 	common/pkcs11/mech.c \
 	common/pkcs11/mech.def \
 	common/pkcs11/mech.h \
+	common/pkcs11/param_set.c \
+	common/pkcs11/param_set.def \
+	common/pkcs11/param_set.h \
+	common/pkcs11/secret_object.h \
+	common/util/broker.c \
+	common/util/broker.h \
 	common/util/clock.c \
 	common/util/clock.h \
 	common/util/conf.c \

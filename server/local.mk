@@ -150,9 +150,16 @@ server_libkmserver_la_SOURCES = \
 	server/backend/builtin/crypto_message.c \
 	server/backend/builtin/crypto_rsa.c \
 	server/backend/builtin/derive_wrap.h \
+	server/backend/builtin/key_backend.c \
+	server/backend/builtin/key_backend.h \
+	server/backend/builtin/key_child.c \
+	server/backend/builtin/key_child.h \
 	server/backend/builtin/key_encoding.c \
+	server/backend/builtin/key_files.c \
 	server/backend/builtin/key_generate.c \
 	server/backend/builtin/key_import.c \
+	server/backend/builtin/key_process.c \
+	server/backend/builtin/key_process.h \
 	server/backend/hsm.c \
 	server/backend/hsm.h \
 	server/backend/hsm_conf.c \
@@ -211,6 +218,13 @@ server_libkmserver_la_SOURCES = \
 	server/backend/process/channel.h \
 	server/backend/process/child_spawn.c \
 	server/backend/process/child_spawn.h \
+	server/backend/process/guard.c \
+	server/backend/process/guard.h \
+	server/backend/process/messages.c \
+	server/backend/process/messages.h \
+	server/backend/process/monitor.c \
+	server/backend/process/monitor.h \
+	server/backend/process/monitor_client.c \
 	server/backend/process/sandbox.c \
 	server/backend/process/sandbox.h \
 	server/backend/process/sandbox_files.c \

@@ -4,6 +4,8 @@
  * thread, and turns signals into a clean shutdown or a reload. A failure at startup is reported
  * as one line with a remedy.
  */
+#include "server/backend/builtin/key_child.h"
+#include "server/backend/process/channel.h"
 #include "server/check.h"
 #include "server/tools/ceremony.h"
 #include "server/config/conf.h"
@@ -35,7 +37,6 @@
 enum { EXIT_USAGE = 2, EXIT_CONF = 78 /* EX_CONFIG */ };
 
 struct daemon {
-    const char *conf_path;
     struct km_server_conf conf;
     struct km_server *server;
     uv_loop_t loop;
@@ -145,7 +146,7 @@ static void on_hangup(uv_signal_t *handle, int signal)
         return;
 
     sd_notify(0, "RELOADING=1");
-    enum km_err err = km_server_conf_read(daemon->conf_path, &conf, &error);
+    enum km_err err = km_server_conf_read(daemon->conf.path, &conf, &error);
     if (!err) {
         km_log_set_level((enum km_log_level)conf.log_level);
         km_server_conf_fini(&conf);
@@ -185,7 +186,7 @@ static void watch_termination(struct daemon *daemon, uv_signal_t *handle, int si
     sigaction(signal, &action, NULL);
 }
 
-/* This process holds plaintext keys. Disable core dumps, and access through ptrace or
+/* The processes of this program hold secrets. Disable core dumps, and access through ptrace or
  * /proc/PID/mem by unprivileged processes. */
 static void disable_core_dumps(void)
 {
@@ -213,14 +214,16 @@ static int run(struct daemon *daemon)
     enum km_err err = km_log_open("keymootd", conf->log, (enum km_log_level)conf->log_level);
 
     if (err) {
-        fprintf(stderr, "keymootd: %s: log: %s\n", daemon->conf_path, km_err_text(err));
+        fprintf(stderr, "keymootd: %s: log: %s\n", daemon->conf.path, km_err_text(err));
         return EXIT_CONF;
     }
 
     raise_limits();
+    err = km_server_separate(conf, true /* is_sandboxed */, &error);
     uv_loop_init(&daemon->loop);
-    err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon,
-                          &daemon->server, &error);
+    if (!err)
+        err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon,
+                              &daemon->server, &error);
     if (err) {
         if (err == KM_ERR_CORRUPT)
             km_error_set(&error,
@@ -328,6 +331,8 @@ int main(int argc, char **argv)
     int child = km_hsm_child(argv);
     if (child >= 0)
         return child;
+    if (argc > 1 && !strcmp(argv[1], KM_KEY_CHILD))
+        km_key_child_main();
     if (argc > 1 && !strcmp(argv[1], "--hsm"))
         return km_ceremony_main(argc - 2, argv + 2);
     if (argc > 1 && km_recovery_is_command(argv[1]))
@@ -351,8 +356,7 @@ int main(int argc, char **argv)
         return km_check_main(args.config, args.user, args.json);
     }
 
-    daemon.conf_path = args.config;
-    enum km_err err = km_server_conf_read(daemon.conf_path, &daemon.conf, &error);
+    enum km_err err = km_server_conf_read(args.config, &daemon.conf, &error);
     if (err) {
         fprintf(stderr, "keymootd: %s\n", error.reason);
         return EXIT_CONF;

@@ -7,7 +7,9 @@
 #include "server/preflight.h"
 
 #include "common/util/file.h"
-#include "server/backend/keyring.h"
+#include "server/backend/builtin/key_backend.h"
+#include "server/backend/process/monitor.h"
+#include "server/backend/process/sandbox.h"
 #include "server/backend/secret_source.h"
 #include "server/net/listener.h"
 #include "server/ports.h"
@@ -31,14 +33,15 @@ static rlim_t limit_of(int resource)
     return getrlimit(resource, &limit) == 0 ? limit.rlim_cur : RLIM_INFINITY;
 }
 
-/* An upper bound for the threads of the service's pools and all others. */
+/* An upper bound for the threads of the service's pools and all others. Each may be waiting for
+ * a thread in the key process. */
 static unsigned threads_needed(const struct km_server_conf *conf)
 {
     unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN);
     unsigned workers = conf->workers ? conf->workers : 2 * (cores + 2);
     unsigned hsm = conf->hsm.is_there ? KM_HSM_SESSIONS_MAX : 0;
 
-    return workers + conf->blocking_workers + hsm + 2 * cores + km_listener_threads() +
+    return 2 * (workers + conf->blocking_workers + 2 * cores + km_listener_threads()) + hsm +
            OTHER_THREADS;
 }
 
@@ -129,15 +132,57 @@ static enum km_err check_source_access(const struct km_server_conf *conf, const 
 static enum km_err load_master_key(struct km_preflight *preflight, struct km_error *error)
 {
     const struct km_server_conf *conf = preflight->conf;
-    struct km_secret *key = &preflight->master_key;
+    struct km_error denial = {0};
+    enum km_err err;
 
-    enum km_err err = check_source_access(conf, conf->master_key, error);
+    /* A network process leaves the key to the key process. */
+    if (km_monitor_is_attached())
+        err = km_key_backend_open(&preflight->builtin, error);
+    else
+        err = km_master_key_read_either(conf->master_key, conf->next_master_key, conf->cluster,
+                                        &preflight->master_key, &(bool){false}, error);
     if (!err)
-        err = km_master_key_read(conf->master_key, conf->cluster, key, error);
-
-    /* Around a rotation, the next key may be the only one. */
-    if (err && km_master_key_read(conf->next_master_key, conf->cluster, key, NULL) == KM_OK)
         return KM_OK;
+
+    /* This names the directory or the owner that is at fault. */
+    enum km_err access_err = check_source_access(conf, conf->master_key, &denial);
+    return access_err ? km_fail(error, access_err, "%s", denial.reason) : err;
+}
+
+static enum km_err check_outside(const char *path, const char *const *directories,
+                                 struct km_error *error)
+{
+    for (; path && *directories; directories++)
+        if (km_sandbox_is_within(path, *directories))
+            return km_fail(error, KM_ERR_CONF,
+                           "%s is inside %s, which the network process can access; move it to "
+                           "another directory",
+                           path, *directories);
+
+    return KM_OK;
+}
+
+/* The network process must neither read the secrets nor change what other processes rely on. */
+static enum km_err check_separation(struct km_preflight *preflight, struct km_error *error)
+{
+    const struct km_server_conf *conf = preflight->conf;
+    const char *sources[] = {conf->master_key, conf->next_master_key, conf->hsm.pin, NULL};
+    const char *writable[] = {conf->data_dir, conf->watermark_dir, NULL};
+    char path[PATH_MAX];
+
+    enum km_err err = check_outside(conf->path, writable, error);
+    if (!err)
+        err = check_outside(conf->hsm.library, writable, error);
+
+    for (size_t i = 0; sources[i] && !err; i++) {
+        if (!km_source_path(sources[i], path))
+            continue;
+
+        err = check_outside(path, writable, error);
+        if (!err)
+            err = check_outside(path, km_sandbox_system_paths, error);
+    }
+
     return err;
 }
 
@@ -209,6 +254,7 @@ const struct km_preflight_check km_preflight_checks[] = {
      "install the cluster's master key, and name it as master_key in server.conf"},
     {"data", KM_PREFLIGHT_START, km_preflight_data_access,
      "set data_dir in server.conf to a directory that the server's user can write"},
+    {"data", KM_PREFLIGHT_START, check_separation, "move the file"},
     {"data", KM_PREFLIGHT_SERVICE, km_preflight_data,
      "correct data_dir in server.conf, or rebuild this server with `keymoot cluster replace`"},
     {"master-key", KM_PREFLIGHT_SERVICE, compare_master_key,
@@ -234,6 +280,8 @@ enum km_err km_preflight_for_start(struct km_preflight *preflight, struct km_err
 
 void km_preflight_fini(struct km_preflight *preflight)
 {
+    if (preflight->builtin)
+        preflight->builtin->ops->close(preflight->builtin);
     km_tls_unref(preflight->tls);
     km_secret_free(&preflight->master_key);
     kml__cluster_state__free_unpacked(preflight->cluster, NULL);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The checks that precede a server's start. A start and `keymootd --check` run the same table, and
- * a start gets its certificates and master key from it. No check changes a file, takes a lock or
+ * a start gets its certificates and key process from it. No check changes a file, takes a lock or
  * loads an HSM's library. Main thread.
  */
 #ifndef KM_SERVER_PREFLIGHT_H
@@ -14,8 +14,9 @@
 struct km_preflight {
     const struct km_server_conf *conf;
     struct km_tls *tls;
-    struct km_secret master_key;
-    Kml__ClusterState *cluster; /* from the data directory */
+    struct km_backend *builtin;  /* at a start */
+    struct km_secret master_key; /* otherwise */
+    Kml__ClusterState *cluster;  /* from the data directory */
     bool is_data_inaccessible;
 };
 

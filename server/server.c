@@ -10,8 +10,9 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/audit/audit.h"
-#include "server/backend/builtin/builtin.h"
 #include "server/backend/hsm.h"
+#include "server/backend/process/monitor.h"
+#include "server/backend/process/sandbox.h"
 #include "server/backend/router.h"
 #include "server/disk/disk_full.h"
 #include "server/disk/disk_sqlite.h"
@@ -185,23 +186,50 @@ static void on_fatal(void *arg, const char *why)
 
 /* --- starting --- */
 
+enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandboxed,
+                               struct km_error *error)
+{
+    char raft[DIR_MAX + 16];
+    char audit[DIR_MAX + 16];
+    const char *log = conf->log[0] == '/' ? conf->log : NULL;
+    const char *readable[] = {conf->path, conf->certificate, conf->key, conf->ca, NULL};
+    const char *writable[] = {conf->data_dir, raft, audit, conf->watermark_dir, log, NULL};
+    const struct km_monitor_conf monitor = {
+        .cluster = conf->cluster,
+        .master_keys = {conf->master_key, conf->next_master_key},
+        .hsm = conf->hsm.is_there ? &conf->hsm.conf : NULL,
+        .readable = readable,
+        .log = log,
+    };
+
+    enum km_err err = km_monitor_start(&monitor, error);
+    if (err || !is_sandboxed)
+        return err;
+
+    /* An operator may have linked these two to other disks. */
+    data_path(conf, "raft", raft);
+    data_path(conf, "audit", audit);
+
+    /* Only what exists can get a rule. The checks before the start report any failure. */
+    if (access(raft, F_OK) == 0)
+        mkdir(conf->watermark_dir, 0700);
+
+    km_sandbox_enter_network_process(writable);
+    return KM_OK;
+}
+
 static void on_reload_timer(uv_timer_t *timer)
 {
     km_server_reload_certificates(timer->data);
 }
 
-static enum km_err start_backend(struct km_server *server, struct km_secret *master,
+/* Takes ownership of `builtin`. */
+static enum km_err start_backend(struct km_server *server, struct km_backend *builtin,
                                  struct km_error *error)
 {
-    struct km_backend *builtin = NULL;
     struct km_router_conf router = {.falls_back_to_builtin =
                                         server->conf->hsm.falls_back_to_builtin};
-
-    enum km_err err = km_builtin_open(master, &builtin);
-    if (err) {
-        km_error_set(error, "the built-in back end cannot start: %s", km_err_text(err));
-        return err;
-    }
+    enum km_err err = KM_OK;
 
     if (server->conf->hsm.is_there)
         err = km_hsm_open(&server->conf->hsm.conf, builtin, &router.hsm, error);
@@ -216,7 +244,7 @@ static enum km_err start_backend(struct km_server *server, struct km_secret *mas
     return err;
 }
 
-/* The certificates and the master key come only from the checks that `keymootd --check` runs. */
+/* The certificates and the key process come only from the checks that `keymootd --check` runs. */
 static enum km_err start_from_preflight(struct km_server *server, struct km_error *error)
 {
     struct km_preflight preflight = {.conf = server->conf};
@@ -226,8 +254,10 @@ static enum km_err start_from_preflight(struct km_server *server, struct km_erro
         server->server_tls = km_tls_ref(preflight.tls);
         err = km_tls_new_client_side(server->server_tls, &server->client_tls, error);
     }
-    if (!err)
-        err = start_backend(server, &preflight.master_key, error);
+    if (!err) {
+        err = start_backend(server, preflight.builtin, error);
+        preflight.builtin = NULL;
+    }
 
     km_preflight_fini(&preflight);
     return err;

@@ -13,6 +13,12 @@
 
 struct km_server;
 
+/* Makes this process a network process: starts the monitor and, if `is_sandboxed`, gives up access
+ * to the master key. Call it before km_server_start, and before the process has threads or an event
+ * loop. Errors: KM_ERR_IO. */
+enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandboxed,
+                               struct km_error *error) KM_CHECKED;
+
 /* Starts the server. `conf` is borrowed as long as the server exists. `is_first_start`: this
  * process has just initialized the data directory. `on_stopped` runs on the event loop once the
  * server has stopped and been freed, after km_server_stop or, with `is_failed`, after a fatal

@@ -6,6 +6,7 @@
  */
 #include "common/client/resolver.h"
 
+#include "common/util/broker.h"
 #include "common/util/fork_barrier.h"
 #include "common/wire/sp.h"
 
@@ -28,7 +29,7 @@ static int look_up(const char *host, const char *port, int timeout_s, struct add
         _res.retry = 1;
 
         km_fork_barrier_suspend();
-        status = getaddrinfo(host, port, &hints, ret);
+        status = km_getaddrinfo(host, port, &hints, 1000 * (unsigned)timeout_s, ret);
         km_fork_barrier_resume();
         res_nclose(&_res);
     }

@@ -5,6 +5,7 @@
  */
 #include "config.h"
 
+#include "common/util/broker.h"
 #include "common/util/file.h"
 
 #include "common/util/hex.h"
@@ -296,7 +297,7 @@ out:
 enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len,
                          struct km_error *error)
 {
-    int fd = open(path, READ_FLAGS);
+    int fd = km_open(path, READ_FLAGS, 0);
 
     if (fd < 0)
         return fail_to_open(path, error);

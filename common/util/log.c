@@ -6,6 +6,7 @@
  * atomic pointer. Replaced records are never freed, because another thread may still be reading
  * them. Any thread.
  */
+#include "common/util/broker.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 
@@ -195,7 +196,8 @@ static void write_stderr(const char *line, size_t len)
 
 static void write_file(const char *path, const char *line, size_t len)
 {
-    int fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0640);
+    int fd = km_open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | O_NOCTTY | O_NONBLOCK,
+                     KM_LOG_FILE_MODE);
     if (fd < 0)
         return;
 

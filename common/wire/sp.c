@@ -6,6 +6,7 @@
  */
 #include "common/wire/sp.h"
 
+#include "common/util/broker.h"
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
 
@@ -425,7 +426,7 @@ enum km_err km_sp_probe(const char *address, unsigned timeout_ms, struct km_erro
     const char *port;
 
     if (!km_address_split(address, host, sizeof(host), &port) ||
-        getaddrinfo(host, port, &hints, &found) != 0)
+        km_getaddrinfo(host, port, &hints, timeout_ms, &found) != 0)
         return km_fail(error, KM_ERR_NET, "cannot resolve the host name");
 
     const int64_t deadline_ms = km_now_ms() + timeout_ms;

@@ -6,6 +6,7 @@
  */
 #include "config.h"
 
+#include "common/util/broker.h"
 #include "common/wire/tls.h"
 
 #include "common/util/clock.h"
@@ -348,7 +349,7 @@ static enum km_err read_secret(const char *path, struct km_secret *ret, struct k
     enum km_err err;
     struct stat st;
     struct km_secret bytes = KM_SECRET_EMPTY;
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
+    int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
 
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));

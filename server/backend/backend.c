@@ -54,6 +54,9 @@ enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpos
     if (CRYPTO_memcmp(expected, mac, sizeof(expected)) == 0)
         return KM_OK;
 
+    if (!backend->keyring)
+        return KM_ERR_DENIED;
+
     enum km_err err = km_keyring_verify_old(backend->keyring, purpose, data, len, mac);
     return err == KM_ERR_CRYPTO ? KM_ERR_CLOSED : err;
 }

@@ -51,6 +51,20 @@ struct km_derivation {
     size_t data_len; /* requested length of a data object, which has no CKA_VALUE_LEN; may be 0 */
 };
 
+#define KM_BACKEND_BATCH_MAX 8
+
+/* The arguments and results of one ops->use. */
+struct km_key_use {
+    const Kml__Object *object;
+    const struct km_mech *mech;
+    Kmw__CryptoRequest request;
+
+    enum km_backend_result result;
+    uint8_t *data;
+    size_t len;
+    struct km_error error;
+};
+
 struct km_backend;
 
 /* Functions that create a key take its metadata with the template's attributes. They add the
@@ -76,7 +90,7 @@ struct km_backend_ops {
                                      Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
                                      struct km_error *error);
 
-    /* Seals the secret of `old` again, with new metadata. */
+    /* Seals the secret of `old` again, with new metadata, and verifies the result. */
     enum km_backend_result (*reseal)(struct km_backend *backend, const Kml__Object *old,
                                      const Kml__Metadata *metadata, Kml__Object *ret,
                                      struct km_error *error);
@@ -97,6 +111,9 @@ struct km_backend_ops {
     enum km_backend_result (*use)(struct km_backend *backend, const Kml__Object *object,
                                   const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                   uint8_t **ret, size_t *ret_len, struct km_error *error);
+
+    /* As `use`, for 1 to KM_BACKEND_BATCH_MAX operations at once. Only in the built-in back end. */
+    void (*use_batch)(struct km_backend *backend, struct km_key_use *uses, size_t n);
 
     /* Derives `n` objects, one for each element of `metadata`, into the array `ret`. A data object
      * (CKM_HKDF_DATA) has its value in the metadata and no seal, unless it is a private token
@@ -151,10 +168,41 @@ struct km_backend_ops {
     enum km_backend_result (*probe)(struct km_backend *backend);
 };
 
+#define KM_KEY_FILES 2 /* master_key, then next_master_key */
+
+/* What a master key's file held when it was read. */
+struct km_key_file {
+    bool has_key;
+    bool is_synced;
+    uint8_t check[KM_MASTER_CHECK_LEN];
+    struct km_error error; /* why reading or syncing failed; empty if the file does not exist */
+};
+
+/* The operations that only the built-in back end has. `state` is a packed kml.MasterKeyState.
+ * Errors: KM_ERR_CLOSED if the key process is unavailable; KM_ERR_EXISTS for a change from the key
+ * in next_master_key to the one in master_key. */
+struct km_master_key_ops {
+    /* Reads the files again, and flushes them to disk if `must_sync`. The keyring keeps its keys
+     * even if their files are gone. */
+    void (*read_files)(struct km_backend *backend, bool must_sync,
+                       struct km_key_file ret[KM_KEY_FILES]);
+
+    /* km_keyring_load, with the file that holds the state's key if there is one. Unless it returns
+     * KM_ERR_CLOSED, stores the check value of the keyring's master key in `ret_check`. */
+    enum km_err (*load)(struct km_backend *backend, ProtobufCBinaryData state,
+                        uint8_t ret_check[KM_MASTER_CHECK_LEN]);
+
+    /* km_keyring_rotate_state, with the file whose check value is `check` (or KM_ERR_NOT_FOUND).
+     * The caller frees the new state in `ret`. */
+    enum km_err (*rotate)(struct km_backend *backend, ProtobufCBinaryData state,
+                          ProtobufCBinaryData check, ProtobufCBinaryData *ret);
+};
+
 struct km_backend {
     const struct km_backend_ops *ops;
     const struct km_hsm_ops *hsm_ops; /* see hsm.h; NULL unless this is an HSM's back end */
-    struct km_keyring *keyring; /* owned by the built-in back end; NULL in an HSM's back end */
+    const struct km_master_key_ops *master_key_ops; /* NULL unless this is the built-in back end */
+    struct km_keyring *keyring; /* NULL unless this comes from km_builtin_open */
 };
 
 /* Checks a "session" MAC in constant time. A MAC made under an old master key is valid

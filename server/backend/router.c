@@ -300,7 +300,6 @@ enum km_err km_router_open(struct km_backend *builtin, const struct km_router_co
     }
 
     r->base.ops = &router_ops;
-    r->base.keyring = builtin->keyring;
     r->builtin = builtin;
     r->hsm = conf->hsm;
     r->falls_back_to_builtin = conf->falls_back_to_builtin;
@@ -317,6 +316,11 @@ bool km_router_has_hsm(struct km_backend *router)
 struct km_backend *km_router_hsm(struct km_backend *router)
 {
     return router->ops->close == router_close ? as_router(router)->hsm : NULL;
+}
+
+struct km_backend *km_router_builtin(struct km_backend *router)
+{
+    return router->ops->close == router_close ? as_router(router)->builtin : router;
 }
 
 /* Returns the type of the keys that `mech` usually works with. */

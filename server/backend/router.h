@@ -27,6 +27,9 @@ bool km_router_has_hsm(struct km_backend *router);
 /* Returns the HSM's back end (borrowed), or NULL if none is configured. */
 struct km_backend *km_router_hsm(struct km_backend *router);
 
+/* Returns the built-in back end (borrowed), or `router` itself if it is no router. */
+struct km_backend *km_router_builtin(struct km_backend *router);
+
 /* Like ops->mechanism_info, for a token whose keys are in the HSM. The HSM contributes no
  * mechanisms until it has been reached once. With a fallback, the built-in back end adds its
  * mechanisms for the keys that it would store. The router must have an HSM. */

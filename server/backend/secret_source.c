@@ -5,6 +5,7 @@
  */
 #include "server/backend/secret_source.h"
 
+#include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
 
@@ -41,7 +42,7 @@ static enum km_err read_file(const char *path, mode_t forbidden, struct km_secre
     struct stat st;
     size_t n = 0;
     enum km_err err;
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
+    int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
 
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
@@ -299,7 +300,7 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
     if (!km_source_path(source, path))
         return km_fail(error, KM_ERR_IO, "%s names no file", source);
 
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
+    int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
     int saved_errno = fd < 0 || fsync(fd) != 0 ? errno : 0;
     if (fd >= 0)
         close(fd);
@@ -377,6 +378,16 @@ enum km_err km_master_key_read(const char *source, const char *cluster, struct k
                                struct km_error *error)
 {
     return km_master_key_reread(source, cluster, &(struct km_known_master_key){0}, ret, error);
+}
+
+enum km_err km_master_key_read_either(const char *source, const char *next_source,
+                                      const char *cluster, struct km_secret *ret, bool *ret_is_next,
+                                      struct km_error *error)
+{
+    enum km_err err = km_master_key_read(source, cluster, ret, error);
+
+    *ret_is_next = err && km_master_key_read(next_source, cluster, ret, NULL) == KM_OK;
+    return *ret_is_next ? KM_OK : err;
 }
 
 enum km_err km_master_key_reread(const char *source, const char *cluster,

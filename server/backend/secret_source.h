@@ -22,6 +22,12 @@
 enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
                                struct km_error *error) KM_CHECKED;
 
+/* Reads `source` or, if that fails, `next_source`, which may be the only one around a rotation.
+ * `*ret_is_next` tells which. Errors: those of km_master_key_read for `source`. */
+enum km_err km_master_key_read_either(const char *source, const char *next_source,
+                                      const char *cluster, struct km_secret *ret, bool *ret_is_next,
+                                      struct km_error *error) KM_CHECKED;
+
 /* The result of reading a source before. Initialize it with {0}. */
 struct km_known_master_key {
     const struct km_secret *key; /* borrowed; NULL or empty if there was none */

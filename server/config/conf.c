@@ -311,6 +311,7 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
     if (!err)
         err = validate(path, ret, error);
 
+    ret->path = path;
     ret->model = "keymoot";
     if (err)
         km_server_conf_fini(ret);

@@ -10,6 +10,7 @@
 #include "server/raft/replica.h"
 
 struct km_server_conf {
+    const char *path; /* of the file; borrowed from the caller of km_server_conf_read */
     char *cluster;
     char *name;
     char *zone;

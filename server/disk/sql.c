@@ -14,6 +14,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #define CHECKPOINT_PAGES 1000     /* of 4 KiB */
 #define APPLICATION_ID 0x4b4d5246 /* "KMRF" */
@@ -188,11 +189,17 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
 {
     char path[4096];
 
-    if ((size_t)snprintf(path, sizeof(path), "%s/" KM_DISK_DATABASE_FILE, dir) >= sizeof(path)) {
+    if ((size_t)snprintf(path, sizeof(path), "%s/" KM_DISK_DATABASE_FILE "-journal", dir) >=
+        sizeof(path)) {
         km_error_set(&sql->error, "path too long");
         return KM_ERR_ARG;
     }
 
+    /* The database uses no rollback journal. An intruder's could name any file, such as the master
+     * key, for SQLite to delete during a command that has no sandbox. */
+    unlink(path);
+
+    snprintf(path, sizeof(path), "%s/" KM_DISK_DATABASE_FILE, dir);
     if (sqlite3_open_v2(path, &sql->db, SQLITE_OPEN_READWRITE | SQLITE_OPEN_NOMUTEX | flags,
                         NULL) != SQLITE_OK)
         return sql->db ? failed(sql) : KM_ERR_NOMEM;

@@ -43,17 +43,6 @@ static bool propose(const struct km_job_env *env, Kml__Command *command)
 
 /* --- a new cluster, and a wrong key --- */
 
-static void own_check(const struct km_job_env *env, uint8_t ret[KM_MASTER_CHECK_LEN])
-{
-    struct km_key_file files[KM_KEY_FILES];
-
-    km_master_keys_files(km_service_master_keys(env->service), files);
-    if (files[0].has_key)
-        memcpy(ret, files[0].check, KM_MASTER_CHECK_LEN);
-    else
-        km_keyring_check(env->backend->keyring, ret);
-}
-
 static unsigned majority(struct km_replica *replica)
 {
     struct km_member members[MEMBERS_MAX];
@@ -72,8 +61,8 @@ static void report_initial_key(const struct km_job_env *env, const Kml__MasterKe
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t check[KM_MASTER_CHECK_LEN];
 
-    own_check(env, check);
-    if (km_master_key_is_reported(state, env->server_id, check))
+    if (!km_master_keys_own_check(km_service_master_keys(env->service), check) ||
+        km_master_key_is_reported(state, env->server_id, check))
         return;
 
     body.server = env->server_id;
@@ -109,7 +98,7 @@ static void log_fault(const struct km_job_env *env, struct km_master_key_rotatio
         return;
     }
 
-    own_check(env, check);
+    km_master_keys_own_check(km_service_master_keys(env->service), check);
     km_log(KM_LOG_ERROR, "not serving: %s (check value here: %s; see `keymoot master-key status`)",
            fault->reason, km_hex_encode(check, sizeof(check), text, sizeof(text)));
 }
@@ -139,20 +128,6 @@ static bool is_outdated(void *arg, const Kml__Object *record)
     return km_seal_is_outdated(record->seal.data, record->seal.len, slice->current);
 }
 
-static bool have_same_secret(struct km_backend *backend, const Kml__Object *a, const Kml__Object *b)
-{
-    struct km_error error = {0};
-    struct km_secret secret_a = KM_SECRET_EMPTY;
-    struct km_secret secret_b = KM_SECRET_EMPTY;
-    bool is_same = backend->ops->reveal(backend, a, &secret_a, &error) == KM_BE_OK &&
-                   backend->ops->reveal(backend, b, &secret_b, &error) == KM_BE_OK &&
-                   km_secret_equal(&secret_a, &secret_b);
-
-    km_secret_free(&secret_a);
-    km_secret_free(&secret_b);
-    return is_same;
-}
-
 static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metadata *metadata,
                                   Kml__Object *ret)
 {
@@ -166,8 +141,7 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
     else if (km_now_ms() >= slice->end_ms)
         return KM_REWRAP_STOP;
 
-    if (backend->ops->reseal(backend, old, metadata, ret, &error) != KM_BE_OK ||
-        !have_same_secret(backend, old, ret)) {
+    if (backend->ops->reseal(backend, old, metadata, ret, &error) != KM_BE_OK) {
         KM_LOG_LIMITED(KM_LOG_ERROR,
                        "cannot reseal object %s; the old master key is kept until that succeeds or "
                        "the object is destroyed",
@@ -285,7 +259,7 @@ unsigned km_job_rotate_master_key(void *arg)
         rotation->next_read_ms == 0 || (lacks_key && km_now_ms() >= rotation->next_read_ms);
 
     if (is_read_due || km_master_keys_have_files_changed(km_service_master_keys(env->service))) {
-        km_master_keys_read_files(km_service_master_keys(env->service));
+        km_master_keys_read_files(km_service_master_keys(env->service), NULL);
         rotation->next_read_ms = km_now_ms() + REREAD_MS;
     }
 

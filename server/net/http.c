@@ -5,6 +5,7 @@
  */
 #include "server/net/http.h"
 
+#include "common/util/broker.h"
 #include "common/wire/sp.h"
 #include "server/net/http_tls.h"
 #include "server/net/remote_address.h"
@@ -205,7 +206,7 @@ static int listen_on(const char *address, struct km_error *error)
     int gai = EAI_NONAME;
 
     if (km_address_split(address, host, sizeof(host), &port))
-        gai = getaddrinfo(host, port, &hints, &found);
+        gai = km_getaddrinfo(host, port, &hints, 0 /* timeout_ms */, &found);
     if (gai != 0) {
         km_error_set(error, "%s: %s", address, gai_strerror(gai));
         return -1;

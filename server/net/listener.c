@@ -16,6 +16,7 @@
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/net/listener.h"
 
+#include "common/util/broker.h"
 #include "common/util/clock.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
@@ -554,7 +555,7 @@ enum km_err km_listener_resolve(const char *address, struct sockaddr_storage *re
     int rv = EAI_NONAME;
 
     if (km_address_split(address, host, sizeof(host), &port))
-        rv = getaddrinfo(host, port, &hints, &found);
+        rv = km_getaddrinfo(host, port, &hints, 0 /* timeout_ms */, &found);
     if (rv != 0)
         return km_fail(error, KM_ERR_NET, "%s: %s", address, gai_strerror(rv));
 

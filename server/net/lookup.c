@@ -6,6 +6,7 @@
  */
 #include "server/net/lookup.h"
 
+#include "common/util/broker.h"
 #include "common/util/clock.h"
 #include "common/wire/sp.h"
 #include "server/util/thread.h"
@@ -37,7 +38,7 @@ static bool resolve(struct km_lookup *lookup, int flags)
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV | flags};
     struct addrinfo *found;
 
-    if (getaddrinfo(lookup->host, lookup->port, &hints, &found) != 0)
+    if (km_getaddrinfo(lookup->host, lookup->port, &hints, 0 /* timeout_ms */, &found) != 0)
         return false;
 
     pthread_mutex_lock(&lookup->lock);

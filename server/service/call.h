@@ -51,7 +51,8 @@ struct km_call {
     struct km_service *service;
     const struct km_op_row *row;       /* NULL: the request could not be decoded */
     struct km_client_request *request; /* NULL: from km_service_call, or a member of a batch */
-    struct km_batch *batch;            /* set while a member of a batch runs on a pool */
+    bool is_in_batch;
+    struct km_batch *batch; /* set while a member of a batch runs on a pool */
     const struct km_identity *identity;
     Kmw__Request *in;
     int64_t received_ms;

@@ -6,31 +6,26 @@
 #include "server/service/master_keys.h"
 
 #include "common/util/file.h"
-#include "server/backend/backend.h"
 #include "server/backend/secret_source.h"
 
-#include <errno.h>
 #include <limits.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <unistd.h>
 
 #define NO_VERSION UINT64_MAX
 
 struct km_master_keys {
     struct km_store *store;
-    struct km_keyring *keyring;
-    const char *cluster;
+    struct km_backend *builtin;
+    const char *sources[KM_KEY_FILES];
 
-    /* One reader of files at a time: a passphrase costs 64 MiB. Protects `known`, and only its
-     * holder changes `secrets`. */
-    pthread_mutex_t read_lock;
-    struct km_known_master_key known[KM_KEY_FILES];
+    pthread_mutex_t read_lock; /* keeps an older reading of the files from replacing a newer one */
+    _Atomic uint64_t stamps[KM_KEY_FILES];
 
-    pthread_mutex_t lock; /* protects all below; never held during I/O */
+    pthread_mutex_t lock; /* protects all below */
     struct km_key_file files[KM_KEY_FILES];
-    struct km_secret secrets[KM_KEY_FILES];
+    uint8_t check[KM_MASTER_CHECK_LEN]; /* of the keyring's master key; zeros if unknown */
     bool has_read_files;
 
     /* The km_store_cluster_version that `fault` and the keyring reflect. */
@@ -38,8 +33,7 @@ struct km_master_keys {
     const char *_Atomic fault;
 };
 
-struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyring *keyring,
-                                          const char *cluster,
+struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_backend *builtin,
                                           const char *const sources[KM_KEY_FILES])
 {
     struct km_master_keys *keys = calloc(1, sizeof(*keys));
@@ -47,14 +41,11 @@ struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyr
         return NULL;
 
     keys->store = store;
-    keys->keyring = keyring;
-    keys->cluster = cluster;
+    keys->builtin = builtin;
     keys->version = NO_VERSION;
 
-    for (size_t i = 0; i < KM_KEY_FILES; i++) {
-        keys->files[i].source = sources[i] ? sources[i] : "";
-        keys->known[i].key = &keys->secrets[i];
-    }
+    for (size_t i = 0; i < KM_KEY_FILES; i++)
+        keys->sources[i] = sources[i] ? sources[i] : "";
 
     pthread_mutex_init(&keys->read_lock, NULL);
     pthread_mutex_init(&keys->lock, NULL);
@@ -66,22 +57,12 @@ void km_master_keys_free(struct km_master_keys *keys)
     if (!keys)
         return;
 
-    for (size_t i = 0; i < KM_KEY_FILES; i++)
-        km_secret_free(&keys->secrets[i]);
     pthread_mutex_destroy(&keys->lock);
     pthread_mutex_destroy(&keys->read_lock);
     free(keys);
 }
 
 /* --- key files --- */
-
-static bool is_missing(const char *source)
-{
-    char path[PATH_MAX];
-
-    return source[0] == '\0' ||
-           (km_source_path(source, path) && access(path, F_OK) != 0 && errno == ENOENT);
-}
 
 static uint64_t file_stamp(const char *source)
 {
@@ -90,35 +71,20 @@ static uint64_t file_stamp(const char *source)
     return km_source_path(source, path) ? km_file_stamp(path) : 0;
 }
 
-static struct km_key_file read_file(const char *source, const char *cluster,
-                                    struct km_known_master_key *known, struct km_secret *ret)
-{
-    struct km_key_file file = {.source = source, .stamp = file_stamp(source)};
-
-    if (!is_missing(source) &&
-        km_master_key_reread(source, cluster, known, ret, &file.error) == KM_OK)
-        file.has_key = km_master_key_check(ret, file.check) == KM_OK;
-    return file;
-}
-
-void km_master_keys_read_files(struct km_master_keys *keys)
+void km_master_keys_read_files(struct km_master_keys *keys, struct km_key_file *ret_synced)
 {
     struct km_key_file files[KM_KEY_FILES];
-    struct km_secret secrets[KM_KEY_FILES] = {0};
 
-    /* Backwards, so that a key is not missed while its file is renamed from next to current. */
     pthread_mutex_lock(&keys->read_lock);
+    for (size_t i = 0; i < KM_KEY_FILES; i++)
+        keys->stamps[i] = file_stamp(keys->sources[i]);
 
-    for (size_t i = KM_KEY_FILES; i-- > 0;)
-        files[i] = read_file(keys->files[i].source, keys->cluster, &keys->known[i], &secrets[i]);
+    keys->builtin->master_key_ops->read_files(keys->builtin, ret_synced != NULL, files);
+    if (ret_synced)
+        memcpy(ret_synced, files, sizeof(files));
 
     pthread_mutex_lock(&keys->lock);
-    for (size_t i = 0; i < KM_KEY_FILES; i++) {
-        km_secret_free(&keys->secrets[i]);
-        keys->secrets[i] = km_secret_take(&secrets[i]);
-        keys->files[i] = files[i];
-    }
-
+    memcpy(keys->files, files, sizeof(files));
     keys->has_read_files = true;
     if (keys->fault)
         keys->version = NO_VERSION;
@@ -133,23 +99,20 @@ void km_master_keys_files(struct km_master_keys *keys, struct km_key_file ret[KM
     pthread_mutex_unlock(&keys->lock);
 }
 
-/* The caller holds the lock. */
-static const struct km_secret *find_secret(const struct km_master_keys *keys,
-                                           ProtobufCBinaryData check)
+bool km_master_keys_own_check(struct km_master_keys *keys, uint8_t ret[KM_MASTER_CHECK_LEN])
 {
-    for (size_t i = 0; i < KM_KEY_FILES; i++)
-        if (keys->files[i].has_key && km_master_check_is(check, keys->files[i].check))
-            return &keys->secrets[i];
-    return NULL;
+    static const uint8_t unknown[KM_MASTER_CHECK_LEN];
+
+    pthread_mutex_lock(&keys->lock);
+    memcpy(ret, keys->files[0].has_key ? keys->files[0].check : keys->check, KM_MASTER_CHECK_LEN);
+    pthread_mutex_unlock(&keys->lock);
+    return memcmp(ret, unknown, sizeof(unknown)) != 0;
 }
 
 bool km_master_keys_have_files_changed(struct km_master_keys *keys)
 {
-    struct km_key_file files[KM_KEY_FILES];
-
-    km_master_keys_files(keys, files);
     for (size_t i = 0; i < KM_KEY_FILES; i++)
-        if (files[i].stamp != file_stamp(files[i].source))
+        if (keys->stamps[i] != file_stamp(keys->sources[i]))
             return true;
 
     return false;
@@ -157,27 +120,27 @@ bool km_master_keys_have_files_changed(struct km_master_keys *keys)
 
 bool km_master_keys_is_only_in_memory(struct km_master_keys *keys)
 {
-    uint8_t check[KM_MASTER_CHECK_LEN];
-
     if (!km_master_keys_update(keys, NULL))
         return false;
 
     pthread_mutex_lock(&keys->lock);
-    km_keyring_check(keys->keyring, check);
+    bool lacks_file = keys->has_read_files && keys->sources[0][0] != '\0';
+    for (size_t i = 0; i < KM_KEY_FILES; i++)
+        if (keys->files[i].has_key &&
+            memcmp(keys->files[i].check, keys->check, sizeof(keys->check)) == 0)
+            lacks_file = false;
 
-    bool expects_file = keys->has_read_files && keys->files[0].source[0] != '\0';
-    bool has_file = find_secret(keys, (ProtobufCBinaryData){sizeof(check), check}) != NULL;
     pthread_mutex_unlock(&keys->lock);
-    return expects_file && !has_file;
+    return lacks_file;
 }
 
 /* --- following the store --- */
 
-static const char *describe_fault(struct km_keyring *keyring, const Kml__MasterKeyState *state,
+static const char *describe_fault(struct km_master_keys *keys, const Kml__MasterKeyState *state,
                                   enum km_err err)
 {
-    uint8_t own[KM_MASTER_CHECK_LEN];
-
+    if (err == KM_ERR_CLOSED)
+        return "this server's key process is unavailable; see its log";
     if (state->check.len == 0)
         return "the cluster has no master key yet: a majority of the voters must start with the "
                "same one";
@@ -185,8 +148,7 @@ static const char *describe_fault(struct km_keyring *keyring, const Kml__MasterK
         return "this server cannot open the keys sealed under the master key; check its memlock "
                "limit";
 
-    km_keyring_check(keyring, own);
-    if (km_master_key_find_old(state, (ProtobufCBinaryData){sizeof(own), own}))
+    if (km_master_key_find_old(state, (ProtobufCBinaryData){sizeof(keys->check), keys->check}))
         return "this server's master key was replaced by a rotation; install the new key as its "
                "master_key";
 
@@ -203,9 +165,14 @@ static void load_state(struct km_master_keys *keys)
 
     Kml__ClusterState *cluster = km_store_cluster(keys->store);
     const Kml__MasterKeyState *state = km_cluster_master_key(cluster);
-    enum km_err err = km_keyring_load(keys->keyring, find_secret(keys, state->check), state);
+    ProtobufCBinaryData packed = {0, NULL};
 
-    keys->fault = err ? describe_fault(keys->keyring, state, err) : NULL;
+    enum km_err err = km_master_key_state_pack(state, &packed);
+    if (!err)
+        err = keys->builtin->master_key_ops->load(keys->builtin, packed, keys->check);
+    free(packed.data);
+
+    keys->fault = err ? describe_fault(keys, state, err) : NULL;
     if (!err || err == KM_ERR_DENIED) /* other errors may be temporary */
         keys->version = version;
     kml__cluster_state__free_unpacked(cluster, NULL);
@@ -226,16 +193,6 @@ bool km_master_keys_update(struct km_master_keys *keys, struct km_error *error)
 }
 
 /* --- preparing a new state --- */
-
-enum km_err km_master_keys_rotate_state(struct km_master_keys *keys, ProtobufCBinaryData check,
-                                        Kml__MasterKeyState *state)
-{
-    pthread_mutex_lock(&keys->lock);
-    const struct km_secret *next = find_secret(keys, check);
-    enum km_err err = next ? km_keyring_rotate_state(keys->keyring, next, state) : KM_ERR_NOT_FOUND;
-    pthread_mutex_unlock(&keys->lock);
-    return err;
-}
 
 void km_master_key_state_retire(Kml__MasterKeyState *state)
 {

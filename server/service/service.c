@@ -195,8 +195,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->policy_cache = km_policy_cache_new(store);
     service->pin_locks = km_pin_locks_new();
     service->metadata_cache = km_metadata_cache_new();
-    service->master_keys =
-        km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
+    service->master_keys = km_master_keys_new(store, km_router_builtin(backend), conf->master_keys);
     service->uncommitted = km_fair_share_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
     service->hsm_sessions = km_fair_share_new(conf->hsm_threads, 1 /* reserve */);
     service->large_reads = km_fair_share_new(2 /* calls */, 1 /* reserve */);

@@ -309,6 +309,10 @@ static int serve(struct dev *dev)
     if (km_log_open("keymootd", "stderr", KM_LOG_WARN))
         return fail("stderr", "cannot open the log");
 
+    /* A sandbox would keep this process from removing its directory at the end. */
+    if (km_server_separate(&dev->conf, false /* is_sandboxed */, &dev->error) != KM_OK)
+        return fail("cannot start", dev->error.reason);
+
     uv_loop_init(&dev->loop);
     err = km_data_dir_init(&dev->conf, false /* join */, &(bool){false} /* ret_is_repeat */,
                            &dev->error);

@@ -27,6 +27,7 @@ struct builtin {
     struct km_backend base;
     struct km_algorithms crypto;
     struct km_key_cache *cache;
+    struct km_key_files files;
 };
 
 static struct builtin *as_builtin(struct km_backend *backend)
@@ -177,6 +178,11 @@ static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_
     return err;
 }
 
+struct km_key_files *km_builtin_key_files(struct km_backend *backend)
+{
+    return &as_builtin(backend)->files;
+}
+
 const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend)
 {
     return &as_builtin(backend)->crypto;
@@ -272,10 +278,25 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
 {
     struct builtin *b = as_builtin(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
+    struct km_secret copy = KM_SECRET_EMPTY;
+    Kml__Object object = KML__OBJECT__INIT;
     enum km_err err = unseal(b, old, &secret);
 
     if (err == KM_OK)
-        err = seal_object(b, metadata, &secret, ret);
+        err = seal_object(b, metadata, &secret, &object);
+
+    /* The result replaces the only record of the key, so it is opened and compared first. */
+    if (err == KM_OK)
+        err = unseal(b, &object, &copy);
+    if (err == KM_OK && !km_secret_equal(&secret, &copy))
+        err = KM_ERR_CORRUPT;
+
+    if (err == KM_OK)
+        *ret = object;
+    else
+        object_clear(&object);
+
+    km_secret_free(&copy);
     km_secret_free(&secret);
     error->rv = km_err_rv(err);
     return result_from_err(err);
@@ -357,6 +378,13 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
     return result_from_rv(rv, error);
 }
 
+static void builtin_use_batch(struct km_backend *backend, struct km_key_use *uses, size_t n)
+{
+    for (struct km_key_use *use = uses; use < uses + n; use++)
+        use->result = backend->ops->use(backend, use->object, use->mech, &use->request, &use->data,
+                                        &use->len, &use->error);
+}
+
 static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
 {
     struct km_key_cache *cache = as_builtin(backend)->cache;
@@ -376,7 +404,7 @@ static enum km_backend_result builtin_mac(struct km_backend *backend, const char
     return result_from_err(km_keyring_mac(backend->keyring, purpose, data, len, ret));
 }
 
-static enum km_backend_result builtin_random(struct km_backend *backend, uint8_t *ret, size_t len)
+enum km_backend_result km_builtin_random(struct km_backend *backend, uint8_t *ret, size_t len)
 {
     (void)backend;
     for (size_t done = 0; done < len;) {
@@ -407,6 +435,11 @@ static void builtin_close(struct km_backend *backend)
     if (!b)
         return;
 
+    for (size_t i = 0; i < KM_KEY_FILES; i++)
+        km_secret_free(&b->files.keys[i]);
+    pthread_mutex_destroy(&b->files.lock);
+    pthread_mutex_destroy(&b->files.read_lock);
+
     km_keyring_free(b->base.keyring);
     km_key_cache_free(b->cache);
     km_algorithms_close(&b->crypto);
@@ -414,8 +447,8 @@ static void builtin_close(struct km_backend *backend)
 }
 
 /* The mechanism table describes this back end exactly. The module computes digests itself. */
-static bool builtin_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
-                                   CK_MECHANISM_INFO *ret)
+bool km_builtin_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                               CK_MECHANISM_INFO *ret)
 {
     (void)backend;
     if (mech->flags & CKF_DIGEST)
@@ -429,12 +462,13 @@ static bool builtin_mechanism_info(struct km_backend *backend, const struct km_m
 static const struct km_backend_ops builtin_ops = {
     .class = "builtin",
     .close = builtin_close,
-    .mechanism_info = builtin_mechanism_info,
+    .mechanism_info = km_builtin_mechanism_info,
     .generate = builtin_generate,
     .import = builtin_import,
     .reseal = builtin_reseal,
     .reveal = builtin_reveal,
     .use = builtin_use,
+    .use_batch = builtin_use_batch,
     .derive = km_builtin_derive,
     .wrap = km_builtin_wrap,
     .unwrap = km_builtin_unwrap,
@@ -442,7 +476,7 @@ static const struct km_backend_ops builtin_ops = {
     .decapsulate = km_builtin_decapsulate,
     .evict = builtin_evict,
     .mac = builtin_mac,
-    .random = builtin_random,
+    .random = km_builtin_random,
     .probe = builtin_probe,
 };
 
@@ -456,6 +490,10 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
         return KM_ERR_NOMEM;
 
     b->base.ops = &builtin_ops;
+    b->base.master_key_ops = &km_builtin_master_key_ops;
+    pthread_mutex_init(&b->files.read_lock, NULL);
+    pthread_mutex_init(&b->files.lock, NULL);
+
     err = km_algorithms_open(&b->crypto);
     if (err == KM_OK)
         err = km_keyring_new(&b->crypto, master_key, &b->base.keyring);

@@ -1,12 +1,38 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Declarations that builtin.c and builtin_derive.c share.
+ * Declarations that the built-in back end's files share.
  */
 #ifndef KM_BACKEND_BUILTIN_BUILTIN_PRIVATE_H
 #define KM_BACKEND_BUILTIN_BUILTIN_PRIVATE_H
 
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/builtin/crypto.h"
+#include "server/backend/secret_source.h"
+
+/* The master keys' files and their content (key_files.c). */
+struct km_key_files {
+    const char *cluster;
+    char *sources[KM_KEY_FILES]; /* borrowed; NULL: no file */
+
+    /* One reader at a time: a passphrase costs 64 MiB. Protects `known`, and only its holder
+     * changes `keys`. */
+    pthread_mutex_t read_lock;
+    struct km_known_master_key known[KM_KEY_FILES];
+
+    pthread_mutex_t lock; /* protects all below; never held during I/O */
+    struct km_secret keys[KM_KEY_FILES];
+    bool uses_next; /* the keyring's master key was last seen only in next_master_key */
+};
+
+extern const struct km_master_key_ops km_builtin_master_key_ops;
+
+/* Returns the back end's key files (borrowed). */
+struct km_key_files *km_builtin_key_files(struct km_backend *backend);
+
+/* The functions of struct km_backend_ops that need no key, and so ignore `backend`. */
+enum km_backend_result km_builtin_random(struct km_backend *backend, uint8_t *ret, size_t len);
+bool km_builtin_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                               CK_MECHANISM_INFO *ret);
 
 /* Returns the back end's algorithms (borrowed). */
 const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend);

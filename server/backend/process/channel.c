@@ -4,11 +4,13 @@
  * as one packet if it fits, and otherwise as several. Messages may contain secrets, so the
  * buffer is wiped after each one. One thread per channel.
  */
+#define _GNU_SOURCE /* TEMP_FAILURE_RETRY */
 #include "server/backend/process/channel.h"
 
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
 #include "server/backend/process/hsm.pb-c.h"
+#include "server/util/thread.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -167,4 +169,112 @@ enum km_err km_ipc_receive(struct km_ipc_channel *channel, const ProtobufCMessag
     if (used > 0)
         wipe_buffer(channel, used);
     return err;
+}
+
+/* --- passing descriptors --- */
+
+struct fd_packet {
+    struct msghdr header;
+    struct iovec data;
+    char byte;
+    _Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(int))];
+};
+
+static void fd_packet_init(struct fd_packet *packet)
+{
+    *packet = (struct fd_packet){.data = {&packet->byte, 1}};
+    packet->header.msg_iov = &packet->data;
+    packet->header.msg_iovlen = 1;
+    packet->header.msg_control = packet->control;
+    packet->header.msg_controllen = CMSG_LEN(sizeof(int));
+}
+
+bool km_ipc_send_fd(int over, int fd)
+{
+    struct fd_packet packet;
+
+    fd_packet_init(&packet);
+
+    struct cmsghdr *rights = CMSG_FIRSTHDR(&packet.header);
+    rights->cmsg_len = CMSG_LEN(sizeof(fd));
+    rights->cmsg_level = SOL_SOCKET;
+    rights->cmsg_type = SCM_RIGHTS;
+    memcpy(CMSG_DATA(rights), &fd, sizeof(fd));
+    return TEMP_FAILURE_RETRY(sendmsg(over, &packet.header, MSG_NOSIGNAL)) == 1;
+}
+
+int km_ipc_receive_fd(int over)
+{
+    struct fd_packet packet;
+    int fd = -1;
+
+    fd_packet_init(&packet);
+    if (TEMP_FAILURE_RETRY(recvmsg(over, &packet.header, MSG_CMSG_CLOEXEC)) <= 0) {
+        errno = EPIPE;
+        return -1;
+    }
+
+    /* The kernel drops the descriptor if this process has too many. */
+    const struct cmsghdr *rights = CMSG_FIRSTHDR(&packet.header);
+    if (rights && rights->cmsg_type == SCM_RIGHTS && rights->cmsg_len == CMSG_LEN(sizeof(fd)))
+        memcpy(&fd, CMSG_DATA(rights), sizeof(fd));
+    else
+        errno = EMFILE;
+    return fd;
+}
+
+enum km_err km_ipc_connect(int over, struct km_ipc_channel *ret)
+{
+    int pair[2];
+
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
+        return KM_ERR_IO;
+
+    bool is_sent = km_ipc_send_fd(over, pair[1]);
+    close(pair[1]);
+    if (!is_sent) {
+        close(pair[0]);
+        return errno == EPIPE || errno == ECONNRESET ? KM_ERR_CLOSED : KM_ERR_IO;
+    }
+
+    km_ipc_init(ret, pair[0]);
+    return KM_OK;
+}
+
+struct connection {
+    struct km_ipc_channel channel;
+    void (*serve)(void *arg, struct km_ipc_channel *channel);
+    void *arg;
+};
+
+static void *run_connection(void *arg)
+{
+    struct connection *connection = arg;
+
+    connection->serve(connection->arg, &connection->channel);
+    km_ipc_fini(&connection->channel);
+    free(connection);
+    return NULL;
+}
+
+void km_ipc_listen(int over, void (*serve)(void *arg, struct km_ipc_channel *channel), void *arg)
+{
+    for (int fd; (fd = km_ipc_receive_fd(over)) >= 0 || errno != EPIPE;) {
+        pthread_t thread;
+
+        if (fd < 0)
+            continue;
+
+        struct connection *connection = malloc(sizeof(*connection));
+        if (connection)
+            *connection = (struct connection){{.fd = fd}, serve, arg};
+
+        if (connection &&
+            km_thread_start(&thread, NULL, "km-channel", run_connection, connection)) {
+            pthread_detach(thread);
+        } else {
+            close(fd);
+            free(connection);
+        }
+    }
 }

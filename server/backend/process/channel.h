@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A blocking channel between keymootd and the child process that runs an HSM's library. It carries
- * protobuf messages (hsm.proto) over a SOCK_SEQPACKET socket pair. One thread uses each end at a
- * time, and requests and replies alternate.
+ * A blocking channel between two processes of a server. It carries protobuf messages (hsm.proto)
+ * over a SOCK_SEQPACKET socket pair. One thread uses each end at a time, and requests and replies
+ * alternate.
  *
- * The child is started as `PROGRAM --hsm-child N`, with N channels from descriptor 3 on. The first
- * is the control channel, for opening the HSM and for health checks. Each other channel is served
- * by its own worker thread.
+ * A child is started as `PROGRAM --hsm-child N` or `PROGRAM --key-child N`, with N channels from
+ * descriptor 3 on. The first is the control channel, whose first message is the configuration.
  */
 #ifndef KM_BACKEND_PROCESS_CHANNEL_H
 #define KM_BACKEND_PROCESS_CHANNEL_H
@@ -20,6 +19,7 @@
 #include <stdint.h>
 
 #define KM_HSM_CHILD "--hsm-child"
+#define KM_KEY_CHILD "--key-child"
 #define KM_CHILD_FD 3
 
 struct km_ipc_channel {
@@ -46,5 +46,20 @@ enum km_err km_ipc_send(struct km_ipc_channel *channel, const ProtobufCMessage *
  * KM_ERR_TOO_LARGE, KM_ERR_NOMEM. */
 enum km_err km_ipc_receive(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type,
                            ProtobufCMessage **ret) KM_CHECKED;
+
+/* Sends a copy of the descriptor `fd` on the socket `over`. False, with errno, on failure. */
+bool km_ipc_send_fd(int over, int fd);
+
+/* Returns the next descriptor from the socket `over`, or -1 with errno: EPIPE if the peer has gone.
+ */
+int km_ipc_receive_fd(int over);
+
+/* Opens a channel to the process that calls km_ipc_listen on the other end of the socket `over`.
+ * Threads may share that socket. Errors, with errno: KM_ERR_CLOSED, KM_ERR_IO. */
+enum km_err km_ipc_connect(int over, struct km_ipc_channel *ret) KM_CHECKED;
+
+/* Calls `serve` on a new thread for each channel that is opened, and then closes the channel.
+ * Returns when the peer has gone, without waiting for the threads. */
+void km_ipc_listen(int over, void (*serve)(void *arg, struct km_ipc_channel *channel), void *arg);
 
 #endif

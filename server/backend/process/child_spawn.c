@@ -6,8 +6,9 @@
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
 #include "server/backend/process/child_spawn.h"
 
-#include "server/backend/process/channel.h"
+#include "server/backend/process/monitor.h"
 
+#include <errno.h>
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <poll.h>
@@ -16,6 +17,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #define VARIABLES_MAX 64
@@ -70,37 +72,163 @@ static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, 
     return rc;
 }
 
-int km_child_spawn(const char *program, const int *fds, unsigned n_fds, pid_t *ret_pid)
+/* Blocks the signals that a terminal or a service manager sends to the whole group; a child ends
+ * with its parent. Unblocks all others, because a vendor's library may need them. */
+static void set_signal_mask(posix_spawnattr_t *attr)
+{
+    sigset_t signals;
+
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGHUP);
+    sigaddset(&signals, SIGINT);
+    sigaddset(&signals, SIGQUIT);
+    sigaddset(&signals, SIGTERM);
+    posix_spawnattr_setsigmask(attr, &signals);
+    posix_spawnattr_setflags(attr, POSIX_SPAWN_SETSIGMASK);
+}
+
+static int execute(const char *program, const char *option, const int *fds, unsigned n_fds,
+                   pid_t *ret_pid)
 {
     char number[16];
-    char *argv[] = {(char *)"keymootd", (char *)KM_HSM_CHILD, number, NULL};
+    char *argv[] = {(char *)"keymootd", (char *)option, number, NULL};
     char *variables[VARIABLES_MAX + 1] = {NULL};
     size_t n_variables = 0;
     posix_spawn_file_actions_t actions;
+    posix_spawnattr_t attr;
 
     snprintf(number, sizeof(number), "%u", n_fds);
     for (char **variable = environ; *variable && n_variables < VARIABLES_MAX; variable++)
         if (is_inherited(*variable))
             variables[n_variables++] = *variable;
 
+    posix_spawnattr_init(&attr);
+    set_signal_mask(&attr);
     posix_spawn_file_actions_init(&actions);
     int rc = add_descriptors(&actions, fds, n_fds);
     if (rc == 0)
-        rc = posix_spawn(ret_pid, program ? program : "/proc/self/exe", &actions, NULL, argv,
+        rc = posix_spawn(ret_pid, program ? program : "/proc/self/exe", &actions, &attr, argv,
                          variables);
 
+    posix_spawnattr_destroy(&attr);
     posix_spawn_file_actions_destroy(&actions);
     return rc;
 }
 
-void km_child_end(pid_t pid, int control_fd)
+int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
+                   struct km_ipc_channel *ret_channels, struct km_child *ret)
+{
+    const char *option = conf->n_master_keys > 0 ? KM_KEY_CHILD : KM_HSM_CHILD;
+    Kmh__Request first = KMH__REQUEST__INIT;
+    int child_fds[KM_CHILD_CHANNELS_MAX] = {0};
+    unsigned n_open = 0;
+    int pair[2];
+
+    while (n_open < n && socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) == 0) {
+        km_ipc_init(&ret_channels[n_open], pair[0]);
+        child_fds[n_open++] = pair[1];
+    }
+
+    *ret = (struct km_child){0};
+    int rc = n_open == n ? execute(program, option, child_fds, n, &ret->pid) : errno;
+    for (unsigned i = 0; i < n_open; i++)
+        close(child_fds[i]);
+
+    first.conf = conf;
+    if (rc == 0 && km_ipc_send(&ret_channels[0], &first.base) != KM_OK) {
+        km_child_end(ret, ret_channels[0].fd);
+        rc = EPIPE;
+    }
+
+    for (unsigned i = 0; i < n_open && rc != 0; i++)
+        km_ipc_fini(&ret_channels[i]);
+    return rc;
+}
+
+/* Returns the status in the monitor's reply, or -1 with errno. */
+static int call_monitor(struct km_child *child, Kmh__MonitorCall__Op op, unsigned number)
+{
+    Kmh__MonitorCall call = KMH__MONITOR_CALL__INIT;
+
+    call.op = op;
+    call.number = number;
+
+    Kmh__MonitorReply *reply = km_monitor_call(&child->monitor, &call);
+    int status = reply ? reply->status : -1;
+
+    kmh__monitor_reply__free_unpacked(reply, NULL);
+    return status;
+}
+
+int km_child_request(bool is_hsm, unsigned n, struct km_ipc_channel *ret_channels,
+                     struct km_child *ret)
+{
+    Kmh__MonitorCall__Op op = is_hsm ? KMH__MONITOR_CALL__OP__START_HSM_PROCESS
+                                     : KMH__MONITOR_CALL__OP__START_KEY_PROCESS;
+    unsigned n_open = 0;
+
+    *ret = (struct km_child){.monitor.fd = -1};
+    int rc = call_monitor(ret, op, n);
+    for (; rc == 0 && n_open < n; n_open++) {
+        km_ipc_init(&ret_channels[n_open], km_ipc_receive_fd(ret->monitor.fd));
+        if (ret_channels[n_open].fd < 0)
+            rc = -1;
+    }
+
+    ret->has_monitor = rc == 0;
+    if (rc == 0)
+        return 0;
+    if (rc < 0)
+        rc = errno;
+
+    while (n_open > 0)
+        km_ipc_fini(&ret_channels[--n_open]);
+    km_ipc_fini(&ret->monitor);
+    return rc;
+}
+
+bool km_child_control(struct km_child *child, enum km_child_action action)
+{
+    siginfo_t info = {0};
+    pid_t pid = child->pid;
+
+    if (child->has_monitor)
+        return call_monitor(child, KMH__MONITOR_CALL__OP__CONTROL, action) > 0;
+    if (pid == 0)
+        return false;
+
+    switch (action) {
+    case KM_CHILD_IS_STOPPED:
+        return waitid(P_PID, (id_t)pid, &info, WSTOPPED | WNOHANG | WNOWAIT) == 0 &&
+               info.si_pid != 0;
+    case KM_CHILD_CONTINUE:
+        return kill(pid, SIGCONT) == 0;
+    case KM_CHILD_KILL:
+        return kill(pid, SIGKILL) == 0;
+    case KM_CHILD_REAP:
+        child->pid = 0; /* another process may get the number */
+        return TEMP_FAILURE_RETRY(waitpid(pid, NULL, 0)) == pid;
+    default:
+        return false;
+    }
+}
+
+void km_child_end(struct km_child *child, int control_fd)
 {
     struct pollfd hangup = {.fd = control_fd};
+
+    if (child->pid == 0 && !child->has_monitor)
+        return;
 
     /* The child keeps its end of the channel open until it exits. */
     shutdown(control_fd, SHUT_WR);
     poll(&hangup, 1, END_MS);
-    kill(pid, SIGKILL);
+    km_child_control(child, KM_CHILD_KILL);
+    km_child_control(child, KM_CHILD_REAP);
+
+    if (child->has_monitor)
+        km_ipc_fini(&child->monitor);
+    *child = (struct km_child){0};
 }
 
 Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)

@@ -1,23 +1,50 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Starts and ends the child process (child/child.h), for a server or for a ceremony.
+ * Starts and ends child processes, for a server or for a ceremony.
  */
 #ifndef KM_BACKEND_PROCESS_CHILD_SPAWN_H
 #define KM_BACKEND_PROCESS_CHILD_SPAWN_H
 
+#include "server/backend/process/channel.h"
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/hsm.h"
 
 #include <sys/types.h>
 
-/* Executes `program` (NULL: this program) as the child. It inherits copies of the `n_fds`
- * channel sockets, standard error, and a minimal environment. The child is killed when the
- * calling thread ends; see km_sandbox_delay_kill. Returns 0 or an errno value. */
-int km_child_spawn(const char *program, const int *fds, unsigned n_fds, pid_t *ret_pid);
+#define KM_CHILD_CHANNELS_MAX (KM_HSM_SESSIONS_MAX + 1)
 
-/* Closes the sending side of `control_fd`, gives the child a moment to exit, and then kills it. The
- * caller must still wait for it. */
-void km_child_end(pid_t pid, int control_fd);
+/* A child of this process or of the monitor; all zeros if there is none. One thread at a time. */
+struct km_child {
+    pid_t pid;
+    bool has_monitor;
+    struct km_ipc_channel monitor;
+};
+
+enum km_child_action {
+    KM_CHILD_IS_STOPPED, /* by a signal */
+    KM_CHILD_CONTINUE,
+    KM_CHILD_KILL,
+    KM_CHILD_REAP, /* waits for its exit */
+};
+
+/* Executes `program` (NULL: this program) as the child that `conf` describes, and sends it `conf`
+ * on the first of `n` channels, which the caller closes. The child inherits only those, standard
+ * output and error, and a minimal environment. It is killed when the calling thread ends; see
+ * km_sandbox_delay_kill. Returns 0 or an errno value. */
+int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
+                   struct km_ipc_channel *ret_channels, struct km_child *ret);
+
+/* As km_child_spawn, but the monitor starts the HSM process or the key process with its own copy of
+ * the configuration. */
+int km_child_request(bool is_hsm, unsigned n, struct km_ipc_channel *ret_channels,
+                     struct km_child *ret);
+
+/* Performs `action`. Returns false if there is no child, the action fails, or the answer is no. */
+bool km_child_control(struct km_child *child, enum km_child_action action);
+
+/* Closes the sending side of `control_fd`, gives the child a moment to exit, then kills it and
+ * waits for it. Does nothing if there is no child. */
+void km_child_end(struct km_child *child, int control_fd);
 
 /* Returns a deep copy of `conf` for the first request to the child, or NULL if allocation fails.
  * Free it with kmh__conf__free_unpacked. */

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The process restrictions of the sandbox. The seccomp filter is a deny list, because an allow
- * list would break libraries that have not been tested. Runs before the child process has
- * threads.
+ * The process restrictions of the sandboxes. The seccomp filter is a deny list, because an allow
+ * list would break libraries that have not been tested. Runs before the process has threads.
  */
 #define _GNU_SOURCE /* F_SETOWN_EX */
 #include "server/backend/process/sandbox.h"
@@ -22,6 +21,7 @@
 #include <sys/ioctl.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -32,12 +32,18 @@
 
 #define KILL_DELAY_S 15
 
+#define DENY SCMP_ACT_ERRNO(EPERM)
+
+enum role { HSM_PROCESS, KEY_PROCESS, NETWORK_PROCESS };
+
 static bool is_entered;
 static volatile sig_atomic_t parent_pid;
 
 /* Inspecting other processes, changing the kernel or the mounts. */
 static const int forbidden[] = {
+#ifndef __SANITIZE_ADDRESS__ /* LeakSanitizer traces its own process */
     SYS_ptrace,
+#endif
     SYS_process_vm_readv,
     SYS_process_vm_writev,
     SYS_pidfd_getfd,
@@ -98,30 +104,68 @@ static const struct {
     {SYS_ioctl, SIOCSPGRP}, {SYS_ioctl, TIOCSTI},
 };
 
+/* Before Linux 6.2, O_TRUNC empties a file that Landlock does not allow to be written, if the
+ * access mode does not ask for writing. */
+static int deny_truncation(scmp_filter_ctx filter)
+{
+    static const scmp_datum_t modes[] = {O_RDONLY, O_ACCMODE};
+    const scmp_datum_t mask = O_TRUNC | O_ACCMODE;
+
+    int rc = seccomp_rule_add(filter, SCMP_ACT_ERRNO(ENOSYS), SCMP_SYS(openat2), 0);
+    for (size_t i = 0; i < sizeof(modes) / sizeof(modes[0]) && rc == 0; i++) {
+        rc = seccomp_rule_add(filter, DENY, SCMP_SYS(open), 1,
+                              SCMP_A1(SCMP_CMP_MASKED_EQ, mask, O_TRUNC | modes[i]));
+        if (rc == 0)
+            rc = seccomp_rule_add(filter, DENY, SCMP_SYS(openat), 1,
+                                  SCMP_A2(SCMP_CMP_MASKED_EQ, mask, O_TRUNC | modes[i]));
+    }
+
+    return rc;
+}
+
+/* A local service, such as a service manager or an HSM's daemon, would act outside the sandbox. The
+ * network process keeps local datagrams, for syslog and sd_notify. */
+static int deny_sockets(scmp_filter_ctx filter, enum role role)
+{
+    _Static_assert((SOCK_STREAM & SOCK_SEQPACKET & ~SOCK_DGRAM) == 1,
+                   "the connected types are odd");
+
+    if (role == HSM_PROCESS)
+        return 0;
+    if (role == KEY_PROCESS)
+        return seccomp_rule_add(filter, DENY, SCMP_SYS(socket), 0);
+
+    return seccomp_rule_add(filter, DENY, SCMP_SYS(socket), 2,
+                            SCMP_A0(SCMP_CMP_MASKED_EQ, UINT32_MAX, AF_UNIX),
+                            SCMP_A1(SCMP_CMP_MASKED_EQ, 1, 1));
+}
+
 /* libseccomp also denies the system calls of other architectures, including x32, whose numbers
  * differ. */
-static bool restrict_calls(void)
+static bool restrict_calls(enum role role)
 {
-    const uint32_t deny = SCMP_ACT_ERRNO(EPERM);
-
     scmp_filter_ctx filter = seccomp_init(SCMP_ACT_ALLOW);
-    int rc = filter ? seccomp_attr_set(filter, SCMP_FLTATR_ACT_BADARCH, deny) : -ENOMEM;
+    int rc = filter ? seccomp_attr_set(filter, SCMP_FLTATR_ACT_BADARCH, DENY) : -ENOMEM;
 
     for (size_t i = 0; i < sizeof(forbidden) / sizeof(forbidden[0]) && rc == 0; i++)
-        rc = seccomp_rule_add(filter, deny, forbidden[i], 0);
+        rc = seccomp_rule_add(filter, DENY, forbidden[i], 0);
 
     for (size_t i = 0; i < sizeof(signals) / sizeof(signals[0]) && rc == 0; i++)
-        rc = seccomp_rule_add(filter, deny, signals[i], 1,
+        rc = seccomp_rule_add(filter, DENY, signals[i], 1,
                               SCMP_A0(SCMP_CMP_NE, (scmp_datum_t)getpid()));
 
     /* The kernel reads only the low 32 bits of the command. */
     for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]) && rc == 0; i++)
-        rc = seccomp_rule_add(filter, deny, commands[i].call, 1,
+        rc = seccomp_rule_add(filter, DENY, commands[i].call, 1,
                               SCMP_A1(SCMP_CMP_MASKED_EQ, UINT32_MAX, commands[i].command));
 
     /* Lowering another process's limits could terminate it. */
     if (rc == 0)
-        rc = seccomp_rule_add(filter, deny, SYS_prlimit64, 1, SCMP_A0(SCMP_CMP_NE, 0));
+        rc = seccomp_rule_add(filter, DENY, SYS_prlimit64, 1, SCMP_A0(SCMP_CMP_NE, 0));
+    if (rc == 0)
+        rc = deny_truncation(filter);
+    if (rc == 0)
+        rc = deny_sockets(filter, role);
     if (rc == 0)
         rc = seccomp_load(filter);
 
@@ -131,10 +175,10 @@ static bool restrict_calls(void)
 }
 
 /* Vendors' libraries work for unprivileged users. A server that runs as root keeps only access
- * to other users' files and the right to lock memory. */
-static bool drop_capabilities(void)
+ * to other users' files, the right to lock memory, and the capabilities in the mask `extra`. */
+static bool drop_capabilities(uint32_t extra)
 {
-    const uint32_t kept = 1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK;
+    const uint32_t kept = 1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK | extra;
     struct __user_cap_header_struct header = {_LINUX_CAPABILITY_VERSION_3, 0};
     struct __user_cap_data_struct sets[2];
 
@@ -165,14 +209,14 @@ static bool restrict_output(void)
     return dup2(STDERR_FILENO, STDOUT_FILENO) >= 0;
 }
 
-static bool restrict_process(void)
+static bool restrict_process(enum role role)
 {
     static const struct rlimit none = {0, 0};
 
-    prctl(PR_SET_NAME, "keymoot-hsm");
+    prctl(PR_SET_NAME, role == HSM_PROCESS ? "keymoot-hsm" : "keymoot-keys");
     return prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0 &&
            setrlimit(RLIMIT_CORE, &none) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
-           restrict_output() && drop_capabilities() && restrict_calls();
+           restrict_output() && drop_capabilities(0) && restrict_calls(role);
 }
 
 /* Returns true if the library may be loaded although `part` failed with errno. */
@@ -190,13 +234,36 @@ static bool tolerate(const struct km_hsm_conf *conf, const char *part, struct km
 
 enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *error)
 {
-    if (!restrict_process() && !tolerate(conf, "seccomp", error))
+    if (!restrict_process(HSM_PROCESS) && !tolerate(conf, "seccomp", error))
         return KM_ERR_UNSUPPORTED;
     if (!km_sandbox_restrict_files(conf) && !tolerate(conf, "Landlock", error))
         return KM_ERR_UNSUPPORTED;
 
     is_entered = true;
     return KM_OK;
+}
+
+void km_sandbox_enter_key_process(void)
+{
+    restrict_process(KEY_PROCESS);
+    km_sandbox_allow_only((const char *[]){NULL});
+}
+
+static void warn_without(const char *part)
+{
+    km_log(KM_LOG_WARN,
+           "the network process runs without %s (%s), so an intruder in it could take the master "
+           "key; enable %s in the kernel or the container",
+           part, strerror(errno), part);
+}
+
+void km_sandbox_enter_network_process(const char *const *writable)
+{
+    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 ||
+        !drop_capabilities(1u << CAP_NET_BIND_SERVICE) || !restrict_calls(NETWORK_PROCESS))
+        warn_without("seccomp");
+    if (!km_sandbox_allow_only(writable))
+        warn_without("Landlock");
 }
 
 bool km_sandbox_is_entered(void)

@@ -1,18 +1,27 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The sandbox of the process that loads an HSM's library. The library runs as the server's user, so
- * the sandbox denies it that user's access to the server's files and processes. SECURITY.md lists
- * the limits.
+ * The sandboxes of the HSM process, the key process and the network process. All run as the
+ * server's user, so each sandbox denies that user's access to files and to other processes.
+ * SECURITY.md lists the limits.
  */
 #ifndef KM_BACKEND_PROCESS_SANDBOX_H
 #define KM_BACKEND_PROCESS_SANDBOX_H
 
 #include "server/backend/hsm.h"
 
-/* Confines this process and its descendants permanently. Call it before the process has threads
+/* Confines the HSM process and its descendants permanently. Call it before the process has threads
  * or secrets. Errors: KM_ERR_UNSUPPORTED if a part of the sandbox cannot be set up; with
  * conf->is_sandbox_optional that is only logged. */
 enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *error) KM_CHECKED;
+
+/* Confines the key process, before it has threads. It can then open no socket and only system
+ * files. Whatever the kernel lacks is left out, because the network process has reported that. */
+void km_sandbox_enter_key_process(void);
+
+/* Confines the network process, before it has threads. Besides system files, it can then open only
+ * the `writable` files and directories (the list ends with NULL). Logs a warning if the kernel
+ * lacks a part of the sandbox. */
+void km_sandbox_enter_network_process(const char *const *writable);
 
 /* True if km_sandbox_enter has succeeded in this process. */
 bool km_sandbox_is_entered(void);
@@ -25,5 +34,14 @@ void km_sandbox_delay_kill(bool is_delayed);
 /* The Landlock part of km_sandbox_enter: enforces conf->hidden and conf->read_only. Returns false
  * and sets errno on failure. */
 bool km_sandbox_restrict_files(const struct km_hsm_conf *conf);
+
+/* The Landlock part of the other two sandboxes. Returns false and sets errno on failure. */
+bool km_sandbox_allow_only(const char *const *writable);
+
+/* True if `path` is `directory` or below it, after following symbolic links. Neither need exist. */
+bool km_sandbox_is_within(const char *path, const char *directory);
+
+/* What km_sandbox_allow_only leaves readable. The list ends with NULL. */
+extern const char *const km_sandbox_system_paths[];
 
 #endif

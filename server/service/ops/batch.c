@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Batches: several CryptoRequests in one message. Each member is a separate call with its own
- * checks, audit record and result. The receiving thread runs quick members in order. Members
- * with HSM keys go to the HSM pool, and the thread that finishes the last one sends the reply.
+ * checks, audit record and result. The receiving thread sends the quick members to the key process
+ * as one message. Members with HSM keys go to the HSM pool, and the thread that finishes the last
+ * one sends the reply.
  *
  * A member that is slow or would block is refused with BUSY, so that it cannot delay the others.
  * The client then sends it separately.
@@ -15,6 +16,8 @@
 #include "server/service/rate_limit.h"
 
 #include <string.h>
+
+_Static_assert(KM_BATCH_MAX <= KM_BACKEND_BATCH_MAX, "a batch must fit in one message");
 
 struct km_batch {
     struct km_call *call;
@@ -68,18 +71,23 @@ void km_batch_gather(struct km_batch *batch)
     km_call_finish(batch->call);
 }
 
-/* Runs a member as far as this thread may. Returns true if it should continue on a pool. */
+static void finish_member(struct km_call *member)
+{
+    km_pipeline_finish(member);
+    km_call_pack(member);
+}
+
+/* Runs a member up to its use of the key. Returns true if that may happen within the batch. */
 static bool start_member(struct km_call *member, const ProtobufCBinaryData *message)
 {
     if (!km_pipeline_decode(member, message->data, message->len) ||
         member->in->op_case != KMW__REQUEST__OP_USE)
         return false;
 
+    member->is_in_batch = true;
     enum km_flow flow = km_pipeline_run(member);
-    if (flow == KM_FLOW_REPLY) {
-        km_pipeline_finish(member);
-        km_call_pack(member);
-    }
+    if (flow == KM_FLOW_REPLY)
+        finish_member(member);
 
     bool is_batchable = member->out.concurrency > 0;
     return flow == KM_FLOW_NEEDS_WORKER && is_batchable;
@@ -90,7 +98,9 @@ static enum km_flow execute_batch(struct km_call *call)
     const Kmw__Batch *in = call->in->batch;
     struct km_batch *batch = km_call_alloc(call, 1, sizeof(*batch));
     struct km_call *pending[KM_BATCH_MAX];
+    struct km_call *quick[KM_BATCH_MAX];
     unsigned n_pending = 0;
+    unsigned n_quick = 0;
 
     if (in->n_messages == 0 || in->n_messages > KM_BATCH_MAX)
         return km_call_rv(call, CKR_DEVICE_ERROR, "a batch has 1 to 8 requests");
@@ -109,11 +119,18 @@ static enum km_flow execute_batch(struct km_call *call)
             return km_call_err(call, KM_ERR_NOMEM, "processing a batch");
 
         batch->members[i] = member;
-        if (start_member(member, &in->messages[i]) && call->request)
+        bool is_ready = start_member(member, &in->messages[i]);
+        if (is_ready && !km_call_has_hsm_key(member))
+            quick[n_quick++] = member;
+        else if (is_ready && call->request)
             pending[n_pending++] = member;
         else if (member->packed_len == 0) /* the client will send it alone */
             km_rate_limit_refund(member);
     }
+
+    km_batch_use_keys(quick, n_quick);
+    for (unsigned i = 0; i < n_quick; i++)
+        finish_member(quick[i]);
 
     if (n_pending == 0)
         return reply_to_batch(batch);

@@ -11,38 +11,76 @@
 #include "server/service/generated_iv.h"
 #include "server/service/hsm_keys.h"
 #include "server/service/operations.h"
+#include "server/service/ops/batch.h"
 #include "server/service/version_select.h"
 
+#include <assert.h>
+
 #define RANDOM_MAX (64u * 1024) /* bytes per request */
+
+/* Fills in the back end's arguments. `param` is the storage for the mechanism. */
+static enum km_flow begin_use(struct km_call *call, Kmw__Mechanism *param, struct km_key_use *ret)
+{
+    *ret = (struct km_key_use){
+        .object = &call->keys[KM_KEY_MAIN]->record, .mech = call->mech, .request = *call->in->use};
+    ret->request.mechanism = param;
+
+    /* Only the service needs these, so they do not go to another process. */
+    ret->request.key = NULL;
+    ret->request.context_pin.len = 0;
+
+    /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
+    if (ret->request.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
+        ret->request.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
+
+    return km_iv_generate(call, param);
+}
+
+static enum km_flow end_use(struct km_call *call, struct km_key_use *use)
+{
+    KM_STEP(km_version_conclude(call, use->result, &use->error));
+    return km_iv_reply(call, use->request.mechanism, use->data, use->len);
+}
 
 /* Performs the authorized operation. The pipeline rechecks the key and the login afterwards. */
 static enum km_flow use_key(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
-    Kmw__CryptoRequest use = *call->in->use;
-    uint8_t *data = NULL;
-    size_t len = 0;
-    struct km_error error = {0};
-    enum km_backend_result result;
+    struct km_key_use use;
     Kmw__Mechanism param;
-
-    KM_STEP(km_iv_generate(call, &param));
-    use.mechanism = &param;
-
-    /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
-    if (use.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
-        use.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
-
     size_t n_sessions;
+
+    KM_STEP(begin_use(call, &param, &use));
     KM_STEP(km_hsm_session_acquire(call, &n_sessions));
     do
-        result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, &use,
-                                   &data, &len, &error);
-    while (km_version_try_next(call, result, &error));
+        use.result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record, use.mech,
+                                       &use.request, &use.data, &use.len, &use.error);
+    while (km_version_try_next(call, use.result, &use.error));
     km_hsm_session_release(call, n_sessions);
 
-    KM_STEP(km_version_conclude(call, result, &error));
-    return km_iv_reply(call, &param, data, len);
+    return end_use(call, &use);
+}
+
+void km_batch_use_keys(struct km_call *const *calls, size_t n)
+{
+    struct km_key_use uses[KM_BACKEND_BATCH_MAX];
+    Kmw__Mechanism params[KM_BACKEND_BATCH_MAX];
+    struct km_call *owners[KM_BACKEND_BATCH_MAX];
+    size_t n_uses = 0;
+
+    for (size_t i = 0; i < n; i++)
+        if (begin_use(calls[i], &params[n_uses], &uses[n_uses]) == KM_FLOW_CONTINUE)
+            owners[n_uses++] = calls[i];
+    if (n_uses == 0)
+        return;
+
+    struct km_backend *builtin = km_router_builtin(calls[0]->service->backend);
+    builtin->ops->use_batch(builtin, uses, n_uses);
+
+    for (size_t i = 0; i < n_uses; i++) {
+        enum km_flow flow = end_use(owners[i], &uses[i]);
+        assert(flow == KM_FLOW_REPLY);
+    }
 }
 
 /* True if clients should batch operations like this one: it is too short to delay the others in a
@@ -92,7 +130,8 @@ static enum km_flow execute_use(struct km_call *call)
     if (is_batchable(call, cost))
         call->out.concurrency = call->service->concurrency;
 
-    bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call);
+    /* A batch collects its members instead of moving them to a worker. */
+    bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call) && !call->is_in_batch;
     return is_quick ? use_key(call) : km_call_run_on_worker(call, use_key);
 }
 

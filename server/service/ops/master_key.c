@@ -4,9 +4,11 @@
  * check value and can be repeated. Runs on a thread that may block.
  */
 #include "common/util/hex.h"
-#include "server/backend/secret_source.h"
+#include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/service/operations.h"
+
+#include <stdlib.h>
 
 #define MEMBERS_MAX 32
 
@@ -33,16 +35,16 @@ struct status {
     Kmw__OldMasterKey *old_key_list[KM_OLD_MASTER_KEYS_MAX];
 };
 
-static void add_files(struct status *status, struct km_master_keys *keys)
+static void add_files(struct status *status, struct km_service *service)
 {
-    km_master_keys_files(keys, status->files);
+    km_master_keys_files(service->master_keys, status->files);
 
     for (size_t i = 0; i < KM_KEY_FILES; i++) {
         struct km_key_file *file = &status->files[i];
         Kmw__MasterKeyFile *message = &status->file_messages[i];
 
         kmw__master_key_file__init(message);
-        message->source = (char *)(uintptr_t)file->source;
+        message->source = (char *)(uintptr_t)service->conf.master_keys[i];
         message->error = file->error.reason;
         if (file->has_key)
             message->check = (ProtobufCBinaryData){sizeof(file->check), file->check};
@@ -78,7 +80,7 @@ static enum km_flow execute_status(struct km_call *call)
     if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
     if (call->in->master_key_status->reads_files)
-        km_master_keys_read_files(service->master_keys);
+        km_master_keys_read_files(service->master_keys, NULL);
 
     bool has_lease = km_replica_has_lease(service->replica);
     if (!has_lease && !call->in->master_key_status->reads_files)
@@ -93,7 +95,7 @@ static enum km_flow execute_status(struct km_call *call)
     status->reply.lease_valid = has_lease;
     status->reply.check = state->check;
     status->reply.is_resealing = state->is_resealing;
-    add_files(status, service->master_keys);
+    add_files(status, service);
     add_old_keys(status, state);
     if (state->is_resealing)
         status->reply.records_left = km_store_outdated_seals(service->store, state->check);
@@ -184,16 +186,13 @@ static enum km_flow refuse_missing_key(struct km_call *call)
 static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData check)
 {
     struct km_key_file files[KM_KEY_FILES];
-    struct km_error error = {0};
 
-    km_master_keys_read_files(call->service->master_keys);
-    km_master_keys_files(call->service->master_keys, files);
-
+    km_master_keys_read_files(call->service->master_keys, files);
     for (size_t i = 0; i < KM_KEY_FILES; i++) {
         if (!files[i].has_key || !km_master_check_is(check, files[i].check))
             continue;
-        if (km_source_sync(files[i].source, &error))
-            return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+        if (!files[i].is_synced)
+            return km_call_rv(call, CKR_FUNCTION_FAILED, files[i].error.reason);
         return KM_FLOW_CONTINUE;
     }
 
@@ -217,20 +216,32 @@ static enum km_flow prepare_key(struct km_call *call, ProtobufCBinaryData check)
 static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
                                ProtobufCBinaryData check)
 {
-    struct km_service *service = call->service;
+    struct km_backend *builtin = km_router_builtin(call->service->backend);
+    ProtobufCBinaryData before;
+    ProtobufCBinaryData after = {0, NULL};
 
     if (km_bytes_are_equal(&state->check, &check))
         return commit_state(call, state);
 
     /* The report may be old, and the cluster must never depend on a key that is only in memory. */
     KM_STEP(sync_key_file(call, check));
+    KM_STEP(km_call_encode(call, &state->base, &before));
 
-    enum km_err err = km_master_keys_rotate_state(service->master_keys, check, state);
+    enum km_err err = builtin->master_key_ops->rotate(builtin, before, check, &after);
+    state = kml__master_key_state__unpack(&call->arena.allocator, after.len, after.data);
+    free(after.data);
+    if (!state)
+        err = KM_ERR_NOMEM;
+
     switch (err) {
     case KM_OK:
         return commit_state(call, state);
     case KM_ERR_NOT_FOUND:
         return refuse_missing_key(call);
+    case KM_ERR_EXISTS:
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "this server's current key is in next_master_key; install it as "
+                          "master_key, and the new key as next_master_key");
     case KM_ERR_TOO_LARGE:
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "too many old master keys; run `keymoot master-key retire`");

@@ -8,6 +8,7 @@
 #include "server/backend/pkcs11/child/child.h"
 
 #include "server/backend/pkcs11/child/p11.h"
+#include "server/backend/process/messages.h"
 #include "server/backend/process/sandbox.h"
 #include "server/backend/process/channel.h"
 #include "server/backend/pkcs11/child/proxy_child.h"
@@ -29,16 +30,6 @@ struct worker {
 };
 
 /* --- serving requests --- */
-
-static void wipe_secrets(Kmh__Request *request)
-{
-    for (size_t i = 0; i < request->n_secrets; i++)
-        km_wipe(request->secrets[i]->value.data, request->secrets[i]->value.len);
-    if (request->data.len > 0)
-        km_wipe(request->data.data, request->data.len);
-    if (request->use && request->use->data.len > 0)
-        km_wipe(request->use->data.data, request->use->data.len);
-}
 
 static bool send_reply(struct km_ipc_channel *channel, struct km_p11_reply *reply)
 {
@@ -68,7 +59,7 @@ static void serve(struct km_p11 *p11, struct km_ipc_channel *channel)
             break;
 
         km_p11_execute(p11, request, &reply);
-        wipe_secrets(request);
+        km_child_request_wipe(request);
         kmh__request__free_unpacked(request, NULL);
         is_open = send_reply(channel, &reply);
     }
@@ -283,20 +274,6 @@ static int run(unsigned n_channels)
     return is_ok ? EXIT_SUCCESS : EXIT_FAILURE;
 }
 
-/* Blocks the signals that a terminal or a service manager sends to the parent's whole group; this
- * process ends with the parent. Unblocks all others, because a vendor library may need them. */
-static void set_signal_mask(void)
-{
-    sigset_t signals;
-
-    sigemptyset(&signals);
-    sigaddset(&signals, SIGHUP);
-    sigaddset(&signals, SIGINT);
-    sigaddset(&signals, SIGQUIT);
-    sigaddset(&signals, SIGTERM);
-    sigprocmask(SIG_SETMASK, &signals, NULL);
-}
-
 int km_hsm_child(char **argv)
 {
     unsigned long n;
@@ -311,7 +288,6 @@ int km_hsm_child(char **argv)
         return 2;
     }
 
-    set_signal_mask();
     signal(SIGPIPE, SIG_IGN);
     return run((unsigned)n);
 }

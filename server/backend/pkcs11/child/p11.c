@@ -10,6 +10,7 @@
 #include "common/util/clock.h"
 
 #include "server/backend/pkcs11/child/adopt.h"
+#include "server/backend/process/guard.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -487,8 +488,11 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
         return;
     }
 
-    ret->message.result = (p11->library.conf->quirks.is_tpm ? execute_on_tpm : ops[request->op])(
-        p11, request, ret, error);
+    ret->message.result = km_guard_check(request, error);
+    if (ret->message.result == KM_BE_OK)
+        ret->message.result =
+            (p11->library.conf->quirks.is_tpm ? execute_on_tpm : ops[request->op])(p11, request,
+                                                                                   ret, error);
     /* One client's cached keys must not keep the HSM full. */
     if (ret->message.result == KM_BE_NO_SPACE) {
         km_key_cache_evict_idle(p11->cache, 0);

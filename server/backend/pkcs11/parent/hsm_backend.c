@@ -7,6 +7,7 @@
 #include "server/backend/hsm.h"
 
 #include "server/backend/pkcs11/parent/supervisor.h"
+#include "server/backend/process/messages.h"
 #include "server/object/metadata.h"
 #include "server/store/store.h"
 
@@ -90,39 +91,6 @@ static bool admit(struct hsm *h, uint32_t *ret_set, struct km_error *error)
     return false;
 }
 
-/* Moves an object out of a reply. */
-static void take_object(Kml__Object *from, Kml__Object *ret)
-{
-    kml__object__init(ret);
-    ret->metadata = from->metadata;
-    ret->seal = from->seal;
-    from->metadata = from->seal = (ProtobufCBinaryData){0, NULL};
-}
-
-/* Replaces `metadata` with the version that the child completed, by swapping the contents of the
- * two allocations. False if the reply has no metadata or that of another object. */
-static bool take_metadata(const Kml__Object *object, Kml__Metadata *metadata)
-{
-    if (!object)
-        return false;
-
-    Kml__Metadata *made = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
-    if (!made)
-        return false;
-
-    Kml__Metadata old = *metadata;
-    bool is_same = km_bytes_are_equal(&made->id, &metadata->id) &&
-                   km_bytes_are_equal(&made->token, &metadata->token) &&
-                   made->class_ == metadata->class_;
-    if (is_same) {
-        *metadata = *made;
-        *made = old;
-    }
-
-    kml__metadata__free_unpacked(made, NULL);
-    return is_same;
-}
-
 /* Sends a request that creates the object `metadata` and, unless it is NULL, `public_metadata`.
  * If `ret_value` is not NULL, the child may return bytes there instead of an object. */
 static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request,
@@ -160,11 +128,12 @@ static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request
     if (ret_value && reply->data.len > 0) {
         *ret_value = reply->data;
         reply->data = (ProtobufCBinaryData){0, NULL};
-    } else if (ret && take_metadata(reply->object, metadata) &&
-               (!public_metadata || take_metadata(reply->public_object, public_metadata))) {
-        take_object(reply->object, ret);
+    } else if (ret && km_child_reply_take_metadata(reply->object, metadata) &&
+               (!public_metadata ||
+                km_child_reply_take_metadata(reply->public_object, public_metadata))) {
+        km_child_reply_take_object(reply->object, ret);
         if (public_metadata)
-            take_object(reply->public_object, ret_public);
+            km_child_reply_take_object(reply->public_object, ret_public);
     } else {
         km_error_set(error, "the reply of the HSM process does not match the request");
         error->rv = CKR_DEVICE_ERROR;

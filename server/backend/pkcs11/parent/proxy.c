@@ -13,15 +13,13 @@
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/socket.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #define ATTRIBUTES_MAX (4 * KM_TEMPLATE_MAX) /* per call, including nested ones */
 
 /* Global, because PKCS#11 functions have no context argument. */
 static struct km_ipc_channel channel = {.fd = -1};
-static pid_t child;
+static struct km_child child;
 
 /* The arguments of any function. See ProxyCall in hsm.proto. */
 struct arguments {
@@ -400,42 +398,30 @@ static CK_FUNCTION_LIST functions = {
 
 /* --- the child --- */
 
-/* Returns 0 or an errno value. */
-static int start_child(const char *program)
-{
-    int pair[2];
-
-    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
-        return errno;
-
-    km_ipc_init(&channel, pair[0]);
-
-    int rc = km_child_spawn(program, &pair[1], 1 /* n_fds */, &child);
-    close(pair[1]);
-    return rc;
-}
-
 static enum km_err load_in_child(const struct km_hsm_conf *conf, struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Conf *settings = km_child_conf(conf);
+    ProtobufCMessage *message;
+    int rc = ENOMEM;
 
-    request.conf = km_child_conf(conf);
-    int rc = request.conf ? start_child(conf->program) : ENOMEM;
+    if (settings) {
+        settings->is_proxy = true;
+        rc = km_child_spawn(conf->program, settings, 1, &channel, &child);
+    }
+
+    kmh__conf__free_unpacked(settings, NULL);
     if (rc != 0) {
-        kmh__conf__free_unpacked(request.conf, NULL);
         km_error_set(error, "cannot start a process for the HSM's library: %s", strerror(rc));
         return KM_ERR_IO;
     }
 
-    request.conf->is_proxy = true;
-    Kmh__Reply *reply = exchange(&request.base, &kmh__reply__descriptor);
-    kmh__conf__free_unpacked(request.conf, NULL);
-    if (!reply) {
+    if (km_ipc_receive(&channel, &kmh__reply__descriptor, &message) != KM_OK) {
         km_error_set(error, "%s: the library crashed or exited while it was being loaded",
                      conf->library);
         return KM_ERR_IO;
     }
 
+    Kmh__Reply *reply = (Kmh__Reply *)message;
     enum km_err err = reply->result == KM_BE_OK ? KM_OK : KM_ERR_CONF;
     if (err)
         km_error_set(error, "%s", reply->reason);
@@ -446,7 +432,7 @@ static enum km_err load_in_child(const struct km_hsm_conf *conf, struct km_error
 enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret,
                           struct km_error *error)
 {
-    assert(child == 0);
+    assert(child.pid == 0);
 
     enum km_err err = load_in_child(conf, error);
     if (err) {
@@ -460,11 +446,6 @@ enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret
 
 void km_proxy_close(void)
 {
-    if (child > 0) {
-        km_child_end(child, channel.fd);
-        waitpid(child, NULL, 0);
-    }
-
-    child = 0;
+    km_child_end(&child, channel.fd);
     km_ipc_fini(&channel);
 }

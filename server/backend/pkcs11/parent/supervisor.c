@@ -6,26 +6,20 @@
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
-#include "server/backend/process/channel.h"
-#include "server/backend/process/child_spawn.h"
+#include "server/backend/process/monitor.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/util/thread.h"
 
 #include <assert.h>
-#include <errno.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <sys/wait.h>
 #include <time.h>
-#include <unistd.h>
 
-#define CHANNELS_MAX (KM_HSM_SESSIONS_MAX + 1)
 #define OPEN_MS 15000 /* for loading the library and connecting to the HSM */
 #define PROBE_MS 250  /* between two health checks */
 #define HUNG_MS 1500  /* a health check that exceeds SLOW_MS by this much ends the process */
@@ -63,62 +57,27 @@ static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state,
 
 /* --- the child process --- */
 
-static int spawn(struct km_supervisor *supervisor, const int *fds, unsigned n)
-{
-    int rc = ECANCELED;
-
-    pthread_mutex_lock(&supervisor->lock);
-    if (!supervisor->is_stopping)
-        rc = km_child_spawn(supervisor->conf.program, fds, n, &supervisor->pid);
-    if (rc != 0)
-        supervisor->pid = 0;
-    pthread_mutex_unlock(&supervisor->lock);
-    return rc;
-}
-
-/* Starts a child process with `n` channels, and returns the parent's ends in `channels`. */
+/* Starts a child process with `n` channels, and returns the parent's ends in `channels`. A command
+ * such as a restore has no monitor. */
 static enum km_err start_child(struct km_supervisor *supervisor, struct km_ipc_channel *channels,
                                unsigned n, struct km_error *error)
 {
-    int child_fds[CHANNELS_MAX];
-    unsigned n_open = 0;
-    int pair[2];
+    struct km_child child;
+    int rc;
 
-    while (n_open < n && socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) == 0) {
-        km_ipc_init(&channels[n_open], pair[0]);
-        child_fds[n_open++] = pair[1];
-    }
-
-    int rc = n_open == n ? spawn(supervisor, child_fds, n) : errno;
-
-    for (unsigned i = 0; i < n_open; i++)
-        close(child_fds[i]);
-    if (rc == 0)
-        return KM_OK;
-
-    for (unsigned i = 0; i < n_open; i++)
-        km_ipc_fini(&channels[i]);
-    return km_fail(error, KM_ERR_IO, "cannot start the HSM process: %s", strerror(rc));
-}
-
-/* Only this thread changes `pid`. */
-static void reap_child(struct km_supervisor *supervisor)
-{
-    siginfo_t info;
-
-    if (supervisor->pid == 0)
-        return;
-
-    km_child_end(supervisor->pid, supervisor->control.fd);
-
-    /* Wait without the lock, but keep the pid reserved until the lock is held. */
-    while (waitid(P_PID, (id_t)supervisor->pid, &info, WEXITED | WNOWAIT) != 0 && errno == EINTR)
-        continue;
+    if (km_monitor_is_attached())
+        rc = km_child_request(true /* is_hsm */, n, channels, &child);
+    else
+        rc = km_child_spawn(supervisor->conf.program, supervisor->copy, n, channels, &child);
+    if (rc != 0)
+        return km_fail(error, KM_ERR_IO, "cannot start the HSM process: %s", strerror(rc));
 
     pthread_mutex_lock(&supervisor->lock);
-    waitpid(supervisor->pid, NULL, WNOHANG);
-    supervisor->pid = 0;
+    supervisor->child = child;
+    if (supervisor->is_stopping)
+        km_child_control(&supervisor->child, KM_CHILD_KILL);
     pthread_mutex_unlock(&supervisor->lock);
+    return KM_OK;
 }
 
 /* Closes all channels, which makes the child exit and the requests in flight fail at once. */
@@ -134,9 +93,12 @@ static void stop_child(struct km_supervisor *supervisor)
         km_ipc_fini(&supervisor->abandoned[--supervisor->n_abandoned].channel);
     for (size_t i = 0; i < supervisor->n_busy; i++)
         shutdown(supervisor->busy[i], SHUT_RDWR);
+
+    struct km_child child = supervisor->child;
+    supervisor->child = (struct km_child){0};
     pthread_mutex_unlock(&supervisor->lock);
 
-    reap_child(supervisor);
+    km_child_end(&child, supervisor->control.fd);
     km_ipc_fini(&supervisor->control);
 }
 
@@ -172,12 +134,9 @@ static void explain_failure(struct km_error *error, enum km_err err, const Kmh__
         km_error_set(error, "%s", reply->reason);
 }
 
-static bool is_child_stopped(const struct km_supervisor *supervisor)
+static bool is_child_stopped(struct km_supervisor *supervisor)
 {
-    siginfo_t info = {0};
-
-    return waitid(P_PID, (id_t)supervisor->pid, &info, WSTOPPED | WNOHANG | WNOWAIT) == 0 &&
-           info.si_pid != 0;
+    return km_child_control(&supervisor->child, KM_CHILD_IS_STOPPED);
 }
 
 static void set_logging_in(struct km_supervisor *supervisor, bool is_logging_in)
@@ -198,7 +157,7 @@ static enum km_err log_in(struct km_supervisor *supervisor, const Kmh__Request *
 
     for (unsigned ms = SLICE_MS; err == KM_ERR_TIMEOUT && ms < OPEN_MS; ms += SLICE_MS) {
         if (is_child_stopped(supervisor))
-            kill(supervisor->pid, SIGCONT);
+            km_child_control(&supervisor->child, KM_CHILD_CONTINUE);
         err = km_supervisor_receive(&supervisor->control, SLICE_MS, ret);
     }
 
@@ -211,9 +170,8 @@ static bool open_step(struct km_supervisor *supervisor, Kmh__Request *request, b
                       bool *ret_refused, struct km_error *error)
 {
     Kmh__Reply *reply = NULL;
-    enum km_err err = is_login
-                          ? log_in(supervisor, request, &reply)
-                          : km_supervisor_exchange(&supervisor->control, request, OPEN_MS, &reply);
+    enum km_err err = is_login ? log_in(supervisor, request, &reply)
+                               : km_supervisor_receive(&supervisor->control, OPEN_MS, &reply);
     bool is_ok = err == KM_OK && reply->result == KM_BE_OK;
 
     if (!is_ok)
@@ -336,7 +294,7 @@ static bool check_health(struct km_supervisor *supervisor, struct km_error *erro
 static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct km_error *error)
 {
     unsigned n = supervisor->conf.sessions;
-    struct km_ipc_channel channels[CHANNELS_MAX];
+    struct km_ipc_channel channels[KM_CHILD_CHANNELS_MAX];
     Kmh__Request request = KMH__REQUEST__INIT;
     Kmh__Reply *reply = NULL;
 
@@ -350,11 +308,9 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     supervisor->n_idle = n;
     supervisor->failure.reason[0] = '\0';
     pthread_mutex_unlock(&supervisor->lock);
-    request.conf = supervisor->copy;
     if (!open_step(supervisor, &request, false, ret_refused, error))
         return false;
 
-    request.conf = NULL;
     if (!open_step(supervisor, &request, true, ret_refused, error))
         return false;
 
@@ -532,9 +488,8 @@ void km_supervisor_free(struct km_supervisor *supervisor)
         pthread_cond_wait(&supervisor->free, &supervisor->lock);
 
     /* The supervisor thread may be blocked waiting for the child. */
-    if (supervisor->pid > 0 &&
-        (supervisor->status.state != KM_HSM_UP || supervisor->n_abandoned > 0))
-        kill(supervisor->pid, SIGKILL);
+    if (supervisor->status.state != KM_HSM_UP || supervisor->n_abandoned > 0)
+        km_child_control(&supervisor->child, KM_CHILD_KILL);
 
     pthread_cond_signal(&supervisor->wake);
     pthread_mutex_unlock(&supervisor->lock);

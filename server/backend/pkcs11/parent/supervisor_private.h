@@ -7,7 +7,7 @@
 #define KM_BACKEND_PKCS11_PARENT_SUPERVISOR_PRIVATE_H
 
 #include "server/backend/pkcs11/parent/supervisor.h"
-#include "server/backend/process/channel.h"
+#include "server/backend/process/child_spawn.h"
 
 #include <pthread.h>
 #include <sys/queue.h>
@@ -66,7 +66,7 @@ struct km_supervisor {
     Kmh__Request *deferred[DEFERRED_MAX]; /* removals of keys that found the HSM busy */
     size_t n_deferred;
 
-    pid_t pid; /* 0: none; reaped under the lock, so kill() never hits a reused pid */
+    struct km_child child; /* while is_logging_in, the supervisor thread needs no lock for it */
 
     /* Used only by the supervisor thread. */
     struct km_ipc_channel control;

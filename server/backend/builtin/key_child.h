@@ -1,0 +1,33 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The key process: the only process of a server that has the master key and the built-in back end's
+ * keys. key_backend.h is its counterpart in the network process.
+ */
+#ifndef KM_BACKEND_BUILTIN_KEY_CHILD_H
+#define KM_BACKEND_BUILTIN_KEY_CHILD_H
+
+#include "server/backend/backend.h"
+#include "server/backend/process/hsm.pb-c.h"
+
+#define KM_KEY_REPLY_OBJECTS_MAX 16 /* that one request can create */
+
+/* A reply, and the storage that it points to. */
+struct km_key_reply {
+    Kmh__Reply message;
+    struct km_error error;
+    Kml__Object objects[KM_KEY_REPLY_OBJECTS_MAX];
+    Kml__Object *object_list[KM_KEY_REPLY_OBJECTS_MAX];
+};
+
+/* Checks `request`, which may be hostile, and executes it on `builtin` (km_builtin_open). Its
+ * metadata is completed in place. Call km_key_reply_fini on `ret` afterwards. Any thread. */
+void km_key_child_execute(struct km_backend *builtin, Kmh__Request *request,
+                          struct km_key_reply *ret);
+
+/* Wipes and frees what `reply` owns. */
+void km_key_reply_fini(struct km_key_reply *reply);
+
+/* The main function of `keymootd --key-child`. */
+_Noreturn void km_key_child_main(void);
+
+#endif

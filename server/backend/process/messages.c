@@ -1,0 +1,58 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Moves results out of unpacked messages, and wipes the secrets in them. No state; any thread.
+ */
+#include "server/backend/process/messages.h"
+
+#include "common/util/secret.h"
+#include "server/object/metadata.h"
+
+void km_child_request_wipe(Kmh__Request *request)
+{
+    for (size_t i = 0; i < request->n_secrets; i++)
+        km_wipe(request->secrets[i]->value.data, request->secrets[i]->value.len);
+    km_wipe(request->data.data, request->data.len);
+    if (request->use)
+        km_wipe(request->use->data.data, request->use->data.len);
+    if (request->param)
+        km_wipe(request->param->password.data, request->param->password.len);
+}
+
+void km_child_reply_free(Kmh__Reply *reply)
+{
+    if (!reply)
+        return;
+
+    km_wipe(reply->data.data, reply->data.len);
+    kmh__reply__free_unpacked(reply, NULL);
+}
+
+void km_child_reply_take_object(Kml__Object *from, Kml__Object *ret)
+{
+    kml__object__init(ret);
+    ret->metadata = from->metadata;
+    ret->seal = from->seal;
+    from->metadata = from->seal = (ProtobufCBinaryData){0, NULL};
+}
+
+bool km_child_reply_take_metadata(const Kml__Object *object, Kml__Metadata *metadata)
+{
+    if (!object)
+        return false;
+
+    Kml__Metadata *made = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    if (!made)
+        return false;
+
+    Kml__Metadata old = *metadata;
+    bool is_same = km_bytes_are_equal(&made->id, &metadata->id) &&
+                   km_bytes_are_equal(&made->token, &metadata->token) &&
+                   made->class_ == metadata->class_;
+    if (is_same) {
+        *metadata = *made;
+        *made = old;
+    }
+
+    kml__metadata__free_unpacked(made, NULL);
+    return is_same;
+}

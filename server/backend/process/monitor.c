@@ -1,0 +1,246 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The monitor process. Its clients may be hostile, so paths, programs and the children's settings
+ * come only from the configuration. Each call arrives on a new channel and has its own thread.
+ */
+#include "server/backend/process/monitor.h"
+
+#include "common/util/broker.h"
+#include "server/backend/process/child_spawn.h"
+#include "server/backend/secret_source.h"
+#include "server/util/thread.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <netdb.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define ADDRESSES_MAX 32
+#define ADDRESS_TEXT_SIZE 64
+
+static const struct km_monitor_conf *conf;
+
+static Kmh__MonitorCall *next_call(struct km_ipc_channel *channel)
+{
+    ProtobufCMessage *message = NULL;
+
+    if (km_ipc_receive(channel, &kmh__monitor_call__descriptor, &message) != KM_OK)
+        return NULL;
+    return (Kmh__MonitorCall *)message;
+}
+
+static bool send_status(struct km_ipc_channel *channel, int status)
+{
+    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
+
+    reply.status = status;
+    return km_ipc_send(channel, &reply.base) == KM_OK;
+}
+
+/* --- files and names --- */
+
+static void send_file(struct km_ipc_channel *channel, const char *path, int flags)
+{
+    int fd = open(path, flags | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, KM_LOG_FILE_MODE);
+
+    if (fd < 0) {
+        send_status(channel, errno);
+        return;
+    }
+
+    if (send_status(channel, 0))
+        km_ipc_send_fd(channel->fd, fd);
+    close(fd);
+}
+
+static void open_for_network(struct km_ipc_channel *channel, const char *path)
+{
+    const char *const *readable = conf->readable;
+
+    while (*readable && strcmp(*readable, path) != 0)
+        readable++;
+
+    if (*readable)
+        send_file(channel, path, O_RDONLY);
+    else if (conf->log && strcmp(conf->log, path) == 0)
+        send_file(channel, path, O_WRONLY | O_CREAT | O_APPEND);
+    else
+        send_status(channel, EACCES);
+}
+
+static void serve_key_process(void *arg, struct km_ipc_channel *channel)
+{
+    Kmh__MonitorCall *call = next_call(channel);
+    char path[PATH_MAX];
+    bool is_key = false;
+
+    (void)arg;
+    for (size_t i = 0; call && i < KM_KEY_FILES && !is_key; i++)
+        is_key = km_source_path(conf->master_keys[i], path) && strcmp(path, call->target) == 0;
+
+    if (is_key)
+        send_file(channel, path, O_RDONLY);
+    else
+        send_status(channel, EACCES);
+    kmh__monitor_call__free_unpacked(call, NULL);
+}
+
+static bool resolve(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
+                                   .ai_flags = (int)(call->number & AI_ADDRCONFIG)};
+    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
+    char texts[ADDRESSES_MAX][ADDRESS_TEXT_SIZE];
+    char *list[ADDRESSES_MAX];
+    struct addrinfo *found;
+
+    int status = getaddrinfo(call->target, NULL, &hints, &found);
+    if (status != 0)
+        return send_status(channel, status);
+
+    reply.hosts = list;
+    for (struct addrinfo *at = found; at && reply.n_hosts < ADDRESSES_MAX; at = at->ai_next) {
+        char *text = texts[reply.n_hosts];
+
+        if (getnameinfo(at->ai_addr, at->ai_addrlen, text, ADDRESS_TEXT_SIZE, NULL, 0,
+                        NI_NUMERICHOST) == 0)
+            list[reply.n_hosts++] = text;
+    }
+
+    freeaddrinfo(found);
+    return km_ipc_send(channel, &reply.base) == KM_OK;
+}
+
+/* --- child processes --- */
+
+static void *listen_to_key_process(void *arg)
+{
+    int fd = (int)(intptr_t)arg;
+
+    km_ipc_listen(fd, serve_key_process, NULL);
+    close(fd);
+    return NULL;
+}
+
+/* The monitor keeps the second channel, on which the process asks for the master key's files. */
+static int spawn_key_process(struct km_ipc_channel channels[2], struct km_child *ret)
+{
+    Kmh__Conf settings = KMH__CONF__INIT;
+    pthread_t thread;
+
+    settings.cluster = conf->cluster;
+    settings.master_keys = (char **)(uintptr_t)conf->master_keys;
+    settings.n_master_keys = KM_KEY_FILES;
+
+    int rc = km_child_spawn(NULL, &settings, 2, channels, ret);
+    if (rc != 0)
+        return rc;
+
+    if (km_thread_start(&thread, NULL, "km-key-files", listen_to_key_process,
+                        (void *)(intptr_t)channels[1].fd))
+        pthread_detach(thread);
+    else
+        km_ipc_fini(&channels[1]);
+    return 0;
+}
+
+static int spawn(const Kmh__MonitorCall *call, struct km_ipc_channel *channels,
+                 struct km_child *ret)
+{
+    if (call->op == KMH__MONITOR_CALL__OP__START_KEY_PROCESS)
+        return call->number == 1 ? spawn_key_process(channels, ret) : EINVAL;
+    if (call->op != KMH__MONITOR_CALL__OP__START_HSM_PROCESS || !conf->hsm || call->number == 0 ||
+        call->number > KM_CHILD_CHANNELS_MAX)
+        return EINVAL;
+
+    Kmh__Conf *settings = km_child_conf(conf->hsm);
+    int rc = settings ? km_child_spawn(NULL, settings, call->number, channels, ret) : ENOMEM;
+
+    kmh__conf__free_unpacked(settings, NULL);
+    return rc;
+}
+
+/* Starts a child, hands over its channels, and serves the calls about it. The kernel kills a child
+ * when the thread that started it ends, so this thread stays until the child has exited. */
+static void run_child(struct km_ipc_channel *channel, const Kmh__MonitorCall *start)
+{
+    struct km_ipc_channel channels[KM_CHILD_CHANNELS_MAX];
+    struct km_child child;
+    int rc = spawn(start, channels, &child);
+
+    send_status(channel, rc);
+    if (rc != 0)
+        return;
+
+    for (unsigned i = 0; i < start->number; i++) {
+        if (!km_ipc_send_fd(channel->fd, channels[i].fd))
+            shutdown(channel->fd, SHUT_RDWR);
+        km_ipc_fini(&channels[i]);
+    }
+
+    for (Kmh__MonitorCall *call; (call = next_call(channel));) {
+        send_status(channel, km_child_control(&child, (enum km_child_action)call->number));
+        kmh__monitor_call__free_unpacked(call, NULL);
+    }
+
+    /* The child may be logging in (km_sandbox_delay_kill), so it is killed only on request. */
+    km_child_control(&child, KM_CHILD_REAP);
+}
+
+/* --- the process --- */
+
+static void serve_network(void *arg, struct km_ipc_channel *channel)
+{
+    Kmh__MonitorCall *call = next_call(channel);
+
+    (void)arg;
+    if (!call)
+        return;
+
+    if (call->op == KMH__MONITOR_CALL__OP__OPEN)
+        open_for_network(channel, call->target);
+    else if (call->op == KMH__MONITOR_CALL__OP__RESOLVE)
+        resolve(channel, call);
+    else
+        run_child(channel, call);
+    kmh__monitor_call__free_unpacked(call, NULL);
+}
+
+enum km_err km_monitor_start(const struct km_monitor_conf *settings, struct km_error *error)
+{
+    sigset_t signals;
+    int pair[2];
+
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot start the monitor process: %s", strerror(errno));
+
+    /* The monitor keeps all signals blocked, so that it outlasts a shutdown of the whole group. */
+    km_thread_block_signals(&signals);
+    pid_t pid = fork();
+    if (pid == 0) {
+        conf = settings;
+        close(pair[0]);
+        prctl(PR_SET_NAME, "keymoot-monitor");
+        prctl(PR_SET_PDEATHSIG, SIGKILL);
+        km_ipc_listen(pair[1], serve_network, NULL);
+        _exit(EXIT_SUCCESS);
+    }
+
+    km_thread_restore_signals(&signals);
+    close(pair[1]);
+    if (pid < 0) {
+        close(pair[0]);
+        return km_fail(error, KM_ERR_IO,
+                       "cannot start the monitor process: %s; raise the limit of processes "
+                       "(`ulimit -u`)",
+                       strerror(errno));
+    }
+
+    km_monitor_attach(pair[0]);
+    return KM_OK;
+}

@@ -1,0 +1,39 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The monitor: the one process of a server that has no sandbox. A sandbox is inherited, and it
+ * cannot allow a file that is replaced beside the master key. The monitor therefore starts the
+ * child processes, opens a few configured files and resolves host names. It reads no key.
+ */
+#ifndef KM_BACKEND_PROCESS_MONITOR_H
+#define KM_BACKEND_PROCESS_MONITOR_H
+
+#include "server/backend/backend.h"
+#include "server/backend/hsm_conf.h"
+#include "server/backend/process/channel.h"
+#include "server/backend/process/hsm.pb-c.h"
+
+/* Everything that the monitor's clients cannot choose. */
+struct km_monitor_conf {
+    char *cluster;
+    char *master_keys[KM_KEY_FILES]; /* sources, which only the key process may open */
+    const struct km_hsm_conf *hsm;   /* NULL: none */
+    const char *const *readable;     /* files of the network process; ends with NULL */
+    const char *log;                 /* the file that it may append to; NULL: none */
+};
+
+/* Forks the monitor, which ends with this process, and calls km_monitor_attach. Call it before this
+ * process has threads or secrets. Errors: KM_ERR_IO. */
+enum km_err km_monitor_start(const struct km_monitor_conf *conf, struct km_error *error) KM_CHECKED;
+
+/* Makes km_open, km_getaddrinfo and km_child_request use the monitor that listens at the other end
+ * of the socket `fd`. Call it before this process has threads. */
+void km_monitor_attach(int fd);
+
+/* True after km_monitor_attach. */
+bool km_monitor_is_attached(void);
+
+/* Sends `call` on `channel`, which is opened first if it is closed. Returns the reply, which the
+ * caller frees, or NULL with errno set. Exits this process if the monitor has ended. Any thread. */
+Kmh__MonitorReply *km_monitor_call(struct km_ipc_channel *channel, const Kmh__MonitorCall *call);
+
+#endif

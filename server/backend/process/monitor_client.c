@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The calls from a sandboxed process to the monitor. Each has its own channel. Any thread.
+ */
+#include "server/backend/process/monitor.h"
+
+#include "common/util/broker.h"
+#include "common/util/log.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#define OPEN_MS 5000
+
+static int monitor_fd = -1;
+
+Kmh__MonitorReply *km_monitor_call(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
+{
+    ProtobufCMessage *reply = NULL;
+    enum km_err err = channel->fd < 0 ? km_ipc_connect(monitor_fd, channel) : KM_OK;
+
+    /* No child can ever start again. Logging may itself open a file, so that call only fails. */
+    if (err == KM_ERR_CLOSED && call->op != KMH__MONITOR_CALL__OP__OPEN) {
+        km_log(KM_LOG_ERROR,
+               "this server must stop: its monitor process has ended; start it again");
+        _exit(EXIT_FAILURE);
+    }
+
+    if (err)
+        return NULL;
+
+    km_ipc_set_timeout(channel, call->timeout_ms);
+    if (km_ipc_send(channel, &call->base) != KM_OK ||
+        km_ipc_receive(channel, &kmh__monitor_reply__descriptor, &reply) != KM_OK)
+        errno = EIO;
+    return (Kmh__MonitorReply *)reply;
+}
+
+static int open_file(const char *path)
+{
+    Kmh__MonitorCall call = KMH__MONITOR_CALL__INIT;
+    struct km_ipc_channel channel = {.fd = -1};
+    int fd = -1;
+
+    call.op = KMH__MONITOR_CALL__OP__OPEN;
+    call.target = (char *)(uintptr_t)path;
+    call.timeout_ms = OPEN_MS;
+
+    Kmh__MonitorReply *reply = km_monitor_call(&channel, &call);
+    if (reply && reply->status == 0)
+        fd = km_ipc_receive_fd(channel.fd);
+
+    int cause = reply && reply->status != 0 ? reply->status : errno;
+    kmh__monitor_reply__free_unpacked(reply, NULL);
+    km_ipc_fini(&channel);
+    errno = cause;
+    return fd;
+}
+
+static int resolve(const char *host, const char *port, const struct addrinfo *hints,
+                   unsigned timeout_ms, struct addrinfo **ret)
+{
+    const struct addrinfo numeric = {.ai_socktype = SOCK_STREAM,
+                                     .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST};
+    Kmh__MonitorCall call = KMH__MONITOR_CALL__INIT;
+    struct km_ipc_channel channel = {.fd = -1};
+
+    int status = getaddrinfo(host, port, &numeric, ret);
+    if (status == 0 || (hints->ai_flags & AI_NUMERICHOST))
+        return status;
+
+    call.op = KMH__MONITOR_CALL__OP__RESOLVE;
+    call.target = (char *)(uintptr_t)host;
+    call.number = (uint32_t)hints->ai_flags;
+    call.timeout_ms = timeout_ms;
+
+    Kmh__MonitorReply *reply = km_monitor_call(&channel, &call);
+    status = reply && reply->status != 0 ? reply->status : EAI_AGAIN;
+
+    /* Each numeric host gives a list of one entry, and freeaddrinfo accepts their chain. */
+    for (size_t i = 0; reply && i < reply->n_hosts; i++) {
+        if (getaddrinfo(reply->hosts[i], port, &numeric, ret) != 0)
+            continue;
+
+        ret = &(*ret)->ai_next;
+        status = 0;
+    }
+
+    kmh__monitor_reply__free_unpacked(reply, NULL);
+    km_ipc_fini(&channel);
+    return status;
+}
+
+void km_monitor_attach(int fd)
+{
+    static const struct km_broker broker = {open_file, resolve};
+
+    monitor_fd = fd;
+    km_broker_set(&broker);
+}
+
+bool km_monitor_is_attached(void)
+{
+    return monitor_fd >= 0;
+}
