@@ -37,7 +37,7 @@ ALLOWED = [
     "cat a/hsm/pin",
     "true >>a/hsm/pin",
     "mv a/hsm/pin a/hsm/moved && mv a/hsm/moved a/hsm/pin",
-    "grep keymootd /proc/$parent/comm",
+    "grep keymoot /proc/$parent/comm",
 ]
 FORBIDDEN = [
     *(attempt.format(path) for path in HIDDEN for attempt in READS + CHANGES),

@@ -189,8 +189,8 @@ class BuiltinGeneration(ClusterTest):
         user = cluster.new_token()
 
         def is_generating():
-            threads = Path(f"/proc/{server.process.pid}/task").glob("*/stat")
-            return any(re.search(r"\(km-keygen.*\) R", path.read_text()) for path in threads)
+            threads = Path(f"/proc/{server.pid_of('keys')}/task").glob("*/stat")
+            return any(re.search(r"\(km-channel\) R", path.read_text()) for path in threads)
 
         body = {
             "mechanism": mechanism("RSA_PKCS_KEY_PAIR_GEN"),

@@ -388,8 +388,8 @@ hsm_on() {
     local pid
     case $2 in
     hang)
-        pid=$(cluster_pid "$c" "$1")
-        while pkill -STOP -P "$pid" || true; do sleep 0.1; done &
+        pid=$(monitor_pid "$c" "$1")
+        while pkill -STOP -x keymoot-hsm -P "$pid" || true; do sleep 0.1; done &
         echo $! >"$scratch/hsm.$1.pid"
         ;;
     gone) mv "$c/$1/hsm/tokens" "$c/$1/hsm/away" ;;
@@ -400,7 +400,7 @@ hsm_off() {
     case $2 in
     hang)
         kill "$(cat "$scratch/hsm.$1.pid")"
-        pkill -CONT -P "$(cluster_pid "$c" "$1")" || true
+        pkill -CONT -P "$(monitor_pid "$c" "$1")" || true
         ;;
     gone) mv "$c/$1/hsm/away" "$c/$1/hsm/tokens" ;;
     esac

@@ -35,6 +35,12 @@ tests/system/cluster/fault_injector.so: tests/system/cluster/fault_injector.c
 	$(AM_V_CC)mkdir -p $(@D) && \
 		$(CC) $(AM_CPPFLAGS) $(AM_CFLAGS) $(CFLAGS) -fPIC -shared -o $@ $< -ldl
 
+EXTRA_DIST += tests/system/security/intruder.c
+check_DATA += tests/system/security/intruder.so
+CLEANFILES += tests/system/security/intruder.so
+tests/system/security/intruder.so: tests/system/security/intruder.c
+	$(AM_V_CC)mkdir -p $(@D) && $(CC) $(CFLAGS) -fPIC -shared -o $@ $<
+
 .PHONY: check-faults check-upgrade
 # Injects each fault (or those in FAULTS), then pairs for PAIRS seconds. Updates docs/faults.md.
 check-faults: test-programs

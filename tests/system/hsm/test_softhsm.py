@@ -13,6 +13,7 @@ from fixture import ck, made, mechanism, reference, template
 from fixture.cluster import SANITIZER_REPORT
 from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import object_files
+from fixture.process import descendants
 
 ROUNDS = 40
 
@@ -101,7 +102,8 @@ class Races(ClusterTest):
 
 
 def pause_child_and_kill(pid, number):
-    subprocess.run(["pkill", "--signal", "STOP", "--parent", str(pid)], check=True)
+    (child,) = (child for child, name in descendants(pid) if name == "keymoot-hsm")
+    os.kill(child, signal.SIGSTOP)
     os.kill(pid, number)
 
 

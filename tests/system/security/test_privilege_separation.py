@@ -1,0 +1,247 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The network process has no key and cannot get one, and the key process can be lost at any time."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import struct
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from fixture import BUILD, USER_PIN, ClusterTest, master_key, mechanism, outcome, process, reference
+from fixture import require_ok, wait_until, wire
+
+
+class SeparationTest(ClusterTest):
+    def start(self, **options):
+        self.cluster = self.start_cluster(**options)
+        (self.server,) = self.cluster.servers
+        self.user = self.cluster.new_token()
+        self.marker = os.urandom(32)
+        self.key = self.user.import_secret(self.marker, SENSITIVE=True, EXTRACTABLE=False)
+        self.ciphertext = require_ok(self.user.encrypt(self.key)).use.data
+
+    def encryption(self, data=bytes(16)):
+        use = {"operation": "ENCRYPT", "key": reference(self.key), "data": data}
+        return self.user.request(use=use | {"mechanism": mechanism("AES_ECB")})
+
+    def assert_key_works(self):
+        self.assertEqual(self.assert_ok(self.user.encrypt(self.key)).use.data, self.ciphertext)
+
+    @contextlib.contextmanager
+    def load(self):
+        """Encrypts on several connections. Yields a function that waits for further results."""
+        done, results = threading.Event(), []
+
+        def run(user):
+            while not done.is_set():
+                reply = user.exchange(self.encryption())
+
+                # On an overloaded machine, the server may be without a lease for a moment.
+                if "lease" not in reply.reason:
+                    results.append(reply.use.data or reply.reason)
+
+        def wait_for_more():
+            goal = len(results) + 20
+            wait_until(lambda: len(results) > goal, "further requests are answered")
+
+        with ThreadPoolExecutor() as pool:
+            runs = [pool.submit(run, self.user.clone()) for _ in range(3)]
+            try:
+                yield wait_for_more
+            finally:
+                done.set()
+
+        self.assertEqual([run.exception() for run in runs], [None] * 3)
+        self.assertEqual(set(results), {self.ciphertext})
+
+
+@pytest.mark.root
+class Memory(SeparationTest):
+    def test_only_the_key_process_has_keys(self):
+        self.start()
+        texts = [master_key.key_file(self.server).read_text(), master_key.rotate(self.cluster)]
+        keys = [self.marker, *map(bytes.fromhex, texts)]
+        secrets = keys + [text.strip().encode() for text in texts]
+
+        with self.load() as wait_for_more:
+            wait_for_more()
+            self.assertEqual(process.find_in_memory(self.server.pid_of("keys"), keys), set(keys))
+
+            control = str(self.server.directory).encode()
+            for pid in self.server.process.pid, self.server.pid_of("monitor"):
+                self.assertEqual(process.find_in_memory(pid, [control, *secrets]), {control})
+
+
+@pytest.mark.landlock
+class Intruder(SeparationTest):
+    def setUp(self):
+        self.start(hsm=True)
+        self.data = self.server.directory / "data"
+        self.server.environment |= {
+            "LD_PRELOAD": str(BUILD / "tests/system/security/intruder.so"),
+            "ASAN_OPTIONS": os.environ.get("ASAN_OPTIONS", "") + ":verify_asan_link_order=0",
+            "INTRUDER": shutil.copy(sys.executable, self.data),
+            "INTRUDER_SCRIPT": shutil.copy(Path(__file__).with_name("intruder.py"), self.data),
+        }
+        self.cluster.restart()
+        self.user = self.user.clone()
+        self.assert_key_works()
+
+    def successful(self, attempts):
+        (self.data / "attempts").write_text(json.dumps(attempts))
+        self.server.process.send_signal(signal.SIGUSR2)
+        wait_until((self.data / "succeeded").exists, "the intruder has finished")
+        return json.loads((self.data / "succeeded").read_text())
+
+    def test_code_in_the_network_process_reaches_no_key(self):
+        master_key.install_next([self.server])
+        directory, config = self.server.directory, self.server.config
+        service = self.enterContext(socket.socket(socket.AF_UNIX))
+        service.bind(str(directory / "service"))
+        service.listen()
+
+        secrets = [master_key.key_file(self.server), master_key.next_key_file(self.server)]
+        secrets += [directory / "hsm/pin", next(directory.glob("hsm/tokens/*/token.object"))]
+        on_files = [
+            "open('{}')",
+            "open('{}', 'a')",
+            "open('/proc/self/root/{}')",
+            "os.open('{}', os.O_ACCMODE | os.O_TRUNC)",
+            "os.chmod('{}', 0o644)",
+            "os.link('{}', 'link')",
+            "os.symlink('{}', 'symlink')",
+            "os.rename('{}', 'moved')",
+            "os.unlink('{}')",
+            "ask_monitor('{}')",
+        ]
+        pids = [self.server.pid_of(name) for name in ("monitor", "keys", "hsm")]
+        on_processes = ["open('/proc/{}/mem')", "open('/proc/{}/fd/0')", "trace({})"]
+
+        allowed = ["open('raft/raft.db')", f"os.read(ask_monitor('{config}'), 1)"]
+        forbidden = [
+            *(attempt.format(path) for path in secrets for attempt in on_files),
+            *(attempt.format(pid) for pid in pids for attempt in on_processes),
+            f"os.kill({pids[0]}, 0)",
+            f"open('{config}', 'a')",
+            f"open('/proc/self/fd/%d' % ask_monitor('{config}'), 'a')",
+            f"open('{directory}/new', 'x')",
+            f"socket.socket(socket.AF_UNIX).connect('{directory}/service')",
+        ]
+        self.assertEqual(self.successful(allowed + forbidden), allowed)
+
+
+class Files(SeparationTest):
+    def test_a_master_key_in_the_data_directory_is_refused(self):
+        self.start()
+        self.server.stop()
+        path = master_key.key_file(self.server)
+        path.symlink_to(path.rename(self.server.directory / "data/key"))
+
+        self.server.start()
+        self.assertEqual(self.server.wait_for_exit(), os.EX_CONFIG)
+        self.assertIn("which the network process can access; move it", self.server.log())
+
+    def test_a_rotated_log_is_created_again(self):
+        self.start()
+        (self.server.directory / "log").unlink()
+
+        self.server.stop()
+        self.assertIn("stopping (SIGTERM)", (self.server.directory / "log").read_text())
+
+    def test_a_forged_journal_does_not_make_recover_delete_the_master_key(self):
+        self.start()
+        self.server.stop()
+
+        # SQLite deletes the "super-journal" that a rollback journal names at its end.
+        name = bytes(master_key.key_file(self.server))
+        magic = bytes.fromhex("d9d505f920a163d7")
+        trailer = name + struct.pack(">II", len(name), sum(name)) + magic
+        (self.server.directory / "data/raft/raft.db-journal").write_bytes(b"x" * 1024 + trailer)
+
+        self.cluster.keymoot("recover", config=self.server.config)
+        self.assertTrue(master_key.key_file(self.server).exists())
+
+    def test_nothing_is_sealed_under_master_key_once_the_next_key_is_in_use(self):
+        """That file normally holds the replaced key, and a hostile parent can forge any history."""
+        self.start()
+        master_key.install_next([self.server])
+        self.cluster.run("master-key", "rotate")
+        master_key.write_key(master_key.key_file(self.server), master_key.new_key())
+
+        operator = self.cluster.operator()
+        check = operator.call(master_key_status={"reads_files": True}).master_key_status.file.check
+        self.assert_ok(operator.call(master_key_change={"step": "PREPARE", "check": check}))
+        reply = operator.call(master_key_change={"step": "SWITCH", "check": check})
+        self.assertIn("install it as master_key", reply.reason)
+
+
+class KeyProcess(SeparationTest):
+    def setUp(self):
+        self.start()
+
+    def kill_key_process(self, number=signal.SIGKILL):
+        pid = self.server.pid_of("keys")
+        os.kill(pid, number)
+        wait_until(lambda: not Path(f"/proc/{pid}").exists(), "the key process has been reaped")
+
+    def test_killing_or_freezing_it_fails_no_call(self):
+        master_key.install_next([self.server])  # a new process starts with the replaced key
+        self.cluster.run("master-key", "rotate")
+
+        with self.load() as wait_for_more:
+            for number in [signal.SIGKILL] * 5 + [signal.SIGSTOP]:
+                self.kill_key_process(number)
+                wait_for_more()
+        self.assertIn("the key process has ended; starting a new one", self.server.log())
+
+    def test_a_new_process_with_a_wrong_key_counts_no_pin_as_wrong(self):
+        path = master_key.key_file(self.server)
+        right = path.read_text()
+        path.write_text(master_key.new_key())
+        self.kill_key_process()
+
+        for _ in range(11):  # one more than locks a PIN
+            reply = self.user.exchange(self.user.login_request(USER_PIN))
+            self.assert_refused(reply, "RETRY_OTHER")
+        wait_until(lambda: "lacks the cluster's master key" in self.server.log(), "it is logged")
+
+        path.write_text(right)
+        self.user.login()
+        self.assert_key_works()
+
+    def test_a_batch_crosses_the_channel_as_one_message(self):
+        blocks = [bytes([i]) * 16 for i in range(8)]
+        expected = [self.user.encrypt(self.key, data=block).use.data for block in blocks]
+        batch = {"messages": [self.encryption(block).SerializeToString() for block in blocks]}
+        threads = Path(f"/proc/{self.server.pid_of('keys')}/task")
+
+        def count_switches():
+            text = "".join(path.read_text() for path in threads.glob("*/status"))
+            return sum(map(int, re.findall(r"\nvoluntary_ctxt_switches:\s+(\d+)", text)))
+
+        # The key process waits for each message. Health checks only add to the count.
+        def is_served_with_one_wait():
+            before = count_switches()
+            replies = map(wire.Reply.FromString, self.user.call(batch=batch).batch.messages)
+            results = [reply.use.data for reply in replies if outcome(reply) == "OK"]
+            return results == expected and count_switches() - before == 1
+
+        wait_until(is_served_with_one_wait, "a batch wakes the key process once")
+
+    def test_no_process_outlives_the_server(self):
+        pids = [self.server.pid_of(name) for name in ("monitor", "keys")]
+        self.server.kill()
+        wait_until(lambda: not any(map(process.is_running, pids)), "all processes have ended")
+
+    def test_the_server_stops_without_its_monitor(self):
+        os.kill(self.server.pid_of("monitor"), signal.SIGKILL)
+        self.assertEqual(self.server.wait_for_exit(), 1)
+        self.assertIn("its monitor process has ended", self.server.log())
