@@ -7,7 +7,9 @@
  */
 #include "server/server.h"
 
+#include "common/util/broker.h"
 #include "common/util/clock.h"
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "server/audit/audit.h"
 #include "server/backend/hsm.h"
@@ -211,8 +213,10 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
     data_path(conf, "audit", audit);
 
     /* Only what exists can get a rule. The checks before the start report any failure. */
-    if (access(raft, F_OK) == 0)
+    if (km_file_exists(raft))
         mkdir(conf->watermark_dir, 0700);
+    if (log)
+        mknod(log, S_IFREG | KM_LOG_FILE_MODE, 0);
 
     km_sandbox_enter_network_process(writable);
     return KM_OK;

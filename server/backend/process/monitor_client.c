@@ -8,6 +8,7 @@
 #include "common/util/log.h"
 
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -22,6 +23,7 @@ Kmh__MonitorReply *km_monitor_call(struct km_ipc_channel *channel, const Kmh__Mo
 
     /* No child can ever start again. Logging may itself open a file, so that call only fails. */
     if (err == KM_ERR_CLOSED && call->op != KMH__MONITOR_CALL__OP__OPEN) {
+        fputs("keymootd: the monitor process has ended\n", stderr); /* a rotated log needs it */
         km_log(KM_LOG_ERROR,
                "this server must stop: its monitor process has ended; start it again");
         _exit(EXIT_FAILURE);
