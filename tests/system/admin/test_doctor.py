@@ -383,6 +383,7 @@ class Zones(DoctorTest):
             server.stop()
             (server.directory / "hsm/pin").write_text("wrong-pin\n")
             server.start()
+            self.cluster.operator(server=server).list_tokens()
 
         break_hsm(c)
         self.assertIn("PIN", self.finds("error", "hsm", "server c is stopped", *self.admin))
