@@ -330,7 +330,8 @@ static enum km_err derive_seal_key(const struct km_algorithms *crypto,
     if (!err)
         err = km_secret_new(ret, KM_MASTER_KEY_LEN);
     if (!err)
-        err = km_keyring_mac(keyring, KM_INVITATION_PURPOSE, nonce.data, nonce.len, ret->data);
+        err = km_keyring_mac(keyring, KM_INVITATION_PURPOSE, KM_MAC_CURRENT, nonce.data, nonce.len,
+                             ret->data);
 
     km_keyring_free(keyring);
     return err;

@@ -25,7 +25,7 @@ static EVP_PKEY *derive_key(struct km_backend *backend)
     uint8_t seed[32];
     EVP_PKEY *key = NULL;
 
-    if (backend->ops->mac(backend, "enrollment", NULL, 0, seed) == KM_BE_OK)
+    if (backend->ops->mac(backend, "enrollment", KM_MAC_FIRST, NULL, 0, seed) == KM_BE_OK)
         key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, seed, sizeof(seed));
 
     km_wipe(seed, sizeof(seed));

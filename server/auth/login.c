@@ -36,7 +36,9 @@ static uint64_t get_u64(const uint8_t **at)
 static enum km_err mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
                        size_t len, uint8_t ret[MAC_LEN])
 {
-    return backend->ops->mac(backend, purpose, data, len, ret) == KM_BE_OK ? KM_OK : KM_ERR_CLOSED;
+    return backend->ops->mac(backend, purpose, KM_MAC_FIRST, data, len, ret) == KM_BE_OK
+               ? KM_OK
+               : KM_ERR_CLOSED;
 }
 
 static enum km_err compute_digest(struct km_backend *backend, struct km_pin_proof *proof)

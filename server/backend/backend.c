@@ -44,21 +44,24 @@ CK_RV km_unwrap_refusal(struct km_error *error)
                       "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
 }
 
-enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpose,
-                                  const uint8_t *data, size_t len, const uint8_t mac[32])
+enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t newest, const uint8_t *data,
+                                  size_t len, const uint8_t mac[32])
 {
     uint8_t expected[32];
 
-    if (backend->ops->mac(backend, purpose, data, len, expected) != KM_BE_OK)
-        return KM_ERR_CLOSED;
-    if (CRYPTO_memcmp(expected, mac, sizeof(expected)) == 0)
-        return KM_OK;
+    for (uint32_t age = 0; age <= newest; age++) {
+        enum km_backend_result result =
+            backend->ops->mac(backend, "session", newest - age, data, len, expected);
 
-    if (!backend->keyring)
-        return KM_ERR_DENIED;
+        if (result == KM_BE_BAD_RECORD)
+            break;
+        if (result != KM_BE_OK)
+            return KM_ERR_CLOSED;
+        if (CRYPTO_memcmp(expected, mac, sizeof(expected)) == 0)
+            return KM_OK;
+    }
 
-    enum km_err err = km_keyring_verify_old(backend->keyring, purpose, data, len, mac);
-    return err == KM_ERR_CRYPTO ? KM_ERR_CLOSED : err;
+    return KM_ERR_DENIED;
 }
 
 /* OpenSSL has optimized code for P-256 and Ed25519. Other curves are slower than RSA-2048. */

@@ -157,9 +157,11 @@ struct km_backend_ops {
     void (*evict)(struct km_backend *backend, const Kml__Object *object);
 
     /* Computes HMAC-SHA-256 of `data` under a key that only this cluster's back ends hold. Each
-     * purpose ("pin", "ticket", ...) has its own key. */
+     * purpose ("pin", "ticket", ...) has its own key in each generation; see km_keyring_mac.
+     * KM_BE_BAD_RECORD means that the key was retired. All other errors are temporary. */
     enum km_backend_result (*mac)(struct km_backend *backend, const char *purpose,
-                                  const uint8_t *data, size_t len, uint8_t ret[32]);
+                                  uint32_t generation, const uint8_t *data, size_t len,
+                                  uint8_t ret[32]);
 
     /* Fills `ret` with `len` random bytes. */
     enum km_backend_result (*random)(struct km_backend *backend, uint8_t *ret, size_t len);
@@ -205,12 +207,11 @@ struct km_backend {
     struct km_keyring *keyring; /* NULL unless this comes from km_builtin_open */
 };
 
-/* Checks a "session" MAC in constant time. A MAC made under an old master key is valid
- * until that key is retired. Errors: KM_ERR_DENIED (wrong MAC), KM_ERR_CLOSED (the back end
+/* Checks a "session" MAC in constant time, with the keys of generation `newest` and of all earlier
+ * ones that are not retired. Errors: KM_ERR_DENIED (wrong MAC), KM_ERR_CLOSED (the back end
  * failed). */
-enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpose,
-                                  const uint8_t *data, size_t len,
-                                  const uint8_t mac[32]) KM_CHECKED;
+enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t newest, const uint8_t *data,
+                                  size_t len, const uint8_t mac[32]) KM_CHECKED;
 
 /* Makes the calling thread's RSA key generations in the built-in back end fail once
  * `is_canceled(arg)` returns true. NULL removes the check. */

@@ -9,7 +9,6 @@
 #include "server/backend/seal.h"
 #include "server/object/metadata.h"
 
-#include <openssl/crypto.h>
 #include <openssl/hmac.h>
 
 #include <assert.h>
@@ -28,10 +27,11 @@
 struct keys {
     struct km_master_key masters[1 + KM_OLD_MASTER_KEYS_MAX]; /* the current one first */
     size_t n_masters;
-    struct km_secret mac_root;
+    struct km_secret mac_roots; /* MAC_LEN bytes for each generation, the first one first */
+    uint32_t generation;        /* the current one */
 };
 
-/* Keyed contexts are reused, because each request has a ticket to check. */
+/* Keyed contexts of the current generation are reused. */
 struct purpose {
     char *name;
     EVP_MAC_CTX *idle[IDLE_MACS];
@@ -90,7 +90,7 @@ static void keys_fini(struct keys *keys)
 {
     for (size_t i = 0; i < keys->n_masters; i++)
         km_secret_free(&keys->masters[i].secret);
-    km_secret_free(&keys->mac_root);
+    km_secret_free(&keys->mac_roots);
 }
 
 static const struct km_master_key *find_master(const struct keys *keys, const uint8_t *check)
@@ -118,20 +118,39 @@ static enum km_err add_master(struct keys *keys, const struct km_secret *key)
     return km_master_key_check(key, master->check);
 }
 
-static enum km_err open_mac_root(const struct km_algorithms *crypto,
-                                 const ProtobufCBinaryData *sealed, struct keys *keys)
+/* Appends the root that `master` yields. The root does not reveal `master`. */
+static enum km_err add_mac_root(const struct km_algorithms *crypto, const struct km_secret *master,
+                                struct keys *keys)
 {
-    const ProtobufCBinaryData label = label_data(MAC_ROOT_LABEL);
+    struct km_secret roots = KM_SECRET_EMPTY;
+    size_t len = keys->mac_roots.len;
 
-    if (sealed->len > 0)
-        return km_unseal(crypto, &keys->masters[0], &label, sealed, &keys->mac_root);
-
-    enum km_err err = km_secret_new(&keys->mac_root, MAC_LEN);
+    enum km_err err = km_secret_new(&roots, len + MAC_LEN);
     if (err)
         return err;
 
-    return km_seal_derive(crypto, &keys->masters[0].secret, "keymoot", 7, MAC_ROOT_LABEL,
-                          keys->mac_root.data, MAC_LEN);
+    if (len > 0)
+        memcpy(roots.data, keys->mac_roots.data, len);
+    km_secret_free(&keys->mac_roots);
+    keys->mac_roots = roots;
+    return km_seal_derive(crypto, master, "keymoot", 7, MAC_ROOT_LABEL, roots.data + len, MAC_LEN);
+}
+
+static enum km_err open_mac_roots(const struct km_algorithms *crypto,
+                                  const Kml__MasterKeyState *state, struct keys *keys)
+{
+    const ProtobufCBinaryData label = label_data(MAC_ROOT_LABEL);
+    enum km_err err;
+
+    if (state->mac_roots.len > 0)
+        err = km_unseal(crypto, &keys->masters[0], &label, &state->mac_roots, &keys->mac_roots);
+    else
+        err = add_mac_root(crypto, &keys->masters[0].secret, keys);
+
+    keys->generation = state->mac_generation;
+    if (!err && keys->mac_roots.len != ((uint64_t)keys->generation + 1) * MAC_LEN)
+        return KM_ERR_CORRUPT;
+    return err;
 }
 
 static enum km_err open_old_key(const struct km_algorithms *crypto, const Kml__OldMasterKey *old,
@@ -161,7 +180,7 @@ static enum km_err open_keys(const struct km_algorithms *crypto, const struct km
     if (!state || !km_master_check_is(state->check, keys->masters[0].check))
         return KM_ERR_DENIED;
 
-    err = open_mac_root(crypto, &state->mac_root, keys);
+    err = open_mac_roots(crypto, state, keys);
     for (size_t i = 0; i < state->n_old_keys && !err; i++)
         if (state->old_keys[i]->sealed.len > 0)
             err = open_old_key(crypto, state->old_keys[i], keys);
@@ -185,8 +204,6 @@ static void clear_purposes(struct km_keyring *keyring)
 enum km_err km_keyring_new(const struct km_algorithms *crypto, const struct km_secret *key,
                            struct km_keyring **ret)
 {
-    static const ProtobufCBinaryData derived = {0, NULL};
-
     struct km_keyring *keyring = calloc(1, sizeof(*keyring));
 
     if (!keyring)
@@ -198,7 +215,7 @@ enum km_err km_keyring_new(const struct km_algorithms *crypto, const struct km_s
 
     enum km_err err = add_master(&keyring->keys, key);
     if (!err)
-        err = open_mac_root(crypto, &derived, &keyring->keys);
+        err = add_mac_root(crypto, key, &keyring->keys);
     if (err) {
         km_keyring_free(keyring);
         return err;
@@ -293,7 +310,7 @@ static enum km_err seal_keys(const struct km_algorithms *crypto, const struct ke
     if (!err)
         err = km_metadata_bytes(&state->check, next.check, sizeof(next.check));
     if (!err)
-        err = seal_key(crypto, &next, MAC_ROOT_LABEL, &keys->mac_root, &state->mac_root);
+        err = seal_key(crypto, &next, MAC_ROOT_LABEL, &keys->mac_roots, &state->mac_roots);
 
     for (size_t i = 0; i < state->n_old_keys && !err; i++) {
         Kml__OldMasterKey *old = state->old_keys[i];
@@ -319,14 +336,17 @@ enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_
     if (!err)
         err = prepend_old_key(state);
     if (!err)
+        err = add_mac_root(keyring->crypto, next, &before);
+    if (!err)
         err = seal_keys(keyring->crypto, &before, next, state);
 
+    state->mac_generation++;
     state->is_resealing = true;
 
     /* Opening also compares each old key with its check value. */
     if (!err)
         err = open_keys(keyring->crypto, next, state, &after);
-    if (!err && !km_secret_equal(&before.mac_root, &after.mac_root))
+    if (!err && !km_secret_equal(&before.mac_roots, &after.mac_roots))
         err = KM_ERR_CORRUPT;
 
     keys_fini(&before);
@@ -408,6 +428,7 @@ static struct purpose *find_purpose(struct km_keyring *keyring, const char *name
     return purpose;
 }
 
+/* Returns NULL if no context is idle. */
 static EVP_MAC_CTX *take_mac(struct km_keyring *keyring, const char *name)
 {
     EVP_MAC_CTX *ctx = NULL;
@@ -420,14 +441,7 @@ static EVP_MAC_CTX *take_mac(struct km_keyring *keyring, const char *name)
     }
 
     pthread_mutex_unlock(&keyring->purposes_lock);
-    if (ctx)
-        return ctx;
-
-    /* These alone grant access, so a retired master key must not yield them. */
-    if (strcmp(name, "session") == 0 || strcmp(name, KM_INVITATION_PURPOSE) == 0)
-        return new_mac(keyring->crypto, &keyring->keys.masters[0].secret, name);
-
-    return new_mac(keyring->crypto, &keyring->keys.mac_root, name);
+    return ctx;
 }
 
 /* Keeps `ctx` for the next use, with nothing left in it but the key. */
@@ -450,32 +464,49 @@ static void return_mac(struct km_keyring *keyring, const char *name, EVP_MAC_CTX
     EVP_MAC_CTX_free(ctx);
 }
 
-enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data,
-                           size_t len, uint8_t ret[32])
+/* `ret` borrows from `keys`. */
+static enum km_err find_root(const struct keys *keys, const char *purpose, uint32_t generation,
+                             struct km_secret *ret)
 {
-    pthread_rwlock_rdlock(&keyring->lock);
-    EVP_MAC_CTX *ctx = take_mac(keyring, purpose);
-    enum km_err err = compute_mac(ctx, data, len, ret);
-    return_mac(keyring, purpose, ctx);
-    pthread_rwlock_unlock(&keyring->lock);
-    return err;
+    if (generation > keys->generation)
+        return KM_ERR_CLOSED;
+
+    if (strcmp(purpose, "session") != 0 && strcmp(purpose, KM_INVITATION_PURPOSE) != 0) {
+        *ret = (struct km_secret){.data = keys->mac_roots.data + (size_t)generation * MAC_LEN,
+                                  .len = MAC_LEN};
+        return KM_OK;
+    }
+
+    /* These two alone grant access, so they must end with their master key. */
+    if (keys->generation - generation >= keys->n_masters)
+        return KM_ERR_CORRUPT;
+
+    *ret = keys->masters[keys->generation - generation].secret;
+    return KM_OK;
 }
 
-enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpose,
-                                  const uint8_t *data, size_t len, const uint8_t mac[32])
+enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, uint32_t generation,
+                           const uint8_t *data, size_t len, uint8_t ret[32])
 {
-    enum km_err err = KM_ERR_DENIED;
-    uint8_t expected[MAC_LEN];
+    struct km_secret root;
 
     pthread_rwlock_rdlock(&keyring->lock);
-    for (size_t i = 1; i < keyring->keys.n_masters && err == KM_ERR_DENIED; i++) {
-        EVP_MAC_CTX *ctx = new_mac(keyring->crypto, &keyring->keys.masters[i].secret, purpose);
+    if (generation == KM_MAC_CURRENT)
+        generation = keyring->keys.generation;
 
-        err = compute_mac(ctx, data, len, expected);
-        if (!err && CRYPTO_memcmp(expected, mac, MAC_LEN) != 0)
-            err = KM_ERR_DENIED;
+    bool is_current = generation == keyring->keys.generation;
+    EVP_MAC_CTX *ctx = is_current ? take_mac(keyring, purpose) : NULL;
+
+    enum km_err err = find_root(&keyring->keys, purpose, generation, &root);
+    if (!err && !ctx)
+        ctx = new_mac(keyring->crypto, &root, purpose);
+    if (!err)
+        err = compute_mac(ctx, data, len, ret);
+
+    if (is_current)
+        return_mac(keyring, purpose, ctx);
+    else
         EVP_MAC_CTX_free(ctx);
-    }
 
     pthread_rwlock_unlock(&keyring->lock);
     return err;

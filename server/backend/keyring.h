@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The keys of the built-in back end: the current master key, the old master keys that are not yet
- * retired, and the root of the MAC keys that outlive a rotation. The replicated kml.MasterKeyState
+ * retired, and the roots of the MAC keys of all generations. The replicated kml.MasterKeyState
  * holds the latter two, sealed under the first. Any thread.
  */
 #ifndef KM_BACKEND_KEYRING_H
@@ -16,6 +16,10 @@
 
 /* For km_keyring_mac: derives the key that seals a server's invitation from its nonce. */
 #define KM_INVITATION_PURPOSE "invitation"
+
+/* Generations of MAC keys. Each rotation begins the next one. */
+#define KM_MAC_FIRST 0u           /* for values that must never change */
+#define KM_MAC_CURRENT UINT32_MAX /* the keyring's newest */
 
 struct km_algorithms;
 struct km_keyring;
@@ -51,9 +55,9 @@ enum km_err km_keyring_load(struct km_keyring *keyring, const struct km_secret *
 void km_keyring_check(struct km_keyring *keyring, uint8_t ret[KM_MASTER_CHECK_LEN]);
 
 /* Edits `state`, an unpacked message, so that `next` is its master key and the present one is an
- * old key. The result is opened and compared. The keyring does not
- * change. Errors, after which `state` can only be freed: KM_ERR_TOO_LARGE (KM_OLD_MASTER_KEYS_MAX),
- * and those of km_keyring_load. */
+ * old key, and adds a generation of MAC keys. The result is opened and compared. The keyring does
+ * not change. Errors, after which `state` can only be freed: KM_ERR_TOO_LARGE
+ * (KM_OLD_MASTER_KEYS_MAX), and those of km_keyring_load. */
 enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next,
                                     Kml__MasterKeyState *state) KM_CHECKED;
 
@@ -66,16 +70,11 @@ enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryDat
 enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                               const ProtobufCBinaryData *seal, struct km_secret *ret) KM_CHECKED;
 
-/* Computes HMAC-SHA-256 under the key for `purpose`. The keys for "session" and
- * KM_INVITATION_PURPOSE change with the master key; all others never change. Errors: KM_ERR_CRYPTO.
+/* Computes HMAC-SHA-256 under the key for `purpose` in `generation`. The keys for "session" and
+ * KM_INVITATION_PURPOSE are retired with their master key; all others are kept. Errors:
+ * KM_ERR_CORRUPT (retired), KM_ERR_CLOSED (the keyring is older than `generation`), KM_ERR_CRYPTO.
  */
-enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data,
-                           size_t len, uint8_t ret[32]) KM_CHECKED;
-
-/* Checks a "session" MAC against each old master key. Errors: KM_ERR_DENIED (none made
- * it), KM_ERR_CRYPTO. */
-enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpose,
-                                  const uint8_t *data, size_t len,
-                                  const uint8_t mac[32]) KM_CHECKED;
+enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, uint32_t generation,
+                           const uint8_t *data, size_t len, uint8_t ret[32]) KM_CHECKED;
 
 #endif

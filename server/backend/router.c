@@ -236,11 +236,12 @@ static void router_evict(struct km_backend *backend, const Kml__Object *object)
 
 /* PIN verifiers, tickets and request hashes must be equal on servers with and without an HSM. */
 static enum km_backend_result router_mac(struct km_backend *backend, const char *purpose,
-                                         const uint8_t *data, size_t len, uint8_t ret[32])
+                                         uint32_t generation, const uint8_t *data, size_t len,
+                                         uint8_t ret[32])
 {
     struct km_backend *builtin = as_router(backend)->builtin;
 
-    return builtin->ops->mac(builtin, purpose, data, len, ret);
+    return builtin->ops->mac(builtin, purpose, generation, data, len, ret);
 }
 
 static enum km_backend_result router_random(struct km_backend *backend, uint8_t *ret, size_t len)

@@ -197,7 +197,8 @@ static enum km_flow build(struct km_subject *subject)
 
     subject->approval.digest = (ProtobufCBinaryData){sizeof(subject->digest), subject->digest};
     return km_call_backend(
-        call, backend->ops->mac(backend, "pin", hash, sizeof(hash), subject->digest), NULL);
+        call, backend->ops->mac(backend, "pin", KM_MAC_FIRST, hash, sizeof(hash), subject->digest),
+        NULL);
 }
 
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret)

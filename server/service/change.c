@@ -53,7 +53,8 @@ static enum km_flow hash_request(struct km_call *call)
     if (ticket_len > 0)
         memcpy(data + len - ticket_len, call->in->ticket.data, ticket_len);
 
-    return km_call_backend(call, backend->ops->mac(backend, "pin", data, len, call->hash), NULL);
+    return km_call_backend(
+        call, backend->ops->mac(backend, "pin", KM_MAC_FIRST, data, len, call->hash), NULL);
 }
 
 /* Two of the store's refusals are translated. CKR_FUNCTION_REJECTED is a conflict with another

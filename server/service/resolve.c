@@ -386,7 +386,9 @@ static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData 
     struct km_backend *backend = call->service->backend;
 
     return km_call_backend(
-        call, backend->ops->mac(backend, "session", blob->data, blob->len - TAG_LEN, ret), NULL);
+        call,
+        backend->ops->mac(backend, "session", KM_MAC_CURRENT, blob->data, blob->len - TAG_LEN, ret),
+        NULL);
 }
 
 enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object,
@@ -479,13 +481,14 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
 {
     static const char forged[] =
         "the session object was not issued by this cluster, or its master key was retired";
+    uint32_t newest = km_store_mac_generation(call->service->store);
 
     if (blob->len <= TAG_LEN || blob->len > KM_COMMAND_MAX)
         return km_call_rv(call, invalid, forged);
 
     size_t len = blob->len - TAG_LEN;
     enum km_err err =
-        km_backend_verify_mac(call->service->backend, "session", blob->data, len, blob->data + len);
+        km_backend_verify_mac(call->service->backend, newest, blob->data, len, blob->data + len);
     if (err == KM_ERR_DENIED)
         return km_call_rv(call, invalid, forged);
     if (err)

@@ -18,6 +18,16 @@ const Kml__MasterKeyState *km_cluster_master_key(const Kml__ClusterState *cluste
     return cluster->master_key ? cluster->master_key : &none;
 }
 
+uint32_t km_mac_generation(const struct km_state *state)
+{
+    return km_cluster_master_key(state->cluster)->mac_generation;
+}
+
+uint32_t km_store_mac_generation(const struct km_store *store)
+{
+    return atomic_load(&store->mac_generation);
+}
+
 bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server,
                                const uint8_t *check)
 {

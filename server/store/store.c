@@ -19,6 +19,7 @@ static void publish(struct km_store *store)
     atomic_store_explicit(&store->next_slot, store->state->next_slot, memory_order_relaxed);
     atomic_store_explicit(&store->feature_level, store->state->feature_level, memory_order_relaxed);
     atomic_store(&store->cluster_version, store->state->cluster_version);
+    atomic_store(&store->mac_generation, km_mac_generation(store->state));
     for (enum km_table table = 0; table < KM_N_TABLES; table++)
         atomic_store(&store->table_versions[table], store->state->tables[table].version);
     atomic_store_explicit(&store->index, store->state->index, memory_order_release);

@@ -252,6 +252,9 @@ Kml__ClusterState *km_store_cluster(struct km_store *store);
  * caller that caches the record reads the counter first. */
 uint64_t km_store_cluster_version(const struct km_store *store);
 
+/* Returns the current generation of the MAC keys (kml.MasterKeyState). Lock-free. */
+uint32_t km_store_mac_generation(const struct km_store *store);
+
 /* Returns the slot id that the next new token will get. Lock-free. */
 uint64_t km_store_free_slot(const struct km_store *store);
 

@@ -711,6 +711,9 @@ bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
 struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
                                        uint64_t instance, struct km_outcome *ret);
 
+/* Returns the current generation of the MAC keys. */
+uint32_t km_mac_generation(const struct km_state *state);
+
 /* Refuses and returns false if `object` is sealed under a master key other than the current one. */
 bool km_expect_master_key(const struct km_state *state, const Kml__Object *object,
                           struct km_outcome *ret);
@@ -739,6 +742,7 @@ struct km_store {
     _Atomic uint64_t next_slot;
     _Atomic uint32_t feature_level;
     _Atomic uint64_t cluster_version;
+    _Atomic uint32_t mac_generation;
     _Atomic uint64_t table_versions[KM_N_TABLES];
     void (*on_removed)(void *arg); /* protected by `lock`, like its argument */
     void *on_removed_arg;

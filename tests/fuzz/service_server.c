@@ -188,11 +188,12 @@ Kml__ClusterState *__wrap_km_store_cluster(struct km_store *store)
 
 /* PINs, tickets and session objects are all verified through the back end's MAC. */
 static enum km_backend_result failing_mac(struct km_backend *backend, const char *purpose,
-                                          const uint8_t *data, size_t len, uint8_t ret[32])
+                                          uint32_t generation, const uint8_t *data, size_t len,
+                                          uint8_t ret[32])
 {
     if (server_has_fault(KMF__STEP__FAULT__BACKEND_ERROR))
         return KM_BE_UNAVAILABLE;
-    return server.builtin_ops->mac(backend, purpose, data, len, ret);
+    return server.builtin_ops->mac(backend, purpose, generation, data, len, ret);
 }
 
 /* --- the server --- */

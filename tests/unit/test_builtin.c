@@ -101,25 +101,32 @@ static void macs_depend_on_purpose_data_and_master_key(void **state)
 
     (void)state;
 
-    assert_int_equal(backend->ops->mac(backend, "pin", (const uint8_t *)"1234", 4, a), KM_BE_OK);
-    assert_int_equal(same->ops->mac(same, "pin", (const uint8_t *)"1234", 4, b), KM_BE_OK);
+    assert_int_equal(
+        backend->ops->mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, a), KM_BE_OK);
+    assert_int_equal(same->ops->mac(same, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
+                     KM_BE_OK);
     assert_memory_equal(a, b, 32);
-    assert_int_equal(backend->ops->mac(backend, "ticket", (const uint8_t *)"1234", 4, b), KM_BE_OK);
+    assert_int_equal(
+        backend->ops->mac(backend, "ticket", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
+        KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
-    assert_int_equal(backend->ops->mac(backend, "pin", (const uint8_t *)"1235", 4, b), KM_BE_OK);
+    assert_int_equal(
+        backend->ops->mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1235", 4, b), KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
 
     /* A reused context retains nothing of the previous message. */
-    assert_int_equal(backend->ops->mac(backend, "pin", (const uint8_t *)"1234", 4, b), KM_BE_OK);
+    assert_int_equal(
+        backend->ops->mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b), KM_BE_OK);
     assert_memory_equal(a, b, 32);
-    assert_int_equal(other->ops->mac(other, "pin", (const uint8_t *)"1234", 4, b), KM_BE_OK);
+    assert_int_equal(other->ops->mac(other, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
+                     KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
 
     /* More purposes than the keyring caches. */
     for (int i = 0; i < 20; i++) {
         snprintf(purpose, sizeof(purpose), "p%d", i);
-        assert_int_equal(backend->ops->mac(backend, purpose, NULL, 0, a), KM_BE_OK);
-        assert_int_equal(same->ops->mac(same, purpose, NULL, 0, b), KM_BE_OK);
+        assert_int_equal(backend->ops->mac(backend, purpose, KM_MAC_CURRENT, NULL, 0, a), KM_BE_OK);
+        assert_int_equal(same->ops->mac(same, purpose, KM_MAC_CURRENT, NULL, 0, b), KM_BE_OK);
         assert_memory_equal(a, b, 32);
     }
 

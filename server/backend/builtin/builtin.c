@@ -56,7 +56,8 @@ static enum km_backend_result result_from_rv(CK_RV rv, struct km_error *error)
 }
 
 static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
-                                          const uint8_t *data, size_t len, uint8_t ret[32]);
+                                          uint32_t generation, const uint8_t *data, size_t len,
+                                          uint8_t ret[32]);
 
 /* --- sealing --- */
 
@@ -78,7 +79,7 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
     if (!secret || metadata->secret_id.len != KM_SECRET_ID_REQUESTED)
         return km_metadata_pack(metadata, ret);
     /* The purpose is a key derivation label and must not change. */
-    if (builtin_mac(&b->base, "material", secret->data, secret->len, mac) != KM_BE_OK)
+    if (builtin_mac(&b->base, "material", KM_MAC_FIRST, secret->data, secret->len, mac) != KM_BE_OK)
         return KM_ERR_CRYPTO;
 
     complete.secret_id = (ProtobufCBinaryData){KM_SECRET_ID_LEN, mac};
@@ -399,9 +400,10 @@ static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
 }
 
 static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
-                                          const uint8_t *data, size_t len, uint8_t ret[32])
+                                          uint32_t generation, const uint8_t *data, size_t len,
+                                          uint8_t ret[32])
 {
-    return result_from_err(km_keyring_mac(backend->keyring, purpose, data, len, ret));
+    return result_from_err(km_keyring_mac(backend->keyring, purpose, generation, data, len, ret));
 }
 
 enum km_backend_result km_builtin_random(struct km_backend *backend, uint8_t *ret, size_t len)
@@ -425,7 +427,7 @@ static enum km_backend_result builtin_probe(struct km_backend *backend)
     uint8_t mac[32];
 
     km_key_cache_evict_idle(as_builtin(backend)->cache, CACHE_IDLE_S);
-    return builtin_mac(backend, "probe", NULL, 0, mac);
+    return builtin_mac(backend, "probe", KM_MAC_CURRENT, NULL, 0, mac);
 }
 
 static void builtin_close(struct km_backend *backend)

@@ -283,11 +283,13 @@ static void evict(struct km_backend *backend, const Kml__Object *object)
 }
 
 static enum km_backend_result mac(struct km_backend *backend, const char *purpose,
-                                  const uint8_t *data, size_t len, uint8_t ret[32])
+                                  uint32_t generation, const uint8_t *data, size_t len,
+                                  uint8_t ret[32])
 {
     Kmh__Request request = new_request(KMH__REQUEST__OP__MAC, NULL, NULL, NULL);
 
     request.purpose = BORROW(purpose);
+    request.number = generation;
     request.data = (ProtobufCBinaryData){len, BORROW(data)};
     return query(backend, &request, ret, 32);
 }

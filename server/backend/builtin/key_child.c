@@ -67,7 +67,7 @@ static enum km_backend_result mac(struct km_backend *builtin, const Kmh__Request
     uint8_t value[MAC_LEN];
 
     enum km_backend_result result =
-        builtin->ops->mac(builtin, in->purpose, in->data.data, in->data.len, value);
+        builtin->ops->mac(builtin, in->purpose, in->number, in->data.data, in->data.len, value);
     return result == KM_BE_OK ? set_data(out, value, sizeof(value)) : result;
 }
 

@@ -240,8 +240,10 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
     if (!out || !servers || !list || !key)
         return km_call_err(call, KM_ERR_NOMEM, "using the invitation");
 
-    KM_STEP(km_call_backend(
-        call, backend->ops->mac(backend, KM_INVITATION_PURPOSE, nonce.data, nonce.len, key), NULL));
+    KM_STEP(km_call_backend(call,
+                            backend->ops->mac(backend, KM_INVITATION_PURPOSE, KM_MAC_CURRENT,
+                                              nonce.data, nonce.len, key),
+                            NULL));
 
     kmw__cluster_join_reply__init(out);
     out->id = join->invited.id;

@@ -451,11 +451,12 @@ static void hsm_evict(struct km_backend *backend, const Kml__Object *object)
 
 /* PINs and tickets must be verifiable on servers without an HSM. */
 static enum km_backend_result hsm_mac(struct km_backend *backend, const char *purpose,
-                                      const uint8_t *data, size_t len, uint8_t ret[32])
+                                      uint32_t generation, const uint8_t *data, size_t len,
+                                      uint8_t ret[32])
 {
     struct km_backend *builtin = of(backend)->builtin;
 
-    return builtin->ops->mac(builtin, purpose, data, len, ret);
+    return builtin->ops->mac(builtin, purpose, generation, data, len, ret);
 }
 
 static enum km_backend_result hsm_random(struct km_backend *backend, uint8_t *ret, size_t len)
