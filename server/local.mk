@@ -131,6 +131,8 @@ server_libkmserver_la_SOURCES = \
 	server/auth/login.h \
 	server/auth/pin_lock.c \
 	server/auth/pin_lock.h \
+	server/auth/ticket_cache.c \
+	server/auth/ticket_cache.h \
 	server/backend/algorithms.c \
 	server/backend/algorithms.h \
 	server/backend/backend.c \

@@ -55,7 +55,7 @@ static enum km_err init_issuer(struct km_backend *backend, const char *cluster,
     snprintf(ret->cluster, sizeof(ret->cluster), "%s", cluster);
     ret->key = derive_key(backend);
     if (!ret->key)
-        return km_fail(error, KM_ERR_CRYPTO, "cannot derive the issuing key");
+        return km_fail(error, KM_ERR_CLOSED, "cannot derive the issuing key");
 
     return km_issuer_sign(ret, KM_ENROLLMENT_ISSUER, extensions, ret->key, 1 /* days */, &ret->cert,
                           error);
@@ -86,13 +86,16 @@ enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_id
     return err;
 }
 
-bool km_enrollment_is_issued(struct km_backend *backend, X509 *cert)
+enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert)
 {
+    enum km_err err = KM_ERR_CLOSED;
+
     ERR_set_mark();
     EVP_PKEY *key = derive_key(backend);
-    bool is_issued = key && X509_verify(cert, key) == 1;
+    if (key)
+        err = X509_verify(cert, key) == 1 ? KM_OK : KM_ERR_IDENTITY;
     ERR_pop_to_mark();
 
     EVP_PKEY_free(key);
-    return is_issued;
+    return err;
 }

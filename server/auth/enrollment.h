@@ -13,12 +13,13 @@
 
 /* Issues a certificate of `identity` that expires in `days`. `public_key` is a SubjectPublicKeyInfo
  * in DER. The caller frees `*ret` with X509_free. Errors: KM_ERR_ARG unless the identity is a
- * client and the key is a valid, uncompressed point on P-256; KM_ERR_CRYPTO. */
+ * client and the key is a valid, uncompressed point on P-256; KM_ERR_CLOSED, KM_ERR_CRYPTO. */
 enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_identity *identity,
                                   ProtobufCBinaryData public_key, unsigned days, X509 **ret,
                                   struct km_error *error) KM_CHECKED;
 
-/* True if `cert` has the issuer's signature. */
-bool km_enrollment_is_issued(struct km_backend *backend, X509 *cert);
+/* Checks that `cert` has the issuer's signature. Errors: KM_ERR_IDENTITY, KM_ERR_CLOSED (the back
+ * end is unavailable). */
+enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert) KM_CHECKED;
 
 #endif

@@ -11,12 +11,15 @@
 #include <openssl/rand.h>
 #include <string.h>
 
-#define TICKET_VERSION 3
+#define TICKET_VERSION 4
 #define MAC_LEN 32
 #define SALT_LEN (32 - KM_PIN_DIGEST_LEN) /* a verifier is the salt, then the digest */
 
-/* Version, token, five numbers, history id, proof and the length of the identity. */
-#define TICKET_HEADER_LEN (1 + KM_ID_LEN + 5 * 8 + KM_HISTORY_LEN + MAC_LEN + 1)
+#define BINDING_LEN (KM_ID_LEN + 3 * 8)
+
+/* Version, token, six numbers and history id; then the proof and the length of the identity. */
+#define TICKET_PROOF_AT (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN)
+#define TICKET_HEADER_LEN (TICKET_PROOF_AT + MAC_LEN + 1)
 
 static uint8_t *put_u64(uint8_t *at, uint64_t value)
 {
@@ -33,76 +36,142 @@ static uint64_t get_u64(const uint8_t **at)
     return value;
 }
 
-static enum km_err mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
-                       size_t len, uint8_t ret[MAC_LEN])
+static uint8_t *put_binding(uint8_t *at, const struct km_pin_binding *binding)
 {
-    return backend->ops->mac(backend, purpose, KM_MAC_FIRST, data, len, ret) == KM_BE_OK
-               ? KM_OK
-               : KM_ERR_CLOSED;
+    memcpy(at, binding->token, KM_ID_LEN);
+    at = put_u64(at + KM_ID_LEN, binding->instance);
+    at = put_u64(at, binding->user_type);
+    return put_u64(at, binding->generation);
 }
 
-static enum km_err compute_digest(struct km_backend *backend, struct km_pin_proof *proof)
+static enum km_err mac(struct km_backend *backend, const char *purpose, uint32_t generation,
+                       const uint8_t *data, size_t len, uint8_t ret[MAC_LEN])
+{
+    if (backend->ops->mac(backend, purpose, generation, data, len, ret) != KM_BE_OK)
+        return KM_ERR_CLOSED;
+    return KM_OK;
+}
+
+/* Adds or removes a mask. Verifiers and tickets have nonces of different lengths. */
+static enum km_err toggle_mask(struct km_backend *backend, uint32_t generation,
+                               const uint8_t *nonce, size_t len, uint8_t value[MAC_LEN])
+{
+    uint8_t mask[MAC_LEN];
+
+    enum km_err err = mac(backend, "mask", generation, nonce, len, mask);
+    for (size_t i = 0; i < MAC_LEN && !err; i++)
+        value[i] ^= mask[i];
+    km_wipe(mask, sizeof(mask));
+    return err;
+}
+
+static enum km_err compute_digest(struct km_backend *backend, uint32_t generation,
+                                  const uint8_t proof[MAC_LEN], uint8_t ret[KM_PIN_DIGEST_LEN])
 {
     uint8_t data[1 + MAC_LEN] = {'D'};
     uint8_t full[MAC_LEN];
 
-    memcpy(data + 1, proof->value, MAC_LEN);
+    memcpy(data + 1, proof, MAC_LEN);
 
-    enum km_err err = mac(backend, "pin", data, sizeof(data), full);
+    enum km_err err = mac(backend, "pin", generation, data, sizeof(data), full);
     if (!err)
-        memcpy(proof->digest, full, KM_PIN_DIGEST_LEN);
+        memcpy(ret, full, KM_PIN_DIGEST_LEN);
     km_wipe(data, sizeof(data));
     return err;
 }
 
-enum km_err km_pin_prove(struct km_backend *backend, const struct km_pin_binding *binding,
-                         const uint8_t verifier[32], const uint8_t *pin, size_t pin_len,
-                         struct km_pin_proof *ret)
+static enum km_err compute_proof(struct km_backend *backend, uint32_t generation,
+                                 const struct km_pin_binding *binding, const uint8_t salt[SALT_LEN],
+                                 const uint8_t *pin, size_t pin_len, uint8_t ret[MAC_LEN])
 {
-    uint8_t data[1 + KM_ID_LEN + 3 * 8 + SALT_LEN + KM_PIN_LEN_MAX];
-    uint8_t *at = data;
+    uint8_t data[1 + BINDING_LEN + SALT_LEN + KM_PIN_LEN_MAX] = {'V'};
 
     if (pin_len > KM_PIN_LEN_MAX)
         return KM_ERR_TOO_LARGE;
 
-    *at++ = 'V';
-    memcpy(at, binding->token, KM_ID_LEN);
-    at = put_u64(at + KM_ID_LEN, binding->instance);
-    at = put_u64(at, binding->user_type);
-    at = put_u64(at, binding->generation);
-    memcpy(at, verifier, SALT_LEN);
+    uint8_t *at = put_binding(data + 1, binding);
+    memcpy(at, salt, SALT_LEN);
     at += SALT_LEN;
     if (pin_len > 0)
         memcpy(at, pin, pin_len);
 
-    enum km_err err = mac(backend, "pin", data, (size_t)(at - data) + pin_len, ret->value);
+    enum km_err err = mac(backend, "pin", generation, data, (size_t)(at - data) + pin_len, ret);
     km_wipe(data, sizeof(data));
-    return err ? err : compute_digest(backend, ret);
+    return err;
 }
 
-bool km_pin_proof_matches(const struct km_pin_proof *proof, const uint8_t verifier[32])
+/* Sets proof->is_right. `verifier` has no mask. */
+static enum km_err compare_proof(struct km_backend *backend, uint32_t generation,
+                                 const uint8_t verifier[32], struct km_pin_proof *proof)
 {
-    return CRYPTO_memcmp(proof->digest, verifier + SALT_LEN, KM_PIN_DIGEST_LEN) == 0;
+    uint8_t digest[KM_PIN_DIGEST_LEN];
+
+    enum km_err err = compute_digest(backend, generation, proof->value, digest);
+    proof->is_right = !err && CRYPTO_memcmp(digest, verifier + SALT_LEN, sizeof(digest)) == 0;
+    return err;
 }
 
-enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *binding,
-                            const uint8_t *pin, size_t pin_len, uint8_t ret[32])
+enum km_err km_pin_verifier(struct km_backend *backend, uint32_t mac_generation,
+                            const struct km_pin_binding *binding, const uint8_t *pin,
+                            size_t pin_len, uint8_t ret[32])
 {
-    struct km_pin_proof proof;
+    uint8_t proof[MAC_LEN];
 
     if (RAND_bytes(ret, SALT_LEN) != 1)
         return KM_ERR_CRYPTO;
 
-    enum km_err err = km_pin_prove(backend, binding, ret, pin, pin_len, &proof);
+    enum km_err err = compute_proof(backend, mac_generation, binding, ret, pin, pin_len, proof);
     if (!err)
-        memcpy(ret + SALT_LEN, proof.digest, KM_PIN_DIGEST_LEN);
-    km_wipe(&proof, sizeof(proof));
+        err = compute_digest(backend, mac_generation, proof, ret + SALT_LEN);
+    km_wipe(proof, sizeof(proof));
     return err;
 }
 
-const uint8_t *km_pin_verifier_of(const struct km_token *token, uint64_t user_type)
+struct km_pin_binding km_pin_binding_of(const struct km_token *token, uint64_t user_type)
 {
-    return user_type == CKU_SO ? token->so_verifier : token->user_verifier;
+    uint64_t generation = user_type == CKU_SO ? token->so_generation : token->user_generation;
+
+    return (struct km_pin_binding){token->id, token->instance, user_type, generation};
+}
+
+const struct km_stored_verifier *km_pin_verifier_of(const struct km_token *token,
+                                                    uint64_t user_type)
+{
+    return user_type == CKU_SO ? &token->so_verifier : &token->user_verifier;
+}
+
+enum km_err km_pin_remask(struct km_backend *backend, const struct km_token *token,
+                          uint64_t user_type, uint32_t mac_generation, uint8_t ret[32])
+{
+    const struct km_stored_verifier *stored = km_pin_verifier_of(token, user_type);
+    const struct km_pin_binding binding = km_pin_binding_of(token, user_type);
+    uint8_t nonce[BINDING_LEN];
+    enum km_err err = KM_OK;
+
+    put_binding(nonce, &binding);
+    memcpy(ret, stored->value, sizeof(stored->value));
+
+    if (stored->masked_in != stored->made_in)
+        err = toggle_mask(backend, stored->masked_in, nonce, sizeof(nonce), ret);
+    if (!err && mac_generation != stored->made_in)
+        err = toggle_mask(backend, mac_generation, nonce, sizeof(nonce), ret);
+    return err;
+}
+
+enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *token,
+                         uint64_t user_type, const uint8_t *pin, size_t pin_len,
+                         struct km_pin_proof *ret)
+{
+    const struct km_pin_binding binding = km_pin_binding_of(token, user_type);
+    uint32_t made_in = km_pin_verifier_of(token, user_type)->made_in;
+    uint8_t verifier[32];
+
+    enum km_err err = km_pin_remask(backend, token, user_type, made_in, verifier);
+    if (!err)
+        err = compute_proof(backend, made_in, &binding, verifier, pin, pin_len, ret->value);
+    if (!err)
+        err = compare_proof(backend, made_in, verifier, ret);
+    return err;
 }
 
 enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt,
@@ -116,15 +185,16 @@ enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt
         memcpy(data + 1, attempt, attempt_len < KM_ATTEMPT_LEN ? attempt_len : KM_ATTEMPT_LEN);
     memcpy(data + 1 + KM_ATTEMPT_LEN, proof->value, MAC_LEN);
 
-    enum km_err err = mac(backend, "pin", data, sizeof(data), full);
+    enum km_err err = mac(backend, "pin", KM_MAC_CURRENT, data, sizeof(data), full);
     if (!err)
         memcpy(ret, full, KM_ATTEMPT_LEN);
     return err;
 }
 
 enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
-                            uint8_t *ret, size_t *ret_len)
+                            const struct km_pin_proof *proof, uint8_t *ret, size_t *ret_len)
 {
+    uint32_t generation = (uint32_t)ticket->mac_generation;
     size_t identity_len = strlen(ticket->identity);
 
     assert(identity_len <= 0xff && TICKET_HEADER_LEN + identity_len + MAC_LEN <= KM_TICKET_MAX);
@@ -136,36 +206,32 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
     at = put_u64(at, ticket->user_type);
     at = put_u64(at, ticket->issued_ms);
     at = put_u64(at, ticket->epoch);
+    at = put_u64(at, generation);
     memcpy(at, ticket->history, KM_HISTORY_LEN);
     at += KM_HISTORY_LEN;
-    memcpy(at, ticket->proof.value, MAC_LEN);
+    memcpy(at, proof->value, MAC_LEN);
     at += MAC_LEN;
     *at++ = (uint8_t)identity_len;
     memcpy(at, ticket->identity, identity_len);
     at += identity_len;
 
-    enum km_err err = mac(backend, "ticket", ret, (size_t)(at - ret), at);
+    /* The random epoch and the time make the nonce unique. */
+    enum km_err err = toggle_mask(backend, generation, ret, TICKET_PROOF_AT, ret + TICKET_PROOF_AT);
+    if (!err)
+        err = mac(backend, "ticket", generation, ret, (size_t)(at - ret), at);
     if (!err)
         *ret_len = (size_t)(at - ret) + MAC_LEN;
     return err;
 }
 
-enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len,
-                           struct km_ticket *ret)
+bool km_ticket_decode(const uint8_t *data, size_t len, struct km_ticket *ret)
 {
     if (len < TICKET_HEADER_LEN + MAC_LEN || len > KM_TICKET_MAX || data[0] != TICKET_VERSION)
-        return KM_ERR_DENIED;
+        return false;
 
     size_t identity_len = data[TICKET_HEADER_LEN - 1];
     if (len != TICKET_HEADER_LEN + identity_len + MAC_LEN || identity_len >= sizeof(ret->identity))
-        return KM_ERR_DENIED;
-
-    uint8_t expected[MAC_LEN];
-    enum km_err err = mac(backend, "ticket", data, len - MAC_LEN, expected);
-    if (err)
-        return err;
-    if (CRYPTO_memcmp(expected, data + len - MAC_LEN, MAC_LEN) != 0)
-        return KM_ERR_DENIED;
+        return false;
 
     const uint8_t *at = data + 1;
     memset(ret, 0, sizeof(*ret));
@@ -176,12 +242,38 @@ enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size
     ret->user_type = get_u64(&at);
     ret->issued_ms = get_u64(&at);
     ret->epoch = get_u64(&at);
+    ret->mac_generation = get_u64(&at);
     memcpy(ret->history, at, KM_HISTORY_LEN);
-    at += KM_HISTORY_LEN;
-    memcpy(ret->proof.value, at, MAC_LEN);
-    at += MAC_LEN;
-    memcpy(ret->identity, at + 1, identity_len);
-    return compute_digest(backend, &ret->proof);
+    memcpy(ret->identity, data + TICKET_HEADER_LEN, identity_len);
+    return ret->mac_generation < KM_MAC_CURRENT;
+}
+
+enum km_err km_ticket_verify(struct km_backend *backend, const struct km_ticket *ticket,
+                             const uint8_t *data, size_t len, const struct km_token *token)
+{
+    uint32_t generation = (uint32_t)ticket->mac_generation;
+    uint32_t made_in = km_pin_verifier_of(token, ticket->user_type)->made_in;
+    uint8_t expected[MAC_LEN];
+    uint8_t verifier[32];
+    struct km_pin_proof proof;
+
+    enum km_err err = mac(backend, "ticket", generation, data, len - MAC_LEN, expected);
+    if (err)
+        return err;
+    if (CRYPTO_memcmp(expected, data + len - MAC_LEN, MAC_LEN) != 0)
+        return KM_ERR_DENIED;
+
+    memcpy(proof.value, data + TICKET_PROOF_AT, MAC_LEN);
+    err = toggle_mask(backend, generation, data, TICKET_PROOF_AT, proof.value);
+    if (!err)
+        err = km_pin_remask(backend, token, ticket->user_type, made_in, verifier);
+    if (!err)
+        err = compare_proof(backend, made_in, verifier, &proof);
+    if (!err && !proof.is_right)
+        err = KM_ERR_DENIED;
+
+    km_wipe(&proof, sizeof(proof));
+    return err;
 }
 
 static bool reject(struct km_error *error, const char *reason)
@@ -193,8 +285,7 @@ static bool reject(struct km_error *error, const char *reason)
 bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *token,
                         const char *identity, bool *ret_is_ahead, struct km_error *error)
 {
-    uint64_t generation =
-        ticket->user_type == CKU_SO ? token->so_generation : token->user_generation;
+    uint64_t generation = km_pin_binding_of(token, ticket->user_type).generation;
 
     *ret_is_ahead = false;
     if (memcmp(ticket->token, token->id, KM_ID_LEN))
@@ -217,9 +308,6 @@ bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *t
     /* A restored state may have lost a PIN change. */
     if (memcmp(ticket->history, token->history, KM_HISTORY_LEN) != 0)
         return reject(error, "the cluster was restored after the login");
-
-    if (!km_pin_proof_matches(&ticket->proof, km_pin_verifier_of(token, ticket->user_type)))
-        return reject(error, "the ticket does not prove the PIN; log in again");
 
     return true;
 }

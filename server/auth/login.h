@@ -8,8 +8,12 @@
  * HMAC key, so neither the log nor a snapshot allows offline guessing.
  *
  * A ticket holds the proof. An attacker who has a master key and the store therefore still needs
- * the PIN to forge one, and tickets can outlive the master key. The salt is in no ticket: otherwise
- * an old master key would allow guessing a later PIN with forged tickets, which are not counted.
+ * the PIN to forge one, and tickets can outlive the master key.
+ *
+ * Without the PIN, a verifier cannot be made again under the MAC keys of a new generation. A
+ * rotation therefore masks it: it is XORed with an HMAC of its binding under the new key. The mask
+ * covers the salt, with which an old key would allow guessing through forged tickets, which are not
+ * counted. The proof in a ticket is masked likewise, under the ticket's own generation.
  *
  * Servers do not store tickets. They check a ticket against the store on every use, so it becomes
  * invalid when the PIN changes or the token is reinitialized. The policy can limit its age.
@@ -43,29 +47,37 @@ struct km_pin_binding {
 /* Shows that a PIN is known, without revealing it. */
 struct km_pin_proof {
     uint8_t value[32];
-    uint8_t digest[KM_PIN_DIGEST_LEN]; /* of `value` */
+    bool is_right; /* `value` matches the verifier */
 };
 
-/* Makes a verifier for a new `pin`, with a random salt. Errors: those of km_pin_prove, and
- * KM_ERR_CRYPTO. */
-enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_binding *binding,
-                            const uint8_t *pin, size_t pin_len, uint8_t ret[32]) KM_CHECKED;
+/* Returns the binding of the PIN of `user_type`, which borrows from `token`. */
+struct km_pin_binding km_pin_binding_of(const struct km_token *token, uint64_t user_type);
+
+/* Makes a verifier for a new `pin`, with a random salt and the keys of `mac_generation`. Errors:
+ * those of km_pin_prove, and KM_ERR_CRYPTO. */
+enum km_err km_pin_verifier(struct km_backend *backend, uint32_t mac_generation,
+                            const struct km_pin_binding *binding, const uint8_t *pin,
+                            size_t pin_len, uint8_t ret[32]) KM_CHECKED;
 
 /* Returns the verifier of the PIN of `user_type`, borrowed from `token`. */
-const uint8_t *km_pin_verifier_of(const struct km_token *token, uint64_t user_type);
+const struct km_stored_verifier *km_pin_verifier_of(const struct km_token *token,
+                                                    uint64_t user_type);
 
-/* Computes the proof of `pin`, which may be wrong, with the salt of `verifier`. Errors:
- * KM_ERR_TOO_LARGE (longer than KM_PIN_LEN_MAX), KM_ERR_CLOSED (the back end is unavailable). */
-enum km_err km_pin_prove(struct km_backend *backend, const struct km_pin_binding *binding,
-                         const uint8_t verifier[32], const uint8_t *pin, size_t pin_len,
+/* Computes that verifier with the mask of `mac_generation` in place of its present one. The
+ * generation in which it was made has no mask. Errors: KM_ERR_CLOSED. */
+enum km_err km_pin_remask(struct km_backend *backend, const struct km_token *token,
+                          uint64_t user_type, uint32_t mac_generation, uint8_t ret[32]) KM_CHECKED;
+
+/* Computes the proof of `pin`, which may be wrong, and compares it with that verifier in constant
+ * time. Errors: KM_ERR_TOO_LARGE (longer than KM_PIN_LEN_MAX), KM_ERR_CLOSED (the back end is
+ * unavailable). */
+enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *token,
+                         uint64_t user_type, const uint8_t *pin, size_t pin_len,
                          struct km_pin_proof *ret) KM_CHECKED;
 
-/* True if `proof` is of the PIN that `verifier` was made for. Takes constant time. */
-bool km_pin_proof_matches(const struct km_pin_proof *proof, const uint8_t verifier[32]);
-
 /* Computes the id under which a failed attempt is counted, from the client's `attempt` id and
- * the proof of the wrong PIN. A retry of the same request counts once, but the same `attempt`
- * with another PIN counts again. Errors: KM_ERR_CLOSED. */
+ * the proof of the wrong PIN. A retry of the same request counts once under each master key, but
+ * the same `attempt` with another PIN counts again. Errors: KM_ERR_CLOSED. */
 enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt,
                               size_t attempt_len, const struct km_pin_proof *proof,
                               uint8_t ret[KM_ATTEMPT_LEN]) KM_CHECKED;
@@ -78,23 +90,29 @@ struct km_ticket {
     uint64_t user_type;
     uint64_t issued_ms; /* of C_Login; UTC */
     uint64_t epoch;     /* random id of the login */
+    uint64_t mac_generation;
     uint8_t history[KM_HISTORY_LEN];
-    struct km_pin_proof proof;
     char identity[224];
 };
 
-/* Encodes and authenticates `ticket` into `ret` (KM_TICKET_MAX bytes). Errors: KM_ERR_CLOSED
- * (the back end is unavailable). */
+/* Encodes and authenticates `ticket` and `proof` into `ret` (KM_TICKET_MAX bytes). Errors:
+ * KM_ERR_CLOSED (the back end is unavailable). */
 enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
-                            uint8_t *ret, size_t *ret_len) KM_CHECKED;
+                            const struct km_pin_proof *proof, uint8_t *ret,
+                            size_t *ret_len) KM_CHECKED;
 
-/* Decodes a ticket and verifies its MAC, which a former master key can also yield. The caller must
- * still check it with km_ticket_is_valid. Errors: KM_ERR_DENIED (malformed or not authentic),
- * KM_ERR_CLOSED. */
-enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len,
-                           struct km_ticket *ret) KM_CHECKED;
+/* Decodes a ticket, and returns false if it is malformed. It is a login only after it has passed
+ * both km_ticket_is_valid and km_ticket_verify. */
+bool km_ticket_decode(const uint8_t *data, size_t len, struct km_ticket *ret);
 
-/* Returns true if `ticket` is a valid login of `identity` to `token`.
+/* Verifies the MAC of `data`, from which `ticket` was decoded, and its proof of the PIN of `token`.
+ * A former master key can yield the MAC, but not the proof. Errors: KM_ERR_DENIED, KM_ERR_CLOSED
+ * (also if the back end lacks the ticket's generation). */
+enum km_err km_ticket_verify(struct km_backend *backend, const struct km_ticket *ticket,
+                             const uint8_t *data, size_t len,
+                             const struct km_token *token) KM_CHECKED;
+
+/* Returns true if `ticket` describes a current login of `identity` to `token`.
  * Otherwise sets `error`. `*ret_is_ahead` is true if the ticket refers to a newer token instance or
  * PIN than `token` has, which means that this server's store is behind. */
 bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *token,

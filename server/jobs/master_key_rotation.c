@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The job that manages the master key: it chooses the key of a new cluster, and reseals the
- * records after a rotation.
+ * records and masks the PIN verifiers after a rotation.
  *
  * Each step follows from the store alone and is checked by the state machine, so any server can
  * continue after any interruption. Runs on its own job thread.
@@ -10,6 +10,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/hex.h"
+#include "server/auth/login.h"
 #include "server/jobs/rewrap.h"
 #include "server/object/metadata.h"
 #include "server/service/call_audit.h"
@@ -18,6 +19,7 @@
 #include "server/service/master_keys.h"
 #include "server/util/log_limiter.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #define IDLE_MS 1000
@@ -173,6 +175,53 @@ static bool reseal_slice(const struct km_job_env *env, const Kml__MasterKeyState
     return n_replaced > slice.n_resealed / 2;
 }
 
+/* Returns true if the verifier needed a new mask and now has it. */
+static bool mask_verifier(const struct km_job_env *env, struct km_token *token, uint64_t user_type,
+                          uint32_t generation)
+{
+    Kml__PinChange change = KML__PIN_CHANGE__INIT;
+    Kml__PinMask body = KML__PIN_MASK__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    uint8_t verifier[32];
+
+    if (km_pin_verifier_of(token, user_type)->masked_in >= generation ||
+        km_pin_remask(env->backend, token, user_type, generation, verifier) != KM_OK)
+        return false;
+
+    change.token = (ProtobufCBinaryData){KM_ID_LEN, token->id};
+    change.user_type = user_type;
+    change.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
+    change.expect_instance = token->instance;
+    change.expect_generation = km_pin_binding_of(token, user_type).generation;
+
+    body.change = &change;
+    body.mac_generation = generation;
+    command.body_case = KML__COMMAND__BODY_PIN_MASK;
+    command.pin_mask = &body;
+    return propose(env, &command);
+}
+
+/* Returns false if it made no progress. */
+static bool mask_slice(const struct km_job_env *env, uint32_t generation)
+{
+    struct km_token *tokens = NULL;
+    size_t n = 0;
+    bool has_progress = false;
+
+    if (km_store_tokens(env->store, &tokens, &n) != KM_OK)
+        return false;
+
+    int64_t end_ms = km_now_ms() + SLICE_MS;
+    for (size_t i = 0; i < n && km_now_ms() < end_ms; i++) {
+        has_progress |= mask_verifier(env, &tokens[i], CKU_SO, generation);
+        if (tokens[i].has_user_pin)
+            has_progress |= mask_verifier(env, &tokens[i], CKU_USER, generation);
+    }
+
+    free(tokens);
+    return has_progress;
+}
+
 /* The leader reseals. It may lack the key, so a follower takes over if it sees no progress. */
 static bool should_reseal(const struct km_job_env *env, struct km_master_key_rotation *rotation,
                           const Kml__MasterKeyState *state)
@@ -209,7 +258,7 @@ static unsigned continue_rotation(const struct km_job_env *env,
 {
     if (!should_reseal(env, rotation, state))
         return IDLE_MS;
-    if (reseal_slice(env, state, &rotation->position))
+    if (mask_slice(env, state->mac_generation) || reseal_slice(env, state, &rotation->position))
         return 0;
 
     rotation->has_taken_over = false;

@@ -165,7 +165,15 @@ enum km_flow km_approval_require(struct km_call *call)
     /* A lease does not prove that this store has the latest votes, rejections and uses. */
     KM_STEP(km_call_sync(call));
 
-    Kml__Approval *approval = find_approval(call, subject);
+    /* An approval may be older than the master key. The last digest is the one for a new approval.
+     */
+    Kml__Approval *approval = NULL;
+    uint32_t newest = km_store_mac_generation(call->service->store);
+    for (uint32_t generation = 0; generation <= newest && !approval; generation++) {
+        KM_STEP(km_subject_set_digest(subject, generation));
+        approval = find_approval(call, subject);
+    }
+
     if (!approval) {
         KM_STEP(request_approval(call, subject));
         approval = find_approval(call, subject);

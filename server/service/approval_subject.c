@@ -174,8 +174,6 @@ static void list_rules(struct km_subject *subject)
 static enum km_flow build(struct km_subject *subject)
 {
     struct km_call *call = subject->call;
-    struct km_backend *backend = call->service->backend;
-    uint8_t hash[1 + SHA256_DIGEST_LENGTH] = {'A'}; /* the key has other uses */
 
     if (!subject->hash || !EVP_DigestInit(subject->hash, EVP_sha256()))
         return km_call_err(call, KM_ERR_NOMEM, "describing the change");
@@ -192,13 +190,21 @@ static enum km_flow build(struct km_subject *subject)
     list_rules(subject);
     bind_request(subject);
 
-    if (subject->has_failed || !EVP_DigestFinal(subject->hash, hash + 1, NULL))
+    if (subject->has_failed || !EVP_DigestFinal(subject->hash, subject->unkeyed + 1, NULL))
         return km_call_err(call, KM_ERR_NOMEM, "describing the change");
 
+    subject->unkeyed[0] = 'A'; /* the key has other uses */
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_subject_set_digest(struct km_subject *subject, uint32_t generation)
+{
+    struct km_backend *backend = subject->call->service->backend;
+    enum km_backend_result result = backend->ops->mac(backend, "pin", generation, subject->unkeyed,
+                                                      sizeof(subject->unkeyed), subject->digest);
+
     subject->approval.digest = (ProtobufCBinaryData){sizeof(subject->digest), subject->digest};
-    return km_call_backend(
-        call, backend->ops->mac(backend, "pin", KM_MAC_FIRST, hash, sizeof(hash), subject->digest),
-        NULL);
+    return km_call_backend(subject->call, result, NULL);
 }
 
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret)

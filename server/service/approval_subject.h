@@ -33,6 +33,7 @@ struct km_subject {
     size_t n_listed;     /* see km_subject_list_object */
     uint64_t attempt_numbers[2];
     char target[32];
+    uint8_t unkeyed[1 + 32]; /* the input of the digest's MAC */
     uint8_t digest[KM_APPROVAL_DIGEST_LEN];
     char *lines[KM_SUBJECT_LINES_MAX];
 };
@@ -40,6 +41,10 @@ struct km_subject {
 /* Sets `*ret` to the subject of an authorized call, which the call owns, if it needs an approval.
  * Otherwise leaves it unchanged. Errors: out of memory; the request cannot be approved. */
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret);
+
+/* Sets the digest of a subject from km_subject_of, with the MAC key of `generation`. Ends the call
+ * if the back end fails. */
+enum km_flow km_subject_set_digest(struct km_subject *subject, uint32_t generation);
 
 /* --- for an operation's `describe` function; on failure they set `has_failed` --- */
 

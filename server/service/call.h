@@ -123,6 +123,7 @@ struct km_call {
     const char *would_deny; /* the rule of the policy in report-only mode that denies it, or NULL */
 
     /* Progress: */
+    uint32_t mac_generation;             /* of `hash`, and of new PIN verifiers */
     uint8_t hash[32];                    /* identifies the content of a change */
     const char *rule;                    /* the policy rule that denied the request */
     char blocking_rule[KM_NAME_MAX + 1]; /* of the alert that blocks the identity, or empty */

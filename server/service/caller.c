@@ -94,9 +94,8 @@ enum km_err km_service_check_issuer(void *arg, X509 *cert)
     bool has_lease = km_replica_has_lease(service->replica);
     bool has_master_key = km_master_keys_update(service->master_keys, NULL);
 
-    if (km_enrollment_is_issued(service->backend, cert))
-        return KM_OK;
-    return has_lease && has_master_key ? KM_ERR_IDENTITY : KM_ERR_CLOSED;
+    enum km_err err = km_enrollment_verify(service->backend, cert);
+    return !err || (has_lease && has_master_key) ? err : KM_ERR_CLOSED;
 }
 
 bool km_service_is_revoked(void *arg, const struct km_identity *identity)

@@ -25,11 +25,12 @@
 /* The most that one command counts towards KM_UNCOMMITTED_BYTES. An identity can have one such
  * command in progress, and two identities that do still leave room for small ones. */
 #define CHARGE_MAX (KM_UNCOMMITTED_BYTES / 8 * 3)
-#define UNCHARGED_MAX 4096 /* bytes; see km_change_propose */
+#define UNCHARGED_MAX 4096    /* bytes; see km_change_propose */
+#define RETRY_ROTATIONS_MAX 2 /* of the master key, between a change and its retry */
 
 /* The hash is keyed because a request may contain a PIN. If the reply has a new ticket, the
  * hash covers the old one: a replay with a later ticket is a different request. */
-static enum km_flow hash_request(struct km_call *call)
+static enum km_flow hash_request(struct km_call *call, uint32_t generation, uint8_t ret[32])
 {
     struct km_backend *backend = call->service->backend;
     const ProtobufCMessage *op = (const void *)call->in->token_init; /* any member of the union */
@@ -53,8 +54,8 @@ static enum km_flow hash_request(struct km_call *call)
     if (ticket_len > 0)
         memcpy(data + len - ticket_len, call->in->ticket.data, ticket_len);
 
-    return km_call_backend(
-        call, backend->ops->mac(backend, "pin", KM_MAC_FIRST, data, len, call->hash), NULL);
+    return km_call_backend(call, backend->ops->mac(backend, "pin", generation, data, len, ret),
+                           NULL);
 }
 
 /* Two of the store's refusals are translated. CKR_FUNCTION_REJECTED is a conflict with another
@@ -84,12 +85,12 @@ enum km_flow km_change_await_revocations(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_err find_result(struct km_call *call, Kml__Result **ret)
+static enum km_err find_result(struct km_call *call, const uint8_t hash[32], Kml__Result **ret)
 {
     const Kmw__Change *change = call->in->change;
 
     return km_store_result(call->service->store, change->session, change->number,
-                           call->identity->uri, call->hash, ret);
+                           call->identity->uri, hash, ret);
 }
 
 enum km_flow km_change_replay(struct km_call *call)
@@ -105,12 +106,22 @@ enum km_flow km_change_replay(struct km_call *call)
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
                           "this change's session belongs to another history");
 
-    KM_STEP(hash_request(call));
+    KM_STEP(hash_request(call, call->mac_generation, call->hash));
 
-    enum km_err err = find_result(call, &result);
+    enum km_err err = find_result(call, call->hash, &result);
     if (err == KM_ERR_DENIED) { /* the session may be newer than this store */
         KM_STEP(km_call_sync(call));
-        err = find_result(call, &result);
+        err = find_result(call, call->hash, &result);
+    }
+
+    /* The first attempt may have been hashed under another master key. */
+    uint32_t newest = km_store_mac_generation(call->service->store);
+    for (uint32_t age = 0; err == KM_ERR_DENIED && age <= newest && age <= RETRY_ROTATIONS_MAX;
+         age++) {
+        uint8_t hash[32];
+
+        KM_STEP(hash_request(call, newest - age, hash));
+        err = find_result(call, hash, &result);
     }
 
     if (err == KM_ERR_NOT_FOUND)
@@ -290,6 +301,11 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the token was deleted during the request");
 
+    /* The store would refuse the command, but its MACs under the old key would be in the log. */
+    if (flow == KM_FLOW_CONTINUE &&
+        call->mac_generation != km_store_mac_generation(call->service->store))
+        return km_call_conflict(call, "the master key changed during the request");
+
     return flow;
 }
 
@@ -313,6 +329,7 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
         origin.number = call->in->change->number;
         origin.acked = call->in->change->acked;
         origin.hash = (ProtobufCBinaryData){sizeof(call->hash), call->hash};
+        origin.mac_generation = call->mac_generation;
         origin.identity = (char *)(uintptr_t)call->identity->uri;
         numbered.origin = &origin;
     }

@@ -242,6 +242,7 @@ static enum km_flow synchronize(struct km_call *call)
     if (kind == KM_KIND_READ || (call->is_behind && (kind != KM_KIND_USE || call->must_catch_up)))
         KM_STEP(catch_up(call));
 
+    call->mac_generation = km_store_mac_generation(service->store);
     return check_master_key(call);
 }
 

@@ -92,29 +92,58 @@ static bool has_login_expired(const struct km_call *call, struct km_error *error
     return true;
 }
 
+/* The caller has checked that the ticket names the token's current PIN, so the result can be
+ * cached. */
+static enum km_err verify_ticket(struct km_call *call)
+{
+    struct km_service *service = call->service;
+    const ProtobufCBinaryData *data = &call->in->ticket;
+    uint64_t version = km_store_cluster_version(service->store);
+
+    if (km_ticket_cache_has(service->ticket_cache, version, data->data, data->len))
+        return KM_OK;
+    if (call->ticket.mac_generation > km_store_mac_generation(service->store))
+        return KM_ERR_DENIED;
+    if (!km_master_keys_update(service->master_keys, NULL)) /* the store may just have caught up */
+        return KM_ERR_CLOSED;
+
+    enum km_err err =
+        km_ticket_verify(service->backend, &call->ticket, data->data, data->len, &call->token);
+    if (!err)
+        km_ticket_cache_add(service->ticket_cache, version, data->data, data->len);
+    return err;
+}
+
 enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
 {
+    static const char forged[] = "the ticket was not issued by this cluster; log in again";
     const ProtobufCBinaryData *data = &call->in->ticket;
     bool is_ahead;
 
     if (data->len == 0)
         return KM_FLOW_CONTINUE;
 
-    enum km_err err = km_ticket_open(call->service->backend, data->data, data->len, &call->ticket);
-    if (err == KM_ERR_DENIED) {
-        km_error_set(error, "the ticket was not issued by this cluster; log in again");
+    if (!km_ticket_decode(data->data, data->len, &call->ticket)) {
+        km_error_set(error, "%s", forged);
         return KM_FLOW_CONTINUE;
     }
 
-    if (err)
-        return km_call_err(call, err, "verifying the ticket");
-
-    if (!is_ticket_valid(call, &is_ahead, NULL) && is_ahead) {
+    if ((!is_ticket_valid(call, &is_ahead, NULL) && is_ahead) ||
+        call->ticket.mac_generation > call->mac_generation) {
         KM_STEP(km_call_sync(call));
         KM_STEP(km_resolve_token(call));
     }
 
-    call->has_ticket = is_ticket_valid(call, &is_ahead, error) && !has_login_expired(call, error);
+    if (!is_ticket_valid(call, &is_ahead, error))
+        return KM_FLOW_CONTINUE;
+
+    enum km_err err = verify_ticket(call);
+    if (err == KM_ERR_DENIED)
+        km_error_set(error, "%s", forged);
+    else if (err)
+        return km_call_err(call, err, "verifying the ticket");
+
+    call->has_ticket = !err && !has_login_expired(call, error);
     return KM_FLOW_CONTINUE;
 }
 
@@ -481,11 +510,11 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
 {
     static const char forged[] =
         "the session object was not issued by this cluster, or its master key was retired";
-    uint32_t newest = km_store_mac_generation(call->service->store);
 
     if (blob->len <= TAG_LEN || blob->len > KM_COMMAND_MAX)
         return km_call_rv(call, invalid, forged);
 
+    uint32_t newest = km_store_mac_generation(call->service->store);
     size_t len = blob->len - TAG_LEN;
     enum km_err err =
         km_backend_verify_mac(call->service->backend, newest, blob->data, len, blob->data + len);

@@ -194,6 +194,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->concurrency = km_listener_threads();
     service->policy_cache = km_policy_cache_new(store);
     service->pin_locks = km_pin_locks_new();
+    service->ticket_cache = km_ticket_cache_new();
     service->metadata_cache = km_metadata_cache_new();
     service->master_keys = km_master_keys_new(store, km_router_builtin(backend), conf->master_keys);
     service->uncommitted = km_fair_share_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
@@ -209,11 +210,11 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->alert_queue = km_alert_queue_new();
     service->statistics = km_statistics_new();
     if (!service->sightings || !service->progress || !service->keygen_queue ||
-        !service->pin_locks || !service->metadata_cache || !service->master_keys ||
-        !service->uncommitted || !service->keyset_status || !service->rate_counters ||
-        !service->alert_queue || !service->policy_cache || !service->recent_reads ||
-        !service->last_use_queue || !service->statistics || !service->hsm_sessions ||
-        !service->large_reads)
+        !service->pin_locks || !service->ticket_cache || !service->metadata_cache ||
+        !service->master_keys || !service->uncommitted || !service->keyset_status ||
+        !service->rate_counters || !service->alert_queue || !service->policy_cache ||
+        !service->recent_reads || !service->last_use_queue || !service->statistics ||
+        !service->hsm_sessions || !service->large_reads)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -272,6 +273,7 @@ void km_service_free(struct km_service *service)
     km_progress_free(service->progress);
     km_policy_cache_free(service->policy_cache);
     km_pin_locks_free(service->pin_locks);
+    km_ticket_cache_free(service->ticket_cache);
     km_fair_share_free(service->large_reads);
     km_fair_share_free(service->hsm_sessions);
     km_fair_share_free(service->uncommitted);

@@ -8,6 +8,7 @@
 
 #include "server/audit/audit.h"
 #include "server/auth/pin_lock.h"
+#include "server/auth/ticket_cache.h"
 #include "server/object/metadata_cache.h"
 #include "server/service/call.h"
 #include "server/service/master_keys.h"
@@ -32,6 +33,7 @@ struct km_service {
     struct km_master_keys *master_keys;
     struct km_policy_cache *policy_cache;
     struct km_pin_locks *pin_locks;
+    struct km_ticket_cache *ticket_cache;
     struct km_metadata_cache *metadata_cache;
     struct km_executor *executor;
     struct km_progress *progress;

@@ -212,16 +212,19 @@ static bool answer_without_executing(struct km_state *state, const Kml__Origin *
 
     if (client && strcmp(client->group->identity, origin->identity) == 0)
         km_client_touch(state, client, origin->acked);
-    switch (km_client_classify(state, origin->session, origin->number, origin->identity,
-                               origin->hash.data, origin->hash.len, &first, &refusal.error)) {
-    case KM_CLIENT_NEW:
-        return false;
-    case KM_CLIENT_DONE:
+
+    enum km_request_status status =
+        km_client_classify(state, origin->session, origin->number, origin->identity,
+                           origin->hash.data, origin->hash.len, &first, &refusal.error);
+    if (status == KM_CLIENT_DONE) {
         *ret = kml__result__unpack(&km_xallocator, first->len, first->packed);
         return true;
-    case KM_CLIENT_REFUSED:
-        break;
     }
+
+    /* The conflict replaces any other refusal: a hash under an old key differs from a retry's. */
+    if (km_expect_mac_generation(state, origin->mac_generation, &refusal) &&
+        status == KM_CLIENT_NEW)
+        return false;
 
     *ret = result_new(&refusal);
     return true;

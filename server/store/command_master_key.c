@@ -57,6 +57,14 @@ bool km_expect_master_key(const struct km_state *state, const Kml__Object *objec
     return true;
 }
 
+bool km_expect_mac_generation(const struct km_state *state, uint32_t generation,
+                              struct km_outcome *ret)
+{
+    if (generation != km_mac_generation(state))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the master key changed during the request");
+    return true;
+}
+
 static void put_keys(struct km_state *state, Kml__MasterKeyState *keys)
 {
     Kml__ClusterState cluster = *state->cluster;
@@ -128,7 +136,16 @@ static bool drops_a_key(const Kml__MasterKeyState *before, const Kml__MasterKeyS
 
 static uint64_t count_outdated(const struct km_state *state, ProtobufCBinaryData current)
 {
-    return km_count(state, KM_COUNT_BUILTIN_SEALS, "", 0) -
+    const struct km_token_state *at = NULL;
+    uint32_t generation = km_mac_generation(state);
+    uint64_t n_verifiers = 0;
+
+    while ((at = km_token_next(state, at))) {
+        n_verifiers += at->token.so_verifier.masked_in < generation;
+        n_verifiers += at->token.has_user_pin && at->token.user_verifier.masked_in < generation;
+    }
+
+    return n_verifiers + km_count(state, KM_COUNT_BUILTIN_SEALS, "", 0) -
            km_count(state, KM_COUNT_MASTER_KEY_SEALS, current.data, current.len);
 }
 

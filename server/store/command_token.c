@@ -78,6 +78,14 @@ static const char *officer_of(const Kml__Command *command)
     return who;
 }
 
+/* km_command_apply has refused a request that was prepared with older MAC keys. */
+static void set_verifier(const struct km_state *state, struct km_stored_verifier *verifier,
+                         ProtobufCBinaryData value)
+{
+    memcpy(verifier->value, value.data, KM_VERIFIER_LEN);
+    verifier->made_in = verifier->masked_in = km_mac_generation(state);
+}
+
 static bool token_create(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     if (body->slot != 0 && body->slot != state->next_slot)
@@ -102,7 +110,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     token->token.instance = 1;
     token->token.version = 1;
     token->token.so_generation = 1;
-    memcpy(token->token.so_verifier, body->so->verifier.data, KM_VERIFIER_LEN);
+    set_verifier(state, &token->token.so_verifier, body->so->verifier);
     set_label(state, &token->token, body->label);
     set_text(token->token.serial, sizeof(token->token.serial), body->serial);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
@@ -111,7 +119,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     if (body->user_verifier.len > 0) {
         token->token.has_user_pin = true;
         token->token.user_generation = 1;
-        memcpy(token->token.user_verifier, body->user_verifier.data, KM_VERIFIER_LEN);
+        set_verifier(state, &token->token.user_verifier, body->user_verifier);
     }
 
     km_token_add(state, token);
@@ -150,8 +158,8 @@ static bool token_reinit(struct km_state *state, const Kml__TokenInit *body, str
     token->token.so_generation++;
     token->token.user_generation++;
     token->token.has_user_pin = false;
-    memset(token->token.user_verifier, 0, sizeof(token->token.user_verifier));
-    memcpy(token->token.so_verifier, body->so->verifier.data, KM_VERIFIER_LEN);
+    memset(&token->token.user_verifier, 0, sizeof(token->token.user_verifier));
+    set_verifier(state, &token->token.so_verifier, body->so->verifier);
     set_label(state, &token->token, body->label);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
     km_token_digest_add(state, token);
@@ -229,6 +237,11 @@ static uint64_t *expect_generation(struct km_token_state *token, uint64_t user_t
     return NULL;
 }
 
+static struct km_stored_verifier *verifier_of(struct km_token_state *token, uint64_t user_type)
+{
+    return user_type == CKU_SO ? &token->token.so_verifier : &token->token.user_verifier;
+}
+
 bool km_apply_pin_change(struct km_state *state, const Kml__PinChange *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
@@ -242,15 +255,36 @@ bool km_apply_pin_change(struct km_state *state, const Kml__PinChange *body, str
         return km_refuse(ret, CKR_PIN_INVALID, "the PIN has no verifier");
 
     km_token_digest_remove(state, token);
-    bool is_user = body->user_type == CKU_USER;
-    memcpy(is_user ? token->token.user_verifier : token->token.so_verifier, body->verifier.data,
-           KM_VERIFIER_LEN);
-    token->token.has_user_pin |= is_user;
+    set_verifier(state, verifier_of(token, body->user_type), body->verifier);
+    token->token.has_user_pin |= body->user_type == CKU_USER;
     token->token.version++;
     ++*generation;
     km_token_digest_add(state, token);
     clear_attempts(state, token, body->user_type);
     km_outcome_add_id(ret, token->token.id);
+    return true;
+}
+
+/* Clients see no difference, so the token's version stays. */
+bool km_apply_pin_mask(struct km_state *state, const Kml__PinMask *body, struct km_outcome *ret)
+{
+    const Kml__PinChange *change = body->change;
+    if (!change || change->verifier.len != KM_VERIFIER_LEN)
+        return km_refuse(ret, CKR_PIN_INVALID, "the PIN has no verifier");
+
+    struct km_token_state *token =
+        km_expect_token(state, &change->token, change->expect_instance, ret);
+    if (!token || !expect_generation(token, change->user_type, change->expect_generation, ret) ||
+        !km_expect_mac_generation(state, body->mac_generation, ret))
+        return false;
+    if (change->user_type == CKU_USER && !token->token.has_user_pin)
+        return km_refuse(ret, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN");
+
+    struct km_stored_verifier *verifier = verifier_of(token, change->user_type);
+    km_token_digest_remove(state, token);
+    memcpy(verifier->value, change->verifier.data, KM_VERIFIER_LEN);
+    verifier->masked_in = body->mac_generation;
+    km_token_digest_add(state, token);
     return true;
 }
 

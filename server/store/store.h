@@ -88,6 +88,13 @@ struct km_object {
     size_t seal_len;
 };
 
+/* See kml.Pin and server/auth/login.h. */
+struct km_stored_verifier {
+    uint8_t value[32];
+    uint32_t made_in;
+    uint32_t masked_in;
+};
+
 /* A copy of a token's state. It contains no pointers. See kml.Token for the fields. */
 struct km_token {
     uint8_t id[KM_ID_LEN];
@@ -99,8 +106,8 @@ struct km_token {
     char serial[17];
     char owner[224];
     char officer[KM_WHO_MAX];
-    uint8_t so_verifier[32];
-    uint8_t user_verifier[32];
+    struct km_stored_verifier so_verifier;
+    struct km_stored_verifier user_verifier;
     bool has_user_pin;
     uint64_t so_generation;
     uint64_t user_generation;
@@ -368,7 +375,8 @@ enum km_err km_store_walk_from(struct km_store *store, struct km_walk_position *
 bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN], km_visit_fn *visit,
                          void *arg);
 
-/* Returns the number of objects under a master key whose check value is not `current`. */
+/* Returns the number of objects under a master key whose check value is not `current`, plus
+ * the number of PIN verifiers that await a new mask. Visits every token. */
 uint64_t km_store_outdated_seals(struct km_store *store, ProtobufCBinaryData current);
 
 /* True if a command has left work that Tick commands must continue. */

@@ -86,6 +86,13 @@ static bool restore_tombstone(struct km_state *state, struct km_token_state *tok
     return true;
 }
 
+static void fill_verifier(struct km_stored_verifier *verifier, const Kml__Pin *from)
+{
+    memcpy(verifier->value, from->verifier.data, KM_VERIFIER_LEN);
+    verifier->made_in = from->made_in;
+    verifier->masked_in = from->masked_in;
+}
+
 static bool fill_token(struct km_token *token, const Kml__Token *from)
 {
     if (from->id.len != KM_ID_LEN || !from->so || from->so->verifier.len != KM_VERIFIER_LEN ||
@@ -105,12 +112,12 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
     token->version = from->version;
     token->is_strict = from->is_strict;
 
-    memcpy(token->so_verifier, from->so->verifier.data, KM_VERIFIER_LEN);
+    fill_verifier(&token->so_verifier, from->so);
     token->so_generation = from->so->generation;
     token->user_generation = from->user->generation;
     token->has_user_pin = from->user->verifier.len > 0;
     if (token->has_user_pin)
-        memcpy(token->user_verifier, from->user->verifier.data, KM_VERIFIER_LEN);
+        fill_verifier(&token->user_verifier, from->user);
     return true;
 }
 

@@ -152,11 +152,15 @@ static void put_token(void *arg, struct km_tree_node *node)
     message.instance = token->instance;
     message.owner = token->owner;
     message.officer = token->officer;
-    so.verifier = (ProtobufCBinaryData){KM_VERIFIER_LEN, token->so_verifier};
+    so.verifier = (ProtobufCBinaryData){KM_VERIFIER_LEN, token->so_verifier.value};
+    so.made_in = token->so_verifier.made_in;
+    so.masked_in = token->so_verifier.masked_in;
     so.generation = token->so_generation;
     message.so = &so;
-    user.verifier =
-        (ProtobufCBinaryData){token->has_user_pin ? KM_VERIFIER_LEN : 0, token->user_verifier};
+    user.verifier = (ProtobufCBinaryData){token->has_user_pin ? KM_VERIFIER_LEN : 0,
+                                          token->user_verifier.value};
+    user.made_in = token->user_verifier.made_in;
+    user.masked_in = token->user_verifier.masked_in;
     user.generation = token->user_generation;
     message.user = &user;
     message.n_attempts = list.n;

@@ -714,6 +714,10 @@ struct km_token_state *km_expect_token(const struct km_state *state, const Proto
 /* Returns the current generation of the MAC keys. */
 uint32_t km_mac_generation(const struct km_state *state);
 
+/* Refuses and returns false unless `generation` is the current one. */
+bool km_expect_mac_generation(const struct km_state *state, uint32_t generation,
+                              struct km_outcome *ret);
+
 /* Refuses and returns false if `object` is sealed under a master key other than the current one. */
 bool km_expect_master_key(const struct km_state *state, const Kml__Object *object,
                           struct km_outcome *ret);

@@ -73,6 +73,16 @@ bool km_token_label_equal(const char *a, const char *b)
     return len == km_token_label_len(b) && memcmp(a, b, len) == 0;
 }
 
+static void hash_verifier(struct km_state *state, const struct km_stored_verifier *verifier,
+                          size_t len)
+{
+    uint64_t generations = (uint64_t)verifier->made_in << 32 | verifier->masked_in;
+
+    km_hash_bytes(state, verifier->value, len);
+    if (generations != 0)
+        km_hash_u64(state, generations);
+}
+
 static struct km_sum token_sum(struct km_state *state, const struct km_token *token)
 {
     km_hash_begin(state, 'T');
@@ -83,10 +93,9 @@ static struct km_sum token_sum(struct km_state *state, const struct km_token *to
     km_hash_u64(state, token->instance);
     km_hash_text(state, token->owner);
     km_hash_text(state, token->officer);
-    km_hash_bytes(state, token->so_verifier, sizeof(token->so_verifier));
+    hash_verifier(state, &token->so_verifier, KM_VERIFIER_LEN);
     km_hash_u64(state, token->so_generation);
-    km_hash_bytes(state, token->user_verifier,
-                  token->has_user_pin ? sizeof(token->user_verifier) : 0);
+    hash_verifier(state, &token->user_verifier, token->has_user_pin ? KM_VERIFIER_LEN : 0);
     km_hash_u64(state, token->user_generation);
     km_hash_u64(state, token->version);
     if (token->is_strict)

@@ -239,6 +239,7 @@ static const char *const commands[] = {
     "backup_record { index: 65 key_sets: 2 }", /* the position of the previous command */
     "key_set_retire { current: 2 }",
     "key_set_reset { }",
+    "pin_mask { change { token: 16 verifier: 32 expect_instance: 1 expect_generation: 1 } }",
 };
 
 static bool has_seed(const struct node *log, const char *name)

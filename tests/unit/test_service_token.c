@@ -4,6 +4,8 @@
  */
 #include "tests/unit/server_fixture.h"
 
+#include "server/service/service_private.h"
+
 #include <time.h>
 
 static struct caller app;
@@ -264,6 +266,31 @@ static void a_ticket_is_valid_for_one_identity_and_one_token(void **state)
     EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
 }
 
+static enum km_backend_result failing_mac(struct km_backend *backend, const char *purpose,
+                                          uint32_t generation, const uint8_t *data, size_t len,
+                                          uint8_t ret[32])
+{
+    (void)backend, (void)purpose, (void)generation, (void)data, (void)len, (void)ret;
+    return KM_BE_UNAVAILABLE;
+}
+
+static void a_verified_ticket_needs_no_mac(void **state)
+{
+    static struct km_backend_ops failing;
+    const struct km_backend_ops *real = fixture_service->backend->ops;
+
+    (void)state;
+    failing = *real;
+    failing.mac = failing_mac;
+    make_token(&app, "cached");
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
+    EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
+
+    fixture_service->backend->ops = &failing;
+    EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
+    fixture_service->backend->ops = real;
+}
+
 static void changing_the_pin_keeps_the_callers_login(void **state)
 {
     (void)state;
@@ -346,6 +373,7 @@ int main(void)
         cmocka_unit_test(each_distinct_wrong_pin_counts_once),
         cmocka_unit_test(a_ticket_is_valid_for_one_identity_and_one_token),
         cmocka_unit_test(changing_the_pin_keeps_the_callers_login),
+        cmocka_unit_test(a_verified_ticket_needs_no_mac),
         cmocka_unit_test(a_late_login_is_not_compared_with_the_new_pin),
         cmocka_unit_test(a_label_cannot_be_taken_over),
     };

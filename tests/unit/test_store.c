@@ -58,7 +58,7 @@ static void a_new_token_takes_the_free_slot(void **state)
     assert_string_equal(token.label, "label 1");
     assert_string_equal(token.serial, "serial");
     assert_string_equal(token.owner, ALICE);
-    assert_memory_equal(token.so_verifier, hash_data(0x50).data, 32);
+    assert_memory_equal(token.so_verifier.value, hash_data(0x50).data, 32);
 }
 
 static void only_one_of_two_tokens_gets_the_free_slot(void **state)
@@ -226,8 +226,8 @@ static void a_pin_change_requires_the_current_generation(void **state)
     assert_true(token.has_user_pin);
     assert_int_equal(token.user_generation, 1);
     assert_int_equal(token.so_generation, 2);
-    assert_memory_equal(token.user_verifier, hash_data(0x70).data, 32);
-    assert_memory_equal(token.so_verifier, hash_data(0x71).data, 32);
+    assert_memory_equal(token.user_verifier.value, hash_data(0x70).data, 32);
+    assert_memory_equal(token.so_verifier.value, hash_data(0x71).data, 32);
 }
 
 static void failed_attempts_count_once_each_and_lock(void **state)

@@ -33,7 +33,7 @@ static Kml__Result *report(struct fixture *f, uint64_t server, const char *check
     return apply(f, &command, no_client);
 }
 
-enum { KEEPS_OLD = 1, RESEALING = 2 };
+enum { KEEPS_OLD = 1, RESEALING = 2, NEW_MACS = 4 };
 
 /* Proposes a state whose master key is NEW. */
 static Kml__Result *update(struct fixture *f, uint64_t version, unsigned flags)
@@ -49,6 +49,7 @@ static Kml__Result *update(struct fixture *f, uint64_t version, unsigned flags)
 
     state.check = check_data(NEW);
     state.version = version;
+    state.mac_generation = (flags & NEW_MACS) != 0;
     state.is_resealing = (flags & RESEALING) != 0;
     state.old_keys = (Kml__OldMasterKey *[]){&old};
     state.n_old_keys = 1;
@@ -107,6 +108,48 @@ static void nothing_new_is_stored_under_an_old_key(void **state)
     EXPECT(put_key(f, 10, 2, SEAL(NEW)), CKR_OK);
 }
 
+static Kml__Result *mask_so_pin(struct fixture *f, uint64_t token, uint64_t generation,
+                                uint32_t mac_generation)
+{
+    Kml__PinChange change = KML__PIN_CHANGE__INIT;
+    Kml__PinMask body = KML__PIN_MASK__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    change.token = id_data(token);
+    change.verifier = hash_data(2);
+    change.expect_instance = 1;
+    change.expect_generation = generation;
+    body.change = &change;
+    body.mac_generation = mac_generation;
+    command.body_case = KML__COMMAND__BODY_PIN_MASK;
+    command.pin_mask = &body;
+    return apply(f, &command, no_client);
+}
+
+static void a_rotation_ends_only_when_every_verifier_is_masked(void **state)
+{
+    struct fixture *f = *state;
+
+    set_up_cluster_with_one_key(f);
+    EXPECT(token_init(f, 2, km_store_free_slot(f->store), 0, no_client), CKR_OK);
+    EXPECT(update(f, 0, KEEPS_OLD | RESEALING | NEW_MACS), CKR_OK);
+    EXPECT(put_key(f, 10, 2, SEAL(NEW)), CKR_OK);
+
+    for (uint64_t token = 1; token <= 2; token++) {
+        EXPECT(mask_so_pin(f, token, 1, 0), CKR_FUNCTION_REJECTED);
+        EXPECT(mask_so_pin(f, token, 2, 1), CKR_FUNCTION_REJECTED);
+        EXPECT(update(f, 1, NEW_MACS), CKR_ACTION_PROHIBITED);
+        EXPECT(mask_so_pin(f, token, 1, 1), CKR_OK);
+        reload_from_snapshot(f);
+    }
+
+    EXPECT(update(f, 1, NEW_MACS), CKR_OK);
+
+    /* The fixture's requests are of the first generation. */
+    const struct requester late = {.session = 1, .number = 1, .identity = "late"};
+    EXPECT(token_init(f, 3, km_store_free_slot(f->store), 0, late), CKR_FUNCTION_REJECTED);
+}
+
 static void an_old_key_is_kept_while_an_object_needs_it(void **state)
 {
     struct fixture *f = *state;
@@ -131,6 +174,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_repeated_or_late_report_chooses_nothing),
         TEST(nothing_new_is_stored_under_an_old_key),
+        TEST(a_rotation_ends_only_when_every_verifier_is_masked),
         TEST(an_old_key_is_kept_while_an_object_needs_it),
     };
 

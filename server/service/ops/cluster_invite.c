@@ -59,6 +59,8 @@ static enum km_flow certify(struct km_call *call, struct km_identity *ret_identi
     if (!err)
         err = km_enrollment_certify(call->service->backend, ret_identity, in->public_key,
                                     in->valid_s / DAY_S + 1, &cert, &error);
+    if (err == KM_ERR_CLOSED)
+        return km_call_err(call, err, "issuing the certificate");
     if (err)
         return km_call_rv(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
                           error.reason);

@@ -34,6 +34,8 @@ static enum km_flow issue(struct km_call *call, const struct km_identity *subjec
 
     enum km_err err =
         km_enrollment_certify(call->service->backend, subject, public_key, days, &cert, &error);
+    if (err == KM_ERR_CLOSED)
+        return km_call_err(call, err, "issuing the certificate");
     if (err)
         return km_call_rv(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
                           error.reason);

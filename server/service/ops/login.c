@@ -15,20 +15,10 @@
 #include <openssl/rand.h>
 #include <string.h>
 
-static struct km_pin_binding pin_of(const struct km_token *token, uint64_t user_type)
-{
-    return (struct km_pin_binding){token->id, token->instance, user_type,
-                                   user_type == CKU_SO ? token->so_generation
-                                                       : token->user_generation};
-}
-
 static enum km_err prove_pin(struct km_call *call, uint64_t user_type,
                              const ProtobufCBinaryData *pin, struct km_pin_proof *ret)
 {
-    struct km_pin_binding pin_id = pin_of(&call->token, user_type);
-
-    return km_pin_prove(call->service->backend, &pin_id,
-                        km_pin_verifier_of(&call->token, user_type), pin->data, pin->len, ret);
+    return km_pin_prove(call->service->backend, &call->token, user_type, pin->data, pin->len, ret);
 }
 
 static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt,
@@ -125,7 +115,7 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
     if (user_type == CKU_USER && !call->token.has_user_pin)
         return km_call_rv(call, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN yet");
 
-    uint64_t current = pin_of(&call->token, user_type).generation;
+    uint64_t current = km_pin_binding_of(&call->token, user_type).generation;
     if (generation > current)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "this server does not know the newest PIN yet");
@@ -144,14 +134,13 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
     KM_STEP(prepare_attempt(call, user_type, generation, failure));
 
     struct km_service *service = call->service;
-    struct km_pin_binding pin_id = pin_of(&call->token, user_type);
-    const uint8_t *verifier = km_pin_verifier_of(&call->token, user_type);
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
     struct km_pin_proof proof = {0};
 
     *failure = (struct km_pin_failure){
         .user_type = user_type, .instance = pin_id.instance, .generation = pin_id.generation};
     enum km_err err = prove_pin(call, user_type, pin, &proof);
-    bool is_right = !err && km_pin_proof_matches(&proof, verifier);
+    bool is_right = !err && proof.is_right;
     if (!err || err == KM_ERR_TOO_LARGE)
         err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, &proof,
                                 failure->attempt);
@@ -207,7 +196,7 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
 static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
                                  const struct km_pin_proof *proof, uint64_t issued_ms)
 {
-    struct km_ticket ticket = {.proof = *proof, .issued_ms = issued_ms};
+    struct km_ticket ticket = {.issued_ms = issued_ms};
 
     while (ticket.epoch == 0) /* 0 stands for no login */
         if (RAND_bytes((unsigned char *)&ticket.epoch, sizeof(ticket.epoch)) != 1)
@@ -220,15 +209,16 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
     if (!out || !data)
         return km_call_err(call, KM_ERR_NOMEM, "issuing the ticket");
 
-    struct km_pin_binding pin_id = pin_of(&call->token, user_type);
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
     memcpy(ticket.token, pin_id.token, KM_ID_LEN);
     ticket.instance = pin_id.instance;
     ticket.generation = pin_id.generation;
     ticket.user_type = user_type;
+    ticket.mac_generation = km_store_mac_generation(call->service->store);
     memcpy(ticket.history, call->token.history, KM_HISTORY_LEN);
     strcpy(ticket.identity, call->identity->uri);
 
-    enum km_err err = km_ticket_issue(call->service->backend, &ticket, data, &len);
+    enum km_err err = km_ticket_issue(call->service->backend, &ticket, proof, data, &len);
     if (err)
         return km_call_err(call, err, "issuing the ticket");
 
@@ -276,13 +266,13 @@ enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const Proto
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t verifier[32];
-    struct km_pin_binding pin_id = pin_of(&call->token, user_type);
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
 
     body.expect_instance = pin_id.instance;
     body.expect_generation = pin_id.generation++;
 
-    enum km_err err =
-        km_pin_verifier(call->service->backend, &pin_id, pin->data, pin->len, verifier);
+    enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation, &pin_id,
+                                      pin->data, pin->len, verifier);
     if (err)
         return km_call_err(call, err, "changing the PIN");
 
@@ -303,7 +293,7 @@ enum km_flow km_pin_equals(struct km_call *call, uint64_t user_type, const Proto
     if (err)
         return km_call_err(call, err, "comparing the PIN");
 
-    *ret = km_pin_proof_matches(&proof, km_pin_verifier_of(&call->token, user_type));
+    *ret = proof.is_right;
     km_wipe(&proof, sizeof(proof));
     return KM_FLOW_CONTINUE;
 }
@@ -361,12 +351,13 @@ static enum km_flow execute_pin_set(struct km_call *call)
 }
 
 /* A login that changes its own PIN gets a ticket for the new one. The change's hash covers the
- * old ticket, so the next generation is the one that this change set. Private session keys
- * become invalid with the old PIN. */
+ * old ticket, so the first attempt has verified it, and the next generation is the one that this
+ * change set. Private session keys become invalid with the old PIN. */
 static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *result)
 {
     const Kmw__PinSet *in = call->in->pin_set;
     struct km_ticket next = call->ticket;
+    struct km_pin_proof proof;
     bool is_ahead;
 
     (void)result;
@@ -374,15 +365,16 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
         !km_store_token(call->service->store, call->token.id, &call->token))
         return km_call_done(call);
 
-    enum km_err err = prove_pin(call, in->user_type, &in->new_pin, &next.proof);
+    enum km_err err = prove_pin(call, in->user_type, &in->new_pin, &proof);
     if (err)
         return km_call_err(call, err, "issuing the ticket");
 
     next.generation++;
-    if (!km_ticket_is_valid(&next, &call->token, call->identity->uri, &is_ahead, NULL))
+    if (!proof.is_right ||
+        !km_ticket_is_valid(&next, &call->token, call->identity->uri, &is_ahead, NULL))
         return km_call_done(call);
 
-    return reply_ticket(call, next.user_type, &next.proof, next.issued_ms);
+    return reply_ticket(call, next.user_type, &proof, next.issued_ms);
 }
 
 KM_DEFINE_OP(km_op_pin_set, km_effects_of_action, .parse = parse_pin_set,

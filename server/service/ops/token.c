@@ -340,8 +340,8 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
 
-    enum km_err err =
-        km_pin_verifier(call->service->backend, pin_id, so_pin->data, so_pin->len, verifier);
+    enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation, pin_id,
+                                      so_pin->data, so_pin->len, verifier);
     if (err)
         return km_call_err(call, err, "initializing the token");
 
@@ -366,9 +366,9 @@ enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *ow
         return km_call_err(call, KM_ERR_CRYPTO, "initializing the token");
 
     if (user_pin) {
-        enum km_err err =
-            km_pin_verifier(call->service->backend, &(struct km_pin_binding){id, 1, CKU_USER, 1},
-                            user_pin->data, user_pin->len, user_verifier);
+        enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation,
+                                          &(struct km_pin_binding){id, 1, CKU_USER, 1},
+                                          user_pin->data, user_pin->len, user_verifier);
         if (err)
             return km_call_err(call, err, "initializing the token");
 

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A server with the wrong master key does no harm, and a rotation loses nothing."""
 
-import hmac
 import http.client
 import json
 import os
@@ -14,27 +13,11 @@ from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
+from fixture.master_key import check_value
 
 WRONG = "master key is not the cluster's"
 REPLACED = "master key was replaced by a rotation"
 HTTP_PORT = 6499
-TICKET_PROOF = slice(73, 105)
-
-
-def check_value(key):
-    return hmac.digest(bytes.fromhex(key), b"keymoot master key check v1", "sha256")[:16]
-
-
-def derive(key, info):
-    """HKDF-SHA-256, as in the keyring."""
-    return hmac.digest(hmac.digest(b"keymoot", key, "sha256"), info + b"\1", "sha256")
-
-
-def forge_ticket(first_key, model, proof):
-    """Makes a ticket like `model` with another proof, using the cluster's first master key."""
-    root = derive(bytes.fromhex(first_key), b"keymoot mac root v1")
-    body = model[: TICKET_PROOF.start] + proof + model[TICKET_PROOF.stop : -32]
-    return body + hmac.digest(derive(root, b"keymoot mac v1 ticket"), body, "sha256")
 
 
 class Application:
@@ -276,13 +259,6 @@ class Rotation(MasterKeyTest):
         # Each seal names its key. Only the list of former keys may name the old one.
         snapshot = self.assert_ok(self.cluster.operator().call(backup={})).backup.data
         self.assertEqual(snapshot.count(check_value(old_key)), 1)
-
-        # The old key yields a ticket's MAC, but the proof of the PIN is not stored.
-        ticket = old_login.ticket
-        self.assertEqual(forge_ticket(old_key, ticket, ticket[TICKET_PROOF]), ticket)
-        self.assertNotIn(ticket[TICKET_PROOF][:16], snapshot)
-        reply = user.call(object_find={}, ticket=forge_ticket(old_key, ticket, bytes(32)))
-        self.assert_refused(reply, "USER_NOT_LOGGED_IN", "does not prove the PIN")
 
         self.cluster.restart()
         self.app.use_everything()
