@@ -167,8 +167,13 @@ static enum km_err check_separation(struct km_preflight *preflight, struct km_er
 {
     const struct km_server_conf *conf = preflight->conf;
     const char *sources[] = {conf->master_key, conf->next_master_key, conf->hsm.pin, NULL};
-    const char *writable[] = {conf->data_dir, conf->watermark_dir, NULL};
+    char raft[PATH_MAX];
+    char audit[PATH_MAX];
+    const char *writable[] = {conf->data_dir, raft, audit, conf->watermark_dir, NULL};
     char path[PATH_MAX];
+
+    snprintf(raft, sizeof(raft), "%s/raft", conf->data_dir);
+    snprintf(audit, sizeof(audit), "%s/audit", conf->data_dir);
 
     enum km_err err = check_outside(conf->path, writable, error);
     if (!err)

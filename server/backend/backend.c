@@ -31,6 +31,15 @@ bool km_backend_is_canceled(void)
     return cancel_check && cancel_check(cancel_arg);
 }
 
+bool km_key_files_hold(const struct km_key_file files[KM_KEY_FILES],
+                       const uint8_t check[KM_MASTER_CHECK_LEN])
+{
+    for (size_t i = 0; i < KM_KEY_FILES; i++)
+        if (files[i].has_key && memcmp(files[i].check, check, KM_MASTER_CHECK_LEN) == 0)
+            return true;
+    return false;
+}
+
 bool km_unwrap_is_malleable(const struct km_mech *mech)
 {
     return mech->scheme == KM_MS_PKCS1 || mech->scheme == KM_MS_ECB || mech->scheme == KM_MS_CBC ||

@@ -180,6 +180,10 @@ struct km_key_file {
     struct km_error error; /* why reading or syncing failed; empty if the file does not exist */
 };
 
+/* True if one of the files holds the key with this check value. */
+bool km_key_files_hold(const struct km_key_file files[KM_KEY_FILES],
+                       const uint8_t check[KM_MASTER_CHECK_LEN]);
+
 /* The operations that only the built-in back end has. `state` is a packed kml.MasterKeyState.
  * Errors: KM_ERR_CLOSED if the key process is unavailable; KM_ERR_EXISTS for a change from the key
  * in next_master_key to the one in master_key. */

@@ -21,8 +21,9 @@
 #define IDLE_MACS 8
 
 /* Associated data of the sealed keys. Neither text is a valid kml.Metadata. */
-#define MAC_ROOT_LABEL "keymoot mac root v1"
-#define OLD_KEY_LABEL "keymoot old master key v1"
+#define LABEL_PREFIX "keymoot "
+#define MAC_ROOT_LABEL LABEL_PREFIX "mac root v1"
+#define OLD_KEY_LABEL LABEL_PREFIX "old master key v1"
 
 struct keys {
     struct km_master_key masters[1 + KM_OLD_MASTER_KEYS_MAX]; /* the current one first */
@@ -368,6 +369,11 @@ enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryDat
 enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                               const ProtobufCBinaryData *seal, struct km_secret *ret)
 {
+    /* The keyring's own sealed keys must not pass for objects. */
+    if (metadata->len >= strlen(LABEL_PREFIX) &&
+        memcmp(metadata->data, LABEL_PREFIX, strlen(LABEL_PREFIX)) == 0)
+        return KM_ERR_CORRUPT;
+
     pthread_rwlock_rdlock(&keyring->lock);
     const struct km_master_key *key =
         find_master(&keyring->keys, km_seal_master_check(seal->data, seal->len));

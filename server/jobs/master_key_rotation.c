@@ -114,6 +114,22 @@ static void log_missing_file(const struct km_job_env *env, struct km_master_key_
     rotation->was_only_in_memory = is_only_in_memory;
 }
 
+/* The key process would seal the current key under any key in that file. */
+static void log_replaced_key(const struct km_job_env *env, struct km_master_key_rotation *rotation,
+                             const Kml__MasterKeyState *state)
+{
+    struct km_key_file files[KM_KEY_FILES];
+
+    km_master_keys_files(km_service_master_keys(env->service), files);
+
+    ProtobufCBinaryData next = {KM_MASTER_CHECK_LEN, files[1].check};
+    bool is_replaced = files[1].has_key && km_master_key_find_old(state, next);
+    if (is_replaced && !rotation->had_replaced_key)
+        km_log(KM_LOG_WARN, "next_master_key holds a replaced master key, with which an intruder "
+                            "could obtain the current one; move that file off this server");
+    rotation->had_replaced_key = is_replaced;
+}
+
 /* --- resealing --- */
 
 struct slice {
@@ -282,6 +298,7 @@ static unsigned run_with_lease(const struct km_job_env *env,
     km_master_keys_update(km_service_master_keys(env->service), &fault);
 
     log_missing_file(env, rotation);
+    log_replaced_key(env, rotation, state);
     if (state->check.len > 0 || initial_keys_differ(state))
         log_fault(env, rotation, &fault);
     if (state->check.len == 0) {

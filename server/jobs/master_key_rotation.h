@@ -13,6 +13,7 @@ struct km_master_key_rotation {
     const struct km_job_env *env;
     int64_t next_read_ms; /* 0: the key files were never read */
     struct km_error logged_fault;
+    bool had_replaced_key;
     bool was_only_in_memory;
     int64_t next_count_ms; /* when a follower next checks whether resealing makes progress */
     uint64_t last_count;

@@ -151,6 +151,10 @@ static void drop_buffer(struct connection *conn, uint8_t **buffer, size_t used, 
 
 static void drop_request(struct connection *conn)
 {
+    /* An idle connection would otherwise keep an imported key or a PIN. */
+    if (conn->channel)
+        km_channel_wipe(conn->channel);
+
     drop_buffer(conn, &conn->request_data, conn->request_len, conn->request_cap);
     conn->request_len = 0;
     conn->request_cap = 0;
@@ -174,8 +178,8 @@ static void unref_conn(struct connection *conn)
         km_fair_share_release(listener->connections, &conn->identity, 1);
     }
 
-    km_channel_free(conn->channel);
     drop_request(conn);
+    km_channel_free(conn->channel);
     drop_reply(conn);
     km_pipe_unref(conn->entry.pipe);
     free(conn);
@@ -449,9 +453,8 @@ static bool append_part(struct connection *conn, const uint8_t *data, size_t len
         size_t have = conn->request_len;
         if (have > 0)
             memcpy(request_data, conn->request_data, have);
-        drop_request(conn);
+        drop_buffer(conn, &conn->request_data, have, conn->request_cap);
         conn->request_data = request_data;
-        conn->request_len = have;
         conn->request_cap = cap;
     }
 

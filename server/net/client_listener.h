@@ -27,7 +27,7 @@ struct km_client_listener_conf {
     unsigned connections_max;
     size_t buffer_bytes_max; /* for multi-part messages; normally KM_CLIENT_BUFFER_BYTES */
 
-    /* These functions get the handler's argument and must not block. Both may be NULL. */
+    /* These functions get the handler's argument and run on an I/O thread. Both may be NULL. */
 
     /* Checks that the cluster has issued `cert`. Errors: KM_ERR_IDENTITY; KM_ERR_CLOSED if this
      * server cannot tell yet, which ends the connection without an alert so that the client

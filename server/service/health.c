@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Combines the states of the server's parts into one health status, for requests, background jobs
- * and monitoring. No function waits for I/O. Any thread.
+ * and monitoring. A function may wait only for the key process. Any thread.
  */
 #include "server/service/health.h"
 

@@ -124,12 +124,8 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys)
         return false;
 
     pthread_mutex_lock(&keys->lock);
-    bool lacks_file = keys->has_read_files && keys->sources[0][0] != '\0';
-    for (size_t i = 0; i < KM_KEY_FILES; i++)
-        if (keys->files[i].has_key &&
-            memcmp(keys->files[i].check, keys->check, sizeof(keys->check)) == 0)
-            lacks_file = false;
-
+    bool lacks_file = keys->has_read_files && keys->sources[0][0] != '\0' &&
+                      !km_key_files_hold(keys->files, keys->check);
     pthread_mutex_unlock(&keys->lock);
     return lacks_file;
 }

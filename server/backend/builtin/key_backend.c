@@ -336,8 +336,10 @@ static void read_files(struct km_backend *backend, bool must_sync,
     Kmh__Request request = new_request(KMH__REQUEST__OP__READ_KEY_FILES, NULL, NULL, NULL);
 
     request.must_sync = must_sync;
-    if (query(backend, &request, ret, KM_KEY_FILES * sizeof(*ret)) == KM_BE_OK)
+    if (query(backend, &request, ret, KM_KEY_FILES * sizeof(*ret)) == KM_BE_OK) {
+        km_key_process_note_files(process_of(backend), ret);
         return;
+    }
 
     memset(ret, 0, KM_KEY_FILES * sizeof(*ret));
     km_error_set(&ret[0].error, "the key process is unavailable; see the server's log");

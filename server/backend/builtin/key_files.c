@@ -120,6 +120,8 @@ static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData packed
     const struct km_secret *next = find_key(files, check);
     if (!next)
         err = KM_ERR_NOT_FOUND;
+    else if (km_master_key_matches(next, state))
+        err = KM_ERR_ARG;
     else if (is_step_back(files, next))
         err = KM_ERR_EXISTS;
     else

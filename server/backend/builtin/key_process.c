@@ -12,6 +12,7 @@
 #include "server/object/metadata.h"
 #include "server/util/log_limiter.h"
 
+#include <poll.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -31,8 +32,10 @@ struct km_key_process {
     struct km_ipc_channel idle[IDLE_MAX];
     size_t n_idle;
     int64_t retry_ms;
-    ProtobufCBinaryData state; /* the kml.MasterKeyState that was last loaded */
-    bool needs_state;          /* this process has not loaded it */
+    ProtobufCBinaryData state;          /* the kml.MasterKeyState that was last loaded */
+    uint8_t check[KM_MASTER_CHECK_LEN]; /* of its master key */
+    bool has_only_copy;                 /* no file held that key at the last reading */
+    bool needs_state;                   /* this process has not loaded it */
 };
 
 /* --- messages --- */
@@ -107,15 +110,25 @@ static enum km_err start(struct km_key_process *process, struct km_error *error)
     return err;
 }
 
-/* Stops the process if `err` is its fault, rather than a lack of resources in this one. */
+/* A channel also fails if either process lacks descriptors or threads, so only the control channel
+ * shows that the process has ended. */
 static void handle_error(struct km_key_process *process, enum km_err err)
 {
-    if (err != KM_ERR_CLOSED && err != KM_ERR_TIMEOUT)
-        return;
+    struct pollfd hangup = {.fd = process->control.fd};
 
-    KM_LOG_LIMITED(KM_LOG_WARN, "the key process %s; starting a new one",
-                   err == KM_ERR_CLOSED ? "has ended" : "does not respond");
-    stop(process);
+    if (err == KM_ERR_TIMEOUT && process->has_only_copy && !process->needs_state) {
+        KM_LOG_LIMITED(KM_LOG_ERROR,
+                       "the key process does not respond; do not kill it, because the "
+                       "master key is only in its memory");
+    } else if (err == KM_ERR_TIMEOUT || (err == KM_ERR_CLOSED && poll(&hangup, 1, SLICE_MS) > 0)) {
+        KM_LOG_LIMITED(KM_LOG_WARN, "the key process %s; starting a new one",
+                       err == KM_ERR_CLOSED ? "has ended" : "does not respond");
+        stop(process);
+    } else if (err) {
+        KM_LOG_LIMITED(KM_LOG_ERROR,
+                       "cannot open a channel to the key process; check the limits of "
+                       "memory, open files and processes");
+    }
 }
 
 static bool take_channel(struct km_key_process *process, struct km_ipc_channel *ret)
@@ -183,8 +196,10 @@ static enum km_err load_state(struct km_key_process *process, ProtobufCBinaryDat
         err = (enum km_err)reply->err;
     }
 
-    if (!err)
+    if (!err) {
+        memcpy(process->check, ret_check, KM_MASTER_CHECK_LEN);
         process->needs_state = false;
+    }
 
     /* Only a process that has never held the newer key may use the older one. */
     if (err == KM_ERR_EXISTS) {
@@ -206,9 +221,16 @@ static bool restore_state(struct km_key_process *process)
         return true;
 
     enum km_err err = load_state(process, process->state, check);
-    if (err == KM_ERR_DENIED)
+    if (err == KM_ERR_DENIED && km_now_ms() >= process->retry_ms) {
         KM_LOG_LIMITED(KM_LOG_ERROR, "not serving: the new key process lacks the cluster's master "
                                      "key; install that key as this server's master_key");
+
+        /* A file may have been unreadable only for a moment. */
+        km_child_reply_free(
+            call_locked(process, KMH__REQUEST__OP__READ_KEY_FILES, (ProtobufCBinaryData){0}));
+        process->retry_ms = km_now_ms() + RETRY_MS;
+    }
+
     return !err;
 }
 
@@ -287,6 +309,14 @@ enum km_err km_key_process_load(struct km_key_process *process, ProtobufCBinaryD
 
     pthread_mutex_unlock(&process->lock);
     return err;
+}
+
+void km_key_process_note_files(struct km_key_process *process,
+                               const struct km_key_file files[KM_KEY_FILES])
+{
+    pthread_mutex_lock(&process->lock);
+    process->has_only_copy = process->state.len > 0 && !km_key_files_hold(files, process->check);
+    pthread_mutex_unlock(&process->lock);
 }
 
 enum km_err km_key_process_open(struct km_key_process **ret, struct km_error *error)

@@ -28,4 +28,9 @@ bool km_key_process_call(struct km_key_process *process, Kmh__Request **requests
 enum km_err km_key_process_load(struct km_key_process *process, ProtobufCBinaryData state,
                                 uint8_t ret_check[KM_MASTER_CHECK_LEN]) KM_CHECKED;
 
+/* Reports what the key files hold. While they lack its master key, a process that hangs is not
+ * killed. */
+void km_key_process_note_files(struct km_key_process *process,
+                               const struct km_key_file files[KM_KEY_FILES]);
+
 #endif

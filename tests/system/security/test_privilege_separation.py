@@ -25,7 +25,8 @@ class SeparationTest(ClusterTest):
         (self.server,) = self.cluster.servers
         self.user = self.cluster.new_token()
         self.marker = os.urandom(32)
-        self.key = self.user.import_secret(self.marker, SENSITIVE=True, EXTRACTABLE=False)
+        idle = self.user.clone()  # a later request would overwrite what the import has left
+        self.key = idle.import_secret(self.marker, SENSITIVE=True, EXTRACTABLE=False)
         self.ciphertext = require_ok(self.user.encrypt(self.key)).use.data
 
     def encryption(self, data=bytes(16)):
@@ -182,6 +183,14 @@ class Files(SeparationTest):
         reply = operator.call(master_key_change={"step": "SWITCH", "check": check})
         self.assertIn("install it as master_key", reply.reason)
 
+    def test_a_replaced_key_in_next_master_key_is_reported(self):
+        self.start()
+        replaced = master_key.key_file(self.server).read_text()
+        master_key.rotate(self.cluster)
+
+        master_key.install_next([self.server], replaced)
+        wait_until(lambda: "holds a replaced master key" in self.server.log(), "it is logged")
+
 
 class KeyProcess(SeparationTest):
     def setUp(self):
@@ -215,6 +224,16 @@ class KeyProcess(SeparationTest):
 
         path.write_text(right)
         self.user.login()
+        self.assert_key_works()
+
+    def test_a_frozen_process_with_the_last_copy_of_the_master_key_is_not_killed(self):
+        master_key.key_file(self.server).unlink()
+        wait_until(lambda: "only in memory" in self.server.log(), "the server has noticed")
+
+        pid = self.server.pid_of("keys")
+        os.kill(pid, signal.SIGSTOP)
+        wait_until(lambda: "key process does not respond" in self.server.log(), "it is logged")
+        os.kill(pid, signal.SIGCONT)
         self.assert_key_works()
 
     def test_a_batch_crosses_the_channel_as_one_message(self):
