@@ -6,6 +6,8 @@
 # A cluster is one directory. It holds pki/, client.conf, operator.conf, officer.conf, auditor.conf,
 # and for each server a subdirectory with server.conf, data/, log and pid.
 
+cluster_source=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+
 cluster_die() {
     echo "cluster: $*" >&2
     return 1
@@ -222,6 +224,29 @@ cluster_wait_ended() {
         sleep 0.1
     done
     cluster_die "the server with pid $1 did not end within 60 s"
+}
+
+# cluster_launcher NAME: prints words to put before the command that starts that server. A suite may
+# redefine it.
+cluster_launcher() { :; }
+
+# cluster_start DIR NAME: starts one server and records its pid. A crash is recorded in the file
+# "crashes" of $scratch, where it fails the suite, or else of DIR.
+cluster_start() {
+    local dir=$1 name=$2 pid
+    ! cluster_is_up "$dir" "$name" || return 0
+
+    # shellcheck disable=SC2046 # the launcher is several words
+    "$cluster_source/tests/support/start-server" "${scratch:-$dir}/crashes" "$dir/$name" \
+        $(cluster_launcher "$name") "$bin/keymootd" --config "$dir/$name/server.conf"
+    pid=$(<"$dir/$name/pid")
+
+    # Wait until the launcher has executed keymootd.
+    for _ in $(seq 1000); do
+        if cluster_has_ended "$pid"; then break; fi
+        if grep -qsx keymootd "/proc/$pid/comm" && cluster_is_up "$dir" "$name"; then break; fi
+        sleep 0.01
+    done
 }
 
 # cluster_kill DIR NAME SIGNAL: signals one server. For KILL and TERM, waits until it has exited.

@@ -215,28 +215,6 @@ member() {
 # wait_member NAME FIELD VALUE
 wait_member() { wait_until prints "^$3\$" member "$1" "$2"; }
 
-# cluster_launcher NAME: prints words to put before the command that starts that server. A suite may
-# redefine it.
-cluster_launcher() { :; }
-
-# cluster_start DIR NAME: starts one server and records its pid. If it crashes, the suite fails.
-cluster_start() {
-    local dir=$1 name=$2 pid
-    ! cluster_is_up "$dir" "$name" || return 0
-
-    # shellcheck disable=SC2046 # the launcher is several words
-    "$src/tests/support/start-server" "$scratch/crashes" "$dir/$name" \
-        $(cluster_launcher "$name") "$bin/keymootd" --config "$dir/$name/server.conf"
-    pid=$(<"$dir/$name/pid")
-
-    # Wait until the launcher has executed keymootd.
-    for _ in $(seq 1000); do
-        if cluster_has_ended "$pid"; then break; fi
-        if grep -qsx keymootd "/proc/$pid/comm" && cluster_is_up "$dir" "$name"; then break; fi
-        sleep 0.01
-    done
-}
-
 # Starts the servers of $scratch/c that are not running and waits until all are connected.
 start_all_servers() {
     local name
